@@ -53,6 +53,8 @@ mod rights;
 mod rpc;
 mod shared;
 mod tcp;
+#[cfg(feature = "harness")]
+pub(crate) mod testing;
 mod tree;
 mod unseen;
 mod version;

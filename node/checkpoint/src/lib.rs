@@ -11,6 +11,8 @@ pub mod criu;
 pub mod dirty;
 pub mod pages;
 pub mod precopy;
+#[cfg(feature = "harness")]
+pub mod testing;
 
 use std::fs::OpenOptions;
 use std::io;

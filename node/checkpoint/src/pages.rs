@@ -38,6 +38,8 @@ mod source;
 mod space;
 mod store;
 mod takeover;
+#[cfg(feature = "harness")]
+pub(crate) mod testing;
 mod uffd;
 pub(crate) mod wire;
 mod work;

@@ -36,6 +36,8 @@ mod known;
 mod outcome;
 mod receiver;
 mod sender;
+#[cfg(feature = "harness")]
+pub(crate) mod testing;
 mod thrift;
 mod wire;
 

@@ -12,6 +12,7 @@ mod site;
 use std::path::PathBuf;
 use std::{env, fs};
 
+use godwit_checkpoint::testing as checkpoint;
 use godwit_protocol::{decode, encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -48,7 +49,7 @@ impl Target {
 }
 
 /// All of them.
-pub const TARGETS: [Target; 14] = [
+pub const TARGETS: [Target; 15] = [
     // From other sites.
     Target { name: "message", decoder: ledger::message, samples: samples::messages },
     Target { name: "record", decoder: ledger::record, samples: samples::records },
@@ -60,6 +61,7 @@ pub const TARGETS: [Target; 14] = [
     Target { name: "word", decoder: site::word, samples: samples::words },
     Target { name: "transfer", decoder: site::transfer, samples: samples::transfers },
     Target { name: "layer", decoder: site::layer, samples: samples::layers },
+    Target { name: "checkpoint", decoder: checkpoint::read, samples: checkpoint::samples },
     // From files and operators.
     Target { name: "proof", decoder: ledger::proof, samples: samples::proofs },
     Target { name: "log", decoder: ledger::log, samples: samples::logs },

@@ -37,6 +37,9 @@ const LSM_PROFILE: usize = 15;
 const LSM_SOCKCREATE: usize = 16;
 const NO_NEW_PRIVS: usize = 18;
 
+/// Those that keep system calls from a task: strict, and by a filter.
+const SECCOMP_MODES: [usize; 2] = [1, 2];
+
 /// What `lsmtype` may be.
 const NO_LSM: &[u8] = &[0];
 const SELINUX: &[u8] = &[1];
@@ -101,7 +104,7 @@ fn damaged() -> io::Error {
 }
 
 /// Whether the image of a task or a thread can stay as it is.
-fn fits(core: &[u8], profile: &str, rights: Rights) -> io::Result<bool> {
+pub(super) fn fits(core: &[u8], profile: &str, rights: Rights) -> io::Result<bool> {
     let core = record(core, CORE).ok_or_else(damaged)?;
     // A task that has ended has no credentials.
     let Some(thread) = held(core, THREAD_CORE) else { return Ok(true) };
@@ -113,7 +116,7 @@ fn fits(core: &[u8], profile: &str, rights: Rights) -> io::Result<bool> {
     // A filter that a task's threads have in common is named by the first alone (`try_use_tsync` in `criu/seccomp.c`).
     let is_first = value(core, TASK_CORE).is_some();
     let mode = value(&thread, SECCOMP_MODE).map_or(Ok(0), decode_length_delimiter).map_err(|_| damaged())?;
-    if rights.filtered && is_first && mode == 0 {
+    if rights.filtered && is_first && !SECCOMP_MODES.contains(&mode) {
         return exceeds("system calls");
     }
     let gets_none = value(&creds, NO_NEW_PRIVS).is_some_and(|set| set == [1]);
@@ -135,7 +138,7 @@ fn capabilities(creds: &[u8]) -> Option<u64> {
 }
 
 /// A task or a thread with this profile, or none, and without a way to new privileges if it is to have none.
-fn confined(core: &[u8], profile: &str, gets_none: bool) -> Option<Vec<u8>> {
+pub(super) fn confined(core: &[u8], profile: &str, gets_none: bool) -> Option<Vec<u8>> {
     let confine = |creds: &[u8]| {
         let mut creds = without(creds, &[LSM_PROFILE, LSM_SOCKCREATE])?;
         if !profile.is_empty() {
@@ -328,7 +331,8 @@ mod tests {
             push(&mut parts, CREDS, &[set, 1]).unwrap();
             told(core_of(FIRST, &[FILTERED, &parts[..]].concat(), &[set, 2])).unwrap_err();
         }
-        for no_filter in [&b""[..], b"\x58\x00", b"\x58\x80\x00"] {
+        // Of the last CRIU reads the lower 32 bits.
+        for no_filter in [&b""[..], b"\x58\x00", b"\x58\x80\x00", b"\x58\x80\x80\x80\x80\x10"] {
             let refused = told(core_of(FIRST, no_filter, b"")).unwrap_err();
             assert!(refused.contains("more system calls"), "{refused}");
         }

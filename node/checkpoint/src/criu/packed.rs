@@ -97,7 +97,7 @@ pub fn unpack(images: &Path) -> io::Result<()> {
 }
 
 /// What a file holds.
-struct Unpacked {
+pub(super) struct Unpacked {
     /// Their numbers, and how many pages each has.
     files: Vec<(u32, usize)>,
     /// Of all pages in turn, which of `pages` they are.
@@ -105,7 +105,7 @@ struct Unpacked {
     pages: Vec<[u8; PAGE_BYTES]>,
 }
 
-fn read(from: &mut impl Read) -> io::Result<Unpacked> {
+pub(super) fn read(from: &mut impl Read) -> io::Result<Unpacked> {
     let malformed = || io::Error::new(io::ErrorKind::InvalidData, format!("{FILE} is damaged, or of another version"));
     let [version] = array(from)?;
     let count = as_usize(array(from)?);

@@ -15,7 +15,7 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
-use super::image::{ImageError, lazy_runs};
+use super::image::{ImageError, lazy_runs, run_end};
 use super::store::{MemoryStore, Store};
 use super::{PAGE, PAGE_BYTES};
 use crate::dirty::{self, ranges};
@@ -102,7 +102,8 @@ fn split(record: &[u8; RECORD]) -> Option<(i32, u64, &[u8; PAGE_BYTES])> {
     let (pid, record) = record.split_first_chunk()?;
     let (address, page) = record.split_first_chunk()?;
     let address = u64::from_le_bytes(*address);
-    address.is_multiple_of(PAGE).then_some((i32::from_le_bytes(*pid), address, page.try_into().ok()?))
+    run_end(address, 1)?;
+    Some((i32::from_le_bytes(*pid), address, page.try_into().ok()?))
 }
 
 /// What came along first, for what came ahead may be older.
@@ -196,6 +197,12 @@ mod tests {
         }
         let many = vec![(1, 5, 2); 129];
         assert!(unpack(&packed(&many), Box::new(MemoryStore::default())).is_err(), "more than ever go along");
+    }
+
+    #[test]
+    fn a_page_beyond_all_addresses_is_refused() {
+        let last = packed(&[(1, u64::MAX / PAGE, 2)]);
+        assert!(unpack(&last, Box::new(MemoryStore::default())).map(|store| store.ranges(1)).is_err());
     }
 
     proptest! {

@@ -19,8 +19,8 @@ use crate::dirty::ranges;
 
 /// `IMG_COMMON_MAGIC`, then each file's own (CRIU, `criu/include/magic.h`).
 const COMMON_MAGIC: u32 = 0x5456_4319;
-const PAGEMAP_MAGIC: u32 = 0x5608_4025;
-const MM_MAGIC: u32 = 0x5749_2820;
+pub(super) const PAGEMAP_MAGIC: u32 = 0x5608_4025;
+pub(super) const MM_MAGIC: u32 = 0x5749_2820;
 
 /// Flags of a mapping that decide whether its pages may be lazy (mmap(2)), as CRIU does (`vma_entry_can_be_lazy` in
 /// `criu/include/vma.h`).
@@ -386,7 +386,7 @@ fn parse_vmas(bytes: &[u8]) -> Result<Vec<VmaRecord>, Malformed> {
 }
 
 /// The lazy runs of `pagemap`, each inside one of `mappings`: the kernel fills no range across two.
-fn split(pagemap: &Pagemap, mappings: &[Range<u64>]) -> Result<Vec<LazyRun>, Malformed> {
+pub(super) fn split(pagemap: &Pagemap, mappings: &[Range<u64>]) -> Result<Vec<LazyRun>, Malformed> {
     let mut runs = Vec::new();
     for entry in pagemap.entries.iter().filter(|entry| entry.place == Whereabouts::Lazy) {
         let (mut address, end) = (entry.address, entry.address + entry.pages * PAGE);

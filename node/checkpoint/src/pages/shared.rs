@@ -23,7 +23,7 @@ pub(super) use windows::Windows;
 
 const FILE: &str = "godwit-shared.img";
 /// "gwsh"
-const MAGIC: u32 = 0x6873_7767;
+pub(super) const MAGIC: u32 = 0x6873_7767;
 /// Runs and windows take some 20 bytes each.
 const MAX_BYTES: u64 = 64 << 20;
 

@@ -146,7 +146,7 @@ fn receive(
     Ok(Received { pages, transcript: reader.transcript() })
 }
 
-fn apply(entry: &Entry, body: &[u8], pages: &mut Arena) {
+pub(super) fn apply(entry: &Entry, body: &[u8], pages: &mut Arena) {
     let each = |(pid, address): Place, pages: u32| (0..u64::from(pages)).map(move |at| (pid, address + at * PAGE));
     match entry {
         Entry::Raw((pid, address), range) => {

@@ -270,9 +270,7 @@ impl Reader {
         let frame = Frame::read(stream, BODY_MAX, std::mem::take(&mut self.body))?;
         self.entries.clear();
         let (raw, entries) = halves(&frame.body)?;
-        let mut hashes = Vec::with_capacity(BATCH_PAGES_MAX * blake3::OUT_LEN);
-        raw.as_chunks::<PAGE_BYTES>().0.iter().for_each(|page| hashes.extend(blake3::hash(page).as_bytes()));
-        if !frame.proved_by(&proof(entries, &hashes)) {
+        if !frame.proved_by(&proof_of(raw, entries)) {
             return Err(WireError::Damaged);
         }
         let marks = parse(&entries[..entries.len() - TRAILER], raw.len(), &mut self.entries)?;
@@ -295,8 +293,15 @@ impl Reader {
     }
 }
 
+/// The proof that a body with these [`halves`] must have.
+pub(super) fn proof_of(raw: &[u8], entries: &[u8]) -> blake3::Hash {
+    let mut hashes = Vec::with_capacity(BATCH_PAGES_MAX * blake3::OUT_LEN);
+    raw.as_chunks::<PAGE_BYTES>().0.iter().for_each(|page| hashes.extend(blake3::hash(page).as_bytes()));
+    proof(entries, &hashes)
+}
+
 /// The raw pages, and the rest.
-fn halves(body: &[u8]) -> Result<(&[u8], &[u8]), WireError> {
+pub(super) fn halves(body: &[u8]) -> Result<(&[u8], &[u8]), WireError> {
     let (_, number) = body.split_last_chunk::<TRAILER>().ok_or(WireError::Broken("a body without its end"))?;
     let pages = u32::from_le_bytes(*number);
     let raw = bytes(u64::from(pages));

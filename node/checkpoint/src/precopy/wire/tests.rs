@@ -17,9 +17,8 @@ fn frame(encoder: &mut Encoder) -> Vec<u8> {
 /// A frame with a right proof over any body.
 fn forged(raw: &[u8], entries: &[u8], number: u32) -> Vec<u8> {
     let entries = [entries, &number.to_le_bytes()].concat();
-    let hashes: Vec<u8> = raw.chunks(PAGE_BYTES).flat_map(|page| *blake3::hash(page).as_bytes()).collect();
     let mut frame = [&[0; HEAD], raw, &entries].concat();
-    Packer::new().unwrap().pack(&mut frame, &proof(&entries, &hashes), false).unwrap();
+    Packer::new().unwrap().pack(&mut frame, &proof_of(raw, &entries), false).unwrap();
     frame
 }
 

@@ -1,0 +1,34 @@
+//! The images that are read before CRIU gets them, for [`crate::testing`].
+
+use super::confined::{apart, confined, fits};
+use super::packed;
+use super::rights::Rights;
+use crate::pages::PAGE_BYTES;
+use crate::testing::Format;
+
+pub(crate) const FORMATS: [Format; 3] = [
+    Format {
+        read: |mut plain| packed::read(&mut plain).is_ok(),
+        // One file, number 1, with the same page twice.
+        sample: || [&[1], [1, 1, 2, 0, 0].map(u32::to_le_bytes).as_flattened(), &[7; PAGE_BYTES]].concat(),
+    },
+    // A first thread with a filter and one capability.
+    Format { read: core, sample: || b"\x1a\x00\x2a\x06\x58\x02\x52\x02\x48\x01".to_vec() },
+    // An inventory with two namespaces.
+    Format { read: |record| apart(&image(1, record)).is_ok(), sample: || b"\x1a\x04\x28\x01\x48\x06".to_vec() },
+];
+
+fn core(record: &[u8]) -> bool {
+    const PROFILE: &str = "docker-default";
+    let rights = Rights { capabilities: 0b11, gets_none: true, filtered: true };
+    let fit = |record: &[u8]| fits(&image(2, record), PROFILE, rights);
+    let Some(changed) = fit(record).ok().and_then(|_| confined(record, PROFILE, true)) else { return false };
+    assert!(matches!(fit(&changed), Ok(true)), "what was made to fit does");
+    true
+}
+
+/// An image of one record, behind so many magic numbers.
+fn image(magic: usize, record: &[u8]) -> Vec<u8> {
+    let length = u32::try_from(record.len()).unwrap_or(u32::MAX);
+    [&vec![0; 4 * magic][..], &length.to_le_bytes(), record].concat()
+}

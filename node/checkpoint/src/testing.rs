@@ -1,0 +1,58 @@
+//! For tests: all that reads memory and images of another site, as one function of bytes.
+//!
+//! A source that lies hashes and compresses its lies as it should. That is done for the bytes here, or a fuzzer would never get
+//! past it.
+
+use crate::pages::frame::{HEAD, Packer};
+use crate::pages::{PAGE, PAGE_BYTES, Store};
+use crate::{criu, pages, precopy};
+
+/// One format.
+pub(crate) struct Format {
+    /// Whether it takes these bytes.
+    pub read: fn(&[u8]) -> bool,
+    /// Bytes that it takes.
+    pub sample: fn() -> Vec<u8>,
+}
+
+/// The task of which the samples speak.
+pub(crate) const PID: i32 = 1;
+
+fn formats() -> impl Iterator<Item = Format> {
+    pages::testing::FORMATS.into_iter().chain(precopy::testing::FORMATS).chain(criu::testing::FORMATS)
+}
+
+/// Whether bytes are taken, in the format that the first of them chooses.
+///
+/// # Panics
+/// When they break a promise of what reads them.
+#[must_use]
+pub fn read(bytes: &[u8]) -> bool {
+    let Some((&number, bytes)) = bytes.split_first() else { return false };
+    formats().nth(number.into()).is_some_and(|format| (format.read)(bytes))
+}
+
+/// For each format, bytes that [`read`] takes.
+#[must_use]
+pub fn samples() -> Vec<Vec<u8>> {
+    (0..).zip(formats()).map(|(number, format)| [vec![number], (format.sample)()].concat()).collect()
+}
+
+/// A frame around any body.
+pub(crate) fn framed(body: &[u8], proof: &blake3::Hash) -> Vec<u8> {
+    let mut frame = [&[0; HEAD], body].concat();
+    Packer::new().and_then(|mut packer| packer.pack(&mut frame, proof, false)).expect("memory for a frame");
+    frame
+}
+
+/// A page, one of zeros, and the first again.
+pub(crate) fn three_pages() -> Vec<u8> {
+    [[7; PAGE_BYTES], [0; PAGE_BYTES], [7; PAGE_BYTES]].concat()
+}
+
+/// A store has what it says it has.
+pub(crate) fn check(store: &dyn Store) {
+    for address in store.ranges(PID).into_iter().flat_map(|range| [range.start, range.end - PAGE]) {
+        store.read(PID, address, &mut [0; PAGE_BYTES]).expect("a page of its ranges");
+    }
+}
