@@ -13,7 +13,7 @@ const RECORD: &str = "state.json";
 const NEW_RECORD: &str = "state.json.new";
 const FIFO: &str = "exec.fifo";
 
-/// The record cannot be changed.
+/// The record cannot be read or changed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Of the file.
@@ -44,12 +44,10 @@ impl Adoption {
         let folder = root.join(container);
         let path = folder.join(RECORD);
         let at = |error| Error::File(path.clone(), error);
-        let text = fs::read(&path).map_err(at)?;
-        let mut state: Value = serde_json::from_slice(&text).map_err(|error| at(error.into()))?;
+        let mut state = read(&path)?;
         let process =
             Process::new(pid).and_then(|process| process.stat()).map_err(|error| Error::Process(pid, error))?;
-        rewrite(&mut state, pid, process.starttime, descriptors(pid))
-            .map_err(|field| Error::Unknown(path.clone(), field))?;
+        rewrite(&mut state, pid, process.starttime).map_err(|field| Error::Unknown(path.clone(), field))?;
         let new = folder.join(NEW_RECORD);
         let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new).map_err(at)?;
         file.write_all(state.to_string().as_bytes()).map_err(at)?;
@@ -98,13 +96,22 @@ impl PidFile {
     }
 }
 
-/// What a process's first descriptors are: runc compares them at the next checkpoint.
-fn descriptors(pid: i32) -> [String; 3] {
-    let of = |n: i32| fs::read_link(format!("/proc/{pid}/fd/{n}"));
-    [0, 1, 2].map(|n| of(n).map_or_else(|_| "/dev/null".into(), |path| path.to_string_lossy().into_owned()))
+/// The standard streams that its engine has given a container, as CRIU names them. Its first process may have others by now.
+///
+/// # Errors
+/// [`Error::File`], [`Error::Unknown`].
+pub fn stdio(root: &Path, container: &str) -> Result<[String; 3], Error> {
+    const FIELD: &str = "external_descriptors";
+    let path = root.join(container).join(RECORD);
+    serde_json::from_value(read(&path)?[FIELD].clone()).map_err(|_| Error::Unknown(path, FIELD))
 }
 
-fn rewrite(state: &mut Value, pid: i32, started: u64, descriptors: [String; 3]) -> Result<(), &'static str> {
+fn read(path: &Path) -> Result<Value, Error> {
+    let state = fs::read(path).and_then(|text| Ok(serde_json::from_slice(&text)?));
+    state.map_err(|error| Error::File(path.to_owned(), error))
+}
+
+fn rewrite(state: &mut Value, pid: i32, started: u64) -> Result<(), &'static str> {
     let mut set = |field: &'static str, value: Value| match state.get_mut(field) {
         Some(known) => {
             *known = value;
@@ -114,7 +121,6 @@ fn rewrite(state: &mut Value, pid: i32, started: u64, descriptors: [String; 3]) 
     };
     set("init_process_pid", json!(pid))?;
     set("init_process_start", json!(started))?;
-    set("external_descriptors", json!(descriptors))?;
     let paths = state.get_mut("namespace_paths").and_then(Value::as_object_mut).ok_or("namespace_paths")?;
     for path in paths.values_mut() {
         // Paths of namespaces that are the container's own lead over its init process.
@@ -156,15 +162,16 @@ mod tests {
         assert_eq!(now["namespace_paths"]["NEWNET"], format!("/proc/{me}/ns/net"));
         assert_eq!(now["namespace_paths"]["NEWUSER"], "/var/run/ns/user", "it was given by path");
         assert_eq!((&now["id"], &now["rootless"]), (&json!("4711"), &json!(false)), "all else stays");
+        assert_eq!(stdio(folder.path(), "4711").expect("known"), ["/dev/null", "pipe:[1]", "pipe:[2]"]);
         assert!(!root.join("exec.fifo").exists());
     }
 
     #[test]
     fn a_record_of_another_version_is_left_alone() {
-        for field in ["init_process_pid", "init_process_start", "namespace_paths", "external_descriptors"] {
+        for field in ["init_process_pid", "init_process_start", "namespace_paths"] {
             let mut state = state();
             state.as_object_mut().expect("a map").remove(field);
-            assert_eq!(rewrite(&mut state, 1, 2, [const { String::new() }; 3]), Err(field));
+            assert_eq!(rewrite(&mut state, 1, 2), Err(field));
         }
     }
 }

@@ -571,18 +571,32 @@ pub(super) async fn in_time<T: Send + 'static>(question: impl Future<Output = T>
 }
 
 /// Passes on what a container writes, until its reader has gone: it may write nothing for days.
+///
+/// Engines keep a line in parts if it is long, or was begun at another site.
 async fn pass_on(mut output: LogStream, lines: mpsc::Sender<LogLine>) {
+    /// Bytes after which a line is passed on though it has not ended.
+    const LINE_MAX: usize = 64 << 10;
+    let send = async |stream, bytes: Vec<u8>| {
+        let line = String::from_utf8_lossy(&bytes).trim_end_matches(['\n', '\r']).to_owned();
+        // That its reader has gone is seen below.
+        let _ = lines.send(LogLine { stream, line }).await;
+    };
+    let mut begun = [Stream::Stdout, Stream::Stderr].map(|stream| (stream, Vec::new()));
     loop {
-        let line = tokio::select! {
+        let part = tokio::select! {
             () = lines.closed() => return,
-            line = output.next() => line,
+            part = output.next() => part,
         };
-        let Some(Ok(line)) = line else { return };
-        let stream = if line.stderr { Stream::Stderr } else { Stream::Stdout };
-        let text = String::from_utf8_lossy(&line.bytes);
-        let line = LogLine { stream, line: text.trim_end_matches(['\n', '\r']).to_owned() };
-        if lines.send(line).await.is_err() {
-            return;
+        let Some(Ok(part)) = part else { break };
+        let (stream, line) = &mut begun[usize::from(part.stderr)];
+        line.extend(part.bytes);
+        if line.ends_with(b"\n") || line.len() >= LINE_MAX {
+            send(*stream, std::mem::take(line)).await;
+        }
+    }
+    for (stream, line) in begun {
+        if !line.is_empty() {
+            send(stream, line).await;
         }
     }
 }

@@ -187,12 +187,18 @@ fn descriptors(tree: &Tree) -> impl Iterator<Item = DirEntry> {
     tree.pids().flat_map(open).take(DESCRIPTORS_MAX)
 }
 
+/// What is behind a descriptor. It is not opened: a program may put another there at any time, and to open a device is to act
+/// on it.
+fn find(descriptor: &DirEntry) -> Option<File> {
+    File::options().read(true).custom_flags(libc::O_PATH).open(descriptor.path()).ok()
+}
+
 /// The file behind a descriptor, with its device and inode, if it is a regular one with a name and can be written to
-/// through it. It is not opened: a program may put another there at any time, and to open a device is to act on it.
+/// through it.
 fn writable(descriptor: &DirEntry) -> Option<(File, (u64, u64))> {
     // The mode of the link itself says what the descriptor is good for (proc_pid_fd(5)).
     descriptor.metadata().ok().filter(|link| link.mode() & 0o200 != 0)?;
-    let found = File::options().read(true).custom_flags(libc::O_PATH).open(descriptor.path()).ok()?;
+    let found = find(descriptor)?;
     let file = found.metadata().ok().filter(|file| file.is_file() && file.nlink() > 0)?;
     Some((found, (file.dev(), file.ino())))
 }
@@ -405,14 +411,21 @@ pub fn ahead(init: Init, mode: Mode) -> Result<(UnixStream, precopy::Sender), Ca
     Ok((ours, precopy::Sender::start(root, connection, options)?))
 }
 
-/// The three standard streams of a process, as CRIU names them.
+/// The pipes by which a container's output and errors go to its engine, of these standard streams, as far as one of its
+/// processes still has them. Writing to them never waits.
 ///
 /// # Errors
-/// What `/proc` says.
-pub fn stdio(init: Init) -> io::Result<[String; 3]> {
-    let stream = |number: u32| fs::read_link(format!("/proc/{}/fd/{number}", init.pid));
-    let name = |number| stream(number).map(|path| path.display().to_string());
-    Ok([name(0)?, name(1)?, name(2)?])
+/// [`Cause::Checkpoint`] if its processes are gone.
+pub fn output(init: Init, stdio: &[String; 3]) -> Result<Vec<File>, Cause> {
+    let tree = Tree::of(init.pid)?;
+    let open = |name: &String| {
+        descriptors(&tree).find_map(|descriptor| {
+            let found = find(&descriptor)?;
+            fs::read_link(by_descriptor(&found)).ok().filter(|its| its == Path::new(name))?;
+            File::options().write(true).custom_flags(libc::O_NONBLOCK).open(by_descriptor(&found)).ok()
+        })
+    };
+    Ok(stdio[1..].iter().filter(|name| name.starts_with("pipe:")).filter_map(open).collect())
 }
 
 fn soon(within: Duration) -> Instant {

@@ -3,6 +3,7 @@
 
 use std::fs::File;
 use std::future::Future;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use tokio::task::JoinHandle;
 use super::files::Place as Tree;
 use super::replay::Output;
 use super::{Cause, Layered, LogLine, Logs, Spec, State};
+use crate::api::fault::chain;
 
 /// The answer of an engine that was asked to start a container whose images are still to come.
 pub type Starting = JoinHandle<Result<(), Cause>>;
@@ -97,6 +99,28 @@ pub trait Engine: Clone + Send + Sync + 'static {
     /// # Errors
     /// [`Cause::Unsupported`] if it is not where it should be.
     fn bundle(&self, found: &Container) -> Result<PathBuf, Cause>;
+
+    /// The folder in which runc keeps its record of a container that runs, and those of others.
+    ///
+    /// # Errors
+    /// [`Cause::Unsupported`], [`Cause::Io`] if the engine does not say.
+    fn records(&self, found: &Container) -> Result<PathBuf, Cause>;
+
+    /// The standard streams that it has given a container that runs, as CRIU names them.
+    ///
+    /// # Errors
+    /// [`Cause::Unsupported`] if runc does not know the container.
+    fn stdio(&self, found: &Container) -> Result<[String; 3], Cause> {
+        godwit_oci::state::stdio(&self.records(found)?, &found.id).map_err(|error| {
+            Cause::Unsupported(format!("{}: run `godwit doctor --fix`, and deploy it anew", chain(&error)))
+        })
+    }
+
+    /// Waits until all that a container, which stands, has written to these pipes is in its log.
+    ///
+    /// # Errors
+    /// It does not get there in time.
+    fn drain(pipes: &[File], log: &Path) -> io::Result<()>;
 
     /// What a container has written to its output.
     fn logs(

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
-use super::LogLine;
+use super::{LogLine, drain};
 
 /// A line of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,13 +28,21 @@ struct Json {
     time: String,
 }
 
+impl LogLine {
+    /// From what Docker has logged, without an end of ours that was not taken out in time.
+    pub(super) fn of_docker(stderr: bool, logged: &[u8]) -> Self {
+        Self { stderr, bytes: logged.strip_suffix(drain::END.as_bytes()).unwrap_or(logged).to_vec() }
+    }
+}
+
 impl Logged {
-    /// None for what is no line of a log.
+    /// None for what is no line of a log, or an empty part of one.
     #[must_use]
     pub fn parse(line: &[u8]) -> Option<Self> {
         if line.starts_with(b"{") {
             let Json { log, stream, time } = serde_json::from_slice(line).ok()?;
-            return Some(Self { time, line: LogLine { stderr: stream == "stderr", bytes: log.into_bytes() } });
+            let line = LogLine::of_docker(stream == "stderr", log.as_bytes());
+            return (!line.bytes.is_empty()).then_some(Self { time, line });
         }
         let mut parts = line.splitn(4, |byte| *byte == b' ');
         let time = std::str::from_utf8(parts.next()?).ok()?.to_owned();
@@ -82,6 +90,12 @@ impl Follower {
     #[must_use]
     pub fn new(path: PathBuf) -> Self {
         Self { path, files: VecDeque::new() }
+    }
+
+    /// Where the engine writes.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.path
     }
 
     /// The next whole line, without its end; none if that is all for now.
@@ -165,6 +179,15 @@ mod tests {
         for strange in [&b"{\"log\":\"ha"[..], b"", b"a b c d", b"now stdout F"] {
             assert_eq!(Logged::parse(strange), None, "{strange:?}");
         }
+    }
+
+    #[test]
+    fn an_end_that_was_ours_does_not_travel() {
+        let parse = |begun: &str| {
+            let line = serde_json::json!({"log": begun.to_owned() + drain::END, "stream": "stdout", "time": "t"});
+            Logged::parse(line.to_string().as_bytes()).map(|logged| logged.line.bytes)
+        };
+        assert_eq!([parse("half"), parse("")], [Some(b"half".to_vec()), None]);
     }
 
     #[test]

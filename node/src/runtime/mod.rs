@@ -32,6 +32,7 @@ pub mod depart;
 pub mod docker;
 pub mod doctor;
 mod doors;
+mod drain;
 pub mod engine;
 mod error;
 mod farewell;

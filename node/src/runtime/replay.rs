@@ -28,8 +28,8 @@ use std::time::{Duration, Instant};
 
 use godwit_layer::SessionError;
 
-use super::Cause;
 use super::logs::{self, Follower, Logged};
+use super::{Cause, drain};
 
 /// Between two looks whether the container has written more.
 const LOOK: Duration = Duration::from_millis(200);
@@ -119,6 +119,8 @@ pub struct Output {
     last: Vec<u8>,
     /// How many whole lines the engine was told and has not written down.
     due: u64,
+    /// Whether its output, and its errors, are in the middle of a line that it may not have written down.
+    begun: [bool; 2],
     /// Whether the line that it was told last is an error.
     is_error: bool,
     /// How often it may still wait when the stream changes.
@@ -156,7 +158,7 @@ impl Output {
         let mut log = Follower::new(log.to_owned());
         // What is there was said in an earlier life.
         let last = last_of(&mut log)?;
-        Ok(Self { to, log, last, due: 0, is_error: false, turns: 0, patience: PATIENCE })
+        Ok(Self { to, log, last, due: 0, begun: [false; 2], is_error: false, turns: 0, patience: PATIENCE })
     }
 
     fn say(&mut self, logged: &Logged) -> io::Result<()> {
@@ -164,6 +166,7 @@ impl Output {
             self.turn()?;
         }
         self.is_error = logged.line.stderr;
+        self.begun[usize::from(self.is_error)] = !logged.is_whole();
         self.due += u64::from(logged.is_whole());
         match &mut self.to {
             To::Streams([output, errors]) => {
@@ -188,6 +191,19 @@ impl Output {
         match &mut self.to {
             To::Streams(pipes) => pipes.iter_mut().try_for_each(BufWriter::flush),
             To::Conmon(log) => log.flush(),
+        }
+    }
+
+    /// That is all for now. A line that the engine kept to itself would be lost if it began again, or be told twice.
+    fn finish(&mut self) -> io::Result<()> {
+        self.flush()?;
+        let begun = std::mem::take(&mut self.begun);
+        match &self.to {
+            To::Streams(pipes) if begun.contains(&true) => {
+                let pipes = pipes.iter().zip(begun).filter_map(|(pipe, begun)| begun.then_some(pipe.get_ref()));
+                drain::docker(pipes, self.log.path(), self.patience)
+            }
+            _ => Ok(()),
         }
     }
 
@@ -322,7 +338,7 @@ impl Replay {
             let mut say = || {
                 let mut lines = BufReader::new(File::open(&again)?).split(b'\n');
                 lines.try_for_each(|line| Logged::parse(&line?).map_or(Ok(()), |logged| output.say(&logged)))?;
-                output.flush()
+                output.finish()
             };
             say().map_err(Cause::io("log once more what is in", &again))?;
         }
@@ -352,7 +368,7 @@ impl Replay {
                 }
             }
             lines.try_for_each(|line| self.say(line?))?;
-            self.output.flush()
+            self.output.finish()
         };
         say().map_err(Cause::io("log once more what is in", from))
     }
@@ -375,7 +391,7 @@ impl Replay {
 
     /// Until the engine has written down all of it.
     fn settle(&mut self) -> io::Result<()> {
-        self.output.flush()?;
+        self.output.finish()?;
         self.output.written()?;
         Said { told: self.last.clone(), written: self.output.last.clone() }.write(&self.place)?;
         match fs::remove_file(self.place.join(AGAIN)) {
@@ -691,6 +707,22 @@ mod tests {
             sites.write(end - 10..end);
             sites.stand(sites.follow(), sites.replay());
             sites.check(end);
+        }
+    }
+
+    #[test]
+    fn a_line_that_is_begun_is_logged_once_whoever_begins_again() {
+        let mut sites = Sites::new();
+        sites.source.write_all(b"t stdout F one\nt stdout P tw\n").unwrap();
+        for engine_too in [false, false, true] {
+            if engine_too {
+                sites.begin_again();
+            }
+            sites.stand(sites.follow(), sites.replay());
+            let log = fs::read(sites.path(ENGINE)).unwrap();
+            let logged = log.split(|byte| *byte == b'\n').filter_map(Logged::parse);
+            assert_eq!(logged.flat_map(|logged| logged.line.bytes).collect::<Vec<_>>(), b"one\ntw");
+            assert!(is_settled(&sites.path(ENGINE), sites.folder.path()).unwrap());
         }
     }
 

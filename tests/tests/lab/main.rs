@@ -11,6 +11,7 @@ mod meddling;
 mod modes;
 mod moves;
 mod networks;
+mod output;
 mod partition;
 mod routers;
 mod runc;

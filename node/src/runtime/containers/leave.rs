@@ -3,14 +3,13 @@
 //! The engine learns of none of it: to it a frozen container runs, until it is released and has ended by a signal. So what
 //! is frozen is written down beside the container's sockets, [`Leaving`], and asked for before the engine is.
 
-use std::fs;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use godwit_checkpoint::criu::{Dump, packed};
-use godwit_checkpoint::{precopy, unread};
+use godwit_checkpoint::precopy;
 use godwit_oci::external::left_out;
 use godwit_protocol::container::{Kind, Mode};
 use godwit_protocol::{Address, ContainerId, Millis};
@@ -31,10 +30,6 @@ const GHOST_MAX: u32 = 256 << 20;
 
 /// What the images, logs and last changes of a container take.
 const SPACE: u64 = 128 << 20;
-
-/// What a container has written to its output goes through the engine's pipes; that takes no time, or something is stuck.
-const DRAINING: Duration = Duration::from_millis(200);
-const DRAIN_LOOK: Duration = Duration::from_micros(300);
 
 /// What has been sent of a container's memory.
 pub(super) enum Ahead {
@@ -116,16 +111,17 @@ impl<E: Engine> Containers<E> {
         let (outgoing, trees) = (self.outgoing().remove(&container).unwrap_or_default(), found.trees()?);
         let log = found.log.clone();
         let (trees, log) = on_thread(move || outgoing.stop(trees, log)).await?;
-        let (departure, stdio, bundle, external) = on_thread(move || {
+        let (departure, stdio, output, bundle, external) = on_thread(move || {
             frozen::begin(&folder)?;
             check_space(&folder)?;
             depart::alone(init)?;
-            let stdio = depart::stdio(init).map_err(Cause::io("look at the streams of", at.root()))?;
+            let stdio = engine.stdio(&known)?;
+            let output = depart::output(init, &stdio)?;
             let bundle = Bundle::load(engine.bundle(&known)?).map_err(|error| Cause::Unsupported(chain(&error)))?;
             let dump = dump_of(&bundle, init, folder.join(IMAGES), at.work())?;
             let departure = Departure::ready(&at, &criu, &dump)?;
             Leaving { init, started_at: known.started_at }.write(&at)?;
-            Ok((departure, stdio, bundle, dump.external))
+            Ok((departure, stdio, output, bundle, dump.external))
         })
         .await?;
 
@@ -160,6 +156,12 @@ impl<E: Engine> Containers<E> {
                     let looked = depart::databases(init, &mut known_files);
                     may_leave = looked.and_then(|()| still_left_out(&bundle, init, &external));
                 });
+                scope.spawn(|| {
+                    // A site whose engine is stuck is one to leave.
+                    if let Err(error) = E::drain(&output, &found.log) {
+                        tracing::warn!(%container, %error, "the last that it wrote may be missing from its log");
+                    }
+                });
                 let told = copying.map_or(Ok(None), |sender| tell(sender, &folder))?;
                 let compared = started.elapsed();
                 send_along(init, &folder, told.as_ref().map(|(told, _)| told));
@@ -178,7 +180,6 @@ impl<E: Engine> Containers<E> {
                 let folder = dir.clone();
                 on_thread(move || {
                     let began = Instant::now();
-                    drain(init, &found.log);
                     frozen::collect(trees, log, &folder)?;
                     let frozen = Frozen { stop_ms, copy_ms: millis(began) };
                     let volumes = found.volumes.iter().map(|(at, _)| at.clone()).collect();
@@ -389,26 +390,6 @@ fn still_left_out(bundle: &Bundle, init: Init, external: &[String]) -> Result<()
     Err(Cause::Criu { reason: reason.into() })
 }
 
-/// What it has written is in the engine's log, or as good as.
-fn drain(init: Init, log: &Path) {
-    let until = Instant::now() + DRAINING;
-    let size = || fs::metadata(log).map_or(0, |meta| meta.len());
-    let mut before = size();
-    // One look at least: what has left the pipe is not in the log at once.
-    let mut written = true;
-    while Instant::now() < until {
-        let waiting = [1, 2].iter().any(|stream| unread(init.pid, *stream).unwrap_or(0) > 0);
-        let now = size();
-        if !waiting && now == before && !written {
-            return;
-        }
-        // Once more after the last change: the engine passes lines on one by one.
-        written = waiting || now != before;
-        before = now;
-        std::thread::sleep(DRAIN_LOOK);
-    }
-}
-
 /// What is captured is written while the container stands: full memory then would cost the move.
 fn check_space(dir: &Path) -> Result<(), Cause> {
     let free = free_bytes(dir)?;
@@ -424,6 +405,7 @@ pub(super) fn millis(since: Instant) -> Millis {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::io::{BufRead, BufReader, Write};
     use std::process::{Command, Stdio};
 

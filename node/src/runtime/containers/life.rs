@@ -152,12 +152,11 @@ impl<E: Engine> Containers<E> {
             let trees = found.folders();
             layer = on_thread(move || Ok(Bytes(trees.iter().map(|tree| tree_size(tree)).sum()))).await?;
         }
-        let written = spec.clone();
+        let (written, engine) = (spec.clone(), self.engine.clone());
         on_thread(move || {
             std::fs::create_dir_all(&dir).map_err(Cause::io("make", &dir))?;
             if written.deploy.kind == Kind::Stateful {
-                let stdio = depart::stdio(Init::of(pid)?).map_err(Cause::io("look at the streams for", &dir))?;
-                enter::write_stdio(&dir, &stdio)?;
+                enter::write_stdio(&dir, &engine.stdio(&found)?)?;
             }
             written.write(&dir)
         })

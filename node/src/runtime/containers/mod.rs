@@ -272,7 +272,7 @@ pub(super) fn write_json(path: &Path, value: &impl serde::Serialize) -> Result<(
 }
 
 /// What an earlier life of this process has written, if it has.
-fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Cause> {
+pub(super) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Cause> {
     match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         read => read.and_then(|json| Ok(serde_json::from_slice(&json)?)).map(Some).map_err(Cause::io("read", path)),

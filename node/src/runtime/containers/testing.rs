@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::future::pending;
+use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -96,6 +97,14 @@ impl Engine for Idle {
 
     fn bundle(&self, _: &Container) -> Result<PathBuf, Cause> {
         Err(Cause::Unsupported("bundle".into()))
+    }
+
+    fn records(&self, _: &Container) -> Result<PathBuf, Cause> {
+        Err(Cause::Unsupported("records".into()))
+    }
+
+    fn drain(_: &[File], _: &Path) -> io::Result<()> {
+        Ok(())
     }
 
     refuse! {

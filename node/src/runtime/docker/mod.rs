@@ -19,7 +19,8 @@ mod wait;
 
 use std::collections::HashMap;
 use std::fs::File;
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 
 use bollard::query_parameters::{
     ListContainersOptionsBuilder, LogsOptionsBuilder, RemoveContainerOptions, StartContainerOptions,
@@ -37,7 +38,7 @@ use super::engine::{Busy, Container, Engine, Starting};
 use super::files::free_bytes;
 use super::place::Place;
 use super::replay::Output;
-use super::{Cause, Layered, LogLine, Logs, Spec};
+use super::{Cause, Layered, LogLine, Logs, Spec, drain};
 
 /// The mesh that a container belongs to.
 pub const LABEL_MESH: &str = "io.godwit.mesh";
@@ -200,12 +201,20 @@ impl Engine for DockerRuntime {
         wait::bundle(&found.id)
     }
 
+    fn records(&self, found: &Container) -> Result<PathBuf, Cause> {
+        wait::records(&found.id)
+    }
+
+    fn drain(pipes: &[File], log: &Path) -> io::Result<()> {
+        drain::docker(pipes, log, drain::STANDING)
+    }
+
     async fn logs(&self, found: &Container, logs: Logs) -> Result<BoxStream<'static, Result<LogLine, Cause>>, Cause> {
         let tail = logs.tail.map_or_else(|| "all".to_owned(), |lines| lines.to_string());
         let options = LogsOptionsBuilder::new().stdout(true).stderr(true).follow(logs.follow).tail(&tail).build();
         let lines = self.docker.logs(&found.id, Some(options)).map_ok(|output| {
             let stderr = matches!(output, bollard::container::LogOutput::StdErr { .. });
-            LogLine { stderr, bytes: output.into_bytes().to_vec() }
+            LogLine::of_docker(stderr, &output.into_bytes())
         });
         Ok(lines.map_err(Cause::from).boxed())
     }

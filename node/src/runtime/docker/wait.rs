@@ -10,8 +10,10 @@ use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use serde::Deserialize;
 
 use super::DockerRuntime;
+use crate::runtime::containers::read_json;
 use crate::runtime::{Cause, State};
 
 /// Where containerd keeps what a container is started from: the engine's own containerd, or the machine's.
@@ -19,6 +21,9 @@ const BUNDLES: [&str; 2] = [
     "/run/docker/containerd/daemon/io.containerd.runtime.v2.task/moby",
     "/run/containerd/io.containerd.runtime.v2.task/moby",
 ];
+
+/// Where containerd has runc keep its records unless it is told otherwise.
+const RECORDS: &str = "/run/containerd/runc";
 
 impl DockerRuntime {
     /// An engine whose disk was full when the container began to run lists it as created, and will have forgotten it when it
@@ -45,6 +50,16 @@ pub(super) fn bundle(id: &str) -> Result<PathBuf, Cause> {
     bundles.into_iter().find(|config| config.exists()).ok_or_else(|| {
         Cause::Unsupported(format!("containerd has its files elsewhere than in {} and {}", BUNDLES[0], BUNDLES[1]))
     })
+}
+
+/// Where containerd has runc keep the records of the engine's containers.
+pub(super) fn records(id: &str) -> Result<PathBuf, Cause> {
+    #[derive(Deserialize)]
+    struct Options {
+        root: Option<PathBuf>,
+    }
+    let options: Option<Options> = read_json(&bundle(id)?.with_file_name("options.json"))?;
+    Ok(options.and_then(|options| options.root).unwrap_or_else(|| RECORDS.into()).join("moby"))
 }
 
 /// Kills the shim of a container that was removed, if there is one still: an engine that died while it started the container

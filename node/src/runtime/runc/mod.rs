@@ -27,6 +27,7 @@ mod testing;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
+use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -47,7 +48,7 @@ use super::containers::{Config, on_thread, write_json};
 use super::engine::{Busy, Container, Engine, Starting};
 use super::place::Place;
 use super::replay::Output;
-use super::{Cause, Deploy, Layered, LogLine, Logs, Spec, State, register};
+use super::{Cause, Deploy, Layered, LogLine, Logs, Spec, State, drain, register};
 use crate::monitor::cgroup::Cgroup;
 
 /// How long a container may take to end when it is asked to.
@@ -276,7 +277,7 @@ impl Runc {
         network::unplug(number(id)?).await?;
         for name in [conmon::PID, conmon::EXIT] {
             match fs::remove_file(folder.join(name)) {
-                Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     return Err(Cause::io("remove", &folder.join(name))(error));
                 }
                 _ => {}
@@ -472,6 +473,14 @@ impl Engine for Runc {
         Ok(self.folder(&found.id).join("config.json"))
     }
 
+    fn records(&self, _: &Container) -> Result<PathBuf, Cause> {
+        Ok(self.records.clone())
+    }
+
+    fn drain(pipes: &[File], log: &Path) -> io::Result<()> {
+        drain::conmon(pipes, log, drain::STANDING)
+    }
+
     async fn logs(&self, found: &Container, logs: Logs) -> Result<BoxStream<'static, Result<LogLine, Cause>>, Cause> {
         let (engine, id) = (self.clone(), found.id.clone());
         let runs = move || engine.look(&id).is_ok_and(|found| found.state == State::Running);
@@ -547,7 +556,7 @@ fn volume(folder: &Path, number: usize) -> PathBuf {
 
 /// As JSON, in place of what was there, and on disk when this returns.
 fn keep_json(path: &Path, value: &impl Serialize) -> Result<(), Cause> {
-    let json = serde_json::to_vec(value).map_err(std::io::Error::from);
+    let json = serde_json::to_vec(value).map_err(io::Error::from);
     let kept = json.and_then(|json| replace(path, &json).map_err(|error| error.source));
     kept.map(drop).map_err(Cause::io("write", path))
 }

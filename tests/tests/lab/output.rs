@@ -1,0 +1,78 @@
+//! What a container writes to its output is in its log, once and in order, wherever it is when it moves.
+
+use anyhow::{Result, ensure};
+use godwit_tests::genesis::Settings;
+use godwit_tests::wait::LONG;
+use godwit_tests::{Lab, Mesh, Node};
+
+const IMAGE: &str = r#"
+mkdir -p /tmp/image; cd /tmp/image; mkdir -p dev proc sys tmp etc
+for tool in bash sleep; do
+  cp --parents -L "/usr/bin/$tool" $(ldd "/usr/bin/$tool" | grep -o '/[^ ]*') .
+done
+mv /tmp/run.sh .
+tar -c . | docker import -c 'CMD ["/usr/bin/bash", "/run.sh"]' - talker
+"#;
+
+/// As whoever buffers its output by blocks, it is in the middle of a line at all times.
+#[test]
+fn a_line_that_is_begun_at_one_site_is_ended_at_the_next() -> Result<()> {
+    counts_on(
+        r#"
+        say() { printf "$1"; printf "$1" >&2; }
+        say '<'
+        for ((i = 0; ; i++)); do say "$i>\n<"; sleep 0.02; done"#,
+    )
+}
+
+/// As entry points do that keep a log of their own, and any shell for as long as a redirection lasts.
+#[test]
+fn a_first_process_that_has_redirected_its_output_keeps_its_pipes_and_those_of_the_engine() -> Result<()> {
+    counts_on(
+        r#"
+        exec 3>&1 >/tmp/own 2> >(while read -r number; do echo "<$number>"; done >&2)
+        for ((i = 0; ; i++)); do echo "<$i>" >&3; echo $i >&2; sleep 0.02; done"#,
+    )
+}
+
+/// Moves a script that writes `<0>`, `<1>` and so on to both streams, between all engines.
+fn counts_on(script: &str) -> Result<()> {
+    let lab = Lab::up(4, &["--newest-docker", "3"])?;
+    let nodes: Vec<Node> = (1..=4).map(|number| Node::in_lab(&lab.site(number))).collect();
+    nodes[1].run_with(vec!["--set".to_owned(), "engine=runc".to_owned()]);
+    let mesh = Mesh::found(nodes, &Settings::for_tests())?;
+    let first = mesh.node(1);
+    first.site().put(script.as_bytes(), "/tmp/run.sh")?;
+    first.site().shell(IMAGE)?;
+    first.say(&["deploy", "talker", "--name", "talker", "--cpus", "0.2", "--memory", "64m"])?;
+    goes_on(&mesh)?;
+    for (from, to) in [("s1", "s2"), ("s2", "s3"), ("s3", "s1")] {
+        mesh.moves("talker", from, to)?;
+        goes_on(&mesh)?;
+    }
+    // No room for its images there: it is frozen, runs on, and is frozen for the runner-up.
+    let no_room = "mkdir -p /run/godwit/handoffs && mount -t tmpfs -o size=48k,mode=700 full /run/godwit/handoffs";
+    mesh.node(4).site().shell(no_room)?;
+    let offer = mesh.migrate(first, "talker", Some("s4"))?;
+    ensure!(offer.state == "done" && offer.winner_name.as_deref() != Some("s4"), "{offer:?}\n{}", mesh.explain());
+    mesh.node(4).site().shell("umount /run/godwit/handoffs")?;
+    goes_on(&mesh)
+}
+
+fn goes_on(mesh: &Mesh) -> Result<()> {
+    let owner = mesh.named(&mesh.one_copy("talker")?.owner_name)?;
+    for stream in ["2>/dev/null", "2>&1 >/dev/null"] {
+        let read = || owner.site().shell(&format!("godwit logs talker {stream}"));
+        let before = read()?.lines().count();
+        let logged = mesh.until("it writes more", LONG, |_| {
+            let logged = read()?;
+            ensure!(logged.lines().count() > before + 1, "it has ended with {:?}", logged.lines().last());
+            Ok(logged)
+        })?;
+        // The last may not have ended.
+        for (number, line) in logged.lines().take(before + 1).enumerate() {
+            ensure!(line == format!("<{number}>"), "at {} line {number} is {line:?}", owner.name);
+        }
+    }
+    Ok(())
+}
