@@ -170,7 +170,7 @@ pub struct Sheet<W: Write>(csv::Writer<W>);
 impl<W: Write> Sheet<W> {
     pub fn new(target: W) -> Result<Self, Failure> {
         let mut writer = csv::Writer::from_writer(target);
-        writer.write_record(COLUMNS).map_err(|error| unwritten(io::Error::from(error).into()))?;
+        writer.write_record(COLUMNS).map_err(|error| unwritten(cause(error)))?;
         Ok(Self(writer))
     }
 }
@@ -190,11 +190,18 @@ impl<W: Write> Sink for Sheet<W> {
             optional(row.container.map(|id| id.to_string())),
             message,
         ]);
-        // As the cause that it is: a reader that has gone is told by it.
-        Ok(written.map_err(io::Error::from)?)
+        written.map_err(cause)
     }
 
     fn finish(mut self: Box<Self>) -> Result<(), Unreadable> {
         Ok(self.0.flush()?)
+    }
+}
+
+/// A reader that has gone is told by the kind of the error, which `csv` drops when it makes one of `io` of its own.
+fn cause(error: csv::Error) -> Unreadable {
+    match error.kind() {
+        csv::ErrorKind::Io(source) => io::Error::new(source.kind(), error).into(),
+        _ => error.into(),
     }
 }
