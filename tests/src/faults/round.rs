@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, ensure};
 use godwit_tests::chance::Chance;
 use godwit_tests::view::Offer;
+use godwit_tests::wait::{LONG, until};
 use godwit_tests::{Mesh, Workload, workload};
 use serde::Serialize;
 
@@ -120,12 +121,18 @@ pub fn run(mesh: &Mesh, workload: &Workload, fault: &'static Fault, chance: &mut
     Ok(Outcome { fault: fault.name, moment, hit, place, ended: offer.ended, writes: written.len() })
 }
 
-/// A site that cannot write stops by itself.
+/// A site that cannot write stops by itself. One that is still doing so lives, and answers no more.
 fn revive(mesh: &Mesh) -> Result<()> {
-    for node in mesh.nodes.iter().filter(|node| node.is_alive().is_err()) {
-        println!("{} has stopped by itself", node.name);
-        let _ = node.kill();
-        node.start()?;
+    for node in &mesh.nodes {
+        let has_stopped = until("a site to answer or to stop", LONG, || match node.is_alive() {
+            Ok(()) => node.status().map(|_| false),
+            Err(_) => Ok(true),
+        })?;
+        if has_stopped {
+            println!("{} has stopped by itself", node.name);
+            let _ = node.kill();
+            node.start()?;
+        }
     }
     Ok(())
 }
