@@ -50,7 +50,7 @@ const FULL: Amount = Amount {
     records: 16_000,
     auctions: 100,
     alone: 8_000,
-    blocks: 20_000,
+    blocks: 100_000,
     signatures: 100_000,
 };
 
