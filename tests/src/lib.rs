@@ -14,6 +14,7 @@ pub mod lab;
 pub mod mesh;
 pub mod network;
 pub mod node;
+pub mod records;
 pub mod view;
 pub mod wait;
 mod watch;

@@ -2,10 +2,10 @@
 # The root file system that all sites share: Debian 13 with a Docker engine, and CRIU from sid, because 4.2 is the first
 # version that can dump sockets on kernels from 6.16.
 
-BASE_RECIPE=3 # raise when the recipe changes: an older cache is then rebuilt
+BASE_RECIPE=4 # raise when the recipe changes: an older cache is then rebuilt
 BASE_ROOT=$LAB_DIR/base/$BASE_RECIPE
 BASE_NEWEST=$BASE_ROOT-newest
-BASE_PACKAGES=ca-certificates,curl,iproute2,iptables,iputils-ping,nftables,openssh-client,openssh-server,procps,strace
+BASE_PACKAGES=ca-certificates,curl,iproute2,iptables,iputils-ping,jq,nftables,openssh-client,openssh-server,procps,strace
 CRIU_PACKAGES='criu libcompel1 libnet9 libnl*-3-200' # as apt's preferences name them: the parts of libnl go together
 CRIU_AT_LEAST=4.2
 

@@ -5,7 +5,6 @@
 //! as committed is in the ledger, and nobody has seen a validator contradict itself. At the end each ledger is audited.
 
 mod check;
-mod load;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -15,12 +14,12 @@ use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use godwit_tests::chance::Chance;
 use godwit_tests::genesis::Settings;
+use godwit_tests::records::Load;
 use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, Node, artifacts};
 use serde::Serialize;
 
 use check::Ledger;
-use load::Load;
 
 /// One of them may be dead and the others go on.
 const VALIDATORS: usize = 4;

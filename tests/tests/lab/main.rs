@@ -4,6 +4,7 @@ mod applications;
 mod failures;
 mod faults;
 mod files;
+mod guide;
 mod images;
 mod itself;
 mod kill;

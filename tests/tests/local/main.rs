@@ -2,7 +2,6 @@
 
 mod audit;
 mod campaign;
-mod guide;
 mod loopback;
 mod membership;
 mod rebuild;

@@ -7,9 +7,10 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use godwit_tests::Node;
-use godwit_tests::genesis::Change;
 use serde_json::{Value, json};
+
+use crate::Node;
+use crate::genesis::Change;
 
 /// After a try that failed, since a site is dead or there is no quorum.
 const PAUSE: Duration = Duration::from_millis(50);
