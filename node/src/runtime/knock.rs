@@ -37,27 +37,32 @@ const LOOK: Duration = Duration::from_millis(1);
 /// do, or it goes on.
 pub(super) async fn wait(handle: &Handle, device: u32, addresses: [IpAddr; 2]) -> Result<(), Cause> {
     let failed = |error: rtnetlink::Error| Cause::Network(format!("routes for new connections: {error}"));
-    let mut all_rules = String::new();
+    let (mut all_rules, mut elements) = (String::new(), Vec::new());
     for address in addresses.into_iter().filter(|address| address.is_ipv4() || six::is_here()) {
-        let family = if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+        let (family, ip, kind) = match address {
+            IpAddr::V4(_) => (AddressFamily::Inet, "ip", "ipv4_addr"),
+            IpAddr::V6(_) => (AddressFamily::Inet6, "ip6", "ipv6_addr"),
+        };
         let all = everything(family, TABLE).priority(PASSING).output_interface(device);
         replace(handle, all).await.map_err(failed)?;
         by_mark(handle, family, TABLE, MARK).await.map_err(failed)?;
-        all_rules += &rules(address);
+        all_rules += &rules(ip, kind);
+        elements.push(format!("add element {ip} {BRIDGE} knock {{ {address} }}\n"));
     }
-    nft(&all_rules).await
+    // Apart: who replaces a rule is kept some 15 ms, until the kernel has freed the old one. No client is to wait for that.
+    nft(&all_rules).await?;
+    nft(&elements.concat()).await
 }
 
-fn rules(address: IpAddr) -> String {
-    let (ip, kind) = if address.is_ipv4() { ("ip", "ipv4_addr") } else { ("ip6", "ipv6_addr") };
+/// For one family of addresses, as nftables names it and their type.
+fn rules(ip: &str, kind: &str) -> String {
     format!(
         "table {ip} {BRIDGE} {{ set knock {{ type {kind}; flags timeout; timeout 2s; }};\n\
          chain knock {{ type filter hook prerouting priority dstnat + 11; }}; }}\n\
          flush chain {ip} {BRIDGE} knock\n\
          table {ip} {BRIDGE} {{ chain knock {{\n\
          iifname != {} {ip} daddr @knock tcp flags & (syn | ack) == syn meta mark set meta mark | {MARK}\n\
-         }}; }}\n\
-         add element {ip} {BRIDGE} knock {{ {address} }}\n",
+         }}; }}\n",
         hold::DEVICE
     )
 }
