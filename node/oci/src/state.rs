@@ -167,6 +167,16 @@ mod tests {
     }
 
     #[test]
+    fn a_record_without_three_streams_is_refused_by_name() {
+        let root = tempfile::tempdir().expect("a folder");
+        fs::create_dir(root.path().join("4711")).expect("a folder");
+        for record in [json!({}), json!([]), json!({ "external_descriptors": ["/dev/null"] })] {
+            fs::write(root.path().join("4711").join(RECORD), record.to_string()).expect("written");
+            assert!(matches!(stdio(root.path(), "4711"), Err(Error::Unknown(_, "external_descriptors"))), "{record}");
+        }
+    }
+
+    #[test]
     fn a_record_of_another_version_is_left_alone() {
         for field in ["init_process_pid", "init_process_start", "namespace_paths"] {
             let mut state = state();
