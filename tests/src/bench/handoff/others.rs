@@ -61,7 +61,7 @@ pub static METHODS: [Method; 5] = [
             cp -a /run/peer/. $(upper)/
             docker start --checkpoint cp peer",
         pid: "docker inspect -f '{{.State.Pid}}' peer",
-        clean: "docker rm -f peer",
+        clean: CLEAN_DOCKER,
         alone: false,
         large_pipes: false,
         quick: true,
@@ -110,7 +110,7 @@ pub static METHODS: [Method; 5] = [
             docker start --checkpoint cp peer
             wait",
         pid: "docker inspect -f '{{.State.Pid}}' peer",
-        clean: "docker rm -f peer",
+        clean: CLEAN_DOCKER,
         alone: false,
         large_pipes: true,
         quick: false,
@@ -152,6 +152,9 @@ pub static METHODS: [Method; 5] = [
         quick: true,
     },
 ];
+
+/// Containerd leaves a copy of each checkpoint that it has restored, and a site's `/tmp` is in its memory.
+const CLEAN_DOCKER: &str = "docker rm -f peer; rm -rf /tmp/ctrd-checkpoint*";
 
 /// Three times what the slowest takes for a gigabyte; what hangs takes its processes with it.
 const SCRIPT_MAX_S: &str = "120";
