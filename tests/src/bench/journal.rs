@@ -52,6 +52,8 @@ pub struct Run {
     pub dirty_mb_s: Option<f64>,
     /// Parts of the standstill as the mesh measured them.
     pub spans_ms: BTreeMap<String, u64>,
+    /// Parts of the total, by the step of the ledger that each ends with.
+    pub steps_ms: BTreeMap<String, u64>,
 }
 
 /// All lines so far, and the file that keeps them, if one was named.

@@ -7,7 +7,7 @@ use godwit_tests::Mesh;
 use godwit_tests::application::{Application, Load, Recipe, at_work};
 
 use super::cells::Cell;
-use super::godwit::{CALM, released, remove, total_ms};
+use super::godwit::{CALM, released, remove, steps_ms, total_ms};
 use crate::journal::Run;
 
 /// Deploys it and moves it `most` times. Nothing is handed on before its clients say that no request has failed.
@@ -41,6 +41,7 @@ pub fn measure(
             total_ms: total_ms(&timeline)?,
             bytes: timeline.bytes.context("no count of bytes")?,
             spans_ms,
+            steps_ms: steps_ms(&timeline)?,
             ..Run::default()
         });
     }

@@ -1,5 +1,6 @@
 //! Handoffs of the test workload back and forth between two sites.
 
+use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -20,6 +21,9 @@ pub const CALM: Duration = Duration::from_secs(1);
 /// Dense enough for a window of 100 ms, rare enough to leave the workload idle.
 const ASK_EVERY_MS: u64 = 2;
 const CONNECT_EVERY_MS: u64 = 10;
+
+/// What the ledger says of a handoff after its offer, in this order.
+pub const STEPS: [&str; 4] = ["award", "ready", "receipt", "done"];
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 
@@ -146,16 +150,25 @@ fn look_back(mesh: &Mesh, cell: &Cell, watched: Watched, timeline: &Timeline, of
         dip_after: dip.map(|dip| dip.after),
         dirty_mb_s: Some(watched.dirty_mb_s),
         spans_ms: timeline.downtime_ms.clone().unwrap_or_default(),
+        steps_ms: steps_ms(timeline)?,
     })
 }
 
 /// From the offer to `Done`.
 pub fn total_ms(timeline: &Timeline) -> Result<f64> {
-    let at = |name: &str| timeline.steps.iter().find(|step| step.name == name).map(|step| step.at_ms);
-    let (start, end) = at("offer").zip(at("done")).context("a timeline without offer or done")?;
     // Below 2^53.
     #[allow(clippy::cast_precision_loss)]
-    Ok(end.saturating_sub(start) as f64)
+    Ok(steps_ms(timeline)?.values().sum::<u64>() as f64)
+}
+
+/// How long after the one before it each of [`STEPS`] came.
+pub fn steps_ms(timeline: &Timeline) -> Result<BTreeMap<String, u64>> {
+    let at = |name: &str| {
+        let step = timeline.steps.iter().find(|step| step.name == name);
+        step.map(|step| step.at_ms).with_context(|| format!("a timeline without {name}"))
+    };
+    let pairs = std::iter::once("offer").chain(STEPS).zip(STEPS);
+    pairs.map(|(before, step)| Ok((step.to_owned(), at(step)?.saturating_sub(at(before)?)))).collect()
 }
 
 fn wall_clock_ns() -> Result<u64> {

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, bail};
 use godwit_tests::lab::Engine;
 
 use super::cells::{self, Cell, Conditions, Link, Subject};
+use super::godwit::STEPS;
 use crate::journal::{Journal, Run};
 use crate::report::Figures;
 
@@ -31,7 +32,8 @@ pub fn tables(journal: &Journal) -> String {
         let _ = writeln!(text, "{}", session.line());
     }
     godwit(&rows, &mut text);
-    spans(&rows, &mut text);
+    parts("of the downtime, ms", &SPANS, |run| &run.spans_ms, &rows, &mut text);
+    parts("of the total, ms, until", &STEPS, |run| &run.steps_ms, &rows, &mut text);
     others(&rows, &mut text);
     rest(&cells, journal, &mut text);
     text
@@ -98,19 +100,21 @@ fn label(conditions: &Conditions, runs: &[&Run]) -> String {
     label
 }
 
-fn spans(rows: &[(&Cell, Vec<&Run>)], text: &mut String) {
-    let measured = |run: &Run| !run.spans_ms.is_empty();
-    let rows: Vec<_> = rows.iter().filter(|(_, runs)| runs.iter().any(|run| measured(run))).collect();
-    if rows.is_empty() {
-        return;
-    }
-    let _ =
-        writeln!(text, "\n| of the downtime, ms | {} |\n| --- |{}", SPANS.join(" | "), " --- |".repeat(SPANS.len()));
-    for (cell, runs) in rows {
+/// What a time is made of, for the cells that say so.
+fn parts(
+    title: &str,
+    names: &[&str],
+    of: fn(&Run) -> &BTreeMap<String, u64>,
+    rows: &[(&Cell, Vec<&Run>)],
+    text: &mut String,
+) {
+    let mut head = format!("\n| {title} | {} |\n| --- |{}\n", names.join(" | "), " --- |".repeat(names.len()));
+    for (cell, runs) in rows.iter().filter(|(_, runs)| runs.iter().any(|run| !of(run).is_empty())) {
         // Below 2^53.
         #[allow(clippy::cast_precision_loss)]
-        let of = |span: &str| median(runs, |run| run.spans_ms.get(span).map(|ms| *ms as f64));
-        let _ = writeln!(text, "| {} | {} |", cell.name, SPANS.map(of).join(" | "));
+        let part = |name: &&str| median(runs, |run| of(run).get(*name).map(|ms| *ms as f64));
+        let medians: Vec<String> = names.iter().map(part).collect();
+        let _ = writeln!(text, "{}| {} | {} |", std::mem::take(&mut head), cell.name, medians.join(" | "));
     }
 }
 
@@ -226,6 +230,7 @@ mod tests {
             failed_requests: Some(1),
             dirty_mb_s: Some(96.0),
             spans_ms: [("freeze".to_owned(), 50)].into(),
+            steps_ms: [("ready".to_owned(), 2900), ("done".to_owned(), 100)].into(),
             ..Run::default()
         })
     }
@@ -245,6 +250,7 @@ mod tests {
         );
         assert!(text.contains("| 256 MB, writing 100 MB/s (it reached 96) | 2 (max 3) | 12 (max 13) |"), "{text}");
         assert!(text.contains("| base | 50 | – | – | – | – |"), "{text}");
+        assert!(text.contains("| base | – | 2900 | – | 100 |"), "{text}");
     }
 
     #[test]
