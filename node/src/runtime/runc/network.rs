@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use godwit_protocol::{Address, ContainerId};
+use nix::errno::Errno;
+use nix::net::if_::if_nametoindex;
 use tokio::process::Command;
 
 use crate::runtime::network::{self, BRIDGE, Range};
@@ -65,9 +67,11 @@ pub async fn plug(
 /// while.
 pub async fn unplug(container: ContainerId) -> Result<(), Cause> {
     let cable = cable(container);
-    if interface(&cable).exists()
+    // A cable that goes with its network loses its name a moment before its folder in /sys.
+    let is_there = || if_nametoindex(cable.as_str()) != Err(Errno::ENODEV);
+    if is_there()
         && let Err(cause) = run("ip", &format!("link del {cable}")).await
-        && interface(&cable).exists()
+        && is_there()
     {
         return Err(cause);
     }
@@ -128,15 +132,33 @@ mod tests {
     use super::*;
     use crate::runtime::Protocol;
 
-    /// As root: in a network namespace of its own.
+    /// Gives this thread a network of its own, and a file system of this kind as `/sys`. It takes root.
+    fn apart(sys: &str) {
+        unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS).expect("root may make namespaces");
+        let (nothing, own) = (None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE);
+        mount(nothing, "/", nothing, own, nothing).expect("root may mount");
+        mount(nothing, "/sys", Some(sys), MsFlags::empty(), nothing).expect("root may mount");
+    }
+
+    #[test]
+    fn a_cable_that_the_kernel_is_removing_counts_as_unplugged() {
+        std::thread::spawn(|| {
+            // That moment, made to last.
+            apart("tmpfs");
+            let container = ContainerId([0xab; 16]);
+            std::fs::create_dir_all(interface(&cable(container))).unwrap();
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            runtime.block_on(unplug(container)).unwrap();
+        })
+        .join()
+        .expect("as promised");
+    }
+
     #[test]
     fn a_container_is_plugged_in_and_out_with_its_ports() {
         std::thread::spawn(|| {
-            unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS).expect("root may make namespaces");
             // What lies below /sys is of the network in which that was mounted.
-            let (nothing, own) = (None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE);
-            mount(nothing, "/", nothing, own, nothing).expect("root may mount");
-            mount(nothing, "/sys", Some("sysfs"), MsFlags::empty(), nothing).expect("root may mount");
+            apart("sysfs");
             let mut inside = std::process::Command::new("unshare").args(["--net", "sleep", "100"]).spawn().unwrap();
             let pid = inside.id();
             let range = Range::of(&MeshId([7; 32]), [10, 50, 0, 0].into(), 16);
