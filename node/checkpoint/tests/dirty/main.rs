@@ -191,6 +191,10 @@ fn a_system_call_in_progress_goes_on() {
         for _ in 0..times {
             drop(by(Method::WriteProtect, &process));
         }
+        if call != "spin" {
+            // A call's own mask of signals is in force again only when the thread is back in it.
+            process.wait_until_at_rest();
+        }
         assert_eq!(process.status_of_interest(), before, "{call}");
         // It says itself whether the call returned what it should, and not before its time.
         assert_eq!(process.finish(), "as expected", "{call}");

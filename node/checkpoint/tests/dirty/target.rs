@@ -64,8 +64,14 @@ impl Process {
 
     /// Until the main thread is where its scenario wants it, asleep unless it spins.
     pub fn wait_until_inside(&mut self) {
-        let what = self.line();
-        while what != "spins" && self.status("State:") != "S (sleeping)" {
+        if self.line() != "spins" {
+            self.wait_until_at_rest();
+        }
+    }
+
+    /// Until the main thread sleeps, or has ended.
+    pub fn wait_until_at_rest(&self) {
+        while !self.status("State:").starts_with(['S', 'Z']) {
             sleep(Duration::from_millis(1));
         }
     }
