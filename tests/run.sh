@@ -28,7 +28,8 @@ tests() {
   local log=${CARGO_TARGET_DIR:-target}/tests.log
   if cargo nextest run --workspace "$@" 2>&1 | tee "$log"; then return; fi
   step "what failed; the whole log is $log"
-  grep -E '^ +(TRY [0-9]+ FAIL|FAIL|TIMEOUT|Error: |thread .* panicked)|FAILED: ' "$log" | cut -c1-600 | awk '!seen[$0]++'
+  awk '/^ +(Caused by:|thread .* panicked)/ { more = 5 }
+    more-- > 0 || /^ +(TRY [0-9]+ FAIL|FAIL|TIMEOUT|Error: )|FAILED: / { if (!seen[$0]++) print substr($0, 1, 600) }' "$log"
   return 1
 }
 # Errors say in words where they come from.
