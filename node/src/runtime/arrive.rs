@@ -133,6 +133,11 @@ impl Arrival {
         self.place.root().join(godwit_oci::LOCK)
     }
 
+    /// Whether its engine may have been told its output, and it has not run: it is ready for its images, or restored.
+    pub fn is_ready_or_held(&self) -> bool {
+        matches!(&*self.link(), Some((_, Said::Ready { .. } | Said::Held { .. })))
+    }
+
     /// A process in the prepared container; none once it is restored.
     pub fn holder(&self) -> Option<u32> {
         match &*self.link() {

@@ -50,6 +50,10 @@ const TURNS_MAX: u32 = 500;
 /// What was said to an engine whose container could not be restored.
 const AGAIN: &str = "again";
 
+/// There from when an engine is told the rest of a log until it has written that down. One that loses all of it has a log that
+/// ends where it did before.
+const DUE: &str = "due";
+
 /// An engine takes 16 MB in half a second. On a slow link they take longer; a container that waits for its images is given up
 /// after ten minutes.
 const SETTLING: Duration = Duration::from_secs(300);
@@ -280,7 +284,7 @@ pub fn is_begun(place: &Path) -> bool {
 /// # Errors
 /// [`Cause::Io`].
 pub fn is_settled(log: &Path, place: &Path) -> Result<bool, Cause> {
-    Said::read(place).is_all_of(log)
+    Ok(!place.join(DUE).exists() && Said::read(place).is_all_of(log)?)
 }
 
 /// An engine that is about to start a container anew has no log of it: what it had written down is kept, for [`Replay::new`].
@@ -360,6 +364,7 @@ impl Replay {
         self.output.turns = 0;
         let open = || File::open(from).map(|file| BufReader::new(file).split(b'\n'));
         let mut say = || {
+            File::create(self.place.join(DUE))?;
             let mut lines = open()?;
             if !self.last.is_empty() {
                 let said = open()?.enumerate().filter(|(_, line)| line.as_ref().is_ok_and(|line| *line == self.last));
@@ -394,10 +399,10 @@ impl Replay {
         self.output.finish()?;
         self.output.written()?;
         Said { told: self.last.clone(), written: self.output.last.clone() }.write(&self.place)?;
-        match fs::remove_file(self.place.join(AGAIN)) {
+        [AGAIN, DUE].into_iter().try_for_each(|note| match fs::remove_file(self.place.join(note)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
-        }
+        })
     }
 
     /// Some lines from the source: how many bytes that were.
@@ -765,6 +770,18 @@ mod tests {
         sites.begin_again();
         sites.stand(sites.follow(), sites.replay());
         sites.check(20);
+    }
+
+    #[test]
+    fn a_log_is_not_settled_if_its_engine_lost_all_that_a_life_told_it_last() {
+        let mut sites = Sites::new();
+        sites.write(0..10);
+        sites.stand(sites.follow(), sites.replay());
+        sites.write(10..20);
+        keep(sites.follow(), &sites.path("kept")).unwrap();
+        sites.full.store(true, Relaxed);
+        sites.replay().rest(&sites.path("kept")).unwrap();
+        assert!(!is_settled(&sites.path(ENGINE), sites.folder.path()).unwrap());
     }
 
     #[test]

@@ -280,7 +280,7 @@ impl<E: Engine> Containers<E> {
         let (arrival, awaited) = on_thread(move || {
             let arrival = Arrival::open(at.clone())?;
             let mut awaited = arrival.is_awaited();
-            if awaited && arrival.holder().is_some() && !replay::is_settled(&log, at.root())? {
+            if arrival.is_ready_or_held() && !replay::is_settled(&log, at.root())? {
                 // What that life told the engine last is lost, or has still to come.
                 arrival.give_up();
                 awaited = false;
@@ -640,7 +640,7 @@ mod tests {
     use std::process::Command;
     use std::thread;
 
-    use godwit_oci::link::{Link, Said};
+    use godwit_oci::link::{Link, Order, Said};
     use godwit_oci::{LOCK, SOCKET};
     use tokio::sync::oneshot;
 
@@ -695,6 +695,27 @@ mod tests {
         assert!(timeout(SOON, enters).await.is_err());
         runtime.join().unwrap();
         assert!(Container::entering(&place).unwrap().is_some());
+    }
+
+    #[tokio::test]
+    async fn a_container_that_an_earlier_life_has_restored_is_kept_only_if_its_log_is_settled() {
+        for (logged, is_kept) in [("", true), ("t stdout F nobody has seen this written\n", false)] {
+            let dir = tempfile::tempdir().unwrap();
+            let containers = containers(dir.path(), State::Prepared);
+            let container = spec().deploy.container;
+            let place = containers.place(container);
+            place.make().unwrap();
+            containers.engine.found.enters(&place).unwrap();
+            fs::write(&containers.engine.found.log, logged).unwrap();
+            let runtime = thread::spawn(move || {
+                let mut site = Link::call(&place.root().join(SOCKET), None).unwrap();
+                site.say(&Said::Held { pid: 1 }).unwrap();
+                site.hear::<Order>(None).ok()
+            });
+            assert_eq!(containers.entrance(container).await.unwrap().is_some(), is_kept, "{logged:?}");
+            drop(containers);
+            assert_eq!(runtime.join().unwrap(), (!is_kept).then_some(Order::Cancel));
+        }
     }
 
     /// Written by one version, and read by the next when a site is upgraded meanwhile.
