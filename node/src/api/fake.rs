@@ -18,9 +18,9 @@ use tokio::sync::mpsc;
 use super::fault::{Fault, Kind};
 use super::site::{Ask, Notice, SiteEnd, SiteHandle, channel};
 use super::view::{
-    BidView, BlockView, CapacityView, ContainerState, ContainerView, DeclineView, HealthView, ImageView, LogLine,
-    MembersView, OfferState, OfferView, Problem, RecordView, RouteView, ShareView, SiteView, StatusView, StepView,
-    Stream, TimelineView, UsageView,
+    BidView, BlockView, CapacityView, ContainerState, ContainerView, DeclineView, HealthView, ImageView, LogItem,
+    LogLine, MembersView, OfferState, OfferView, Problem, RecordView, RouteView, ShareView, SiteView, StatusView,
+    StepView, Stream, TimelineView, UsageView,
 };
 
 /// Three blocks, like the status says.
@@ -63,10 +63,14 @@ async fn answer(SiteEnd { mut asks, notices }: SiteEnd) {
             Ask::Remove { container, force, reply } => {
                 reply.send(if force { Ok(()) } else { Err(Fault::new(Kind::Conflict, format!("{container} runs"))) });
             }
-            Ask::Logs { tail, reply, .. } => {
+            Ask::Logs { tail, follow, reply, .. } => {
                 let (lines, read) = mpsc::channel(8);
                 for line in log_lines().into_iter().rev().take(tail.map_or(8, |tail| tail as usize)).rev() {
-                    drop(lines.try_send(line));
+                    drop(lines.try_send(LogItem::Line(line)));
+                }
+                // Who waits for more sees the engine die.
+                if follow {
+                    drop(lines.try_send(LogItem::Cut(Fault::new(Kind::Failed, "the engine is gone"))));
                 }
                 reply.send(Ok(read));
             }

@@ -26,7 +26,7 @@ use super::fault::{Fault, Kind};
 use super::find::{Candidate, SHOWN, one};
 use super::site::{Ask, Notice, SiteHandle};
 use super::view::{
-    Appended, BlockView, ContainerView, Deploy, Drain, Draining, HealthView, ImageView, LoadImage, LogLine,
+    Appended, BlockView, ContainerView, Deploy, Drain, Draining, HealthView, ImageView, LoadImage, LogItem,
     MembersView, Migrate, OfferView, Offered, SiteView, StatusView, TimelineView,
 };
 use super::{raw, stream};
@@ -58,7 +58,7 @@ pub struct Api {
 #[derive(OpenApi)]
 #[openapi(
     info(title = "Godwit", description = "The local API of a Godwit site.", license(name = "Apache-2.0")),
-    components(schemas(Fault, Notice, LogLine))
+    components(schemas(Fault, Notice, LogItem))
 )]
 struct Document;
 
@@ -308,7 +308,7 @@ struct LogParams {
 
 /// The output of a container of this site, one JSON object a line.
 #[utoipa::path(get, path = "/v1/containers/{container}/logs", params(("container" = String, Path), LogParams),
-    responses((status = OK, body = LogLine, content_type = "application/x-ndjson"), (status = "default", body = Fault)))]
+    responses((status = OK, body = LogItem, content_type = "application/x-ndjson"), (status = "default", body = Fault)))]
 async fn logs(
     State(api): State<Api>,
     Named(name): Named,

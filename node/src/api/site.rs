@@ -15,7 +15,7 @@ use utoipa::ToSchema;
 
 use super::fault::{Fault, Kind};
 use super::view::{
-    BlockView, ContainerView, Deploy, HealthView, ImageView, LoadImage, LogLine, MembersView, OfferView, SiteView,
+    BlockView, ContainerView, Deploy, HealthView, ImageView, LoadImage, LogItem, MembersView, OfferView, SiteView,
     StatusView, StepView, TimelineView,
 };
 
@@ -76,7 +76,7 @@ pub enum Ask {
         /// Go on with what it writes from now on, until the receiver is dropped.
         follow: bool,
         /// A channel of at most [`LOG_LINES_MAX`] lines.
-        reply: Reply<mpsc::Receiver<LogLine>>,
+        reply: Reply<mpsc::Receiver<LogItem>>,
     },
     /// Offer a container of this site to the others.
     Migrate {

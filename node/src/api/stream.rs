@@ -1,6 +1,7 @@
 //! What the API streams: notices as server-sent events, log lines as JSON lines.
 
 use std::convert::Infallible;
+use std::future::ready;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -13,8 +14,9 @@ use tokio_stream::wrappers::errors::BroadcastStreamRecvError;
 use tokio_stream::wrappers::{BroadcastStream, ReceiverStream};
 use tokio_util::sync::CancellationToken;
 
+use super::fault::{Fault, Kind};
 use super::site::Notice;
-use super::view::LogLine;
+use super::view::LogItem;
 
 /// A comment this often keeps proxies from closing an idle stream, and finds readers that went away.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
@@ -36,14 +38,16 @@ fn event(notice: Notice) -> Result<Event, axum::Error> {
 }
 
 /// Log lines, one JSON object a line, until the container's output ends, the reader goes or the site stops.
-pub fn log_lines(lines: mpsc::Receiver<LogLine>, stopping: CancellationToken) -> Response {
-    let bytes = json_lines(ReceiverStream::new(lines)).take_until(stopping.cancelled_owned());
-    ([(CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(bytes)).into_response()
+pub fn log_lines(lines: mpsc::Receiver<LogItem>, stopping: CancellationToken) -> Response {
+    let lines = ReceiverStream::new(lines).take_until(stopping.clone().cancelled_owned());
+    let cut = LogItem::Cut(Fault::new(Kind::Unavailable, "the site is stopping: the log may go on"));
+    let cut = stream::iter([cut]).filter(move |_| ready(stopping.is_cancelled()));
+    ([(CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(json_lines(lines.chain(cut)))).into_response()
 }
 
-fn json_lines(lines: impl Stream<Item = LogLine>) -> impl Stream<Item = Result<String, Infallible>> {
+fn json_lines(lines: impl Stream<Item = LogItem>) -> impl Stream<Item = Result<String, Infallible>> {
     lines.map(|line| {
-        // Two strings always serialize.
+        // Strings always serialize.
         let mut json = serde_json::to_string(&line).unwrap_or_default();
         json.push('\n');
         Ok(json)

@@ -366,6 +366,15 @@ async fn log_lines_are_json_lines() {
 }
 
 #[tokio::test]
+async fn a_log_that_ends_with_its_site_says_so() {
+    let ((_lines, read), stopping) = (mpsc::channel(1), CancellationToken::new());
+    let body = super::stream::log_lines(read, stopping.clone()).into_body();
+    stopping.cancel();
+    let last: Fault = serde_json::from_slice(&axum::body::to_bytes(body, usize::MAX).await.unwrap()).unwrap();
+    assert_eq!(last.kind, Kind::Unavailable);
+}
+
+#[tokio::test]
 async fn raw_blocks_come_as_they_are_stored_until_there_are_none() {
     let served = serve(fake::site()).await;
     let body = served.get("/v1/blocks/raw?from=2").await.bytes().await.unwrap();

@@ -17,6 +17,8 @@ use godwit_protocol::{
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::fault::Fault;
+
 /// The site at a glance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StatusView {
@@ -476,6 +478,16 @@ pub struct StepView {
     /// Since the step before.
     #[schema(value_type = u64)]
     pub since_previous_ms: Millis,
+}
+
+/// One of the objects that a log is sent as.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(untagged)]
+pub enum LogItem {
+    /// The next line.
+    Line(LogLine),
+    /// The last object of a log that could not be sent to its end.
+    Cut(Fault),
 }
 
 /// A line that a container wrote.

@@ -9,12 +9,12 @@ use godwit_protocol::container::Kind;
 use reqwest::Method;
 
 use super::args::DeployArgs;
-use super::client::ApiClient;
+use super::client::{ApiClient, ApiError};
 use super::failure::Failure;
 use super::out::{Out, measure_bytes};
 use super::table::{bytes, cores, or_dash, short, span, table};
 use crate::api::site::Notice;
-use crate::api::view::{ContainerState, ContainerView, Deploy, ImageView, LoadImage, LogLine, SiteView, Stream};
+use crate::api::view::{ContainerState, ContainerView, Deploy, ImageView, LoadImage, LogItem, SiteView, Stream};
 
 /// `godwit load`.
 pub async fn load(api: &ApiClient, archive: &Path, name: Option<&str>, out: Out) -> Result<(), Failure> {
@@ -204,9 +204,12 @@ fn done(out: Out, container: &str, what: &str) -> Result<(), Failure> {
 pub async fn logs(api: &ApiClient, container: &str, tail: Option<u32>, follow: bool, out: Out) -> Result<(), Failure> {
     let mut query = vec![("follow", follow.to_string())];
     query.extend(tail.map(|tail| ("tail", tail.to_string())));
-    let mut lines = api.json_lines::<LogLine>(&["v1", "containers", container, "logs"], &query, "log lines").await?;
+    let mut lines = api.json_lines::<LogItem>(&["v1", "containers", container, "logs"], &query, "log lines").await?;
     while let Some(line) = lines.next().await {
-        let line = line?;
+        let line = match line? {
+            LogItem::Line(line) => line,
+            LogItem::Cut(fault) => return Err(ApiError::Refused(fault).into()),
+        };
         match line.stream {
             _ if out.json => out.json_line(&line)?,
             Stream::Stdout => out.text(&format!("{}\n", line.line))?,

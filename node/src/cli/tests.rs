@@ -306,6 +306,12 @@ async fn a_refusal_comes_with_its_remedy_and_a_handoff_that_fails_is_a_failure()
     assert!(stayed.text(false).contains("`memory_threshold`"), "as a site said: {}", stayed.text(false));
 }
 
+#[tokio::test]
+async fn a_log_that_was_cut_short_is_a_failure() {
+    let cut = typed(&answering().await, "logs cam --follow").await.unwrap_err();
+    assert_eq!(cut.text(true), r#"{"error":"the engine is gone","remedy":null}"#);
+}
+
 #[test]
 fn what_would_let_a_container_go_is_told_unless_it_went_later() {
     let offer = |name: &str, n: u8, state, declines: &[Reason]| {

@@ -28,8 +28,8 @@ use super::{DRAINED, address, history};
 use crate::api::fault::{Fault, Kind};
 use crate::api::site::{Ask, LOG_LINES_MAX, Reply};
 use crate::api::view::{
-    BlockView, CapacityView, ContainerState, ContainerView, Deploy, ImageView, LoadImage, LogLine, MembersView,
-    RecordView, ShareView, SiteView, StatusView, Stream, Transport, UsageView,
+    BlockView, CapacityView, ContainerState, ContainerView, Deploy, ImageView, LoadImage, LogItem, LogLine,
+    MembersView, RecordView, ShareView, SiteView, StatusView, Stream, Transport, UsageView,
 };
 use crate::runtime::{self, Cause, LogStream, Runtime, State};
 
@@ -383,7 +383,7 @@ impl Host {
         });
     }
 
-    fn logs(&self, container: ContainerId, tail: Option<u32>, follow: bool, reply: Reply<mpsc::Receiver<LogLine>>) {
+    fn logs(&self, container: ContainerId, tail: Option<u32>, follow: bool, reply: Reply<mpsc::Receiver<LogItem>>) {
         if !self.owns(&container) {
             return reply.send(Err(self.elsewhere(&container)));
         }
@@ -573,31 +573,38 @@ pub(super) async fn in_time<T: Send + 'static>(question: impl Future<Output = T>
 /// Passes on what a container writes, until its reader has gone: it may write nothing for days.
 ///
 /// Engines keep a line in parts if it is long, or was begun at another site.
-async fn pass_on(mut output: LogStream, lines: mpsc::Sender<LogLine>) {
+async fn pass_on(mut output: LogStream, lines: mpsc::Sender<LogItem>) {
     /// Bytes after which a line is passed on though it has not ended.
     const LINE_MAX: usize = 64 << 10;
     let send = async |stream, bytes: Vec<u8>| {
         let line = String::from_utf8_lossy(&bytes).trim_end_matches(['\n', '\r']).to_owned();
         // That its reader has gone is seen below.
-        let _ = lines.send(LogLine { stream, line }).await;
+        let _ = lines.send(LogItem::Line(LogLine { stream, line })).await;
     };
     let mut begun = [Stream::Stdout, Stream::Stderr].map(|stream| (stream, Vec::new()));
-    loop {
+    let failure = loop {
         let part = tokio::select! {
             () = lines.closed() => return,
             part = output.next() => part,
         };
-        let Some(Ok(part)) = part else { break };
+        let part = match part {
+            Some(Ok(part)) => part,
+            Some(Err(error)) => break Some(error),
+            None => break None,
+        };
         let (stream, line) = &mut begun[usize::from(part.stderr)];
         line.extend(part.bytes);
         if line.ends_with(b"\n") || line.len() >= LINE_MAX {
             send(*stream, std::mem::take(line)).await;
         }
-    }
+    };
     for (stream, line) in begun {
         if !line.is_empty() {
             send(stream, line).await;
         }
+    }
+    if let Some(error) = failure {
+        let _ = lines.send(LogItem::Cut(engine(error))).await;
     }
 }
 
@@ -805,6 +812,16 @@ mod tests {
         ] {
             assert_eq!((seen.state(false), seen.state(true)), (at_rest, offered), "{seen:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_log_that_its_engine_breaks_off_does_not_look_whole() {
+        let begun = runtime::LogLine { stderr: false, bytes: b"half".to_vec() };
+        let error = runtime::Error { operation: "read the logs of", container: None, cause: Cause::Absent };
+        let (lines, mut reader) = mpsc::channel(2);
+        pass_on(futures::stream::iter([Ok(begun), Err(error)]).boxed(), lines).await;
+        assert_eq!(reader.recv().await, Some(LogItem::Line(LogLine { stream: Stream::Stdout, line: "half".into() })));
+        assert!(matches!(reader.recv().await, Some(LogItem::Cut(_))));
     }
 
     #[tokio::test]
