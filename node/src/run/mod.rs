@@ -38,6 +38,9 @@ use anyhow::Context;
 use godwit_ledger::replica::BadWal;
 use godwit_ledger::store::StoreError;
 use godwit_ledger::wal::WalError;
+use nix::sys::wait::waitpid;
+use nix::unistd::Pid;
+use procfs::process::Process;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::info;
 
@@ -65,6 +68,7 @@ const TICK: Duration = Duration::from_millis(200);
 /// # Errors
 /// Whatever keeps it from starting, and whatever it must not go on after: a journal or ledger that cannot be written.
 pub async fn run(config: Config) -> anyhow::Result<()> {
+    reap_inherited();
     let (mut host, mut sources) = start::start(config).await?;
     let mut interrupted = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
     let mut terminated = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
@@ -107,11 +111,22 @@ pub fn is_loss(error: &anyhow::Error) -> bool {
     })
 }
 
-/// Becomes a new process of the same program, with the same process id: nothing is left over of the life before, which had
-/// the old key, or missed what led to a state that was fetched, or waits by a clock that was set back, or believes what
-/// others said before it was cut off.
+/// Becomes a new process of the same program, with the same process id: only its children are left over of the life before,
+/// which had the old key, or missed what led to a state that was fetched, or waits by a clock that was set back, or believes
+/// what others said before it was cut off.
 fn start_anew() -> anyhow::Result<()> {
     use std::os::unix::process::CommandExt;
     let failed = std::process::Command::new("/proc/self/exe").args(std::env::args_os().skip(1)).exec();
     Err(failed).context("start anew; start this site again")
+}
+
+/// Waits for the children that this process had before it [started anew](start_anew), which would stay zombies: a call of
+/// `iptables` that was under way, the holder of a frozen container. Before this life has any of its own.
+fn reap_inherited() {
+    let children = Process::myself().and_then(|process| process.task_main_thread()?.children());
+    // A kernel that does not list them has no CRIU either.
+    for child in children.unwrap_or_default() {
+        let reap = move || waitpid(Pid::from_raw(child.cast_signed()), None);
+        drop(std::thread::Builder::new().name("inherited".into()).spawn(reap));
+    }
 }

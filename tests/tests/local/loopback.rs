@@ -46,6 +46,22 @@ fn three_of_four_validators_go_on_and_the_fourth_catches_up_when_it_returns() ->
     Ok(())
 }
 
+/// As when it starts anew, in the same process, while a program runs that it has called.
+#[test]
+fn a_site_leaves_no_zombie_of_a_child_that_its_process_had_before() -> Result<()> {
+    let folder = artifacts::scratch("inherited")?;
+    let (mut node, noted) = (Node::here("n1", &folder)?, folder.join("child"));
+    let script = r#"sleep 600 </dev/null & echo $! >"$0"; exec "$@""#;
+    node.wrapper = ["sh", "-c", script, &noted.display().to_string()].map(str::to_owned).to_vec();
+    let mesh = Mesh::found(vec![node], &Settings::for_tests())?;
+    let child = Pid::from_raw(std::fs::read_to_string(&noted)?.trim().parse()?);
+    kill(child, Signal::SIGKILL)?;
+    mesh.until("the child is gone", LONG, |_| {
+        ensure!(kill(child, None).is_err(), "nobody has waited for it");
+        Ok(())
+    })
+}
+
 #[test]
 fn two_of_four_validators_decide_nothing_until_a_third_returns() -> Result<()> {
     let folder = artifacts::scratch("no-quorum")?;
