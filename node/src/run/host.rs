@@ -426,6 +426,7 @@ impl Host {
                     let state = self.ledger.state();
                     let known = state.container(&task.container);
                     let mut known = known.map_or_else(Known::gone, |known| Known::of(known, &self.me));
+                    known.source = state.offer(&task.offer).map(|auction| auction.source);
                     if let Action::Prepare { source } = task.action {
                         known.members = images::members_with(known.image, source, state, &self.net);
                     }

@@ -79,6 +79,8 @@ pub struct Known {
     pub profile: Profile,
     /// Members that may have the image too, the likeliest first; for a task that may need it.
     pub members: Vec<SiteId>,
+    /// Who offers it, in the handoff that a task is of, for as long as that is open.
+    pub source: Option<SiteId>,
     /// It is another site's, or nobody's any more: what runs of it here must not.
     pub elsewhere: bool,
 }
@@ -98,7 +100,7 @@ impl Known {
             max_dependency_ms: Millis(0),
         };
         let (image, address) = (ImageId([0; 32]), Address([0; 4].into()));
-        Self { image, address, profile, members: Vec::new(), elsewhere: true }
+        Self { image, address, profile, members: Vec::new(), source: None, elsewhere: true }
     }
 
     /// Of a container of the mesh, at the site `me`.
@@ -110,6 +112,7 @@ impl Known {
             address: register.address,
             profile: register.profile,
             members: Vec::new(),
+            source: None,
             elsewhere: container.owner != *me,
         }
     }
@@ -322,6 +325,12 @@ impl From<Failure> for Reason {
 impl Context {
     async fn perform(&self, task: &Task, known: Known) -> Outcome {
         let (offer, container) = (task.offer, task.container);
+        // CRIU touches pages, and the way to them that the fetch has opened is gone after a restart. It may do without.
+        if let (Action::Restore | Action::Resume, Some(source)) = (task.action, known.source)
+            && let Err(failure) = self.bridge(offer, source)
+        {
+            warn!(offer = %offer.short(), failure = chain(&failure), "no page can be asked for");
+        }
         let result = match task.action {
             Action::Serve { target } => self.serve(offer, container, known.profile.mode, target).await,
             Action::Prepare { source } => self.prepare(offer, container, known, source).await,
@@ -862,6 +871,22 @@ mod tests {
         assert_eq!(soon(coming.read_u8()).await.unwrap(), b'x');
         tasks.clean(CONTAINER, OFFER);
         assert_eq!(soon(coming.read(&mut [0])).await.unwrap_or(0), 0);
+    }
+
+    #[tokio::test]
+    async fn a_restore_after_a_restart_can_ask_for_pages() {
+        for action in [Action::Restore, Action::Resume] {
+            let (root, site) = (tempfile::tempdir().unwrap(), Site::hidden(1));
+            let (mut tasks, _asked, _files) = tasks_of(&site, root.path());
+            let known = Known { source: Some(SiteId([4; 32])), elsewhere: false, ..Known::gone() };
+            tasks.start(Task { offer: OFFER, container: CONTAINER, action }, known);
+            soon(async {
+                while UnixStream::connect(tasks.context.socket(OFFER)).is_err() {
+                    tokio::task::yield_now().await;
+                }
+            })
+            .await;
+        }
     }
 
     #[test]
