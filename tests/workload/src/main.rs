@@ -56,7 +56,7 @@ fn run() -> anyhow::Result<ExitCode> {
     match arguments::parse(std::env::args().skip(1)).context(arguments::USAGE)? {
         Command::Serve(options) => serve(&options),
         Command::Probe { address, length, json } => {
-            let seen = probe::run(address, length, &*stop_by_signal()?)?;
+            let seen = probe::run(address, length, &*stop_by_signal()?, probe::ANSWER_MAX)?;
             println!("{}", if json { seen.json() } else { seen.text() });
             Ok(if seen.is_well() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
         }

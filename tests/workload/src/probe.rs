@@ -13,6 +13,8 @@ const CONNECT_MAX: Duration = Duration::from_secs(5);
 /// How often the probe looks up from reading: bounds neither what it measures nor how exactly.
 const LOOK_UP: Duration = Duration::from_millis(20);
 const PING_EVERY: Duration = Duration::from_millis(50);
+/// For the answer to the last ping. After a standstill TCP may wait as long again before it sends.
+pub const ANSWER_MAX: Duration = Duration::from_secs(90);
 /// A server line is a few dozen bytes.
 const LINE_MAX: usize = 512;
 
@@ -39,11 +41,17 @@ pub struct Observation {
     silent_ns: u64,
 }
 
-/// Keeps one connection to `address` for `length`, or until `stop`, or until it breaks.
+/// Keeps one connection to `address` for `length`, or until `stop`, or until it breaks. One that does not answer a last ping within
+/// `patience` is broken, too.
 ///
 /// # Errors
 /// When the connection cannot be made; one that breaks later is a result.
-pub fn run(address: SocketAddr, length: Option<Duration>, stop: &AtomicBool) -> anyhow::Result<Observation> {
+pub fn run(
+    address: SocketAddr,
+    length: Option<Duration>,
+    stop: &AtomicBool,
+    patience: Duration,
+) -> anyhow::Result<Observation> {
     let mut stream =
         TcpStream::connect_timeout(&address, CONNECT_MAX).with_context(|| format!("connect to {address}"))?;
     stream.set_nodelay(true).context("TCP_NODELAY")?;
@@ -56,11 +64,18 @@ pub fn run(address: SocketAddr, length: Option<Duration>, stop: &AtomicBool) -> 
     let mut seen = Observation::default();
     let mut received = Vec::new();
     let mut next_ping = start;
-    while !stop.load(Relaxed) && length.is_none_or(|length| start.elapsed() < length) && seen.is_well() {
-        if Instant::now() >= next_ping {
-            next_ping = Instant::now() + PING_EVERY;
-            let ping = seen.ping(now_ns());
-            seen.broken = stream.write_all(ping.as_bytes()).err().map(|error| format!("send: {error}"));
+    let mut last_ping: Option<Instant> = None;
+    while seen.is_well() {
+        let is_over = stop.load(Relaxed) || length.is_some_and(|length| start.elapsed() >= length);
+        match last_ping {
+            None if is_over || Instant::now() >= next_ping => {
+                (next_ping, last_ping) = (Instant::now() + PING_EVERY, is_over.then(Instant::now));
+                let ping = seen.ping(now_ns());
+                seen.broken = stream.write_all(ping.as_bytes()).err().map(|error| format!("send: {error}"));
+            }
+            Some(_) if seen.unanswered.is_empty() => break,
+            Some(sent) if sent.elapsed() > patience => seen.broken = Some("it has fallen silent".into()),
+            _ => {}
         }
         let mut buffer = [0; 4096];
         match stream.read(&mut buffer) {
@@ -211,6 +226,13 @@ mod tests {
             (seen.arrivals.max_gap_ms(), seen.silent_ns, seen.max_round_trip_ns),
             ("5000.000".into(), 5000 * MS, 5011 * MS)
         );
+    }
+
+    #[test]
+    fn a_connection_that_is_open_and_does_not_answer_at_the_end_is_broken() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let seen = run(silent.local_addr().unwrap(), None, &AtomicBool::new(true), LOOK_UP).unwrap();
+        assert_eq!(seen.broken.as_deref(), Some("it has fallen silent"));
     }
 
     #[test]
