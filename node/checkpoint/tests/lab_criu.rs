@@ -46,6 +46,8 @@ const TESTS: &[(&str, fn())] = &[
     ("a_committed_dump_goes_on_where_it_stood_when_it_is_restored", a_committed_dump_goes_on_where_it_stood),
     ("what_is_sent_while_the_network_is_down_arrives_at_the_copy", what_is_sent_while_the_network_is_down_arrives),
     ("a_copy_is_heard_after_what_its_source_sent_while_it_stood", a_copy_is_heard_after_its_source),
+    ("a_source_is_heard_after_what_its_copy_sent_while_it_stood", || a_source_is_heard_after_its_copy(false)),
+    ("a_source_whose_holder_was_killed_is_heard_after_its_copy", || a_source_is_heard_after_its_copy(true)),
     ("a_cancelled_restore_leaves_nothing_and_can_be_repeated", a_cancelled_restore_leaves_nothing),
     ("a_restore_at_its_deadline_leaves_nothing", a_restore_at_its_deadline_leaves_nothing),
     ("a_restore_whose_criu_is_killed_ends_at_once", a_restore_whose_criu_is_killed_ends_at_once),
@@ -442,6 +444,27 @@ fn a_copy_is_heard_after_its_source() {
     // It counts on, and round.
     assert!(clock.wrapping_sub(source) < 1 << 31, "{clock} is before {source}");
     copy.release(soon()).unwrap();
+    assert_eq!(container.report(), Report { served: 2, wrong: 0 });
+}
+
+/// So does the kernel of a copy that is restored and never runs, whose clock is ahead.
+fn a_source_is_heard_after_its_copy(holder_dies: bool) {
+    let mut container = Container::start(1);
+    let mut holder = start_holder();
+    hold(&mut holder, &container.dump(false));
+    let copy = criu().worker(inherit("other")).unwrap().restore(&restore(false), soon()).unwrap();
+    let said = clock_of_connection(copy.tree().pids().next().unwrap());
+    copy.cancel(soon()).unwrap();
+    if holder_dies {
+        kill_the("program holder");
+        until("CRIU is gone", || find("criu").is_empty().then_some(()));
+        assert!(stands());
+        Tree::of(container.pid).unwrap().recover().unwrap();
+    } else {
+        holder.abort(soon()).unwrap();
+    }
+    let clock = clock_of_connection(container.pid);
+    assert!(clock.wrapping_sub(said) < 1 << 31, "{clock} is before {said}");
     assert_eq!(container.report(), Report { served: 2, wrong: 0 });
 }
 

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use godwit_tests::Mesh;
+use godwit_tests::events::Moment;
 use godwit_tests::genesis::Settings;
 use godwit_tests::mesh::Load;
 use godwit_tests::wait::LONG;
@@ -70,4 +71,26 @@ fn a_target_whose_disk_is_full_passes_the_container_on() -> Result<()> {
     full.site().shell("umount /run/godwit/handoffs")?;
     mesh.one_copy("heavy")?;
     workload.check(&before)
+}
+
+/// The kernel of a copy that is restored sends again what its clients have not acknowledged, and they believe it.
+#[test]
+fn a_connection_goes_on_at_the_source_after_a_copy_that_never_ran() -> Result<()> {
+    // All of its memory crosses a thin link while the copy stands.
+    let mesh = Mesh::in_lab(4, &["--rate", "100mbit"], &Settings::for_tests())?;
+    let (source, target) = (mesh.node(1), mesh.node(2));
+    let (_, workload) = mesh.deploy(source, mesh.node(4), &Load::new("staying", 64).with("--mode", "stop-and-copy"))?;
+    // Some of them have a line on its way when it stops.
+    let probes = (0..16).map(|_| workload.probe()).collect::<Result<Vec<_>>>()?;
+
+    let events = mesh.events(target)?;
+    let offer = mesh.offer(source, "staying", Some(&target.name))?;
+    events.until(Moment::Step("restored"), LONG).map_err(|why| mesh.explained(why))?;
+    // The copy becomes the target's, and its last steps are waited for in vain.
+    target.site().shell("pkill -STOP -x criu")?;
+    mesh.ended(source, &offer.offer)?;
+
+    let owner = mesh.one_copy("staying")?;
+    ensure!(owner.owner_name == source.name, "{owner:?}");
+    probes.into_iter().try_for_each(|probe| probe.finish()?.is_whole()).map_err(|why| mesh.explained(why))
 }

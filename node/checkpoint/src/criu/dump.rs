@@ -205,12 +205,13 @@ impl Held {
     /// The tasks run in any case; the error says what may be lost, such as a connection that could not be mended, or that
     /// CRIU had to be killed.
     pub fn abort(mut self, deadline: Instant) -> Result<(), Error> {
+        let caught_up = tcp::catch_up(&self.tree);
         let undone = self.undo(deadline);
         if undone.is_err() {
             self.worker.end();
         }
         let mended = self.let_go();
-        undone.and(mended)
+        undone.and(caught_up).and(mended)
     }
 
     /// CRIU reports failure for what we failed: that is success here. A lazy dump opens a port for its pages all the same,

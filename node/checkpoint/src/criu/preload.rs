@@ -110,7 +110,8 @@ pub unsafe extern "C" fn lseek64(file: c_int, offset: i64, whence: c_int) -> i64
 /// While the tasks stand, the kernel sends again what the other side has not acknowledged, with the time of that moment. The other
 /// side then takes whatever is older for a stray of the past and drops it (RFC 7323, section 5). A restored connection whose clock
 /// goes on from the moment of the dump would not be heard for as long as its tasks stood. Not less than an hour: what the other side
-/// says of the time before the jump would count as a round trip (`tcp_rtt_tsopt_us` in Linux' `net/ipv4/tcp_input.c`).
+/// says of the time before the jump would count as a round trip (`tcp_rtt_tsopt_us` in Linux' `net/ipv4/tcp_input.c`). Tasks that go
+/// on where they were dumped make the same jump (`tcp.rs`).
 ///
 /// # Safety
 /// As that of the C library.

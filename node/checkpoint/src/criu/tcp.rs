@@ -1,13 +1,17 @@
-//! Connections that a dead CRIU has left in repair mode: they send nothing until they are taken out of it.
+//! The connections of tasks that stood still for a dump, and go on where they are.
 //!
-//! CRIU reads a connection's queues without taking anything from them, so that nothing is lost. What it sets before its end
-//! and we cannot know is `SO_REUSEADDR`, which matters for a later `bind` alone.
+//! Those that a dead CRIU has left in repair mode send nothing until they are taken out of it. CRIU reads a connection's queues
+//! without taking anything from them, so that nothing is lost. What it sets before its end and we cannot know is `SO_REUSEADDR`,
+//! which matters for a later `bind` alone.
 
+use std::collections::BTreeSet;
 use std::fs;
-use std::os::fd::BorrowedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::PathBuf;
 
 use nix::errno::Errno;
-use nix::sys::socket::{getsockopt, setsockopt, sockopt};
+use nix::sys::socket::{SockaddrStorage, getpeername, getsockopt, setsockopt, sockopt};
+use nix::{getsockopt_impl, setsockopt_impl, sockopt_impl};
 use rustix::process::{PidfdGetfdFlags, pidfd_getfd};
 
 use super::Error;
@@ -15,40 +19,79 @@ use super::tree::Tree;
 
 /// `TCP_REPAIR_OFF`: back to normal, with a window probe that tells the other side.
 const REPAIR_OFF: u32 = 0;
+const REPAIR_ON: u32 = 1;
+
+/// By how much the clock of a connection is ahead in the images, in milliseconds: see `preload.rs`.
+const HOUR_MS: u32 = 3_600_000;
+
+sockopt_impl!(
+    /// The time that a connection puts on its packets. It can be set in repair mode alone.
+    Clock,
+    Both,
+    libc::IPPROTO_TCP,
+    libc::TCP_TIMESTAMP,
+    u32
+);
 
 /// Takes all connections of the tasks, which stand still, out of repair mode.
 pub(super) fn mend(tree: &Tree) -> Result<(), Error> {
-    let mut first = Ok(());
+    for_each(tree, "take a connection out of repair mode", |socket, is_in_repair| match is_in_repair {
+        true => setsockopt(socket, sockopt::TcpRepair, &REPAIR_OFF),
+        false => Ok(()),
+    })
+}
+
+/// Sets the clocks of the connections of the tasks, which stand still, as far forward as their images have them.
+///
+/// A copy that was restored and never ran has sent again what was not acknowledged, by that clock. The other side would drop all
+/// that the tasks say for an hour (RFC 7323, section 5).
+pub(super) fn catch_up(tree: &Tree) -> Result<(), Error> {
+    for_each(tree, "set the clock of a connection forward", |socket, is_in_repair| {
+        let clock = getsockopt(socket, Clock)?;
+        // One that counts microseconds, as its lowest bit says, is not ahead in the images either.
+        if clock & 1 == 1 || getpeername::<SockaddrStorage>(socket.as_raw_fd()).is_err() {
+            return Ok(());
+        }
+        let set = || setsockopt(socket, Clock, &clock.wrapping_add(HOUR_MS));
+        if is_in_repair {
+            return set();
+        }
+        // The end of repair mode takes it away.
+        let reuses = getsockopt(socket, sockopt::ReuseAddr)?;
+        setsockopt(socket, sockopt::TcpRepair, &REPAIR_ON)?;
+        let set = set();
+        setsockopt(socket, sockopt::TcpRepair, &REPAIR_OFF)?;
+        set.and(setsockopt(socket, sockopt::ReuseAddr, &reuses))
+    })
+}
+
+/// Does something with each TCP socket of the tasks, once, and says whether it is in repair mode. Goes on after an error.
+fn for_each(tree: &Tree, action: &'static str, act: impl Fn(&OwnedFd, bool) -> Result<(), Errno>) -> Result<(), Error> {
+    let (mut first, mut seen) = (Ok(()), BTreeSet::new());
     for (pid, process) in tree.processes() {
-        for number in sockets(pid) {
-            let mended = mend_one(process, number).map_err(Error::system("take a connection out of repair mode"));
-            first = first.and(mended);
+        for (number, _) in sockets(pid).into_iter().filter(|(_, name)| seen.insert(name.clone())) {
+            let done = match pidfd_getfd(process, number, PidfdGetfdFlags::empty()) {
+                Ok(socket) => match getsockopt(&socket, sockopt::TcpRepair) {
+                    Ok(mode) => act(&socket, mode != REPAIR_OFF),
+                    // Not a TCP socket.
+                    Err(Errno::ENOPROTOOPT | Errno::EOPNOTSUPP) => Ok(()),
+                    Err(errno) => Err(errno),
+                },
+                Err(rustix::io::Errno::SRCH | rustix::io::Errno::BADF) => Ok(()),
+                Err(error) => Err(Errno::from_raw(error.raw_os_error())),
+            };
+            first = first.and(done.map_err(Error::system(action)));
         }
     }
     first
 }
 
-/// Numbers of the descriptors that are sockets. A task that has ended has none.
-fn sockets(pid: u32) -> Vec<i32> {
+/// The descriptors that are sockets: their numbers, and names such as `socket:[4711]`. A task that has ended has none.
+fn sockets(pid: u32) -> Vec<(i32, PathBuf)> {
     let Ok(entries) = fs::read_dir(format!("/proc/{pid}/fd")) else { return Vec::new() };
-    let is_socket = |entry: &fs::DirEntry| {
-        fs::read_link(entry.path()).is_ok_and(|target| target.to_string_lossy().starts_with("socket:"))
+    let socket = |entry: fs::DirEntry| {
+        let name = fs::read_link(entry.path()).ok().filter(|name| name.to_string_lossy().starts_with("socket:"))?;
+        Some((entry.file_name().to_str()?.parse().ok()?, name))
     };
-    let sockets = entries.flatten().filter(is_socket);
-    sockets.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
-}
-
-fn mend_one(process: BorrowedFd<'_>, number: i32) -> Result<(), Errno> {
-    let socket = match pidfd_getfd(process, number, PidfdGetfdFlags::empty()) {
-        Ok(socket) => socket,
-        Err(rustix::io::Errno::SRCH | rustix::io::Errno::BADF) => return Ok(()),
-        Err(error) => return Err(Errno::from_raw(error.raw_os_error())),
-    };
-    match getsockopt(&socket, sockopt::TcpRepair) {
-        Ok(REPAIR_OFF) => Ok(()),
-        Ok(_) => setsockopt(&socket, sockopt::TcpRepair, &REPAIR_OFF),
-        // Not a TCP socket.
-        Err(Errno::ENOPROTOOPT | Errno::EOPNOTSUPP) => Ok(()),
-        Err(errno) => Err(errno),
-    }
+    entries.flatten().filter_map(socket).collect()
 }

@@ -138,14 +138,22 @@ impl Tree {
     }
 
     /// Resumes what stands stopped without a tracer, after whoever held it has died, with its connections mended: CRIU may
-    /// have left them in repair mode.
+    /// have left them in repair mode, and a copy may have spoken for them.
     ///
     /// # Errors
     /// That a connection could not be mended; the tasks run even then.
     pub fn recover(&self) -> Result<(), Error> {
+        // Tasks that were let go before would fail at a connection that is in repair mode for a moment.
+        let caught_up = if self.is_stopped() { tcp::catch_up(self) } else { Ok(()) };
         let mended = tcp::mend(self);
         self.resume();
-        mended
+        caught_up.and(mended)
+    }
+
+    /// Whether all processes are stopped, or have ended.
+    fn is_stopped(&self) -> bool {
+        let state = |pid| number(pid).and_then(|pid| Process::new(pid)?.stat()).map(|stat| stat.state);
+        self.pids().all(|pid| matches!(state(pid), Ok('T' | 't' | 'Z') | Err(_)))
     }
 
     /// Sends SIGKILL, to the root first: if that is the first process of a pid namespace, the rest goes with it.
