@@ -94,3 +94,13 @@ fn a_connection_goes_on_at_the_source_after_a_copy_that_never_ran() -> Result<()
     ensure!(owner.owner_name == source.name, "{owner:?}");
     probes.into_iter().try_for_each(|probe| probe.finish()?.is_whole()).map_err(|why| mesh.explained(why))
 }
+
+/// An engine that was killed while it started a container mounts its root once more at the next start, and unmounts it once.
+#[test]
+fn a_root_that_its_engine_has_forgotten_goes_when_the_container_leaves() -> Result<()> {
+    let mesh = Mesh::in_lab(3, &["--newest-docker", "1"], &Settings::for_tests())?;
+    mesh.deploy(mesh.node(1), mesh.node(3), &Load::new("leaving", 8))?;
+    mesh.node(1).site().shell("root=$(ls -d /var/lib/docker/rootfs/overlayfs/*); mount --bind $root $root")?;
+    mesh.moves("leaving", "s1", "s2")?;
+    mesh.one_copy("leaving").map(drop)
+}

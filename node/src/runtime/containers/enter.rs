@@ -541,14 +541,10 @@ impl<E: Engine> Containers<E> {
         while let Some(entrance) = self.entrance(container).await? {
             self.leave_entrance(container, &entrance).await;
         }
-        let found = self.find(container).await?;
-        match found.as_ref().map(|found| found.state) {
+        match self.find(container).await?.map(|found| found.state) {
             Some(State::Running) if !elsewhere => return Err(Cause::StillRunning),
             Some(State::Ended { code }) if !elsewhere => return Err(Cause::AlreadyRan { code }),
             _ => self.remove_found(container).await?,
-        }
-        if let Some(found) = found {
-            self.engine.clear(&found).await?;
         }
         on_thread(move || {
             // One that was to guard a restore which died with its site waits for hours.

@@ -83,6 +83,10 @@ impl<E: Engine> Containers<E> {
                 Ok(()) | Err(Cause::Absent) => {}
                 Err(error) => return Err(error),
             }
+            // Also of one that has run: its engine may have died in an earlier start. It is gone, and nobody would ask again.
+            if let Err(cause) = self.engine.clear(found).await {
+                tracing::warn!(%container, %cause, "containers.not_cleared");
+            }
         }
         self.set_frozen(container, false)?;
         // Nobody waits for its packets any more.
