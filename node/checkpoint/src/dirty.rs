@@ -58,8 +58,8 @@ pub(crate) use reader::read_whole;
 pub use rounds::{Limits, Rounds, Sample, Verdict};
 pub use tree::{Tree, TreeRound};
 
-/// Bytes of a page, on all processors that are supported.
-pub const PAGE: u64 = 4096;
+#[allow(deprecated)]
+pub use crate::pages::{PAGE, page_size};
 
 /// How the written pages of a process are found; the first that works is the best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

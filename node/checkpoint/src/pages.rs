@@ -44,6 +44,8 @@ mod uffd;
 pub(crate) mod wire;
 mod work;
 
+use std::sync::LazyLock;
+
 pub use attach::{dismiss, guard_at};
 pub use connection::{Close, Connect, Connection};
 pub use service::{Event, Options, Progress, Regard, Service, ServiceError};
@@ -51,12 +53,34 @@ pub use source::{Ending, ServeError, Server};
 pub use store::{MemoryStore, Store};
 pub use wire::WireError;
 
-/// Bytes of a page. CRIU's images and userfaultfd count in the processor's own; godwit moves tasks between x86-64 sites.
+/// The smallest page size, in bytes.
+#[deprecated(note = "kernels have other page sizes too: call `page_size`")]
 pub const PAGE: u64 = 4096;
-/// The same, for sizes in memory.
-pub(crate) const PAGE_BYTES: usize = 4096;
+
+static ZERO_PAGE: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    // SAFETY: takes and returns an integer.
+    let size = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
+    vec![0; usize::try_from(size).expect("Linux knows its page size")]
+});
+
+/// This kernel's page size in bytes. CRIU's images, userfaultfd and the page protocols all count in it, so source and
+/// target must have the same.
+#[must_use]
+pub fn page_size() -> u64 {
+    page_bytes() as u64
+}
+
+/// [`page_size`], for sizes in memory.
+pub(crate) fn page_bytes() -> usize {
+    ZERO_PAGE.len()
+}
+
+/// One page of zeros.
+pub(crate) fn zero_page() -> &'static [u8] {
+    &ZERO_PAGE
+}
 
 /// Bytes of so many pages in memory. What does not fit there is more than any slice has.
 pub(crate) fn bytes(pages: u64) -> usize {
-    usize::try_from(pages).unwrap_or(usize::MAX).saturating_mul(PAGE_BYTES)
+    usize::try_from(pages).unwrap_or(usize::MAX).saturating_mul(page_bytes())
 }

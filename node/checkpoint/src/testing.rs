@@ -4,7 +4,7 @@
 //! past it.
 
 use crate::pages::frame::{HEAD, Packer};
-use crate::pages::{PAGE, PAGE_BYTES, Store};
+use crate::pages::{page_size, page_bytes, Store};
 use crate::{criu, pages, precopy};
 
 /// One format.
@@ -47,12 +47,12 @@ pub(crate) fn framed(body: &[u8], proof: &blake3::Hash) -> Vec<u8> {
 
 /// A page, one of zeros, and the first again.
 pub(crate) fn three_pages() -> Vec<u8> {
-    [[7; PAGE_BYTES], [0; PAGE_BYTES], [7; PAGE_BYTES]].concat()
+    [vec![7; page_bytes()], vec![0; page_bytes()], vec![7; page_bytes()]].concat()
 }
 
 /// A store has what it says it has.
 pub(crate) fn check(store: &dyn Store) {
-    for address in store.ranges(PID).into_iter().flat_map(|range| [range.start, range.end - PAGE]) {
-        store.read(PID, address, &mut [0; PAGE_BYTES]).expect("a page of its ranges");
+    for address in store.ranges(PID).into_iter().flat_map(|range| [range.start, range.end - page_size()]) {
+        store.read(PID, address, &mut vec![0; page_bytes()]).expect("a page of its ranges");
     }
 }

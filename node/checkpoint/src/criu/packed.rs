@@ -21,8 +21,10 @@ use std::fs::{self, File};
 use std::io::{self, IoSlice, Read, Write};
 use std::path::Path;
 
-use crate::pages::PAGE_BYTES;
 use crate::pages::wire::array;
+
+/// What this format calls a page. A larger page of the kernel's is several of them.
+pub(super) const BLOCK: usize = 4096;
 
 const FILE: &str = "godwit-pages.zst";
 const VERSION: u8 = 1;
@@ -49,7 +51,7 @@ pub fn pack(images: &Path) -> io::Result<()> {
     }
     let sizes = files.iter().map(|(_, path)| Ok(fs::metadata(path)?.len()));
     let bytes: u64 = sizes.sum::<io::Result<_>>()?;
-    if bytes < LITTLE || bytes > (PAGES_MAX * PAGE_BYTES) as u64 {
+    if bytes < LITTLE || bytes > (PAGES_MAX * BLOCK) as u64 {
         return Ok(());
     }
     files.sort();
@@ -102,7 +104,7 @@ pub(super) struct Unpacked {
     files: Vec<(u32, usize)>,
     /// Of all pages in turn, which of `pages` they are.
     numbers: Vec<usize>,
-    pages: Vec<[u8; PAGE_BYTES]>,
+    pages: Vec<[u8; BLOCK]>,
 }
 
 pub(super) fn read(from: &mut impl Read) -> io::Result<Unpacked> {
@@ -133,7 +135,7 @@ pub(super) fn read(from: &mut impl Read) -> io::Result<Unpacked> {
 /// Pages that differ, and which of them each page is.
 #[derive(Default)]
 struct Distinct {
-    pages: Vec<[u8; PAGE_BYTES]>,
+    pages: Vec<[u8; BLOCK]>,
     numbers: Vec<u32>,
     known: HashMap<blake3::Hash, usize>,
     /// The one after the last page's.
@@ -156,7 +158,7 @@ impl Distinct {
         Ok(true)
     }
 
-    fn add(&mut self, page: &[u8; PAGE_BYTES]) {
+    fn add(&mut self, page: &[u8; BLOCK]) {
         // Processes that were forked have the same pages in the same order: to compare takes a tenth of hashing.
         let number = if self.pages.get(self.next) == Some(page) {
             self.next
@@ -204,7 +206,7 @@ mod tests {
 
     /// A file of pages, each filled with a number.
     fn write(images: &Path, number: u32, pages: &[u8]) {
-        let content: Vec<u8> = pages.iter().flat_map(|fill| [*fill; PAGE_BYTES]).collect();
+        let content: Vec<u8> = pages.iter().flat_map(|fill| [*fill; BLOCK]).collect();
         fs::write(images.join(format!("pages-{number}.img")), content).unwrap();
     }
 
@@ -224,7 +226,7 @@ mod tests {
     impl Read for Numbered {
         fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
             for (at, byte) in (self.0..).zip(into.iter_mut()) {
-                *byte = (at / PAGE_BYTES).to_le_bytes()[at % size_of::<usize>()];
+                *byte = (at / BLOCK).to_le_bytes()[at % size_of::<usize>()];
             }
             self.0 += into.len();
             Ok(into.len())

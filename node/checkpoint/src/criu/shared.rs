@@ -16,7 +16,7 @@ use super::Error;
 use super::tree::Tree;
 use crate::common::{Home, Mapped, content};
 use crate::dirty::memory::Common;
-use crate::pages::PAGE;
+use crate::pages::page_size;
 use crate::pages::image::LazyRun;
 use crate::pages::shared::{self, SharedMemory, Window};
 
@@ -58,7 +58,7 @@ impl Commons {
             }
         };
         let home = mapped.home(about.ino(), about.len())?;
-        let run = |part: Range<u64>| LazyRun { address: home.base + part.start, pages: (part.end - part.start) / PAGE };
+        let run = |part: Range<u64>| LazyRun { address: home.base + part.start, pages: (part.end - part.start) / page_size() };
         let runs = content(&memory, about.len()).ok()?.into_iter().map(run).collect();
         self.left_out.push(LeftOut { inode: about.ino(), home, runs });
         Some(())
@@ -78,7 +78,7 @@ impl Commons {
                 mapped.iter().filter(|common| common.inode == inode).map(move |common| (pid, common))
             });
             let window = |(pid, Common { range, offset, .. }): (i32, &Common)| {
-                let pages = (range.end - range.start) / PAGE;
+                let pages = (range.end - range.start) / page_size();
                 Ok(Window { pid: image(pid)?, address: range.start, pages, home: home.base + offset })
             };
             Ok::<_, Error>(SharedMemory {

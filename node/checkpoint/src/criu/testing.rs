@@ -3,14 +3,13 @@
 use super::confined::{apart, confined, fits};
 use super::packed;
 use super::rights::Rights;
-use crate::pages::PAGE_BYTES;
 use crate::testing::Format;
 
 pub(crate) const FORMATS: [Format; 3] = [
     Format {
         read: |mut plain| packed::read(&mut plain).is_ok(),
         // One file, number 1, with the same page twice.
-        sample: || [&[1], [1, 1, 2, 0, 0].map(u32::to_le_bytes).as_flattened(), &[7; PAGE_BYTES]].concat(),
+        sample: || [&[1], [1, 1, 2, 0, 0].map(u32::to_le_bytes).as_flattened(), &[7; packed::BLOCK]].concat(),
     },
     // A first thread with a filter and one capability.
     Format { read: core, sample: || b"\x1a\x00\x2a\x06\x58\x02\x52\x02\x48\x01".to_vec() },

@@ -305,7 +305,7 @@ mod tests {
 
     use super::*;
     use crate::dirty::memory::GUARD_INSTALL;
-    use crate::pages::{PAGE, PAGE_BYTES};
+    use crate::pages::{page_size, page_bytes};
 
     fn region(start: u64, end: u64) -> Region {
         Region { start, end, categories: 1 }
@@ -324,22 +324,22 @@ mod tests {
     #[test]
     fn a_guard_that_the_kernel_calls_a_swapped_page_is_not_left_out() {
         const HOLDS: u64 = 1 << 3 | 1 << 4;
-        let (length, rights) = (3 * PAGE_BYTES, ProtFlags::PROT_READ | ProtFlags::PROT_WRITE);
+        let (length, rights) = (3 * page_bytes(), ProtFlags::PROT_READ | ProtFlags::PROT_WRITE);
         // SAFETY: a new mapping, used here alone; what is written and guarded lies in it.
         let (start, has_guard) = unsafe {
             let memory = mmap_anonymous(None, length.try_into().unwrap(), rights, MapFlags::MAP_PRIVATE).unwrap();
             memory.cast::<u8>().write_bytes(1, length);
-            let guarded = libc::madvise(memory.byte_add(PAGE_BYTES).as_ptr(), PAGE_BYTES, GUARD_INSTALL);
+            let guarded = libc::madvise(memory.byte_add(page_bytes()).as_ptr(), page_bytes(), GUARD_INSTALL);
             (memory.addr().get() as u64, guarded == 0)
         };
-        let end = start + 3 * PAGE;
+        let end = start + 3 * page_size();
         let question = [ScanRequest::BYTES as u64, 0, start, end, 0, 0, 9, 0, 0, 0, HOLDS, HOLDS].map(u64::to_ne_bytes);
         let request = ScanRequest::from_bytes(question.as_flattened().try_into().unwrap()).unwrap();
         let task = Task::open(std::process::id().cast_signed()).unwrap();
         let (_, _, left_out) = task.scan(&request).unwrap();
         // Before Linux 6.13 there are no guards.
         let pages = if has_guard { 2 } else { 3 };
-        assert_eq!(ranges::bytes(&left_out), pages * PAGE, "{left_out:x?}");
+        assert_eq!(ranges::bytes(&left_out), pages * page_size(), "{left_out:x?}");
     }
 
     /// The library's memcpy.

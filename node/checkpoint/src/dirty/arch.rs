@@ -1,12 +1,18 @@
-//! What borrowing a thread's registers has to know of the processor. Another one is added as a module beside `x86_64`:
-//! the instruction that enters the kernel, and where number, arguments and result of a call lie.
+//! What system call injection needs to know about the processor: the instruction that enters the kernel, and the registers
+//! that hold a call's number, arguments and result. Each architecture is a module with the same items.
 
-#[cfg(target_arch = "x86_64")]
-mod x86_64;
-#[cfg(target_arch = "x86_64")]
-pub(super) use x86_64::{NOT_RESTARTED, Registers, SYSCALL};
+#[cfg_attr(target_arch = "x86_64", path = "arch/x86_64.rs")]
+#[cfg_attr(target_arch = "aarch64", path = "arch/aarch64.rs")]
+mod native;
 
-#[cfg(not(target_arch = "x86_64"))]
-mod other;
-#[cfg(not(target_arch = "x86_64"))]
-pub(super) use other::{NOT_RESTARTED, Registers, SYSCALL};
+use nix::errno::Errno;
+
+pub(super) use native::{ALIGNMENT, NOT_RESTARTED, Registers, SYSCALL};
+
+/// Decodes the register that holds a call's result: the 4,095 highest values are errors.
+fn result(register: u64) -> Result<i64, Errno> {
+    match register.cast_signed() {
+        error @ -4095..0 => Err(Errno::from_raw(i32::try_from(-error).expect("below 4096"))),
+        value => Ok(value),
+    }
+}

@@ -9,7 +9,7 @@ use super::books::Books;
 use super::mappings;
 use super::reader::read_pages;
 use super::target::Target;
-use super::{Error, PAGE, Round, pagemap, ranges};
+use super::{Error, page_size, Round, pagemap, ranges};
 
 /// Read and hashed at a time.
 const CHUNK: u64 = 1 << 20;
@@ -39,7 +39,7 @@ impl Hashes {
                 let read = read_pages(self.target.pid, &[chunk], &mut buffer)?;
                 for (address, bytes) in by_page(&read, &buffer) {
                     if self.handed.get(&address) != Some(&blake3::hash(bytes)) {
-                        ranges::push(&mut pages.written, address..address + PAGE);
+                        ranges::push(&mut pages.written, address..address + page_size());
                     }
                 }
             }
@@ -68,6 +68,6 @@ fn chunks(range: &Range<u64>) -> impl Iterator<Item = Range<u64>> {
 
 /// The pages that were read, with their addresses.
 fn by_page<'a>(read: &'a [Range<u64>], buffer: &'a [u8]) -> impl Iterator<Item = (u64, &'a [u8])> {
-    let page = usize::try_from(PAGE).expect("small");
+    let page = crate::pages::page_bytes();
     read.iter().cloned().flat_map(move |range| range.step_by(page)).zip(buffer.chunks_exact(page))
 }

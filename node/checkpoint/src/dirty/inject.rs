@@ -30,7 +30,7 @@ use nix::errno::Errno;
 use nix::sys::uio::{RemoteIoVec, process_vm_readv};
 use nix::unistd::Pid;
 
-use super::arch::{NOT_RESTARTED, Registers, SYSCALL};
+use super::arch::{ALIGNMENT, NOT_RESTARTED, Registers, SYSCALL};
 use super::target::{Target, status_line};
 use super::{Error, Refusal};
 
@@ -61,9 +61,6 @@ pub(super) struct Injected {
 /// it; then it is closed there.
 pub(super) fn userfaultfd(target: &Arc<Target>, others: &[RawFd], patience: Duration) -> Result<Injected, Error> {
     let pid = target.pid;
-    if SYSCALL.is_empty() {
-        return Err(Error::Refused { pid, refusal: Refusal::Architecture(std::env::consts::ARCH) });
-    }
     let tracer = tracer_of(target)?;
     if tracer != 0 {
         return Err(Error::Refused { pid, refusal: Refusal::Traced(tracer) });
@@ -496,9 +493,9 @@ fn find_instruction(target: &Target) -> Result<u64, Error> {
         let length = (end - start).min(CODE_SEARCHED - searched);
         let mut bytes = vec![0; usize::try_from(length).expect("at most 64 MiB")];
         if read_exact(target.pid, start, &mut bytes).is_some()
-            && let Some(at) = bytes.windows(SYSCALL.len()).position(|window| window == SYSCALL)
+            && let Some(at) = bytes.windows(SYSCALL.len()).step_by(ALIGNMENT).position(|window| window == SYSCALL)
         {
-            return Ok(start + at as u64);
+            return Ok(start + (at * ALIGNMENT) as u64);
         }
         searched += length;
     }

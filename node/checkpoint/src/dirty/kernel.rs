@@ -10,7 +10,7 @@ use nix::fcntl::OFlag;
 
 use super::arch::SYSCALL;
 use super::target::Target;
-use super::{Error, PAGE, Refusal};
+use super::{Error, page_size, Refusal};
 
 /// Regions taken from the kernel by one call: 96 KiB of them.
 const REGIONS: usize = 4096;
@@ -231,6 +231,6 @@ pub(super) fn probe() -> Result<(), Refusal> {
     let pagemap = File::open("/proc/self/pagemap")
         .map_err(|error| Refusal::NoPagemapScan(Errno::from_raw(error.raw_os_error().unwrap_or(0))))?;
     Scanner::over(pagemap)
-        .scan(&(PAGE..2 * PAGE), Scan::LookAnywhere, &mut Pages::default())
+        .scan(&(page_size()..2 * page_size()), Scan::LookAnywhere, &mut Pages::default())
         .map_err(Refusal::NoPagemapScan)
 }

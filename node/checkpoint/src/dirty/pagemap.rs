@@ -9,7 +9,7 @@ use nix::fcntl::OFlag;
 
 use super::kernel::Pages;
 use super::target::Target;
-use super::{Error, PAGE, ranges};
+use super::{Error, page_size, ranges};
 
 /// Its frame in memory, or its place in swap.
 const PLACE: u64 = (1 << 55) - 1;
@@ -32,29 +32,29 @@ pub(super) fn read(
     for range in wanted {
         let mut start = range.start;
         while start < range.end {
-            let length = usize::try_from((range.end - start) / PAGE).unwrap_or(ENTRIES).min(ENTRIES) * 8;
-            let read = file.read_at(&mut bytes[..length], start / PAGE * 8).map_err(failed)?;
+            let length = usize::try_from((range.end - start) / page_size()).unwrap_or(ENTRIES).min(ENTRIES) * 8;
+            let read = file.read_at(&mut bytes[..length], start / page_size() * 8).map_err(failed)?;
             if read < 8 {
                 return Err(failed(io::ErrorKind::UnexpectedEof.into()));
             }
             collect(&bytes[..read - read % 8], start, &mut pages, &mut places);
-            start += (read / 8) as u64 * PAGE;
+            start += (read / 8) as u64 * page_size();
         }
     }
     Ok((pages, places))
 }
 
 fn collect(entries: &[u8], start: u64, pages: &mut Pages, places: &mut Vec<(u64, u64)>) {
-    let addresses = (start..).step_by(usize::try_from(PAGE).expect("small"));
+    let addresses = (start..).step_by(crate::pages::page_bytes());
     for (entry, address) in entries.as_chunks().0.iter().zip(addresses) {
         let entry = u64::from_ne_bytes(*entry);
         if entry & (PRESENT | SWAPPED) == 0 {
             continue;
         }
-        ranges::push(&mut pages.populated, address..address + PAGE);
+        ranges::push(&mut pages.populated, address..address + page_size());
         places.push((address, entry & PLACE));
         if entry & SOFT_DIRTY != 0 {
-            ranges::push(&mut pages.written, address..address + PAGE);
+            ranges::push(&mut pages.written, address..address + page_size());
         }
     }
 }

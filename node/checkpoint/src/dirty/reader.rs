@@ -9,7 +9,7 @@ use nix::errno::Errno;
 use nix::sys::uio::{RemoteIoVec, process_vm_readv};
 use nix::unistd::Pid;
 
-use super::{Error, PAGE, ranges};
+use super::{Error, page_size, ranges};
 
 /// `IOV_MAX` of the kernel.
 const RANGES_PER_CALL: usize = 1024;
@@ -29,7 +29,7 @@ const FORCED_PER_CALL: u64 = 1 << 20;
 /// # Panics
 /// If the ranges are not ascending whole pages, or hold more than `buffer` does.
 pub fn read_pages(pid: i32, wanted: &[Range<u64>], buffer: &mut [u8]) -> Result<Vec<Range<u64>>, Error> {
-    assert!(wanted.iter().all(|range| range.start.is_multiple_of(PAGE) && range.end.is_multiple_of(PAGE)));
+    assert!(wanted.iter().all(|range| range.start.is_multiple_of(page_size()) && range.end.is_multiple_of(page_size())));
     assert!(ranges::bytes(wanted) <= buffer.len() as u64, "the buffer has room for what is asked for");
     let mut pages = Reading { pid, queue: Vec::new(), read: Vec::new(), mem: None };
     pages.queue.extend(wanted.iter().rev().filter(|range| !range.is_empty()).cloned());
@@ -100,9 +100,9 @@ impl Reading {
         if got > 0 {
             self.advance(got);
         } else if let Some(range) = self.queue.pop()
-            && range.start + PAGE < range.end
+            && range.start + page_size() < range.end
         {
-            self.queue.push(range.start + PAGE..range.end);
+            self.queue.push(range.start + page_size()..range.end);
         }
         Ok(got)
     }
@@ -123,7 +123,7 @@ impl Reading {
 
 /// Less than a page at the end of a partial read belongs to a page that vanished in between.
 fn whole_pages(bytes: usize) -> usize {
-    bytes - bytes % usize::try_from(PAGE).expect("small")
+    bytes - bytes % crate::pages::page_bytes()
 }
 
 fn remote(range: &Range<u64>) -> RemoteIoVec {

@@ -13,7 +13,7 @@ use nix::fcntl::OFlag;
 use super::books::Books;
 use super::kernel::Pages;
 use super::target::Target;
-use super::{Error, PAGE, Phase, Refusal, Round, inject, mappings, pagemap, ranges};
+use super::{Error, page_size, Phase, Refusal, Round, inject, mappings, pagemap, ranges};
 
 /// One process whose soft-dirty bits are read and cleared. Nobody else may clear them meanwhile.
 #[derive(Debug)]
@@ -66,7 +66,7 @@ fn replaced(before: &[(u64, u64)], now: &[(u64, u64)]) -> Vec<Range<u64>> {
     for &(address, place) in now {
         while before.next_if(|(earlier, _)| *earlier < address).is_some() {}
         if before.next_if(|(same, _)| *same == address).is_some_and(|(_, known)| *known != place) {
-            ranges::push(&mut found, address..address + PAGE);
+            ranges::push(&mut found, address..address + page_size());
         }
     }
     found
@@ -81,14 +81,14 @@ fn clear_bits(target: &Target) -> Result<(), Error> {
 /// Whether this kernel keeps the bits: without them the page just written looks clean.
 pub(super) fn probe() -> Result<(), Refusal> {
     let none = |_| Refusal::NoSoftDirty;
-    let page = usize::try_from(PAGE).expect("small");
+    let page = crate::pages::page_bytes();
     let mut memory = vec![0_u8; 2 * page];
     let at = memory.as_ptr().addr().next_multiple_of(page);
     let within = at - memory.as_ptr().addr();
     // Not to be optimized away: it is the write that is looked for.
     std::hint::black_box(&mut memory)[within] = 1;
     let target = Target::open(i32::try_from(std::process::id()).expect("a process number")).map_err(none)?;
-    let range = at as u64..at as u64 + PAGE;
+    let range = at as u64..at as u64 + page_size();
     let (pages, _) = pagemap::read(&target, std::iter::once(range.clone())).map_err(none)?;
     drop(memory);
     if pages == (Pages { populated: vec![range.clone()], written: vec![range] }) {

@@ -17,12 +17,13 @@ use std::path::Path;
 
 use super::image::{ImageError, lazy_runs, run_end};
 use super::store::{MemoryStore, Store};
-use super::{PAGE, PAGE_BYTES};
+use super::{page_size, page_bytes};
 use crate::dirty::{self, ranges};
 use crate::precopy::Valid;
 
 const VERSION: u8 = 1;
-const RECORD: usize = 4 + 8 + PAGE_BYTES;
+/// Bytes of a record before its page: pid and address.
+const RECORD_HEAD: usize = 4 + 8;
 /// 4 ms at 1 Gbit/s if they do not compress, and they do.
 const PAGES_MAX: usize = 128;
 /// The fastest: stacks are mostly zeros.
@@ -56,12 +57,12 @@ pub fn pack(images: &Path, tasks: &[(i32, i32)], valid: &Valid) -> Result<Vec<u8
     let live = tasks.iter().filter(|(image, _)| images.join(format!("mm-{image}.img")).exists());
     for &(image, pid) in live {
         let lazy: Vec<_> =
-            lazy_runs(images, image)?.iter().map(|run| run.address..run.address + run.pages * PAGE).collect();
+            lazy_runs(images, image)?.iter().map(|run| run.address..run.address + run.pages * page_size()).collect();
         let missing = ranges::subtract(&lazy, valid.get(&image).map_or(&[], Vec::as_slice));
         runs.extend(missing.into_iter().map(|range| (image, pid, range)));
     }
     runs.sort_by_key(|(_, _, range)| range.end - range.start);
-    let mut room = (PAGES_MAX * PAGE_BYTES) as u64;
+    let mut room = (PAGES_MAX * page_bytes()) as u64;
     let mut packed = vec![VERSION];
     for (image, pid, range) in runs {
         let bytes = range.end - range.start;
@@ -69,10 +70,10 @@ pub fn pack(images: &Path, tasks: &[(i32, i32)], valid: &Valid) -> Result<Vec<u8
             break;
         }
         room -= bytes;
-        let mut content = vec![0; super::bytes(bytes / PAGE)];
+        let mut content = vec![0; super::bytes(bytes / page_size())];
         let read = dirty::read_pages(pid, std::slice::from_ref(&range), &mut content)?;
-        let addresses = read.into_iter().flat_map(|range| range.step_by(PAGE_BYTES));
-        for (address, page) in addresses.zip(content.chunks_exact(PAGE_BYTES)) {
+        let addresses = read.into_iter().flat_map(|range| range.step_by(page_bytes()));
+        for (address, page) in addresses.zip(content.chunks_exact(page_bytes())) {
             packed.extend(image.to_le_bytes());
             packed.extend(address.to_le_bytes());
             packed.extend(page);
@@ -86,24 +87,26 @@ pub fn pack(images: &Path, tasks: &[(i32, i32)], valid: &Valid) -> Result<Vec<u8
 /// # Errors
 /// [`AlongError::Malformed`].
 pub fn unpack(bytes: &[u8], rest: Box<dyn Store>) -> Result<Box<dyn Store>, AlongError> {
-    const BYTES_MAX: usize = 1 + RECORD * PAGES_MAX;
-    let unpacked = zstd::bulk::decompress(bytes, BYTES_MAX).map_err(|_| AlongError::Malformed)?;
+    let record = RECORD_HEAD + page_bytes();
+    let unpacked = zstd::bulk::decompress(bytes, 1 + record * PAGES_MAX).map_err(|_| AlongError::Malformed)?;
     let Some((&VERSION, records)) = unpacked.split_first() else { return Err(AlongError::Malformed) };
-    let (records, []) = records.as_chunks::<RECORD>() else { return Err(AlongError::Malformed) };
+    if !records.len().is_multiple_of(record) {
+ return Err(AlongError::Malformed);
+}
     let mut along = MemoryStore::default();
-    for record in records {
+    for record in records.chunks_exact(record) {
         let (pid, address, page) = split(record).ok_or(AlongError::Malformed)?;
         along.insert(pid, address, page);
     }
     Ok(Box::new(Along { along, rest }))
 }
 
-fn split(record: &[u8; RECORD]) -> Option<(i32, u64, &[u8; PAGE_BYTES])> {
+fn split(record: &[u8]) -> Option<(i32, u64, &[u8])> {
     let (pid, record) = record.split_first_chunk()?;
     let (address, page) = record.split_first_chunk()?;
     let address = u64::from_le_bytes(*address);
     run_end(address, 1)?;
-    Some((i32::from_le_bytes(*pid), address, page.try_into().ok()?))
+    Some((i32::from_le_bytes(*pid), address, page))
 }
 
 /// What came along first, for what came ahead may be older.
@@ -122,7 +125,7 @@ impl Store for Along {
         if !self.along.overlaps(pid, &all) {
             return self.rest.read(pid, address, into);
         }
-        for (page, address) in into.chunks_exact_mut(PAGE_BYTES).zip(all.step_by(PAGE_BYTES)) {
+        for (page, address) in into.chunks_exact_mut(page_bytes()).zip(all.step_by(page_bytes())) {
             if self.along.read(pid, address, page).is_err() {
                 self.rest.read(pid, address, page)?;
             }
@@ -131,7 +134,7 @@ impl Store for Along {
     }
 
     fn zeros(&self, pid: i32, address: u64, pages: u64) -> bool {
-        !self.along.overlaps(pid, &(address..address + pages * PAGE)) && self.rest.zeros(pid, address, pages)
+        !self.along.overlaps(pid, &(address..address + pages * page_size())) && self.rest.zeros(pid, address, pages)
     }
 
     fn had(&self, pid: i32, address: u64, pages: u64) -> bool {
@@ -157,8 +160,8 @@ mod tests {
         let mut bytes = vec![VERSION];
         for (pid, page, content) in pages {
             bytes.extend(pid.to_le_bytes());
-            bytes.extend((page * PAGE).to_le_bytes());
-            bytes.extend([*content; PAGE_BYTES]);
+            bytes.extend((page * page_size()).to_le_bytes());
+            bytes.extend(vec![*content; page_bytes()]);
         }
         zstd::bulk::compress(&bytes, LEVEL).unwrap()
     }
@@ -167,16 +170,16 @@ mod tests {
     fn what_came_along_comes_before_what_came_ahead() {
         let mut ahead = MemoryStore::default();
         for page in 4..7 {
-            ahead.insert(1, page * PAGE, &[1; PAGE_BYTES]);
+            ahead.insert(1, page * page_size(), &vec![1; page_bytes()]);
         }
         let store = unpack(&packed(&[(1, 5, 2), (1, 9, 3), (2, 5, 4)]), Box::new(ahead)).unwrap();
-        assert_eq!(store.ranges(1), [4 * PAGE..7 * PAGE, 9 * PAGE..10 * PAGE]);
-        let mut three = vec![0; 3 * PAGE_BYTES];
-        store.read(1, 4 * PAGE, &mut three).unwrap();
-        let first_bytes: Vec<u8> = three.chunks(PAGE_BYTES).map(|page| page[0]).collect();
+        assert_eq!(store.ranges(1), [4 * page_size()..7 * page_size(), 9 * page_size()..10 * page_size()]);
+        let mut three = vec![0; 3 * page_bytes()];
+        store.read(1, 4 * page_size(), &mut three).unwrap();
+        let first_bytes: Vec<u8> = three.chunks(page_bytes()).map(|page| page[0]).collect();
         assert_eq!(first_bytes, [1, 2, 1]);
-        assert!(store.read(1, 8 * PAGE, &mut [0; PAGE_BYTES]).is_err());
-        assert_eq!(store.ranges(2), vec![5 * PAGE..6 * PAGE]);
+        assert!(store.read(1, 8 * page_size(), &mut vec![0; page_bytes()]).is_err());
+        assert_eq!(store.ranges(2), vec![5 * page_size()..6 * page_size()]);
     }
 
     #[test]
@@ -190,7 +193,7 @@ mod tests {
     fn other_bytes_are_refused() {
         let compressed = |bytes: &[u8]| zstd::bulk::compress(bytes, LEVEL).unwrap();
         let mut odd = vec![VERSION];
-        odd.extend([0; RECORD]);
+        odd.extend(vec![0; RECORD_HEAD + page_bytes()]);
         odd[5] = 1;
         for bytes in [vec![], compressed(&[]), compressed(&[2]), compressed(&[VERSION, 0]), compressed(&odd)] {
             assert!(matches!(unpack(&bytes, Box::new(MemoryStore::default())), Err(AlongError::Malformed)));
@@ -201,7 +204,7 @@ mod tests {
 
     #[test]
     fn a_page_beyond_all_addresses_is_refused() {
-        let last = packed(&[(1, u64::MAX / PAGE, 2)]);
+        let last = packed(&[(1, u64::MAX / page_size(), 2)]);
         assert!(unpack(&last, Box::new(MemoryStore::default())).map(|store| store.ranges(1)).is_err());
     }
 

@@ -7,7 +7,7 @@ use super::service::{Origin, Progress, ServiceError};
 use super::space::Space;
 use super::uffd::{Filled, Uffd};
 use super::work::Work;
-use super::{PAGE, bytes};
+use super::{page_size, bytes};
 
 /// Pages from the store that are filled before events are looked at again: 50 us.
 const STORED_AT_ONCE: u64 = 64;
@@ -68,11 +68,11 @@ impl Work {
     /// A page that the process never had.
     pub(super) fn fill_zero(&mut self, id: u64, address: u64) -> Result<(), ServiceError> {
         let Some(served) = self.state.spaces.get_mut(&id) else { return Ok(()) };
-        match served.uffd.zero(address, PAGE) {
+        match served.uffd.zero(address, page_size()) {
             Ok(Filled::Bytes(_)) => {}
             Ok(Filled::Dead) => self.let_go(id)?,
             // The thread looks again, and faults again if it must.
-            Ok(_) => self.change(id, address..address + PAGE, |_| ()),
+            Ok(_) => self.change(id, address..address + page_size(), |_| ()),
             Err(source) => return Err(ServiceError::Fill { pid: served.pid, address, source }),
         }
         Ok(())
@@ -158,7 +158,7 @@ impl Work {
             served.space.not_stored(image, pages);
             // Who waits for it faults again, and the source is asked then.
             for run in served.space.locate(image, pages) {
-                let _ = served.uffd.wake(run.current..run.current + run.pages * PAGE);
+                let _ = served.uffd.wake(run.current..run.current + run.pages * page_size());
             }
             return Ok(());
         }
@@ -211,9 +211,9 @@ impl Work {
             let (mut done, mut width) = (0, run.pages);
             while done < run.pages {
                 width = width.min(run.pages - done);
-                let current = run.current + done * PAGE;
-                let from = run.image + done * PAGE;
-                let offset = bytes((from - image) / PAGE);
+                let current = run.current + done * page_size();
+                let from = run.image + done * page_size();
+                let offset = bytes((from - image) / page_size());
                 let content = content.map(|content| &content[offset..offset + bytes(width)]);
                 let filled = served.uffd.fill(current, width, content);
                 let filled =
@@ -221,22 +221,22 @@ impl Work {
                 match filled {
                     Filled::Bytes(0) => return Ok(Filled::Again),
                     Filled::Bytes(bytes) => {
-                        self.state.progress.count(origin, bytes / PAGE);
-                        served.arrived(from, current, bytes / PAGE, &mut self.state.progress);
-                        done += bytes / PAGE;
+                        self.state.progress.count(origin, bytes / page_size());
+                        served.arrived(from, current, bytes / page_size(), &mut self.state.progress);
+                        done += bytes / page_size();
                     }
                     Filled::There => {
                         self.state.progress.there += 1;
                         served.arrived(from, current, 1, &mut self.state.progress);
-                        let _ = served.uffd.wake(current..current + PAGE);
+                        let _ = served.uffd.wake(current..current + page_size());
                         done += 1;
                     }
                     // The process split the mapping, by mprotect for example: the kernel fills within one only.
                     Filled::NotMapped if width > 1 => width = width.div_ceil(2),
                     // All events before this are acted on, so that the page lies in a mapping that is watched no more.
                     Filled::NotMapped if self.state.progress.restored => {
-                        served.space.remove(current..current + PAGE);
-                        let _ = served.uffd.wake(current..current + PAGE);
+                        served.space.remove(current..current + page_size());
+                        let _ = served.uffd.wake(current..current + page_size());
                         done += 1;
                     }
                     Filled::Dead => {
@@ -281,7 +281,7 @@ impl Served {
     /// Pages are there now: whoever waited for them runs.
     fn arrived(&mut self, image: u64, current: u64, pages: u64, progress: &mut Progress) {
         self.space.present(image, pages);
-        let mut waited: Vec<u64> = self.waiting.range(current..current + pages * PAGE).map(|(at, _)| *at).collect();
+        let mut waited: Vec<u64> = self.waiting.range(current..current + pages * page_size()).map(|(at, _)| *at).collect();
         for address in waited.drain(..) {
             if let Some(since) = self.waiting.remove(&address) {
                 progress.waited(since.elapsed());

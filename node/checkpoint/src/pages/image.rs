@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use prost::Message;
 
-use super::PAGE;
+use super::page_size;
 use crate::dirty::ranges;
 
 /// `IMG_COMMON_MAGIC`, then each file's own (CRIU, `criu/include/magic.h`).
@@ -275,7 +275,7 @@ fn lazy_parts(mm: &[u8], runs: &[Range<u64>]) -> Result<Vec<Range<u64>>, Malform
 /// A `pagemap-PID.img` with more runs of lazy pages. Its own records stay byte for byte.
 fn with_lazy(bytes: &[u8], runs: &[Range<u64>]) -> Result<Vec<u8>, Malformed> {
     let added = |run: &Range<u64>| {
-        let pages = (run.end - run.start) / PAGE;
+        let pages = (run.end - run.start) / page_size();
         let record = EntryRecord {
             vaddr: run.start,
             // As CRIU does: readers before 4.1 know this field alone.
@@ -335,7 +335,7 @@ pub fn parse_pagemap(bytes: &[u8]) -> Result<Pagemap, Malformed> {
         }
         let place = place(&record, offset);
         if let Whereabouts::Here { .. } = place {
-            offset += pages * PAGE;
+            offset += pages * page_size();
         }
         floor = end;
         entries.push(Entry { address, pages, place });
@@ -357,8 +357,8 @@ fn place(record: &EntryRecord, offset: u64) -> Whereabouts {
 
 /// Where a run of pages ends, if there can be one.
 pub(super) fn run_end(address: u64, pages: u64) -> Option<u64> {
-    let end = pages.checked_mul(PAGE).and_then(|bytes| address.checked_add(bytes))?;
-    (pages > 0 && address.is_multiple_of(PAGE) && end <= ADDRESS_END).then_some(end)
+    let end = pages.checked_mul(page_size()).and_then(|bytes| address.checked_add(bytes))?;
+    (pages > 0 && address.is_multiple_of(page_size()) && end <= ADDRESS_END).then_some(end)
 }
 
 /// Reads the mappings of an `mm-PID.img`, ascending.
@@ -374,7 +374,7 @@ fn parse_vmas(bytes: &[u8]) -> Result<Vec<VmaRecord>, Malformed> {
     let mm: MmRecord = records.next_message()?.ok_or(Malformed::Truncated)?;
     let mut floor = 0;
     let checked = |vma: VmaRecord| {
-        let aligned = vma.start.is_multiple_of(PAGE) && vma.end.is_multiple_of(PAGE);
+        let aligned = vma.start.is_multiple_of(page_size()) && vma.end.is_multiple_of(page_size());
         // The vsyscall page lies above all others, at the end of all addresses.
         if !aligned || vma.start < floor || vma.end <= vma.start {
             return Err(Malformed::Mapping(vma.start, vma.end));
@@ -389,13 +389,13 @@ fn parse_vmas(bytes: &[u8]) -> Result<Vec<VmaRecord>, Malformed> {
 pub(super) fn split(pagemap: &Pagemap, mappings: &[Range<u64>]) -> Result<Vec<LazyRun>, Malformed> {
     let mut runs = Vec::new();
     for entry in pagemap.entries.iter().filter(|entry| entry.place == Whereabouts::Lazy) {
-        let (mut address, end) = (entry.address, entry.address + entry.pages * PAGE);
+        let (mut address, end) = (entry.address, entry.address + entry.pages * page_size());
         while address < end {
             let index = mappings.partition_point(|mapping| mapping.end <= address);
             let mapping =
                 mappings.get(index).filter(|mapping| mapping.start <= address).ok_or(Malformed::Unmapped(address))?;
             let stop = end.min(mapping.end);
-            runs.push(LazyRun { address, pages: (stop - address) / PAGE });
+            runs.push(LazyRun { address, pages: (stop - address) / page_size() });
             address = stop;
         }
     }

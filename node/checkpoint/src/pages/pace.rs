@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use super::PAGE;
+use super::page_size;
 
 /// Pages of one push.
 pub(super) const PUSH: u64 = 64;
@@ -54,15 +54,15 @@ impl Pace {
 
     /// Pages arrived: how many of them had been asked for in a push.
     pub fn arrived(&mut self, pid: i32, address: u64, pages: u64, now: Instant) -> u64 {
-        let end = address + pages * PAGE;
+        let end = address + pages * page_size();
         let mut pushed = 0;
         for push in self.pushes.iter_mut().filter(|push| push.pid == pid) {
             let from = address.max(push.address);
-            let to = end.min(push.address + push.pages * PAGE);
+            let to = end.min(push.address + push.pages * page_size());
             if from >= to {
                 continue;
             }
-            let part = ((to - from) / PAGE).min(push.missing);
+            let part = ((to - from) / page_size()).min(push.missing);
             // One page may have been hurried; a whole portion tells how long the queue is.
             if part > 1 && push.missing == push.pages {
                 let took = now.saturating_duration_since(push.asked);
@@ -95,7 +95,7 @@ mod tests {
                 pace.asked(1, address, PUSH, at(now));
                 free = (now + delay_us).max(free) + PUSH * page_us;
                 wire.push_back((address, free));
-                address += PUSH * PAGE;
+                address += PUSH * page_size();
             }
             let (arrived, when) = wire.pop_front().unwrap();
             now = when;
@@ -129,6 +129,6 @@ mod tests {
         assert_eq!(pace.arrived(1, 0x1000, 1, now), 0);
         assert_eq!(pace.arrived(2, 0x10_000, 1, now), 0);
         assert_eq!(pace.arrived(1, 0x10_000, 1, now), 1);
-        assert_eq!((pace.arrived(1, 0x10_000 + PAGE, PUSH, now), pace.under_way), (PUSH - 1, 0));
+        assert_eq!((pace.arrived(1, 0x10_000 + page_size(), PUSH, now), pace.under_way), (PUSH - 1, 0));
     }
 }

@@ -137,22 +137,22 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<SharedMemory>, Malformed> {
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::PAGE;
+    use super::super::page_size;
     use super::*;
 
     fn shared() -> impl Strategy<Value = Vec<SharedMemory>> {
         let window = (1..9, 1..1_u64 << 20, 1..9_u64, 1..1_u64 << 20);
         let window = window.prop_map(|(pid, address, pages, home)| Window {
             pid,
-            address: address * PAGE,
+            address: address * page_size(),
             pages,
-            home: home * PAGE,
+            home: home * page_size(),
         });
         let runs = prop::collection::vec((0..9_u64, 1..9_u64), 0..9).prop_map(|steps| {
-            let mut end = PAGE;
+            let mut end = page_size();
             let run = |(gap, pages)| {
-                let address = end + gap * PAGE;
-                end = address + pages * PAGE;
+                let address = end + gap * page_size();
+                end = address + pages * page_size();
                 LazyRun { address, pages }
             };
             steps.into_iter().map(run).collect()

@@ -12,7 +12,7 @@ use nix::unistd::Pid;
 
 use super::connection::Connection;
 use super::wire::{Batcher, Request, WireError, greet, greeted};
-use super::{PAGE, bytes};
+use super::{page_size, bytes};
 use crate::dirty;
 use crate::precopy::Sent;
 
@@ -216,7 +216,7 @@ impl Waiting {
             Request::Fault { pid, address, had } => self.faults.push_back(Run { pid, address, pages: 1, had }),
             Request::Hurry { pid, address } => {
                 let asked =
-                    |run: &Run| run.pid == pid && (run.address..run.address + run.pages * PAGE).contains(&address);
+                    |run: &Run| run.pid == pid && (run.address..run.address + run.pages * page_size()).contains(&address);
                 if let Some(push) = self.pushes.iter().find(|run| asked(run))
                     && self.hurried.insert((pid, address))
                 {
@@ -239,15 +239,15 @@ impl Waiting {
         loop {
             let mut run = self.pushes.pop_front()?;
             while run.pages > 0 && self.hurried.remove(&(run.pid, run.address)) {
-                run = Run { address: run.address + PAGE, pages: run.pages - 1, ..run };
+                run = Run { address: run.address + page_size(), pages: run.pages - 1, ..run };
             }
-            let ahead = |index: &u64| self.hurried.contains(&(run.pid, run.address + index * PAGE));
+            let ahead = |index: &u64| self.hurried.contains(&(run.pid, run.address + index * page_size()));
             let pages = (0..run.pages.min(PORTION)).take_while(|index| !ahead(index)).count() as u64;
             if pages == 0 {
                 continue;
             }
             if pages < run.pages {
-                let rest = Run { address: run.address + pages * PAGE, pages: run.pages - pages, ..run };
+                let rest = Run { address: run.address + pages * page_size(), pages: run.pages - pages, ..run };
                 self.pushes.push_front(rest);
             }
             return Some(Run { pages, ..run });
@@ -259,54 +259,54 @@ impl Waiting {
 mod tests {
     use nix::sys::mman::{MapFlags, ProtFlags, mmap_anonymous, mprotect};
 
-    use super::super::PAGE_BYTES;
+    use super::super::page_bytes;
     use super::*;
 
     fn drain(waiting: &mut Waiting) -> Vec<(u64, u64)> {
-        std::iter::from_fn(|| waiting.next()).map(|run| (run.address / PAGE, run.pages)).collect()
+        std::iter::from_fn(|| waiting.next()).map(|run| (run.address / page_size(), run.pages)).collect()
     }
 
     #[test]
     fn pages_that_their_task_may_not_touch_are_served() {
-        const BYTES: usize = 2 * PAGE_BYTES;
-        let (length, rights) = (BYTES.try_into().unwrap(), ProtFlags::PROT_READ | ProtFlags::PROT_WRITE);
+        let size = 2 * page_bytes();
+        let (length, rights) = (size.try_into().unwrap(), ProtFlags::PROT_READ | ProtFlags::PROT_WRITE);
         // SAFETY: a new mapping, used here alone.
         let at = unsafe { mmap_anonymous(None, length, rights, MapFlags::MAP_PRIVATE) }.unwrap();
         // SAFETY: it has so many bytes, and may be written.
-        unsafe { at.cast::<u8>().write_bytes(7, BYTES) };
+        unsafe { at.cast::<u8>().write_bytes(7, size) };
         // SAFETY: from here on the kernel alone reads it.
-        unsafe { mprotect(at, BYTES, ProtFlags::PROT_NONE) }.unwrap();
+        unsafe { mprotect(at, size, ProtFlags::PROT_NONE) }.unwrap();
         let run = Run { pid: 1, address: at.addr().get() as u64, pages: 2, had: false };
-        let (mut content, mut batcher) = (vec![0; BYTES], Batcher::new().unwrap());
+        let (mut content, mut batcher) = (vec![0; size], Batcher::new().unwrap());
         Server::new([(1, Pid::this())]).add(run, &mut content, &mut batcher).unwrap();
-        assert_eq!(content, [7; BYTES]);
+        assert_eq!(content, [7; size]);
     }
 
     #[test]
     fn faults_are_answered_between_the_portions_of_a_push() {
         let mut waiting = Waiting::default();
-        waiting.put(Request::Push { pid: 1, address: PAGE, pages: 80, had: false }).unwrap();
+        waiting.put(Request::Push { pid: 1, address: page_size(), pages: 80, had: false }).unwrap();
         assert_eq!(waiting.next().map(|run| run.pages), Some(PORTION));
-        waiting.put(Request::Fault { pid: 1, address: 500 * PAGE, had: false }).unwrap();
+        waiting.put(Request::Fault { pid: 1, address: 500 * page_size(), had: false }).unwrap();
         assert_eq!(drain(&mut waiting), [(500, 1), (33, 32), (65, 16)]);
     }
 
     #[test]
     fn a_hurried_page_is_sent_once_and_first() {
         let mut waiting = Waiting::default();
-        waiting.put(Request::Push { pid: 1, address: PAGE, pages: 10, had: true }).unwrap();
-        waiting.put(Request::Hurry { pid: 1, address: 5 * PAGE }).unwrap();
-        waiting.put(Request::Hurry { pid: 1, address: 5 * PAGE }).unwrap();
+        waiting.put(Request::Push { pid: 1, address: page_size(), pages: 10, had: true }).unwrap();
+        waiting.put(Request::Hurry { pid: 1, address: 5 * page_size() }).unwrap();
+        waiting.put(Request::Hurry { pid: 1, address: 5 * page_size() }).unwrap();
         assert_eq!(waiting.faults.front().map(|run| run.had), Some(true), "what holds of the push holds of its pages");
         assert_eq!(drain(&mut waiting), [(5, 1), (1, 4), (6, 5)]);
-        waiting.put(Request::Hurry { pid: 1, address: 6 * PAGE }).unwrap();
+        waiting.put(Request::Hurry { pid: 1, address: 6 * page_size() }).unwrap();
         assert_eq!(drain(&mut waiting), [], "it was sent already");
     }
 
     #[test]
     fn a_target_cannot_ask_without_end() {
         let mut waiting = Waiting::default();
-        let ask = |index: u64| Request::Fault { pid: 1, address: index * PAGE, had: false };
+        let ask = |index: u64| Request::Fault { pid: 1, address: index * page_size(), had: false };
         assert!((0..=FAULTS_MAX as u64).any(|index| waiting.put(ask(index)).is_err()));
     }
 }

@@ -8,13 +8,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-use super::PAGE;
+use super::page_size;
 use super::image::LazyRun;
 use super::shared::Windows;
 
-/// Around a fault: programs read on more often than back.
-const AHEAD: u64 = 64 * PAGE;
-const BEHIND: u64 = 16 * PAGE;
+/// Pages around a fault: programs read on more often than back.
+const AHEAD: u64 = 64;
+const BEHIND: u64 = 16;
 /// Faults whose neighbourhood is still to be asked for. Older ones are forgotten: the walk by address finds those pages.
 const HOT_MAX: usize = 64;
 
@@ -67,7 +67,7 @@ struct Segment {
 
 impl Segment {
     fn bytes(&self) -> u64 {
-        self.pages.len() as u64 * PAGE
+        self.pages.len() as u64 * page_size()
     }
 }
 
@@ -101,7 +101,7 @@ impl Space {
             windows: Windows::default(),
         };
         for run in runs {
-            let pages = vec![Page::Missing; index(run.pages * PAGE)];
+            let pages = vec![Page::Missing; index(run.pages * page_size())];
             space.insert(run.address, Segment { image: run.address, pages });
         }
         for range in stored {
@@ -129,8 +129,8 @@ impl Space {
             let before = std::mem::replace(page, Page::Faulted);
             self.count[before as usize] -= 1;
             self.count[Page::Faulted as usize] += 1;
-            self.hot.push_front(address.saturating_sub(BEHIND)..address);
-            self.hot.push_front(address + PAGE..address + PAGE + AHEAD);
+            self.hot.push_front(address.saturating_sub(BEHIND * page_size())..address);
+            self.hot.push_front(address + page_size()..address + page_size() + AHEAD * page_size());
             self.hot.truncate(HOT_MAX);
         }
         answer
@@ -145,13 +145,13 @@ impl Space {
             }
         }
         let run = self.walk(self.push_from, Page::Missing, most, u64::MAX)?;
-        self.push_from = run.current + run.pages * PAGE;
+        self.push_from = run.current + run.pages * page_size();
         Some(self.asked(run))
     }
 
     /// A run is asked for in a push.
     pub fn asked(&mut self, run: Run) -> Run {
-        self.mark(run.image..run.image + run.pages * PAGE, |_| Page::Pushed);
+        self.mark(run.image..run.image + run.pages * page_size(), |_| Page::Pushed);
         run
     }
 
@@ -165,18 +165,18 @@ impl Space {
 
     /// Where the pages of an image range lie now that are still missing, in runs.
     pub fn locate(&self, image: u64, pages: u64) -> Vec<Run> {
-        let range = image..image + pages * PAGE;
+        let range = image..image + pages * page_size();
         let mut runs: Vec<Run> = Vec::new();
         for (current, segment, part) in self.overlapping(range) {
             for position in index(part.start - segment.image)..index(part.end - segment.image) {
                 if segment.pages[position] == Page::Present {
                     continue;
                 }
-                let offset = position as u64 * PAGE;
+                let offset = position as u64 * page_size();
                 match runs.last_mut() {
                     Some(run)
-                        if run.current + run.pages * PAGE == current + offset
-                            && run.image + run.pages * PAGE == segment.image + offset =>
+                        if run.current + run.pages * page_size() == current + offset
+                            && run.image + run.pages * page_size() == segment.image + offset =>
                     {
                         run.pages += 1;
                     }
@@ -189,17 +189,17 @@ impl Space {
 
     /// These pages, by image address, are in the process now.
     pub fn present(&mut self, image: u64, pages: u64) {
-        self.mark(image..image + pages * PAGE, |_| Page::Present);
+        self.mark(image..image + pages * page_size(), |_| Page::Present);
     }
 
     /// The store turned out to have these pages, which were asked for.
     pub fn stored(&mut self, image: u64, pages: u64) {
-        self.mark(image..image + pages * PAGE, |_| Page::Stored);
+        self.mark(image..image + pages * page_size(), |_| Page::Stored);
     }
 
     /// The store turned out not to have these pages: the source has.
     pub fn not_stored(&mut self, image: u64, pages: u64) {
-        self.mark(image..image + pages * PAGE, |page| if page == Page::Stored { Page::Missing } else { page });
+        self.mark(image..image + pages * page_size(), |page| if page == Page::Stored { Page::Missing } else { page });
         self.push_from = 0;
     }
 
@@ -228,7 +228,7 @@ impl Space {
 
     /// Whether the page with this image address was missing at first, and lies somewhere still.
     pub fn has(&self, image: u64) -> bool {
-        self.overlapping(image..image + PAGE).next().is_some()
+        self.overlapping(image..image + page_size()).next().is_some()
     }
 
     /// The process moved a mapping.
@@ -328,9 +328,9 @@ impl Space {
             let from = index(window.start.saturating_sub(*current)).min(segment.pages.len());
             let to = index(window.end.saturating_sub(*current)).min(segment.pages.len());
             let start = from + segment.pages.get(from..to)?.iter().position(|page| *page == wanted)?;
-            let limit = to.min(start.saturating_add(index(most.saturating_mul(PAGE))));
+            let limit = to.min(start.saturating_add(index(most.saturating_mul(page_size()))));
             let pages = segment.pages[start..limit].iter().take_while(|page| **page == wanted).count() as u64;
-            let offset = start as u64 * PAGE;
+            let offset = start as u64 * page_size();
             Some(Run { current: current + offset, image: segment.image + offset, pages })
         })
     }
@@ -338,7 +338,7 @@ impl Space {
 
 /// A page's place in a segment. Segments hold what [`super::image`] lets through, far below what `usize` counts.
 fn index(offset: u64) -> usize {
-    usize::try_from(offset / PAGE).unwrap_or(usize::MAX)
+    usize::try_from(offset / page_size()).unwrap_or(usize::MAX)
 }
 
 #[cfg(test)]
@@ -350,56 +350,56 @@ mod tests {
     use super::*;
 
     fn space(runs: &[(u64, u64)]) -> Space {
-        let runs: Vec<_> = runs.iter().map(|&(page, pages)| LazyRun { address: page * PAGE, pages }).collect();
+        let runs: Vec<_> = runs.iter().map(|&(page, pages)| LazyRun { address: page * page_size(), pages }).collect();
         Space::new(&runs, &[])
     }
 
     fn run(current: u64, image: u64, pages: u64) -> Run {
-        Run { current: current * PAGE, image: image * PAGE, pages }
+        Run { current: current * page_size(), image: image * page_size(), pages }
     }
 
     #[test]
     fn pushes_follow_the_latest_fault_then_the_addresses() {
         let mut space = space(&[(0x100, 0x200)]);
-        assert_eq!(space.fault(0x200 * PAGE), Fault::Ask(0x200 * PAGE));
+        assert_eq!(space.fault(0x200 * page_size()), Fault::Ask(0x200 * page_size()));
         assert_eq!(space.next_push(32), Some(run(0x201, 0x201, 32)));
         assert_eq!(space.next_push(64), Some(run(0x221, 0x221, 32)));
         assert_eq!(space.next_push(64), Some(run(0x1f0, 0x1f0, 16)));
         assert_eq!(space.next_push(64), Some(run(0x100, 0x100, 64)));
-        assert_eq!(space.fault(0x100 * PAGE), Fault::Hurry(0x100 * PAGE));
-        assert_eq!(space.fault(0x100 * PAGE), Fault::Wait);
+        assert_eq!(space.fault(0x100 * page_size()), Fault::Hurry(0x100 * page_size()));
+        assert_eq!(space.fault(0x100 * page_size()), Fault::Wait);
     }
 
     #[test]
     fn a_moved_page_is_found_by_its_image_address() {
         let mut space = space(&[(0x100, 8)]);
-        space.remap(0x102 * PAGE, 0x500 * PAGE, 4 * PAGE);
-        assert_eq!(space.locate(0x100 * PAGE, 8), [run(0x100, 0x100, 2), run(0x500, 0x102, 4), run(0x106, 0x106, 2)]);
-        assert_eq!(space.fault(0x102 * PAGE), Fault::Zero);
-        assert_eq!(space.fault(0x503 * PAGE), Fault::Ask(0x105 * PAGE));
-        space.present(0x105 * PAGE, 1);
-        assert_eq!((space.fault(0x503 * PAGE), space.missing()), (Fault::Wake, 7));
+        space.remap(0x102 * page_size(), 0x500 * page_size(), 4 * page_size());
+        assert_eq!(space.locate(0x100 * page_size(), 8), [run(0x100, 0x100, 2), run(0x500, 0x102, 4), run(0x106, 0x106, 2)]);
+        assert_eq!(space.fault(0x102 * page_size()), Fault::Zero);
+        assert_eq!(space.fault(0x503 * page_size()), Fault::Ask(0x105 * page_size()));
+        space.present(0x105 * page_size(), 1);
+        assert_eq!((space.fault(0x503 * page_size()), space.missing()), (Fault::Wake, 7));
     }
 
     #[test]
     fn what_was_asked_for_is_missing_again_when_the_connection_is_lost() {
         let mut space = space(&[(0x100, 4)]);
-        space.fault(0x101 * PAGE);
+        space.fault(0x101 * page_size());
         while space.next_push(8).is_some() {}
         space.reconnected();
-        assert_eq!(space.fault(0x101 * PAGE), Fault::Ask(0x101 * PAGE));
+        assert_eq!(space.fault(0x101 * page_size()), Fault::Ask(0x101 * page_size()));
         assert_eq!(space.next_push(8), Some(run(0x102, 0x102, 2)));
         assert_eq!(space.next_push(8), Some(run(0x100, 0x100, 1)));
     }
 
     #[test]
     fn pages_of_the_store_are_not_asked_for() {
-        let runs = [LazyRun { address: 0x100 * PAGE, pages: 8 }];
-        let mut space = Space::new(&runs, std::slice::from_ref(&(0x100 * PAGE..0x106 * PAGE)));
+        let runs = [LazyRun { address: 0x100 * page_size(), pages: 8 }];
+        let mut space = Space::new(&runs, std::slice::from_ref(&(0x100 * page_size()..0x106 * page_size())));
         assert_eq!(space.next_push(64), Some(run(0x106, 0x106, 2)));
         assert_eq!(space.next_stored(4, 7), None);
         assert_eq!(space.next_stored(4, 8), Some(run(0x100, 0x100, 4)));
-        space.not_stored(0x100 * PAGE, 1);
+        space.not_stored(0x100 * page_size(), 1);
         assert_eq!(space.next_stored(4, 8), Some(run(0x101, 0x101, 4)));
         assert_eq!(space.next_push(64), Some(run(0x100, 0x100, 1)));
     }
@@ -439,14 +439,14 @@ mod tests {
             for step in steps {
                 match step {
                     Step::Fault(page) => {
-                        let fault = space.fault(page * PAGE);
+                        let fault = space.fault(page * page_size());
                         let expected = match model.get(&page) {
                             None => fault == Fault::Zero,
                             Some((_, true)) => fault == Fault::Wake,
                             Some((image, false)) => {
                                 fault == Fault::Wait
-                                    || fault == Fault::Ask(image * PAGE)
-                                    || fault == Fault::Hurry(image * PAGE)
+                                    || fault == Fault::Ask(image * page_size())
+                                    || fault == Fault::Hurry(image * page_size())
                             }
                         };
                         prop_assert!(expected);
@@ -454,22 +454,22 @@ mod tests {
                     Step::Push(most) => if let Some(run) = space.next_push(most) {
                         prop_assert!(run.pages <= most);
                         for page in 0..run.pages {
-                            let expected = (run.image / PAGE + page, false);
-                            prop_assert_eq!(model.get(&(run.current / PAGE + page)), Some(&expected));
+                            let expected = (run.image / page_size() + page, false);
+                            prop_assert_eq!(model.get(&(run.current / page_size() + page)), Some(&expected));
                         }
                     },
                     Step::Present(image, pages) => {
-                        space.present(image * PAGE, pages);
+                        space.present(image * page_size(), pages);
                         for (at, present) in model.values_mut() {
                             *present |= (image..image + pages).contains(at);
                         }
                     }
                     Step::Remove(page, pages) => {
-                        space.remove(page * PAGE..(page + pages) * PAGE);
+                        space.remove(page * page_size()..(page + pages) * page_size());
                         model.retain(|at, _| !(page..page + pages).contains(at));
                     }
                     Step::Remap(from, to, pages) => {
-                        space.remap(from * PAGE, to * PAGE, pages * PAGE);
+                        space.remap(from * page_size(), to * page_size(), pages * page_size());
                         let moved: Vec<_> = (0..pages).map(|page| model.remove(&(from + page))).collect();
                         model.retain(|at, _| !(to..to + pages).contains(at));
                         for (page, content) in moved.into_iter().enumerate() {
@@ -489,8 +489,8 @@ mod tests {
             while space.next_push(7).is_some() {}
             for run in space.locate(0, 256) {
                 for page in 0..run.pages {
-                    let expected = (run.image / PAGE + page, false);
-                    prop_assert_eq!(model.remove(&(run.current / PAGE + page)), Some(expected));
+                    let expected = (run.image / page_size() + page, false);
+                    prop_assert_eq!(model.remove(&(run.current / page_size() + page)), Some(expected));
                 }
             }
             prop_assert!(model.values().all(|(_, present)| *present));

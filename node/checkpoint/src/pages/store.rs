@@ -5,7 +5,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::{PAGE, PAGE_BYTES};
+use super::{page_size, page_bytes};
 
 /// Pages of frozen tasks that the target has already, by the task's pid in the images and the address that they had.
 ///
@@ -42,14 +42,14 @@ pub trait Store: Send {
 #[derive(Debug, Default, Clone)]
 pub struct MemoryStore {
     pages: BTreeMap<(i32, u64), blake3::Hash>,
-    contents: HashMap<blake3::Hash, Arc<[u8; PAGE_BYTES]>>,
+    contents: HashMap<blake3::Hash, Arc<[u8]>>,
 }
 
 impl MemoryStore {
     /// Keeps a page of a task, in place of an earlier content of it.
-    pub fn insert(&mut self, pid: i32, address: u64, content: &[u8; PAGE_BYTES]) {
+    pub fn insert(&mut self, pid: i32, address: u64, content: &[u8]) {
         let hash = blake3::hash(content);
-        self.contents.entry(hash).or_insert_with(|| Arc::new(*content));
+        self.contents.entry(hash).or_insert_with(|| content.into());
         self.pages.insert((pid, address), hash);
     }
 
@@ -69,18 +69,18 @@ impl Store for MemoryStore {
         let mut ranges: Vec<Range<u64>> = Vec::new();
         for &(_, address) in self.pages.range((pid, 0)..=(pid, u64::MAX)).map(|(page, _)| page) {
             match ranges.last_mut() {
-                Some(range) if range.end == address => range.end += PAGE,
-                _ => ranges.push(address..address + PAGE),
+                Some(range) if range.end == address => range.end += page_size(),
+                _ => ranges.push(address..address + page_size()),
             }
         }
         ranges
     }
 
     fn read(&self, pid: i32, address: u64, into: &mut [u8]) -> io::Result<()> {
-        for (index, page) in into.as_chunks_mut::<PAGE_BYTES>().0.iter_mut().enumerate() {
-            let at = (pid, address + index as u64 * PAGE);
+        for (index, page) in into.chunks_exact_mut(page_bytes()).enumerate() {
+            let at = (pid, address + index as u64 * page_size());
             let content = self.pages.get(&at).and_then(|hash| self.contents.get(hash));
-            *page = **content.ok_or(io::ErrorKind::NotFound)?;
+            page.copy_from_slice(content.filter(|content| content.len() == page.len()).ok_or(io::ErrorKind::NotFound)?);
         }
         Ok(())
     }
@@ -94,13 +94,13 @@ mod tests {
     fn pages_that_follow_one_another_are_one_range_of_their_task() {
         let mut store = MemoryStore::default();
         for (pid, page) in [(1, 5_u8), (1, 6), (1, 9), (2, 7)] {
-            store.insert(pid, u64::from(page) * PAGE, &[page; PAGE_BYTES]);
+            store.insert(pid, u64::from(page) * page_size(), &vec![page; page_bytes()]);
         }
-        store.remove(1, 9 * PAGE);
-        assert_eq!(store.ranges(1), vec![5 * PAGE..7 * PAGE]);
-        let mut both = vec![0; 2 * PAGE_BYTES];
-        store.read(1, 5 * PAGE, &mut both).unwrap();
-        assert_eq!((both[0], both[2 * PAGE_BYTES - 1]), (5, 6));
-        assert!(store.read(1, 9 * PAGE, &mut [0; PAGE_BYTES]).is_err());
+        store.remove(1, 9 * page_size());
+        assert_eq!(store.ranges(1), vec![5 * page_size()..7 * page_size()]);
+        let mut both = vec![0; 2 * page_bytes()];
+        store.read(1, 5 * page_size(), &mut both).unwrap();
+        assert_eq!((both[0], both[2 * page_bytes() - 1]), (5, 6));
+        assert!(store.read(1, 9 * page_size(), &mut vec![0; page_bytes()]).is_err());
     }
 }

@@ -3,11 +3,11 @@
 use super::frame::Frame;
 use super::image::{self, MM_MAGIC, PAGEMAP_MAGIC};
 use super::wire::{Batcher, Content, Request, Unbatcher};
-use super::{MemoryStore, PAGE, PAGE_BYTES, along, shared};
+use super::{MemoryStore, page_size, page_bytes, along, shared};
 use crate::testing::{Format, PID, check, framed, three_pages};
 
 pub(crate) const FORMATS: [Format; 6] = [
-    Format { read: request, sample: || encoded(Request::Push { pid: PID, address: PAGE, pages: 3, had: true }) },
+    Format { read: request, sample: || encoded(Request::Push { pid: PID, address: page_size(), pages: 3, had: true }) },
     Format { read: batch, sample: a_batch },
     Format {
         read: |body| batch(&framed(body, &blake3::hash(body))),
@@ -15,7 +15,7 @@ pub(crate) const FORMATS: [Format; 6] = [
     },
     Format {
         read: pages_along,
-        sample: || [&[1][..], &PID.to_le_bytes(), &PAGE.to_le_bytes(), &[7; PAGE_BYTES]].concat(),
+        sample: || [&[1][..], &PID.to_le_bytes(), &page_size().to_le_bytes(), &vec![7; page_bytes()]].concat(),
     },
     Format { read: lazy_runs, sample: lazy_pages_in_a_mapping },
     Format {
@@ -52,8 +52,8 @@ fn batch(mut frame: &[u8]) -> bool {
 
 fn a_batch() -> Vec<u8> {
     let mut batcher = Batcher::new().expect("memory for a batch");
-    batcher.pages(PID, PAGE, &three_pages());
-    batcher.unreadable(PID, 9 * PAGE, 2);
+    batcher.pages(PID, page_size(), &three_pages());
+    batcher.unreadable(PID, 9 * page_size(), 2);
     batcher.finish(|frame| Ok(frame.to_vec())).expect("memory for a batch")
 }
 
@@ -69,7 +69,7 @@ fn lazy_runs(bytes: &[u8]) -> bool {
     let (Ok(mappings), Ok(pagemap)) = (image::parse_mappings(mm), image::parse_pagemap(pagemap)) else { return false };
     let Ok(runs) = image::split(&pagemap, &mappings) else { return false };
     for run in runs {
-        let end = run.address + run.pages * PAGE;
+        let end = run.address + run.pages * page_size();
         assert!(mappings.iter().any(|it| it.start <= run.address && end <= it.end), "each run lies in one mapping");
     }
     true

@@ -7,7 +7,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 
-use super::{PAGE, PAGE_BYTES};
+use super::{page_size, page_bytes, zero_page};
 use crate::dirty::kernel::abi;
 
 /// Bytes of one message that a userfaultfd gives.
@@ -102,7 +102,7 @@ impl Uffd {
 
     /// Fills the pages from `address` on with `content`, a whole number of pages.
     pub fn copy(&self, address: u64, content: &[u8]) -> Result<Filled, Errno> {
-        debug_assert!((content.len() as u64).is_multiple_of(PAGE) && !content.is_empty());
+        debug_assert!((content.len() as u64).is_multiple_of(page_size()) && !content.is_empty());
         let mut call =
             Copied { dst: address, src: content.as_ptr() as u64, len: content.len() as u64, mode: 0, copy: 0 };
         // SAFETY: the kernel reads `len` bytes from `src`, which is `content`, borrowed during the call, and writes to
@@ -123,7 +123,7 @@ impl Uffd {
     pub fn fill(&self, address: u64, pages: u64, content: Option<&[u8]>) -> Result<Filled, Errno> {
         let call = || match content {
             Some(content) => self.copy(address, content),
-            None => self.zero(address, pages * PAGE),
+            None => self.zero(address, pages * page_size()),
         };
         match call()? {
             // The page may have moved during the call: since Linux 6.9 the kernel looks for its mapping before it minds events.
@@ -149,7 +149,7 @@ impl Uffd {
     /// Whether the address space still lives.
     pub fn lives(&self) -> bool {
         // Below what any linker uses: nothing is registered there, so that a living one answers "not mapped".
-        !matches!(self.copy(0x1_0000, &[0; PAGE_BYTES]), Ok(Filled::Dead))
+        !matches!(self.copy(0x1_0000, zero_page()), Ok(Filled::Dead))
     }
 
     /// Takes what happened since the last call, as much as `messages` has room for.
@@ -213,7 +213,7 @@ pub(super) enum Told {
 pub(super) fn told(message: &[u8; MESSAGE]) -> Option<Told> {
     let word = |index: usize| message.as_chunks().0.get(index + 1).copied().map_or(0, u64::from_ne_bytes);
     Some(Told::Event(match message[0] {
-        0x12 => Event::Fault(word(1) & !(PAGE - 1)),
+        0x12 => Event::Fault(word(1) & !(page_size() - 1)),
         0x13 => {
             let [a, b, c, d, ..] = word(0).to_ne_bytes();
             return Some(Told::Fork(RawFd::from_ne_bytes([a, b, c, d])));

@@ -1,6 +1,6 @@
 //! What target and source say to each other about pages, over any ordered stream of bytes.
 //!
-//! All integers are little-endian, a page is 4,096 bytes, addresses are those that the page had when its process was
+//! All integers are little-endian, a page has the size that both kernels use, addresses are those that the page had when its process was
 //! frozen, `pid` is the task's pid in CRIU's images.
 //!
 //! Both sides first send a greeting of 9 bytes: `"gwpages\0"` and the version, 2. A side that reads another version
@@ -20,7 +20,7 @@
 //! only if that page was not sent yet, and then the push leaves it out. *Done* ends the connection: no page is missing. To a
 //! fault or a push 16 is added when the target has all of its pages as they were sent ahead (see `precopy`).
 //!
-//! The source answers with batches: frames (see `frame`) with the BLAKE3 of the plain body, which has at most 270,336 bytes. A
+//! The source answers with batches: frames (see `frame`) with the BLAKE3 of the plain body, which has at most 64 pages and 8,192 bytes. A
 //! body is a row of entries, none in a batch that only shows that the source lives:
 //!
 //! | bytes | raw | zero | repeat | unreadable | same |
@@ -42,7 +42,7 @@ use std::io::{self, Read, Write};
 use std::ops::Range;
 
 use super::frame::{Frame, HEAD as FRAME_HEAD, Packer};
-use super::{PAGE, PAGE_BYTES};
+use super::{page_size, page_bytes, zero_page};
 
 const GREETING: [u8; 9] = *b"gwpages\0\x02";
 
@@ -55,7 +55,8 @@ const REPEATS_MAX: usize = 1024;
 const ENTRY_HEAD: usize = 17;
 /// In the kind of a request.
 const HAD: u8 = 16;
-const BODY_MAX: usize = BATCH_PAGES_MAX * PAGE_BYTES + 8192;
+/// What a batch's body may hold besides raw pages.
+const ENTRIES_BYTES_MAX: usize = 8192;
 /// User addresses end below.
 pub(crate) const ADDRESS_END: u64 = 1 << 56;
 
@@ -161,8 +162,8 @@ pub(crate) fn array<const N: usize>(stream: &mut impl Read) -> io::Result<[u8; N
 
 /// Whether these are pages that a task could have, and no more than one entry may tell.
 pub(crate) fn checked(address: u64, pages: u32) -> Result<(), WireError> {
-    let end = address.saturating_add(u64::from(pages) * PAGE);
-    if !address.is_multiple_of(PAGE) || pages == 0 || pages > RUN_MAX || end > ADDRESS_END {
+    let end = address.saturating_add(u64::from(pages) * page_size());
+    if !address.is_multiple_of(page_size()) || pages == 0 || pages > RUN_MAX || end > ADDRESS_END {
         return Err(WireError::Broken("pages that cannot be"));
     }
     Ok(())
@@ -203,13 +204,13 @@ impl Batcher {
 
     /// Adds a run of pages. The caller adds at most [`BATCH_PAGES_MAX`] to a batch.
     pub fn pages(&mut self, pid: i32, address: u64, content: &[u8]) {
-        for (index, page) in content.as_chunks::<PAGE_BYTES>().0.iter().enumerate() {
-            self.page(pid, address + index as u64 * PAGE, page);
+        for (index, page) in content.chunks_exact(page_bytes()).enumerate() {
+            self.page(pid, address + index as u64 * page_size(), page);
         }
     }
 
-    fn page(&mut self, pid: i32, address: u64, page: &[u8; PAGE_BYTES]) {
-        if *page == [0; PAGE_BYTES] {
+    fn page(&mut self, pid: i32, address: u64, page: &[u8]) {
+        if page == zero_page() {
             return self.entry(2, pid, address, 1);
         }
         let hash = *blake3::hash(page).as_bytes();
@@ -235,8 +236,8 @@ impl Batcher {
 
     /// As [`Batcher::pages`], for a target that has had all of them: what is still `the_same` does not travel.
     pub fn changes(&mut self, pid: i32, address: u64, content: &[u8], the_same: impl Fn(u64, &blake3::Hash) -> bool) {
-        for (index, page) in content.as_chunks::<PAGE_BYTES>().0.iter().enumerate() {
-            let address = address + index as u64 * PAGE;
+        for (index, page) in content.chunks_exact(page_bytes()).enumerate() {
+            let address = address + index as u64 * page_size();
             if the_same(address, &blake3::hash(page)) {
                 self.entry(5, pid, address, 1);
             } else {
@@ -259,10 +260,10 @@ impl Batcher {
             let count = at + ENTRY_HEAD - 4..at + ENTRY_HEAD;
             let before = self.body[count.clone()].try_into().map_or(0, u32::from_le_bytes);
             self.body[count].copy_from_slice(&(before + pages).to_le_bytes());
-            self.open = Some((at, pid, address + u64::from(pages) * PAGE));
+            self.open = Some((at, pid, address + u64::from(pages) * page_size()));
             return;
         }
-        self.open = Some((self.body.len(), pid, address + u64::from(pages) * PAGE));
+        self.open = Some((self.body.len(), pid, address + u64::from(pages) * page_size()));
         self.head(kind, pid, address, pages);
     }
 
@@ -318,7 +319,7 @@ pub(super) struct Batch {
 /// Takes batches apart; one for each connection.
 pub(super) struct Unbatcher {
     /// The latest raw pages; each takes the place of the one [`REPEATS_MAX`] before it.
-    kept: Vec<[u8; PAGE_BYTES]>,
+    kept: Vec<Vec<u8>>,
     received: usize,
 }
 
@@ -329,7 +330,7 @@ impl Unbatcher {
 
     /// Reads the next batch.
     pub fn read(&mut self, stream: &mut impl Read) -> Result<Batch, WireError> {
-        let frame = Frame::read(stream, BODY_MAX, Vec::new())?;
+        let frame = Frame::read(stream, BATCH_PAGES_MAX * page_bytes() + ENTRIES_BYTES_MAX, Vec::new())?;
         let hash = blake3::hash(&frame.body);
         if !frame.proved_by(&hash) {
             return Err(WireError::Damaged);
@@ -351,7 +352,7 @@ impl Unbatcher {
             checked(address, pages)?;
             let content = match kind {
                 1 => {
-                    let range = at..at + pages as usize * PAGE_BYTES;
+                    let range = at..at + pages as usize * page_bytes();
                     let raw = bytes.get(range.clone()).filter(|_| range.end <= end);
                     self.keep(raw.ok_or(WireError::Broken("an entry that ends early"))?);
                     at = range.end;
@@ -377,18 +378,18 @@ impl Unbatcher {
     }
 
     fn keep(&mut self, pages: &[u8]) {
-        for page in pages.as_chunks::<PAGE_BYTES>().0 {
+        for page in pages.chunks_exact(page_bytes()) {
             match self.kept.get_mut(self.received % REPEATS_MAX) {
-                Some(place) => *place = *page,
-                None => self.kept.push(*page),
+                Some(place) => place.copy_from_slice(page),
+                None => self.kept.push(page.to_vec()),
             }
             self.received += 1;
         }
     }
 
-    fn kept(&self, back: u32) -> Option<&[u8; PAGE_BYTES]> {
+    fn kept(&self, back: u32) -> Option<&[u8]> {
         let back = usize::try_from(back).ok().filter(|back| (1..=REPEATS_MAX).contains(back))?;
-        self.kept.get(self.received.checked_sub(back)? % REPEATS_MAX)
+        self.kept.get(self.received.checked_sub(back)? % REPEATS_MAX).map(Vec::as_slice)
     }
 }
 
@@ -404,7 +405,7 @@ mod tests {
             x = x.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             (x >> 56) as u8
         };
-        (0..pages * PAGE_BYTES).map(|_| next()).collect()
+        (0..pages * page_bytes()).map(|_| next()).collect()
     }
 
     fn through(batcher: &mut Batcher, unbatcher: &mut Unbatcher) -> Batch {
@@ -413,12 +414,12 @@ mod tests {
 
     fn pages(batch: &Batch) -> Vec<(i32, u64, Vec<u8>)> {
         let page = |entry: &Entry, index: u64| match &entry.content {
-            Content::Bytes(range) => batch.bytes[range.clone()][super::super::bytes(index)..][..PAGE_BYTES].to_vec(),
-            Content::Zero => vec![0; PAGE_BYTES],
+            Content::Bytes(range) => batch.bytes[range.clone()][super::super::bytes(index)..][..page_bytes()].to_vec(),
+            Content::Zero => vec![0; page_bytes()],
             Content::Unreadable | Content::Same => Vec::new(),
         };
         let all = |entry: &Entry| -> Vec<_> {
-            let each = |index| (entry.pid, entry.address + index * PAGE, page(entry, index));
+            let each = |index| (entry.pid, entry.address + index * page_size(), page(entry, index));
             (0..u64::from(entry.pages)).map(each).collect()
         };
         batch.entries.iter().flat_map(all).collect()
@@ -428,15 +429,15 @@ mod tests {
     fn pages_arrive_as_they_were_sent_in_few_entries() {
         let (mut batcher, mut unbatcher) = (Batcher::new().unwrap(), Unbatcher::new());
         let mut sent = content(1, 3);
-        sent.extend([0; 2 * PAGE_BYTES]);
+        sent.extend(vec![0; 2 * page_bytes()]);
         sent.extend(&content(1, 1));
         batcher.pages(9, 0x7000, &sent);
         batcher.unreadable(9, 0x1_0000, 2);
         let batch = through(&mut batcher, &mut unbatcher);
         assert_eq!(batch.entries.iter().map(|entry| entry.pages).collect::<Vec<_>>(), [3, 2, 1, 2]);
         let arrived = pages(&batch);
-        for (index, page) in sent.as_chunks::<PAGE_BYTES>().0.iter().enumerate() {
-            assert_eq!(arrived[index], (9, 0x7000 + index as u64 * PAGE, page.to_vec()));
+        for (index, page) in sent.chunks_exact(page_bytes()).enumerate() {
+            assert_eq!(arrived[index], (9, 0x7000 + index as u64 * page_size(), page.to_vec()));
         }
     }
 
@@ -449,7 +450,7 @@ mod tests {
         let runs: Vec<_> = batch.entries.iter().map(|entry| (entry.address, entry.pages)).collect();
         assert_eq!(runs, [(0x7000, 2), (0x9000, 1), (0xa000, 2)]);
         assert_eq!((&batch.entries[0].content, &batch.entries[2].content), (&Content::Same, &Content::Same));
-        assert_eq!(batch.bytes[ENTRY_HEAD * 2..][..PAGE_BYTES], sent[2 * PAGE_BYTES..3 * PAGE_BYTES]);
+        assert_eq!(batch.bytes[ENTRY_HEAD * 2..][..page_bytes()], sent[2 * page_bytes()..3 * page_bytes()]);
     }
 
     #[test]
@@ -470,11 +471,11 @@ mod tests {
     #[test]
     fn what_compresses_travels_small_and_what_does_not_travels_plain() {
         let (mut batcher, mut unbatcher) = (Batcher::new().unwrap(), Unbatcher::new());
-        let text: Vec<u8> = (0..8 * PAGE_BYTES).map(|i| b"some text, again "[i % 17]).collect();
+        let text: Vec<u8> = (0..8 * page_bytes()).map(|i| b"some text, again "[i % 17]).collect();
         batcher.pages(1, 0x1000, &text);
         assert!(through(&mut batcher, &mut unbatcher).wire_bytes < 1000);
         batcher.pages(1, 0x1000, &content(5, 8));
-        assert_eq!(through(&mut batcher, &mut unbatcher).wire_bytes, 41 + 17 + 8 * PAGE);
+        assert_eq!(through(&mut batcher, &mut unbatcher).wire_bytes, 41 + 17 + 8 * page_size());
     }
 
     #[test]
@@ -482,7 +483,7 @@ mod tests {
         let requests = [
             Request::Fault { pid: 1, address: 0x1000, had: false },
             Request::Fault { pid: 1, address: 0x1000, had: true },
-            Request::Hurry { pid: -1, address: ADDRESS_END - PAGE },
+            Request::Hurry { pid: -1, address: ADDRESS_END - page_size() },
             Request::Push { pid: 7, address: 0x2000, pages: u64::from(RUN_MAX), had: false },
             Request::Push { pid: 7, address: 0x2000, pages: 1, had: true },
             Request::Done,

@@ -16,7 +16,7 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::MsgFlags;
 
-use super::PAGE;
+use super::page_size;
 use super::fill::{Later, Served};
 use super::image::{lazy_runs, tasks_with_memory};
 use super::link::{Breaker, Heard, Inbox};
@@ -33,9 +33,9 @@ use super::wire::{Batch, Content, Request, WireError};
 /// Longest wait: deadlines are checked this often.
 pub(super) const TICK_MS: u16 = 50;
 
-/// Bytes that could not be filled yet, at most: all that is asked for ahead, and as much again that threads wait for. A source that
+/// Pages that could not be filled yet, at most: all that is asked for ahead, and as much again that threads wait for. A source that
 /// sends more could take all memory.
-const LATER_MAX: u64 = 2 * WINDOW_MAX * PAGE;
+const LATER_MAX: u64 = 2 * WINDOW_MAX;
 
 /// The thread's own.
 pub(super) struct Work {
@@ -403,7 +403,7 @@ impl Work {
         match fault {
             Fault::Zero => self.fill_zero(id, address),
             Fault::Wake => {
-                self.change(id, address..address + PAGE, |_| ());
+                self.change(id, address..address + page_size(), |_| ());
                 Ok(())
             }
             Fault::Wait => Ok(()),
@@ -471,7 +471,7 @@ impl Work {
     }
 
     fn take_batch(&mut self, batch: &Batch) -> Result<(), ServiceError> {
-        if self.state.kept() > LATER_MAX {
+        if self.state.kept() > LATER_MAX * page_size() {
             self.refuse("more pages than were asked for");
             return Ok(());
         }
@@ -519,7 +519,7 @@ impl Work {
         if self.state.requests.is_none() {
             return;
         }
-        let kept = self.state.kept() / PAGE;
+        let kept = self.state.kept() / page_size();
         let ids: Vec<u64> = if self.state.mapped { self.state.spaces.keys().copied().collect() } else { Vec::new() };
         for id in ids {
             while self.state.pace.allows(kept)

@@ -12,7 +12,7 @@ use super::known::Place;
 use super::outcome::Valid;
 use crate::dirty::ranges::{intersect, push, subtract, union};
 use crate::pages::shared::SharedMemory;
-use crate::pages::{PAGE, PAGE_BYTES, Store};
+use crate::pages::{page_size, page_bytes, zero_page, Store};
 
 /// Slots of one piece of memory: 32 MiB, which the kernel gives page by page as it is written. What is smaller, glibc may keep when
 /// it is freed (`M_MMAP_THRESHOLD` in mallopt(3)).
@@ -63,15 +63,15 @@ impl Arena {
     /// Bytes of memory that it takes.
     #[must_use]
     pub fn held(&self) -> u64 {
-        (self.users.len() - self.free.len()) as u64 * PAGE + self.blocks * BLOCK_BYTES
+        (self.users.len() - self.free.len()) as u64 * page_size() + self.blocks * BLOCK_BYTES
     }
 
     /// Keeps a page. Without room for it, it is not there.
-    pub(super) fn put(&mut self, place: Place, content: &[u8; PAGE_BYTES]) {
+    pub(super) fn put(&mut self, place: Place, content: &[u8]) {
         self.set(place, ABSENT);
         if let Some(slot) = self.take_slot() {
             let (piece, at) = position(slot);
-            self.pieces[piece].content[at..at + PAGE_BYTES].copy_from_slice(content);
+            self.pieces[piece].content[at..at + page_bytes()].copy_from_slice(content);
             self.set(place, slot);
             drop(self.release_unused(slot));
         }
@@ -97,7 +97,7 @@ impl Arena {
             let valid = valid.get(&pid).map_or(&[][..], Vec::as_slice);
             let here = self.held_of(pid);
             let runs = shared.iter().filter(|shared| shared.home == pid).flat_map(|shared| &shared.runs);
-            let runs: Vec<_> = runs.map(|run| run.address..run.address + run.pages * PAGE).collect();
+            let runs: Vec<_> = runs.map(|run| run.address..run.address + run.pages * page_size()).collect();
             let kept = union(valid, &runs);
             for range in subtract(&here, &kept) {
                 let idle = self.remove_all(pid, &range);
@@ -113,7 +113,7 @@ impl Arena {
     fn remove_all(&mut self, pid: i32, range: &Range<u64>) -> Vec<Vec<u8>> {
         let Some(mut blocks) = self.tasks.remove(&pid) else { return Vec::new() };
         let mut idle = Vec::new();
-        for (number, block) in blocks.range_mut(entry(range.start).0..range.end.div_ceil(BLOCK as u64 * PAGE)) {
+        for (number, block) in blocks.range_mut(entry(range.start).0..range.end.div_ceil(BLOCK as u64 * page_size())) {
             let slots = block.iter_mut().enumerate();
             for (_, slot) in slots.filter(|(index, _)| range.contains(&address(*number, *index))) {
                 idle.extend(self.leave(std::mem::replace(slot, ABSENT)));
@@ -129,7 +129,7 @@ impl Arena {
         for (number, block) in self.tasks.get(&pid).into_iter().flatten() {
             for (index, _) in block.iter().enumerate().filter(|(_, slot)| **slot != ABSENT) {
                 let address = address(*number, index);
-                push(&mut ranges, address..address + PAGE);
+                push(&mut ranges, address..address + page_size());
             }
         }
         ranges
@@ -168,7 +168,7 @@ impl Arena {
 
     /// A slot that nothing has; it is to be used at once.
     fn take_slot(&mut self) -> Option<Slot> {
-        if self.held() + PAGE > self.most {
+        if self.held() + page_size() > self.most {
             return None;
         }
         let slot = match self.free.pop() {
@@ -185,7 +185,7 @@ impl Arena {
         }
         let piece = &mut self.pieces[number];
         if piece.used == 0 {
-            piece.content = vec![0; PIECE * PAGE_BYTES];
+            piece.content = vec![0; PIECE * page_bytes()];
         }
         piece.used += 1;
         Some(slot)
@@ -201,13 +201,13 @@ impl Arena {
         (piece.used == 0).then(|| std::mem::take(&mut piece.content))
     }
 
-    fn page(&self, place: Place) -> Option<&[u8; PAGE_BYTES]> {
+    fn page(&self, place: Place) -> Option<&[u8]> {
         match self.slot(place) {
             ABSENT => None,
-            ZERO => Some(&[0; PAGE_BYTES]),
+            ZERO => Some(zero_page()),
             slot => {
                 let (piece, at) = position(slot);
-                self.pieces.get(piece)?.content.get(at..)?.first_chunk()
+                self.pieces.get(piece)?.content.get(at..at + page_bytes())
             }
         }
     }
@@ -219,23 +219,23 @@ impl Store for Arena {
     }
 
     fn had(&self, pid: i32, address: u64, pages: u64) -> bool {
-        (0..pages).all(|index| self.slot((pid, address + index * PAGE)) != ABSENT)
+        (0..pages).all(|index| self.slot((pid, address + index * page_size())) != ABSENT)
     }
 
     fn read(&self, pid: i32, address: u64, into: &mut [u8]) -> io::Result<()> {
-        for (index, page) in into.as_chunks_mut::<PAGE_BYTES>().0.iter_mut().enumerate() {
-            let place = (pid, address + index as u64 * PAGE);
-            *page = *self.page(place).ok_or(io::ErrorKind::NotFound)?;
+        for (index, page) in into.chunks_exact_mut(page_bytes()).enumerate() {
+            let place = (pid, address + index as u64 * page_size());
+            page.copy_from_slice(self.page(place).ok_or(io::ErrorKind::NotFound)?);
         }
         Ok(())
     }
 
     fn zeros(&self, pid: i32, address: u64, pages: u64) -> bool {
-        (0..pages).all(|index| self.slot((pid, address + index * PAGE)) == ZERO)
+        (0..pages).all(|index| self.slot((pid, address + index * page_size())) == ZERO)
     }
 
     fn placed(&mut self, pid: i32, address: u64, pages: u64) {
-        drop(self.remove_all(pid, &(address..address + pages * PAGE)));
+        drop(self.remove_all(pid, &(address..address + pages * page_size())));
     }
 
     fn tasks_run(&mut self) {
@@ -250,13 +250,13 @@ impl Store for Arena {
 
 /// A page's block, and its place in there.
 fn entry(address: u64) -> (u64, usize) {
-    let page = address / PAGE;
+    let page = address / page_size();
     (page / BLOCK as u64, usize::try_from(page % BLOCK as u64).unwrap_or_default())
 }
 
 /// The page with this place in a block.
 fn address(number: u64, index: usize) -> u64 {
-    (number * BLOCK as u64 + index as u64) * PAGE
+    (number * BLOCK as u64 + index as u64) * page_size()
 }
 
 /// The index of a slot that holds a page.
@@ -266,7 +266,7 @@ fn used(slot: Slot) -> Option<usize> {
 
 fn position(slot: Slot) -> (usize, usize) {
     let slot = used(slot).unwrap_or_default();
-    (slot / PIECE, slot % PIECE * PAGE_BYTES)
+    (slot / PIECE, slot % PIECE * page_bytes())
 }
 
 #[cfg(test)]
@@ -286,7 +286,7 @@ mod tests {
     }
 
     fn place() -> impl Strategy<Value = Place> {
-        (1..3, 0..100_u64).prop_map(|(pid, page)| (pid, page * PAGE))
+        (1..3, 0..100_u64).prop_map(|(pid, page)| (pid, page * page_size()))
     }
 
     fn step() -> impl Strategy<Value = Step> {
@@ -305,7 +305,7 @@ mod tests {
             for step in steps {
                 match step {
                     Step::Put(place, value) => {
-                        arena.put(place, &[value; PAGE_BYTES]);
+                        arena.put(place, &vec![value; page_bytes()]);
                         model.insert(place, value);
                     }
                     Step::Zeros(place) => {
@@ -326,13 +326,13 @@ mod tests {
                 }
             }
             for pid in 1..3 {
-                let pages: Vec<_> = arena.ranges(pid).into_iter().flat_map(|range| range.step_by(PAGE_BYTES)).collect();
+                let pages: Vec<_> = arena.ranges(pid).into_iter().flat_map(|range| range.step_by(page_bytes())).collect();
                 prop_assert!(pages.iter().copied().eq(model.keys().filter(|place| place.0 == pid).map(|place| place.1)));
             }
             for ((pid, address), value) in &model {
-                let mut page = [1; PAGE_BYTES];
+                let mut page = vec![1; page_bytes()];
                 arena.read(*pid, *address, &mut page).unwrap();
-                prop_assert_eq!(page, [*value; PAGE_BYTES]);
+                prop_assert_eq!(page, vec![*value; page_bytes()]);
             }
             let blocks = arena.tasks.values().flat_map(BTreeMap::values);
             let slots: BTreeSet<_> = blocks.flat_map(|block| block.iter()).filter_map(|slot| used(*slot)).collect();
@@ -343,15 +343,15 @@ mod tests {
 
     #[test]
     fn no_more_is_held_than_allowed() {
-        let most = 10 * PAGE + 2 * BLOCK_BYTES;
+        let most = 10 * page_size() + 2 * BLOCK_BYTES;
         let mut arena = Arena::new(most);
         for page in 0..1000 {
-            arena.put((1, page * PAGE), &[3; PAGE_BYTES]);
-            arena.put_zeros((2, page * 100 * PAGE));
+            arena.put((1, page * page_size()), &vec![3; page_bytes()]);
+            arena.put_zeros((2, page * 100 * page_size()));
             assert!(arena.held() <= most);
         }
         assert!(arena.ranges(1).len() == 1 && arena.ranges(2).len() < 10);
-        arena.put((1, 0), &[4; PAGE_BYTES]);
+        arena.put((1, 0), &vec![4; page_bytes()]);
         assert!(!arena.ranges(1).is_empty(), "a page that is replaced gives its room");
     }
 
@@ -359,25 +359,25 @@ mod tests {
     fn the_room_of_pages_that_were_placed_goes_back_to_the_system() {
         let mut arena = Arena::new(u64::MAX);
         let pages = 2 * PIECE as u64;
-        (0..pages).for_each(|page| arena.put((1, page * PAGE), &[3; PAGE_BYTES]));
+        (0..pages).for_each(|page| arena.put((1, page * page_size()), &vec![3; page_bytes()]));
         arena.repeat((2, 0), (1, 0));
-        let room = |arena: &Arena| arena.pieces.iter().map(|piece| piece.content.len() / PAGE_BYTES).sum::<usize>();
+        let room = |arena: &Arena| arena.pieces.iter().map(|piece| piece.content.len() / page_bytes()).sum::<usize>();
         assert_eq!(room(&arena), 2 * PIECE);
         arena.placed(1, 0, pages);
         assert_eq!((room(&arena), arena.ranges(1)), (PIECE, vec![]), "another task has a page of the first piece");
         arena.placed(2, 0, 1);
         assert_eq!(room(&arena), 0);
-        arena.put((1, 0), &[4; PAGE_BYTES]);
-        assert_eq!(arena.page((1, 0)), Some(&[4; PAGE_BYTES]));
+        arena.put((1, 0), &vec![4; page_bytes()]);
+        assert_eq!(arena.page((1, 0)), Some(&vec![4; page_bytes()][..]));
     }
 
     #[test]
     fn the_room_of_what_is_not_valid_goes_back_when_the_tasks_run() {
         let mut arena = Arena::new(u64::MAX);
         let pages = 2 * PIECE as u64;
-        (0..pages).for_each(|page| arena.put((1, page * PAGE), &[3; PAGE_BYTES]));
-        arena.keep(&Valid::from([(1, vec![PAGE..2 * PAGE])]), &[]);
-        assert_eq!((arena.ranges(1), arena.held()), (vec![PAGE..2 * PAGE], PAGE + arena.blocks * BLOCK_BYTES));
+        (0..pages).for_each(|page| arena.put((1, page * page_size()), &vec![3; page_bytes()]));
+        arena.keep(&Valid::from([(1, vec![page_size()..2 * page_size()])]), &[]);
+        assert_eq!((arena.ranges(1), arena.held()), (vec![page_size()..2 * page_size()], page_size() + arena.blocks * BLOCK_BYTES));
         assert_eq!(arena.idle.len(), 1);
         arena.tasks_run();
         assert!(arena.idle.is_empty());
@@ -386,10 +386,10 @@ mod tests {
     #[test]
     fn what_is_not_valid_is_not_kept() {
         let mut arena = Arena::new(u64::MAX);
-        (0..100).for_each(|page| arena.put((1, page * PAGE), &[3; PAGE_BYTES]));
-        arena.put((2, 0), &[3; PAGE_BYTES]);
-        arena.keep(&Valid::from([(1, vec![5 * PAGE..7 * PAGE, 99 * PAGE..200 * PAGE])]), &[]);
-        assert_eq!(arena.ranges(1), [5 * PAGE..7 * PAGE, 99 * PAGE..100 * PAGE]);
+        (0..100).for_each(|page| arena.put((1, page * page_size()), &vec![3; page_bytes()]));
+        arena.put((2, 0), &vec![3; page_bytes()]);
+        arena.keep(&Valid::from([(1, vec![5 * page_size()..7 * page_size(), 99 * page_size()..200 * page_size()])]), &[]);
+        assert_eq!(arena.ranges(1), [5 * page_size()..7 * page_size(), 99 * page_size()..100 * page_size()]);
         assert_eq!((arena.ranges(2), arena.users.len() - arena.free.len()), (vec![], 3));
     }
 }

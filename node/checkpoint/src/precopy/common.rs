@@ -10,7 +10,7 @@ use std::ops::Range;
 use super::copies::Queue;
 use super::known::Place;
 use crate::common::{Mapped, content, open};
-use crate::pages::PAGE_BYTES;
+use crate::pages::page_bytes;
 
 /// Pages that are remembered, and sent ahead at all: 8 GiB, for which this takes some 100 MB.
 const PAGES_MAX: usize = 1 << 21;
@@ -33,7 +33,7 @@ impl Sent {
     }
 
     /// Remembers what is to be sent; false if the target has it, or there is no room.
-    pub(super) fn put(&mut self, place: Place, content: &[u8; PAGE_BYTES]) -> bool {
+    pub(super) fn put(&mut self, place: Place, content: &[u8]) -> bool {
         let hash = blake3::hash(content);
         let room = self.0.len() < PAGES_MAX || self.0.contains_key(&place);
         room && self.0.insert(place, hash) != Some(hash)
@@ -41,7 +41,7 @@ impl Sent {
 
     /// The target has something else of these pages of a task now.
     pub(super) fn forget(&mut self, pid: i32, pages: &Range<u64>) {
-        for address in pages.clone().step_by(PAGE_BYTES) {
+        for address in pages.clone().step_by(page_bytes()) {
             self.0.remove(&(pid, address));
         }
     }
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn a_page_is_sent_again_when_it_has_changed() {
-        let (mut sent, [a, b]) = (Sent::default(), [[1; PAGE_BYTES], [2; PAGE_BYTES]]);
+        let (mut sent, [a, b]) = (Sent::default(), [vec![1; page_bytes()], vec![2; page_bytes()]]);
         assert!(sent.put((7, 0x1000), &a) && !sent.put((7, 0x1000), &a));
         assert!(sent.is(7, 0x1000, &blake3::hash(&a)) && !sent.is(7, 0x2000, &blake3::hash(&a)));
         assert!(sent.put((7, 0x1000), &b));

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::Error;
-use crate::pages::PAGE;
+use crate::pages::page_size;
 use crate::pages::wire::ADDRESS_END;
 
 const VERSION: u8 = 1;
@@ -74,8 +74,8 @@ impl Final {
             put(&mut into, ranges.len() as u64);
             let mut before = 0;
             for range in ranges {
-                put(&mut into, (range.start - before) / PAGE);
-                put(&mut into, (range.end - range.start) / PAGE);
+                put(&mut into, (range.start - before) / page_size());
+                put(&mut into, (range.end - range.start) / page_size());
                 before = range.end;
             }
         }
@@ -118,8 +118,8 @@ fn take_ranges(from: &mut &[u8], most: usize) -> Result<Vec<Range<u64>>, Error> 
     let mut ranges: Vec<Range<u64>> = Vec::new();
     for _ in 0..count {
         let before = ranges.last().map_or(0, |range| range.end);
-        let (gap, pages) = (take(from, ADDRESS_END / PAGE)?, take(from, ADDRESS_END / PAGE)?);
-        let (start, end) = (before + gap * PAGE, before + (gap + pages) * PAGE);
+        let (gap, pages) = (take(from, ADDRESS_END / page_size())?, take(from, ADDRESS_END / page_size())?);
+        let (start, end) = (before + gap * page_size(), before + (gap + pages) * page_size());
         if end > ADDRESS_END || pages == 0 || (gap == 0 && !ranges.is_empty()) {
             return Err(Error::Malformed("a range that cannot be"));
         }
@@ -165,8 +165,8 @@ mod tests {
         let ranges = proptest::collection::vec(range, 1..20).prop_map(|steps| {
             let mut end = 0;
             let each = |(gap, pages)| {
-                let start = end + gap * PAGE;
-                end = start + pages * PAGE;
+                let start = end + gap * page_size();
+                end = start + pages * page_size();
                 start..end
             };
             steps.into_iter().map(each).collect()
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn what_it_does_not_have_room_for_is_left_out() {
-        let ranges = |pages: u64| (0..pages).map(|index| index * 2 * PAGE..(index * 2 + 1) * PAGE).collect::<Vec<_>>();
+        let ranges = |pages: u64| (0..pages).map(|index| index * 2 * page_size()..(index * 2 + 1) * page_size()).collect::<Vec<_>>();
         let valid = Valid::from([(1, ranges(RANGES_MAX as u64 - 1)), (2, ranges(3)), (3, ranges(1))]);
         let told = Final::new([0; 32].into(), valid);
         assert_eq!(told.valid().values().map(Vec::len).collect::<Vec<_>>(), [RANGES_MAX - 1, 1]);

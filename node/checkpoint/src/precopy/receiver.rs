@@ -13,7 +13,7 @@ use super::known::Place;
 use super::outcome::Final;
 use super::wire::{Entry, Reader, greet, greeted};
 use crate::pages::shared::SharedMemory;
-use crate::pages::{Close, Connection, PAGE, PAGE_BYTES, WireError};
+use crate::pages::{Close, Connection, page_size, page_bytes, WireError};
 
 /// Some four of the kernel's reads for a frame of pages.
 const BUFFER: usize = 64 << 10;
@@ -147,12 +147,12 @@ fn receive(
 }
 
 pub(super) fn apply(entry: &Entry, body: &[u8], pages: &mut Arena) {
-    let each = |(pid, address): Place, pages: u32| (0..u64::from(pages)).map(move |at| (pid, address + at * PAGE));
+    let each = |(pid, address): Place, pages: u32| (0..u64::from(pages)).map(move |at| (pid, address + at * page_size()));
     match entry {
         Entry::Raw((pid, address), range) => {
-            let contents = body[range.clone()].as_chunks::<PAGE_BYTES>().0;
-            for (index, content) in contents.iter().enumerate() {
-                pages.put((*pid, address + index as u64 * PAGE), content);
+            let contents = body[range.clone()].chunks_exact(page_bytes());
+            for (index, content) in contents.enumerate() {
+                pages.put((*pid, address + index as u64 * page_size()), content);
             }
         }
         Entry::Zero(place, count) => each(*place, *count).for_each(|place| pages.put_zeros(place)),

@@ -18,7 +18,7 @@ use super::wire::{Encoder, greet, greeted, received};
 use crate::criu::inner_pid;
 use crate::dirty::ranges::{bytes as bytes_of, push};
 use crate::dirty::{self, Phase, Rounds, Sample, Tracker, Tree, TreeRound, Verdict};
-use crate::pages::{Close, Connection, PAGE, PAGE_BYTES, WireError, bytes};
+use crate::pages::{Close, Connection, page_size, page_bytes, WireError, bytes};
 
 /// Bytes that are sent and not received yet, at most: 10 Gbit/s over 7 ms, and what lies in sockets counts.
 const WINDOW: u64 = 8 << 20;
@@ -358,7 +358,7 @@ impl State {
     fn fill(&mut self, buffer: &mut [u8]) {
         while let Some((pid, range)) = self.void.front_mut() {
             let pages = self.encoder.void(*pid, range);
-            range.start += pages * PAGE;
+            range.start += pages * page_size();
             if range.is_empty() {
                 self.void.pop_front();
             } else if pages == 0 {
@@ -369,11 +369,11 @@ impl State {
         while let Some(room) = Some(self.encoder.room().min(READ_PAGES).min(reads)).filter(|room| *room > 0) {
             if let Some((pid, wanted)) = next(&mut self.queue, room) {
                 let bytes = bytes_of(&wanted);
-                reads -= bytes / PAGE;
+                reads -= bytes / page_size();
                 self.progress.remaining = self.progress.remaining.saturating_sub(bytes);
                 self.add(pid, &wanted, buffer);
             } else if let Some((pid, wanted)) = next(&mut self.common, room) {
-                reads -= bytes_of(&wanted) / PAGE;
+                reads -= bytes_of(&wanted) / page_size();
                 self.add_common(pid, &wanted, buffer);
             } else {
                 return;
@@ -386,11 +386,11 @@ impl State {
         let Some(image) = self.copies.image(pid) else { return };
         // What is not mapped any more is not sent.
         let read = dirty::read_pages(pid, wanted, buffer).unwrap_or_default();
-        let addresses = read.into_iter().flat_map(|range| range.step_by(PAGE_BYTES));
-        for (address, content) in addresses.zip(buffer.as_chunks::<PAGE_BYTES>().0) {
+        let addresses = read.into_iter().flat_map(|range| range.step_by(page_bytes()));
+        for (address, content) in addresses.zip(buffer.chunks_exact(page_bytes())) {
             if self.sent.put((image, address), content) {
                 self.encoder.pages(image, address, content);
-                self.progress.copied += PAGE;
+                self.progress.copied += page_size();
             }
         }
     }
@@ -407,7 +407,7 @@ impl State {
         };
         let mut rest = &*buffer;
         for range in &read {
-            let (content, after) = rest.split_at(bytes((range.end - range.start) / PAGE));
+            let (content, after) = rest.split_at(bytes((range.end - range.start) / page_size()));
             self.encoder.pages(image, range.start, content);
             // Memory that tasks share may have been there, and may be there again.
             self.sent.forget(image, range);
@@ -420,7 +420,7 @@ impl State {
 
 /// Takes the next pages of one task.
 fn next(queue: &mut Queue, most: u64) -> Option<(i32, Vec<std::ops::Range<u64>>)> {
-    let (pid, mut room, mut taken) = (queue.front()?.0, most * PAGE, Vec::new());
+    let (pid, mut room, mut taken) = (queue.front()?.0, most * page_size(), Vec::new());
     while let Some((_, range)) = queue.front_mut().filter(|(next, _)| *next == pid && room > 0) {
         let end = range.end.min(range.start + room);
         room -= end - range.start;
@@ -513,7 +513,7 @@ impl Work {
             let millis = u64::try_from(pause.as_millis()).unwrap_or(u64::MAX);
             let share = (sample.link / SENDING).saturating_mul(millis) / 1000;
             let before = self.copied();
-            self.send(false, share.min(extra) / PAGE * PAGE)?;
+            self.send(false, share.min(extra) / page_size() * page_size())?;
             extra = extra.saturating_sub(self.copied() - before);
         }
     }

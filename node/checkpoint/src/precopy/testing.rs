@@ -3,7 +3,7 @@
 use super::receiver::apply;
 use super::wire::{Encoder, Reader, halves, proof_of};
 use super::{Arena, Final, Valid};
-use crate::pages::PAGE;
+use crate::pages::page_size;
 use crate::pages::frame::HEAD;
 use crate::testing::{Format, PID, check, framed, three_pages};
 
@@ -13,20 +13,20 @@ pub(crate) const FORMATS: [Format; 2] = [
 ];
 
 /// Bytes that a source may take here: so few that a fuzzer's input reaches them.
-const ROOM: u64 = 3 * PAGE;
+const ROOM_PAGES: u64 = 3;
 
 fn valid() -> Valid {
-    Valid::from([(PID, vec![0..2 * PAGE, 3 * PAGE..1 << 40])])
+    Valid::from([(PID, vec![0..2 * page_size(), 3 * page_size()..1 << 40])])
 }
 
 fn body(body: &[u8]) -> bool {
     let Ok((raw, entries)) = halves(body) else { return false };
-    let (mut reader, mut pages) = (Reader::new(), Arena::new(ROOM));
+    let (mut reader, mut pages) = (Reader::new(), Arena::new(ROOM_PAGES * page_size()));
     if reader.read(&mut &framed(body, &proof_of(raw, entries))[..]).is_err() {
         return false;
     }
     reader.entries.iter().for_each(|entry| apply(entry, reader.body(), &mut pages));
-    assert!(pages.held() <= ROOM, "a source takes no more memory than it may");
+    assert!(pages.held() <= ROOM_PAGES * page_size(), "a source takes no more memory than it may");
     pages.keep(&valid(), &[]);
     check(&pages);
     true
@@ -34,8 +34,8 @@ fn body(body: &[u8]) -> bool {
 
 fn a_body() -> Vec<u8> {
     let (mut encoder, mut frame) = (Encoder::new().expect("memory for a frame"), Vec::new());
-    encoder.pages(PID, PAGE, &three_pages());
-    encoder.void(PID, &(PAGE..2 * PAGE));
+    encoder.pages(PID, page_size(), &three_pages());
+    encoder.void(PID, &(page_size()..2 * page_size()));
     encoder.settled();
     encoder.end();
     encoder.finish(&mut frame, false).expect("memory for a frame");

@@ -34,10 +34,13 @@ use std::ops::Range;
 use super::known::{Known, Place};
 use crate::pages::frame::{Frame, HEAD, Packer};
 use crate::pages::wire::{self, BATCH_PAGES_MAX, RUN_MAX, array, checked, narrow};
-use crate::pages::{PAGE, PAGE_BYTES, WireError, bytes};
+use crate::pages::{page_size, page_bytes, zero_page, WireError, bytes};
 
 const GREETING: [u8; 9] = *b"gwcopy\0\0\x01";
-const BODY_MAX: usize = BATCH_PAGES_MAX * PAGE_BYTES + (64 << 10);
+fn body_max() -> usize {
+    BATCH_PAGES_MAX * page_bytes() + (64 << 10)
+}
+
 /// Bytes of entries after which a frame is sent; one more fits in any case.
 const ENTRIES_FULL: usize = 32 << 10;
 /// Pages that the entries of a frame may speak of.
@@ -115,13 +118,13 @@ impl Encoder {
 
     /// Adds pages, at most [`Encoder::room`].
     pub fn pages(&mut self, pid: i32, address: u64, content: &[u8]) {
-        for (index, page) in content.as_chunks::<PAGE_BYTES>().0.iter().enumerate() {
-            self.page((pid, address + index as u64 * PAGE), page);
+        for (index, page) in content.chunks_exact(page_bytes()).enumerate() {
+            self.page((pid, address + index as u64 * page_size()), page);
         }
     }
 
-    fn page(&mut self, place: Place, page: &[u8; PAGE_BYTES]) {
-        if *page == [0; PAGE_BYTES] {
+    fn page(&mut self, place: Place, page: &[u8]) {
+        if page == zero_page() {
             self.known.forget(place);
             return self.add(Open::Zero, place, 1);
         }
@@ -146,11 +149,11 @@ impl Encoder {
     /// Adds pages that are gone: how many, as there is room.
     pub fn void(&mut self, pid: i32, range: &Range<u64>) -> u64 {
         let room = if self.room() == 0 { 0 } else { FRAME_PAGES_MAX - self.pages };
-        let pages = ((range.end - range.start) / PAGE).min(u64::from(RUN_MAX)).min(room);
+        let pages = ((range.end - range.start) / page_size()).min(u64::from(RUN_MAX)).min(room);
         if pages == 0 {
             return 0;
         }
-        (0..pages).for_each(|index| self.known.forget((pid, range.start + index * PAGE)));
+        (0..pages).for_each(|index| self.known.forget((pid, range.start + index * page_size())));
         self.open = None;
         self.pages += pages;
         self.head(4, Run { place: (pid, range.start), pages: narrow(pages) });
@@ -231,7 +234,7 @@ impl Encoder {
 }
 
 fn next((pid, address): Place, pages: u32) -> Place {
-    (pid, address + u64::from(pages) * PAGE)
+    (pid, address + u64::from(pages) * page_size())
 }
 
 fn proof(entries: &[u8], hashes: &[u8]) -> blake3::Hash {
@@ -267,7 +270,7 @@ impl Reader {
 
     /// Reads the next frame.
     pub fn read(&mut self, stream: &mut impl Read) -> Result<(), WireError> {
-        let frame = Frame::read(stream, BODY_MAX, std::mem::take(&mut self.body))?;
+        let frame = Frame::read(stream, body_max(), std::mem::take(&mut self.body))?;
         self.entries.clear();
         let (raw, entries) = halves(&frame.body)?;
         if !frame.proved_by(&proof_of(raw, entries)) {
@@ -296,7 +299,7 @@ impl Reader {
 /// The proof that a body with these [`halves`] must have.
 pub(super) fn proof_of(raw: &[u8], entries: &[u8]) -> blake3::Hash {
     let mut hashes = Vec::with_capacity(BATCH_PAGES_MAX * blake3::OUT_LEN);
-    raw.as_chunks::<PAGE_BYTES>().0.iter().for_each(|page| hashes.extend(blake3::hash(page).as_bytes()));
+    raw.chunks_exact(page_bytes()).for_each(|page| hashes.extend(blake3::hash(page).as_bytes()));
     proof(entries, &hashes)
 }
 

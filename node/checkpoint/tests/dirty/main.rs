@@ -8,7 +8,7 @@ mod target;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use godwit_checkpoint::dirty::{Error, Kind, Method, PAGE, Phase, Refusal, Tracker, Tree, read_pages};
+use godwit_checkpoint::dirty::{Error, Kind, Method, page_size, Phase, Refusal, Tracker, Tree, read_pages};
 use model::Model;
 use target::Process;
 
@@ -27,12 +27,12 @@ fn this_kernel_has_the_best_method() {
 fn exactly_the_written_pages_are_reported() {
     let mut process = Process::start("pages");
     let base = process.number();
-    let page = |n: u64| base + n * PAGE..base + (n + 1) * PAGE;
+    let page = |n: u64| base + n * page_size()..base + (n + 1) * page_size();
     let mut tracker = by(Method::WriteProtect, &process);
     let within = |ranges: &[std::ops::Range<u64>]| {
         let pages = ranges.iter().cloned().flat_map(|range| range.step_by(4096));
         pages
-            .filter_map(|at| at.checked_sub(base).map(|offset| offset / PAGE))
+            .filter_map(|at| at.checked_sub(base).map(|offset| offset / page_size()))
             .filter(|&n| n < 64)
             .collect::<BTreeSet<_>>()
     };
@@ -322,7 +322,7 @@ fn pages_are_read_across_holes_and_whatever_their_protection() {
     process.ask("unmap 2");
     process.ask("unmap 3");
     process.ask("none 5");
-    let at = |n: u64| base + n * PAGE;
+    let at = |n: u64| base + n * page_size();
     let mut buffer = vec![0; 64 * 4096];
     let read = read_pages(process.pid(), &[at(0)..at(4), at(4)..at(7), at(9)..at(10)], &mut buffer).unwrap();
     assert_eq!(read, [at(0)..at(2), at(4)..at(7), at(9)..at(10)]);

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
-use godwit_checkpoint::dirty::{PAGE, Round};
+use godwit_checkpoint::dirty::{page_size, Round};
 
 const CHUNK: usize = 1 << 20;
 
@@ -42,8 +42,8 @@ impl Model {
         let mut compared = 0;
         let mut wrong = Vec::new();
         for range in private(pid) {
-            let mut entries = vec![0; usize::try_from((range.end - range.start) / PAGE * 8).unwrap()];
-            pagemap.read_exact_at(&mut entries, range.start / PAGE * 8).unwrap();
+            let mut entries = vec![0; usize::try_from((range.end - range.start) / page_size() * 8).unwrap()];
+            pagemap.read_exact_at(&mut entries, range.start / page_size() * 8).unwrap();
             for (address, entry) in range.step_by(4096).zip(entries.chunks_exact(8)) {
                 let there = u64::from_ne_bytes(entry.try_into().unwrap()) >> 62 != 0;
                 let mut page = [0; 4096];

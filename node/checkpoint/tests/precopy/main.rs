@@ -11,7 +11,7 @@ use std::os::unix::fs::FileExt;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use godwit_checkpoint::dirty::{PAGE, Verdict};
+use godwit_checkpoint::dirty::{page_size, Verdict};
 use godwit_checkpoint::pages::image::LazyRun;
 use godwit_checkpoint::pages::shared::SharedMemory;
 use godwit_checkpoint::pages::{Connection, Store, WireError};
@@ -342,7 +342,7 @@ fn pages_without_room_are_left_to_the_source() {
     assert!(store.held() <= 4 << 20 && told.bytes() > 32 << 20);
     let mem = File::open(format!("/proc/{}/mem", process.pid())).unwrap();
     let held: Vec<u64> = store.ranges(process.pid()).into_iter().flat_map(|range| range.step_by(4096)).collect();
-    assert!(held.len() > 500 && (held.len() as u64) * PAGE <= 4 << 20);
+    assert!(held.len() > 500 && (held.len() as u64) * page_size() <= 4 << 20);
     for address in held {
         let (mut theirs, mut ours) = ([0; 4096], [0; 4096]);
         mem.read_exact_at(&mut theirs, address).unwrap();

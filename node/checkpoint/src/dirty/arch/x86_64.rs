@@ -10,6 +10,9 @@ use crate::dirty::Refusal;
 /// The instruction `syscall`.
 pub(in crate::dirty) const SYSCALL: &[u8] = &[0x0f, 0x05];
 
+/// Instructions start at any address.
+pub(in crate::dirty) const ALIGNMENT: usize = 1;
+
 /// Calls that end with `EINTR` after any stop (signal(7)): programs that make them must know, but another thread is better.
 pub(in crate::dirty) const NOT_RESTARTED: &[libc::c_long] = &[
     libc::SYS_epoll_wait,
@@ -60,12 +63,6 @@ impl Registers {
 
     /// The result of a call that has returned.
     pub fn result(&self) -> Result<i64, Errno> {
-        let value = self.0.rax.cast_signed();
-        // The last page of addresses stands for errors.
-        if (-4095..0).contains(&value) {
-            Err(Errno::from_raw(i32::try_from(-value).expect("below 4096")))
-        } else {
-            Ok(value)
-        }
+        super::result(self.0.rax)
     }
 }

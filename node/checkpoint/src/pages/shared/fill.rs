@@ -15,7 +15,7 @@ use super::super::store::Store;
 use super::super::uffd::Filled;
 use super::super::wire::Request;
 use super::super::work::Work;
-use super::super::{PAGE, bytes};
+use super::super::{page_size, bytes};
 use super::SharedMemory;
 
 /// While CRIU restores.
@@ -46,7 +46,7 @@ impl SharedSpace {
         let space = Space::new(&mapped.runs, &[]);
         let pieces = |run: &LazyRun| {
             let (start, pages) = (run.address, run.pages);
-            (0..pages.div_ceil(PUSH)).map(move |piece| (start + piece * PUSH * PAGE, PUSH.min(pages - piece * PUSH)))
+            (0..pages.div_ceil(PUSH)).map(move |piece| (start + piece * PUSH * page_size(), PUSH.min(pages - piece * PUSH)))
         };
         let came = mapped.runs.iter().flat_map(pieces).filter(|(image, pages)| store.had(mapped.home, *image, *pages));
         let unsure = came.map(|(image, pages)| Run { current: image, image, pages }).collect();
@@ -159,24 +159,24 @@ impl Work {
             // It is tried at once when they are.
             return Ok(Try::After(UNWATCHED));
         }
-        let (mut at, end) = (image, image + pages * PAGE);
+        let (mut at, end) = (image, image + pages * page_size());
         let (mut width, mut events) = (pages, 0);
-        while let Some(run) = self.state.shared[index].space.locate(at, (end - at) / PAGE).first().copied() {
+        while let Some(run) = self.state.shared[index].space.locate(at, (end - at) / page_size()).first().copied() {
             at = run.image;
             let window = |(id, served): (&u64, &Served)| served.space.windows.locate(index, at).map(|here| (*id, here));
             let Some((id, here)) = self.state.spaces.iter().find_map(window) else {
                 // No task can see it any more.
-                self.state.shared[index].space.remove(at..at + PAGE);
+                self.state.shared[index].space.remove(at..at + page_size());
                 continue;
             };
             let Some(served) = self.state.spaces.get_mut(&id) else { continue };
-            width = width.min(run.pages).min((here.end - here.start) / PAGE);
-            let content = content.map(|content| &content[bytes((at - image) / PAGE)..][..bytes(width)]);
+            width = width.min(run.pages).min((here.end - here.start) / page_size());
+            let content = content.map(|content| &content[bytes((at - image) / page_size())..][..bytes(width)]);
             let filled = served.uffd.fill(here.start, width, content);
             match filled.map_err(|source| ServiceError::Fill { pid: served.pid, address: here.start, source })? {
                 Filled::Bytes(filled @ 1..) => {
-                    self.state.progress.count(origin, filled / PAGE);
-                    self.shared_arrived(index, at, filled / PAGE);
+                    self.state.progress.count(origin, filled / page_size());
+                    self.shared_arrived(index, at, filled / page_size());
                     width = pages;
                 }
                 Filled::There => {
@@ -191,7 +191,7 @@ impl Work {
                 // The kernel fills within one mapping, and the task has split it.
                 Filled::NotMapped if width > 1 => width = width.div_ceil(2),
                 // All events before this are acted on: it lies in a mapping that is watched no more.
-                Filled::NotMapped => served.space.windows.unmap(&(here.start..here.start + PAGE)),
+                Filled::NotMapped => served.space.windows.unmap(&(here.start..here.start + page_size())),
                 Filled::NoMemory => return Ok(Try::After(NO_MEMORY)),
                 Filled::Dead => self.let_go(id)?,
             }
@@ -203,11 +203,11 @@ impl Work {
     fn shared_arrived(&mut self, index: usize, image: u64, pages: u64) {
         let shared = &mut self.state.shared[index];
         shared.space.present(image, pages);
-        let awaited: Vec<u64> = shared.waiting.range(image..image + pages * PAGE).map(|(image, _)| *image).collect();
+        let awaited: Vec<u64> = shared.waiting.range(image..image + pages * page_size()).map(|(image, _)| *image).collect();
         for Waiter { id, address, since } in awaited.iter().filter_map(|image| shared.waiting.remove(image)).flatten() {
             if let Some(served) = self.state.spaces.get(&id) {
                 // A range that cannot be woken has nobody who waits.
-                let _ = served.uffd.wake(address..address + PAGE);
+                let _ = served.uffd.wake(address..address + page_size());
             }
             self.state.progress.waited(since.elapsed());
         }

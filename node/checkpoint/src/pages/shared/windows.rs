@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::super::PAGE;
+use super::super::page_size;
 use super::{SharedMemory, Window};
 
 /// What a task has mapped of shared memories.
@@ -33,7 +33,7 @@ impl Windows {
         let views = shared.enumerate().flat_map(|(memory, shared)| {
             let here = shared.windows.iter().filter(move |window| window.pid == pid);
             here.map(move |&Window { address, pages, home, .. }| View {
-                current: address..address + pages * PAGE,
+                current: address..address + pages * page_size(),
                 memory,
                 home,
             })
@@ -112,7 +112,7 @@ mod tests {
         fn a_window_is_where_a_page_by_page_model_has_it(
             steps in prop::collection::vec((any::<bool>(), 0..64_u64, 0..128_u64, 1..12_u64), 0..20),
         ) {
-            let at = |page: u64| page * PAGE;
+            let at = |page: u64| page * page_size();
             let first = [2..20, 20..31, 40..60];
             let window = |(memory, range): (usize, &Range<u64>)| SharedMemory {
                 home: 1,
@@ -147,7 +147,7 @@ mod tests {
                     prop_assert!(here.start == at(*page) && here.end > here.start);
                     prop_assert!(windows.shows(*memory));
                 }
-                prop_assert_eq!(windows.ranges().iter().map(|range| (range.end - range.start) / PAGE).sum::<u64>(), model.len() as u64);
+                prop_assert_eq!(windows.ranges().iter().map(|range| (range.end - range.start) / page_size()).sum::<u64>(), model.len() as u64);
             }
         }
     }

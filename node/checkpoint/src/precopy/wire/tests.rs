@@ -3,7 +3,7 @@ use proptest::prelude::*;
 use super::*;
 
 fn page(seed: u64) -> Vec<u8> {
-    let mut bytes = vec![0; PAGE_BYTES];
+    let mut bytes = vec![0; page_bytes()];
     blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut bytes);
     bytes
 }
@@ -35,9 +35,9 @@ fn read(mut frame: &[u8]) -> Result<Vec<Entry>, WireError> {
 #[test]
 fn pages_arrive_as_they_were_sent_in_few_entries() {
     let (mut encoder, mut reader) = (Encoder::new().unwrap(), Reader::new());
-    encoder.pages(1, 0x1000, &[page(1), page(2), vec![0; 2 * PAGE_BYTES]].concat());
+    encoder.pages(1, 0x1000, &[page(1), page(2), vec![0; 2 * page_bytes()]].concat());
     encoder.pages(2, 0x8000, &[page(1), page(2), page(3)].concat());
-    encoder.void(1, &(0x10_0000..0x10_0000 + 5000 * PAGE));
+    encoder.void(1, &(0x10_0000..0x10_0000 + 5000 * page_size()));
     let first = frame(&mut encoder);
     reader.read(&mut &first[..]).unwrap();
     let expected = [
@@ -69,13 +69,13 @@ fn pages_arrive_as_they_were_sent_in_few_entries() {
 fn what_compresses_travels_small() {
     let mut encoder = Encoder::new().unwrap();
     for number in 0..8_u8 {
-        encoder.pages(1, u64::from(number) * PAGE, &[number + 1; PAGE_BYTES]);
+        encoder.pages(1, u64::from(number) * page_size(), &vec![number + 1; page_bytes()]);
     }
     assert!(frame(&mut encoder).len() < 1000);
     let mut plain = Vec::new();
     encoder.pages(1, 0, &page(1));
     encoder.finish(&mut plain, false).unwrap();
-    assert_eq!(plain.len(), HEAD + PAGE_BYTES + 17 + TRAILER);
+    assert_eq!(plain.len(), HEAD + page_bytes() + 17 + TRAILER);
 }
 
 #[test]
@@ -83,12 +83,12 @@ fn a_frame_has_no_more_than_it_may() {
     let mut encoder = Encoder::new().unwrap();
     let mut pages = 0;
     while encoder.room() > 0 {
-        encoder.pages(1, pages * 2 * PAGE, &[page(pages % 40), vec![0; PAGE_BYTES]].concat());
+        encoder.pages(1, pages * 2 * page_size(), &[page(pages % 40), vec![0; page_bytes()]].concat());
         pages += 2;
-        encoder.void(2, &(0..PAGE));
+        encoder.void(2, &(0..page_size()));
     }
     let mut stream = &frame(&mut encoder)[..];
-    assert!(stream.len() <= HEAD + BODY_MAX);
+    assert!(stream.len() <= HEAD + body_max());
     Reader::new().read(&mut stream).unwrap();
     assert!(stream.is_empty());
 }
@@ -101,7 +101,7 @@ fn what_is_malformed_is_refused_by_name() {
         ("pages that cannot be", forged(&[], &entry(2, 1, 0x1001, 1), 0)),
         ("pages that cannot be", forged(&[], &entry(2, 1, 0x1000, 0), 0)),
         ("pages that cannot be", forged(&[], &entry(4, 1, 0x1000, RUN_MAX + 1), 0)),
-        ("pages that cannot be", forged(&[], &entry(2, 1, u64::MAX - PAGE + 1, 1), 0)),
+        ("pages that cannot be", forged(&[], &entry(2, 1, u64::MAX - page_size() + 1, 1), 0)),
         ("pages that cannot be", forged(&[], &[entry(3, 1, 0, 1), vec![7; 12]].concat(), 0)),
         ("an entry of an unknown kind", forged(&[], &entry(9, 1, 0x1000, 1), 0)),
         ("an entry that ends early", forged(&[], &entry(2, 1, 0x1000, 1)[..16], 0)),
@@ -143,7 +143,7 @@ proptest! {
     fn any_bytes_are_read_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..300), number in 0..3_u32) {
         let _ = read(&bytes);
         let _ = read(&forged(&[], &bytes, 0));
-        let _ = read(&forged(&vec![1; PAGE_BYTES * number as usize], &bytes, number));
+        let _ = read(&forged(&vec![1; page_bytes() * number as usize], &bytes, number));
     }
 
     #[test]
@@ -152,11 +152,11 @@ proptest! {
     ) {
         let entries: Vec<u8> = all
             .into_iter()
-            .flat_map(|(kind, pid, page, pages)| entry(kind, pid, page * PAGE, pages))
+            .flat_map(|(kind, pid, page, pages)| entry(kind, pid, page * page_size(), pages))
             .collect();
         if let Ok(entries) = read(&forged(&[], &entries, 0)) {
             let pages = |entry: &Entry| match entry {
-                Entry::Raw(_, range) => (range.len() / PAGE_BYTES) as u64,
+                Entry::Raw(_, range) => (range.len() / page_bytes()) as u64,
                 Entry::Zero(_, pages) | Entry::Repeat(_, pages, _) | Entry::Void(_, pages) => u64::from(*pages),
             };
             prop_assert!(entries.iter().map(pages).sum::<u64>() <= FRAME_PAGES_MAX);
