@@ -14,6 +14,7 @@ use std::time::Duration;
 use godwit_net::ReachSettings;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::handoff::Patience;
+use godwit_protocol::offer::MAX_WINDOW;
 use godwit_protocol::policy::Limits;
 use godwit_protocol::{Address, Dbm, Millis, PerMille};
 use libp2p::Multiaddr;
@@ -54,6 +55,10 @@ pub struct Config {
     pub retain: Option<u64>,
     /// The container engine.
     pub engine: Choice,
+    /// The CRIU program: a path, or a name to look up in `PATH`.
+    pub criu: PathBuf,
+    /// The factor for all deadlines. `patience` and `offer_window` already include it.
+    pub deadline_scale: u32,
     /// Containers that ended with the machine are started again.
     pub revive: bool,
     /// What it writes of itself.
@@ -123,6 +128,8 @@ impl Config {
     }
 
     fn check(layers: &Layers) -> Result<Self, BadConfig> {
+        let deadline_scale = layers.get("deadline_scale", parse::whole(1, godwit_deadline::SCALE_MAX))?;
+        let offer_window: u64 = layers.get("offer_window_ms", parse::whole(50, MAX_WINDOW.0))?;
         Ok(Self {
             data_dir: layers.get("data_dir", parse::path)?,
             run_dir: layers.get("run_dir", parse::socket_folder)?,
@@ -131,13 +138,15 @@ impl Config {
             net: Net::check(layers)?,
             api: Api::check(layers)?,
             limits: limits(layers)?,
-            patience: patience(layers)?,
-            offer_window: Millis(layers.get("offer_window_ms", parse::whole(50, 60_000))?),
+            patience: patience(layers, deadline_scale)?,
+            offer_window: Millis(offer_window * u64::from(deadline_scale)).min(MAX_WINDOW),
             retain: layers.get("retain", parse::retain)?,
             engine: match layers.get("engine", parse::engine)? {
                 Engine::Docker => Choice::Docker(layers.get("docker", parse::unix_socket)?),
                 Engine::Runc => Choice::Runc,
             },
+            criu: layers.get("criu", parse::auto_or_path)?.unwrap_or_else(default_criu),
+            deadline_scale,
             revive: layers.get("revive", parse::switch)?,
             log: Log {
                 format: layers.get("log_format", parse::log_format)?,
@@ -203,14 +212,21 @@ fn limits(layers: &Layers) -> Result<Limits, BadConfig> {
     Ok(limits)
 }
 
-fn patience(layers: &Layers) -> Result<Patience, BadConfig> {
+/// The CRIU of Godwit's package, in `lib/godwit` beside this program's `bin`; without it, the one in `PATH`.
+fn default_criu() -> PathBuf {
+    let packaged = std::env::current_exe().ok().and_then(|own| Some(own.parent()?.parent()?.join("lib/godwit/criu")));
+    packaged.filter(|criu| criu.is_file()).unwrap_or_else(|| "criu".into())
+}
+
+fn patience(layers: &Layers, scale: u32) -> Result<Patience, BadConfig> {
+    let deadline = |key, least: u64, most| layers.get(key, parse::whole(least, most)).map(|ms| Millis(ms * u64::from(scale)));
     Ok(Patience {
-        ready: Millis(layers.get("ready_timeout_ms", parse::whole(100, 3_600_000))?),
-        prepare: Millis(layers.get("prepare_timeout_ms", parse::whole(1_000, 86_400_000))?),
-        fresh: Millis(layers.get("ready_fresh_ms", parse::whole(100, 60_000))?),
-        receipt: Millis(layers.get("receipt_timeout_ms", parse::whole(100, 3_600_000))?),
+        ready: deadline("ready_timeout_ms", 100, 3_600_000)?,
+        prepare: deadline("prepare_timeout_ms", 1_000, 86_400_000)?,
+        fresh: deadline("ready_fresh_ms", 100, 60_000)?,
+        receipt: deadline("receipt_timeout_ms", 100, 3_600_000)?,
         bytes_per_ms: layers.get("slowest_link_mbit", parse::whole(1_u64, 100_000))? * BYTES_PER_MS_IN_MBIT,
-        yield_: Millis(layers.get("yield_timeout_ms", parse::whole(100, 3_600_000))?),
+        yield_: deadline("yield_timeout_ms", 100, 3_600_000)?,
         again: Millis(layers.get("again_ms", parse::whole(100, 600_000))?),
     })
 }

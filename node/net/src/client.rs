@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use godwit_deadline::scaled;
 use ed25519_dalek::SigningKey;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -141,7 +142,7 @@ async fn dial(swarm: &mut Swarm<Behaviour>, address: &Multiaddr) -> Result<PeerI
     let options = DialOpts::unknown_peer_id().address(address.clone()).build();
     let connection = options.connection_id();
     swarm.dial(options).map_err(failed)?;
-    let dialled = timeout(CONNECT_DEADLINE, established(swarm, connection)).await;
+    let dialled = timeout(scaled(CONNECT_DEADLINE), established(swarm, connection)).await;
     dialled.map_err(|_| ConnectError::Silent(address.clone()))?.map_err(failed)
 }
 

@@ -10,6 +10,7 @@ use std::ops::Deref;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use godwit_deadline::scaled;
 use futures::SinkExt;
 use godwit_protocol::word::Word;
 use godwit_protocol::{Malformed, MeshId, SiteId, codec, decode, encode};
@@ -367,7 +368,7 @@ impl Outbound {
     async fn write_open(&mut self, frames: &[Bytes]) -> io::Result<()> {
         let Some((_, write)) = &mut self.stream else { return Err(io::ErrorKind::NotConnected.into()) };
         let mut all = futures::stream::iter(frames.iter().cloned().map(Ok));
-        let result = timeout(WRITE_DEADLINE, write.send_all(&mut all))
+        let result = timeout(scaled(WRITE_DEADLINE), write.send_all(&mut all))
             .await
             .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         if result.is_err() {

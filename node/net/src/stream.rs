@@ -15,6 +15,7 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use godwit_deadline::scaled;
 use futures::StreamExt;
 use godwit_protocol::{MeshId, SiteId};
 use libp2p::bytes::BytesMut;
@@ -135,7 +136,7 @@ pub async fn open(
     protocol: Protocol,
 ) -> Result<PeerStream, OpenError> {
     let failed = |source| OpenError::Io { site, protocol, source };
-    let greeted = timeout(OPEN_DEADLINE, async {
+    let greeted = timeout(scaled(OPEN_DEADLINE), async {
         let stream = control.open_stream(peer, protocol.name(mesh)).await.map_err(|error| match error {
             OpenStreamError::UnsupportedProtocol(_) => OpenError::Unsupported { site, protocol },
             OpenStreamError::Io(source) => failed(source),

@@ -5,6 +5,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use godwit_deadline::scaled;
 use futures::StreamExt;
 use godwit_protocol::SiteId;
 use libp2p::connection_limits::{self, ConnectionLimits};
@@ -93,7 +94,7 @@ impl Behaviour {
             limits: connection_limits::Behaviour::new(limits()),
             room: room(),
             admission: Admission::new(parts.book.clone(), parts.metrics),
-            ping: ping::Behaviour::new(ping::Config::new().with_interval(PING_INTERVAL).with_timeout(PING_MAX)),
+            ping: ping::Behaviour::new(ping::Config::new().with_interval(PING_INTERVAL).with_timeout(scaled(PING_MAX))),
             mdns: parts.mdns.into(),
             reports: libp2p_stream::Behaviour::new(),
             mesh: MembersOnly::new(

@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use godwit_deadline::scaled;
 use libp2p::core::muxing::{StreamMuxer, StreamMuxerBox, StreamMuxerEvent};
 use libp2p::core::transport::timeout::TransportTimeout;
 use libp2p::core::transport::{Boxed, Transport};
@@ -42,7 +43,7 @@ pub enum BuildError {
 /// A swarm over a transport.
 pub(super) fn swarm<B: NetworkBehaviour>(keys: &Keypair, transport: Proved, behaviour: B) -> Swarm<B> {
     let config = Config::with_tokio_executor().with_idle_connection_timeout(IDLE_MAX);
-    let transport = TransportTimeout::new(transport, CONNECT_MAX).boxed();
+    let transport = TransportTimeout::new(transport, scaled(CONNECT_MAX)).boxed();
     Swarm::new(transport, behaviour, keys.public().to_peer_id(), config)
 }
 
@@ -77,7 +78,7 @@ fn numeric(keys: &Keypair) -> Result<Proved, BuildError> {
         .multiplex(yamux::Config::default())
         .map(|(peer, connection), _| (peer, StreamMuxerBox::new(Brief { connection, farewell: None })));
     let mut config = quic::Config::new(keys);
-    config.max_idle_timeout = QUIC_IDLE_MAX_MS;
+    config.max_idle_timeout = QUIC_IDLE_MAX_MS * godwit_deadline::scale();
     config.keep_alive_interval = QUIC_KEEP_ALIVE;
     let quic = quic::tokio::Transport::new(config).map(|(peer, connection), _| (peer, StreamMuxerBox::new(connection)));
     Ok(tcp.or_transport(quic).map(|either, _| either.into_inner()).boxed())

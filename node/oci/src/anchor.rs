@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use godwit_deadline::scaled;
 use godwit_checkpoint::criu::Tree;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -35,6 +36,7 @@ use crate::external::Seen;
 use crate::holder::Holder;
 use crate::link::{Link, Listener, Said};
 use crate::restore::{self, Engine, Error};
+use crate::settings::Settings;
 use crate::state::PidFile;
 
 /// In an anchor's environment: the holder of its container's namespaces.
@@ -143,7 +145,8 @@ pub fn second(ward: u32) {
 /// The engine has a container run that [`create`] has made; none if it is runc's.
 pub fn start(asked: &Made) -> Option<Result<(), Error>> {
     let handoff = fs::read_link(asked.root.join(&asked.id).join(LINK)).ok()?;
-    let started = Link::call(&handoff.join(SOCKET), Some(CALLING)).and_then(|mut anchor| anchor.hear::<Said>(None));
+    godwit_deadline::set_scale(Settings::read(&handoff).deadline_scale);
+    let started = Link::call(&handoff.join(SOCKET), Some(scaled(CALLING))).and_then(|mut anchor| anchor.hear::<Said>(None));
     Some(match started {
         Ok(Said::Running { .. }) => Ok(()),
         Ok(Said::Failed { why }) => Err(Error::Refused(why)),
@@ -184,7 +187,7 @@ fn tie(other: OwnedFd, holder: i32, decided: &Arc<AtomicBool>) -> JoinHandle<()>
 
 /// Waits for the engine's `start`.
 fn called(path: &Path) -> io::Result<Link> {
-    Listener::at(path)?.accept(Instant::now() + STARTING)?.ok_or_else(|| io::ErrorKind::TimedOut.into())
+    Listener::at(path)?.accept(Instant::now() + scaled(STARTING))?.ok_or_else(|| io::ErrorKind::TimedOut.into())
 }
 
 fn join(pid: i32, name: &str, kind: CloneFlags) -> io::Result<()> {

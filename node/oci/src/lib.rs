@@ -37,6 +37,7 @@ pub mod masked;
 pub mod mounts;
 pub mod quota;
 pub mod restore;
+pub mod settings;
 pub mod state;
 
 use std::time::Duration;

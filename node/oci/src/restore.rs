@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use godwit_deadline::scaled;
 use godwit_checkpoint::criu::{Awaiting, Criu, HeldRestore, Inherit, Restore, Worker};
 use oci_spec::runtime::Spec;
 
@@ -18,6 +19,7 @@ use crate::link::{Broken, Link, Order, Said};
 use crate::masked;
 use crate::mounts::{self, Mounts};
 use crate::quota::Lifted;
+use crate::settings::Settings;
 use crate::state::{self, Adoption, PidFile};
 use crate::{AWAY, CGROUP, COMING, LOCK, MOUNTS, NAMESPACES, SOCKET};
 
@@ -105,6 +107,7 @@ pub(crate) enum Engine<'a> {
 
 /// Does something of which the site sees that it is being done, and hears if it fails.
 pub(crate) fn watched<T>(handoff: &Path, does: impl FnOnce(&mut Site) -> Result<T, Error>) -> Result<T, Error> {
+    godwit_deadline::set_scale(Settings::read(handoff).deadline_scale);
     let lock = File::create(handoff.join(LOCK)).and_then(|file| file.lock().map(|()| file));
     let _lives = lock.map_err(|error| Error::Io("lock a file for the site to see", error))?;
     let mut site = Site { path: handoff.join(SOCKET), link: None };
@@ -129,21 +132,21 @@ pub(crate) fn enter(
     let below = handoff.join(MOUNTS);
     let mounts = Mounts::make(&seen.tmpfs(spec), volumes(spec).as_deref(), &below, holder.pid)?;
     let stands = Said::Prepared { container: asked.id.clone(), holder: holder.pid };
-    let (stdio, work, lazy) = match site.order(&stands, Some((AWAY, COMING)))? {
+    let (stdio, work, lazy) = match site.order(&stands, Some((scaled(AWAY), scaled(COMING))))? {
         Order::Expect { stdio, work, lazy } => (stdio, work, lazy),
         other => return Err(not_due(&other)),
     };
-    let worker = start(&seen, holder.pid, &stdio)?;
+    let worker = start(Criu::at(Settings::read(handoff).criu), &seen, holder.pid, &stdio)?;
     let unlimited = Lifted::of(&seen);
     let external = seen.prepared(spec, &below).into_iter().map(|(key, path)| format!("mnt[{key}]:{path}")).collect();
     let (images, root, confinement) = (work.join(IMAGES), Some(root_of(asked, spec)), confinement(spec));
     let begun = begin(worker, Restore { images, work, root, lazy, external, confinement })?;
     let begun = begun.within(holder.pid.unsigned_abs())?;
-    let images = match site.order(&Said::Ready { holder: holder.pid }, Some((AWAY, COMING)))? {
+    let images = match site.order(&Said::Ready { holder: holder.pid }, Some((scaled(AWAY), scaled(COMING))))? {
         Order::Restore { images } => images,
         other => return Err(not_due(&other)),
     };
-    let held = begun.restore(&images, site.ear(), Instant::now() + RESTORING).inspect_err(|_| {
+    let held = begun.restore(&images, site.ear(), Instant::now() + scaled(RESTORING)).inspect_err(|_| {
         if let Engine::Anchor(decided) = engine {
             // The holder is killed, too, and that is no reason to end without saying why.
             decided.store(true, Ordering::SeqCst);
@@ -155,7 +158,7 @@ pub(crate) fn enter(
     let (adoption, pid_file) = match enclosed.and_then(|()| prepare_adoption(asked, root, engine)) {
         Ok(prepared) => prepared,
         Err(error) => {
-            held.cancel(Instant::now() + RELEASING)?;
+            held.cancel(Instant::now() + scaled(RELEASING))?;
             return Err(error);
         }
     };
@@ -169,7 +172,7 @@ pub(crate) fn enter(
             release(held)?
         }
         other => {
-            held.cancel(Instant::now() + RELEASING)?;
+            held.cancel(Instant::now() + scaled(RELEASING))?;
             return Err(not_due(&other));
         }
     };
@@ -215,7 +218,7 @@ fn not_due(order: &Order) -> Error {
 }
 
 /// Starts CRIU in the container's cgroups and namespaces, ahead of time: to get there takes up to 20 ms.
-fn start(seen: &Seen, holder: i32, stdio: &[String; 3]) -> Result<Worker, Error> {
+fn start(criu: Criu, seen: &Seen, holder: i32, stdio: &[String; 3]) -> Result<Worker, Error> {
     let mut inherit = Vec::new();
     let (stdin, stdout, stderr) = (io::stdin(), io::stdout(), io::stderr());
     for (key, fd) in stdio.iter().zip([stdin.as_fd(), stdout.as_fd(), stderr.as_fd()]) {
@@ -225,7 +228,7 @@ fn start(seen: &Seen, holder: i32, stdio: &[String; 3]) -> Result<Worker, Error>
             inherit.push(Inherit { key: key.clone(), fd });
         }
     }
-    let worker = beside(Criu::at("criu"), holder).worker(inherit)?;
+    let worker = beside(criu, holder).worker(inherit)?;
     seen.take_in(worker.pid()).map_err(|error| Error::Io("enter the container's cgroup", error))?;
     Ok(worker)
 }
@@ -247,7 +250,7 @@ fn begin(worker: Worker, restore: Restore) -> Result<Awaiting, Error> {
 }
 
 fn release(held: HeldRestore) -> Result<i32, Error> {
-    let pid = held.release(Instant::now() + RELEASING)?;
+    let pid = held.release(Instant::now() + scaled(RELEASING))?;
     i32::try_from(pid).map_err(|_| Error::Io("a process id", io::ErrorKind::InvalidData.into()))
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use godwit_deadline::scaled;
 use axum::extract::rejection::{JsonRejection, PathRejection, QueryRejection};
 use axum::extract::{FromRequest, FromRequestParts, Json, Path, Query, Request};
 use axum::http::StatusCode;
@@ -29,10 +30,10 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
     type Rejection = Fault;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, Fault> {
-        match tokio::time::timeout(BODY_WAIT, Json::from_request(request, state)).await {
+        match tokio::time::timeout(scaled(BODY_WAIT), Json::from_request(request, state)).await {
             Ok(Ok(Json(body))) => Ok(Self(body)),
             Ok(Err(refused)) => Err(refused_body(&refused)),
-            Err(_) => Err(Fault::new(Kind::Timeout, format!("the body took longer than {} s", BODY_WAIT.as_secs()))),
+            Err(_) => Err(Fault::new(Kind::Timeout, format!("the body took longer than {} s", scaled(BODY_WAIT).as_secs()))),
         }
     }
 }

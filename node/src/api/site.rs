@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use godwit_deadline::scaled;
 use godwit_ledger::block::Height;
 use godwit_protocol::abort::ReclaimApproval;
 use godwit_protocol::membership::Proposal;
@@ -230,6 +231,7 @@ impl SiteHandle {
     /// # Errors
     /// What the site answers; [`Kind::Unavailable`] if it cannot take the request, [`Kind::Timeout`] after `wait`.
     pub async fn ask<T>(&self, wait: Duration, ask: impl FnOnce(Reply<T>) -> Ask) -> Result<T, Fault> {
+        let wait = scaled(wait);
         let (answer, answered) = oneshot::channel();
         self.asks.try_send(ask(Reply(answer))).map_err(|refused| match refused {
             mpsc::error::TrySendError::Full(_) => {

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use godwit_deadline::scaled;
 use futures::{StreamExt, stream};
 use godwit_net::{Endpoint, OpenError, Refusal};
 use godwit_protocol::bounded::List;
@@ -175,7 +176,7 @@ impl Pull {
     #[must_use]
     pub fn new(endpoint: &Endpoint, from: SiteId, key: PartKey, into: &Path) -> Self {
         let (endpoint, into, helpers, layers) = (endpoint.clone(), into.to_owned(), Vec::new(), Vec::new());
-        let (patience, publication) = (PATIENCE, PATIENCE);
+        let (patience, publication) = (scaled(PATIENCE), scaled(PATIENCE));
         let coming = false;
         Self { endpoint, from, key, into, expected: None, only: None, helpers, layers, patience, publication, coming }
     }

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use godwit_deadline::scaled;
 use futures::{SinkExt, StreamExt};
 use godwit_net::metrics::Channel;
 use godwit_net::{PeerStream, Protocol, Refusal, framing};
@@ -78,7 +79,7 @@ impl<'a> Session<'a> {
         let (read, write) = tokio::io::split(stream);
         let requests = FramedWrite::new(write, framing(REQUEST_MAX));
         let answers = FramedRead::new(read, framing(ANSWER_MAX));
-        let (deadline, unasked) = (Instant::now() + patience, matches!(request, Request::Coming(_)));
+        let (deadline, unasked) = (Instant::now() + scaled(patience), matches!(request, Request::Coming(_)));
         let mut session = Self { work, site, requests, answers, window, unasked, deadline };
         session.request(request).await?;
         match session.answer().await? {
@@ -111,7 +112,7 @@ impl<'a> Session<'a> {
                     self.work.next(plan, places, |piece| flight.asked.values().any(|owed| *owed == piece))
             {
                 if flight.asked.is_empty() {
-                    self.deadline = Instant::now() + SILENCE_MAX;
+                    self.deadline = Instant::now() + scaled(SILENCE_MAX);
                 }
                 flight.asked.insert(place, piece);
                 self.request(&Request::Chunk(place)).await?;
@@ -159,7 +160,7 @@ impl<'a> Session<'a> {
 
     async fn request(&mut self, request: &Request) -> Result<(), PullError> {
         let frame = encode(request).expect("a request is a few bytes");
-        let sent = timeout(SILENCE_MAX, self.requests.send(Bytes::from(frame))).await;
+        let sent = timeout(scaled(SILENCE_MAX), self.requests.send(Bytes::from(frame))).await;
         sent.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(|source| self.broken(source))
     }
 
@@ -170,7 +171,7 @@ impl<'a> Session<'a> {
             Ok(None) => return Err(self.broken(io::ErrorKind::UnexpectedEof.into())),
             Err(_) => return Err(self.broken(io::ErrorKind::TimedOut.into())),
         };
-        self.deadline = Instant::now() + SILENCE_MAX;
+        self.deadline = Instant::now() + scaled(SILENCE_MAX);
         match Answer::decode(frame.freeze()) {
             Ok(Answer::Refused(source)) => Err(PullError::Refused { from: self.site, source }),
             Ok(answer) => Ok(answer),

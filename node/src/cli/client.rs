@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
+use godwit_deadline::scaled;
 use futures::{Stream, StreamExt, TryStreamExt};
 use reqwest::{Method, Response, Url};
 use serde::de::DeserializeOwned;
@@ -133,7 +134,7 @@ impl ApiClient {
             }
             None => std::env::var("GODWIT_API_TOKEN").ok(),
         };
-        let builder = reqwest::Client::builder().connect_timeout(CONNECT_WAIT).no_proxy();
+        let builder = reqwest::Client::builder().connect_timeout(scaled(CONNECT_WAIT)).no_proxy();
         let builder = match &endpoint {
             Endpoint::Socket(path) => builder.unix_socket(path.as_path()),
             Endpoint::Http(_) => builder,

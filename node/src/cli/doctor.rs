@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use godwit_deadline::scaled;
 use godwit_protocol::SiteId;
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
@@ -140,7 +141,7 @@ pub async fn clock() -> Check {
 async fn answer(program: &str, arguments: &[&str]) -> Option<String> {
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
-    let output = tokio::time::timeout(PROGRAM_WAIT, command.output()).await.ok()?.ok()?;
+    let output = tokio::time::timeout(scaled(PROGRAM_WAIT), command.output()).await.ok()?.ok()?;
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }
 

@@ -167,7 +167,7 @@ pub async fn run(config: Config) -> Result<(), Failure> {
 
 /// Checks of the container engine, CRIU and the kernel.
 pub async fn engine_checks(config: &Config) -> Vec<Check> {
-    let found = runtime::doctor::checks(&config.engine, Path::new("criu"), &config.data_dir).await;
+    let found = runtime::doctor::checks(&config.engine, &config.criu, &config.data_dir).await;
     let told = |check: runtime::Check| Check {
         name: check.name,
         verdict: match (check.ok, check.remedy.is_empty()) {

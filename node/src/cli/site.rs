@@ -16,7 +16,9 @@ use crate::api::view::{CapacityView, HealthView, SiteView, StatusView};
 use crate::config::{Config, example};
 
 fn load(config: Option<&Path>, settings: &SettingArgs) -> Result<Config, Failure> {
-    Ok(Config::load(config, std::env::vars(), &settings.settings())?)
+    let config = Config::load(config, std::env::vars(), &settings.settings())?;
+    godwit_deadline::set_scale(config.deadline_scale);
+    Ok(config)
 }
 
 /// `godwit run`.

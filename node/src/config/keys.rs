@@ -112,6 +112,12 @@ pub const KEYS: &[Key] = &[
     ),
     key("again_ms", "5000", "After this long without an answer a site says its word to the ledger again, in ms."),
     key(
+        "deadline_scale",
+        "1",
+        "Multiplies every deadline of this site, 1 to 100: the built-in ones, `offer_window_ms`, `ready_fresh_ms` and the \
+         `_timeout_ms` settings. Raise it where moves time out on a slow or emulated machine.",
+    ),
+    key(
         "retain",
         r#""all""#,
         "How many of the ledger's newest blocks are kept, 4096 or more, or \"all\". An archive, which keeps all, can be \
@@ -124,6 +130,11 @@ pub const KEYS: &[Key] = &[
         "What runs containers: \"docker\", or \"runc\", which needs no daemon. Containers stay with the engine that has them.",
     ),
     key("docker", r#""unix:///var/run/docker.sock""#, "Docker's socket, for the engine \"docker\"."),
+    key(
+        "criu",
+        r#""auto""#,
+        "The absolute path of CRIU 4.2 or newer. \"auto\" takes the one that Godwit's package brings, or else `criu` in the PATH.",
+    ),
     key(
         "revive",
         "true",

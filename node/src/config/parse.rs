@@ -60,6 +60,14 @@ pub(super) fn path(value: &Value) -> Result<PathBuf, String> {
     text(value).map(PathBuf::from).filter(|path| path.is_absolute()).ok_or_else(|| "an absolute path".to_owned())
 }
 
+/// "auto", or an absolute path.
+pub(super) fn auto_or_path(value: &Value) -> Result<Option<PathBuf>, String> {
+    if text(value) == Some("auto") {
+        return Ok(None);
+    }
+    path(value).map(Some).map_err(|expected| format!("\"auto\" or {expected}"))
+}
+
 /// A folder whose sockets have names that the system takes.
 pub(super) fn socket_folder(value: &Value) -> Result<PathBuf, String> {
     let expected = || "an absolute path of at most 40 bytes: the names of sockets in it are limited".to_owned();

@@ -178,3 +178,22 @@ fn the_apis_socket_is_found_although_no_site_could_run_with_the_file() {
     std::fs::write(&file, "api_socket = 'b.sock'").unwrap();
     assert!(matches!(Config::api_socket(Some(&file), []).unwrap_err(), BadConfig::Value { .. }));
 }
+
+#[test]
+fn one_setting_scales_the_deadlines_of_a_handoff_within_what_the_ledger_accepts() {
+    let (usual, slow) = (load("", &[], &[]).unwrap(), load("deadline_scale = 10", &[], &[]).unwrap());
+    let deadlines = |config: &Config| {
+        let Patience { ready, prepare, fresh, receipt, yield_, .. } = config.patience;
+        [ready, prepare, fresh, receipt, yield_, config.offer_window].map(|deadline| deadline.0)
+    };
+    assert_eq!(deadlines(&slow), deadlines(&usual).map(|ms| ms * 10));
+    assert_eq!(load("deadline_scale = 100", &[], &[]).unwrap().offer_window, MAX_WINDOW);
+    assert!(load("deadline_scale = 0", &[], &[]).unwrap_err().to_string().contains("deadline_scale"));
+}
+
+#[test]
+fn criu_is_named_by_an_absolute_path() {
+    assert_eq!(load("", &[], &[]).unwrap().criu, Path::new("criu"));
+    assert_eq!(load("criu = '/opt/criu'", &[], &[]).unwrap().criu, Path::new("/opt/criu"));
+    assert!(load("criu = 'bin/criu'", &[], &[]).unwrap_err().to_string().contains("criu"));
+}

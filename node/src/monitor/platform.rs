@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use godwit_checkpoint::dirty::PAGE;
+use godwit_deadline::scaled;
+use godwit_checkpoint::criu::{Criu, MIN_VERSION};
+use godwit_checkpoint::pages::page_size;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::capacity::Platform;
 use nix::unistd::{SysconfVar, sysconf};
@@ -77,7 +79,7 @@ fn kernel(release: &str) -> (u16, u16) {
 /// Why it does not, in its own words if it has any.
 pub async fn said(program: &Path, arguments: &[&str], most: Duration) -> Result<String, String> {
     let run = Command::new(program).args(arguments).kill_on_drop(true).output();
-    match tokio::time::timeout(most, run).await {
+    match tokio::time::timeout(scaled(most), run).await {
         Ok(Ok(output)) if output.status.success() => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
         Ok(Ok(output)) => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
         Ok(Err(error)) => Err(format!("{}: {error}", program.display())),
@@ -92,8 +94,8 @@ pub async fn criu_version(criu: &Path) -> Option<u32> {
 
 /// Where the program looks for its plugins.
 pub(super) async fn plugins(criu: &Path) -> Option<PathBuf> {
-    match std::env::var_os("CRIU_LIBS_DIR") {
-        Some(folder) => Some(folder.into()),
+    match Criu::at(criu).own_plugins().or_else(|| std::env::var_os("CRIU_LIBS_DIR").map(PathBuf::from)) {
+        Some(folder) => Some(folder),
         None => parse_plugins(&said(criu, &["--help"], DEADLINE).await.ok()?),
     }
 }

@@ -5,6 +5,7 @@ use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
 
+use godwit_deadline::scaled;
 use futures::StreamExt;
 use godwit_ledger::block::{Committed, Height};
 use godwit_ledger::record::record_id;
@@ -567,7 +568,7 @@ impl Seen {
 
 /// What the engine answers, unless it takes too long. It is not broken off then: it may be connecting, for all who ask.
 pub(super) async fn in_time<T: Send + 'static>(question: impl Future<Output = T> + Send + 'static) -> Option<T> {
-    tokio::time::timeout(ENGINE_WAIT, tokio::spawn(question)).await.ok()?.ok()
+    tokio::time::timeout(scaled(ENGINE_WAIT), tokio::spawn(question)).await.ok()?.ok()
 }
 
 /// Passes on what a container writes, until its reader has gone: it may write nothing for days.

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use godwit_deadline::scaled;
 use godwit_net::{Endpoint, PeerStream, Protocol, Refusal, Refusals, greet};
 use godwit_protocol::container::Mode;
 use godwit_protocol::{ContainerId, OfferId, SiteId};
@@ -121,8 +122,8 @@ async fn serve_one(
 ) -> io::Result<()> {
     greet(&mut stream).await?;
     let mut offer = [0; 32];
-    timeout(OPENING, stream.read_exact(&mut offer)).await??;
-    let which = timeout(OPENING, stream.read_u8()).await??;
+    timeout(scaled(OPENING), stream.read_exact(&mut offer)).await??;
+    let which = timeout(scaled(OPENING), stream.read_u8()).await??;
     let offer = OfferId(offer);
     let Some((which, part)) = Which::of(which) else {
         refusals.refuse(site, Refusal::Malformed);

@@ -51,9 +51,6 @@ pub(super) const BEGUN: &str = "begun";
 /// What a site may gossip in one life, however soon after it the next one seems to begin: months at the usual interval.
 const GOSSIP_MAX: u64 = 1 << 20;
 
-/// Found in the search path.
-const CRIU: &str = "criu";
-
 /// In the data folder: the container engine's part.
 const ENGINE: &str = "engine";
 
@@ -65,6 +62,7 @@ pub(super) const HANDOFFS: &str = "handoffs";
 
 /// Everything up to the first event.
 pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
+    godwit_deadline::set_scale(config.deadline_scale);
     let config = Arc::new(config);
     let founding = genesis::read(&config.genesis)?;
     let mesh = founding.mesh();
@@ -86,7 +84,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
     let engine = containers::Config {
         state: config.data_dir.join(ENGINE),
         run: config.run_dir.clone(),
-        criu: CRIU.into(),
+        criu: config.criu.clone(),
         mesh,
         range,
         tunnel: tunnel.clone(),
@@ -94,8 +92,8 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
     let gives_gpus = matches!(config.engine, Choice::Docker(_));
     let runtime: Arc<dyn Runtime> = Arc::new(Late::new(config.engine.clone(), engine));
     let measured = monitor::watch(monitor::Scope::Auto).await.context("watch this site's load")?;
-    let platform = monitor::platform(Path::new(CRIU)).await;
-    let gpu_state = gives_gpus && monitor::gpu::state(Path::new(CRIU)).await.is_ok();
+    let platform = monitor::platform(&config.criu).await;
+    let gpu_state = gives_gpus && monitor::gpu::state(&config.criu).await.is_ok();
 
     let (net, heard) = Endpoint::start(NetConfig {
         key: key.clone(),
@@ -120,7 +118,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
         // The ledger refuses an offer with a shorter one.
         window: config.offer_window.max(founding.min_window()),
         gossip,
-        stale: Millis(gossip.max(USUAL_INTERVAL).0.saturating_mul(STALE_INTERVALS)),
+        stale: Millis(gossip.max(USUAL_INTERVAL).0.saturating_mul(STALE_INTERVALS * u64::from(config.deadline_scale))),
     };
     let site = Site::new(brain, first_sequence(&config.data_dir, begun));
 

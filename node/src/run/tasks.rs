@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use godwit_deadline::scaled;
 use futures::future::BoxFuture;
 use godwit_ledger::state::Container;
 use godwit_net::Endpoint;
@@ -621,7 +622,7 @@ impl Context {
     }
 
     pub(super) fn part(&self, offer: OfferId, part: Part, source: SiteId, into: &Path) -> Pull {
-        Pull::new(&self.net, source, PartKey { offer, part }, into).publication(PUBLICATION)
+        Pull::new(&self.net, source, PartKey { offer, part }, into).publication(scaled(PUBLICATION))
     }
 
     /// Pulls a part, unless the attempt ends before it is here.

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use godwit_deadline::scaled;
 use godwit_checkpoint::pages::{self, Connection, MemoryStore, Progress, Service, Store, guard};
 use godwit_oci::SOCKET;
 use godwit_oci::link::{Link, Listener, Order, Said};
@@ -98,10 +99,10 @@ impl Arrival {
     /// [`Cause::Runtime`] with the runtime's words, or without any when the time has passed; [`Cause::Program`] if it is gone.
     pub fn expect(&self, stdio: &[String; 3]) -> Result<(), Cause> {
         let mut link = self.link();
-        self.meet(&mut link, Instant::now() + PREPARING)?;
+        self.meet(&mut link, Instant::now() + scaled(PREPARING))?;
         if let Some((_, Said::Prepared { .. })) = &*link {
             let order = Order::Expect { stdio: stdio.clone(), work: self.place.work(), lazy: true };
-            ask(&mut link, &order, PREPARING)?;
+            ask(&mut link, &order, scaled(PREPARING))?;
         }
         match &*link {
             // The guard is there before CRIU looks for it.
@@ -114,7 +115,7 @@ impl Arrival {
     /// Whether a runtime waits with this container.
     pub fn is_awaited(&self) -> bool {
         let mut link = self.link();
-        let until = Instant::now() + CALLING;
+        let until = Instant::now() + scaled(CALLING);
         while link.is_none() && self.has_runtime() && Instant::now() < until {
             let _ = self.meet(&mut link, Instant::now() + AGAIN);
         }
@@ -167,14 +168,14 @@ impl Arrival {
     /// [`Cause::Criu`] with CRIU's reason, [`Cause::Runtime`]: nothing of the restore is left.
     pub fn restore(&self, images: &Path, source: &Path, store: Box<dyn Store>) -> Result<(), Cause> {
         let mut link = self.link();
-        self.meet(&mut link, Instant::now() + CALLING)?;
+        self.meet(&mut link, Instant::now() + scaled(CALLING))?;
         let began = Instant::now();
         // If the container is held since an earlier life of this site, a service has filled what a store had.
         self.serve(images, source, store)?;
         let serves = began.elapsed();
         if let Some((_, Said::Ready { .. })) = &*link {
             let order = Order::Restore { images: images.to_owned() };
-            ask(&mut link, &order, RESTORING).map_err(|cause| match cause {
+            ask(&mut link, &order, scaled(RESTORING)).map_err(|cause| match cause {
                 Cause::Runtime { reason } | Cause::Program { reason, .. } => Cause::Criu { reason },
                 other => other,
             })?;
@@ -200,13 +201,13 @@ impl Arrival {
         if let Some(service) = &*self.service() {
             service.tasks_may_run();
         }
-        match ask(&mut link, &Order::Release, RELEASING) {
+        match ask(&mut link, &Order::Release, scaled(RELEASING)) {
             Ok(()) => match &*link {
                 Some((_, Said::Running { .. })) => Ok(()),
                 _ => Err(out_of_step(&link)),
             },
             Err(Cause::Runtime { reason }) => Err(Cause::Criu { reason }),
-            Err(_) => Err(Cause::Deadline(RELEASING)),
+            Err(_) => Err(Cause::Deadline(scaled(RELEASING))),
         }
     }
 
@@ -332,7 +333,7 @@ impl Arrival {
         let mut link = self.link();
         if link.is_some() {
             // It says that it was called off, or is gone.
-            let _ = ask(&mut link, &Order::Cancel, RELEASING);
+            let _ = ask(&mut link, &Order::Cancel, scaled(RELEASING));
         }
         drop(link);
         if let Some(service) = self.service().take() {
@@ -356,7 +357,7 @@ impl Arrival {
             let called =
                 self.listener.accept(until).map_err(Cause::io("listen at", &self.place.root().join(SOCKET)))?;
             let mut met = called.ok_or_else(|| Cause::Runtime { reason: "it does not answer".into() })?;
-            match met.hear::<Said>(Some(CALLING)) {
+            match met.hear::<Said>(Some(scaled(CALLING))) {
                 Ok(Said::Failed { why }) => return Err(Cause::Runtime { reason: why }),
                 Ok(said) => {
                     *link = Some((met, said));
@@ -389,8 +390,8 @@ impl Arrival {
         guard::Config {
             criu,
             control: self.place.guard(),
-            restore: GUARD_RESTORE,
-            patience: GUARD_PATIENCE,
+            restore: scaled(GUARD_RESTORE),
+            patience: scaled(GUARD_PATIENCE),
             lost: self.place.lost(),
         }
     }
@@ -410,8 +411,8 @@ impl Arrival {
             lost: self.place.lost(),
             store,
             connect: Box::new(move || Connection::unix(UnixStream::connect(&source)?)),
-            stale: STALE,
-            silence: SILENCE,
+            stale: scaled(STALE),
+            silence: scaled(SILENCE),
         };
         *service = Some(Service::start(options)?);
         Ok(())
@@ -435,7 +436,7 @@ impl Arrival {
 /// In a process of its own, which listens when this returns.
 fn start_guard(guard: &guard::Config) -> io::Result<()> {
     let mut child = helper::guard(guard).spawn()?;
-    let until = Instant::now() + STARTING;
+    let until = Instant::now() + scaled(STARTING);
     // The one before may not be quite dead.
     while pages::guard_at(&guard.control) != Some(child.id()) {
         if let Some(status) = child.try_wait()? {

@@ -16,6 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use godwit_deadline::scaled;
 use godwit_checkpoint::criu::holder::{Holder, Status};
 use godwit_checkpoint::criu::{Criu, Dump, Error, Tree};
 use godwit_checkpoint::pages::{Connection, Server, along};
@@ -429,7 +430,7 @@ pub fn output(init: Init, stdio: &[String; 3]) -> Result<Vec<File>, Cause> {
 }
 
 fn soon(within: Duration) -> Instant {
-    Instant::now() + within
+    Instant::now() + scaled(within)
 }
 
 fn lost(reason: &str) -> Cause {

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use godwit_deadline::scaled;
 use bollard::models::{LocalNodeState, SystemInfo};
 use bollard::{API_DEFAULT_VERSION, Docker};
 use godwit_checkpoint::dirty::Method;
@@ -79,7 +80,7 @@ pub async fn checks(choice: &Choice, criu: &Path, state: &Path) -> Vec<Check> {
 }
 
 async fn ask(socket: &Path) -> Result<SystemInfo, bollard::errors::Error> {
-    let docker = Docker::connect_with_unix(&socket.to_string_lossy(), DEADLINE.as_secs(), API_DEFAULT_VERSION)?;
+    let docker = Docker::connect_with_unix(&socket.to_string_lossy(), scaled(DEADLINE).as_secs(), API_DEFAULT_VERSION)?;
     docker.negotiate_version().await?.info().await
 }
 

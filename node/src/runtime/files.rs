@@ -27,6 +27,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use godwit_deadline::scaled;
 use godwit_layer::{Base, Form, LayerError, Limits, Moment, Receiver, Scanner, Sender, SessionError, changes};
 
 use super::logs::Follower;
@@ -142,7 +143,7 @@ impl Outgoing {
             // One that has ended by itself hears nothing.
             let _ = sending.stop.send(());
         }
-        let until = Instant::now() + LAST_ROUND;
+        let until = Instant::now() + scaled(LAST_ROUND);
         for sending in &self.0 {
             match sending.ended.recv_timeout(until.saturating_duration_since(Instant::now())) {
                 // The last one counts: its target is the one that is still there.
@@ -172,7 +173,7 @@ impl Drop for Outgoing {
 /// Until it is to stop, or the other side is gone.
 fn send(stream: &UnixStream, places: &[Place], log: PathBuf, stop: &mpsc::Receiver<()>) -> Result<Kept, SessionError> {
     let mut which = [0];
-    stream.set_read_timeout(Some(OPENING))?;
+    stream.set_read_timeout(Some(scaled(OPENING)))?;
     (&mut &*stream).read_exact(&mut which)?;
     stream.set_read_timeout(None)?;
     if which[0] == LOG {
@@ -337,7 +338,7 @@ impl Settling {
     /// # Errors
     /// [`Cause::Layer`]: why the files cannot be here.
     pub fn wait(self) -> Result<(), Cause> {
-        let until = Instant::now() + SETTLING;
+        let until = Instant::now() + scaled(SETTLING);
         for settled in self.0 {
             // It is dropped by who ends without a word.
             settled.recv_timeout(until.saturating_duration_since(Instant::now())).unwrap_or(Ok(()))?;

@@ -38,6 +38,7 @@ pub fn guard(config: &guard::Config) -> Command {
 /// Its errors go where the site's go; nothing else comes from it.
 fn helper(name: &str) -> Command {
     let mut command = Command::new(SELF);
+    command.env(godwit_deadline::VARIABLE, godwit_deadline::scale().to_string());
     command.arg(name).stdin(Stdio::null()).stdout(Stdio::null());
     command
 }

@@ -28,6 +28,7 @@ use std::process::{Output, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
+use godwit_deadline::scaled;
 use futures::TryStreamExt;
 use godwit_protocol::{Address, MeshId};
 use nix::ifaddrs::InterfaceAddress;
@@ -649,7 +650,7 @@ pub(super) async fn nft_says(arguments: &[&str], input: &str) -> Result<String, 
         }
         nft.wait_with_output().await
     };
-    let ran = tokio::time::timeout(IPTABLES_DEADLINE, run).await.map_err(|_| Cause::Deadline(IPTABLES_DEADLINE))?;
+    let ran = tokio::time::timeout(scaled(IPTABLES_DEADLINE), run).await.map_err(|_| Cause::Deadline(scaled(IPTABLES_DEADLINE)))?;
     let output = ran.map_err(|error| Cause::Network(format!("run nft: {error}; install nftables")))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
@@ -705,7 +706,7 @@ async fn rule(program: &str, rule: &[&str]) -> Result<(), Cause> {
 
 async fn iptables(program: &str, arguments: &[&str]) -> Result<Output, Cause> {
     let run = Command::new(program).arg("-w").args(arguments).kill_on_drop(true).output();
-    let output = tokio::time::timeout(IPTABLES_DEADLINE, run).await.map_err(|_| Cause::Deadline(IPTABLES_DEADLINE))?;
+    let output = tokio::time::timeout(scaled(IPTABLES_DEADLINE), run).await.map_err(|_| Cause::Deadline(scaled(IPTABLES_DEADLINE)))?;
     output.map_err(|e| Cause::Network(format!("run {program}: {e}")))
 }
 

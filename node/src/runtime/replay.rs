@@ -26,6 +26,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use godwit_deadline::scaled;
 use godwit_layer::SessionError;
 
 use super::logs::{self, Follower, Logged};
@@ -162,7 +163,7 @@ impl Output {
         let mut log = Follower::new(log.to_owned());
         // What is there was said in an earlier life.
         let last = last_of(&mut log)?;
-        Ok(Self { to, log, last, due: 0, begun: [false; 2], is_error: false, turns: 0, patience: PATIENCE })
+        Ok(Self { to, log, last, due: 0, begun: [false; 2], is_error: false, turns: 0, patience: scaled(PATIENCE) })
     }
 
     fn say(&mut self, logged: &Logged) -> io::Result<()> {
@@ -485,7 +486,7 @@ impl Ahead {
     pub fn stop(self) -> Result<Replay, Cause> {
         // The other side may have done so.
         let _ = self.stream.shutdown(Shutdown::Both);
-        self.ended.recv_timeout(PATIENCE).map_err(|_| Cause::Deadline(PATIENCE))?
+        self.ended.recv_timeout(scaled(PATIENCE)).map_err(|_| Cause::Deadline(scaled(PATIENCE)))?
     }
 }
 
@@ -505,9 +506,9 @@ impl Settling {
     /// # Errors
     /// [`Cause::Deadline`]: it comes too slowly. [`Cause::Log`]: the engine does not take it.
     pub fn wait(self) -> Result<(), Cause> {
-        match self.0.recv_timeout(SETTLING) {
+        match self.0.recv_timeout(scaled(SETTLING)) {
             Ok(settled) => settled,
-            Err(RecvTimeoutError::Timeout) => Err(Cause::Deadline(SETTLING)),
+            Err(RecvTimeoutError::Timeout) => Err(Cause::Deadline(scaled(SETTLING))),
             // There is no more to wait for.
             Err(RecvTimeoutError::Disconnected) => Ok(()),
         }

@@ -12,7 +12,7 @@ use crate::pages::image::ImageError;
 #[non_exhaustive]
 pub enum Error {
     /// The program could not be started.
-    #[error("start {program}: install CRIU {MIN_VERSION} or newer, or name its path", program = program.display())]
+    #[error("start {program}: install CRIU {MIN_VERSION} or newer, or name its path in the setting `criu`", program = program.display())]
     Start {
         /// Path of the program.
         program: PathBuf,

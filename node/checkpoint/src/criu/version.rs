@@ -66,6 +66,13 @@ impl Criu {
         &self.program
     }
 
+    /// The directory `criu-plugins` beside the program, if there is one. Godwit's package has its plugins there, under any
+    /// prefix.
+    #[must_use]
+    pub fn own_plugins(&self) -> Option<PathBuf> {
+        Some(self.program.with_file_name("criu-plugins")).filter(|plugins| plugins.is_absolute() && plugins.is_dir())
+    }
+
     /// Asks for its version.
     ///
     /// # Errors

@@ -11,6 +11,7 @@ use std::os::unix::fs::{DirEntryExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use godwit_deadline::scaled;
 use prost::Message;
 use rustix::fs::{major, minor};
 
@@ -49,7 +50,7 @@ pub fn watched(first: u32) -> Result<Vec<PathBuf>, Error> {
         watchers.extend(here.map(|(_, inode)| (inode, pid)));
     }
     let own = fs::read_link(format!("/proc/{first}/cwd")).unwrap_or_else(|_| "/".into());
-    let until = Instant::now() + SEARCH;
+    let until = Instant::now() + scaled(SEARCH);
     let places = [own, "/".into()].into_iter();
     let found = places.flat_map(|folder| search(&root, device, folder, &mut watchers, until)).collect();
     match watchers.into_values().next() {

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
+use godwit_deadline::scaled;
 use nix::sys::socket::{Shutdown, shutdown};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
 
@@ -109,6 +110,7 @@ impl Worker {
         command.arg("swrk").arg(theirs.as_raw_fd().to_string()).process_group(0);
         // What an administrator has set for other uses of CRIU must not change what is dumped.
         command.arg("--no-default-config").env_remove("CRIU_CONFIG_FILE");
+        command.envs(criu.own_plugins().map(|plugins| ("CRIU_LIBS_DIR", plugins)));
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).envs(environment);
         let mut kept: Vec<RawFd> = inherit.iter().map(|inherit| inherit.fd.as_raw_fd()).collect();
         kept.push(theirs.as_raw_fd());
@@ -253,7 +255,7 @@ impl Worker {
     /// Has CRIU undo what it did, by hanging up; kills it with its helpers if it does not.
     pub(super) fn end(&mut self) {
         self.hang_up();
-        match self.wait(Instant::now() + GRACE) {
+        match self.wait(Instant::now() + scaled(GRACE)) {
             true => {}
             false if self.spared => tracing::error!(criu.pid = self.child.id(), "CRIU does not end after a restore"),
             false => self.kill(),
@@ -270,7 +272,7 @@ impl Worker {
         if let Ok(below) = below {
             below.kill();
         }
-        if !self.wait(Instant::now() + KILLED) {
+        if !self.wait(Instant::now() + scaled(KILLED)) {
             tracing::error!(criu.pid = self.child.id(), "CRIU was killed and does not end: it hangs in the kernel");
         }
     }

@@ -4,6 +4,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use godwit_deadline::scaled;
 use nix::errno::Errno;
 use nix::sys::socket::sockopt::PeerCredentials;
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, UnixAddr, connect, getsockopt, socket};
@@ -21,7 +22,7 @@ pub(super) fn attach(path: &Path) -> Result<(OwnedFd, u64), ServiceError> {
     loop {
         match greet_guard(path) {
             Ok(met) => break Ok(met),
-            Err(Met::HungUp(_)) if started.elapsed() < NOTICING => std::thread::sleep(Duration::from_millis(1)),
+            Err(Met::HungUp(_)) if started.elapsed() < scaled(NOTICING) => std::thread::sleep(Duration::from_millis(1)),
             Err(Met::HungUp(errno) | Met::Nobody(errno)) => break Err(failed(errno)),
             Err(Met::Version(version)) => break Err(ServiceError::Version(version)),
         }

@@ -11,11 +11,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
+use godwit_deadline::scaled;
 use godwit_checkpoint::criu::packed;
 use godwit_checkpoint::pages::{self, Connection};
 use godwit_checkpoint::precopy;
 use godwit_oci::AWAITED;
 use godwit_oci::external::Seen;
+use godwit_oci::settings::Settings;
 use godwit_protocol::container::Kind;
 use godwit_protocol::{Bytes, ContainerId, Hash};
 use tokio::sync::Mutex;
@@ -220,9 +222,11 @@ impl<E: Engine> Containers<E> {
         let found = self.expect(container).await?;
         let place = self.arrives_at(container);
         let (at, known) = (place.clone(), found.clone());
+        let settings = Settings { criu: self.config.criu.clone(), deadline_scale: godwit_deadline::scale() };
         let arrival = on_thread(move || {
             let arrival = Arrival::open(at.clone())?;
             arrival.begin();
+            settings.write(at.root()).map_err(Cause::io("write the runtime's settings in", at.root()))?;
             // It never ran: what it has logged is from a restore that failed.
             replay::begin_again(&known.log, at.root())?;
             known.enters(&at)?;
@@ -291,8 +295,8 @@ impl<E: Engine> Containers<E> {
         if !awaited {
             // An engine that is late has still to call the runtime, which without the note would start the container from its
             // beginning. It answers nothing about the container before that call has ended.
-            let answer = timeout(QUICK, self.engine.inspect(&known.id)).await;
-            match answer.unwrap_or(Err(Cause::Deadline(QUICK))) {
+            let answer = timeout(scaled(QUICK), self.engine.inspect(&known.id)).await;
+            match answer.unwrap_or(Err(Cause::Deadline(scaled(QUICK)))) {
                 Ok(_) | Err(Cause::Absent) => Container::entered(&place),
                 Err(cause) => return Err(cause),
             }
@@ -313,7 +317,7 @@ impl<E: Engine> Containers<E> {
             let stream = UnixStream::connect(&source).map_err(Cause::io("connect to", &source))?;
             let connection = Connection::unix(stream).map_err(Cause::io("share", &source))?;
             let receiver = precopy::Receiver::start(connection, limits)?;
-            let settled = receiver.wait(PRECOPY);
+            let settled = receiver.wait(scaled(PRECOPY));
             if settled? {
                 *entrance.ahead() = Some(receiver);
             }
@@ -570,7 +574,7 @@ impl<E: Engine> Containers<E> {
             tracing::warn!(%container, %cause, "containers.guard_stays");
         }
         // Else the note stays, and `entrance` looks again.
-        if timeout(ENDING, self.engine_answered(container, entrance)).await.is_ok() {
+        if timeout(scaled(ENDING), self.engine_answered(container, entrance)).await.is_ok() {
             Container::entered(&self.place(container));
         }
     }

@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use godwit_deadline::scaled;
 use futures::future::BoxFuture;
 use godwit_checkpoint::criu::Criu;
 use godwit_protocol::container::Mode;
@@ -106,7 +107,7 @@ impl<E: Engine> Containers<E> {
             let engine = connect.await?;
             // Now, and not while the first container that moves stands still. `doctor` says what is wrong, if anything is.
             let criu = Criu::at(&config.criu);
-            drop(tokio::task::spawn_blocking(move || criu.look_at_kernel(Instant::now() + QUICK)));
+            drop(tokio::task::spawn_blocking(move || criu.look_at_kernel(Instant::now() + scaled(QUICK))));
             let waited_for = Mutex::default();
             let containers =
                 Self { choice, engine, config, routes, entrances, departures, outgoing, incoming, before, waited_for };
@@ -253,6 +254,7 @@ async fn within<T>(
     deadline: Duration,
     work: impl Future<Output = Result<T, Cause>>,
 ) -> Result<T, Error> {
+    let deadline = scaled(deadline);
     let result = tokio::time::timeout(deadline, work).await.unwrap_or(Err(Cause::Deadline(deadline)));
     result.map_err(|cause| Error { operation, container, cause })
 }

@@ -22,6 +22,7 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use godwit_deadline::scaled;
 use bollard::query_parameters::{
     ListContainersOptionsBuilder, LogsOptionsBuilder, RemoveContainerOptions, StartContainerOptions,
     StopContainerOptionsBuilder,
@@ -67,7 +68,7 @@ impl DockerRuntime {
     /// [`Cause::Unreachable`] without an engine; [`Cause::Network`] if the network cannot be made.
     pub async fn connect(socket: PathBuf, config: Config) -> Result<Self, Cause> {
         let unreachable = |error| Cause::Unreachable(socket.clone(), error);
-        let docker = Docker::connect_with_unix(&socket.to_string_lossy(), TRANSFER.as_secs(), API_DEFAULT_VERSION)
+        let docker = Docker::connect_with_unix(&socket.to_string_lossy(), scaled(TRANSFER).as_secs(), API_DEFAULT_VERSION)
             .map_err(unreachable)?
             .negotiate_version()
             .await
@@ -206,7 +207,7 @@ impl Engine for DockerRuntime {
     }
 
     fn drain(pipes: &[File], log: &Path) -> io::Result<()> {
-        drain::docker(pipes, log, drain::STANDING)
+        drain::docker(pipes, log, scaled(drain::STANDING))
     }
 
     async fn logs(&self, found: &Container, logs: Logs) -> Result<BoxStream<'static, Result<LogLine, Cause>>, Cause> {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use godwit_deadline::scaled;
 use bollard::models::{ContainerMemoryStats, ContainerStatsResponse};
 use bollard::query_parameters::{ListContainersOptionsBuilder, StatsOptionsBuilder};
 use futures::StreamExt;
@@ -24,7 +25,7 @@ impl DockerRuntime {
             Some((container, summary.id?))
         });
         let asked =
-            running.map(|(container, id)| async move { (container, timeout(ANSWERING, self.stats(&id)).await) });
+            running.map(|(container, id)| async move { (container, timeout(scaled(ANSWERING), self.stats(&id)).await) });
         // One that ended meanwhile has no figures, and needs none. One that hangs must not keep back those of others.
         let usages = join_all(asked).await.into_iter().filter_map(|(container, stats)| {
             let stats = stats.ok()?.ok()?;

@@ -33,6 +33,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use godwit_deadline::scaled;
 use futures::stream::BoxStream;
 use godwit_ledger::wal::replace;
 use godwit_protocol::{Address, Bytes, ContainerId, ImageId};
@@ -156,7 +157,7 @@ impl Runc {
             found.pid = u32::try_from(alive.init_process_pid).ok();
             return Ok(found);
         }
-        let until = Instant::now() + NOTING;
+        let until = Instant::now() + scaled(NOTING);
         while !folder.join(conmon::EXIT).exists() && conmon::runs(&folder) && Instant::now() < until {
             std::thread::sleep(LOOK);
         }
@@ -268,7 +269,7 @@ impl Runc {
         if self.records.join(id).exists() {
             self.runc(&["delete", "--force", id]).await?;
         }
-        if !conmon::ended(&folder, GRACE).await {
+        if !conmon::ended(&folder, scaled(GRACE)).await {
             return Err(Cause::Program {
                 program: "conmon",
                 reason: format!("it does not end, at {}", folder.display()),
@@ -478,7 +479,7 @@ impl Engine for Runc {
     }
 
     fn drain(pipes: &[File], log: &Path) -> io::Result<()> {
-        drain::conmon(pipes, log, drain::STANDING)
+        drain::conmon(pipes, log, scaled(drain::STANDING))
     }
 
     async fn logs(&self, found: &Container, logs: Logs) -> Result<BoxStream<'static, Result<LogLine, Cause>>, Cause> {
@@ -506,7 +507,7 @@ impl Engine for Runc {
 
 /// Until runc knows of the process that our OCI runtime has restored, which writes its number last.
 async fn adopted(folder: &Path) {
-    let until = Instant::now() + ADOPTING;
+    let until = Instant::now() + scaled(ADOPTING);
     while !folder.join(conmon::PID).exists() && conmon::runs(folder) && Instant::now() < until {
         tokio::time::sleep(LOOK).await;
     }

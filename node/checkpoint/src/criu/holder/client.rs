@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use godwit_deadline::scaled;
 use nix::errno::Errno;
 use nix::sys::socket::{AddressFamily, Shutdown, SockFlag, SockType, UnixAddr, connect, shutdown, socket};
 
@@ -197,7 +198,7 @@ impl Holder {
         let within = deadline.saturating_duration_since(Instant::now()).as_millis();
         let call = Call { within_ms: u64::try_from(within).unwrap_or(u64::MAX), ask: Some(ask) };
         let heard = say(self.socket.as_fd(), &call)
-            .and_then(|()| hear::<Reply>(self.socket.as_fd(), Some(deadline + GRACE)))
+            .and_then(|()| hear::<Reply>(self.socket.as_fd(), Some(deadline + scaled(GRACE))))
             .and_then(|reply| reply.ok_or_else(|| io::ErrorKind::UnexpectedEof.into()));
         match heard {
             Ok(reply) if reply.failure.is_empty() => Ok(reply),

@@ -5,6 +5,7 @@ use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use godwit_deadline::scaled;
 use nix::sys::socket::{
     AddressFamily, Backlog, SockFlag, SockType, UnixAddr, accept4, bind, connect, getsockopt, listen, socket, sockopt,
 };
@@ -67,7 +68,7 @@ fn listen_at(path: &Path) -> io::Result<OwnedFd> {
 /// The next user who may command: our own, or root. `None` when nobody comes and nothing is held.
 fn next_client(listener: &OwnedFd, state: &State) -> Option<OwnedFd> {
     loop {
-        let limit = if let State::Held(_) = state { None } else { Some(Instant::now() + LINGER) };
+        let limit = if let State::Held(_) = state { None } else { Some(Instant::now() + scaled(LINGER)) };
         match readable(listener, limit) {
             Ok(true) => {}
             Ok(false) => return None,
@@ -99,7 +100,7 @@ fn serve(client: &OwnedFd, state: &mut State) -> bool {
             }
         };
         let quits = matches!(call.ask, Some(Ask::Quit(()))) && !matches!(state, State::Held(_));
-        let deadline = Instant::now() + Duration::from_millis(call.within_ms).min(WITHIN_MAX);
+        let deadline = Instant::now() + Duration::from_millis(call.within_ms).min(scaled(WITHIN_MAX));
         let answer = match call.ask {
             Some(ask) => answer(ask, state, deadline).map_err(|error| chain(&error)),
             None => Err("the holder does not know this question".into()),
