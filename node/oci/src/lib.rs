@@ -29,6 +29,7 @@
 
 pub mod anchor;
 pub mod arguments;
+pub mod cli;
 pub mod external;
 pub mod foreign;
 pub mod holder;

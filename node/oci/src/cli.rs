@@ -8,12 +8,15 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-use godwit_oci::arguments::{Asked, Call};
-use godwit_oci::restore::{Error, restore};
-use godwit_oci::{ANNOTATION, AWAITED, anchor};
 use oci_spec::runtime::Spec;
 
-fn main() -> ExitCode {
+use crate::arguments::{Asked, Call};
+use crate::restore::{Error, restore};
+use crate::{ANNOTATION, AWAITED, anchor};
+
+/// Runs the program with this process's arguments.
+#[must_use]
+pub fn main() -> ExitCode {
     if let Some(ward) = std::env::var(anchor::WARD).ok().and_then(|pid| pid.parse().ok()) {
         anchor::second(ward);
         return ExitCode::SUCCESS;
