@@ -58,6 +58,11 @@ const STARTING: Duration = Duration::from_secs(60);
 /// An anchor listens before the engine knows of it, or within milliseconds.
 const CALLING: Duration = Duration::from_secs(10);
 
+/// Names this process for `ps` and systemd's messages. The kernel names it `exe`, after `/proc/self/exe`.
+pub(crate) fn take_name() {
+    let _ = nix::sys::prctl::set_name(c"godwit-anchor");
+}
+
 /// Makes the container as far as it goes without its images, and leaves an anchor.
 ///
 /// # Errors

@@ -12,12 +12,13 @@ use oci_spec::runtime::Spec;
 
 use crate::arguments::{Asked, Call};
 use crate::restore::{Error, restore};
-use crate::{ANNOTATION, AWAITED, anchor};
+use crate::{ANNOTATION, AWAITED, HANDOFF_LINK, anchor};
 
 /// Runs the program with this process's arguments.
 #[must_use]
 pub fn main() -> ExitCode {
     if let Some(ward) = std::env::var(anchor::WARD).ok().and_then(|pid| pid.parse().ok()) {
+        anchor::take_name();
         anchor::second(ward);
         return ExitCode::SUCCESS;
     }
@@ -56,6 +57,7 @@ fn ours(call: Call) -> Option<Result<u8, Error>> {
         Call::Create(asked) => {
             let (spec, handoff) = handoff(&asked)?;
             if let Some(holder) = std::env::var(anchor::HOLDER).ok().and_then(|pid| pid.parse().ok()) {
+                anchor::take_name();
                 return Some(anchor::stay(&asked, &spec, &handoff, holder));
             }
             handoff.join(AWAITED).exists().then(|| anchor::create(&asked, &handoff).map(|()| 0))
@@ -67,8 +69,15 @@ fn ours(call: Call) -> Option<Result<u8, Error>> {
 /// The folder in which a site waits for this container.
 fn handoff(asked: &Asked) -> Option<(Spec, PathBuf)> {
     let spec = Spec::load(asked.bundle.join("config.json")).ok()?;
-    let folder = PathBuf::from(spec.annotations().as_ref()?.get(ANNOTATION)?);
+    let annotated = spec.annotations().as_ref().and_then(|annotations| annotations.get(ANNOTATION));
+    let folder = annotated.map(PathBuf::from).or_else(|| linked(&spec))?;
     folder.is_absolute().then_some((spec, folder))
+}
+
+/// The target of [`HANDOFF_LINK`]. Docker mounts `/etc/hostname` from its directory for the container.
+fn linked(spec: &Spec) -> Option<PathBuf> {
+    let hostname = spec.mounts().as_ref()?.iter().find(|mount| mount.destination() == Path::new("/etc/hostname"))?;
+    std::fs::read_link(hostname.source().as_ref()?.with_file_name(HANDOFF_LINK)).ok()
 }
 
 fn runc(arguments: &[OsString]) -> Result<Infallible, std::io::Error> {
@@ -77,9 +86,37 @@ fn runc(arguments: &[OsString]) -> Result<Infallible, std::io::Error> {
 
 /// As runc writes it, so that the engine shows it to whoever asked.
 fn report(log: &Path, why: &str) {
-    let line = serde_json::json!({ "level": "error", "msg": why });
+    // One write: the anchor and the engine's call report to the same file at the same time.
+    let line = format!("{}\n", serde_json::json!({ "level": "error", "msg": why }));
     if let Ok(mut file) = OpenOptions::new().append(true).create(true).open(log) {
         // Nobody is left to be told.
-        let _ = writeln!(file, "{line}");
+        let _ = file.write_all(line.as_bytes());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_that_are_reported_at_the_same_time_stay_valid_json() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        std::thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(|| (0..500).for_each(|_| report(log.path(), "godwit: \"called off\"")));
+            }
+        });
+        let text = std::fs::read_to_string(log.path()).unwrap();
+        assert_eq!(text.lines().filter(|line| serde_json::from_str::<serde_json::Value>(line).is_ok()).count(), 2_000);
+    }
+
+    #[test]
+    fn without_an_annotation_the_handoff_is_found_by_a_link_in_dockers_directory() {
+        let directory = tempfile::tempdir().unwrap();
+        let mount = serde_json::json!({ "destination": "/etc/hostname", "source": directory.path().join("hostname") });
+        let spec = serde_json::from_value(serde_json::json!({ "ociVersion": "1.0.2", "mounts": [mount] })).unwrap();
+        assert_eq!(linked(&spec), None);
+        std::os::unix::fs::symlink("/run/godwit/containers/7", directory.path().join(HANDOFF_LINK)).unwrap();
+        assert_eq!(linked(&spec), Some("/run/godwit/containers/7".into()));
     }
 }

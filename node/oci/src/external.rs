@@ -151,7 +151,7 @@ impl Seen {
         let masked = masked::paths(spec);
         let whole = |mount: &&MountInfo| mount.fs_type == "tmpfs" && mount.root == "/";
         let hides = |mount: &MountInfo| masked.iter().any(|path| mount.mount_point == Path::new(path));
-        self.mounts.iter().filter(whole).filter(|mount| !hides(mount)).map(Tmpfs::of).collect()
+        self.mounts.iter().filter(whole).filter(|mount| !hides(mount)).map(|mount| Tmpfs::of(mount, mount_label(spec))).collect()
     }
 
     /// At the source: what CRIU leaves out.
@@ -202,11 +202,13 @@ impl Seen {
 }
 
 impl Tmpfs {
-    fn of(mount: &MountInfo) -> Self {
+    fn of(mount: &MountInfo, label: Option<&str>) -> Self {
         let wanted = ["size", "mode", "nr_inodes", "uid", "gid"];
         let options = mount.super_options.iter().filter(|(name, _)| wanted.contains(&name.as_str()));
         let data = options.filter_map(|(name, value)| Some(format!("{name}={}", value.as_ref()?)));
         let mut data: Vec<String> = data.collect();
+        // Quoted: its categories are separated by commas.
+        data.extend(label.map(|label| format!("context=\"{label}\"")));
         data.sort_unstable();
         Self {
             mount_point: mount.mount_point.clone(),
@@ -214,6 +216,11 @@ impl Tmpfs {
             data: data.join(","),
         }
     }
+}
+
+/// The SELinux context that the engine gives the container's file systems, if it labels containers.
+pub(crate) fn mount_label(spec: &Spec) -> Option<&str> {
+    spec.linux().as_ref()?.mount_label().as_deref().filter(|label| !label.is_empty())
 }
 
 /// Where a mount point's content is prepared, below a folder.
@@ -383,5 +390,12 @@ mod tests {
         assert_eq!((of("/dev").data.as_str(), of("/dev").read_only), ("mode=755,size=65536k", false));
         assert!(of("/run/lock").read_only);
         assert_eq!(tmpfs.len(), 4, "what hides something is mounted by others");
+    }
+
+    #[test]
+    fn prepared_file_systems_get_the_selinux_context_of_the_container() {
+        let labelled = r#"{"ociVersion":"1.0.2","linux":{"mountLabel":"system_u:object_r:container_file_t:s0:c1,c2"}}"#;
+        let tmpfs = seen(&[]).tmpfs(&serde_json::from_str(labelled).expect("a spec"));
+        assert_eq!(tmpfs[0].data, r#"context="system_u:object_r:container_file_t:s0:c1,c2",mode=755,size=65536k"#);
     }
 }

@@ -46,6 +46,10 @@ use std::time::Duration;
 /// Of a container: the absolute path of the folder in which the site listens, by [`SOCKET`].
 pub const ANNOTATION: &str = "org.godwit.handoff";
 
+/// Stands in for [`ANNOTATION`] where Docker is older than 24 and takes no annotations: a symbolic link to the same folder, in
+/// Docker's directory for the container.
+pub const HANDOFF_LINK: &str = "godwit-handoff";
+
 /// In the folder that the annotation names.
 pub const SOCKET: &str = "runtime.sock";
 

@@ -49,6 +49,8 @@ impl Mounts {
         let folder = folder(below, volumes);
         fs::create_dir_all(&folder)?;
         mount(Some(volumes), &folder, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)?;
+        // The copy starts as a peer of the original: unmounting it would unmount other containers' volumes there too.
+        mount(None::<&str>, &folder, None::<&str>, MsFlags::MS_SLAVE | MsFlags::MS_REC, None::<&str>)?;
         self.0.push(folder.clone());
         Ok(mount(None::<&str>, &folder, None::<&str>, MsFlags::MS_SHARED, None::<&str>)?)
     }
@@ -116,4 +118,36 @@ fn copy(from: &Path, to: &Path, device: u64, entries: &mut usize, depth: usize) 
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::sched::{CloneFlags, unshare};
+
+    use super::*;
+
+    /// As root, in a mount namespace of its own, where mounts are shared as under systemd.
+    #[test]
+    fn an_arrival_leaves_the_volumes_of_other_containers_mounted() {
+        let top = tempfile::tempdir().unwrap();
+        let root = top.path().to_owned();
+        std::thread::spawn(move || {
+            let propagate = |at: &Path, flags| mount(None::<&str>, at, None::<&str>, flags, None::<&str>).unwrap();
+            let tmpfs = |at: &Path| mount(Some("tmpfs"), at, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
+            unshare(CloneFlags::CLONE_NEWNS).unwrap();
+            propagate(Path::new("/"), MsFlags::MS_PRIVATE | MsFlags::MS_REC);
+            tmpfs(&root);
+            propagate(&root, MsFlags::MS_SHARED);
+            let other = root.join("volumes/other/_data");
+            fs::create_dir_all(&other).unwrap();
+            tmpfs(&other);
+            fs::write(other.join("file"), "").unwrap();
+
+            drop(Mounts::make(&[], Some(&root.join("volumes")), &root.join("handoff"), 0).unwrap());
+            assert!(other.join("file").exists());
+            assert_eq!(fs::read_dir(root.join("handoff")).unwrap().count(), 0, "the copy is gone");
+        })
+        .join()
+        .unwrap();
+    }
 }

@@ -12,7 +12,7 @@ use godwit_checkpoint::criu::{Awaiting, Criu, HeldRestore, Inherit, Restore, Wor
 use oci_spec::runtime::Spec;
 
 use crate::arguments::Asked;
-use crate::external::{Seen, Unseen, volumes};
+use crate::external::{Seen, Unseen, mount_label, volumes};
 use crate::foreign;
 use crate::holder::{self, Holder};
 use crate::link::{Broken, Link, Order, Said};
@@ -137,6 +137,7 @@ pub(crate) fn enter(
         other => return Err(not_due(&other)),
     };
     let worker = start(Criu::at(Settings::read(handoff).criu), &seen, holder.pid, &stdio)?;
+    let worker = worker.with_mount_context(mount_label(spec).map(str::to_owned));
     let unlimited = Lifted::of(&seen);
     let external = seen.prepared(spec, &below).into_iter().map(|(key, path)| format!("mnt[{key}]:{path}")).collect();
     let (images, root, confinement) = (work.join(IMAGES), Some(root_of(asked, spec)), confinement(spec));
@@ -230,7 +231,14 @@ fn start(criu: Criu, seen: &Seen, holder: i32, stdio: &[String; 3]) -> Result<Wo
     }
     let worker = beside(criu, holder).worker(inherit)?;
     seen.take_in(worker.pid()).map_err(|error| Error::Io("enter the container's cgroup", error))?;
+    copy_oom_score(holder, worker.pid()).map_err(|error| Error::Io("give CRIU the container's OOM score", error))?;
     Ok(worker)
+}
+
+/// Restored processes inherit CRIU's `oom_score_adj`, which is the engine's: -998 below containerd's unit. The holder has the
+/// value that a new container gets here.
+fn copy_oom_score(holder: i32, criu: u32) -> io::Result<()> {
+    fs::write(format!("/proc/{criu}/oom_score_adj"), fs::read(format!("/proc/{holder}/oom_score_adj"))?)
 }
 
 /// CRIU as it is run for a container whose place a process holds: the container is to share these namespaces with that.

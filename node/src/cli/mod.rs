@@ -77,9 +77,11 @@ pub fn main() -> ExitCode {
 fn helper(command: &Command) -> Option<ExitCode> {
     let ended = match command {
         Command::HoldDump { socket } => {
+            crate::runtime::helper::take_name(c"godwit-holder");
             guard::harden().map_err(anyhow::Error::from).and_then(|()| Ok(holder::run(socket)?))
         }
         Command::GuardPages { control, lost, restore_s, patience_s, criu } => {
+            crate::runtime::helper::take_name(c"godwit-guard");
             let [restore, patience] = [*restore_s, *patience_s].map(Duration::from_secs);
             let (criu, control, lost) = (criu.clone(), control.clone(), lost.clone());
             let config = guard::Config { criu, control, restore, patience, lost };

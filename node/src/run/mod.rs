@@ -45,6 +45,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing::info;
 
 use crate::config::Config;
+use crate::runtime::helper;
 pub use host::now;
 
 use host::Event;
@@ -68,6 +69,8 @@ const TICK: Duration = Duration::from_millis(200);
 /// # Errors
 /// Whatever keeps it from starting, and whatever it must not go on after: a journal or ledger that cannot be written.
 pub async fn run(config: Config) -> anyhow::Result<()> {
+    // After a re-execution too.
+    helper::take_name(c"godwit");
     reap_inherited();
     let (mut host, mut sources) = start::start(config).await?;
     let mut interrupted = signal(SignalKind::interrupt()).context("listen for SIGINT")?;

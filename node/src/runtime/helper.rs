@@ -1,6 +1,7 @@
 //! Small processes of this program's own that outlive the site's: who holds a dump, and who guards missing pages. Each is a
 //! hidden subcommand.
 
+use std::ffi::CStr;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -33,6 +34,11 @@ pub fn guard(config: &guard::Config) -> Command {
         command.arg("--criu").arg(criu);
     }
     command
+}
+
+/// Names this process for `ps` and systemd's messages. The kernel names it `exe`, after [`SELF`].
+pub(crate) fn take_name(name: &CStr) {
+    let _ = nix::sys::prctl::set_name(name);
 }
 
 /// Its errors go where the site's go; nothing else comes from it.

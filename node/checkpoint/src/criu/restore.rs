@@ -114,6 +114,7 @@ impl Worker {
         opts.root = root.transpose()?;
         opts.inherit_fd = self.inherited();
         opts.lsm_profile.clone_from(&restore.confinement);
+        opts.lsm_mount_context = self.mount_context.take();
         self.explain_by(restore.work.join(LOG));
         self.send(ACTION, &Request { kind: Kind::Restore.into(), opts: Some(opts), ..Request::default() })?;
         Ok(folders)

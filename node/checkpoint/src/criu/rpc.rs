@@ -90,6 +90,8 @@ pub(super) struct Options {
     /// `apparmor:PROFILE`, `selinux:LABEL` or `none:`.
     #[prost(string, optional, tag = "53")]
     pub lsm_profile: Option<String>,
+    #[prost(string, optional, tag = "63")]
+    pub lsm_mount_context: Option<String>,
     #[prost(int32, optional, tag = "64")]
     pub network_lock: Option<i32>,
     #[prost(bool, optional, tag = "69")]

@@ -48,6 +48,7 @@ pub struct Worker {
     /// Once CRIU's end was waited for.
     over: Option<ExitStatus>,
     spared: bool,
+    pub(super) mount_context: Option<String>,
 }
 
 /// What one request needs from the file system: CRIU opens both through `/proc`, before it does anything else.
@@ -125,7 +126,7 @@ impl Worker {
         let mut child = command.spawn().map_err(|source| Error::Start { program: program.into(), source })?;
         match pidfd(child.id()) {
             Ok(process) => {
-                Ok(Self { child, socket: Some(ours), process, inherit, log: PathBuf::new(), over: None, spared: false })
+                Ok(Self { child, socket: Some(ours), process, inherit, log: PathBuf::new(), over: None, spared: false, mount_context: None })
             }
             Err(source) => {
                 let _ = child.kill();
@@ -133,6 +134,13 @@ impl Worker {
                 Err(Error::System { action: "open a pidfd of CRIU", source })
             }
         }
+    }
+
+    /// The SELinux context for the file systems that a restore mounts, in place of the one they had at the source.
+    #[must_use]
+    pub fn with_mount_context(mut self, context: Option<String>) -> Self {
+        self.mount_context = context;
+        self
     }
 
     /// CRIU's process. What is restored inherits its cgroups.

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
+use std::os::unix::fs::symlink;
 
 use bollard::models::{
     ContainerCreateBody, DeviceRequest, EndpointIpamConfig, EndpointSettings, HostConfig, HostConfigLogConfig, Ipam,
@@ -13,7 +14,7 @@ use godwit_protocol::Address;
 use godwit_protocol::container::Kind;
 
 use super::{DockerRuntime, LABEL_CONTAINER, LABEL_MESH, LABEL_SPEC};
-use crate::runtime::engine::without_mptcp;
+use crate::runtime::engine::{Container, without_mptcp};
 use crate::runtime::network::{self, BRIDGE};
 use crate::runtime::{Cause, Deploy, Port, Range, Spec, six};
 
@@ -29,7 +30,7 @@ const MAC_PER_NETWORK: (usize, usize) = (1, 44);
 /// The engine's name for our OCI runtime.
 pub const RUNTIME: &str = "godwit";
 
-/// From this version on it takes annotations, without which our OCI runtime does not know where the site listens.
+/// From this version on it takes annotations, by which our OCI runtime finds the site.
 const ANNOTATIONS: (usize, usize) = (1, 43);
 /// From this version on it drops what others send to a container's address, unless the network says otherwise.
 const GATEWAY_MODE: (usize, usize) = (1, 48);
@@ -130,9 +131,6 @@ impl DockerRuntime {
     /// Creates a container; the engine's id for it.
     pub(super) async fn create(&self, spec: &Spec) -> Result<String, Cause> {
         let deploy = &spec.deploy;
-        if deploy.kind == Kind::Stateful && self.api() < ANNOTATIONS {
-            return Err(Cause::Unsupported("the engine's API is older than 1.43 and takes no annotations".into()));
-        }
         if !self.config.range.admits(deploy.address.0) {
             let reason = format!("not an address for containers in {}", self.config.range);
             return Err(Cause::Route { address: deploy.address, reason });
@@ -179,7 +177,8 @@ impl DockerRuntime {
             capabilities: Some(vec![vec!["gpu".into()]]),
             ..DeviceRequest::default()
         };
-        let waits = knows_runtime && deploy.kind == Kind::Stateful && self.api() >= ANNOTATIONS;
+        let waits = knows_runtime && deploy.kind == Kind::Stateful;
+        let is_annotated = waits && self.api() >= ANNOTATIONS;
         let place = self.place(deploy.container).root().to_string_lossy().into_owned();
         // The daemon's own options count where a container has none. Compressed, the older part would not travel.
         let logs = [("max-size", LOG_SIZE), ("max-file", LOG_FILES), ("compress", "false")];
@@ -191,7 +190,7 @@ impl DockerRuntime {
             memory_swap: i64::try_from(deploy.memory.0).ok(),
             device_requests: (deploy.gpu > 0).then(|| vec![gpus]),
             runtime: waits.then(|| RUNTIME.to_owned()),
-            annotations: waits.then(|| HashMap::from([(godwit_oci::ANNOTATION.to_owned(), place)])),
+            annotations: is_annotated.then(|| HashMap::from([(godwit_oci::ANNOTATION.to_owned(), place)])),
             log_config: Some(HostConfigLogConfig { typ: Some("json-file".into()), config: Some(logs.into()) }),
             network_mode: Some(NETWORK.into()),
             port_bindings: Some(bindings),
@@ -224,6 +223,16 @@ impl DockerRuntime {
             }),
             ..ContainerCreateBody::default()
         })
+    }
+
+    /// Shows our OCI runtime the handoff directory of a container that has no annotation for it. Docker removes the link with
+    /// the container.
+    pub(super) fn link_handoff(&self, found: &Container) -> Result<(), Cause> {
+        let link = self.root.join("containers").join(&found.id).join(godwit_oci::HANDOFF_LINK);
+        if self.api() >= ANNOTATIONS || link.is_symlink() {
+            return Ok(());
+        }
+        symlink(self.place(found.spec()?.deploy.container).root(), &link).map_err(Cause::io("create", &link))
     }
 
     /// Whether the engine was told of our OCI runtime.

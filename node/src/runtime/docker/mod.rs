@@ -175,6 +175,7 @@ impl Engine for DockerRuntime {
     }
 
     async fn enter(&self, found: &Container) -> Result<Starting, Cause> {
+        self.link_handoff(found)?;
         // Our OCI runtime sees that the container is awaited, and the call lasts until it runs.
         let (engine, found) = (self.clone(), found.clone());
         Ok(tokio::spawn(async move { engine.start(&found).await }))
