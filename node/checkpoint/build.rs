@@ -8,6 +8,7 @@ use std::process::Command;
 fn main() {
     const SOURCE: &str = "src/criu/preload.rs";
     println!("cargo::rerun-if-changed={SOURCE}");
+    println!("cargo::rerun-if-changed=src/criu/timestamp.rs");
     let given = |name| var_os(name).unwrap_or_else(|| panic!("cargo sets {name}"));
     let made = Command::new(given("RUSTC"))
         .args(["--crate-name", "preload", "--crate-type", "cdylib", "--edition", "2024"])

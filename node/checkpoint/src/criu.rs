@@ -55,6 +55,7 @@ mod shared;
 mod tcp;
 #[cfg(feature = "harness")]
 pub(crate) mod testing;
+mod timestamp;
 mod tree;
 mod unseen;
 mod version;

@@ -6,6 +6,8 @@
 #![no_std]
 #![no_builtins] // or the compiler might make memcpy of memmove
 
+mod timestamp;
+
 use core::ffi::{CStr, c_char, c_int, c_long, c_uint, c_ulong, c_void};
 
 /// `PAGEMAP_SCAN`: `_IOWR('f', 16, struct pm_scan_arg)`, of 96 bytes.
@@ -124,18 +126,19 @@ pub unsafe extern "C" fn getsockopt(
     length: *mut c_uint,
 ) -> c_int {
     const CLOCK: (c_int, c_int) = (6, 24);
-    const HOUR_MS: u32 = 3_600_000;
+    const INFO: c_int = 11;
     // SAFETY: this is what the caller asked for; an error is left in errno.
     let answer = unsafe { syscall(call::GETSOCKOPT, socket, level, name, value, length) } as c_int;
     // SAFETY: the kernel has written as many bytes as it says.
     if answer == 0 && (level, name) == CLOCK && unsafe { *length } == 4 {
         let clock = value.cast::<u32>();
-        // The lowest bit says that it counts microseconds, which it does only where an administrator has asked for that.
-        // SAFETY: as above; the caller has room for a number there, wherever that is.
+        let mut info = timestamp::TcpInfo::default();
+        let mut size = size_of_val(&info) as c_uint;
+        // SAFETY: the kernel writes at most `size` bytes to `info`; the caller has room for a number, wherever that is.
         unsafe {
-            let now = clock.read_unaligned();
-            if now & 1 == 0 {
-                clock.write_unaligned(now.wrapping_add(HOUR_MS));
+            syscall(call::GETSOCKOPT, socket, level, INFO, &raw mut info, &raw mut size);
+            if let Some(later) = timestamp::an_hour_later(clock.read_unaligned(), info) {
+                clock.write_unaligned(later);
             }
         }
     }

@@ -15,14 +15,12 @@ use nix::{getsockopt_impl, setsockopt_impl, sockopt_impl};
 use rustix::process::{PidfdGetfdFlags, pidfd_getfd};
 
 use super::Error;
+use super::timestamp::{TcpInfo, an_hour_later};
 use super::tree::Tree;
 
 /// `TCP_REPAIR_OFF`: back to normal, with a window probe that tells the other side.
 const REPAIR_OFF: u32 = 0;
 const REPAIR_ON: u32 = 1;
-
-/// By how much the clock of a connection is ahead in the images, in milliseconds: see `preload.rs`.
-const HOUR_MS: u32 = 3_600_000;
 
 sockopt_impl!(
     /// The time that a connection puts on its packets. It can be set in repair mode alone.
@@ -47,12 +45,11 @@ pub(super) fn mend(tree: &Tree) -> Result<(), Error> {
 /// that the tasks say for an hour (RFC 7323, section 5).
 pub(super) fn catch_up(tree: &Tree) -> Result<(), Error> {
     for_each(tree, "set the clock of a connection forward", |socket, is_in_repair| {
-        let clock = getsockopt(socket, Clock)?;
-        // One that counts microseconds, as its lowest bit says, is not ahead in the images either.
-        if clock & 1 == 1 || getpeername::<SockaddrStorage>(socket.as_raw_fd()).is_err() {
+        let later = an_hour_later(getsockopt(socket, Clock)?, info(socket)?);
+        let Some(later) = later.filter(|_| getpeername::<SockaddrStorage>(socket.as_raw_fd()).is_ok()) else {
             return Ok(());
-        }
-        let set = || setsockopt(socket, Clock, &clock.wrapping_add(HOUR_MS));
+        };
+        let set = || setsockopt(socket, Clock, &later);
         if is_in_repair {
             return set();
         }
@@ -63,6 +60,16 @@ pub(super) fn catch_up(tree: &Tree) -> Result<(), Error> {
         setsockopt(socket, sockopt::TcpRepair, &REPAIR_OFF)?;
         set.and(setsockopt(socket, sockopt::ReuseAddr, &reuses))
     })
+}
+
+fn info(socket: &OwnedFd) -> Result<TcpInfo, Errno> {
+    let mut info = TcpInfo::default();
+    let mut size = libc::socklen_t::try_from(info.len()).expect("a few bytes");
+    // SAFETY: the kernel writes at most `size` bytes to `info`.
+    let answer = unsafe {
+        libc::getsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_INFO, info.as_mut_ptr().cast(), &raw mut size)
+    };
+    Errno::result(answer).map(|_| info)
 }
 
 /// Does something with each TCP socket of the tasks, once, and says whether it is in repair mode. Goes on after an error.
