@@ -1,5 +1,6 @@
 //! What decides whether a checkpoint can be restored on this machine.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use godwit_checkpoint::criu::{Criu, MIN_VERSION};
 use godwit_checkpoint::pages::page_size;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::capacity::Platform;
-use nix::unistd::{SysconfVar, sysconf};
+use godwit_protocol::policy::cpu_features::page_flag;
 use tokio::process::Command;
 
 /// Loading a program from a slow disk takes a moment; longer than this and it hangs.
@@ -20,21 +21,31 @@ pub async fn platform(criu: &Path) -> Platform {
     let uname = nix::sys::utsname::uname().ok();
     let said = |value: Option<&std::ffi::OsStr>| value.and_then(|text| text.to_str()).unwrap_or_default().to_owned();
     let info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let flags = cpu_features(&info).into_iter().map(|flag| Text::clipped(&flag)).chain(page_flag(page_size()));
     Platform {
         architecture: Text::clipped(&said(uname.as_ref().map(|uname| uname.machine()))),
-        cpu_features: List::first(cpu_features(&info).into_iter().map(|flag| Text::clipped(&flag))),
-        kernel: kernel(&said(uname.as_ref().map(|uname| uname.release()))),
-        criu: restorer(criu).await.unwrap_or(0),
+        cpu_features: List::first(flags.collect::<BTreeSet<_>>()),
+        kernel: running_kernel(),
+        criu: usable_criu(criu).await.inspect_err(|why| tracing::info!(%why, "stateful containers cannot move to or from this site")).unwrap_or(0),
     }
 }
 
-/// The version of CRIU, if containers can come here with their state.
-async fn restorer(criu: &Path) -> Option<u32> {
-    if let Err(why) = fills_memory(criu).await {
-        tracing::info!(%why, "no container can come here with its state");
-        return None;
+/// The least version of CRIU, as [`criu_version`] counts.
+pub(crate) const MIN_CRIU: u32 = MIN_VERSION.major * 10_000 + MIN_VERSION.minor * 100 + MIN_VERSION.sublevel;
+
+/// The version of CRIU, or why it cannot move containers on this machine.
+async fn usable_criu(criu: &Path) -> Result<u32, String> {
+    let version = criu_version(criu).await.ok_or_else(|| format!("{} does not run", criu.display()))?;
+    if version < MIN_CRIU {
+        return Err(format!("{} is older than {MIN_VERSION}", criu.display()));
     }
-    criu_version(criu).await
+    said(criu, &["check"], DEADLINE).await?;
+    fills_memory(criu).await.map(|()| version)
+}
+
+/// Major and minor version of the running kernel.
+pub(crate) fn running_kernel() -> (u16, u16) {
+    nix::sys::utsname::uname().map_or((0, 0), |uname| kernel(&uname.release().to_string_lossy()))
 }
 
 /// Whether a container's memory can come after it, as it does whenever one comes with its state. `criu check` alone
@@ -43,10 +54,6 @@ async fn restorer(criu: &Path) -> Option<u32> {
 /// # Errors
 /// What is missing.
 pub async fn fills_memory(criu: &Path) -> Result<(), String> {
-    let page = sysconf(SysconfVar::PAGE_SIZE).ok().flatten().and_then(|bytes| u64::try_from(bytes).ok());
-    if page != Some(PAGE) {
-        return Err(format!("this kernel's pages have {} bytes, not {PAGE}", page.unwrap_or(0)));
-    }
     said(criu, &["check", "--feature", "uffd-noncoop"], DEADLINE).await.map(drop)
 }
 
@@ -56,7 +63,7 @@ fn cpu_features(info: &str) -> Vec<String> {
         let key = key.trim();
         key == "flags" || key == "Features"
     });
-    let mut common: Option<std::collections::BTreeSet<&str>> = None;
+    let mut common: Option<BTreeSet<&str>> = None;
     for (_, flags) in lists {
         let flags = flags.split_whitespace().collect();
         common = Some(match common {
@@ -149,14 +156,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_machine_where_memory_cannot_come_after_its_container_says_zero() {
+    async fn a_criu_that_is_too_old_or_fails_on_this_kernel_counts_as_none() {
         let folder = tempfile::tempdir().unwrap();
         let criu = folder.path().join("criu");
-        for (has_userfaultfd, version) in [(true, 40_201), (false, 0)] {
-            let answers = format!("[ $1 = --version ] && echo Version: 4.2.1 || {has_userfaultfd}");
-            fs::write(&criu, format!("#!/bin/sh\n{answers}\n")).unwrap();
+        let (kernel, userfaultfd) = ("check", "check --feature uffd-noncoop");
+        for (version, fails, announced) in
+            [("4.2.1", "", 40_201), ("3.17.1", "", 0), ("4.1.1", "", 0), ("4.2.1", kernel, 0), ("4.2.1", userfaultfd, 0)]
+        {
+            fs::write(&criu, format!("#!/bin/sh\necho Version: {version}\n[ \"$*\" != '{fails}' ]\n")).unwrap();
             fs::set_permissions(&criu, Permissions::from_mode(0o755)).unwrap();
-            assert_eq!(platform(&criu).await.criu, version);
+            assert_eq!(platform(&criu).await.criu, announced, "{version} failing `{fails}`");
         }
     }
 }

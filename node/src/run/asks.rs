@@ -410,9 +410,13 @@ impl Host {
             return Ok(());
         }
         if !self.site.is_movable(&container) {
-            let fault =
-                Fault::new(Kind::Conflict, "what it keeps in its GPUs cannot be taken from them on this machine");
-            reply.send(Err(fault.remedy("`godwit doctor` says what is missing")));
+            let why = if self.site.has_criu() {
+                "what it keeps in its GPUs cannot be taken from them on this machine"
+            } else {
+                "this site cannot checkpoint a stateful container: its CRIU is missing, too old, or fails on this kernel"
+            };
+            let remedy = "`godwit doctor` says what is missing; restart godwit once that is fixed";
+            reply.send(Err(Fault::new(Kind::Conflict, why).remedy(remedy)));
             return Ok(());
         }
         let effects = self.site.step(now(), site::Input::Operator(Wish::Migrate { container, prefer }));

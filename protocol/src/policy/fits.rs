@@ -1,7 +1,8 @@
 //! Whether a site can take a container: its own judgement of itself, and its peers' guess from gossip.
 
-use super::Limits;
+use super::{Limits, cpu_features};
 use crate::bid::Reason;
+use crate::bounded::Text;
 use crate::capacity::Capacity;
 use crate::offer::Offer;
 use crate::units::{Bytes, MilliCpu};
@@ -15,7 +16,12 @@ pub fn fits(offer: &Offer, site: &Capacity, limits: &Limits) -> Result<(), Reaso
     if needs.architecture != has.architecture {
         return Err(Reason::Architecture);
     }
-    if let Some(missing) = needs.cpu_features.iter().find(|feature| has.cpu_features.binary_search(feature).is_err()) {
+    // Only a stateful container needs CRIU.
+    if needs.criu > 0 && !cpu_features::have_same_pages(&needs.cpu_features, &has.cpu_features) {
+        return Err(Reason::Failed(Text::clipped("its kernel uses another page size")));
+    }
+    let mut needed = needs.cpu_features.iter().filter(|flag| cpu_features::is_needed(needs.architecture.as_str(), flag.as_str()));
+    if let Some(missing) = needed.find(|flag| has.cpu_features.binary_search(flag).is_err()) {
         return Err(Reason::CpuFeature(missing.clone()));
     }
     if has.kernel < needs.kernel {

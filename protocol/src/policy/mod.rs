@@ -1,5 +1,6 @@
 //! When a container leaves and who can take it: one file per policy, each a pure function of what is known.
 
+pub mod cpu_features;
 pub mod fits;
 pub mod mobility;
 pub mod overload;

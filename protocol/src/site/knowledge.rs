@@ -132,6 +132,9 @@ impl Site {
     pub(super) fn judge(&self, now: Time, open: &Open) -> Result<(), Reason> {
         // Before the first measurement it cannot vouch for itself.
         let capacity = self.capacity_without(now, Some(&open.id)).ok_or(Reason::Memory)?;
+        if self.load.as_ref().is_some_and(|load| load.engine_absent) {
+            return Err(Reason::Failed(Text::clipped("it has no container engine, or the engine does not answer")));
+        }
         fits(&open.body, &capacity, &self.config.limits)?;
         // Without the margin it would go back and forth between two that hardly differ, while the best one is full.
         if let Why::Mobility { report } = &open.body.why
@@ -154,7 +157,13 @@ impl Site {
 
     /// Whether this machine can freeze and restore such a container.
     pub(super) fn moves(&self, profile: &Profile) -> bool {
-        profile.gpu == 0 || profile.kind == Kind::Stateless || self.config.gpu_state
+        profile.kind == Kind::Stateless || (self.has_criu() && (profile.gpu == 0 || self.config.gpu_state))
+    }
+
+    /// Whether this machine has a CRIU that works on its kernel.
+    #[must_use]
+    pub const fn has_criu(&self) -> bool {
+        self.config.platform.criu > 0
     }
 
     /// Whether a container of ours could go elsewhere at all.

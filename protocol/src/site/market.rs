@@ -16,7 +16,7 @@ use crate::id::{ContainerId, OfferId, SiteId};
 use crate::membership::Role;
 use crate::message::Message;
 use crate::offer::{MAX_NAMED, MIN_NAMED, Offer, Why};
-use crate::policy::{fits, mobility, overload};
+use crate::policy::{cpu_features, fits, mobility, overload};
 use crate::report::Report;
 use crate::signed::Verified;
 use crate::units::{Bytes, MilliCpu, Millis, Time};
@@ -173,8 +173,7 @@ impl Site {
         let near = self.peers.get(&open.source).is_some_and(|peer| peer.capacity.network == self.config.network);
         let load = capacity.memory.load_with(open.body.memory).max(capacity.cpu.load_with(open.body.cpu));
         let Some(profile) = self.profile(&open.body.container) else { return vec![] };
-        let Forecast { downtime_ms, total_ms } =
-            self.pace.forecast(now, profile.mode, open.body.size, open.body.memory);
+        let Forecast { downtime_ms, total_ms } = self.pace.forecast_offer(now, profile.mode, &open.body);
         let bid = Bid { offer: open.id, same_network: near, load, downtime_ms, total_ms };
         self.targets.insert(open.id, Target::bid(now, self.config.me, open, &profile, self.config.patience));
         let promise = Promise::Bid { offer: open.id, container: open.body.container };
@@ -245,12 +244,12 @@ impl Site {
         let profile = known.register.profile;
         let stateful = profile.kind == Kind::Stateful;
         let platform = &self.config.platform;
+        let is_needed = |flag: &&Text<24>| stateful && cpu_features::is_needed(platform.architecture.as_str(), flag.as_str());
         let needs = Needs {
             architecture: platform.architecture.clone(),
-            cpu_features: if stateful { platform.cpu_features.clone() } else { List::default() },
+            cpu_features: List::first(platform.cpu_features.iter().filter(is_needed).cloned()),
             kernel: if stateful { platform.kernel } else { (0, 0) },
-            // Sites that can restore nothing say 0.
-            criu: if stateful { platform.criu.max(1) } else { 0 },
+            criu: if stateful { platform.criu } else { 0 },
             image: known.register.image.id,
         };
         let mut offer = Offer {

@@ -20,7 +20,7 @@ use early::Early;
 use knowledge::Peer;
 pub use knowledge::{Known, Tried};
 use predict::Pace;
-pub use predict::standstill;
+pub use predict::{page_scan, standstill};
 
 use crate::bounded::Text;
 use crate::capacity::{Capacity, Platform, Share};

@@ -31,6 +31,12 @@ const CHANGED: u64 = 32;
 /// Before anything was measured: a link of 1 Gbit/s, in bytes per ms.
 const LINK_PER_MS: u64 = 110_000;
 
+/// The first kernel with the `PAGEMAP_SCAN` ioctl.
+const PAGEMAP_SCAN: (u16, u16) = (6, 7);
+
+/// CRIU goes through a gigabyte of pages in 150 ms; in bytes per ms.
+const SCANNED_PER_MS: u64 = (1 << 30) / 150;
+
 /// So many moves count: the median follows what has changed within half as many.
 const REMEMBERED: usize = 9;
 
@@ -113,12 +119,21 @@ impl Pace {
         Forecast { downtime_ms: Millis(standstill), total_ms: Millis(total) }
     }
 
+    /// As [`Pace::forecast`], with what the source's kernel adds. Measured downtimes may include that already.
+    pub(super) fn forecast_offer(&self, now: Time, mode: Mode, offer: &Offer) -> Forecast {
+        let usual = self.forecast(now, mode, offer.size, offer.memory);
+        let measured = self.still.median(now).unwrap_or(0).saturating_sub(STANDSTILL_MS);
+        let scan = page_scan(mode, offer.needs.kernel, offer.size.min(offer.memory));
+        let more = Millis(scan.0.saturating_sub(measured));
+        Forecast { downtime_ms: usual.downtime_ms.plus(more), total_ms: usual.total_ms.plus(more) }
+    }
+
     /// Whether a move stays within what its profile allows.
     ///
     /// # Errors
     /// [`Reason::Downtime`].
     pub(super) fn allows(&self, now: Time, profile: &Profile, offer: &Offer) -> Result<(), Reason> {
-        let Forecast { downtime_ms, .. } = self.forecast(now, profile.mode, offer.size, offer.memory);
+        let Forecast { downtime_ms, .. } = self.forecast_offer(now, profile.mode, offer);
         let limit = profile.max_downtime_ms;
         if limit > Millis(0) && downtime_ms > limit { Err(Reason::Downtime(downtime_ms)) } else { Ok(()) }
     }
@@ -128,6 +143,12 @@ impl Pace {
 #[must_use]
 pub fn standstill(mode: Mode, memory: Bytes) -> Millis {
     Pace::default().forecast(Time(0), mode, memory, memory).downtime_ms
+}
+
+/// The downtime that a source with this kernel adds. Without `PAGEMAP_SCAN`, CRIU goes through all pages of the frozen container.
+#[must_use]
+pub fn page_scan(mode: Mode, kernel: (u16, u16), memory: Bytes) -> Millis {
+    if mode == Mode::Restart || kernel >= PAGEMAP_SCAN { Millis(0) } else { Millis(memory.0 / SCANNED_PER_MS) }
 }
 
 impl Site {

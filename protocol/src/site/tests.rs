@@ -402,11 +402,73 @@ fn a_drained_site_offers_all_and_takes_nothing() {
 }
 
 #[test]
-fn what_a_site_without_criu_offers_is_for_sites_that_have_it() {
+fn a_site_without_criu_offers_no_stateful_container() {
     let mut bench = Bench::owning(3, &[1]);
     bench.site.config.platform.criu = 0;
+    assert!(!bench.site.is_movable(&id(1)));
+    assert!(offers(&bench.on(Input::Operator(Wish::Migrate { container: id(1), prefer: None }))).is_empty());
+    assert!(offers(&bench.on(Input::Operator(Wish::Drain(true)))).is_empty());
+}
+
+fn flags(names: &str) -> List<Text<24>, { crate::container::MAX_CPU_FEATURES }> {
+    List::first(names.split_whitespace().map(Text::clipped))
+}
+
+/// Why a site with these CPU flags declines a container from a site with those.
+fn declines(architecture: &str, target: &str, source: &str) -> Option<Reason> {
+    let mut bench = Bench::of(3);
+    let mut offer = foreign(7, 1, &[ME]);
+    (offer.needs.architecture, offer.needs.cpu_features) = (Text::clipped(architecture), flags(source));
+    let platform = &mut bench.site.config.platform;
+    (platform.architecture, platform.cpu_features) = (Text::clipped(architecture), flags(target));
+    bench.loaded(1, &[]);
+    let effects = bench.opens(7, 1, offer);
+    assert_ne!(bid(&effects).is_some(), declined(&effects).is_some());
+    declined(&effects).cloned()
+}
+
+#[test]
+fn a_target_needs_the_instruction_sets_of_the_source_and_none_of_the_flags_that_kernels_make_up() {
+    assert_eq!(declines("x86_64", "avx2 sse2", "avx2 hypervisor invpcid_single sse2 xsaves"), None);
+    assert_eq!(declines("x86_64", "sse2", "avx512f sse2"), Some(Reason::CpuFeature(Text::clipped("avx512f"))));
+    assert_eq!(declines("aarch64", "asimd", "asimd sve"), Some(Reason::CpuFeature(Text::clipped("sve"))));
+
+    let mut bench = Bench::owning(3, &[1]);
+    bench.site.config.platform.cpu_features = flags("avx2 hypervisor invpcid_single");
     let effects = bench.on(Input::Operator(Wish::Migrate { container: id(1), prefer: None }));
-    assert_eq!(offers(&effects)[0].needs.criu, 1);
+    assert_eq!(offers(&effects)[0].needs.cpu_features, flags("avx2"));
+}
+
+#[test]
+fn a_site_with_another_page_size_declines_in_both_directions() {
+    assert_eq!(declines("aarch64", "fp pages-16k", "fp pages-16k"), None);
+    let pages = Some(Reason::Failed(Text::clipped("its kernel uses another page size")));
+    for (target, source) in [("fp", "fp pages-16k"), ("fp pages-16k", "fp"), ("pages-64k", "pages-16k")] {
+        assert_eq!(declines("aarch64", target, source), pages);
+    }
+}
+
+#[test]
+fn a_site_without_an_engine_declines_for_that_reason_before_any_other() {
+    let mut bench = Bench::of(3);
+    bench.on(Input::Load(Load { engine_absent: true, ..load(1, &[]) }));
+    let mut offer = foreign(7, 1, &[ME]);
+    offer.needs.cpu_features = flags("3dnow");
+    let effects = bench.opens(7, 1, offer);
+    assert!(matches!(declined(&effects), Some(Reason::Failed(why)) if why.as_str().contains("no container engine")));
+}
+
+#[test]
+fn a_bid_predicts_the_longer_downtime_of_a_source_without_pagemap_scan() {
+    let predicted = |kernel| {
+        let mut bench = Bench::of(3);
+        bench.site.config.platform.kernel = (6, 12);
+        bench.loaded(1, &[]);
+        let mut offer = foreign(7, 1, &[ME]);
+        offer.needs.kernel = kernel;
+        bid(&bench.opens(7, 1, offer)).unwrap().downtime_ms
+    };
+    assert_eq!(predicted((6, 6)), predicted((6, 7)).plus(Millis(150)));
 }
 
 #[test]
