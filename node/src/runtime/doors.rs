@@ -12,12 +12,13 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::fmt::Write;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
 use godwit_protocol::Address;
 use tokio::sync::Mutex;
 
+use super::conntrack::{self, Connection};
 use super::error::Cause;
 use super::network::{nft, nft_says};
 use super::{Port, Protocol};
@@ -27,9 +28,6 @@ const TABLE: &str = "godwit-doors";
 
 /// What the names of its chains begin with.
 const PREFIX: &str = "godwit-";
-
-/// The kernel's list of connections that it tracks.
-const CONNECTIONS: &str = "/proc/thread-self/net/nf_conntrack";
 
 /// Of one port; a busy server has some thousands. Those beyond go on when their clients speak next.
 const CONNECTIONS_MAX: usize = 16 * 1024;
@@ -62,8 +60,10 @@ impl Doors {
         if ports.is_empty() {
             return Ok(());
         }
-        // Without a list all of them go on when their clients speak next.
-        let connections = tokio::fs::read_to_string(CONNECTIONS).await.unwrap_or_default();
+        let connections = tokio::task::spawn_blocking(conntrack::translated).await?.unwrap_or_else(|error| {
+            tracing::warn!(%address, %error, "cannot list tracked connections: those through its ports resume when the client sends");
+            Vec::new()
+        });
         let taken = |door: &Door| ports.iter().any(|port| Door::of(address, port).is_at(door));
         close(&mut doors, taken).await?;
         let rules = ports.iter().map(|port| rules(address, port, &through(&connections, address, port)));
@@ -142,26 +142,10 @@ impl fmt::Display for Door {
     }
 }
 
-/// Each client with its port, and the site's address and port that it speaks to.
-type Through = (Ipv4Addr, u16, Ipv4Addr, u16);
-
-/// The connections that a port of a container has through one of this site. A line names the addresses as the client has them, then
-/// as the container does.
-fn through(connections: &str, address: Address, port: &Port) -> Vec<Through> {
-    let read = |line: &str| -> Option<Through> {
-        let protocol = port.protocol.to_string();
-        line.split_whitespace().nth(2).filter(|word| *word == protocol)?;
-        let both = |key: &str| {
-            let mut found = line.split_whitespace().filter_map(|word| word.strip_prefix(key));
-            Some((found.next()?.to_owned(), found.next()?.to_owned()))
-        };
-        let ((from, container), (to, _)) = (both("src=")?, both("dst=")?);
-        let ((from_port, container_port), (to_port, _)) = (both("sport=")?, both("dport=")?);
-        let (to, container): (Ipv4Addr, Ipv4Addr) = (to.parse().ok()?, container.parse().ok()?);
-        let is_ours = container == address.0 && container_port.parse() == Ok(port.container) && to != container;
-        is_ours.then_some((from.parse().ok()?, from_port.parse().ok()?, to, to_port.parse().ok()?))
-    };
-    connections.lines().filter_map(read).take(CONNECTIONS_MAX).collect()
+/// The connections that reach a port of a container through a published port of this site.
+fn through(connections: &[Connection], address: Address, port: &Port) -> Vec<Connection> {
+    let ours = (port.protocol, SocketAddrV4::new(address.0, port.container));
+    connections.iter().filter(|it| (it.protocol, it.server) == ours).take(CONNECTIONS_MAX).copied().collect()
 }
 
 /// The table is there, with what leads to its chains.
@@ -196,12 +180,12 @@ fn back(container: Ipv4Addr) -> String {
 }
 
 /// Who comes in by a port is sent on, and what comes back of a connection that there was has its old address again.
-fn rules(address: Address, port: &Port, through: &[Through]) -> String {
+fn rules(address: Address, port: &Port, through: &[Connection]) -> String {
     let (door, back, protocol) = (Door::of(address, port), back(address.0), port.protocol);
     let mut known = String::new();
-    for (from, from_port, to, to_port) in through {
+    for Connection { client, dialled, .. } in through {
         // Into memory.
-        let _ = write!(known, "{from} . {from_port} : {to} . {to_port}, ");
+        let _ = write!(known, "{} . {} : {} . {}, ", client.ip(), client.port(), dialled.ip(), dialled.port());
     }
     let (site, container) = (port.site, port.container);
     let mut rules = lead("come", &door.key(), &door.to_string()) + &lead("go", &address.to_string(), &back);
@@ -232,24 +216,18 @@ mod tests {
 
     #[test]
     fn connections_through_the_port_are_told_from_all_others() {
-        let line = |protocol: &str, before: &str, after: &str| {
-            format!("ipv4     2 {protocol}      6 431999 ESTABLISHED {before} {after} [ASSURED] mark=0 zone=0 use=2\n")
+        let connection = |protocol, server: &str| {
+            let [client, dialled, server] = ["192.0.2.9:37632", "192.0.2.1:8080", server].map(|it| it.parse().unwrap());
+            Connection { protocol, client, dialled, server }
         };
-        let through_it = "src=192.0.2.9 dst=192.0.2.1 sport=37632 dport=8080";
-        let answer = "src=10.50.0.3 dst=192.0.2.9 sport=80 dport=37632";
-        let straight = "src=192.0.2.9 dst=10.50.0.3 sport=37632 dport=80";
-        let of_another = "src=10.50.0.4 dst=192.0.2.9 sport=80 dport=37632";
-        let other_port = "src=10.50.0.3 dst=192.0.2.9 sport=81 dport=37632";
-        let list = [
-            line("tcp", straight, answer),
-            line("udp", through_it, answer),
-            line("tcp", through_it, of_another),
-            line("tcp", through_it, other_port),
-            "ipv4     2 icmp     1 29 src=192.0.2.9 dst=10.50.0.3 type=8 code=0 id=1 src=10.50.0.3\n".to_owned(),
-            line("tcp", through_it, answer),
+        let ours = connection(Protocol::Tcp, "10.50.0.3:80");
+        let all = [
+            connection(Protocol::Udp, "10.50.0.3:80"),
+            connection(Protocol::Tcp, "10.50.0.4:80"),
+            connection(Protocol::Tcp, "10.50.0.3:81"),
+            ours,
         ];
-        let expected = (Ipv4Addr::new(192, 0, 2, 9), 37632, Ipv4Addr::new(192, 0, 2, 1), 8080);
-        assert_eq!(through(&list.concat(), CONTAINER, &PORT), [expected]);
+        assert_eq!(through(&all, CONTAINER, &PORT), [ours]);
     }
 
     /// As root: in a network namespace of its own.

@@ -14,14 +14,13 @@ use netlink_packet_sock_diag::SockDiagMessage;
 use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP, TCP_LISTEN};
 use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, SocketId, StateFlags};
 use rtnetlink::Handle;
-use rtnetlink::packet_core::{NLM_F_DUMP, NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload};
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::sys::protocols::NETLINK_SOCK_DIAG;
 use rtnetlink::sys::{Socket, SocketAddr};
 
 use super::error::Cause;
 use super::network::{BRIDGE, PASSING, by_mark, everything, nft, replace};
-use super::{hold, namespace, six};
+use super::{hold, namespace, netlink, six};
 
 /// The bit of a packet's mark, beside [that of replies](super::returns).
 const MARK: u32 = 0x0200_0000;
@@ -96,43 +95,22 @@ fn sockets_of(pid: u32) -> io::Result<Socket> {
 
 /// Whether a connection waits for the last word of its beginning, or for a program that has still to accept it.
 fn is_knocking(kernel: &Socket) -> io::Result<bool> {
+    let mut is_knocking = false;
     for (family, any) in [(AF_INET, SocketId::new_v4()), (AF_INET6, SocketId::new_v6())] {
         let states = StateFlags::LISTEN | StateFlags::SYN_RECV;
         let extensions = ExtensionFlags::empty();
         let request = InetRequest { family, protocol: IPPROTO_TCP, extensions, states, socket_id: any };
-        let mut message = NetlinkMessage::new(NetlinkHeader::default(), SockDiagMessage::InetRequest(request).into());
-        message.header.flags = NLM_F_REQUEST | NLM_F_DUMP;
-        message.finalize();
-        let mut bytes = vec![0; message.buffer_len()];
-        message.serialize(&mut bytes);
-        kernel.send(&bytes, 0)?;
-        if hear(kernel)? {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
-/// Reads an answer to its end.
-fn hear(kernel: &Socket) -> io::Result<bool> {
-    let mut is_knocking = false;
-    loop {
-        let (answer, _) = kernel.recv_from_full()?;
-        let mut rest = &answer[..];
-        while !rest.is_empty() {
-            let message = NetlinkMessage::<SockDiagMessage>::deserialize(rest).map_err(io::Error::other)?;
-            match message.payload {
-                NetlinkPayload::InnerMessage(SockDiagMessage::InetResponse(socket)) => {
-                    // Of a socket that listens, the queue is of those to be accepted.
-                    is_knocking |= socket.header.state != TCP_LISTEN || socket.header.recv_queue > 0;
-                }
-                NetlinkPayload::Done(_) => return Ok(is_knocking),
-                NetlinkPayload::Error(error) => return Err(error.to_io()),
-                _ => {}
+        netlink::dump(kernel, SockDiagMessage::InetRequest(request), |answer| {
+            if let SockDiagMessage::InetResponse(socket) = answer {
+                // Of a socket that listens, the queue is of those to be accepted.
+                is_knocking |= socket.header.state != TCP_LISTEN || socket.header.recv_queue > 0;
             }
-            rest = rest.get(message.header.length as usize..).unwrap_or_default();
+        })?;
+        if is_knocking {
+            break;
         }
     }
+    Ok(is_knocking)
 }
 
 #[cfg(test)]

@@ -27,6 +27,7 @@
 //! source unless [`Runtime::thaw`] was asked for, whoever dies.
 
 pub mod arrive;
+mod conntrack;
 pub mod containers;
 pub mod depart;
 pub mod docker;
@@ -40,11 +41,13 @@ pub mod files;
 pub mod helper;
 mod hold;
 pub mod image;
+mod iptables;
 mod knock;
 pub mod late;
 pub mod logs;
 pub mod manifest;
 mod namespace;
+mod netlink;
 pub mod network;
 pub mod place;
 pub mod register;

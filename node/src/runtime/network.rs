@@ -24,7 +24,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
-use std::process::{Output, Stdio};
+use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,6 +36,7 @@ use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::{
     AddressFamily, LinkAddr, MsgFlags, SockFlag, SockType, SockaddrLike, SockaddrStorage, sendto, socket,
 };
+use rtnetlink::packet_route::address::AddressScope;
 use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
 };
@@ -51,7 +52,7 @@ use super::doors::Doors;
 use super::error::Cause;
 use super::hold::{self, Hold};
 use super::tunnel::{self, Tunnel};
-use super::{farewell, knock, returns, six};
+use super::{farewell, iptables, knock, returns, six};
 
 /// The bridge on every site.
 pub const BRIDGE: &str = "godwit0";
@@ -65,29 +66,8 @@ pub(super) const LASTING: u32 = 100;
 /// The metric of a route into a device that goes with this process: it goes before the other.
 pub(super) const PASSING: u32 = 50;
 
-/// Where Docker wants what an operator says of forwarded packets: before all rules of its own.
-const DOCKER_CHAIN: &str = "DOCKER-USER";
-
-/// Packets that no later rule may refuse: which end of theirs is in the mesh's range, and what else they are.
-type Passing = [(&'static str, &'static [&'static str])];
-
-/// All, where nobody else lets them through.
-const ALL: &Passing = &[("-s", &[]), ("-d", &[])];
-
-/// Docker's own rules let containers reach all but its other networks: what those here begin is left to them. They would refuse
-/// answers to containers there, too, and ports that these have published.
-const BESIDE_DOCKER: &Passing = &[
-    ("-s", &["!", "-i", BRIDGE]),
-    ("-s", &["-i", BRIDGE, "-m", "conntrack", "--ctstate", "ESTABLISHED,RELATED,DNAT"]),
-    ("-d", &[]),
-];
-
-/// What looks like the beginning of a connection. A datagram to any other port may as well be the answer of a
-/// container's own server, which must keep its address: routers that translate addresses draw ports from 1024 on.
-const BEGINNINGS: [&[&str]; 3] = [&["-p", "tcp", "--syn"], &["-p", "udp", "--dport", "0:1023"], &["-p", "icmp"]];
-
 /// The firewall waits for its lock; longer than this and something is stuck.
-const IPTABLES_DEADLINE: Duration = Duration::from_secs(15);
+pub(super) const FIREWALL_DEADLINE: Duration = Duration::from_secs(15);
 
 /// The mesh's range of container addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -237,9 +217,9 @@ enum Waiting {
 
 impl Waiting {
     /// Where they can wait, if they can.
-    fn open(&mut self) -> Option<&Hold> {
+    async fn open(&mut self, handle: &Handle, range: Range) -> Option<&Hold> {
         if matches!(self, Self::NotYet) {
-            *self = match open_hold() {
+            *self = match open_hold(handle, range).await {
                 Ok(hold) => Self::Here(hold),
                 Err(error) => {
                     tracing::warn!(%error, "packets for containers that move cannot wait here and are dropped");
@@ -276,7 +256,7 @@ impl Routes {
 
     async fn open_tunnel(&self, tunnel: &Tunnel) -> Result<(u32, Doors), Cause> {
         let device = tunnel.open().map_err(|e| Cause::Network(format!("make {}: {e}", tunnel::DEVICE)))?;
-        setting(&format!("net/ipv4/conf/{}/rp_filter", tunnel::DEVICE), "0")?;
+        accept_any_source(&self.handle, self.range, tunnel::DEVICE, device).await?;
         returns::open(&self.handle, self.range, device).await?;
         Ok((device, Doors::find().await?))
     }
@@ -309,7 +289,7 @@ impl Routes {
         let addresses = [address.0.into(), self.range.six(address.0).into()];
         let kept = async {
             let mut waiting = self.waiting.lock().await;
-            let Some(hold) = waiting.open() else { return Ok(()) };
+            let Some(hold) = waiting.open(&self.handle, self.range).await else { return Ok(()) };
             let device = hold.index().map_err(|error| Cause::Network(format!("find {}: {error}", hold::DEVICE)))?;
             hold.hold(address.0);
             knock::wait(&self.handle, device, addresses).await
@@ -395,7 +375,7 @@ impl Routes {
 
     /// Lets packets for an address wait, if they can.
     async fn wait(&self, waiting: &mut Waiting, address: Address) -> Result<(), rtnetlink::Error> {
-        let Some(hold) = waiting.open() else { return Ok(()) };
+        let Some(hold) = waiting.open(&self.handle, self.range).await else { return Ok(()) };
         hold.hold(address.0);
         match hold.index() {
             Ok(index) => self.replace(route(address, PASSING).output_interface(index)).await,
@@ -490,12 +470,11 @@ pub(super) fn route(address: Address, metric: u32) -> RouteMessageBuilder<Ipv4Ad
 }
 
 /// The device where packets wait, with what it takes that they are let through when they come out of it again.
-fn open_hold() -> io::Result<Hold> {
+async fn open_hold(handle: &Handle, range: Range) -> io::Result<Hold> {
     let hold = Hold::open()?;
     // They come from anywhere, this host's own addresses among it.
-    for (name, value) in [("rp_filter", "0"), ("accept_local", "1")] {
-        setting(&format!("net/ipv4/conf/{}/{name}", hold::DEVICE), value).map_err(io::Error::other)?;
-    }
+    accept_any_source(handle, range, hold::DEVICE, hold.index()?).await.map_err(io::Error::other)?;
+    setting(&format!("net/ipv4/conf/{}/accept_local", hold::DEVICE), "1").map_err(io::Error::other)?;
     Ok(hold)
 }
 
@@ -563,20 +542,13 @@ fn own_mac() -> io::Result<[u8; 6]> {
     own.ok_or_else(|| io::Error::other("it has none"))
 }
 
-/// Where a site's own rules belong beside Docker's. If that keeps no firewall (`"iptables": false`), or keeps it by
-/// nftables, it has no place for them: then it is the same as without Docker.
-pub(super) async fn chain_beside_docker() -> Result<&'static str, Cause> {
-    let asks = iptables("iptables", &["-C", "FORWARD", "-j", DOCKER_CHAIN]).await?;
-    Ok(if asks.status.success() { DOCKER_CHAIN } else { "FORWARD" })
-}
-
 /// What the firewall and the kernel must let through; safe to repeat. `chain` is where a site's own rules for what it forwards
 /// belong.
 ///
 /// # Errors
 /// [`Cause::Network`] says what is refused.
 pub(super) async fn open_ways(range: Range, chain: &str) -> Result<(), Cause> {
-    setting("net/ipv4/ip_forward", "1")?;
+    enable_forwarding()?;
     own_connections()?;
     // Loose: while routes move, packets come and go on different ways.
     for interface in ["all", BRIDGE] {
@@ -590,34 +562,47 @@ pub(super) async fn open_ways(range: Range, chain: &str) -> Result<(), Cause> {
     six::open()?;
     setting(&format!("net/ipv4/conf/{BRIDGE}/proxy_arp"), "1")?;
     setting(&format!("net/ipv4/neigh/{BRIDGE}/proxy_delay"), "0")?;
-    let (range, six) = (range.to_string(), format!("{}/64", range.six));
-    let passing = if chain == DOCKER_CHAIN { BESIDE_DOCKER } else { ALL };
-    for &(end, which) in passing {
-        rule("iptables", &[&["filter", "-I", chain, end, &range][..], which, &["-j", "ACCEPT"]].concat()).await?;
-        // Engines that keep no firewall for IPv6 have no such chain.
-        let six = [&["filter", "-I", chain, end, &six][..], which, &["-j", "ACCEPT"]].concat();
-        if let Err(error) = rule("ip6tables", &six).await {
-            tracing::debug!(%error, "network.six");
-        }
+    if let Err(error) = untrack_held_packets().await {
+        tracing::warn!(%error, "packets that were held during a move pass connection tracking twice");
     }
-    if chain == DOCKER_CHAIN {
-        // An earlier version's: it let containers here reach all ports of Docker's others.
-        for (program, range) in [("iptables", &range), ("ip6tables", &six)] {
-            drop(iptables(program, &["-t", "filter", "-D", chain, "-s", range, "-j", "ACCEPT"]).await);
-        }
-    }
-    // What was held has gone through connection tracking before it was.
-    rule("iptables", &["raw", "-A", "PREROUTING", "-i", hold::DEVICE, "-j", "CT", "--notrack"]).await?;
-    masquerade(&range).await
+    iptables::open(range, chain).await
 }
 
-/// What containers begin outside has this site's address.
-async fn masquerade(range: &str) -> Result<(), Cause> {
-    let outside = ["nat", "-A", "POSTROUTING", "-s", range, "!", "-d", range, "!", "-o", BRIDGE];
-    for beginning in BEGINNINGS {
-        rule("iptables", &[&outside[..], beginning, &["-j", "MASQUERADE"]].concat()).await?;
+/// Exempts packets that come out of the hold device from connection tracking, which they passed on their way in.
+pub(super) fn notrack_rules() -> String {
+    let chain = format!("inet {BRIDGE} held");
+    format!(
+        "add table inet {BRIDGE}; add chain {chain} {{ type filter hook prerouting priority raw; }}; flush chain {chain}; \
+         add rule {chain} iifname {} notrack",
+        hold::DEVICE
+    )
+}
+
+/// Kernels lack one or the other: NVIDIA's for Jetson has no `raw` table for iptables.
+async fn untrack_held_packets() -> Result<(), Cause> {
+    match nft(&format!("{}\n", notrack_rules())).await {
+        Err(_) => iptables::untrack_held_packets().await,
+        done => done,
     }
-    Ok(())
+}
+
+/// Switches on forwarding of IPv4 and IPv6. Docker with its nftables backend leaves that to the host, and without it neither
+/// creates the mesh's network nor restores it after a reboot.
+pub(crate) fn enable_forwarding() -> Result<(), Cause> {
+    setting("net/ipv4/ip_forward", "1")?;
+    six::forward()
+}
+
+/// Lets a TUN device pass packets from any source, whatever udev does to it afterwards.
+///
+/// For each new device udev applies systemd's default, the loose reverse path filter. On a device without an address that
+/// acts as the strict one, so the device gets the gateway's address, which this host has anyway.
+async fn accept_any_source(handle: &Handle, range: Range, name: &str, index: u32) -> Result<(), Cause> {
+    setting(&format!("net/ipv4/conf/{name}/rp_filter"), "0")?;
+    let mut address = handle.address().add(index, range.gateway().into(), 32).replace();
+    // With this scope it is never chosen as a source address.
+    address.message_mut().header.scope = AddressScope::Host;
+    address.execute().await.map_err(|error| Cause::Network(format!("give {name} an address: {error}")))
 }
 
 /// Frames that containers send each other go through this host.
@@ -650,7 +635,7 @@ pub(super) async fn nft_says(arguments: &[&str], input: &str) -> Result<String, 
         }
         nft.wait_with_output().await
     };
-    let ran = tokio::time::timeout(scaled(IPTABLES_DEADLINE), run).await.map_err(|_| Cause::Deadline(scaled(IPTABLES_DEADLINE)))?;
+    let ran = tokio::time::timeout(scaled(FIREWALL_DEADLINE), run).await.map_err(|_| Cause::Deadline(scaled(FIREWALL_DEADLINE)))?;
     let output = ran.map_err(|error| Cause::Network(format!("run nft: {error}; install nftables")))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
@@ -689,27 +674,6 @@ fn frames(range: Range, own: [u8; 6], elsewhere: &str) -> String {
     )
 }
 
-/// Adds a rule, `[table, -I or -A, chain, what...]`, unless it is there.
-async fn rule(program: &str, rule: &[&str]) -> Result<(), Cause> {
-    let (table, how, chain) = (rule[0], rule[1], rule[2]);
-    let there = iptables(program, &[&["-t", table, "-C", chain], &rule[3..]].concat()).await?;
-    if there.status.success() {
-        return Ok(());
-    }
-    let added = iptables(program, &[&["-t", table, how, chain], &rule[3..]].concat()).await?;
-    if added.status.success() {
-        return Ok(());
-    }
-    let said = String::from_utf8_lossy(&added.stderr);
-    Err(Cause::Network(format!("{program} {}: {}", rule.join(" "), said.trim())))
-}
-
-async fn iptables(program: &str, arguments: &[&str]) -> Result<Output, Cause> {
-    let run = Command::new(program).arg("-w").args(arguments).kill_on_drop(true).output();
-    let output = tokio::time::timeout(scaled(IPTABLES_DEADLINE), run).await.map_err(|_| Cause::Deadline(scaled(IPTABLES_DEADLINE)))?;
-    output.map_err(|e| Cause::Network(format!("run {program}: {e}")))
-}
-
 /// Containers that are made from now on have a table of connections of their own, as large as a machine with 8 GB has one. What
 /// looks for all connections of a container, as a move does several times, looks into every bucket: with the table of the host,
 /// which is theirs otherwise, 10 ms each on a large one.
@@ -736,6 +700,7 @@ mod tests {
     use tun_rs::{DeviceBuilder, Layer};
 
     use super::*;
+    use crate::runtime::iptables::{DOCKER_CHAIN, chain_beside_docker, masquerade, run as iptables};
     use crate::runtime::testing::{Namespace, RANGE, become_site, connect, in_namespace_of, inside, ip};
 
     #[test]
@@ -923,6 +888,27 @@ mod tests {
         .expect("as promised");
     }
 
+    /// As root: in a network namespace of its own.
+    #[test]
+    fn the_tun_devices_pass_packets_after_udev_has_switched_the_reverse_path_filter_on() {
+        std::thread::spawn(|| {
+            become_site();
+            ip("route add default via 10.50.0.9");
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+            runtime.block_on(async {
+                let (tunnel, _leaving) = Tunnel::new();
+                let routes = Routes::open(RANGE).expect("netlink").with_tunnel(&tunnel).await;
+                routes.set(Address(Ipv4Addr::new(10, 50, 0, 2)), Way::Nowhere).await.expect("held");
+                for device in [tunnel::DEVICE, hold::DEVICE] {
+                    setting(&format!("net/ipv4/conf/{device}/rp_filter"), "2").expect("it is this namespace's own");
+                    ip(&format!("route get 10.50.0.3 from 198.51.100.7 iif {device}"));
+                }
+            });
+        })
+        .join()
+        .expect("as promised");
+    }
+
     /// To close one takes milliseconds, and the next route waits. As root: in a network namespace of its own.
     #[test]
     fn routes_are_announced_by_a_socket_that_stays() {
@@ -957,7 +943,7 @@ mod tests {
             let (container, container_sockets, container_binds) = Namespace::with_socket();
             connect(&outside, &container);
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-            runtime.block_on(masquerade(&RANGE.to_string())).expect("iptables is there");
+            runtime.block_on(masquerade(RANGE)).expect("iptables is there");
             let (site, own) = (Ipv4Addr::new(192, 0, 2, 1), Ipv4Addr::new(10, 50, 0, 2));
             // DNS; servers in the container, and their clients, one of them behind a router that translates addresses.
             for (from, to, seen) in [(40_000, 53, site), (5683, 50_000, own), (40_001, 5000, own)] {

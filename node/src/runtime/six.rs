@@ -18,13 +18,20 @@ pub(super) fn is_here() -> bool {
     fs::read_to_string("/proc/sys/net/ipv6/conf/default/disable_ipv6").is_ok_and(|off| off.trim() == "0")
 }
 
-/// What the kernel must let through.
-pub(super) fn open() -> Result<(), Cause> {
+/// Switches forwarding on, without losing the machine's own routers.
+pub(super) fn forward() -> Result<(), Cause> {
     if !is_here() {
         return Ok(());
     }
     keep_routers()?;
-    setting("net/ipv6/conf/all/forwarding", "1")?;
+    setting("net/ipv6/conf/all/forwarding", "1")
+}
+
+/// Has the bridge answer neighbour discovery for containers that run elsewhere.
+pub(super) fn open() -> Result<(), Cause> {
+    if !is_here() {
+        return Ok(());
+    }
     setting(&format!("net/ipv6/conf/{BRIDGE}/proxy_ndp"), "1")?;
     setting(&format!("net/ipv6/neigh/{BRIDGE}/proxy_delay"), "0")
 }
@@ -32,7 +39,7 @@ pub(super) fn open() -> Result<(), Cause> {
 /// To be called before this machine begins to forward: it would forget the routers that it has heard of, with its own default route,
 /// and hear them no more. Where it hears them now it goes on (`accept_ra` in the kernel's ip-sysctl); on the containers' bridge it
 /// does not, where any of them could say that it is one.
-pub(super) fn keep_routers() -> Result<(), Cause> {
+fn keep_routers() -> Result<(), Cause> {
     for interface in fs::read_dir("/proc/sys/net/ipv6/conf").into_iter().flatten().flatten() {
         let name = interface.file_name();
         let is = |what: &str, value: &str| {

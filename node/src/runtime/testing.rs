@@ -75,7 +75,7 @@ pub fn become_site() {
     ip(&format!("link set {BRIDGE} address 02:00:00:00:00:01 up"));
     ip(&format!("addr add 10.50.0.1/16 dev {BRIDGE}"));
     ip(&format!("addr add {}/64 dev {BRIDGE} nodad", RANGE.six(RANGE.gateway())));
-    six::open().expect("it is this namespace's own");
+    six::forward().and_then(|()| six::open()).expect("it is this namespace's own");
 }
 
 /// Makes this thread's network namespace a site: a client at 192.0.2.2 on one side, a container at 10.50.0.2 on its bridge.

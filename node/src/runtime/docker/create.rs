@@ -16,10 +16,10 @@ use godwit_protocol::container::Kind;
 use super::{DockerRuntime, LABEL_CONTAINER, LABEL_MESH, LABEL_SPEC};
 use crate::runtime::engine::{Container, without_mptcp};
 use crate::runtime::network::{self, BRIDGE};
-use crate::runtime::{Cause, Deploy, Port, Range, Spec, six};
+use crate::runtime::{Cause, Deploy, Port, Range, Spec, iptables, six};
 
 /// The engine's name for the mesh's network.
-const NETWORK: &str = "godwit";
+pub(in crate::runtime) const NETWORK: &str = "godwit";
 
 /// Logs travel with their container: two files of this size at most.
 const LOG_SIZE: &str = "8m";
@@ -33,7 +33,9 @@ pub const RUNTIME: &str = "godwit";
 /// From this version on it takes annotations, by which our OCI runtime finds the site.
 const ANNOTATIONS: (usize, usize) = (1, 43);
 /// From this version on it drops what others send to a container's address, unless the network says otherwise.
-const GATEWAY_MODE: (usize, usize) = (1, 48);
+pub(in crate::runtime) const GATEWAY_MODE: (usize, usize) = (1, 48);
+/// The gateway mode that says otherwise.
+const UNPROTECTED: &str = "nat-unprotected";
 
 impl DockerRuntime {
     fn api(&self) -> (usize, usize) {
@@ -44,11 +46,13 @@ impl DockerRuntime {
     /// The network is there, with the mesh's range, and the firewall lets it through.
     pub(super) async fn ensure_network(&self) -> Result<(), Cause> {
         let range = self.config.range;
+        network::enable_forwarding()?;
         let mut found = self.find_network().await;
         // One that an earlier version has made, or an earlier mesh, is made anew while no container knows it.
         let is_old = |found: &NetworkInspect| {
             let is_ours = found.labels.as_ref().is_some_and(|labels| labels.contains_key(LABEL_MESH));
-            is_ours && (!has_range(found, range) || six::is_here() && found.enable_ipv6 != Some(true))
+            let lacks_six = six::is_here() && found.enable_ipv6 != Some(true);
+            is_ours && (!has_range(found, range) || lacks_six || self.api() >= GATEWAY_MODE && !routes_directly(found))
         };
         if found.as_ref().is_ok_and(is_old)
             && self.is_unused().await?
@@ -68,8 +72,6 @@ impl DockerRuntime {
                 }
             }
             Err(bollard::errors::Error::DockerResponseServerError { status_code: 404, .. }) => {
-                // The engine switches forwarding on itself.
-                six::keep_routers()?;
                 let has_six = six::is_here();
                 match self.docker.create_network(self.network(range, has_six)).await {
                     // Not every engine can have IPv6 there.
@@ -82,7 +84,11 @@ impl DockerRuntime {
             }
             Err(error) => return Err(error.into()),
         }
-        network::open_ways(range, network::chain_beside_docker().await?).await
+        // Ahead of time too: Docker can be upgraded under running containers.
+        if !routes_directly(&self.find_network().await?) {
+            iptables::allow_direct_routing(range).await;
+        }
+        network::open_ways(range, iptables::chain_beside_docker().await?).await
     }
 
     /// Whether no container is on the network. One that has ended would not start on another of that name.
@@ -104,7 +110,7 @@ impl DockerRuntime {
         if self.api() >= GATEWAY_MODE {
             for version in ["ipv4", "ipv6"] {
                 let key = format!("com.docker.network.bridge.gateway_mode_{version}");
-                options.insert(key, "nat-unprotected".to_owned());
+                options.insert(key, UNPROTECTED.to_owned());
             }
         }
         let config = |subnet: String, gateway: String| IpamConfig {
@@ -256,6 +262,12 @@ impl DockerRuntime {
         }
         deploy.ports.iter().try_for_each(Port::check_free)
     }
+}
+
+/// Whether the network has the option without which Docker 28 and newer drop packets from other sites.
+pub(in crate::runtime) fn routes_directly(network: &NetworkInspect) -> bool {
+    let mode = network.options.as_ref().and_then(|options| options.get("com.docker.network.bridge.gateway_mode_ipv4"));
+    mode.is_some_and(|mode| mode == UNPROTECTED)
 }
 
 fn subnets(found: &NetworkInspect) -> impl Iterator<Item = &str> {

@@ -33,6 +33,7 @@ use futures::{StreamExt, TryStreamExt};
 use godwit_protocol::{Bytes, ContainerId, ImageId};
 
 pub use self::create::RUNTIME;
+pub(super) use self::create::{GATEWAY_MODE, NETWORK, routes_directly};
 pub use self::store::Store;
 use super::containers::{Config, TRANSFER, on_thread};
 use super::engine::{Busy, Container, Engine, Starting};
