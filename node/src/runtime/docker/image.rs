@@ -59,7 +59,7 @@ impl DockerRuntime {
             return self.inspect_image(&format!("sha256:{image}")).await;
         }
         let listed = self.list_images().await?;
-        let (store, root) = (self.store, self.root.clone());
+        let (store, root) = (self.store, self.store_root.clone());
         let is_it = move |summary: &ImageSummary| store.image(&root, &summary.id) == Some(image);
         let Some(summary) = on_thread(move || Ok(listed.into_iter().find(is_it))).await? else { return Ok(None) };
         let seen = self.inspect_image(&summary.id).await?;
@@ -75,8 +75,13 @@ impl DockerRuntime {
     pub(super) async fn all_images(&self) -> Result<Vec<Layered>, Cause> {
         let mut all = Vec::new();
         for summary in self.list_images().await? {
-            // Removed meanwhile, if it is not there.
-            all.extend(self.inspect_image(&summary.id).await?.map(|seen| seen.image));
+            match self.inspect_image(&summary.id).await {
+                // Removed meanwhile, if it is not there.
+                Ok(seen) => all.extend(seen.map(|seen| seen.image)),
+                // Pulled for another platform: it has no layers to share with the images that run here.
+                Err(Cause::Unsupported(_)) => {}
+                Err(cause) => return Err(cause),
+            }
         }
         Ok(all)
     }
@@ -88,8 +93,8 @@ impl DockerRuntime {
             Err(error) => return Err(error.into()),
         };
         let id = found.id.unwrap_or_default();
-        let parsed = self.store.image(&self.root, &id);
-        let parsed = parsed.ok_or_else(|| Cause::Unsupported(format!("an image with the id `{id}`")))?;
+        let parsed = self.store.image(&self.store_root, &id);
+        let parsed = parsed.ok_or_else(|| Cause::Unsupported(format!("the image {name} has no manifest for this machine's platform in containerd's store")))?;
         let layers = found.root_fs.and_then(|root| root.layers).unwrap_or_default();
         let layers = layers.iter().map_while(|layer| image::layer_id(layer)).collect();
         let size = found.size.and_then(|size| size.try_into().ok()).unwrap_or(0);

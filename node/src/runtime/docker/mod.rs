@@ -60,6 +60,8 @@ pub struct DockerRuntime {
     /// The engine's data directory.
     root: PathBuf,
     store: Store,
+    /// See [`Store::root`].
+    store_root: PathBuf,
 }
 
 impl DockerRuntime {
@@ -76,8 +78,9 @@ impl DockerRuntime {
             .map_err(unreachable)?;
         let info = docker.info().await?;
         let store = Store::of(&info);
+        let store_root = store.root(&info);
         let root = info.docker_root_dir.unwrap_or_else(|| "/var/lib/docker".into()).into();
-        let runtime = Self { docker, config, root, store };
+        let runtime = Self { docker, config, root, store, store_root };
         runtime.ensure_network().await?;
         Ok(runtime)
     }

@@ -5,17 +5,27 @@
 //! manifest, which names the configuration, or by an index, which names a manifest for each platform. Nothing that the engine
 //! answers leads from one to the other; the files do.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::Read;
-use std::path::Path;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
 
 use bollard::models::SystemInfo;
 use godwit_protocol::ImageId;
+use nix::sys::socket::getsockopt;
+use nix::sys::socket::sockopt::PeerCredentials;
 
 use crate::runtime::manifest::{self, Listed};
 
-/// Containerd's folders, seen from the engine's data directory: of the engine's own containerd, and of the machine's.
-const CONTAINERD: [&str; 2] = ["containerd/daemon", "/var/lib/containerd"];
+/// Where containerd's root may be, seen from a directory: the directory itself, the place of the containerd that Docker starts
+/// in its data directory, and the default of the machine's containerd.
+const CONTAINERD: [&str; 3] = ["", "containerd/daemon", "/var/lib/containerd"];
+
+/// In containerd's root: manifests, configurations and layers, by their digests.
+const CONTENT: &str = "io.containerd.content.v1.content";
+
+/// In containerd's root: the database that it keeps open.
+const DATABASE: &str = "io.containerd.metadata.v1.bolt/meta.db";
 
 /// One of the two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +45,19 @@ impl Store {
         if status.into_iter().any(is_containerd) { Self::Containerd } else { Self::Engine }
     }
 
-    /// Which image it is that the engine, whose data directory is `root`, calls by this id.
+    /// The directory in which [`Store::image`] looks: containerd's root if that can be found, else Docker's data directory.
+    pub(in crate::runtime) fn root(self, engine: &SystemInfo) -> PathBuf {
+        let socket = engine.containerd.as_ref().and_then(|containerd| containerd.address.as_deref());
+        let containerd = socket.filter(|_| self == Self::Containerd).and_then(|socket| containerd_root(Path::new(socket)));
+        containerd.unwrap_or_else(|| engine.docker_root_dir.clone().unwrap_or_default().into())
+    }
+
+    /// Whether its files are where [`Store::image`] looks for them.
+    pub(in crate::runtime) fn is_readable(self, root: &Path) -> bool {
+        self == Self::Engine || CONTAINERD.iter().any(|folder| root.join(folder).join(CONTENT).is_dir())
+    }
+
+    /// Which image the engine calls by this id. `root` is Docker's data directory or containerd's root.
     #[must_use]
     pub fn image(self, root: &Path, id: &str) -> Option<ImageId> {
         let digest = match self {
@@ -44,6 +66,14 @@ impl Store {
         };
         digest.strip_prefix("sha256:")?.parse().ok()
     }
+}
+
+/// The root of the containerd that listens on this socket, by the files that it has open: its configuration has too many
+/// sources to be read here.
+fn containerd_root(socket: &Path) -> Option<PathBuf> {
+    let pid = getsockopt(&UnixStream::connect(socket).ok()?, PeerCredentials).ok()?.pid();
+    let open = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten().filter_map(|fd| fs::read_link(fd.path()).ok());
+    open.filter(|file| file.ends_with(DATABASE)).find_map(|file| file.ancestors().nth(2).map(Path::to_owned))
 }
 
 /// The digest of an image's configuration, from that of its manifest or index.
@@ -56,15 +86,13 @@ fn configuration(root: &Path, id: &str) -> Option<String> {
 
 fn listed(root: &Path, digest: &str) -> Option<Listed> {
     let name = digest.strip_prefix("sha256:").filter(|name| name.bytes().all(|byte| byte.is_ascii_hexdigit()))?;
-    let path = |folder| root.join(folder).join("io.containerd.content.v1.content/blobs/sha256").join(name);
+    let path = |folder| root.join(folder).join(CONTENT).join("blobs/sha256").join(name);
     let file = CONTAINERD.iter().find_map(|folder| File::open(path(folder)).ok())?;
     serde_json::from_reader(file.take(manifest::BYTES_MAX)).ok()
 }
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use serde_json::{Value, json};
 
     use super::*;
@@ -72,7 +100,7 @@ mod tests {
     #[test]
     fn an_image_of_containerds_is_known_by_its_configuration_whatever_names_it() {
         let root = tempfile::tempdir().unwrap();
-        let blobs = root.path().join(CONTAINERD[0]).join("io.containerd.content.v1.content/blobs/sha256");
+        let blobs = root.path().join(CONTAINERD[1]).join("io.containerd.content.v1.content/blobs/sha256");
         fs::create_dir_all(&blobs).unwrap();
         let name = |digit: &str| digit.repeat(64);
         let put = |digit: &str, content: Value| fs::write(blobs.join(name(digit)), content.to_string()).unwrap();
@@ -93,5 +121,18 @@ mod tests {
         assert_eq!(image(Store::Containerd, "0"), None, "absent");
         assert_eq!(Store::Containerd.image(root.path(), "sha256:../../../etc/passwd"), None);
         assert_eq!(image(Store::Engine, "c"), Some(expected));
+    }
+
+    #[test]
+    fn containerds_root_is_found_wherever_it_was_configured() {
+        let directory = tempfile::tempdir().unwrap();
+        let (root, socket) = (directory.path().join("srv"), directory.path().join("containerd.sock"));
+        fs::create_dir_all(root.join(DATABASE).parent().unwrap()).unwrap();
+        fs::create_dir(root.join(CONTENT)).unwrap();
+        // This process plays containerd.
+        let _open = (File::create(root.join(DATABASE)).unwrap(), std::os::unix::net::UnixListener::bind(&socket).unwrap());
+        let engine = serde_json::from_value(json!({"DockerRootDir": "/d", "Containerd": {"Address": socket}})).unwrap();
+        assert_eq!((Store::Containerd.root(&engine), Store::Engine.root(&engine)), (root.clone(), "/d".into()));
+        assert!(Store::Containerd.is_readable(&root));
     }
 }
