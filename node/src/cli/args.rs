@@ -107,12 +107,23 @@ Examples:
 
 Says for each failure what to do. Exit code 1 if something failed.")]
     Doctor {
-        /// First tell Docker of godwit's OCI runtime, and to let containers outlive it, in /etc/docker/daemon.json
+        /// First tell Docker of godwit's OCI runtime, and to let containers outlive it, in /etc/docker/daemon.json; for the runc engine, install its systemd drop-in
         #[arg(long)]
         fix: bool,
         #[command(flatten)]
         settings: SettingArgs,
     },
+    /// Stop this site's containers and undo its changes to the host, before Godwit is uninstalled
+    #[command(after_help = "\
+Examples:
+  godwit teardown
+
+Stop godwit first. This removes the site's firewall rules and routes, and what `godwit doctor --fix` added to Docker's
+configuration. The containers lose their memory; their files, the ledger and the key stay.")]
+    Teardown(SettingArgs),
+    /// Switch IP forwarding on; godwit-forwarding.service runs this before Docker starts
+    #[command(hide = true)]
+    EnableForwarding,
     /// Show the site at a glance
     #[command(after_help = "Examples:\n  godwit status\n  godwit status --json | jq -r .state_root")]
     Status,
@@ -338,6 +349,12 @@ Examples:
     Completions {
         /// Which shell
         shell: Shell,
+    },
+    /// Write a man page for each command
+    #[command(after_help = "Examples:\n  godwit man /usr/local/share/man/man1")]
+    Man {
+        /// Where to write them
+        directory: PathBuf,
     },
 }
 

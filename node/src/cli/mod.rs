@@ -15,6 +15,7 @@ mod export;
 mod failure;
 mod follow;
 mod found;
+mod host;
 mod input;
 mod ledger;
 mod logging;
@@ -118,6 +119,9 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Config { example, settings } => site::config(example, config, &settings, out),
         Command::Run(settings) => site::run(config, &settings).await,
         Command::Doctor { fix, settings } => site::doctor(config, fix, &settings, out).await,
+        Command::Teardown(settings) => host::teardown(config, &settings, out).await,
+        Command::EnableForwarding => host::enable_forwarding(),
+        Command::Man { directory } => host::man(&directory),
         // They are run before there is a runtime.
         Command::HoldDump { .. } | Command::GuardPages { .. } => Ok(()),
         Command::Status => site::status(&api()?, out).await,

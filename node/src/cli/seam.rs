@@ -184,12 +184,21 @@ pub async fn engine_checks(config: &Config) -> Vec<Check> {
 /// Tells Docker of our OCI runtime, and that containers are to outlive it; what came of it, for people.
 pub async fn register_runtime(config: &Config) -> Result<&'static str, Failure> {
     let Choice::Docker(socket) = &config.engine else {
-        return Ok("the engine runc needs no configuration");
+        let failed = |cause: runtime::Cause| Failure::Part {
+            what: "install the systemd drop-in for the runc engine",
+            source: cause.into(),
+            remedy: Some("run as root".to_owned()),
+        };
+        return Ok(if runtime::systemd::install_runc_drop_in().await.map_err(failed)? {
+            "installed the systemd drop-in for the runc engine; restart godwit if it runs"
+        } else {
+            "the engine runc needs no configuration"
+        });
     };
     let program = register::program().ok_or_else(|| Failure::Input {
         what: register::PROGRAM.to_owned(),
         reason: "it is neither beside godwit nor in the search path".to_owned(),
-        remedy: "install target/release/godwit-runtime beside godwit".to_owned(),
+        remedy: register::INSTALL.to_owned(),
     })?;
     let live_restore = runtime::doctor::lacks_live_restore(socket).await;
     let registered = register::register(Path::new(register::DAEMON_FILE), &program, live_restore);

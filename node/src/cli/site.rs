@@ -15,7 +15,8 @@ use super::{doctor, logging};
 use crate::api::view::{CapacityView, HealthView, SiteView, StatusView};
 use crate::config::{Config, example};
 
-fn load(config: Option<&Path>, settings: &SettingArgs) -> Result<Config, Failure> {
+/// Reads the configuration, and applies its `deadline_scale` to this process.
+pub(super) fn load(config: Option<&Path>, settings: &SettingArgs) -> Result<Config, Failure> {
     let config = Config::load(config, std::env::vars(), &settings.settings())?;
     godwit_deadline::set_scale(config.deadline_scale);
     Ok(config)

@@ -12,6 +12,7 @@
 
 mod address;
 mod asks;
+pub(crate) mod checkpoint_space;
 mod clients;
 pub mod follow;
 mod health;
@@ -32,6 +33,7 @@ mod start;
 mod tasks;
 mod unsettled;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -42,15 +44,16 @@ use nix::sys::wait::waitpid;
 use nix::unistd::Pid;
 use procfs::process::Process;
 use tokio::signal::unix::{SignalKind, signal};
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::config::Config;
-use crate::runtime::helper;
+use crate::runtime::{helper, systemd, teardown};
 pub use host::now;
 
 use host::Event;
 
-pub(crate) use history::{History, summary};
+pub(crate) use history::{History, say, summary};
+pub(crate) use start::engine_config;
 
 /// The ledger's place in the data folder.
 pub const LEDGER: &str = "ledger";
@@ -100,8 +103,19 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     }
     let renewed = host.renewed;
     info!("stopping; containers go on running");
+    let runtime = Arc::clone(&host.asks.runtime);
     host.stop().await;
-    if renewed { start_anew() } else { Ok(()) }
+    if renewed {
+        return start_anew();
+    }
+    if systemd::is_shutting_down().await {
+        // Neither engine stops them, and systemd would wait 90 s for each that ignores SIGTERM.
+        match teardown::stop_containers(runtime.as_ref()).await {
+            Ok(containers) => info!(containers, "stopped the containers, because the machine shuts down"),
+            Err(error) => warn!(%error, "cannot stop the containers before the machine shuts down"),
+        }
+    }
+    Ok(())
 }
 
 /// Whether the ledger or its write-ahead log is lost, so that starting again is of no use.

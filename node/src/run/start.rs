@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use godwit_ledger::author::Author;
+use godwit_ledger::genesis::Genesis;
 use godwit_ledger::replica;
 use godwit_ledger::wal::replace;
 use godwit_net::{Endpoint, NetConfig};
@@ -21,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::asks::Desk;
+use super::checkpoint_space;
 use super::history::History;
 use super::host::{Host, Sources, Step, now};
 use super::images::Images;
@@ -72,6 +74,9 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
     for (folder, own) in [(&config.data_dir, &[ENGINE, IMAGES, HANDOFFS][..]), (&config.run_dir, &[HANDOFFS][..])] {
         make_private(folder, own).with_context(|| format!("make {} for its owner only", folder.display()))?;
     }
+    if let Err(error) = checkpoint_space::mount_if_needed(&config.run_dir) {
+        warn!(%error, "cannot mount a tmpfs for checkpoints; they share {} with the host", config.run_dir.display());
+    }
     let (mut ledger, key) = Ledger::open(&config, &founding)?;
     let me = SiteId::from(key.verifying_key());
     let (journal, promises) = Journal::<Promise>::open(config.data_dir.join("journal"))?;
@@ -80,15 +85,8 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
     }
 
     let (tunnel, leaving) = Tunnel::new();
-    let range = Range::of(&mesh, founding.network.0, founding.prefix);
-    let engine = containers::Config {
-        state: config.data_dir.join(ENGINE),
-        run: config.run_dir.clone(),
-        criu: config.criu.clone(),
-        mesh,
-        range,
-        tunnel: tunnel.clone(),
-    };
+    let engine = engine_config(&config, &founding, tunnel.clone());
+    let range = engine.range;
     let gives_gpus = matches!(config.engine, Choice::Docker(_));
     let runtime: Arc<dyn Runtime> = Arc::new(Late::new(config.engine.clone(), engine));
     let measured = monitor::watch(monitor::Scope::Auto).await.context("watch this site's load")?;
@@ -196,6 +194,19 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
         verified: records,
     };
     Ok((host, sources))
+}
+
+/// What the container engine needs to know of the site and its mesh.
+pub(crate) fn engine_config(config: &Config, genesis: &Genesis, tunnel: Tunnel) -> containers::Config {
+    let mesh = genesis.mesh();
+    containers::Config {
+        state: config.data_dir.join(ENGINE),
+        run: config.run_dir.clone(),
+        criu: config.criu.clone(),
+        mesh,
+        range: Range::of(&mesh, genesis.network.0, genesis.prefix),
+        tunnel,
+    }
 }
 
 /// How old a block is tells its proposer's clock. That one and this site's may each be off by the mesh's bound.

@@ -56,6 +56,8 @@ mod returns;
 pub mod runc;
 mod six;
 mod spec;
+pub(crate) mod systemd;
+pub(crate) mod teardown;
 #[cfg(test)]
 pub mod testing;
 pub mod tunnel;

@@ -17,8 +17,14 @@ pub const DAEMON_FILE: &str = "/etc/docker/daemon.json";
 /// Where a running daemon says which process it is.
 const PID_FILES: [&str; 2] = ["/run/docker.pid", "/var/run/docker.pid"];
 
+/// The setting by which containers outlive the daemon.
+const LIVE_RESTORE: &str = "live-restore";
+
 /// The program's name.
 pub const PROGRAM: &str = "godwit-runtime";
+
+/// What to do if it is missing.
+pub(crate) const INSTALL: &str = "install Godwit again: its package and `cargo install` both put godwit-runtime beside godwit";
 
 /// Our OCI runtime: beside this program, as both are installed, or in the search path.
 #[must_use]
@@ -46,20 +52,63 @@ pub enum Registered {
 /// # Errors
 /// [`Cause::Io`]; [`Cause::Unsupported`] if the file is not what Docker reads. It is unchanged then.
 pub fn register(daemon: &Path, program: &Path, live_restore: bool) -> Result<Registered, Cause> {
-    let before = match fs::read(daemon) {
-        Ok(text) => serde_json::from_slice(&text).map_err(|error| {
-            Cause::Unsupported(format!("{} is not valid: {error}; correct it first", daemon.display()))
-        })?,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => json!({}),
-        Err(error) => return Err(Cause::io("read", daemon)(error)),
-    };
+    let before = read(daemon)?;
     let after = with(&before, program, live_restore)
         .ok_or_else(|| Cause::Unsupported(format!("{} is not a map with a map of runtimes", daemon.display())))?;
     if after == before {
         return Ok(Registered::Already);
     }
     write(daemon, &after).map_err(Cause::io("write", daemon))?;
+    if after.get(LIVE_RESTORE) != before.get(LIVE_RESTORE) {
+        File::create(marker(daemon)).map_err(Cause::io("create", &marker(daemon)))?;
+    }
     Ok(if reload() { Registered::Reloaded } else { Registered::AtRestart })
+}
+
+/// Takes out of Docker's configuration what [`register`] put there, and tells the daemon. A file that is then empty is removed.
+///
+/// # Errors
+/// As [`register`].
+pub(crate) fn unregister(daemon: &Path) -> Result<(), Cause> {
+    let before = read(daemon)?;
+    let after = without(&before, fs::remove_file(marker(daemon)).is_ok());
+    if after == before {
+        return Ok(());
+    }
+    let changed = if after == json!({}) { fs::remove_file(daemon) } else { write(daemon, &after) };
+    changed.map_err(Cause::io("write", daemon))?;
+    reload();
+    Ok(())
+}
+
+/// Exists if Godwit switched `live-restore` on, and not the operator. The file itself can hold no comment.
+fn marker(daemon: &Path) -> PathBuf {
+    daemon.with_file_name("godwit-added-live-restore")
+}
+
+fn read(daemon: &Path) -> Result<Value, Cause> {
+    match fs::read(daemon) {
+        Ok(text) => serde_json::from_slice(&text)
+            .map_err(|error| Cause::Unsupported(format!("{} is not valid: {error}; correct it first", daemon.display()))),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(json!({})),
+        Err(error) => Err(Cause::io("read", daemon)(error)),
+    }
+}
+
+/// The same configuration, without our runtime.
+fn without(before: &Value, added_live_restore: bool) -> Value {
+    let mut after = before.clone();
+    let Some(map) = after.as_object_mut() else { return after };
+    if added_live_restore {
+        map.remove(LIVE_RESTORE);
+    }
+    if let Some(runtimes) = map.get_mut("runtimes").and_then(Value::as_object_mut)
+        && runtimes.remove(RUNTIME).is_some()
+        && runtimes.is_empty()
+    {
+        map.remove("runtimes");
+    }
+    after
 }
 
 /// The same configuration, with our runtime.
@@ -67,7 +116,7 @@ fn with(before: &Value, program: &Path, live_restore: bool) -> Option<Value> {
     let mut after = before.clone();
     let map = after.as_object_mut()?;
     if live_restore {
-        map.entry("live-restore").or_insert(json!(true));
+        map.entry(LIVE_RESTORE).or_insert(json!(true));
     }
     let runtimes = map.entry("runtimes").or_insert_with(|| json!({})).as_object_mut()?;
     runtimes.insert(RUNTIME.into(), json!({ "path": program }));
@@ -131,6 +180,14 @@ mod tests {
             fs::write(&daemon, text).unwrap();
             assert!(matches!(register(&daemon, Path::new(OURS), true), Err(Cause::Unsupported(_))));
             assert_eq!(fs::read_to_string(&daemon).unwrap(), text);
+        }
+    }
+
+    #[test]
+    fn what_was_added_can_be_taken_out_again() {
+        let kata = json!({ "live-restore": true, "runtimes": { "kata": { "path": "/usr/bin/kata" } } });
+        for (before, added_live_restore) in [(json!({}), true), (kata, false)] {
+            assert_eq!(without(&with(&before, Path::new(OURS), true).unwrap(), added_live_restore), before);
         }
     }
 }

@@ -38,6 +38,8 @@ pub struct Bundle<'a> {
     pub cgroup: String,
     /// Where our OCI runtime finds the site.
     pub handoff: &'a Path,
+    /// The AppArmor profile, if one is loaded.
+    pub apparmor: Option<&'a str>,
 }
 
 impl Bundle<'_> {
@@ -65,6 +67,9 @@ impl Bundle<'_> {
         config["process"]["args"] = json!(self.arguments()?);
         config["process"]["env"] = json!(self.environment());
         config["process"]["cwd"] = json!(working_dir);
+        if let Some(profile) = self.apparmor {
+            config["process"]["apparmorProfile"] = json!(profile);
+        }
         let volumes = self
             .volumes
             .iter()
@@ -209,7 +214,7 @@ mod tests {
         let volumes = [("/data".to_owned(), PathBuf::from("/v/0"))];
         let (root, folder) = (root.path(), root.path());
         let cgroup = "/godwit/1".to_owned();
-        let made = Bundle { deploy, image, folder, root, volumes: &volumes, cgroup, handoff: Path::new("/run/h") };
+        let made = Bundle { deploy, image, folder, root, volumes: &volumes, cgroup, handoff: Path::new("/run/h"), apparmor: None };
         made.write()?;
         Ok(Config::load(folder.join("config.json")).unwrap())
     }

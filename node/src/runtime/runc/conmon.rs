@@ -3,7 +3,7 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -39,7 +39,10 @@ struct Answer {
 }
 
 /// A conmon that has been started.
-pub struct Conmon(Child);
+pub struct Conmon {
+    process: Child,
+    own_pid: PathBuf,
+}
 
 impl Conmon {
     /// Starts one for the container of this folder, which holds its `config.json`; `records` is where runc keeps what it
@@ -63,7 +66,8 @@ impl Conmon {
             command.arg("--restore").arg(folder);
         }
         command.env("_OCI_SYNCPIPE", "3").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        command.spawn().map(Self).map_err(|error| missing("conmon", error.to_string()))
+        let process = command.spawn().map_err(|error| missing("conmon", error.to_string()))?;
+        Ok(Self { process, own_pid: folder.join(OWN_PID) })
     }
 
     /// Waits until the container is created or runs; its first process.
@@ -73,23 +77,49 @@ impl Conmon {
     pub async fn answer(mut self) -> Result<u32, Cause> {
         let refused = |reason: String| Cause::Runtime { reason };
         let mut line = String::new();
-        if let Some(pipe) = self.0.stdout.take() {
+        if let Some(pipe) = self.process.stdout.take() {
             let read = BufReader::new(pipe.take(ANSWER_MAX)).read_line(&mut line).await;
             read.map_err(|error| refused(format!("conmon: {error}")))?;
         }
         // What was started ends at once; conmon itself lives on in another process.
-        let _ = self.0.wait().await;
+        let _ = self.process.wait().await;
         match serde_json::from_str(&line) {
-            Ok(Answer { pid, message }) => u32::try_from(pid).map_err(|_| refused(message)),
+            Ok(Answer { pid, message }) => {
+                let pid = u32::try_from(pid).map_err(|_| refused(message))?;
+                if let Err(error) = leave_service(&self.own_pid) {
+                    tracing::warn!(%error, "conmon stays in the cgroup of godwit's service");
+                }
+                Ok(pid)
+            }
             Err(_) => {
                 let mut said = String::new();
-                if let Some(errors) = self.0.stderr.take() {
+                if let Some(errors) = self.process.stderr.take() {
                     let _ = errors.take(ANSWER_MAX).read_to_string(&mut said).await;
                 }
                 Err(refused(format!("conmon does not start it: {}", said.trim())))
             }
         }
     }
+}
+
+/// The cgroups for conmon, in the hierarchies by which systemd tracks a service: that of version 2, alone or beside version
+/// 1, and its own of version 1.
+pub fn cgroups() -> impl Iterator<Item = PathBuf> {
+    let roots = ["", "unified", "systemd"].map(|name| Path::new("/sys/fs/cgroup").join(name));
+    roots.into_iter().filter(|root| root.join("cgroup.procs").exists()).map(|root| root.join("godwit/conmon"))
+}
+
+/// Moves conmon out of the cgroup of godwit's systemd service. It outlives godwit, and systemd would report it as a left-over
+/// process at each restart.
+fn leave_service(own_pid: &Path) -> std::io::Result<()> {
+    if !crate::runtime::systemd::runs_this_process() {
+        return Ok(());
+    }
+    let pid = std::fs::read(own_pid)?;
+    cgroups().try_for_each(|cgroup| {
+        std::fs::create_dir_all(&cgroup)?;
+        std::fs::write(cgroup.join("cgroup.procs"), &pid)
+    })
 }
 
 /// Whether the folder's conmon runs. After a restart of the machine another process may have its number, even another conmon.

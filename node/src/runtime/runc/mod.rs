@@ -13,9 +13,10 @@
 //! run/runc/ID/                     what runc knows of it while it runs, in memory
 //! ```
 
+pub(super) mod apparmor;
 mod archive;
 mod bundle;
-mod conmon;
+pub(super) mod conmon;
 mod images;
 mod layer;
 mod logs;
@@ -120,6 +121,9 @@ impl Runc {
         let all = containers.clone();
         on_thread(move || tidy(&all)).await?;
         network::open(config.range).await?;
+        if let Err(cause) = apparmor::load().await {
+            tracing::warn!(%cause, "containers run without AppArmor; install the package apparmor and restart godwit");
+        }
         Ok(Self { config, images, containers, records })
     }
 
@@ -249,6 +253,7 @@ impl Runc {
                 volumes: &found.volumes,
                 cgroup: cgroup(&found.id),
                 handoff: place.root(),
+                apparmor: apparmor::is_loaded().then_some(apparmor::PROFILE),
             };
             bundle.write()
         })

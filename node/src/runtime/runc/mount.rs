@@ -30,7 +30,9 @@ pub fn mount(folder: &Path, (layers, names): &(PathBuf, Vec<String>)) -> Result<
     make_points(&layers.join(POINTS)).map_err(Cause::io("make", layers))?;
     let lower = [POINTS.to_owned()].iter().chain(names).cloned().collect::<Vec<_>>().join(":");
     let own = |name| folder.join(name).display().to_string();
-    let options = format!("lowerdir={lower},upperdir={},workdir={}", own("upper"), own("work"));
+    // With either feature the writable layer would refer to the image's files, and could not travel. Kernels differ in
+    // their defaults.
+    let options = format!("metacopy=off,redirect_dir=off,lowerdir={lower},upperdir={},workdir={}", own("upper"), own("work"));
     // The names are short because they are relative: to a folder that is this thread's alone.
     let at = layers.clone();
     let mount = std::thread::spawn(move || {
