@@ -18,6 +18,8 @@ use super::seam::{Check, Verdict};
 use crate::api::fault::chain;
 use crate::api::view::StatusView;
 use crate::config::Config;
+use crate::run::checkpoint_space;
+use crate::runtime::containers::CHECKPOINT_SPACE;
 use crate::{genesis, key};
 
 /// The clock's programs answer at once.
@@ -33,6 +35,7 @@ pub async fn checks(config: &Config) -> Vec<Check> {
         },
         founding(config, site.ok()),
         writable("data folder", &config.data_dir),
+        checkpoints(&config.run_dir),
     ];
     let held = held(&config.api.socket).await;
     checks.extend(config.net.listen.iter().map(|listen| port(listen, &held)));
@@ -72,6 +75,14 @@ fn writable(name: &str, folder: &Path) -> Check {
         Ok(_) => Check::new(name, true, format!("{} will be made", folder.display()), ""),
         Err(error) => Check::new(name, false, format!("{}: {error}", there.display()), remedy),
     }
+}
+
+/// A source refuses to freeze a container without this much room.
+fn checkpoints(run_dir: &Path) -> Check {
+    let available = checkpoint_space::available(run_dir).unwrap_or(0);
+    let found = format!("{} MB in {}", available >> 20, run_dir.display());
+    let remedy = format!("set `run_dir` to a tmpfs with at least {} MB free", CHECKPOINT_SPACE >> 20);
+    Check::new("memory for checkpoints", available >= CHECKPOINT_SPACE, found, remedy)
 }
 
 /// Where this machine's site listens, if it runs and this user may ask it.

@@ -29,7 +29,7 @@ use crate::runtime::{Cause, Frozen, Resumed, Spec, State, Way, knock};
 const GHOST_MAX: u32 = 256 << 20;
 
 /// What the images, logs and last changes of a container take.
-const SPACE: u64 = 128 << 20;
+pub(crate) const SPACE: u64 = 128 << 20;
 
 /// What has been sent of a container's memory.
 pub(super) enum Ahead {

@@ -26,6 +26,7 @@ use serde::de::DeserializeOwned;
 
 use self::enter::Entrance;
 use self::leave::Ahead;
+pub(crate) use self::leave::SPACE as CHECKPOINT_SPACE;
 use super::engine::{Container, Engine};
 use super::files::{Incoming, Outgoing};
 use super::late::Choice;

@@ -1,0 +1,92 @@
+//! What must be right on a machine for containers to move to and from it, and what to do where it is not.
+
+mod criu;
+mod docker;
+mod host;
+mod runc;
+
+use std::path::Path;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::docker::lacks_live_restore;
+use super::late::Choice;
+
+/// One thing that was looked at.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Check {
+    /// What.
+    pub name: String,
+    /// Whether it is right.
+    pub ok: bool,
+    /// What was found.
+    pub found: String,
+    /// What to do; empty if it is right, unless it could be better.
+    pub remedy: String,
+}
+
+/// What to do about a full disk. Images that came with containers have no name, and go if they have no container any
+/// more. `docker system prune` would remove containers that are stopped, with their files.
+const PRUNE: &str = "free space: docker image prune, docker builder prune, or a larger disk";
+
+/// A program or an engine that does not answer within this time does not answer.
+const DEADLINE: Duration = Duration::from_secs(15);
+
+impl Check {
+    /// A check, with its remedy kept only if it is needed.
+    pub fn new(name: &str, ok: bool, found: impl Into<String>, remedy: &str) -> Self {
+        let remedy = if ok { "" } else { remedy };
+        Self { name: name.into(), ok, found: found.into(), remedy: remedy.into() }
+    }
+
+    /// A check that never fails; unless `is_best`, it warns with this remedy.
+    fn advice(name: &str, is_best: bool, found: impl Into<String>, remedy: &str) -> Self {
+        Self { ok: true, ..Self::new(name, is_best, found, remedy) }
+    }
+}
+
+/// The engine, CRIU, the kernel, permissions, and the disk that holds `state`.
+pub async fn checks(choice: &Choice, criu: &Path, state: &Path) -> Vec<Check> {
+    let (mut checks, full) = match choice {
+        Choice::Docker(socket) => (docker::checks(socket).await, PRUNE),
+        Choice::Runc => (runc::checks().await, "free space, or use a larger disk"),
+    };
+    checks.extend(criu::checks(criu).await);
+    checks.push(criu::moves(&checks));
+    checks.extend(host::checks().await);
+    checks.push(host::disk("disk for godwit", state, full));
+    checks
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Cause;
+    use super::*;
+
+    #[tokio::test]
+    async fn a_machine_without_engine_and_criu_is_told_what_to_do() {
+        let nowhere = Path::new("/nonexistent");
+        let checks = checks(&Choice::Docker(nowhere.into()), nowhere, Path::new("/")).await;
+        for name in ["engine", "CRIU"] {
+            let check = checks.iter().find(|check| check.name == name).unwrap();
+            assert!(!check.ok && !check.remedy.is_empty() && check.found.contains("/nonexistent"), "{check:?}");
+        }
+        let ways = checks.iter().find(|check| check.name == "ways to move").unwrap();
+        assert!(ways.found.starts_with("restart "), "{ways:?}");
+    }
+
+    #[test]
+    fn whoever_frees_space_as_he_is_told_keeps_the_containers_that_are_stopped() {
+        let full = Cause::DiskFull { path: "/".into(), needed: 1, free: 0 };
+        for told in [PRUNE, full.remedy().unwrap()] {
+            assert!(told.contains("docker image prune") && !told.contains("docker system prune"), "{told}");
+        }
+    }
+
+    #[test]
+    fn what_is_right_needs_no_remedy() {
+        assert_eq!(Check::new("x", true, "y", "do").remedy, "");
+        assert_eq!(Check::new("x", false, "y", "do").remedy, "do");
+    }
+}
