@@ -133,7 +133,7 @@ pub enum BadCertificate {
         got: Height,
     },
     /// It is for another block.
-    #[error("it is for block {got:?}, the header's hash is {block:?}")]
+    #[error("it is for block {got}, the header's hash is {block}")]
     Block {
         /// The header's hash.
         block: Hash,

@@ -65,15 +65,19 @@ impl Protocol {
     /// Never: the name begins with a slash.
     #[must_use]
     pub fn name(self, mesh: &MeshId) -> StreamProtocol {
-        let word = match self {
+        let word = self.word();
+        StreamProtocol::try_from_owned(format!("/godwit/{mesh}/{word}/1")).expect("it begins with a slash")
+    }
+
+    const fn word(self) -> &'static str {
+        match self {
             Self::Ledger => "ledger",
             Self::Word => "word",
             Self::Report => "report",
             Self::Pull => "pull",
             Self::Pages => "pages",
             Self::Packet => "packet",
-        };
-        StreamProtocol::try_from_owned(format!("/godwit/{mesh}/{word}/1")).expect("it begins with a slash")
+        }
     }
 
     /// Streams that one peer may have open here. One is in use; a second overlaps with it after a reconnection. Pulls
@@ -96,7 +100,7 @@ pub enum OpenError {
     #[error("{0} is not connected")]
     NotConnected(SiteId),
     /// The peer does not speak the protocol in this mesh.
-    #[error("{site} does not offer {protocol:?}")]
+    #[error("{site} does not offer the {} protocol", protocol.word())]
     Unsupported {
         /// The peer.
         site: SiteId,
@@ -104,7 +108,7 @@ pub enum OpenError {
         protocol: Protocol,
     },
     /// The peer closed the stream instead of greeting: too many streams, or not allowed.
-    #[error("{site} does not accept a {protocol:?} stream")]
+    #[error("{site} does not accept a {} stream", protocol.word())]
     Refused {
         /// The peer.
         site: SiteId,
@@ -112,7 +116,7 @@ pub enum OpenError {
         protocol: Protocol,
     },
     /// The connection failed.
-    #[error("open a {protocol:?} stream to {site}")]
+    #[error("open a {} stream to {site}", protocol.word())]
     Io {
         /// The peer.
         site: SiteId,

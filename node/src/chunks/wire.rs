@@ -77,7 +77,7 @@ pub enum Answer {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadAnswer {
     /// No such kind of answer.
-    #[error("no answer has the tag {0:?}")]
+    #[error("{}", .0.map_or_else(|| "the answer is empty".to_owned(), |tag| format!("no answer has the tag {tag}")))]
     Tag(Option<u8>),
     /// Too short or too long for a chunk.
     #[error("a chunk of {0} bytes with its header")]

@@ -223,7 +223,7 @@ impl ApiClient {
         if status.is_success() {
             return Ok(response);
         }
-        let what = format!("{path:?} (status {status})");
+        let what = format!("/{} (status {status})", path.join("/"));
         let fault = response.json().await.map_err(|source| ApiError::Answer { what, source })?;
         Err(ApiError::Refused(fault))
     }

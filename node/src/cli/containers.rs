@@ -109,7 +109,11 @@ fn too_long(what: &str, long: TooLong) -> Failure {
 /// `godwit ps`.
 pub async fn ps(api: &ApiClient, local: bool, out: Out) -> Result<(), Failure> {
     let containers: Vec<ContainerView> = api.get(&["v1", "containers"], &[("local", local.to_string())]).await?;
-    out.show(&containers, |containers| containers_table(containers))
+    out.show(&containers, |containers| containers_table(containers))?;
+    if containers.iter().any(|container| !container.local && container.state == ContainerState::Running) {
+        out.remark("a container at another site shows as running while that site answers; `godwit ps` there shows if it has stopped");
+    }
+    Ok(())
 }
 
 pub(super) fn containers_table(containers: &[ContainerView]) -> String {

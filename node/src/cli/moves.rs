@@ -17,6 +17,7 @@ use crate::api::site::Notice;
 use crate::api::view::{
     ContainerState, ContainerView, Drain, Draining, Migrate, OfferState, OfferView, Offered, TimelineView,
 };
+use crate::run::say;
 
 /// `godwit offers`.
 pub async fn offers(api: &ApiClient, out: Out) -> Result<(), Failure> {
@@ -176,8 +177,8 @@ fn stage(event: &Event) -> String {
 fn why(reason: &EndReason) -> String {
     match reason {
         EndReason::NoBids => "no site bid for it".to_owned(),
-        EndReason::NoneLeft(last) => format!("all bidders gave up, the last one: {last:?}"),
-        EndReason::Aborted(why) => format!("the source ended the offer: {why:?}"),
+        EndReason::NoneLeft(last) => format!("all bidders gave up, the last one: {}", say(last)),
+        EndReason::Aborted(why) => format!("the source ended the offer: {}", say(why)),
     }
 }
 

@@ -187,7 +187,8 @@ fn milli(cpu: u64) -> String {
 
 fn state(site: &SiteView) -> String {
     let state = match &site.capacity {
-        Some(capacity) if !capacity.accepting => "draining",
+        // Gossip does not tell the two apart.
+        Some(capacity) if !capacity.accepting => "draining/no-engine",
         _ if site.local => "here",
         _ if !site.connected => "away",
         Some(capacity) if capacity.stale => "silent",

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use godwit_ledger::state::{Auction, Phase};
+use godwit_protocol::handoff::Action;
 use godwit_protocol::auction;
 use godwit_protocol::award::Award;
 use godwit_protocol::bid::{Bid, Reason};
@@ -174,7 +175,7 @@ impl History {
     pub fn local(&mut self, now: Time, me: SiteId, offer: OfferId, what: &What) -> Option<StepView> {
         let (name, detail) = match what {
             What::Step(step) => (step_name(*step), String::new()),
-            What::Failed(action, reason) => ("failed", format!("{action:?}: {}", say(reason))),
+            What::Failed(action, reason) => ("failed", format!("{}: {}", action_name(action), say(reason))),
             What::Undecided => ("undecided", "the ledger has not decided yet; is there a quorum?".to_owned()),
             What::Dependent(limit) => ("dependent", format!("it depends on its source for longer than {limit}")),
             What::Unclear(reason) => ("unclear", format!("the copy may have run: {}", say(reason))),
@@ -420,6 +421,21 @@ pub fn say(reason: &Reason) -> String {
         Reason::Downtime(predicted) => format!("it would stand still for {predicted}, longer than it may"),
         Reason::GpuState => "what it keeps in its GPUs cannot be restored there".to_owned(),
         Reason::Operator => "an operator said so".to_owned(),
+    }
+}
+
+fn action_name(action: &Action) -> &'static str {
+    match action {
+        Action::Serve { .. } => "Serve",
+        Action::Prepare { .. } => "Prepare",
+        Action::Freeze { .. } => "Freeze",
+        Action::Fetch { .. } => "Fetch",
+        Action::Restore => "Restore",
+        Action::Resume => "Resume",
+        Action::Fill { .. } => "Fill",
+        Action::Discard => "Discard",
+        Action::Thaw => "Thaw",
+        Action::Release => "Release",
     }
 }
 

@@ -321,7 +321,7 @@ impl Ledger {
             Effect::Refused { id, why } => return Ok(why.is_final(now()).then_some(Left::Refused { id, why })),
             Effect::Gossip(record) => return Ok(Some(Left::Gossip(Box::new(record)))),
             Effect::Misbehaved { site, what } => {
-                warn!(site = %site.short(), what = chain(&what), "misbehaviour");
+                warn!(site = %site.short(), what = chain(&what), "{}", offence_message(&what));
                 return Ok(Some(Left::Misbehaved(what.name())));
             }
             Effect::Accuse(evidence) => return Ok(Some(Left::Accuse(evidence))),
@@ -387,5 +387,25 @@ impl Host {
             Some(Left::Accuse(evidence)) => self.accuse(*evidence)?,
         }
         Ok(())
+    }
+}
+
+/// A clock that differs may be this site's own, and shows no bad intent.
+fn offence_message(offence: &replica::Offence) -> &'static str {
+    match offence {
+        replica::Offence::Clock { .. } => "the clocks of this site and of a validator differ; run a time service on both",
+        _ => "misbehaviour",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_validator_whose_clock_differs_is_not_accused() {
+        let clock = replica::Offence::Clock { got: godwit_protocol::Time(0), now: godwit_protocol::Time(520) };
+        assert!(offence_message(&clock).contains("time service"));
+        assert_eq!(offence_message(&replica::Offence::OtherBlock), "misbehaviour");
     }
 }

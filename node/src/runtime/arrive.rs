@@ -474,8 +474,15 @@ fn ask(link: &mut Option<(Link, Said)>, order: &Order, patience: Duration) -> Re
 }
 
 fn out_of_step(link: &Option<(Link, Said)>) -> Cause {
-    let stands = link.as_ref().map(|(_, said)| said);
-    Cause::Runtime { reason: format!("it stands elsewhere than expected: {stands:?}") }
+    let state = match link.as_ref().map(|(_, said)| said) {
+        None => "it is not connected",
+        Some(Said::Prepared { .. }) => "it has prepared the container",
+        Some(Said::Ready { .. }) => "it waits for the checkpoint",
+        Some(Said::Held { .. }) => "it has restored the container",
+        Some(Said::Running { .. }) => "the container runs",
+        Some(Said::Failed { why }) => why,
+    };
+    Cause::Runtime { reason: format!("it is in an unexpected state: {state}") }
 }
 
 #[cfg(test)]

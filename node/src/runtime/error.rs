@@ -28,7 +28,7 @@ pub enum Cause {
     Engine(#[source] bollard::errors::Error),
     #[error("the engine does not answer at {}", .0.display())]
     Unreachable(PathBuf, #[source] bollard::errors::Error),
-    #[error("no end after {0:?}; what it has done is unknown")]
+    #[error("no end after {:.1} s; what it has done is unknown", .0.as_secs_f64())]
     Deadline(Duration),
     #[error("the engine has no such container")]
     Absent,
@@ -137,6 +137,7 @@ impl Cause {
                 "check the reference and the site's access to the registry; if that asks for a login, `docker pull` it \
                  first, or load it from an archive (godwit load)"
             }
+            Self::Deadline(_) => "on a slow machine, raise the setting `deadline_scale`",
             Self::PortTaken(_) => "free the port or deploy with another",
             Self::AddressTaken(_) | Self::Occupied => "godwit ps shows what is here; remove what does not belong",
             Self::Frozen => "end its handoff first; thaw and release know what they do",

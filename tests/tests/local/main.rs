@@ -4,6 +4,7 @@ mod audit;
 mod campaign;
 mod loopback;
 mod membership;
+mod messages;
 mod rebuild;
 mod routers;
 mod syscalls;

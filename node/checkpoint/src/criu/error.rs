@@ -122,7 +122,7 @@ pub enum Error {
         source: ImageError,
     },
     /// What was killed is not gone yet: it hangs in the kernel. Asking again is right.
-    #[error("killed, but not gone by the deadline: processes {pids:?}")]
+    #[error("killed, but not gone by the deadline: processes {}", pids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))]
     Alive {
         /// They.
         pids: Vec<i32>,
