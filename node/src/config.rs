@@ -219,7 +219,8 @@ fn default_criu() -> PathBuf {
 }
 
 fn patience(layers: &Layers, scale: u32) -> Result<Patience, BadConfig> {
-    let deadline = |key, least: u64, most| layers.get(key, parse::whole(least, most)).map(|ms| Millis(ms * u64::from(scale)));
+    let deadline =
+        |key, least: u64, most| layers.get(key, parse::whole(least, most)).map(|ms| Millis(ms * u64::from(scale)));
     Ok(Patience {
         ready: deadline("ready_timeout_ms", 100, 3_600_000)?,
         prepare: deadline("prepare_timeout_ms", 1_000, 86_400_000)?,

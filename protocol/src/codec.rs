@@ -7,6 +7,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use bincode::enc::write::Writer;
+use bincode::error::DecodeError;
 use bincode::error::EncodeError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -77,13 +78,26 @@ pub fn decode<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, Malfor
         return Err(Malformed::Version(version));
     }
     let (value, consumed) =
-        bincode::serde::decode_from_slice(body, CONFIG).map_err(|e| Malformed::Invalid(e.to_string()))?;
+        bincode::serde::decode_from_slice(body, CONFIG).map_err(|error| Malformed::Invalid(in_words(error)))?;
     if consumed != body.len() {
         return Err(Malformed::Trailing(body.len() - consumed));
     }
     let mut rest = body;
     let same = bincode::serde::encode_into_writer(&value, Same(&mut rest), CONFIG).is_ok() && rest.is_empty();
     if same { Ok(value) } else { Err(Malformed::NotCanonical) }
+}
+
+/// bincode displays its errors in their debug form.
+fn in_words(error: DecodeError) -> String {
+    match error {
+        DecodeError::OtherString(text) => text,
+        DecodeError::Other(text) => text.into(),
+        DecodeError::UnexpectedEnd { .. } => "it ends early".into(),
+        DecodeError::LimitExceeded => "it claims more bytes than the limit".into(),
+        DecodeError::Utf8 { .. } => "a text is not UTF-8".into(),
+        DecodeError::UnexpectedVariant { .. } => "a field has an unknown variant".into(),
+        _ => "a field has a value outside its range".into(),
+    }
 }
 
 /// Appends what is encoded.

@@ -136,6 +136,9 @@ fn init_as(node: &Node, role: Option<&str>) -> Result<String> {
                 format!("docker=unix://{}", node.path("no-engine.sock")),
                 "--set".to_owned(),
                 "mdns=false".to_owned(),
+                // Nor is its /run, where a site may mount a tmpfs.
+                "--set".to_owned(),
+                "run_dir=/tmp/godwit-tests".to_owned(),
             ]);
         }
     }

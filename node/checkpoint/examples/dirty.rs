@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use godwit_checkpoint::dirty::{Error, Method, page_size, Phase, Tracker};
+use godwit_checkpoint::dirty::{Error, Method, Phase, Tracker, page_size};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::waitpid;
 use nix::unistd::{ForkResult, Pid, fork};
@@ -99,7 +99,7 @@ impl Memory {
         unsafe { nix::sys::mman::madvise(at, bytes, advice) }.expect("madvise");
         // SAFETY: the mapping is `bytes` long, writable, and nobody else uses it in this process.
         let memory = unsafe { std::slice::from_raw_parts_mut(at.as_ptr().cast::<u8>(), bytes) };
-        let page = crate::pages::page_bytes();
+        let page = usize::try_from(page_size()).expect("small");
         memory.iter_mut().step_by(page).for_each(|byte| *byte = 1);
         for at in (0..bytes).step_by(page).map(|at| at.wrapping_mul(97) % bytes).cycle() {
             std::hint::black_box(&mut memory[at..=at])[0] ^= 1;

@@ -4,7 +4,7 @@
 //! past it.
 
 use crate::pages::frame::{HEAD, Packer};
-use crate::pages::{page_size, page_bytes, Store};
+use crate::pages::{Store, page_bytes, page_size};
 use crate::{criu, pages, precopy};
 
 /// One format.

@@ -21,11 +21,13 @@ use common::container::{criu, soon, tmpfs, until};
 use common::in_lab;
 use godwit_checkpoint::criu::{Dump, Held, Restore};
 use godwit_checkpoint::pages::image::lazy_runs;
-use godwit_checkpoint::pages::{Connection, MemoryStore, Options, page_size, Progress, Server, Service, guard, guard_at};
+use godwit_checkpoint::pages::{Connection, MemoryStore, Options, Progress, Server, Service, guard, guard_at};
 use libtest_mimic::{Arguments, Failed, Trial};
 use nix::sys::uio::{RemoteIoVec, process_vm_readv};
 use nix::unistd::Pid;
 
+/// The processes that this test restores are laid out in pages of this size.
+const PAGE: u64 = 4096;
 const TESTS: &[(&str, fn())] = &[
     ("a_restored_container_gets_its_memory_from_the_source", || moves(|_| None)),
     ("a_restored_container_gets_its_memory_from_store_and_source", || moves(three_of_four_pages)),
@@ -92,9 +94,9 @@ fn three_of_four_pages(source: &Source) -> Option<MemoryStore> {
     let lives = |image: &i32| Path::new(IMAGES).join(format!("pagemap-{image}.img")).exists();
     for (image, pid) in source.pids.iter().filter(|(image, _)| lives(image)) {
         for run in lazy_runs(Path::new(IMAGES), *image).unwrap() {
-            let addresses = (0..run.pages).map(|index| run.address + index * page_size());
-            for address in addresses.filter(|address| !(address / page_size()).is_multiple_of(4)) {
-                let mut page = [0; page_size() as usize];
+            let addresses = (0..run.pages).map(|index| run.address + index * PAGE);
+            for address in addresses.filter(|address| !(address / PAGE).is_multiple_of(4)) {
+                let mut page = [0; PAGE as usize];
                 let remote = RemoteIoVec { base: address as usize, len: page.len() };
                 process_vm_readv(*pid, &mut [IoSliceMut::new(&mut page)], &[remote]).unwrap();
                 store.insert(*image, address, &page);

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use godwit_checkpoint::pages::image::LazyRun;
 use godwit_checkpoint::pages::shared::{self, SharedMemory, Window};
 use godwit_checkpoint::pages::{
-    Connect, Connection, Event, MemoryStore, Options, page_size, Progress, Server, Service, ServiceError, Store, WireError,
+    Connect, Connection, Event, MemoryStore, Options, Progress, Server, Service, ServiceError, Store, WireError,
     dismiss, guard, guard_at,
 };
 use libtest_mimic::{Arguments, Failed, Trial};
@@ -36,6 +36,8 @@ mod restored;
 use images::{image, varint};
 use restored::{BASE, COMMON, COMMON_PAGES, COMMON_WRITTEN, PAGES, page};
 
+/// The processes that this test restores are laid out in pages of this size.
+const PAGE: u64 = 4096;
 /// The restored task's pid in the images.
 const PID: i32 = 7;
 /// For whatever must happen: far longer than it takes.
@@ -125,7 +127,7 @@ fn shared_memory_came_ahead(scenario: &str) -> Result<(), Failed> {
     world.shares()?;
     let mut store = MemoryStore::default();
     for index in 0..COMMON_WRITTEN {
-        store.insert(PID, COMMON + index as u64 * page_size(), &sent(index));
+        store.insert(PID, COMMON + index as u64 * PAGE, &sent(index));
     }
     let options = Options { store: Box::new(Ahead(store)), ..world.options(MemoryStore::default(), Weather::Slow) };
     let service = Service::start(options)?;
@@ -137,7 +139,7 @@ fn shared_memory_came_ahead(scenario: &str) -> Result<(), Failed> {
 }
 
 /// What the target was sent of a shared page: every eighth was written since.
-fn sent(index: usize) -> [u8; page_size() as usize] {
+fn sent(index: usize) -> [u8; PAGE as usize] {
     page(if index.is_multiple_of(8) { index + 1 } else { index })
 }
 
@@ -154,7 +156,7 @@ impl Store for Ahead {
     }
 
     fn had(&self, pid: i32, address: u64, pages: u64) -> bool {
-        self.0.read(pid, address, &mut vec![0; (pages * page_size()) as usize]).is_ok()
+        self.0.read(pid, address, &mut vec![0; (pages * PAGE) as usize]).is_ok()
     }
 }
 
@@ -179,7 +181,7 @@ fn a_source_that_sends_what_nobody_asked_for_is_refused() -> Result<(), Failed> 
 /// 64 shared pages, 512 times: 128 MiB.
 fn flood(mut target: UnixStream) -> io::Result<()> {
     let entry = [&[1_u8][..], &PID.to_le_bytes(), &COMMON.to_le_bytes(), &64_u32.to_le_bytes()].concat();
-    let body = [entry, vec![1; 64 * page_size() as usize]].concat();
+    let body = [entry, vec![1; 64 * PAGE as usize]].concat();
     let length = (body.len() as u32).to_le_bytes();
     let batch = [&[0_u8][..], &length, &length, blake3::hash(&body).as_bytes(), &body].concat();
     target.write_all(b"gwpages\0\x02")?;
@@ -208,7 +210,7 @@ fn pages_of_the_store_do_not_travel() -> Result<(), Failed> {
     let mut store = MemoryStore::default();
     let absent = |index: usize| index.is_multiple_of(64);
     for index in (0..PAGES).filter(|index| !absent(*index)) {
-        store.insert(PID, BASE + index as u64 * page_size(), &page(index));
+        store.insert(PID, BASE + index as u64 * PAGE, &page(index));
     }
     let service = world.service(store, Weather::Fair)?;
     world.restore("reads_by_four_threads")?;
@@ -592,7 +594,7 @@ fn connect(source: PathBuf, weather: Weather) -> Connect {
         let pid = fs::read_to_string(&source)?.parse().map_err(io::Error::other)?;
         let (ours, theirs) = UnixStream::pair()?;
         std::thread::spawn(move || {
-            let hash = |index: usize| ((PID, COMMON + index as u64 * page_size()), blake3::hash(&sent(index)));
+            let hash = |index: usize| ((PID, COMMON + index as u64 * PAGE), blake3::hash(&sent(index)));
             let server =
                 Server::new([(PID, Pid::from_raw(pid))]).after(Arc::new((0..COMMON_WRITTEN).map(hash).collect()));
             Connection::unix(theirs).map(|connection| server.serve(connection))
@@ -659,12 +661,12 @@ fn service_role(dir: &Path) -> ExitCode {
 
 /// The images as CRIU 4.2 writes them, of the fields that matter.
 fn write_images(dir: &Path) -> io::Result<()> {
-    let (half, pages) = (BASE + PAGES as u64 / 2 * page_size(), PAGES as u64);
+    let (half, pages) = (BASE + PAGES as u64 / 2 * PAGE, PAGES as u64);
     let field = |tag: u8, value: u64| [vec![tag << 3], varint(value)].concat();
     let nested = |tag: u8, message: Vec<u8>| [vec![tag << 3 | 2], varint(message.len() as u64), message].concat();
     let vma = |from, to| nested(14, [field(1, from), field(2, to)].concat());
     let entry = [field(1, BASE), field(2, pages), field(4, 2), field(5, pages)].concat();
-    let mappings = [vma(BASE, half), vma(half, BASE + pages * page_size())].concat();
+    let mappings = [vma(BASE, half), vma(half, BASE + pages * PAGE)].concat();
     fs::write(dir.join(format!("pagemap-{PID}.img")), image(0x5608_4025, &[field(1, 1), entry]))?;
     fs::write(dir.join(format!("mm-{PID}.img")), image(0x5749_2820, &[mappings]))
 }

@@ -66,7 +66,7 @@ pub enum SessionError {
     Lost(#[from] io::Error),
     /// The other side is none that moves layers, or of another version.
     #[error(
-        "the other side greets with {0:02x?}, not as version 1 of what moves layers: both sites need the same version"
+        "the other side greets with `{}`, not as version 1 of what moves layers: both sites need the same version", .0.escape_ascii()
     )]
     Greeting([u8; 9]),
     /// The other side breaks the protocol.

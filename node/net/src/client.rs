@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use godwit_deadline::scaled;
 use ed25519_dalek::SigningKey;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use godwit_deadline::scaled;
 use godwit_protocol::report::Report;
 use godwit_protocol::{MeshId, Signed, SiteId};
 use libp2p::swarm::dial_opts::DialOpts;

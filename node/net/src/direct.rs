@@ -10,8 +10,8 @@ use std::ops::Deref;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use godwit_deadline::scaled;
 use futures::SinkExt;
+use godwit_deadline::scaled;
 use godwit_protocol::word::Word;
 use godwit_protocol::{Malformed, MeshId, SiteId, codec, decode, encode};
 use libp2p::PeerId;

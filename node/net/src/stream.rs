@@ -15,8 +15,8 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use godwit_deadline::scaled;
 use futures::StreamExt;
+use godwit_deadline::scaled;
 use godwit_protocol::{MeshId, SiteId};
 use libp2p::bytes::BytesMut;
 use libp2p::{PeerId, Stream, StreamProtocol};

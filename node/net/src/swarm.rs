@@ -5,8 +5,8 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use godwit_deadline::scaled;
 use futures::StreamExt;
+use godwit_deadline::scaled;
 use godwit_protocol::SiteId;
 use libp2p::connection_limits::{self, ConnectionLimits};
 use libp2p::core::ConnectedPoint;

@@ -20,8 +20,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use godwit_deadline::scaled;
 use godwit_checkpoint::criu::Tree;
+use godwit_deadline::scaled;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sched::{CloneFlags, setns};
@@ -151,7 +151,8 @@ pub fn second(ward: u32) {
 pub fn start(asked: &Made) -> Option<Result<(), Error>> {
     let handoff = fs::read_link(asked.root.join(&asked.id).join(LINK)).ok()?;
     godwit_deadline::set_scale(Settings::read(&handoff).deadline_scale);
-    let started = Link::call(&handoff.join(SOCKET), Some(scaled(CALLING))).and_then(|mut anchor| anchor.hear::<Said>(None));
+    let started =
+        Link::call(&handoff.join(SOCKET), Some(scaled(CALLING))).and_then(|mut anchor| anchor.hear::<Said>(None));
     Some(match started {
         Ok(Said::Running { .. }) => Ok(()),
         Ok(Said::Failed { why }) => Err(Error::Refused(why)),

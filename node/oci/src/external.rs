@@ -151,7 +151,12 @@ impl Seen {
         let masked = masked::paths(spec);
         let whole = |mount: &&MountInfo| mount.fs_type == "tmpfs" && mount.root == "/";
         let hides = |mount: &MountInfo| masked.iter().any(|path| mount.mount_point == Path::new(path));
-        self.mounts.iter().filter(whole).filter(|mount| !hides(mount)).map(|mount| Tmpfs::of(mount, mount_label(spec))).collect()
+        self.mounts
+            .iter()
+            .filter(whole)
+            .filter(|mount| !hides(mount))
+            .map(|mount| Tmpfs::of(mount, mount_label(spec)))
+            .collect()
     }
 
     /// At the source: what CRIU leaves out.

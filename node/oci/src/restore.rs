@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use godwit_deadline::scaled;
 use godwit_checkpoint::criu::{Awaiting, Criu, HeldRestore, Inherit, Restore, Worker};
+use godwit_deadline::scaled;
 use oci_spec::runtime::Spec;
 
 use crate::arguments::Asked;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use godwit_deadline::scaled;
 use axum::extract::rejection::{JsonRejection, PathRejection, QueryRejection};
 use axum::extract::{FromRequest, FromRequestParts, Json, Path, Query, Request};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
+use godwit_deadline::scaled;
 use serde::de::DeserializeOwned;
 
 use super::fault::{Fault, Kind};
@@ -33,7 +33,9 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
         match tokio::time::timeout(scaled(BODY_WAIT), Json::from_request(request, state)).await {
             Ok(Ok(Json(body))) => Ok(Self(body)),
             Ok(Err(refused)) => Err(refused_body(&refused)),
-            Err(_) => Err(Fault::new(Kind::Timeout, format!("the body took longer than {} s", scaled(BODY_WAIT).as_secs()))),
+            Err(_) => {
+                Err(Fault::new(Kind::Timeout, format!("the body took longer than {} s", scaled(BODY_WAIT).as_secs())))
+            }
         }
     }
 }

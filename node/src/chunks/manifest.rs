@@ -28,7 +28,7 @@ pub enum ManifestError {
     #[error("{0} is neither a regular file nor a folder")]
     NotRegular(PathBuf),
     /// A name that is not UTF-8, has control characters or is too long.
-    #[error("`{}` is not a name that can travel", .0.escape_debug())]
+    #[error("`{}` is not a name that can travel", .0.to_string_lossy().escape_debug())]
     Name(PathBuf),
     /// It changed while it was read.
     #[error("{0} changed while it was read")]

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use godwit_deadline::scaled;
 use futures::{StreamExt, stream};
+use godwit_deadline::scaled;
 use godwit_net::{Endpoint, OpenError, Refusal};
 use godwit_protocol::bounded::List;
 use godwit_protocol::manifest::{BadManifest, File, Manifest};

@@ -5,8 +5,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use godwit_deadline::scaled;
 use futures::{SinkExt, StreamExt};
+use godwit_deadline::scaled;
 use godwit_net::metrics::Channel;
 use godwit_net::{PeerStream, Protocol, Refusal, framing};
 use godwit_protocol::{SiteId, encode};

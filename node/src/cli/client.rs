@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
-use godwit_deadline::scaled;
 use futures::{Stream, StreamExt, TryStreamExt};
+use godwit_deadline::scaled;
 use reqwest::{Method, Response, Url};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -41,7 +41,8 @@ pub async fn teardown(config: Option<&Path>, settings: &SettingArgs, out: Out) -
     let stopped = if config.genesis.exists() { clear_site(&config).await } else { Ok(0) };
     // After the containers, which Docker stops through the runtime; and even if that failed, or it would name a missing program.
     if matches!(config.engine, Choice::Docker(_)) {
-        register::unregister(Path::new(register::DAEMON_FILE)).map_err(failed("remove godwit's runtime from Docker"))?;
+        register::unregister(Path::new(register::DAEMON_FILE))
+            .map_err(failed("remove godwit's runtime from Docker"))?;
     }
     let stopped = stopped?;
     out.show(&json!({ "stopped_containers": stopped }), |_| {
@@ -59,5 +60,9 @@ async fn clear_site(config: &Config) -> Result<usize, Failure> {
 }
 
 fn failed<E: std::error::Error + Send + Sync + 'static>(what: &'static str) -> impl FnOnce(E) -> Failure {
-    move |error| Failure::Part { what, source: error.into(), remedy: Some("run it as root, with the engine running".to_owned()) }
+    move |error| Failure::Part {
+        what,
+        source: error.into(),
+        remedy: Some("run it as root, with the engine running".to_owned()),
+    }
 }

@@ -115,6 +115,9 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("ready_fresh_ms", "0"),
         ("slowest_link_mbit", "0"),
         ("again_ms", "0"),
+        ("deadline_scale", "0"),
+        ("deadline_scale", "101"),
+        ("criu", "'bin/criu'"),
         ("ready_timeout_ms", "0"),
         ("yield_timeout_ms", "0"),
         ("receipt_timeout_ms", "0"),
@@ -188,12 +191,10 @@ fn one_setting_scales_the_deadlines_of_a_handoff_within_what_the_ledger_accepts(
     };
     assert_eq!(deadlines(&slow), deadlines(&usual).map(|ms| ms * 10));
     assert_eq!(load("deadline_scale = 100", &[], &[]).unwrap().offer_window, MAX_WINDOW);
-    assert!(load("deadline_scale = 0", &[], &[]).unwrap_err().to_string().contains("deadline_scale"));
 }
 
 #[test]
 fn criu_is_named_by_an_absolute_path() {
     assert_eq!(load("", &[], &[]).unwrap().criu, Path::new("criu"));
     assert_eq!(load("criu = '/opt/criu'", &[], &[]).unwrap().criu, Path::new("/opt/criu"));
-    assert!(load("criu = 'bin/criu'", &[], &[]).unwrap_err().to_string().contains("criu"));
 }

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use godwit_deadline::scaled;
 use godwit_checkpoint::criu::{Criu, MIN_VERSION};
 use godwit_checkpoint::pages::page_size;
+use godwit_deadline::scaled;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::capacity::Platform;
 use godwit_protocol::policy::cpu_features::page_flag;
@@ -26,7 +26,10 @@ pub async fn platform(criu: &Path) -> Platform {
         architecture: Text::clipped(&said(uname.as_ref().map(|uname| uname.machine()))),
         cpu_features: List::first(flags.collect::<BTreeSet<_>>()),
         kernel: running_kernel(),
-        criu: usable_criu(criu).await.inspect_err(|why| tracing::info!(%why, "stateful containers cannot move to or from this site")).unwrap_or(0),
+        criu: usable_criu(criu)
+            .await
+            .inspect_err(|why| tracing::info!(%why, "stateful containers cannot move to or from this site"))
+            .unwrap_or(0),
     }
 }
 
@@ -160,9 +163,13 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let criu = folder.path().join("criu");
         let (kernel, userfaultfd) = ("check", "check --feature uffd-noncoop");
-        for (version, fails, announced) in
-            [("4.2.1", "", 40_201), ("3.17.1", "", 0), ("4.1.1", "", 0), ("4.2.1", kernel, 0), ("4.2.1", userfaultfd, 0)]
-        {
+        for (version, fails, announced) in [
+            ("4.2.1", "", 40_201),
+            ("3.17.1", "", 0),
+            ("4.1.1", "", 0),
+            ("4.2.1", kernel, 0),
+            ("4.2.1", userfaultfd, 0),
+        ] {
             fs::write(&criu, format!("#!/bin/sh\necho Version: {version}\n[ \"$*\" != '{fails}' ]\n")).unwrap();
             fs::set_permissions(&criu, Permissions::from_mode(0o755)).unwrap();
             assert_eq!(platform(&criu).await.criu, announced, "{version} failing `{fails}`");

@@ -5,8 +5,8 @@ use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
 
-use godwit_deadline::scaled;
 use futures::StreamExt;
+use godwit_deadline::scaled;
 use godwit_ledger::block::{Committed, Height};
 use godwit_ledger::record::record_id;
 use godwit_ledger::state::{Auction, Container, Phase};

@@ -5,13 +5,13 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use godwit_ledger::state::{Auction, Phase};
-use godwit_protocol::handoff::Action;
 use godwit_protocol::auction;
 use godwit_protocol::award::Award;
 use godwit_protocol::bid::{Bid, Reason};
 use godwit_protocol::done::Done;
 use godwit_protocol::effect::{Step, What};
 use godwit_protocol::event::EndReason;
+use godwit_protocol::handoff::Action;
 use godwit_protocol::membership::Change;
 use godwit_protocol::offer::{Offer, Why};
 use godwit_protocol::{ContainerId, Event, Message, Millis, OfferId, SiteId, Time};

@@ -393,7 +393,9 @@ impl Host {
 /// A clock that differs may be this site's own, and shows no bad intent.
 fn offence_message(offence: &replica::Offence) -> &'static str {
     match offence {
-        replica::Offence::Clock { .. } => "the clocks of this site and of a validator differ; run a time service on both",
+        replica::Offence::Clock { .. } => {
+            "the clocks of this site and of a validator differ; run a time service on both"
+        }
         _ => "misbehaviour",
     }
 }
@@ -404,7 +406,7 @@ mod tests {
 
     #[test]
     fn a_validator_whose_clock_differs_is_not_accused() {
-        let clock = replica::Offence::Clock { got: godwit_protocol::Time(0), now: godwit_protocol::Time(520) };
+        let clock = replica::Offence::Clock { got: Time(0), now: Time(520) };
         assert!(offence_message(&clock).contains("time service"));
         assert_eq!(offence_message(&replica::Offence::OtherBlock), "misbehaviour");
     }

@@ -71,11 +71,11 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
     if let Err(error) = revive::notice(&config.data_dir, &config.run_dir) {
         warn!(%error, "containers that ended with the machine stay stopped");
     }
-    for (folder, own) in [(&config.data_dir, &[ENGINE, IMAGES, HANDOFFS][..]), (&config.run_dir, &[HANDOFFS][..])] {
-        make_private(folder, own).with_context(|| format!("make {} for its owner only", folder.display()))?;
-    }
     if let Err(error) = checkpoint_space::mount_if_needed(&config.run_dir) {
         warn!(%error, "cannot mount a tmpfs for checkpoints; they share {} with the host", config.run_dir.display());
+    }
+    for (folder, own) in [(&config.data_dir, &[ENGINE, IMAGES, HANDOFFS][..]), (&config.run_dir, &[HANDOFFS][..])] {
+        make_private(folder, own).with_context(|| format!("make {} for its owner only", folder.display()))?;
     }
     let (mut ledger, key) = Ledger::open(&config, &founding)?;
     let me = SiteId::from(key.verifying_key());

@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use godwit_deadline::scaled;
 use futures::future::BoxFuture;
+use godwit_deadline::scaled;
 use godwit_ledger::state::Container;
 use godwit_net::Endpoint;
 use godwit_protocol::bid::Reason;

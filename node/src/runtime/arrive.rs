@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use godwit_deadline::scaled;
 use godwit_checkpoint::pages::{self, Connection, MemoryStore, Progress, Service, Store, guard};
+use godwit_deadline::scaled;
 use godwit_oci::SOCKET;
 use godwit_oci::link::{Link, Listener, Order, Said};
 

@@ -30,7 +30,8 @@ pub(super) fn translated() -> io::Result<Vec<Connection>> {
     let mut found = Vec::new();
     netlink::dump(&kernel, NetfilterMessage::new(header, ConntrackMessage::Get(Vec::new())), |answer| {
         if let NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)) = answer.inner {
-            found.extend(connection(&attributes).filter(|connection| connection.dialled.ip() != connection.server.ip()));
+            found
+                .extend(connection(&attributes).filter(|connection| connection.dialled.ip() != connection.server.ip()));
         }
     })?;
     Ok(found)

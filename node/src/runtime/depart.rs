@@ -16,11 +16,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use godwit_deadline::scaled;
 use godwit_checkpoint::criu::holder::{Holder, Status};
 use godwit_checkpoint::criu::{Criu, Dump, Error, Tree};
 use godwit_checkpoint::pages::{Connection, Server, along};
 use godwit_checkpoint::precopy;
+use godwit_deadline::scaled;
 use godwit_oci::external::Seen;
 use godwit_oci::{IPC, NAMESPACES};
 use godwit_protocol::Bytes;

@@ -43,13 +43,20 @@ struct Rule {
 
 impl Rule {
     fn new(program: &'static str, table: &'static str, chain: &str, matches: &[&[&str]]) -> Self {
-        Self { program, table, chain: chain.to_owned(), matches: matches.concat().into_iter().map(str::to_owned).collect() }
+        Self {
+            program,
+            table,
+            chain: chain.to_owned(),
+            matches: matches.concat().into_iter().map(str::to_owned).collect(),
+        }
     }
 
     /// Runs `command` on it: `-C`, `-I`, `-A` or `-D`.
     async fn apply(&self, command: &str) -> Result<(), Cause> {
-        let arguments: Vec<&str> =
-            ["-t", self.table, command, &self.chain].into_iter().chain(self.matches.iter().map(String::as_str)).collect();
+        let arguments: Vec<&str> = ["-t", self.table, command, &self.chain]
+            .into_iter()
+            .chain(self.matches.iter().map(String::as_str))
+            .collect();
         let output = run(self.program, &arguments).await?;
         if output.status.success() {
             return Ok(());
@@ -132,14 +139,16 @@ fn families(range: Range) -> [(&'static str, String); 2] {
 
 fn forwarding(range: Range, chain: &str, passing: &'static Passing) -> impl Iterator<Item = Rule> {
     passing.iter().flat_map(move |&(end, which)| {
-        families(range).map(|(program, range)| Rule::new(program, "filter", chain, &[&[end, &range], which, &["-j", "ACCEPT"]]))
+        families(range)
+            .map(|(program, range)| Rule::new(program, "filter", chain, &[&[end, &range], which, &["-j", "ACCEPT"]]))
     })
 }
 
 fn masquerading(range: Range) -> [Rule; 3] {
     let range = range.to_string();
     let outside = ["-s", &range, "!", "-d", &range, "!", "-o", BRIDGE];
-    BEGINNINGS.map(|beginning| Rule::new("iptables", "nat", "POSTROUTING", &[&outside, beginning, &["-j", "MASQUERADE"]]))
+    BEGINNINGS
+        .map(|beginning| Rule::new("iptables", "nat", "POSTROUTING", &[&outside, beginning, &["-j", "MASQUERADE"]]))
 }
 
 fn direct_routing(range: Range) -> [Rule; 2] {

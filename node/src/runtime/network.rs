@@ -28,8 +28,8 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use godwit_deadline::scaled;
 use futures::TryStreamExt;
+use godwit_deadline::scaled;
 use godwit_protocol::{Address, MeshId};
 use nix::ifaddrs::InterfaceAddress;
 use nix::net::if_::InterfaceFlags;
@@ -635,7 +635,9 @@ pub(super) async fn nft_says(arguments: &[&str], input: &str) -> Result<String, 
         }
         nft.wait_with_output().await
     };
-    let ran = tokio::time::timeout(scaled(FIREWALL_DEADLINE), run).await.map_err(|_| Cause::Deadline(scaled(FIREWALL_DEADLINE)))?;
+    let ran = tokio::time::timeout(scaled(FIREWALL_DEADLINE), run)
+        .await
+        .map_err(|_| Cause::Deadline(scaled(FIREWALL_DEADLINE)))?;
     let output = ran.map_err(|error| Cause::Network(format!("run nft: {error}; install nftables")))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());

@@ -24,7 +24,8 @@ const LIVE_RESTORE: &str = "live-restore";
 pub const PROGRAM: &str = "godwit-runtime";
 
 /// What to do if it is missing.
-pub(crate) const INSTALL: &str = "install Godwit again: its package and `cargo install` both put godwit-runtime beside godwit";
+pub(crate) const INSTALL: &str =
+    "install Godwit again: its package and `cargo install` both put godwit-runtime beside godwit";
 
 /// Our OCI runtime: beside this program, as both are installed, or in the search path.
 #[must_use]
@@ -88,8 +89,9 @@ fn marker(daemon: &Path) -> PathBuf {
 
 fn read(daemon: &Path) -> Result<Value, Cause> {
     match fs::read(daemon) {
-        Ok(text) => serde_json::from_slice(&text)
-            .map_err(|error| Cause::Unsupported(format!("{} is not valid: {error}; correct it first", daemon.display()))),
+        Ok(text) => serde_json::from_slice(&text).map_err(|error| {
+            Cause::Unsupported(format!("{} is not valid: {error}; correct it first", daemon.display()))
+        }),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(json!({})),
         Err(error) => Err(Cause::io("read", daemon)(error)),
     }

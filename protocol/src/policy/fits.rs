@@ -20,7 +20,8 @@ pub fn fits(offer: &Offer, site: &Capacity, limits: &Limits) -> Result<(), Reaso
     if needs.criu > 0 && !cpu_features::have_same_pages(&needs.cpu_features, &has.cpu_features) {
         return Err(Reason::Failed(Text::clipped("its kernel uses another page size")));
     }
-    let mut needed = needs.cpu_features.iter().filter(|flag| cpu_features::is_needed(needs.architecture.as_str(), flag.as_str()));
+    let mut needed =
+        needs.cpu_features.iter().filter(|flag| cpu_features::is_needed(needs.architecture.as_str(), flag.as_str()));
     if let Some(missing) = needed.find(|flag| has.cpu_features.binary_search(flag).is_err()) {
         return Err(Reason::CpuFeature(missing.clone()));
     }

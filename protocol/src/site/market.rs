@@ -244,7 +244,8 @@ impl Site {
         let profile = known.register.profile;
         let stateful = profile.kind == Kind::Stateful;
         let platform = &self.config.platform;
-        let is_needed = |flag: &&Text<24>| stateful && cpu_features::is_needed(platform.architecture.as_str(), flag.as_str());
+        let is_needed =
+            |flag: &&Text<24>| stateful && cpu_features::is_needed(platform.architecture.as_str(), flag.as_str());
         let needs = Needs {
             architecture: platform.architecture.clone(),
             cpu_features: List::first(platform.cpu_features.iter().filter(is_needed).cloned()),

@@ -203,6 +203,7 @@ fn the_systemd_unit_has_no_key_that_may_keep_containers_from_leaving() -> Result
         "Restart",
         "RestartSec",
         "KillMode",
+        "TimeoutStartSec",
         "TimeoutStopSec",
         "LimitNOFILE",
         "StateDirectory",

@@ -16,8 +16,8 @@ use super::Error;
 use super::tree::Tree;
 use crate::common::{Home, Mapped, content};
 use crate::dirty::memory::Common;
-use crate::pages::page_size;
 use crate::pages::image::LazyRun;
+use crate::pages::page_size;
 use crate::pages::shared::{self, SharedMemory, Window};
 
 /// What was left out of a dump.
@@ -58,7 +58,10 @@ impl Commons {
             }
         };
         let home = mapped.home(about.ino(), about.len())?;
-        let run = |part: Range<u64>| LazyRun { address: home.base + part.start, pages: (part.end - part.start) / page_size() };
+        let run = |part: Range<u64>| LazyRun {
+            address: home.base + part.start,
+            pages: (part.end - part.start) / page_size(),
+        };
         let runs = content(&memory, about.len()).ok()?.into_iter().map(run).collect();
         self.left_out.push(LeftOut { inode: about.ino(), home, runs });
         Some(())

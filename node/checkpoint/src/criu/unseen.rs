@@ -305,7 +305,7 @@ mod tests {
 
     use super::*;
     use crate::dirty::memory::GUARD_INSTALL;
-    use crate::pages::{page_size, page_bytes};
+    use crate::pages::{page_bytes, page_size};
 
     fn region(start: u64, end: u64) -> Region {
         Region { start, end, categories: 1 }

@@ -125,9 +125,16 @@ impl Worker {
         };
         let mut child = command.spawn().map_err(|source| Error::Start { program: program.into(), source })?;
         match pidfd(child.id()) {
-            Ok(process) => {
-                Ok(Self { child, socket: Some(ours), process, inherit, log: PathBuf::new(), over: None, spared: false, mount_context: None })
-            }
+            Ok(process) => Ok(Self {
+                child,
+                socket: Some(ours),
+                process,
+                inherit,
+                log: PathBuf::new(),
+                over: None,
+                spared: false,
+                mount_context: None,
+            }),
             Err(source) => {
                 let _ = child.kill();
                 let _ = child.wait();

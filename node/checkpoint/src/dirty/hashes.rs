@@ -9,7 +9,7 @@ use super::books::Books;
 use super::mappings;
 use super::reader::read_pages;
 use super::target::Target;
-use super::{Error, page_size, Round, pagemap, ranges};
+use super::{Error, Round, page_size, pagemap, ranges};
 
 /// Read and hashed at a time.
 const CHUNK: u64 = 1 << 20;

@@ -10,7 +10,7 @@ use nix::fcntl::OFlag;
 
 use super::arch::SYSCALL;
 use super::target::Target;
-use super::{Error, page_size, Refusal};
+use super::{Error, Refusal, page_size};
 
 /// Regions taken from the kernel by one call: 96 KiB of them.
 const REGIONS: usize = 4096;

@@ -29,7 +29,9 @@ const FORCED_PER_CALL: u64 = 1 << 20;
 /// # Panics
 /// If the ranges are not ascending whole pages, or hold more than `buffer` does.
 pub fn read_pages(pid: i32, wanted: &[Range<u64>], buffer: &mut [u8]) -> Result<Vec<Range<u64>>, Error> {
-    assert!(wanted.iter().all(|range| range.start.is_multiple_of(page_size()) && range.end.is_multiple_of(page_size())));
+    assert!(
+        wanted.iter().all(|range| range.start.is_multiple_of(page_size()) && range.end.is_multiple_of(page_size()))
+    );
     assert!(ranges::bytes(wanted) <= buffer.len() as u64, "the buffer has room for what is asked for");
     let mut pages = Reading { pid, queue: Vec::new(), read: Vec::new(), mem: None };
     pages.queue.extend(wanted.iter().rev().filter(|range| !range.is_empty()).cloned());

@@ -13,7 +13,7 @@ use nix::fcntl::OFlag;
 use super::books::Books;
 use super::kernel::Pages;
 use super::target::Target;
-use super::{Error, page_size, Phase, Refusal, Round, inject, mappings, pagemap, ranges};
+use super::{Error, Phase, Refusal, Round, inject, mappings, page_size, pagemap, ranges};
 
 /// One process whose soft-dirty bits are read and cleared. Nobody else may clear them meanwhile.
 #[derive(Debug)]

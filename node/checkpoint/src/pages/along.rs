@@ -17,7 +17,7 @@ use std::path::Path;
 
 use super::image::{ImageError, lazy_runs, run_end};
 use super::store::{MemoryStore, Store};
-use super::{page_size, page_bytes};
+use super::{page_bytes, page_size};
 use crate::dirty::{self, ranges};
 use crate::precopy::Valid;
 
@@ -91,8 +91,8 @@ pub fn unpack(bytes: &[u8], rest: Box<dyn Store>) -> Result<Box<dyn Store>, Alon
     let unpacked = zstd::bulk::decompress(bytes, 1 + record * PAGES_MAX).map_err(|_| AlongError::Malformed)?;
     let Some((&VERSION, records)) = unpacked.split_first() else { return Err(AlongError::Malformed) };
     if !records.len().is_multiple_of(record) {
- return Err(AlongError::Malformed);
-}
+        return Err(AlongError::Malformed);
+    }
     let mut along = MemoryStore::default();
     for record in records.chunks_exact(record) {
         let (pid, address, page) = split(record).ok_or(AlongError::Malformed)?;

@@ -7,7 +7,7 @@ use super::service::{Origin, Progress, ServiceError};
 use super::space::Space;
 use super::uffd::{Filled, Uffd};
 use super::work::Work;
-use super::{page_size, bytes};
+use super::{bytes, page_size};
 
 /// Pages from the store that are filled before events are looked at again: 50 us.
 const STORED_AT_ONCE: u64 = 64;
@@ -281,7 +281,8 @@ impl Served {
     /// Pages are there now: whoever waited for them runs.
     fn arrived(&mut self, image: u64, current: u64, pages: u64, progress: &mut Progress) {
         self.space.present(image, pages);
-        let mut waited: Vec<u64> = self.waiting.range(current..current + pages * page_size()).map(|(at, _)| *at).collect();
+        let mut waited: Vec<u64> =
+            self.waiting.range(current..current + pages * page_size()).map(|(at, _)| *at).collect();
         for address in waited.drain(..) {
             if let Some(since) = self.waiting.remove(&address) {
                 progress.waited(since.elapsed());

@@ -12,7 +12,7 @@ use nix::unistd::Pid;
 
 use super::connection::Connection;
 use super::wire::{Batcher, Request, WireError, greet, greeted};
-use super::{page_size, bytes};
+use super::{bytes, page_size};
 use crate::dirty;
 use crate::precopy::Sent;
 
@@ -215,8 +215,9 @@ impl Waiting {
         match request {
             Request::Fault { pid, address, had } => self.faults.push_back(Run { pid, address, pages: 1, had }),
             Request::Hurry { pid, address } => {
-                let asked =
-                    |run: &Run| run.pid == pid && (run.address..run.address + run.pages * page_size()).contains(&address);
+                let asked = |run: &Run| {
+                    run.pid == pid && (run.address..run.address + run.pages * page_size()).contains(&address)
+                };
                 if let Some(push) = self.pushes.iter().find(|run| asked(run))
                     && self.hurried.insert((pid, address))
                 {
@@ -279,7 +280,7 @@ mod tests {
         let run = Run { pid: 1, address: at.addr().get() as u64, pages: 2, had: false };
         let (mut content, mut batcher) = (vec![0; size], Batcher::new().unwrap());
         Server::new([(1, Pid::this())]).add(run, &mut content, &mut batcher).unwrap();
-        assert_eq!(content, [7; size]);
+        assert_eq!(content, vec![7; size]);
     }
 
     #[test]

@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-use super::page_size;
 use super::image::LazyRun;
+use super::page_size;
 use super::shared::Windows;
 
 /// Pages around a fault: programs read on more often than back.
@@ -374,7 +374,10 @@ mod tests {
     fn a_moved_page_is_found_by_its_image_address() {
         let mut space = space(&[(0x100, 8)]);
         space.remap(0x102 * page_size(), 0x500 * page_size(), 4 * page_size());
-        assert_eq!(space.locate(0x100 * page_size(), 8), [run(0x100, 0x100, 2), run(0x500, 0x102, 4), run(0x106, 0x106, 2)]);
+        assert_eq!(
+            space.locate(0x100 * page_size(), 8),
+            [run(0x100, 0x100, 2), run(0x500, 0x102, 4), run(0x106, 0x106, 2)]
+        );
         assert_eq!(space.fault(0x102 * page_size()), Fault::Zero);
         assert_eq!(space.fault(0x503 * page_size()), Fault::Ask(0x105 * page_size()));
         space.present(0x105 * page_size(), 1);

@@ -5,7 +5,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::{page_size, page_bytes};
+use super::{page_bytes, page_size};
 
 /// Pages of frozen tasks that the target has already, by the task's pid in the images and the address that they had.
 ///

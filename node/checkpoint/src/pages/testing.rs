@@ -3,7 +3,7 @@
 use super::frame::Frame;
 use super::image::{self, MM_MAGIC, PAGEMAP_MAGIC};
 use super::wire::{Batcher, Content, Request, Unbatcher};
-use super::{MemoryStore, page_size, page_bytes, along, shared};
+use super::{MemoryStore, along, page_bytes, page_size, shared};
 use crate::testing::{Format, PID, check, framed, three_pages};
 
 pub(crate) const FORMATS: [Format; 6] = [

@@ -7,7 +7,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 
-use super::{page_size, page_bytes, zero_page};
+use super::{page_size, zero_page};
 use crate::dirty::kernel::abi;
 
 /// Bytes of one message that a userfaultfd gives.

@@ -42,7 +42,7 @@ use std::io::{self, Read, Write};
 use std::ops::Range;
 
 use super::frame::{Frame, HEAD as FRAME_HEAD, Packer};
-use super::{page_size, page_bytes, zero_page};
+use super::{page_bytes, page_size, zero_page};
 
 const GREETING: [u8; 9] = *b"gwpages\0\x02";
 
@@ -67,7 +67,7 @@ pub enum WireError {
     #[error("the connection for pages is lost")]
     Lost(#[from] io::Error),
     /// The other side is none that speaks of pages, or one of another version.
-    #[error("the other side greets with {0:02x?}, which is not spoken here: both sites need the same version")]
+    #[error("the other side greets with `{}`, which is not spoken here: both sites need the same version", .0.escape_ascii())]
     Greeting([u8; 9]),
     /// The other side breaks the protocol.
     #[error("the other side breaks the page protocol: {0}")]

@@ -16,12 +16,12 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::MsgFlags;
 
-use super::page_size;
 use super::fill::{Later, Served};
 use super::image::{lazy_runs, tasks_with_memory};
 use super::link::{Breaker, Heard, Inbox};
 use super::notes::{Note, Packet, receive, send};
 use super::pace::{PUSH, Pace, WINDOW_MAX};
+use super::page_size;
 use super::service::{Event, Origin, Progress, ServiceError, Shared};
 use super::shared::{self, SharedSpace, Windows};
 use super::space::{Fault, Run, Space};

@@ -12,7 +12,7 @@ use super::known::Place;
 use super::outcome::Valid;
 use crate::dirty::ranges::{intersect, push, subtract, union};
 use crate::pages::shared::SharedMemory;
-use crate::pages::{page_size, page_bytes, zero_page, Store};
+use crate::pages::{Store, page_bytes, page_size, zero_page};
 
 /// Slots of one piece of memory: 32 MiB, which the kernel gives page by page as it is written. What is smaller, glibc may keep when
 /// it is freed (`M_MMAP_THRESHOLD` in mallopt(3)).
@@ -377,7 +377,10 @@ mod tests {
         let pages = 2 * PIECE as u64;
         (0..pages).for_each(|page| arena.put((1, page * page_size()), &vec![3; page_bytes()]));
         arena.keep(&Valid::from([(1, vec![page_size()..2 * page_size()])]), &[]);
-        assert_eq!((arena.ranges(1), arena.held()), (vec![page_size()..2 * page_size()], page_size() + arena.blocks * BLOCK_BYTES));
+        assert_eq!(
+            (arena.ranges(1), arena.held()),
+            (vec![page_size()..2 * page_size()], page_size() + arena.blocks * BLOCK_BYTES)
+        );
         assert_eq!(arena.idle.len(), 1);
         arena.tasks_run();
         assert!(arena.idle.is_empty());
@@ -388,7 +391,10 @@ mod tests {
         let mut arena = Arena::new(u64::MAX);
         (0..100).for_each(|page| arena.put((1, page * page_size()), &vec![3; page_bytes()]));
         arena.put((2, 0), &vec![3; page_bytes()]);
-        arena.keep(&Valid::from([(1, vec![5 * page_size()..7 * page_size(), 99 * page_size()..200 * page_size()])]), &[]);
+        arena.keep(
+            &Valid::from([(1, vec![5 * page_size()..7 * page_size(), 99 * page_size()..200 * page_size()])]),
+            &[],
+        );
         assert_eq!(arena.ranges(1), [5 * page_size()..7 * page_size(), 99 * page_size()..100 * page_size()]);
         assert_eq!((arena.ranges(2), arena.users.len() - arena.free.len()), (vec![], 3));
     }

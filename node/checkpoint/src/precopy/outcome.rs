@@ -200,7 +200,9 @@ mod tests {
 
     #[test]
     fn what_it_does_not_have_room_for_is_left_out() {
-        let ranges = |pages: u64| (0..pages).map(|index| index * 2 * page_size()..(index * 2 + 1) * page_size()).collect::<Vec<_>>();
+        let ranges = |pages: u64| {
+            (0..pages).map(|index| index * 2 * page_size()..(index * 2 + 1) * page_size()).collect::<Vec<_>>()
+        };
         let valid = Valid::from([(1, ranges(RANGES_MAX as u64 - 1)), (2, ranges(3)), (3, ranges(1))]);
         let told = Final::new([0; 32].into(), valid);
         assert_eq!(told.valid().values().map(Vec::len).collect::<Vec<_>>(), [RANGES_MAX - 1, 1]);

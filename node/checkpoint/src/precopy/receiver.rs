@@ -13,7 +13,7 @@ use super::known::Place;
 use super::outcome::Final;
 use super::wire::{Entry, Reader, greet, greeted};
 use crate::pages::shared::SharedMemory;
-use crate::pages::{Close, Connection, page_size, page_bytes, WireError};
+use crate::pages::{Close, Connection, WireError, page_bytes, page_size};
 
 /// Some four of the kernel's reads for a frame of pages.
 const BUFFER: usize = 64 << 10;
@@ -147,7 +147,8 @@ fn receive(
 }
 
 pub(super) fn apply(entry: &Entry, body: &[u8], pages: &mut Arena) {
-    let each = |(pid, address): Place, pages: u32| (0..u64::from(pages)).map(move |at| (pid, address + at * page_size()));
+    let each =
+        |(pid, address): Place, pages: u32| (0..u64::from(pages)).map(move |at| (pid, address + at * page_size()));
     match entry {
         Entry::Raw((pid, address), range) => {
             let contents = body[range.clone()].chunks_exact(page_bytes());

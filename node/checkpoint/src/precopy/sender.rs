@@ -18,7 +18,7 @@ use super::wire::{Encoder, greet, greeted, received};
 use crate::criu::inner_pid;
 use crate::dirty::ranges::{bytes as bytes_of, push};
 use crate::dirty::{self, Phase, Rounds, Sample, Tracker, Tree, TreeRound, Verdict};
-use crate::pages::{Close, Connection, page_size, page_bytes, WireError, bytes};
+use crate::pages::{Close, Connection, WireError, bytes, page_bytes, page_size};
 
 /// Bytes that are sent and not received yet, at most: 10 Gbit/s over 7 ms, and what lies in sockets counts.
 const WINDOW: u64 = 8 << 20;

@@ -3,8 +3,8 @@
 use super::receiver::apply;
 use super::wire::{Encoder, Reader, halves, proof_of};
 use super::{Arena, Final, Valid};
-use crate::pages::page_size;
 use crate::pages::frame::HEAD;
+use crate::pages::page_size;
 use crate::testing::{Format, PID, check, framed, three_pages};
 
 pub(crate) const FORMATS: [Format; 2] = [

@@ -34,7 +34,7 @@ use std::ops::Range;
 use super::known::{Known, Place};
 use crate::pages::frame::{Frame, HEAD, Packer};
 use crate::pages::wire::{self, BATCH_PAGES_MAX, RUN_MAX, array, checked, narrow};
-use crate::pages::{page_size, page_bytes, zero_page, WireError, bytes};
+use crate::pages::{WireError, bytes, page_bytes, page_size, zero_page};
 
 const GREETING: [u8; 9] = *b"gwcopy\0\0\x01";
 fn body_max() -> usize {

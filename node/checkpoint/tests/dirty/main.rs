@@ -8,7 +8,7 @@ mod target;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use godwit_checkpoint::dirty::{Error, Kind, Method, page_size, Phase, Refusal, Tracker, Tree, read_pages};
+use godwit_checkpoint::dirty::{Error, Kind, Method, Phase, Refusal, Tracker, Tree, page_size, read_pages};
 use model::Model;
 use target::Process;
 

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
-use godwit_checkpoint::dirty::{page_size, Round};
+use godwit_checkpoint::dirty::{Round, page_size};
 
 const CHUNK: usize = 1 << 20;
 

@@ -11,7 +11,7 @@ use std::os::unix::fs::FileExt;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use godwit_checkpoint::dirty::{page_size, Verdict};
+use godwit_checkpoint::dirty::{Verdict, page_size};
 use godwit_checkpoint::pages::image::LazyRun;
 use godwit_checkpoint::pages::shared::SharedMemory;
 use godwit_checkpoint::pages::{Connection, Store, WireError};

@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
-use godwit_deadline::scaled;
 use godwit_checkpoint::criu::packed;
 use godwit_checkpoint::pages::{self, Connection};
 use godwit_checkpoint::precopy;
+use godwit_deadline::scaled;
 use godwit_oci::AWAITED;
 use godwit_oci::external::Seen;
 use godwit_oci::settings::Settings;

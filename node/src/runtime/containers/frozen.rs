@@ -144,7 +144,10 @@ pub(super) fn lay(
 ) -> Result<Syncing, Cause> {
     let volumes = container.volumes.iter().map(|(at, _)| at);
     if !volumes.eq(&mark.volumes) {
-        return Err(Cause::Unsupported(format!("its volumes are [{}], and the image here has others", mark.volumes.join(", "))));
+        return Err(Cause::Unsupported(format!(
+            "its volumes are [{}], and the image here has others",
+            mark.volumes.join(", ")
+        )));
     }
     let syncing = files::apply(ahead, &container.trees()?, container.merged()?, |index| changes_of(dir, index))?;
     replay.rest(&dir.join(LOG))?;

@@ -17,9 +17,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use godwit_deadline::scaled;
 use futures::future::BoxFuture;
 use godwit_checkpoint::criu::Criu;
+use godwit_deadline::scaled;
 use godwit_protocol::container::Mode;
 use godwit_protocol::{Address, ContainerId, ImageId, MeshId, Millis};
 use serde::de::DeserializeOwned;

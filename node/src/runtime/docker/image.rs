@@ -94,7 +94,11 @@ impl DockerRuntime {
         };
         let id = found.id.unwrap_or_default();
         let parsed = self.store.image(&self.store_root, &id);
-        let parsed = parsed.ok_or_else(|| Cause::Unsupported(format!("the image {name} has no manifest for this machine's platform in containerd's store")))?;
+        let parsed = parsed.ok_or_else(|| {
+            Cause::Unsupported(format!(
+                "the image {name} has no manifest for this machine's platform in containerd's store"
+            ))
+        })?;
         let layers = found.root_fs.and_then(|root| root.layers).unwrap_or_default();
         let layers = layers.iter().map_while(|layer| image::layer_id(layer)).collect();
         let size = found.size.and_then(|size| size.try_into().ok()).unwrap_or(0);

@@ -22,7 +22,6 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use godwit_deadline::scaled;
 use bollard::query_parameters::{
     ListContainersOptionsBuilder, LogsOptionsBuilder, RemoveContainerOptions, StartContainerOptions,
     StopContainerOptionsBuilder,
@@ -30,6 +29,7 @@ use bollard::query_parameters::{
 use bollard::{API_DEFAULT_VERSION, Docker};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
+use godwit_deadline::scaled;
 use godwit_protocol::{Bytes, ContainerId, ImageId};
 
 pub use self::create::RUNTIME;
@@ -71,11 +71,12 @@ impl DockerRuntime {
     /// [`Cause::Unreachable`] without an engine; [`Cause::Network`] if the network cannot be made.
     pub async fn connect(socket: PathBuf, config: Config) -> Result<Self, Cause> {
         let unreachable = |error| Cause::Unreachable(socket.clone(), error);
-        let docker = Docker::connect_with_unix(&socket.to_string_lossy(), scaled(TRANSFER).as_secs(), API_DEFAULT_VERSION)
-            .map_err(unreachable)?
-            .negotiate_version()
-            .await
-            .map_err(unreachable)?;
+        let docker =
+            Docker::connect_with_unix(&socket.to_string_lossy(), scaled(TRANSFER).as_secs(), API_DEFAULT_VERSION)
+                .map_err(unreachable)?
+                .negotiate_version()
+                .await
+                .map_err(unreachable)?;
         let info = docker.info().await?;
         let store = Store::of(&info);
         let store_root = store.root(&info);

@@ -48,7 +48,8 @@ impl Store {
     /// The directory in which [`Store::image`] looks: containerd's root if that can be found, else Docker's data directory.
     pub(in crate::runtime) fn root(self, engine: &SystemInfo) -> PathBuf {
         let socket = engine.containerd.as_ref().and_then(|containerd| containerd.address.as_deref());
-        let containerd = socket.filter(|_| self == Self::Containerd).and_then(|socket| containerd_root(Path::new(socket)));
+        let containerd =
+            socket.filter(|_| self == Self::Containerd).and_then(|socket| containerd_root(Path::new(socket)));
         containerd.unwrap_or_else(|| engine.docker_root_dir.clone().unwrap_or_default().into())
     }
 
@@ -130,7 +131,8 @@ mod tests {
         fs::create_dir_all(root.join(DATABASE).parent().unwrap()).unwrap();
         fs::create_dir(root.join(CONTENT)).unwrap();
         // This process plays containerd.
-        let _open = (File::create(root.join(DATABASE)).unwrap(), std::os::unix::net::UnixListener::bind(&socket).unwrap());
+        let _open =
+            (File::create(root.join(DATABASE)).unwrap(), std::os::unix::net::UnixListener::bind(&socket).unwrap());
         let engine = serde_json::from_value(json!({"DockerRootDir": "/d", "Containerd": {"Address": socket}})).unwrap();
         assert_eq!((Store::Containerd.root(&engine), Store::Engine.root(&engine)), (root.clone(), "/d".into()));
         assert!(Store::Containerd.is_readable(&root));

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use godwit_deadline::scaled;
 use bollard::models::{ContainerMemoryStats, ContainerStatsResponse};
 use bollard::query_parameters::{ListContainersOptionsBuilder, StatsOptionsBuilder};
 use futures::StreamExt;
 use futures::future::join_all;
+use godwit_deadline::scaled;
 use godwit_protocol::{Bytes, ContainerId};
 use tokio::time::timeout;
 
@@ -24,8 +24,8 @@ impl DockerRuntime {
             let container: ContainerId = summary.labels?.get(LABEL_CONTAINER)?.parse().ok()?;
             Some((container, summary.id?))
         });
-        let asked =
-            running.map(|(container, id)| async move { (container, timeout(scaled(ANSWERING), self.stats(&id)).await) });
+        let asked = running
+            .map(|(container, id)| async move { (container, timeout(scaled(ANSWERING), self.stats(&id)).await) });
         // One that ended meanwhile has no figures, and needs none. One that hangs must not keep back those of others.
         let usages = join_all(asked).await.into_iter().filter_map(|(container, stats)| {
             let stats = stats.ok()?.ok()?;

@@ -47,7 +47,12 @@ async fn program(criu: &Path) -> Vec<Check> {
     };
     vec![
         Check::new("CRIU", version >= MIN_CRIU, found, INSTALL),
-        Check::new("CRIU: kernel", check.is_ok(), kernel, &format!("`{} check --all` says which kernel feature is missing", criu.display())),
+        Check::new(
+            "CRIU: kernel",
+            check.is_ok(),
+            kernel,
+            &format!("`{} check --all` says which kernel feature is missing", criu.display()),
+        ),
         Check::new(
             "CRIU: memory",
             filled.is_ok(),

@@ -53,12 +53,7 @@ pub(super) async fn checks(socket: &Path) -> Vec<Check> {
         ),
     ];
     let cgroup = info.cgroup_version.map(|version| format!("version {version}")).unwrap_or_default();
-    checks.push(Check::new(
-        "engine: cgroups",
-        info.memory_limit != Some(false),
-        cgroup,
-        MEMORY_CONTROLLER,
-    ));
+    checks.push(Check::new("engine: cgroups", info.memory_limit != Some(false), cgroup, MEMORY_CONTROLLER));
     checks.extend(more.into_iter().flatten());
     checks.push(disk("disk for the engine", Path::new(&root), PRUNE));
     checks
@@ -70,14 +65,24 @@ fn images(store: Store, engine: &SystemInfo) -> Option<Check> {
         let root = store.root(engine);
         let is_readable = store.is_readable(&root);
         let found = if is_readable { root.display().to_string() } else { "containerd's root was not found".to_owned() };
-        Check::new("engine: image store", is_readable, found, "run godwit as root, in the same namespaces as containerd")
+        Check::new(
+            "engine: image store",
+            is_readable,
+            found,
+            "run godwit as root, in the same namespaces as containerd",
+        )
     })
 }
 
 fn selinux(engine: &SystemInfo) -> Option<Check> {
     engine.security_options.iter().flatten().any(|option| option.starts_with("name=selinux")).then(|| {
         let remedy = "move a test container first, and look for denials (ausearch -m avc)";
-        Check::advice("engine: SELinux", false, "Docker labels containers; restored sockets may keep the source's label", remedy)
+        Check::advice(
+            "engine: SELinux",
+            false,
+            "Docker labels containers; restored sockets may keep the source's label",
+            remedy,
+        )
     })
 }
 
@@ -96,8 +101,12 @@ fn old_network(is_current: bool, uses_nftables: bool) -> Check {
     let remedy = "empty the site (godwit drain, godwit rm), then restart godwit, which creates the network again";
     match (is_current, uses_nftables) {
         (true, _) => Check::new(name, true, "open to other sites", ""),
-        (false, false) => Check::advice(name, false, "created by an older Docker; an iptables rule keeps it open", remedy),
-        (false, true) => Check::new(name, false, "created by an older Docker; this one drops packets from other sites", remedy),
+        (false, false) => {
+            Check::advice(name, false, "created by an older Docker; an iptables rule keeps it open", remedy)
+        }
+        (false, true) => {
+            Check::new(name, false, "created by an older Docker; this one drops packets from other sites", remedy)
+        }
     }
 }
 

@@ -14,7 +14,8 @@ const MIN_FREE: u64 = 2 << 30;
 const IFA_F_PERMANENT: u8 = 0x80;
 
 /// What to do without the memory controller.
-pub(super) const MEMORY_CONTROLLER: &str = "enable the memory controller: add cgroup_enable=memory to the kernel's command line";
+pub(super) const MEMORY_CONTROLLER: &str =
+    "enable the memory controller: add cgroup_enable=memory to the kernel's command line";
 
 pub(super) async fn checks() -> Vec<Check> {
     vec![
@@ -126,7 +127,8 @@ async fn notrack() -> Check {
 
 async fn tracked_connections() -> Check {
     let listed = tokio::task::spawn_blocking(conntrack::translated).await.unwrap_or_else(|error| Err(error.into()));
-    let found = listed.as_ref().map_or_else(|error| format!("cannot be listed: {error}"), |_| "can be listed".to_owned());
+    let found =
+        listed.as_ref().map_or_else(|error| format!("cannot be listed: {error}"), |_| "can be listed".to_owned());
     let remedy = "modprobe nf_conntrack_netlink; without it a connection through a published port resumes after a move only \
         when its client sends";
     Check::advice("tracked connections", listed.is_ok(), found, remedy)
@@ -135,7 +137,8 @@ async fn tracked_connections() -> Check {
 /// The strict filter drops packets that were held during a move or came through the tunnel. The kernel applies the higher of a
 /// device's value and that of `all`.
 fn reverse_path_filter(settings: &Path) -> Check {
-    let mode = |device: &str| std::fs::read_to_string(settings.join(device).join("rp_filter")).ok()?.trim().parse::<u8>().ok();
+    let mode =
+        |device: &str| std::fs::read_to_string(settings.join(device).join("rp_filter")).ok()?.trim().parse::<u8>().ok();
     let is_strict = |device: &&str| mode(device).is_some_and(|own| own.max(mode("all").unwrap_or(0)) == 1);
     let strict: Vec<&str> = [BRIDGE, hold::DEVICE, tunnel::DEVICE].into_iter().filter(is_strict).collect();
     let found = if strict.is_empty() { "off or loose".to_owned() } else { format!("strict on {}", strict.join(", ")) };
@@ -170,7 +173,9 @@ mod tests {
     #[test]
     fn only_a_strict_reverse_path_filter_fails() {
         let settings = tempfile::tempdir().unwrap();
-        for (all, own, passes) in [("0", "0", true), ("0", "2", true), ("1", "2", true), ("0", "1", false), ("1", "0", false)] {
+        for (all, own, passes) in
+            [("0", "0", true), ("0", "2", true), ("1", "2", true), ("0", "1", false), ("1", "0", false)]
+        {
             for (device, mode) in [("all", all), (tunnel::DEVICE, own)] {
                 fs::create_dir_all(settings.path().join(device)).unwrap();
                 fs::write(settings.path().join(device).join("rp_filter"), mode).unwrap();

@@ -57,7 +57,11 @@ async fn confinement() -> Check {
         return Check::new(name, true, "not used on this machine", "");
     }
     let has_parser = said(Path::new(apparmor::PARSER), &["--version"], DEADLINE).await.is_ok();
-    let found = if has_parser { format!("containers get the profile {}", apparmor::PROFILE) } else { "containers run unconfined".to_owned() };
+    let found = if has_parser {
+        format!("containers get the profile {}", apparmor::PROFILE)
+    } else {
+        "containers run unconfined".to_owned()
+    };
     Check::advice(name, has_parser, found, "apt-get install apparmor, then restart godwit")
 }
 

@@ -44,7 +44,11 @@ pub async fn load() -> Result<(), Cause> {
         parser.wait_with_output().await
     };
     let output = run.await.map_err(|error| failed(error.to_string()))?;
-    if output.status.success() { Ok(()) } else { Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned())) }
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
+    }
 }
 
 /// Removes [`PROFILE`] from the kernel, if it is loaded.

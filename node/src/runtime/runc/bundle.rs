@@ -214,7 +214,16 @@ mod tests {
         let volumes = [("/data".to_owned(), PathBuf::from("/v/0"))];
         let (root, folder) = (root.path(), root.path());
         let cgroup = "/godwit/1".to_owned();
-        let made = Bundle { deploy, image, folder, root, volumes: &volumes, cgroup, handoff: Path::new("/run/h"), apparmor: None };
+        let made = Bundle {
+            deploy,
+            image,
+            folder,
+            root,
+            volumes: &volumes,
+            cgroup,
+            handoff: Path::new("/run/h"),
+            apparmor: None,
+        };
         made.write()?;
         Ok(Config::load(folder.join("config.json")).unwrap())
     }

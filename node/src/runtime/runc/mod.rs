@@ -34,8 +34,8 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use godwit_deadline::scaled;
 use futures::stream::BoxStream;
+use godwit_deadline::scaled;
 use godwit_ledger::wal::replace;
 use godwit_protocol::{Address, Bytes, ContainerId, ImageId};
 use procfs::process::Process;

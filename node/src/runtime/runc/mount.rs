@@ -32,7 +32,8 @@ pub fn mount(folder: &Path, (layers, names): &(PathBuf, Vec<String>)) -> Result<
     let own = |name| folder.join(name).display().to_string();
     // With either feature the writable layer would refer to the image's files, and could not travel. Kernels differ in
     // their defaults.
-    let options = format!("metacopy=off,redirect_dir=off,lowerdir={lower},upperdir={},workdir={}", own("upper"), own("work"));
+    let options =
+        format!("metacopy=off,redirect_dir=off,lowerdir={lower},upperdir={},workdir={}", own("upper"), own("work"));
     // The names are short because they are relative: to a folder that is this thread's alone.
     let at = layers.clone();
     let mount = std::thread::spawn(move || {

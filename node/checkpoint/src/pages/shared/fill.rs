@@ -15,7 +15,7 @@ use super::super::store::Store;
 use super::super::uffd::Filled;
 use super::super::wire::Request;
 use super::super::work::Work;
-use super::super::{page_size, bytes};
+use super::super::{bytes, page_size};
 use super::SharedMemory;
 
 /// While CRIU restores.
@@ -46,7 +46,8 @@ impl SharedSpace {
         let space = Space::new(&mapped.runs, &[]);
         let pieces = |run: &LazyRun| {
             let (start, pages) = (run.address, run.pages);
-            (0..pages.div_ceil(PUSH)).map(move |piece| (start + piece * PUSH * page_size(), PUSH.min(pages - piece * PUSH)))
+            (0..pages.div_ceil(PUSH))
+                .map(move |piece| (start + piece * PUSH * page_size(), PUSH.min(pages - piece * PUSH)))
         };
         let came = mapped.runs.iter().flat_map(pieces).filter(|(image, pages)| store.had(mapped.home, *image, *pages));
         let unsure = came.map(|(image, pages)| Run { current: image, image, pages }).collect();
@@ -203,7 +204,8 @@ impl Work {
     fn shared_arrived(&mut self, index: usize, image: u64, pages: u64) {
         let shared = &mut self.state.shared[index];
         shared.space.present(image, pages);
-        let awaited: Vec<u64> = shared.waiting.range(image..image + pages * page_size()).map(|(image, _)| *image).collect();
+        let awaited: Vec<u64> =
+            shared.waiting.range(image..image + pages * page_size()).map(|(image, _)| *image).collect();
         for Waiter { id, address, since } in awaited.iter().filter_map(|image| shared.waiting.remove(image)).flatten() {
             if let Some(served) = self.state.spaces.get(&id) {
                 // A range that cannot be woken has nobody who waits.
