@@ -1,0 +1,116 @@
+#!/usr/bin/env bash
+# Builds Godwit's .deb and tarball into target/package/. Run it as root on Debian or Ubuntu.
+#
+#   deploy/package.sh [--arch amd64|arm64]
+#
+# Everything is compiled in a Debian 12 root file system, so the result runs on Debian 12 and 13 and on Ubuntu 22.04 and
+# 24.04 whatever the host is. That root and the compiled dependencies stay in $GODWIT_CACHE (default
+# /var/cache/godwit-build). The host needs debootstrap, debian-archive-keyring, curl, and cargo to download the crates.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+umask 022
+
+say() { printf 'package: %s\n' "$*" >&2; }
+die() {
+  say "$*"
+  exit 1
+}
+
+# shellcheck source=deploy/lib/debian.sh
+. deploy/lib/debian.sh
+
+# The upstream archive of Debian's source package. $GODWIT_CRIU_SOURCE names another place to get it from.
+CRIU_VERSION=4.2.1
+CRIU_ARCHIVE=criu_$CRIU_VERSION.orig.tar.xz
+CRIU_SHA256=29ec0ee09e296479fe7048c80980e8ef1d0684d0b0204c2b101dfea19f6725b9
+
+# Debian 12's security archive has a current Rust, for every architecture, as rustc-web.
+TOOLS=(build-essential clang libclang-dev pkgconf rustc-web cargo-web protobuf-c-compiler protobuf-compiler libprotobuf-dev xz-utils)
+LIBRARIES=(libstd-rust-web-dev libstdc++-12-dev libbsd-dev libcap-dev libnet1-dev libnftables-dev libnl-3-dev libprotobuf-c-dev
+  libselinux1-dev uuid-dev)
+
+main() {
+  host=$(dpkg --print-architecture) || die "dpkg is missing: build on Debian or Ubuntu"
+  arch=$host
+  while (($#)); do
+    case $1 in
+      --arch)
+        arch=${2:-}
+        [[ $arch == amd64 || $arch == arm64 ]] || die "--arch takes amd64 or arm64"
+        shift 2
+        ;;
+      -h | --help)
+        sed -n '2,8s/^# \{0,1\}//p' "$0"
+        return
+        ;;
+      *) die "unknown argument $1 (try --help)" ;;
+    esac
+  done
+  ((EUID == 0)) || die "run as root: the build uses debootstrap and chroot"
+  command -v cargo >/dev/null || die "cargo is missing: install Rust 1.89 or newer from https://rustup.rs"
+
+  cache=${GODWIT_CACHE:-/var/cache/godwit-build}/package
+  root=$cache/root
+  mkdir -p "$cache/work" target/package
+  exec 9>"$cache/lock"
+  flock 9
+  make_root
+  install_toolchain
+  fetch_criu
+  cargo fetch --locked --quiet
+  build
+}
+
+make_root() {
+  [[ ! -d $root ]] || return 0
+  say "creating the build root in $root"
+  rm -rf --one-file-system "$root.new"
+  debian_root "$root.new" "$cache/root.log" "" bookworm
+  echo "deb $(root_mirror "$root.new")-security bookworm-security main" >>"$root.new/etc/apt/sources.list"
+  forbid_daemons "$root.new"
+  mkdir "$root.new"/{src,work,out,cargo} "$root.new/cargo/registry"
+  mv "$root.new" "$root"
+}
+
+install_toolchain() {
+  local packages=("${TOOLS[@]}" "${LIBRARIES[@]/%/:$arch}") stamp=$root/toolchain-$arch
+  # QEMU runs the cross-built godwit, which writes its own man pages and completions.
+  [[ $arch == "$host" ]] || packages+=("crossbuild-essential-$arch" qemu-user)
+  [[ $(cat "$stamp" 2>/dev/null) != "${packages[*]}" ]] || return 0
+  say "installing the toolchain for $arch (log: $cache/root.log)"
+  {
+    in_root "$root" dpkg --add-architecture "$arch" && root_apt "$root" update &&
+      root_apt "$root" --no-install-recommends install "${packages[@]}" && root_apt "$root" clean
+  } >>"$cache/root.log" 2>&1 || die "installing the toolchain failed: $(tail -n 5 "$cache/root.log")"
+  echo "${packages[*]}" >"$stamp"
+}
+
+fetch_criu() {
+  local file=$cache/work/$CRIU_ARCHIVE url=${GODWIT_CRIU_SOURCE:-$(root_mirror "$root")/pool/main/c/criu/$CRIU_ARCHIVE}
+  [[ ! -e $file ]] || return 0
+  mirror_proxy
+  curl -fsSL -o "$file.new" "$url" ||
+    die "cannot download $url; set GODWIT_CRIU_SOURCE to a URL of $CRIU_ARCHIVE (snapshot.debian.org keeps every version)"
+  sha256sum --check --status <<<"$CRIU_SHA256  $file.new" || die "$url does not have the SHA-256 $CRIU_SHA256"
+  mv "$file.new" "$file"
+}
+
+build() {
+  local version committed
+  version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
+  # The commit's time makes a package of a later commit an upgrade.
+  if committed=$(TZ=UTC git log -1 --format=%cd --date=format-local:%Y%m%d%H%M%S 2>/dev/null); then version+=+git$committed; fi
+  # shellcheck disable=SC2016 # expanded by the inner shell
+  unshare --mount --net -- sh -euc '
+    mount -t proc proc "$0/proc"
+    mount --bind -o ro . "$0/src"
+    mount --bind target/package "$0/out"
+    mount --bind "$1" "$0/work"
+    mount --bind "$2" "$0/cargo/registry"
+    shift 2
+    exec chroot "$0" env -i PATH=/usr/sbin:/usr/bin LC_ALL=C.UTF-8 CARGO_HOME=/cargo bash /src/deploy/package/build.sh "$@"' \
+    "$root" "$cache/work" "${CARGO_HOME:-$HOME/.cargo}/registry" "$arch" "$version" "$CRIU_VERSION" "$CRIU_SHA256"
+  printf '%s\n' "target/package/godwit_${version}_$arch".{deb,tar.gz}
+}
+
+main "$@"

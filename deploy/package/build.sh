@@ -1,0 +1,107 @@
+#!/usr/bin/env bash
+# The part of deploy/package.sh that runs in the build root, without a network: /src is the checkout, /work the cache and
+# /out the result.
+set -euo pipefail
+arch=$1 version=$2 criu_version=$3 criu_sha256=$4
+
+# Ubuntu 22.04 has the oldest C library of the supported systems.
+GLIBC_MAX=2.35
+
+say() { printf 'package: %s\n' "$*" >&2; }
+
+machine=$(dpkg-architecture -A "$arch" -q DEB_TARGET_GNU_CPU)
+triple=$machine-unknown-linux-gnu
+tools=$machine-linux-gnu-
+programs=/work/target/$triple/release
+criu=/work/criu-$criu_version-$arch
+
+main() {
+  build_criu
+  build_godwit
+  local stage=/work/stage name=godwit_${version}_$arch
+  rm -rf "$stage" /out/godwit_*_"$arch".{deb,tar.gz}
+  install_into "$stage/usr"
+  check_glibc "$stage/usr"
+  # The units name /usr/local/bin, where the tarball is unpacked.
+  tar -C "$stage/usr" --owner=0 --group=0 --sort=name -czf "/out/$name.tar.gz" bin lib share
+  sed -i 's,/usr/local/bin/,/usr/bin/,' "$stage"/usr/lib/systemd/system/*.service
+  write_control "$stage"
+  dpkg-deb --root-owner-group -Zxz -z1 --build "$stage" "/out/$name.deb" >/dev/null
+}
+
+# Without GnuTLS, whose package has another name on each system; Godwit does not use CRIU's page server.
+build_criu() {
+  [[ ! -e $criu/built ]] || return 0
+  say "building CRIU $criu_version for $arch"
+  rm -rf "$criu"
+  mkdir "$criu"
+  tar -C "$criu" --strip-components=1 -xf "/work/criu_$criu_version.orig.tar.xz"
+  if ! make -C "$criu" -j "$(nproc)" ARCH="${machine/x86_64/x86}" CROSS_COMPILE="$tools" NO_GNUTLS=1 \
+    PLUGINDIR=/usr/lib/godwit/criu-plugins criu cuda_plugin >"$criu/log" 2>&1; then
+    tail -n 20 "$criu/log" >&2
+    return 1
+  fi
+  touch "$criu/built"
+}
+
+build_godwit() {
+  say "building Godwit $version for $arch"
+  local upper=${triple^^}
+  cd /src
+  env "CARGO_TARGET_${upper//-/_}_LINKER=${tools}gcc" "CC_${triple//-/_}=${tools}gcc" "CXX_${triple//-/_}=/src/.cargo/c++.sh" \
+    cargo build --release --frozen --target "$triple" --target-dir /work/target --package godwit --bins
+}
+
+# godwit ARGUMENT...: runs the program that was just built.
+godwit() {
+  if [[ $machine == "$(uname -m)" ]]; then "$programs/godwit" "$@"; else "qemu-$machine" "$programs/godwit" "$@"; fi
+}
+
+install_into() {
+  local to=$1 strip=(--strip "--strip-program=${tools}strip")
+  install -D "${strip[@]}" -t "$to/bin" "$programs"/{godwit,godwit-runtime}
+  install -D "${strip[@]}" -t "$to/lib/godwit" "$criu/criu/criu"
+  install -D "${strip[@]}" -m 644 -t "$to/lib/godwit/criu-plugins" "$criu/plugins/cuda/cuda_plugin.so"
+
+  install -D -m 644 -t "$to/lib/systemd/system" /src/deploy/{godwit,godwit-forwarding}.service
+  install -D -m 644 /src/deploy/godwit-networkd.conf "$to/lib/systemd/networkd.conf.d/godwit.conf"
+  install -D -m 644 /src/deploy/godwit-sysctl.conf "$to/lib/sysctl.d/60-godwit.conf"
+
+  mkdir -p "$to"/share/{bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d}
+  godwit completions bash >"$to/share/bash-completion/completions/godwit"
+  godwit completions zsh >"$to/share/zsh/vendor-completions/_godwit"
+  godwit completions fish >"$to/share/fish/vendor_completions.d/godwit.fish"
+  godwit man "$to/share/man/man1"
+  install -m 644 /src/deploy/package/godwit-runtime.1 "$to/share/man/man1"
+  gzip -9n "$to"/share/man/man1/*.1
+
+  local docs=$to/share/doc/godwit
+  install -D -m 644 -t "$docs" /src/{README.md,CHANGELOG.md,LICENSE} /src/deploy/config/godwit.toml
+  install -D -m 644 -t "$docs/docs" /src/docs/*.md
+  install -m 644 "$criu/COPYING" "$docs/LICENSE.criu"
+  sed "s/@CRIU_VERSION@/$criu_version/g; s/@CRIU_SHA256@/$criu_sha256/" /src/deploy/package/copyright >"$docs/copyright"
+}
+
+binaries() { printf '%s\n' "$1"/bin/* "$1"/lib/godwit/criu; }
+
+check_glibc() {
+  local needed
+  needed=$(binaries "$1" | xargs "${tools}objdump" -T | grep -oP 'GLIBC_\K[0-9.]+' | sort -V | tail -n 1)
+  printf '%s\n' "$needed" "$GLIBC_MAX" | sort -CV && return
+  say "the programs need glibc $needed, and Ubuntu 22.04 has $GLIBC_MAX"
+  return 1
+}
+
+write_control() {
+  local stage=$1 libraries
+  # dpkg-shlibdeps wants to be in a source package.
+  mkdir -p /work/shlibdeps/debian
+  touch /work/shlibdeps/debian/control
+  libraries=$(cd /work/shlibdeps && binaries "$stage/usr" | DEB_HOST_ARCH=$arch xargs dpkg-shlibdeps -O --warnings=0)
+  install -D -t "$stage/DEBIAN" /src/deploy/package/{postinst,prerm,postrm}
+  sed "s/@VERSION@/$version/; s/@ARCH@/$arch/; s/@SIZE@/$(du -sk "$stage/usr" | cut -f1)/; s/@LIBRARIES@/${libraries#*=}/" \
+    /src/deploy/package/control >"$stage/DEBIAN/control"
+  (cd "$stage" && find usr -type f -print0 | sort -z | xargs -0 md5sum >DEBIAN/md5sums)
+}
+
+main
