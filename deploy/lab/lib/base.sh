@@ -16,6 +16,10 @@ base_command() {
   case ${1:-} in
     '') if [ -d "$BASE_ROOT" ]; then say "base is at $BASE_ROOT"; else base_build; fi ;;
     --rebuild) base_build again ;;
+    --newest-docker)
+      base_build
+      base_newest
+      ;;
     --remove)
       check_root
       mkdir -p "$LAB_DIR/labs"

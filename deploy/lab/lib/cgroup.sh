@@ -2,6 +2,8 @@
 # A cgroup per site, in every hierarchy: DIR/godwit-NAME/SITE. The site sees it as the root of its own cgroup namespace.
 
 CGROUP=godwit-$LAB_NAME
+# On cgroup v2: the controllers that the root cgroup had enabled before the first lab enabled more.
+CGROUP_ROOT_BEFORE=$LAB_DIR/root-controllers
 
 cgroup_version() { if [ "$(stat -f -c %T /sys/fs/cgroup)" = cgroup2fs ]; then echo 2; else echo 1; fi; }
 
@@ -28,6 +30,7 @@ cgroup_make() {
     # Processes may only sit in leaves of a cgroup2 tree that hands controllers down: the site's own sit in `init`.
     if [ "$(cgroup_version)" = 2 ]; then
       mkdir -p "$tree/$CGROUP/$1/init"
+      [ -e "$CGROUP_ROOT_BEFORE" ] || cat "$tree/cgroup.subtree_control" >"$CGROUP_ROOT_BEFORE"
       cgroup_delegate "$tree"
       cgroup_delegate "$tree/$CGROUP"
     fi
@@ -132,4 +135,15 @@ cgroup_remove_lab() {
   for tree in $(cgroup_trees); do
     [ ! -d "$tree/$CGROUP" ] || rmdir "$tree/$CGROUP" || say "cgroup $tree/$CGROUP is not empty"
   done
+}
+
+# Disables the controllers that labs have enabled in the root cgroup, once the last lab is gone. The kernel refuses for a
+# controller that another cgroup has handed on meanwhile; that one stays.
+cgroup_restore_root() {
+  local enabled=/sys/fs/cgroup/cgroup.subtree_control controller
+  [ -e "$CGROUP_ROOT_BEFORE" ] && [ -z "$(ls -A "$LAB_DIR/labs" 2>/dev/null)" ] || return 0
+  for controller in $(<"$enabled"); do
+    grep -qw "$controller" "$CGROUP_ROOT_BEFORE" || echo "-$controller" 2>/dev/null >"$enabled" || true
+  done
+  rm "$CGROUP_ROOT_BEFORE"
 }

@@ -77,7 +77,7 @@ check_cpus() { [[ $1 =~ ^[0-9]+(\.[0-9]{1,2})?$ ]] || die "cpus '$1': for exampl
 
 # Options stay in force for later `up` and `start`.
 settings_load() {
-  RATE='' DELAY='' MEMORY='' CPUS='' DISK=directory ENGINE=yes ROUTED=no NEWEST=''
+  RATE='' DELAY='' MEMORY='' CPUS=$(nproc) DISK=directory ENGINE=yes ROUTED=no NEWEST=''
   # shellcheck source=/dev/null
   [ ! -f "$RUN/settings" ] || . "$RUN/settings"
 }
