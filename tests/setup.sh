@@ -8,7 +8,7 @@ die() { say "setup: $*"; exit 1; }
 
 # clang: compiles RocksDB, and bindgen reads its C API with libclang. debootstrap, iproute2, iptables: the lab. strace: the order of
 # fdatasync and send. jq: the scripts' reading of JSON.
-packages=(build-essential clang libclang-dev debootstrap debian-archive-keyring iproute2 iptables nftables procps curl jq strace shellcheck ca-certificates e2fsprogs)
+packages=(build-essential clang libclang-dev debootstrap debian-archive-keyring iproute2 iptables nftables procps curl jq strace shellcheck ca-certificates e2fsprogs openssh-client)
 
 missing=()
 for package in "${packages[@]}"; do
