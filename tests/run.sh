@@ -1,69 +1,129 @@
 #!/usr/bin/env bash
-# Everything that must hold, in the order of what is cheapest to find out. As root on Debian or Ubuntu:
+# Runs the lints and the tests. Run it as root on Debian or Ubuntu; it installs what it needs.
 #
-#   tests/run.sh              all of it
-#   tests/run.sh --no-lab     without the tests that need real sites with container engines
+#   tests/run.sh                  the default suite, which CI runs
+#   tests/run.sh --no-lab         the same without the tests that need real sites with container engines
+#   tests/run.sh --full           the default suite, then every part below
+#   tests/run.sh --full PART...   only these parts:
+#
+#     slow       the long runs of the simulator, and the other slow tests without a lab
+#     lab        the remaining tests with real sites
+#     faults     every kill at every step of a handoff, and every fault
+#     install    cargo install from a git URL, then a move in the lab
+#     package    the .deb and the tarball; package-arm64 cross-builds them
+#     vm-GUEST   the package on stock guests under QEMU: vm-debian13, vm-debian12, vm-arm64-16k
+#
+# .config/nextest.toml says which tests are in the default suite.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-lab=yes
-for argument in "$@"; do
-  case $argument in
-    --no-lab) lab=no ;;
-    -h | --help)
-      sed -n '2,5s/^# \{0,1\}//p' "$0"
-      exit 0
-      ;;
-    *)
-      echo "run.sh: unknown argument $argument (try --help)" >&2
-      exit 2
-      ;;
-  esac
-done
+PARTS=(slow lab faults install package vm-debian13 vm-debian12 package-arm64 vm-arm64-16k)
+LAB='binary(/^lab/)'
+FAULTS='(package(godwit-tests) and test(/^(kill|faults)::/))'
+# One selection of crates and features for every command: another one would be compiled again. The simulator's deliberate
+# bugs stay off until a test plants one.
+SELECTION=(--workspace --features godwit-sim/planted)
+target=${CARGO_TARGET_DIR:-target}
+
+# Errors say in words where they come from.
+export RUST_BACKTRACE=0
 
 step() { printf '\n== %s (%d min %d s so far)\n' "$*" $((SECONDS / 60)) $((SECONDS % 60)); }
 
-# Who shows a long log cuts its middle: what failed, and why, comes last once more.
+lint() {
+  step "scripts"
+  git ls-files -z '*.sh' .ci/run deploy/lab/{lab,site-init,test} deploy/package/{postinst,prerm,postrm} |
+    xargs -0 shellcheck --external-sources
+  step "format"
+  cargo fmt --all --check
+  step "lints"
+  cargo clippy "${SELECTION[@]}" --all-targets --quiet -- -D warnings
+}
+
+build() {
+  step "build"
+  cargo build "${SELECTION[@]}" --all-targets --quiet
+}
+
+# Each of these does nothing when its result is there.
+prepare_lab() {
+  deploy/lab/lab base
+  deploy/lab/lab base --newest-docker
+  tests/applications/images.sh "$target/e2e/applications" >/dev/null
+}
+
+# tests FILTER [OPTION...]: a long log gets cut in the middle, so the causes of failures are repeated at its end.
 tests() {
-  local log=${CARGO_TARGET_DIR:-target}/tests.log
-  if cargo nextest run --workspace "$@" 2>&1 | tee "$log"; then return; fi
+  local log=$target/tests.log
+  if cargo nextest run "${SELECTION[@]}" --profile suite -E "$@" 2>&1 | tee "$log"; then return; fi
   step "what failed; the whole log is $log"
   awk '/^ +(Caused by:|thread .* panicked)/ { more = 5 }
     more-- > 0 || /^ +(TRY [0-9]+ FAIL|FAIL|TIMEOUT|Error: )|FAILED: / { if (!seen[$0]++) print substr($0, 1, 600) }' "$log"
   return 1
 }
-# Errors say in words where they come from.
-export RUST_BACKTRACE=0
+
+# other_tests FILTER: those that the default suite leaves out.
+other_tests() { tests "not default() and ($1)" --ignore-default-filter; }
+
+default_suite() {
+  if [[ $lab == no ]]; then
+    lint
+    build
+    step "tests, LEAVING OUT those with real sites"
+    tests "not $LAB"
+    return
+  fi
+  # The lab's own test mostly waits, so it runs beside the compiler.
+  mkdir -p "$target"
+  { prepare_lab && deploy/lab/test; } >"$target/lab.log" 2>&1 &
+  local preparing=$! status=0
+  lint
+  build
+  step "the lab"
+  wait "$preparing" || status=$?
+  cat "$target/lab.log"
+  ((status == 0))
+  step "tests"
+  tests 'all()'
+}
+
+part() {
+  step "part $1"
+  case $1 in
+    slow) build; other_tests "not $LAB" ;;
+    lab) build; prepare_lab; other_tests "$LAB and not $FAULTS" ;;
+    faults) build; prepare_lab; other_tests "$LAB and $FAULTS" ;;
+    install) build; tests/install.sh "${SELECTION[@]}" ;;
+    package) deploy/package.sh ;;
+    package-arm64) deploy/package.sh --arch arm64 ;;
+    vm-*) tests/vm.sh "${1#vm-}" ;;
+  esac
+}
+
+lab=yes full=no parts=()
+for argument in "$@"; do
+  case $argument in
+    --no-lab) lab=no ;;
+    --full) full=yes ;;
+    -h | --help)
+      sed -n '2,16s/^# \{0,1\}//p' "$0"
+      exit 0
+      ;;
+    *)
+      if [[ $full == no || " ${PARTS[*]} " != *" $argument "* ]]; then
+        echo "run.sh: unknown argument $argument (try --help)" >&2
+        exit 2
+      fi
+      parts+=("$argument")
+      ;;
+  esac
+done
 
 step "install what is missing"
 tests/setup.sh
-
-step "scripts"
-git ls-files -z '*.sh' .ci/run deploy/lab/lab deploy/lab/site-init deploy/lab/test | xargs -0 shellcheck --external-sources
-
-step "format"
-cargo fmt --all --check
-
-step "lints"
-cargo clippy --workspace --all-targets --quiet -- -D warnings
-
-# Always the whole workspace: another selection of crates would have other features, and be built again.
-step "build"
-cargo build --workspace --all-targets --quiet
-
-step "tests"
-tests -E 'not binary(/^lab/)'
-
-step "deliberate bugs, which the simulator must catch"
-tests --features godwit-sim/planted,godwit-sim/keyed-hash --test planted
-
-if [[ $lab == yes ]]; then
-  step "tests with real sites"
-  deploy/lab/lab base
-  tests/applications/images.sh "${CARGO_TARGET_DIR:-target}/e2e/applications" >/dev/null
-  deploy/lab/test
-  tests -E 'binary(/^lab/)'
-else
-  step "LEFT OUT: the tests with real sites"
+if ((${#parts[@]} == 0)); then
+  default_suite
+  [[ $full == no ]] || parts=("${PARTS[@]}")
 fi
+for name in "${parts[@]}"; do part "$name"; done
 step "all of it passed"

@@ -1,7 +1,7 @@
 //! Deliberate bugs, of which each must be caught: what a checker does not see in code that is wrong, it does not prove of
 //! code that is right.
 //!
-//! `cargo test --workspace --features godwit-sim/planted --test planted -- --nocapture` prints after how many seeds.
+//! `cargo test --workspace --features godwit-sim/planted --test planted -- --nocapture` prints by which seeds.
 
 use godwit_protocol::planted::{Bug, plant};
 use godwit_sim::campaign::run;
@@ -9,7 +9,20 @@ use godwit_sim::shrink::shrink;
 use godwit_sim::{Faults, Plan};
 
 /// Seeds after which a bug counts as not caught.
-const PATIENCE: u64 = 2_000;
+const PATIENCE: usize = 2_000;
+
+/// Where the search starts: a seed that caught the bug. If a change to the simulator makes it miss, the search goes on from
+/// there, and the test prints the seed to put here.
+const fn known_seed(bug: Bug) -> u64 {
+    match bug {
+        Bug::DoneBeforeFilled => 1,
+        Bug::CrashThaws => 2,
+        Bug::StaleYield => 24,
+        Bug::ActOnLostLedger => 27,
+        Bug::QuorumOffByOne => 74,
+        _ => 0,
+    }
+}
 
 /// One test, since a bug is planted in the whole process.
 #[test]
@@ -17,17 +30,17 @@ fn every_planted_bug_is_caught() {
     let (mut missed, mut broken) = (Vec::new(), Vec::new());
     for bug in Bug::ALL {
         plant(Some(bug));
-        let caught = (0..PATIENCE).find_map(|seed| {
+        let caught = (known_seed(bug)..).take(PATIENCE).find_map(|seed| {
             let plan =
                 Plan { faults: if seed % 2 == 0 { Faults::ALL } else { Faults::drawn(seed) }, ..Plan::drawn(seed) };
             let violation = run(&plan).violations.first()?.clone();
-            Some((seed + 1, plan, violation))
+            Some((seed, plan, violation))
         });
-        let Some((seeds, plan, violation)) = caught else {
+        let Some((seed, plan, violation)) = caught else {
             missed.push(bug);
             continue;
         };
-        println!("{bug:?}: caught after {seeds} seeds: {violation}");
+        println!("{bug:?}: caught by seed {seed}: {violation}");
         // What breaks without the bug as well is a defect of its own, and does not show that the bug is seen.
         plant(None);
         let alone = run(&plan).violations.into_iter();
@@ -44,7 +57,7 @@ fn a_failing_run_is_made_smaller() {
         return;
     }
     plant(Some(Bug::CrashThaws));
-    let mut plans = (0..PATIENCE).map(|seed| Plan { sites: 7, containers: 6, ..Plan::new(seed, Faults::ALL) });
+    let mut plans = (0..).take(PATIENCE).map(|seed| Plan { sites: 7, containers: 6, ..Plan::new(seed, Faults::ALL) });
     let plan = plans.find(|plan| !run(plan).violations.is_empty()).expect("the bug is caught");
     let (smaller, violation) = shrink(&plan, |_, _| ()).expect("the bug is caught");
     assert!(violation.contains("two copies"), "{violation}");

@@ -32,6 +32,12 @@ enum Victim {
     Third,
 }
 
+/// For the default suite: each side dies while the container belongs to neither for certain.
+#[test]
+fn a_sample_of_kills_leaves_one_copy() -> Result<()> {
+    survives([(Victim::Source, STEPS[4]), (Victim::Target, STEPS[6]), (Victim::Third, STEPS[1])])
+}
+
 #[test]
 fn the_source_may_die_at_any_step() -> Result<()> {
     at_every_step(Victim::Source)
@@ -121,13 +127,17 @@ fn a_target_that_dies_with_the_runtime_of_its_container_leaves_nothing() -> Resu
 }
 
 fn at_every_step(victim: Victim) -> Result<()> {
+    survives(STEPS.map(|step| (victim, step)))
+}
+
+fn survives(kills: impl IntoIterator<Item = (Victim, (&'static str, Side, Moment))>) -> Result<()> {
     let mesh = Mesh::in_lab(4, &[], &Settings::impatient())?;
     let (_, workload) = mesh.deploy(mesh.node(1), mesh.node(4), &Load::new("survivor", 16))?;
     workload.acknowledge(1)?;
     let before = workload.remember()?;
     // The fourth site is the clients' way in and the witness: it never bids, so that it is nobody's victim.
     mesh.node(4).say(&["drain"])?;
-    for step in STEPS {
+    for (victim, step) in kills {
         let what = format!("{victim:?} killed at {}", step.0);
         eprintln!("{what}");
         kill_at(&mesh, victim, step).with_context(|| what.clone())?;

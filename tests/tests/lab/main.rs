@@ -17,3 +17,5 @@ mod partition;
 mod routers;
 mod runc;
 mod runtime;
+mod shared;
+mod stock;

@@ -7,9 +7,7 @@ use godwit_tests::genesis::Settings;
 use godwit_tests::mesh::Load;
 use godwit_tests::wait::LONG;
 
-#[test]
-fn a_container_moves_there_and_back_in_every_mode() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &[], &Settings::for_tests())?;
+pub fn a_container_moves_there_and_back_in_every_mode(mesh: &Mesh) -> Result<()> {
     let gateway = mesh.node(4);
     for mode in ["hybrid", "pre-copy", "post-copy", "stop-and-copy"] {
         // Faster than the link: some of it is left when the container stands, and comes later where that may be.

@@ -69,11 +69,9 @@ fn the_ledger_tells_all_of_it(mesh: &Mesh, source: &Node, offer: &str) -> Result
     Ok(())
 }
 
-#[test]
-fn a_container_follows_its_client_to_the_site_with_the_best_signal() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &[], &Settings::for_tests())?;
+pub fn a_container_follows_its_client_to_the_site_with_the_best_signal(mesh: &Mesh) -> Result<()> {
     let (source, gateway) = (mesh.node(1), mesh.node(4));
-    let client = Client::new(&mesh)?;
+    let client = Client::new(mesh)?;
     let load = Load::new("assistant", 16).with("--client", &client.id);
     let (container, workload) = mesh.deploy(source, gateway, &load)?;
     let before = workload.remember()?;
@@ -90,9 +88,7 @@ fn a_container_follows_its_client_to_the_site_with_the_best_signal() -> Result<(
     workload.check(&before)
 }
 
-#[test]
-fn a_stateless_container_starts_anew_at_a_site_that_lacked_its_image() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &[], &Settings::for_tests())?;
+pub fn a_stateless_container_starts_anew_at_a_site_that_lacked_its_image(mesh: &Mesh) -> Result<()> {
     let (source, gateway) = (mesh.node(1), mesh.node(4));
     let mut load = Load::new("front", 4);
     load.options.push("--stateless".to_owned());
@@ -185,9 +181,7 @@ fn is_started_again(mesh: &Mesh, host: &Node, name: &str, workload: &Workload) -
     Ok(())
 }
 
-#[test]
-fn a_drained_site_is_empty_and_takes_nothing_until_that_ends() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &[], &Settings::for_tests())?;
+pub fn a_drained_site_is_empty_and_takes_nothing_until_that_ends(mesh: &Mesh) -> Result<()> {
     let (drained, gateway) = (mesh.node(1), mesh.node(4));
     let (container, workload) = mesh.deploy(drained, gateway, &Load::new("guest", 8))?;
     let before = workload.remember()?;
