@@ -6,8 +6,7 @@ use super::args::SettingArgs;
 use super::failure::Failure;
 use super::out::Out;
 use super::table::{fields, moment};
-use super::{logging, seam};
-use crate::config::Config;
+use super::{logging, seam, site};
 use crate::run::follow::Followed;
 
 /// `godwit follow`.
@@ -17,7 +16,7 @@ pub async fn follow(
     until: Option<u64>,
     out: Out,
 ) -> Result<(), Failure> {
-    let config = Config::load(config, std::env::vars(), &settings.settings())?;
+    let config = site::load(config, settings)?;
     logging::start(&config.log);
     let bar = out.progress("follow");
     let shown = bar.clone();
