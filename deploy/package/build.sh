@@ -94,11 +94,11 @@ check_glibc() {
 
 write_control() {
   local stage=$1 libraries
+  install -D -t "$stage/DEBIAN" /src/deploy/package/{postinst,prerm,postrm}
   # dpkg-shlibdeps wants to be in a source package.
   mkdir -p /work/shlibdeps/debian
   touch /work/shlibdeps/debian/control
   libraries=$(cd /work/shlibdeps && binaries "$stage/usr" | DEB_HOST_ARCH=$arch xargs dpkg-shlibdeps -O --warnings=0)
-  install -D -t "$stage/DEBIAN" /src/deploy/package/{postinst,prerm,postrm}
   sed "s/@VERSION@/$version/; s/@ARCH@/$arch/; s/@SIZE@/$(du -sk "$stage/usr" | cut -f1)/; s/@LIBRARIES@/${libraries#*=}/" \
     /src/deploy/package/control >"$stage/DEBIAN/control"
   (cd "$stage" && find usr -type f -print0 | sort -z | xargs -0 md5sum >DEBIAN/md5sums)

@@ -101,7 +101,9 @@ redis_moves_there_and_back() {
     expect "its oom_score_adj" 0 "$(on "$to" 'cat /proc/$(pgrep -x redis-server)/oom_score_adj')"
     expect "its AppArmor profile" "docker-default (enforce)" "$(on "$to" 'cat /proc/$(pgrep -x redis-server)/attr/current')"
     expect "processes named exe" "" "$(on "$to" 'pgrep -ax exe || true')"
-    on "$from" 'journalctl -u godwit --no-pager' | grep -a 'memory was sent ahead' >/dev/null || die "g$from did no pre-copy"
+    # Pre-copied pages stay valid only if the source could track writes.
+    on "$from" 'journalctl -u godwit --no-pager' | grep -a 'memory was sent ahead.* valid=[1-9]' >>"$logs/moves" ||
+      die "g$from did not track dirty pages"
   done
   expect "rp_filter after udev" "0 0" \
     "$(on 1 'udevadm settle; echo $(cat /proc/sys/net/ipv4/conf/godwit-hold/rp_filter /proc/sys/net/ipv4/conf/godwit-tunnel/rp_filter)')"
