@@ -86,5 +86,6 @@ tests/setup.sh
 mkdir -p "$cache"
 install_qemu
 trap finish EXIT
+trap 'exit 1' INT TERM
 for guest in "${guests[@]}"; do test_guest "$guest"; done
 echo "vm: ${#guests[@]} passed, 0 failed"
