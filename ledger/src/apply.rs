@@ -13,10 +13,10 @@ mod tests;
 
 use std::sync::Arc;
 
-use godwit_protocol::bid::Reason;
 use godwit_protocol::event::EndReason;
-use godwit_protocol::evidence::Sentence;
-use godwit_protocol::membership::{Change, Role};
+use godwit_protocol::record::bid::Reason;
+use godwit_protocol::record::evidence::Sentence;
+use godwit_protocol::record::membership::{Change, Role};
 use godwit_protocol::{Event, Hash, Message, Millis, OfferId, RecordId, SiteId, Time};
 
 use crate::block::Height;

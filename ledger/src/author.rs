@@ -86,7 +86,7 @@ impl Author {
 mod tests {
     use super::*;
     use godwit_protocol::OfferId;
-    use godwit_protocol::receipt::Ready;
+    use godwit_protocol::record::receipt::Ready;
 
     fn author() -> Author {
         let key = SigningKey::from_bytes(&[2; 32]);

@@ -1,8 +1,8 @@
 //! Blocks: what validators agree on, one header hash at a time.
 
 use godwit_protocol::bounded::List;
-use godwit_protocol::membership::MAX_VALIDATORS;
 use godwit_protocol::planted::{self, Bug};
+use godwit_protocol::record::membership::MAX_VALIDATORS;
 use godwit_protocol::signed::{signing_bytes, verify_bytes};
 pub use godwit_protocol::vote::{Height, Vote, VoteKind};
 use godwit_protocol::{Hash, MeshId, Signature, SiteId, Time, encode};

@@ -1,8 +1,8 @@
 //! Genesis: the document that founds a mesh. Its hash is the mesh's identity, so it never changes.
 
 use godwit_protocol::bounded::{List, Text};
-use godwit_protocol::membership::{MAX_VALIDATORS, Member, Role};
-use godwit_protocol::offer::MAX_WINDOW;
+use godwit_protocol::record::membership::{MAX_VALIDATORS, Member, Role};
+use godwit_protocol::record::offer::MAX_WINDOW;
 use godwit_protocol::{Address, Hash, MeshId, Millis, SiteId, Time, encode};
 use serde::{Deserialize, Serialize};
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ed25519_dalek::SigningKey;
 use godwit_protocol::bounded::List;
-use godwit_protocol::evidence::Evidence;
+use godwit_protocol::record::evidence::Evidence;
 use godwit_protocol::{Event, Hash, Millis, SiteId, Time, decode, encode};
 
 use crate::block::{Committed, Height, VoteKind};

@@ -18,8 +18,8 @@
 //! A change decided at a height acts from the next one on.
 
 use godwit_protocol::bounded::List;
-use godwit_protocol::evidence::Sentence;
-use godwit_protocol::membership::{Change, Role};
+use godwit_protocol::record::evidence::Sentence;
+use godwit_protocol::record::membership::{Change, Role};
 use godwit_protocol::{Hash, MeshId, Message, SiteId};
 use serde::{Deserialize, Serialize};
 
@@ -258,7 +258,7 @@ impl Lineage {
 #[cfg(test)]
 mod tests {
     use godwit_protocol::bounded::Text;
-    use godwit_protocol::membership::Member;
+    use godwit_protocol::record::membership::Member;
     use proptest::prelude::*;
 
     use super::*;

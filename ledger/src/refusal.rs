@@ -1,8 +1,8 @@
 //! Why a record is refused. A refused record has no effect, and a block that holds one is invalid.
 
 use godwit_protocol::container::Mode;
-use godwit_protocol::membership::MAX_VALIDATORS;
-use godwit_protocol::offer::MAX_WINDOW;
+use godwit_protocol::record::membership::MAX_VALIDATORS;
+use godwit_protocol::record::offer::MAX_WINDOW;
 use godwit_protocol::vote::Height;
 use godwit_protocol::{Address, ClientId, ContainerId, Epoch, Millis, OfferId, SiteId, Time};
 

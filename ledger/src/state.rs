@@ -14,7 +14,7 @@ mod table;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use godwit_protocol::membership::{Member, Role};
+use godwit_protocol::record::membership::{Member, Role};
 use godwit_protocol::{Address, ContainerId, Hash, MeshId, Millis, OfferId, SiteId, Time, encode};
 
 use crate::apply::Work;
@@ -141,7 +141,7 @@ impl State {
 
     /// The number of changes to the membership so far: what the next [`Proposal`] must carry.
     ///
-    /// [`Proposal`]: godwit_protocol::membership::Proposal
+    /// [`Proposal`]: godwit_protocol::record::membership::Proposal
     #[must_use]
     pub const fn membership_epoch(&self) -> u64 {
         self.membership_epoch

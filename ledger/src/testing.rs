@@ -1,20 +1,20 @@
 //! A mesh for tests: members with keys, and the messages of a handoff with every precondition met.
 
 use ed25519_dalek::SigningKey;
-use godwit_protocol::abort::{Abort, Reclaim, ReclaimApproval, Then};
-use godwit_protocol::bid::{Bid, Decline, Reason};
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::{Image, Kind, MAX_CPU_FEATURES, Mode, Needs, Profile};
-use godwit_protocol::done::{Done, Spans};
-use godwit_protocol::evidence::Evidence;
-use godwit_protocol::membership::{Change, Member, Membership, Proposal, Role, Rotation};
-use godwit_protocol::offer::{DEFAULT_WINDOW, MAX_WINDOW, Offer, Why};
-use godwit_protocol::receipt::{Ready, Receipt};
-use godwit_protocol::register::Register;
+use godwit_protocol::handoff::yield_::Yield;
+use godwit_protocol::record::abort::{Abort, Reclaim, ReclaimApproval, Then};
+use godwit_protocol::record::bid::{Bid, Decline, Reason};
+use godwit_protocol::record::done::{Done, Spans};
+use godwit_protocol::record::evidence::Evidence;
+use godwit_protocol::record::membership::{Change, Member, Membership, Proposal, Role, Rotation};
+use godwit_protocol::record::offer::{DEFAULT_WINDOW, MAX_WINDOW, Offer, Why};
+use godwit_protocol::record::receipt::{Ready, Receipt};
+use godwit_protocol::record::register::Register;
 use godwit_protocol::report::{Report, Signal};
 use godwit_protocol::signed::sign_bytes;
 use godwit_protocol::vote::{Height, Vote, VoteKind};
-use godwit_protocol::yield_::Yield;
 use godwit_protocol::{
     Address, Bytes, ContainerId, Dbm, Epoch, Event, Hash, ImageId, Message, MilliCpu, Millis, OfferId, PerMille,
     RecordId, Signed, SiteId, Time,

@@ -14,8 +14,8 @@ use std::time::Duration;
 use godwit_net::ReachSettings;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::handoff::Patience;
-use godwit_protocol::offer::MAX_WINDOW;
 use godwit_protocol::policy::Limits;
+use godwit_protocol::record::offer::MAX_WINDOW;
 use godwit_protocol::{Address, Dbm, Millis, PerMille};
 use libp2p::Multiaddr;
 

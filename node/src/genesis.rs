@@ -125,7 +125,7 @@ pub fn write_new(path: &Path, genesis: &Genesis) -> Result<(), BadGenesisFile> {
 mod tests {
     use ed25519_dalek::SigningKey;
     use godwit_protocol::bounded::{List, Text};
-    use godwit_protocol::membership::{Member, Role};
+    use godwit_protocol::record::membership::{Member, Role};
     use godwit_protocol::{Address, SiteId, Time};
 
     use super::*;

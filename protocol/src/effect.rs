@@ -2,14 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::bid::Reason;
 use crate::capacity::Capacity;
+use crate::handoff::direct::Word;
+use crate::handoff::yield_::Yield;
 use crate::handoff::{Action, Promise, Task};
 use crate::id::{OfferId, SiteId};
-use crate::message::Message;
+use crate::record::Message;
+use crate::record::bid::Reason;
 use crate::units::Millis;
-use crate::word::Word;
-use crate::yield_::Yield;
 
 /// One wish; the order of a list of them is the order in which they must be done.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

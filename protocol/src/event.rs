@@ -2,14 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::award::Award;
-use crate::bid::{Bid, Reason};
-use crate::done::Done;
-use crate::evidence::Sentence;
+use crate::auction::award::Award;
 use crate::id::{ContainerId, OfferId, SiteId};
-use crate::membership::Change;
-use crate::offer::Offer;
-use crate::register::Register;
+use crate::record::bid::{Bid, Reason};
+use crate::record::done::Done;
+use crate::record::evidence::Sentence;
+use crate::record::membership::Change;
+use crate::record::offer::Offer;
+use crate::record::register::Register;
 use crate::units::{Epoch, Time};
 use crate::vote::Height;
 

@@ -25,32 +25,25 @@ pub mod capacity;
 pub mod container;
 pub mod report;
 
-pub mod abort;
-pub mod award;
-pub mod bid;
-pub mod done;
 pub mod event;
-pub mod evidence;
-pub mod manifest;
-pub mod membership;
-pub mod message;
-pub mod offer;
-pub mod receipt;
-pub mod register;
+pub mod record;
 pub mod vote;
-pub mod yield_;
 
 pub mod auction;
 pub mod effect;
 pub mod handoff;
 pub mod policy;
 pub mod site;
-pub mod word;
+
+mod compat;
+
+#[doc(hidden)]
+pub use compat::root::*;
 
 pub use codec::{Malformed, decode, encode};
 pub use event::Event;
 pub use id::{ClientId, ContainerId, Hash, ImageId, LayerId, MeshId, OfferId, RecordId, SiteId};
-pub use message::Message;
+pub use record::Message;
 pub use signed::{Forged, Signable, Signature, Signed, Verified};
 pub use units::{Address, Bytes, Dbm, Epoch, MilliCpu, Millis, PerMille, Time};
 

@@ -8,11 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use godwit_ledger::block::{Header, Height, VoteKind};
 use godwit_ledger::replica::{Commit, LedgerMessage};
 use godwit_ledger::state::{Auction, State};
+use godwit_protocol::auction::award::Award;
 use godwit_protocol::capacity::Capacity;
 use godwit_protocol::container::Kind;
 use godwit_protocol::handoff::{Action, Promise, Task};
-use godwit_protocol::membership::Change;
-use godwit_protocol::{Bytes, ContainerId, Epoch, Event, Hash, MilliCpu, OfferId, SiteId, Time, auction, award::Award};
+use godwit_protocol::record::membership::Change;
+use godwit_protocol::{Bytes, ContainerId, Epoch, Event, Hash, MilliCpu, OfferId, SiteId, Time, auction};
 
 use crate::engine::Copy;
 use crate::host::{CONTAINER_CPU, CONTAINER_MEMORY, Host};

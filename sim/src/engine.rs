@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use godwit_protocol::bid::Reason;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::handoff::{Action, Outcome, Task};
+use godwit_protocol::record::bid::Reason;
 use godwit_protocol::{Bytes, ContainerId, Hash, Millis, OfferId, Time};
 
 /// What was late is so much.

@@ -7,11 +7,11 @@ use ed25519_dalek::SigningKey;
 use godwit_ledger::record::VerifiedRecord;
 use godwit_ledger::replica::{self, LedgerMessage, TimerToken};
 use godwit_protocol::capacity::Capacity;
-use godwit_protocol::membership::Change;
-use godwit_protocol::register::Register;
+use godwit_protocol::handoff::direct::Word;
+use godwit_protocol::record::membership::Change;
+use godwit_protocol::record::register::Register;
 use godwit_protocol::report::Report;
 use godwit_protocol::site::{self, Wish};
-use godwit_protocol::word::Word;
 use godwit_protocol::{Bytes, ContainerId, Event, Hash, MeshId, Millis, OfferId, SiteId, Time, Verified};
 
 use crate::check::{Checker, Violation};

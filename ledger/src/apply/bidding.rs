@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use godwit_protocol::bid::{Bid, Decline};
 use godwit_protocol::event::EndReason;
-use godwit_protocol::offer::{MAX_WINDOW, MIN_NAMED, Offer, Why};
+use godwit_protocol::record::bid::{Bid, Decline};
+use godwit_protocol::record::offer::{MAX_WINDOW, MIN_NAMED, Offer, Why};
 use godwit_protocol::report::Report;
 use godwit_protocol::{Event, Millis, OfferId, Signed, SiteId, auction};
 

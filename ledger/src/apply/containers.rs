@@ -4,8 +4,8 @@
 //! serves once, and what the parties of a handoff sign names their offer, whose id is that of its record.
 
 use godwit_protocol::container::{Kind, Mode, Profile};
-use godwit_protocol::membership::Role;
-use godwit_protocol::register::{Register, Retire};
+use godwit_protocol::record::membership::Role;
+use godwit_protocol::record::register::{Register, Retire};
 use godwit_protocol::{ContainerId, Epoch, Event, Millis, SiteId};
 
 use super::Work;

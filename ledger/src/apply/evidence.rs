@@ -16,7 +16,7 @@
 //! is left alone: by then blocks may be pruned, and nobody could look into what happened.
 
 use godwit_protocol::SiteId;
-use godwit_protocol::evidence::{Evidence, Sentence};
+use godwit_protocol::record::evidence::{Evidence, Sentence};
 
 use super::{Turn, Work};
 use crate::block::Height;

@@ -1,10 +1,10 @@
 //! From the award to the end of the handoff: `Ready`, `Receipt`, `Abort`, `Done`, `Reclaim`.
 
-use godwit_protocol::abort::{Abort, Reclaim, ReclaimApproval, Then};
-use godwit_protocol::done::Done;
 use godwit_protocol::event::EndReason;
 use godwit_protocol::planted::{self, Bug};
-use godwit_protocol::receipt::{Ready, Receipt};
+use godwit_protocol::record::abort::{Abort, Reclaim, ReclaimApproval, Then};
+use godwit_protocol::record::done::Done;
+use godwit_protocol::record::receipt::{Ready, Receipt};
 use godwit_protocol::{Epoch, Event, OfferId, Signed, SiteId};
 
 use super::Work;

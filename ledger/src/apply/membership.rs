@@ -1,6 +1,6 @@
 //! `Membership`, and the validators' approvals.
 
-use godwit_protocol::membership::{Change, MAX_VALIDATORS, Member, Membership, Role, Rotation};
+use godwit_protocol::record::membership::{Change, MAX_VALIDATORS, Member, Membership, Role, Rotation};
 use godwit_protocol::{Signable, Signed, SiteId};
 
 use super::{Turn, Work};

@@ -1,7 +1,7 @@
 use std::convert::Infallible;
 
 use godwit_protocol::bounded::List;
-use godwit_protocol::membership::{Change, Role};
+use godwit_protocol::record::membership::{Change, Role};
 use godwit_protocol::{Malformed, Message, decode, encode};
 
 use super::*;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use godwit_protocol::bounded::List;
-use godwit_protocol::membership::{Change, Role};
+use godwit_protocol::record::membership::{Change, Role};
 use proptest::prelude::*;
 
 use super::*;

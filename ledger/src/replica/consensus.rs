@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use godwit_protocol::evidence::Evidence;
 use godwit_protocol::planted::{self, Bug};
+use godwit_protocol::record::evidence::Evidence;
 use godwit_protocol::{Millis, Signed, SiteId, Time};
 use malachitebft_core_consensus::{Error, Input as Feed, LocallyProposedValue, ProposedValue, process};
 use malachitebft_core_types::{

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ed25519_dalek::SigningKey;
 use godwit_protocol::bounded::List;
-use godwit_protocol::evidence::Evidence;
+use godwit_protocol::record::evidence::Evidence;
 use godwit_protocol::signed::{sign_bytes, signing_bytes, verify_bytes};
 use godwit_protocol::{Hash, MeshId, RecordId, Signable, Signature, Signed, SiteId, Time};
 use malachitebft_core_consensus::{

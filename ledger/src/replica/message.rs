@@ -3,11 +3,10 @@
 //! Everything is bounded by its types and by the codec; signatures are checked before anything is believed.
 
 use godwit_protocol::bounded::List;
-use godwit_protocol::membership::MAX_VALIDATORS;
+use godwit_protocol::record::membership::MAX_VALIDATORS;
 pub use godwit_protocol::vote::Proposal;
 use godwit_protocol::{Hash, Malformed, RecordId, Signature, Signed, SiteId};
-use malachitebft_core_types as core;
-use malachitebft_core_types::{NilOrVal, Round, VoteType};
+use malachitebft_core_types::{self as core, NilOrVal, Round, VoteType};
 use serde::{Deserialize, Serialize};
 
 use super::context::{Ballot, Ctx, Level, Motion, Sig, Value, Voter};

@@ -41,8 +41,8 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ed25519_dalek::SigningKey;
-use godwit_protocol::evidence::Evidence;
 use godwit_protocol::planted::{self, Bug};
+use godwit_protocol::record::evidence::Evidence;
 use godwit_protocol::{Event, Forged, Malformed, Millis, RecordId, SiteId, Time};
 use malachitebft_core_consensus::{Params, State as Core};
 use malachitebft_core_types::{Timeout, ValuePayload};

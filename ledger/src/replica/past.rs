@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use godwit_protocol::evidence::Evidence;
+use godwit_protocol::record::evidence::Evidence;
 use godwit_protocol::vote::{Height, Proposal, VoteKind};
 use godwit_protocol::{Signed, SiteId};
 

@@ -5,7 +5,7 @@ mod assembling;
 mod evidence;
 
 use godwit_protocol::bounded::List;
-use godwit_protocol::membership::{Change, Role};
+use godwit_protocol::record::membership::{Change, Role};
 use godwit_protocol::{Hash, MeshId, Message, Millis, Signature, Signed};
 
 mod absence;
@@ -505,7 +505,7 @@ fn the_end_of_bidding_is_committed_though_rounds_had_stopped_at_a_dead_proposer(
     submit(&mut mesh, &mut network, 4);
     assert!(network.run_until(Millis(1000), |network| all_know(network, 0..4, 1)));
     mesh.now = network.now();
-    let long = godwit_protocol::offer::Offer { window: Millis(60_000), ..offer(4, 1, &[]) };
+    let long = godwit_protocol::record::offer::Offer { window: Millis(60_000), ..offer(4, 1, &[]) };
     let record = mesh.sign(0, Message::Offer(long));
     network.submit(0, record);
     assert!(network.run_until(Millis(1000), |network| (0..4).all(|site| network.state(site).due().is_some())));

@@ -1,10 +1,9 @@
 //! Blocks that are not the next one, and the limits of those that are.
 
-use godwit_protocol::Message;
 use godwit_protocol::bounded::Text;
-use godwit_protocol::membership::{Change, Member, Role};
-use godwit_protocol::register::Register;
-use godwit_protocol::{Address, ContainerId};
+use godwit_protocol::record::membership::{Change, Member, Role};
+use godwit_protocol::record::register::Register;
+use godwit_protocol::{Address, ContainerId, Message};
 
 use super::*;
 use crate::record::{MAX_RECORD, Record, measure};

@@ -1,9 +1,9 @@
 //! An offer that has not ended, and a container.
 
-use godwit_protocol::award::Award;
-use godwit_protocol::bid::{Bid, Reason};
-use godwit_protocol::offer::Offer;
-use godwit_protocol::register::Register;
+use godwit_protocol::auction::award::Award;
+use godwit_protocol::record::bid::{Bid, Reason};
+use godwit_protocol::record::offer::Offer;
+use godwit_protocol::record::register::Register;
 use godwit_protocol::{Epoch, OfferId, SiteId, Time};
 use serde::{Deserialize, Serialize};
 

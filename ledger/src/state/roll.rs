@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use godwit_protocol::membership::{Change, Member, Role};
+use godwit_protocol::record::membership::{Change, Member, Role};
 use godwit_protocol::{ContainerId, SiteId};
 
 use super::{Seat, State};

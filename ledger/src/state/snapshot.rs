@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use godwit_protocol::membership::Member;
+use godwit_protocol::record::membership::Member;
 use godwit_protocol::{Hash, Malformed, MeshId, OfferId, SiteId, decode, encode};
 use serde::{Deserialize, Serialize};
 
@@ -203,7 +203,7 @@ fn split(mut bytes: &[u8]) -> Result<Vec<&[u8]>, BadSnapshot> {
 #[cfg(test)]
 mod tests {
     use godwit_protocol::Message;
-    use godwit_protocol::award::{Award, Ranked};
+    use godwit_protocol::auction::award::{Award, Ranked};
     use godwit_protocol::codec::LIMIT;
 
     use super::*;

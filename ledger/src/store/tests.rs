@@ -5,10 +5,10 @@ use crate::audit::audit;
 use crate::record::record_id;
 use crate::replica::Adopted;
 use crate::testing::{Mesh, member, register, site};
-use godwit_protocol::award::{Award, Ranked};
+use godwit_protocol::auction::award::{Award, Ranked};
 use godwit_protocol::bounded::Text;
 use godwit_protocol::codec::LIMIT;
-use godwit_protocol::membership::{Change, Member, Role};
+use godwit_protocol::record::membership::{Change, Member, Role};
 use godwit_protocol::{Message, OfferId, Time, decode};
 
 /// Commits so many blocks to a store, of one record each.

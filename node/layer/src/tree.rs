@@ -16,9 +16,9 @@ use crate::{Form, LayerError, Limits, is_overlays};
 
 /// The size of all chunks but a file's last: the one that other parts of a checkpoint have, so that hashing and framing cost
 /// little and a lost chunk is cheap to fetch again.
-pub const CHUNK: u64 = godwit_protocol::manifest::CHUNK as u64;
+pub const CHUNK: u64 = godwit_protocol::handoff::manifest::CHUNK as u64;
 /// The same, of memory.
-pub(crate) const CELL: usize = godwit_protocol::manifest::CHUNK as usize;
+pub(crate) const CELL: usize = godwit_protocol::handoff::manifest::CHUNK as usize;
 
 /// Linux's limits for one attribute.
 const XATTR_NAME_MAX: usize = 255;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use godwit_protocol::membership::Role;
+use godwit_protocol::record::membership::Role;
 use godwit_protocol::{ClientId, SiteId};
 use libp2p::multiaddr::Protocol;
 use libp2p::{Multiaddr, PeerId};

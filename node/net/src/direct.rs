@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures::SinkExt;
 use godwit_deadline::scaled;
-use godwit_protocol::word::Word;
+use godwit_protocol::handoff::direct::Word;
 use godwit_protocol::{Malformed, MeshId, SiteId, codec, decode, encode};
 use libp2p::PeerId;
 use libp2p::bytes::Bytes;

@@ -6,7 +6,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use ed25519_dalek::SigningKey;
-use godwit_protocol::membership::Role;
+use godwit_protocol::record::membership::Role;
 use godwit_protocol::{MeshId, SiteId};
 use libp2p::Multiaddr;
 use tokio::sync::mpsc;

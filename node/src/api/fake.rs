@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use godwit_ledger::block::Height;
-use godwit_protocol::abort::{Abort, Then};
-use godwit_protocol::bid::Reason;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::{Kind as ContainerKind, Mode};
 use godwit_protocol::event::EndReason;
-use godwit_protocol::membership::{Member, Role};
+use godwit_protocol::record::abort::{Abort, Then};
+use godwit_protocol::record::bid::Reason;
+use godwit_protocol::record::membership::{Member, Role};
 use godwit_protocol::{
     Address, Bytes, ContainerId, Epoch, Event, Hash, ImageId, MeshId, Message, MilliCpu, Millis, OfferId, PerMille,
     RecordId, SiteId, Time,
@@ -120,8 +120,8 @@ fn elsewhere(container: ContainerId, what: &str) -> Result<(), Fault> {
     }
 }
 
-fn done(offer: OfferId) -> godwit_protocol::done::Done {
-    godwit_protocol::done::Done { offer, spans: Default::default(), bytes: Bytes(1), late_root: Hash::ZERO }
+fn done(offer: OfferId) -> godwit_protocol::record::done::Done {
+    godwit_protocol::record::done::Done { offer, spans: Default::default(), bytes: Bytes(1), late_root: Hash::ZERO }
 }
 
 pub fn status() -> StatusView {

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use godwit_deadline::scaled;
 use godwit_ledger::block::Height;
-use godwit_protocol::abort::ReclaimApproval;
-use godwit_protocol::membership::Proposal;
+use godwit_protocol::record::abort::ReclaimApproval;
+use godwit_protocol::record::membership::Proposal;
 use godwit_protocol::{ContainerId, Event, Message, OfferId, RecordId, Signed, SiteId, Time};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{broadcast, mpsc, oneshot};

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
 use std::path::PathBuf;
 
-use godwit_protocol::bid::Reason;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::{Kind, Mode};
-use godwit_protocol::membership::{Member, Role};
+use godwit_protocol::record::bid::Reason;
+use godwit_protocol::record::membership::{Member, Role};
 use godwit_protocol::{
     Address, Bytes, ClientId, ContainerId, Epoch, Hash, ImageId, MeshId, Message, MilliCpu, Millis, OfferId, PerMille,
     RecordId, SiteId, Time,

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use godwit_protocol::bounded::{List, Text, TooLong};
-use godwit_protocol::manifest::{BadManifest, CHUNK, File as Entry, MAX_FILES, Manifest};
+use godwit_protocol::handoff::manifest::{BadManifest, CHUNK, File as Entry, MAX_FILES, Manifest};
 use godwit_protocol::{Bytes, Hash, Malformed};
 
 use super::folder::Folder;

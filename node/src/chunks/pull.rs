@@ -16,7 +16,7 @@ use futures::{StreamExt, stream};
 use godwit_deadline::scaled;
 use godwit_net::{Endpoint, OpenError, Refusal};
 use godwit_protocol::bounded::List;
-use godwit_protocol::manifest::{BadManifest, File, Manifest};
+use godwit_protocol::handoff::manifest::{BadManifest, File, Manifest};
 use godwit_protocol::{Hash, LayerId, Malformed, SiteId, decode};
 use tokio::sync::SetOnce;
 use tracing::debug;

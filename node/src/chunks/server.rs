@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use futures::{SinkExt, StreamExt, stream};
 use godwit_net::metrics::Channel;
 use godwit_net::{Endpoint, PeerStream, Protocol, Refusal, Refusals, framing, greet};
-use godwit_protocol::manifest::{BadManifest, CHUNK, Manifest};
+use godwit_protocol::handoff::manifest::{BadManifest, CHUNK, Manifest};
 use godwit_protocol::{Hash, LayerId, Malformed, OfferId, SiteId, decode, encode};
 use libp2p::bytes::Bytes;
 use tokio::sync::Notify;

@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use godwit_protocol::Hash;
-use godwit_protocol::manifest::{CHUNK, Manifest};
+use godwit_protocol::handoff::manifest::{CHUNK, Manifest};
 use libp2p::bytes::Bytes;
 
 use super::folder::{Folder, allocate};
@@ -269,7 +269,7 @@ fn remove_unknown(dir: &Path, prefix: &str, known: &HashSet<&str>) -> Result<(),
 mod tests {
     use super::*;
     use godwit_protocol::bounded::{List, Text};
-    use godwit_protocol::manifest::File as Entry;
+    use godwit_protocol::handoff::manifest::File as Entry;
 
     fn manifest(files: &[(&str, &[u8])]) -> Manifest {
         let files = files.iter().map(|(path, bytes)| Entry {

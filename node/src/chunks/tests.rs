@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::{SinkExt, StreamExt};
 use godwit_net::testing::{QUIC, Site, TCP, pair, site, soon};
 use godwit_net::{Protocol, Refusal, framing, greet};
-use godwit_protocol::manifest::{CHUNK, Manifest};
+use godwit_protocol::handoff::manifest::{CHUNK, Manifest};
 use godwit_protocol::{Hash, OfferId, SiteId, decode, encode};
 use tokio_util::codec::Framed;
 

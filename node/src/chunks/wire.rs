@@ -2,7 +2,7 @@
 
 use godwit_protocol::bounded::List;
 use godwit_protocol::container::MAX_LAYERS;
-use godwit_protocol::manifest::CHUNK;
+use godwit_protocol::handoff::manifest::CHUNK;
 use godwit_protocol::{LayerId, Malformed, codec, decode, encode};
 use libp2p::bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};

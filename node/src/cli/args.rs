@@ -6,7 +6,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use godwit_ledger::audit::Checkpoint;
 use godwit_protocol::container::Mode;
-use godwit_protocol::membership::Role;
+use godwit_protocol::record::membership::Role;
 use godwit_protocol::{Bytes, ClientId, Dbm, MeshId, MilliCpu, Millis};
 use libp2p::Multiaddr;
 

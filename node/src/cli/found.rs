@@ -9,7 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use godwit_ledger::block::tolerated;
 use godwit_ledger::genesis::{Genesis, MAX_FOUNDERS};
 use godwit_protocol::bounded::{List, Text};
-use godwit_protocol::membership::{Member, Role};
+use godwit_protocol::record::membership::{Member, Role};
 use godwit_protocol::{Address, SiteId, Time};
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use godwit_protocol::membership::Role;
+use godwit_protocol::record::membership::Role;
 use godwit_protocol::{Bytes, Dbm, MilliCpu, Millis};
 
 use crate::api::view::{Port, Transport};

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use godwit_protocol::membership::{Change, Member, Membership, Proposal, Role, Rotation};
+use godwit_protocol::record::membership::{Change, Member, Membership, Proposal, Role, Rotation};
 use godwit_protocol::{Signed, SiteId};
 
 use super::args::{ProposeArgs, RotateArgs};

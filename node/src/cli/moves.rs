@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{Stream, StreamExt};
-use godwit_protocol::bid::Reason;
 use godwit_protocol::event::EndReason;
+use godwit_protocol::record::bid::Reason;
 use godwit_protocol::{Event, Millis, OfferId};
 use indicatif::ProgressBar;
 

@@ -2,7 +2,7 @@
 
 use godwit_ledger::block::is_quorum;
 use godwit_protocol::SiteId;
-use godwit_protocol::membership::{Change, MAX_VALIDATORS, Member, Role};
+use godwit_protocol::record::membership::{Change, MAX_VALIDATORS, Member, Role};
 
 use super::failure::Failure;
 use super::petition::bad;
@@ -139,7 +139,7 @@ pub fn named(members: &MembersView, name: &str) -> Result<Member, Failure> {
 mod tests {
     use ed25519_dalek::SigningKey;
     use godwit_protocol::bounded::{List, Text};
-    use godwit_protocol::membership::Rotation;
+    use godwit_protocol::record::membership::Rotation;
     use godwit_protocol::{MeshId, Signed};
 
     use super::*;

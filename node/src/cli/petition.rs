@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use godwit_protocol::bounded::List;
-use godwit_protocol::membership::MAX_VALIDATORS;
+use godwit_protocol::record::membership::MAX_VALIDATORS;
 use godwit_protocol::signed::Signable;
 use godwit_protocol::{MeshId, Signed, SiteId};
 use serde::de::DeserializeOwned;
@@ -79,7 +79,7 @@ pub fn bad(what: &str, reason: String) -> Failure {
 #[cfg(test)]
 mod tests {
     use ed25519_dalek::SigningKey;
-    use godwit_protocol::membership::{Change, Proposal};
+    use godwit_protocol::record::membership::{Change, Proposal};
 
     use super::*;
 

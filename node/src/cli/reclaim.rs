@@ -1,6 +1,6 @@
 //! `reclaim`: a container comes back from a site that took it over and is gone for good, if enough validators consent.
 
-use godwit_protocol::abort::{Reclaim, ReclaimApproval};
+use godwit_protocol::record::abort::{Reclaim, ReclaimApproval};
 
 use super::client::ApiClient;
 use super::failure::Failure;

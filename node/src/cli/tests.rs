@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::error::ErrorKind;
-use godwit_protocol::bid::Reason;
 use godwit_protocol::container::Mode;
+use godwit_protocol::record::bid::Reason;
 use godwit_protocol::{ContainerId, MilliCpu};
 use prometheus_client::registry::Registry;
 use serde_json::Value;
@@ -417,7 +417,7 @@ async fn sites_are_made_and_found_a_mesh() {
 #[test]
 fn an_audit_tells_an_honest_ledger_from_a_bad_one() {
     use godwit_protocol::bounded::{List, Text};
-    use godwit_protocol::membership::{Member, Role};
+    use godwit_protocol::record::membership::{Member, Role};
 
     let site = ed25519_dalek::SigningKey::from_bytes(&[1; 32]).verifying_key().into();
     let founder = Member { site, role: Role::Validator, name: Text::clipped("porto"), addresses: List::default() };

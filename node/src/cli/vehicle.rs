@@ -10,8 +10,7 @@ use godwit_net::client::Client;
 use godwit_net::report::Answer;
 use godwit_protocol::bounded::List;
 use godwit_protocol::report::{Report, Signal};
-use godwit_protocol::{ClientId, Dbm, MeshId, Millis, SiteId, Time};
-use godwit_protocol::{Signed, Verified};
+use godwit_protocol::{ClientId, Dbm, MeshId, Millis, Signed, SiteId, Time, Verified};
 use libp2p::Multiaddr;
 use serde::Serialize;
 
@@ -192,7 +191,7 @@ fn bad(what: &str, reason: String) -> Failure {
 mod tests {
     use godwit_protocol::Address;
     use godwit_protocol::bounded::Text;
-    use godwit_protocol::membership::{Member, Role};
+    use godwit_protocol::record::membership::{Member, Role};
 
     use super::*;
 

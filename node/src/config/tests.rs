@@ -44,7 +44,7 @@ fn the_defaults_are_the_documented_ones() {
     assert_eq!(config.net.listen.len(), 2);
     assert_eq!(config.limits, Limits::default());
     assert_eq!(config.patience, Patience::default());
-    assert_eq!(config.offer_window, godwit_protocol::offer::DEFAULT_WINDOW);
+    assert_eq!(config.offer_window, godwit_protocol::record::offer::DEFAULT_WINDOW);
     assert_eq!(config.retain, None);
     assert_eq!(load("retain = 5000", &[("GODWIT_RETAIN", "6000")], &[]).unwrap().retain, Some(6000));
     assert!(config.api.loopback.is_none() && config.net.mdns && config.net.peers.is_empty());

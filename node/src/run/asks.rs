@@ -10,12 +10,12 @@ use godwit_deadline::scaled;
 use godwit_ledger::block::{Committed, Height};
 use godwit_ledger::record::record_id;
 use godwit_ledger::state::{Auction, Container, Phase};
-use godwit_protocol::abort::ReclaimApproval;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::capacity::{Capacity, Share};
 use godwit_protocol::container::{Kind as ContainerKind, Mode, Profile};
-use godwit_protocol::membership::{Proposal, Role};
-use godwit_protocol::register::{Register, Retire};
+use godwit_protocol::record::abort::ReclaimApproval;
+use godwit_protocol::record::membership::{Proposal, Role};
+use godwit_protocol::record::register::{Register, Retire};
 use godwit_protocol::site::{self, Wish};
 use godwit_protocol::{
     Address, Bytes, ContainerId, Message, MilliCpu, OfferId, RecordId, Signable, Signed, SiteId, Verified,

@@ -5,16 +5,15 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use godwit_ledger::state::{Auction, Phase};
-use godwit_protocol::auction;
-use godwit_protocol::award::Award;
-use godwit_protocol::bid::{Bid, Reason};
-use godwit_protocol::done::Done;
+use godwit_protocol::auction::award::Award;
 use godwit_protocol::effect::{Step, What};
 use godwit_protocol::event::EndReason;
 use godwit_protocol::handoff::Action;
-use godwit_protocol::membership::Change;
-use godwit_protocol::offer::{Offer, Why};
-use godwit_protocol::{ContainerId, Event, Message, Millis, OfferId, SiteId, Time};
+use godwit_protocol::record::bid::{Bid, Reason};
+use godwit_protocol::record::done::Done;
+use godwit_protocol::record::membership::Change;
+use godwit_protocol::record::offer::{Offer, Why};
+use godwit_protocol::{ContainerId, Event, Message, Millis, OfferId, SiteId, Time, auction};
 
 use crate::api::view::{BidView, DeclineView, OfferState, OfferView, StepView, TimelineView};
 
@@ -464,7 +463,7 @@ mod tests {
     use super::*;
     use godwit_ledger::testing::{Mesh, key, offer, site};
     use godwit_protocol::Signed;
-    use godwit_protocol::membership::Rotation;
+    use godwit_protocol::record::membership::Rotation;
 
     const OPEN: OfferId = OfferId([0; 32]);
 

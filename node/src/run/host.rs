@@ -13,12 +13,12 @@ use godwit_net::{Endpoint, Frame, NetEvent, Refusal};
 use godwit_protocol::bounded::List;
 use godwit_protocol::capacity::Capacity;
 use godwit_protocol::effect::{Effect, Notice as Told, What};
-use godwit_protocol::evidence::{Evidence, Sentence};
+use godwit_protocol::handoff::direct::Word;
 use godwit_protocol::handoff::{Action, Promise};
-use godwit_protocol::membership::Change as Membership;
+use godwit_protocol::record::evidence::{Evidence, Sentence};
+use godwit_protocol::record::membership::Change as Membership;
 use godwit_protocol::signed::Keys;
 use godwit_protocol::site::{self, Load, Site};
-use godwit_protocol::word::Word;
 use godwit_protocol::{
     ContainerId, Event as Change, Malformed, Message, Millis, OfferId, RecordId, Signed, SiteId, Time,
 };

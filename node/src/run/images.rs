@@ -19,8 +19,8 @@ use std::sync::{Arc, Mutex};
 
 use godwit_ledger::state::State;
 use godwit_net::Endpoint;
-use godwit_protocol::manifest::Manifest;
-use godwit_protocol::membership::Role;
+use godwit_protocol::handoff::manifest::Manifest;
+use godwit_protocol::record::membership::Role;
 use godwit_protocol::{ImageId, LayerId, OfferId, SiteId};
 use tempfile::TempDir;
 use tokio::sync::OwnedMutexGuard;

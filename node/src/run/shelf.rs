@@ -5,14 +5,13 @@
 //! Invariant: what an earlier life left is not believed; a file is named by its SHA-256 digest, and known by its chunks.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::{fs, io};
 
 use godwit_protocol::ImageId;
 use godwit_protocol::bounded::List;
-use godwit_protocol::manifest::{File, Manifest};
+use godwit_protocol::handoff::manifest::{File, Manifest};
 
 use crate::runtime::files::free_bytes;
 

@@ -22,24 +22,27 @@
 //! Invariant: the source keeps its copy until the target has said that it lacks nothing.
 //! Invariant: what binds a side is a [`Promise`], and the promise is on disk before it is acted on.
 
+pub mod direct;
+pub mod manifest;
 pub mod source;
 pub mod target;
 #[cfg(test)]
 mod tests;
+pub mod yield_;
 
 use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::award::Award;
-use crate::bid::Reason;
+use crate::auction::award::Award;
 pub use crate::effect::{Effect, Notice, Step, What};
 use crate::event::Event;
 use crate::id::{ContainerId, Hash, OfferId, SiteId};
-use crate::offer::Offer;
+use crate::record::bid::Reason;
+use crate::record::offer::Offer;
 use crate::signed::Signed;
 use crate::units::{Bytes, Millis, Time};
-use crate::yield_::Yield;
+use yield_::Yield;
 
 pub use source::Source;
 pub use target::Target;

@@ -3,17 +3,17 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
+use super::yield_::Yield;
 use super::{Action, Effect, Input, Notice, Open, Outcome, Patience, Promise, Stage, Step, Task, What};
-use crate::abort::{Abort, Then};
-use crate::award::Award;
-use crate::bid::Reason;
+use crate::auction::award::Award;
 use crate::bounded::Text;
 use crate::event::Event;
 use crate::id::{ContainerId, Hash, OfferId, SiteId};
-use crate::message::Message;
 use crate::planted::{self, Bug};
+use crate::record::Message;
+use crate::record::abort::{Abort, Then};
+use crate::record::bid::Reason;
 use crate::units::{Bytes, Epoch, Millis, Time};
-use crate::yield_::Yield;
 
 /// How often a `Yield` is repeated until the ledger shows that it arrived.
 const REPEAT: Millis = Millis(500);

@@ -3,22 +3,22 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
+use super::direct::Word;
+use super::yield_::Yield;
 use super::{Action, Effect, Input, Notice, Open, Outcome, Patience, Promise, Stage, Step, Task, What};
-use crate::abort::{Abort, Then};
-use crate::award::Award;
-use crate::bid::{Decline, Reason};
+use crate::auction::award::Award;
 use crate::bounded::Text;
 use crate::container::Profile;
-use crate::done::{Done, Spans};
 use crate::event::Event;
 use crate::id::{ContainerId, Hash, OfferId, SiteId};
-use crate::message::Message;
 use crate::planted::{self, Bug};
-use crate::receipt::{Ready, Receipt};
+use crate::record::Message;
+use crate::record::abort::{Abort, Then};
+use crate::record::bid::{Decline, Reason};
+use crate::record::done::{Done, Spans};
+use crate::record::receipt::{Ready, Receipt};
 use crate::signed::Signed;
 use crate::units::{Bytes, Epoch, Millis, Time};
-use crate::word::Word;
-use crate::yield_::Yield;
 
 /// After what a discard or a fill that failed is tried again.
 const AFTER_FAILURE: Millis = Millis(2_000);

@@ -6,18 +6,18 @@ use alloc::vec::Vec;
 
 use ed25519_dalek::SigningKey;
 
+use super::direct::Word;
 use super::*;
-use crate::abort::Then;
-use crate::award::Ranked;
+use crate::auction::award::Ranked;
 use crate::bounded::{List, Text};
 use crate::container::{Kind, Mode, Needs, Profile};
-use crate::done::{Done, Spans};
 use crate::event::EndReason;
 use crate::id::{ImageId, MeshId};
-use crate::message::Message;
-use crate::offer::Why;
+use crate::record::Message;
+use crate::record::abort::Then;
+use crate::record::done::{Done, Spans};
+use crate::record::offer::Why;
 use crate::units::{Address, Epoch, MilliCpu};
-use crate::word::Word;
 
 const MESH: MeshId = MeshId([1; 32]);
 const OFFER: OfferId = OfferId([5; 32]);

@@ -1,10 +1,10 @@
 //! Whether a site can take a container: its own judgement of itself, and its peers' guess from gossip.
 
 use super::{Limits, cpu_features};
-use crate::bid::Reason;
 use crate::bounded::Text;
 use crate::capacity::Capacity;
-use crate::offer::Offer;
+use crate::record::bid::Reason;
+use crate::record::offer::Offer;
 use crate::units::{Bytes, MilliCpu};
 
 /// Whether a site with this capacity can take what is offered without passing its limits.

@@ -11,7 +11,7 @@ use super::market::LOST;
 use crate::effect::Effect;
 use crate::handoff::{Open, Promise, Stage};
 use crate::id::{OfferId, SiteId};
-use crate::offer::Offer;
+use crate::record::offer::Offer;
 use crate::units::Time;
 
 /// Offers that are answered early at a time, more than sites make at once; others are answered when they are committed.

@@ -7,20 +7,20 @@ use core::cmp::Reverse;
 use super::predict::Forecast;
 use super::{Known, Load, Site, Tried, Wish};
 use crate::auction::score;
-use crate::bid::{Bid, Decline, Reason};
 use crate::bounded::{List, Text};
 use crate::container::{Kind, Needs};
 use crate::effect::Effect;
+use crate::handoff::direct::Word;
 use crate::handoff::{Open, Promise, Stage, Target};
 use crate::id::{ContainerId, OfferId, SiteId};
-use crate::membership::Role;
-use crate::message::Message;
-use crate::offer::{MAX_NAMED, MIN_NAMED, Offer, Why};
 use crate::policy::{cpu_features, fits, mobility, overload};
+use crate::record::Message;
+use crate::record::bid::{Bid, Decline, Reason};
+use crate::record::membership::Role;
+use crate::record::offer::{MAX_NAMED, MIN_NAMED, Offer, Why};
 use crate::report::Report;
 use crate::signed::Verified;
 use crate::units::{Bytes, MilliCpu, Millis, Time};
-use crate::word::Word;
 
 /// Longer than any record lives: an offer that was not committed by then never will be.
 pub(super) const LOST: Millis = Millis(60_000);

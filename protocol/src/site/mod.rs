@@ -27,17 +27,17 @@ use crate::capacity::{Capacity, Platform, Share};
 use crate::container::Profile;
 use crate::effect::Effect;
 use crate::event::Event;
+use crate::handoff::yield_::Yield;
 use crate::handoff::{self, Action, Open, Outcome, Patience, Promise, Source, Target};
 use crate::id::{ClientId, ContainerId, OfferId, SiteId};
-use crate::membership::Role;
-use crate::message::Message;
-use crate::offer::Offer;
 use crate::policy::Limits;
 use crate::policy::overload::Gauge;
+use crate::record::Message;
+use crate::record::membership::Role;
+use crate::record::offer::Offer;
 use crate::report::Report;
 use crate::signed::Verified;
 use crate::units::{Address, Bytes, Epoch, MilliCpu, Millis, Time};
-use crate::yield_::Yield;
 
 /// The brain of one site.
 #[derive(Clone, Debug)]

@@ -6,11 +6,11 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use super::{Site, Target};
-use crate::bid::Reason;
 use crate::container::{Mode, Profile};
-use crate::done::Done;
 use crate::id::OfferId;
-use crate::offer::Offer;
+use crate::record::bid::Reason;
+use crate::record::done::Done;
+use crate::record::offer::Offer;
 use crate::units::{Bytes, Millis, Time};
 
 /// Engines take about this long to stop a stateless container and start another.
@@ -164,8 +164,8 @@ impl Site {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::done::Spans;
     use crate::id::Hash;
+    use crate::record::done::Spans;
 
     const NOW: Time = Time(1_000_000);
 

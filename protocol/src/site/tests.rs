@@ -6,16 +6,16 @@ use alloc::vec::Vec;
 use ed25519_dalek::SigningKey;
 
 use super::*;
-use crate::award::{Award, Ranked};
-use crate::bid::{Bid, Decline, Reason};
+use crate::auction::award::{Award, Ranked};
 use crate::bounded::List;
 use crate::container::{Image, Kind, Mode, Needs, Profile};
-use crate::done::{Done, Spans};
 use crate::event::EndReason;
 use crate::handoff::Stage;
 use crate::id::{Hash, ImageId, MeshId};
-use crate::offer::{Offer, Why};
-use crate::register::Register;
+use crate::record::bid::{Bid, Decline, Reason};
+use crate::record::done::{Done, Spans};
+use crate::record::offer::{Offer, Why};
+use crate::record::register::Register;
 use crate::report::Signal;
 use crate::signed::Signed;
 use crate::units::{Dbm, PerMille};
@@ -334,9 +334,9 @@ fn a_container_does_not_go_to_a_site_that_has_left_the_mesh_since_its_award() {
     let ranking = vec![Ranked { site: site(1), score: 2 }, Ranked { site: site(2), score: 1 }];
     bench.sees(Event::Awarded { offer: offer_id(7), award: Award { ranking } });
     assert_eq!(bench.on(Input::Tick), []);
-    bench.sees(Event::MembershipChanged { change: crate::membership::Change::Remove(site(1)) });
+    bench.sees(Event::MembershipChanged { change: crate::record::membership::Change::Remove(site(1)) });
     let effects = bench.on(Input::Tick);
-    let next = crate::abort::Then::Next;
+    let next = crate::record::abort::Then::Next;
     assert!(matches!(&effects[..], [Effect::Append(Message::Abort(abort))] if abort.then == next), "{effects:?}");
 }
 
@@ -663,7 +663,9 @@ fn a_report_reaches_the_owner_elsewhere() {
     let mut bench = Bench::of(3);
     bench.sees(Event::Registered { owner: site(1), register: register(5) });
     let effects = bench.reports(1, -100, -60);
-    assert!(matches!(&effects[..], [Effect::Say { to, word: crate::word::Word::Report(_) }] if *to == site(1)));
+    assert!(
+        matches!(&effects[..], [Effect::Say { to, word: crate::handoff::direct::Word::Report(_) }] if *to == site(1))
+    );
 }
 
 #[test]

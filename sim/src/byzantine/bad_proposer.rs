@@ -4,7 +4,7 @@
 use godwit_ledger::block::Block;
 use godwit_ledger::replica::{LedgerMessage, Proposed};
 use godwit_protocol::bounded::List;
-use godwit_protocol::register::Retire;
+use godwit_protocol::record::register::Retire;
 use godwit_protocol::{ContainerId, Message, SiteId, Time};
 
 use super::{Byzantine, Scene, stray};

@@ -1,7 +1,7 @@
 //! A source that yields one container to several sites, and to one of them several states.
 
 use godwit_protocol::effect::Effect;
-use godwit_protocol::yield_::Yield;
+use godwit_protocol::handoff::yield_::Yield;
 
 use super::{Byzantine, Scene, stray};
 

@@ -1,6 +1,6 @@
 //! Writes records as fast as it can: bids on offers that nobody made, which wait for their offer until they expire.
 
-use godwit_protocol::bid::Bid;
+use godwit_protocol::record::bid::Bid;
 use godwit_protocol::{Message, Millis, OfferId, PerMille};
 
 use super::{Byzantine, Deed, Scene, sent};

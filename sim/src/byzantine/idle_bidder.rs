@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use godwit_protocol::effect::Effect;
 use godwit_protocol::handoff::Action;
-use godwit_protocol::receipt::Ready;
+use godwit_protocol::record::receipt::Ready;
 use godwit_protocol::{Message, OfferId, PerMille};
 
 use super::{Byzantine, Scene};

@@ -3,8 +3,8 @@
 
 use godwit_ledger::state::Phase;
 use godwit_protocol::effect::Effect;
-use godwit_protocol::receipt::Receipt;
-use godwit_protocol::yield_::Yield;
+use godwit_protocol::handoff::yield_::Yield;
+use godwit_protocol::record::receipt::Receipt;
 use godwit_protocol::{Message, Millis, PerMille, Signed};
 
 use super::{Byzantine, Deed, Scene, sent, stray};

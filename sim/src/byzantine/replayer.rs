@@ -6,7 +6,7 @@ use godwit_ledger::block::{Vote, VoteKind};
 use godwit_ledger::record::Record;
 use godwit_ledger::replica::LedgerMessage;
 use godwit_protocol::bounded::List;
-use godwit_protocol::register::Retire;
+use godwit_protocol::record::register::Retire;
 use godwit_protocol::{ContainerId, MeshId, Message, Millis, Signed};
 
 use super::{Byzantine, Deed, Scene};

@@ -4,8 +4,8 @@ use ed25519_dalek::SigningKey;
 use godwit_ledger::genesis::{Genesis, MAX_FOUNDERS};
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::{Image, Kind, Mode, Profile};
-use godwit_protocol::membership::{Change, Member, Role};
-use godwit_protocol::register::{Register, Retire};
+use godwit_protocol::record::membership::{Change, Member, Role};
+use godwit_protocol::record::register::{Register, Retire};
 use godwit_protocol::site::Wish;
 use godwit_protocol::{Address, Bytes, ContainerId, ImageId, Message, Millis};
 

@@ -7,7 +7,7 @@ use godwit_ledger::block::Height;
 use godwit_ledger::record::{VerifiedRecord, record_id};
 use godwit_ledger::replica::{self, Adopted, Commit, Effect, LedgerMessage, NotAppended, Offence, TimerToken};
 use godwit_protocol::bounded::List;
-use godwit_protocol::register::Register;
+use godwit_protocol::record::register::Register;
 use godwit_protocol::{Event, Hash, Message, Millis, SiteId, decode, encode, site};
 
 use super::network::RECORD;

@@ -3,9 +3,9 @@
 use godwit_ledger::refusal::Refusal;
 use godwit_ledger::replica::{Commit, NotAppended};
 use godwit_ledger::state::Phase;
-use godwit_protocol::bid::Reason;
 use godwit_protocol::handoff::Promise;
-use godwit_protocol::membership::Change;
+use godwit_protocol::record::bid::Reason;
+use godwit_protocol::record::membership::Change;
 use godwit_protocol::{Event, Message, SiteId};
 
 use super::World;

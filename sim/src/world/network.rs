@@ -1,7 +1,7 @@
 //! The network between the sites: what is said arrives late, twice or not at all.
 
 use godwit_ledger::replica::Input;
-use godwit_protocol::word::Word;
+use godwit_protocol::handoff::direct::Word;
 use godwit_protocol::{Millis, SiteId};
 
 use super::{Happening, World};

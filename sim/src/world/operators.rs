@@ -4,9 +4,9 @@ use ed25519_dalek::SigningKey;
 use godwit_ledger::block::is_quorum;
 use godwit_ledger::replica::Input;
 use godwit_ledger::state::Phase;
-use godwit_protocol::abort::{Reclaim, ReclaimApproval};
 use godwit_protocol::bounded::List;
-use godwit_protocol::membership::{Change, Membership, Proposal, Role, Rotation};
+use godwit_protocol::record::abort::{Reclaim, ReclaimApproval};
+use godwit_protocol::record::membership::{Change, Membership, Proposal, Role, Rotation};
 use godwit_protocol::{Message, Millis, OfferId, Signable, Signed, SiteId};
 
 use super::{Happening, World};

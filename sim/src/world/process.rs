@@ -7,9 +7,8 @@ use godwit_ledger::replica;
 use godwit_protocol::capacity::Capacity;
 use godwit_protocol::effect::{Effect, What};
 use godwit_protocol::handoff::Promise;
-use godwit_protocol::site;
-use godwit_protocol::word::Word;
-use godwit_protocol::{Message, Millis, Signed};
+use godwit_protocol::handoff::direct::Word;
+use godwit_protocol::{Message, Millis, Signed, site};
 
 use super::network::RECORD;
 use super::{Happening, Step, World};

@@ -18,20 +18,20 @@ use godwit_ledger::replica::{Effect, Input, LedgerMessage, Mention, Proposed};
 use godwit_ledger::sync::snapshot::{Offer, chunk_hash};
 use godwit_ledger::testing::{client_key, key, offer, register, site};
 use godwit_ledger::wal;
-use godwit_protocol::abort::{Abort, Then};
-use godwit_protocol::bid::{Bid, Decline, Reason};
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::capacity::{Capacity, Platform, Share};
-use godwit_protocol::done::{Done, Spans};
-use godwit_protocol::evidence::Evidence;
-use godwit_protocol::manifest::{File, Manifest};
-use godwit_protocol::membership::{Change, Member, Membership, Proposal, Role, Rotation};
-use godwit_protocol::receipt::{Ready, Receipt};
-use godwit_protocol::register::Retire;
+use godwit_protocol::handoff::direct::Word;
+use godwit_protocol::handoff::manifest::{File, Manifest};
+use godwit_protocol::handoff::yield_::Yield;
+use godwit_protocol::record::abort::{Abort, Then};
+use godwit_protocol::record::bid::{Bid, Decline, Reason};
+use godwit_protocol::record::done::{Done, Spans};
+use godwit_protocol::record::evidence::Evidence;
+use godwit_protocol::record::membership::{Change, Member, Membership, Proposal, Role, Rotation};
+use godwit_protocol::record::receipt::{Ready, Receipt};
+use godwit_protocol::record::register::Retire;
 use godwit_protocol::report::{Report, Signal};
 use godwit_protocol::vote::{Vote, VoteKind};
-use godwit_protocol::word::Word;
-use godwit_protocol::yield_::Yield;
 use godwit_protocol::{
     Address, Bytes, ContainerId, Dbm, Epoch, Hash, LayerId, Message, MilliCpu, Millis, PerMille, Signable, Signed,
     Time, encode,

@@ -10,10 +10,10 @@ use godwit::{api, genesis as file};
 use godwit_layer::{Form, Limits, Receiver};
 use godwit_ledger::state::State;
 use godwit_protocol::capacity::Capacity;
-use godwit_protocol::manifest::Manifest;
-use godwit_protocol::membership::{Membership, Proposal};
+use godwit_protocol::handoff::direct::Word;
+use godwit_protocol::handoff::manifest::Manifest;
+use godwit_protocol::record::membership::{Membership, Proposal};
 use godwit_protocol::report::Report;
-use godwit_protocol::word::Word;
 use godwit_protocol::{Signed, decode};
 use libp2p::bytes::Bytes;
 

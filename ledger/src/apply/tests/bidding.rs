@@ -2,8 +2,8 @@
 
 use godwit_protocol::bounded::List;
 use godwit_protocol::event::EndReason;
-use godwit_protocol::membership::Role;
-use godwit_protocol::offer::{MAX_WINDOW, Offer, Why};
+use godwit_protocol::record::membership::Role;
+use godwit_protocol::record::offer::{MAX_WINDOW, Offer, Why};
 use godwit_protocol::{Epoch, Event, Message, Millis, OfferId, SiteId, Time};
 
 use super::refuses;
@@ -61,7 +61,7 @@ fn an_offer_names_enough_other_members_or_nobody() {
 fn where_few_are_eligible_an_offer_names_them_all() {
     let mut mesh = Mesh::with(&[]);
     for (epoch, gone) in [(0, 3_u8), (1, 2)] {
-        let remove = godwit_protocol::membership::Change::Remove(site(gone));
+        let remove = godwit_protocol::record::membership::Change::Remove(site(gone));
         let change = mesh.membership(epoch, remove, &[0, 1, 2]);
         mesh.say(0, change);
     }
@@ -146,7 +146,7 @@ fn a_member_has_a_bounded_number_of_open_offers() {
         }
     }
     refuses(&mut mesh, vec![(0, Message::Offer(offer(many, 1, &[])), Refusal::TooManyOffers(MAX_OPEN_OFFERS))]);
-    let end = crate::testing::abort(open, 0, godwit_protocol::abort::Then::End);
+    let end = crate::testing::abort(open, 0, godwit_protocol::record::abort::Then::End);
     mesh.say(0, end);
     mesh.say(0, Message::Offer(offer(many, 1, &[])));
 }

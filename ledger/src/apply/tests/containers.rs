@@ -1,10 +1,10 @@
 //! `Register` and `Retire`.
 
-use godwit_protocol::abort::Then;
 use godwit_protocol::bounded::List;
 use godwit_protocol::container::{Kind, Mode, Profile};
-use godwit_protocol::membership::Role;
-use godwit_protocol::register::{Register, Retire};
+use godwit_protocol::record::abort::Then;
+use godwit_protocol::record::membership::Role;
+use godwit_protocol::record::register::{Register, Retire};
 use godwit_protocol::{Address, ContainerId, Event, Message, Millis, OfferId};
 
 use super::refuses;

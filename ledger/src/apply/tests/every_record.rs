@@ -1,6 +1,6 @@
 //! What holds for every record, whatever it says.
 
-use godwit_protocol::membership::{Change, Role};
+use godwit_protocol::record::membership::{Change, Role};
 use godwit_protocol::{Event, Message, Time};
 
 use super::refuses;

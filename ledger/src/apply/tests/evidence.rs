@@ -1,7 +1,7 @@
 //! `Evidence`: what proves a contradiction, and what becomes of who is convicted.
 
-use godwit_protocol::evidence::{Evidence, Sentence};
-use godwit_protocol::membership::{Change, Role};
+use godwit_protocol::record::evidence::{Evidence, Sentence};
+use godwit_protocol::record::membership::{Change, Role};
 use godwit_protocol::vote::{Height, Proposal, Vote, VoteKind};
 use godwit_protocol::{Event, Hash, Message, Signed};
 

@@ -1,7 +1,7 @@
 //! `Membership`.
 
 use godwit_protocol::bounded::List;
-use godwit_protocol::membership::{Change, MAX_VALIDATORS, Member, Membership, Role};
+use godwit_protocol::record::membership::{Change, MAX_VALIDATORS, Member, Membership, Role};
 use godwit_protocol::{Event, Message, SiteId};
 
 use super::refuses;

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use godwit_protocol::abort::Then;
-use godwit_protocol::evidence::Sentence;
-use godwit_protocol::membership::{Change, Role};
-use godwit_protocol::offer::Offer;
-use godwit_protocol::receipt::Receipt;
-use godwit_protocol::register::{Register, Retire};
-use godwit_protocol::yield_::Yield;
+use godwit_protocol::handoff::yield_::Yield;
+use godwit_protocol::record::abort::Then;
+use godwit_protocol::record::evidence::Sentence;
+use godwit_protocol::record::membership::{Change, Role};
+use godwit_protocol::record::offer::Offer;
+use godwit_protocol::record::receipt::Receipt;
+use godwit_protocol::record::register::{Register, Retire};
 use godwit_protocol::{ContainerId, Epoch, Event, Hash, Message, Millis, OfferId, SiteId, Time};
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;

@@ -1,10 +1,10 @@
 //! `Ready`, `Receipt`, `Decline` after the award, `Abort`, `Done`, `Reclaim`: every way to break one.
 
-use godwit_protocol::abort::{Reclaim, Then};
 use godwit_protocol::bounded::List;
 use godwit_protocol::event::EndReason;
-use godwit_protocol::receipt::Receipt;
-use godwit_protocol::yield_::Yield;
+use godwit_protocol::handoff::yield_::Yield;
+use godwit_protocol::record::abort::{Reclaim, Then};
+use godwit_protocol::record::receipt::Receipt;
 use godwit_protocol::{Epoch, Event, Hash, Message, Millis, OfferId};
 
 use super::refuses;

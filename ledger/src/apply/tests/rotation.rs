@@ -1,6 +1,6 @@
 //! `Membership` that gives a member another key.
 
-use godwit_protocol::membership::{Change, Role, Rotation};
+use godwit_protocol::record::membership::{Change, Role, Rotation};
 use godwit_protocol::{Epoch, Event, MeshId, Message, Signed, SiteId};
 
 use super::refuses;
@@ -100,7 +100,7 @@ fn a_party_of_an_open_offer_keeps_its_key_until_it_has_ended() {
     assert!(
         matches!(mesh.commit(vec![declined]).as_slice(), [Event::Passed { attempt: 3, winner, .. }] if *winner == site(3))
     );
-    mesh.say(0, abort(id, 3, godwit_protocol::abort::Then::End));
+    mesh.say(0, abort(id, 3, godwit_protocol::record::abort::Then::End));
     let change = mesh.rotation(0, 9);
     let change = mesh.membership(1, change, &[0, 1, 3]);
     mesh.say(1, change);

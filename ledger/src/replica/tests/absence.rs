@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use godwit_protocol::register::Retire;
+use godwit_protocol::record::register::Retire;
 use godwit_protocol::{Address, ContainerId, decode, encode};
 
 use super::*;
@@ -24,7 +24,7 @@ fn record(mesh: &mut Mesh, number: u64) -> VerifiedRecord {
     container.0[..8].copy_from_slice(&(number / 2).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes());
     let address = Address([10, 77, 1, 1].into());
     let message = match number % 2 {
-        0 => Message::Register(godwit_protocol::register::Register { container, address, ..register(1) }),
+        0 => Message::Register(godwit_protocol::record::register::Register { container, address, ..register(1) }),
         _ => Message::Retire(Retire { container }),
     };
     mesh.sign(0, message)

@@ -1,6 +1,6 @@
 //! Validators that contradict themselves are noticed, and the mesh goes on without being led by them.
 
-use godwit_protocol::evidence::Evidence;
+use godwit_protocol::record::evidence::Evidence;
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! The download of a snapshot.
 
 use godwit_protocol::Message;
-use godwit_protocol::membership::{Change, Role};
+use godwit_protocol::record::membership::{Change, Role};
 
 use super::*;
 use crate::lineage::link;

@@ -10,7 +10,7 @@ use godwit_ledger::genesis::Genesis;
 use godwit_ledger::record::record_id;
 use godwit_ledger::rules::{validate, verify_records};
 use godwit_ledger::state::State;
-use godwit_protocol::offer::MAX_NAMED;
+use godwit_protocol::record::offer::MAX_NAMED;
 use godwit_protocol::{Event, OfferId};
 use serde::Serialize;
 use tokio::time::Instant;

@@ -12,7 +12,7 @@ use godwit_ledger::replica::Commit;
 use godwit_ledger::rules::build;
 use godwit_ledger::state::State;
 use godwit_protocol::bounded::{List, Text};
-use godwit_protocol::membership::Role;
+use godwit_protocol::record::membership::Role;
 use godwit_protocol::signed::sign_bytes;
 use godwit_protocol::{Message, Millis, OfferId, Signed, SiteId, Time};
 

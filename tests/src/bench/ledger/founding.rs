@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use ed25519_dalek::SigningKey;
 use godwit_ledger::genesis::Genesis;
-use godwit_protocol::membership::Role;
+use godwit_protocol::record::membership::Role;
 use godwit_tests::genesis::{self, Settings};
 use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, Node};

@@ -1,12 +1,12 @@
 //! What the load says: records that every mesh takes, of the size that is measured with.
 
-use godwit_protocol::abort::{Abort, Then};
-use godwit_protocol::bid::{Bid, Decline, Reason};
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::{Image, Kind, Mode, Needs, Profile};
-use godwit_protocol::membership::{Member, Role};
-use godwit_protocol::offer::{DEFAULT_WINDOW, Offer, Why};
-use godwit_protocol::register::Register;
+use godwit_protocol::record::abort::{Abort, Then};
+use godwit_protocol::record::bid::{Bid, Decline, Reason};
+use godwit_protocol::record::membership::{Member, Role};
+use godwit_protocol::record::offer::{DEFAULT_WINDOW, Offer, Why};
+use godwit_protocol::record::register::Register;
 use godwit_protocol::{
     Address, Bytes, ClientId, ContainerId, Epoch, Hash, ImageId, Message, MilliCpu, Millis, OfferId, PerMille, SiteId,
 };

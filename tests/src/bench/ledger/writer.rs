@@ -15,7 +15,7 @@ use godwit_ledger::record::{Record, SignedRecord, VerifiedRecord};
 use godwit_ledger::replica::{LedgerMessage, MAX_RECORDS_SENT};
 use godwit_net::{Endpoint, MemberInfo, MemberSet, NetConfig, NetEvent};
 use godwit_protocol::bounded::List;
-use godwit_protocol::membership::Role;
+use godwit_protocol::record::membership::Role;
 use godwit_protocol::{MeshId, Message, Millis, Signed, SiteId, Time, decode, encode};
 use godwit_tests::wait::LONG;
 use tokio::sync::mpsc;

@@ -3,13 +3,15 @@
 //! The default score is the thesis's algorithm I: for a moving client the bidder's signal first, then an operator's wish,
 //! then the same network, then the least loaded. Each part outweighs all parts after it.
 
+pub mod award;
+
 use alloc::vec::Vec;
 
-use crate::award::{Award, Ranked};
-use crate::bid::Bid;
 use crate::id::{Hash, OfferId, SiteId};
-use crate::offer::{Offer, Why};
 use crate::planted::{self, Bug};
+use crate::record::bid::Bid;
+use crate::record::offer::{Offer, Why};
+use award::{Award, Ranked};
 
 /// One dB of the client's signal outweighs every other part together.
 const SIGNAL: i64 = 1 << 24;

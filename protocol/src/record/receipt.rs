@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::handoff::yield_::Yield;
 use crate::id::OfferId;
 use crate::signed::Signed;
-use crate::yield_::Yield;
 
 /// The winner has prepared all that can be prepared: the source may freeze.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

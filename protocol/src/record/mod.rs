@@ -1,16 +1,25 @@
 //! All that a member may say in the ledger.
 
+pub mod abort;
+pub mod bid;
+pub mod done;
+pub mod evidence;
+pub mod membership;
+pub mod offer;
+pub mod receipt;
+pub mod register;
+
 use serde::{Deserialize, Serialize};
 
-use crate::abort::{Abort, Reclaim};
-use crate::bid::{Bid, Decline};
-use crate::done::Done;
-use crate::evidence::Evidence;
 use crate::id::OfferId;
-use crate::membership::Membership;
-use crate::offer::Offer;
-use crate::receipt::{Ready, Receipt};
-use crate::register::{Register, Retire};
+use abort::{Abort, Reclaim};
+use bid::{Bid, Decline};
+use done::Done;
+use evidence::Evidence;
+use membership::Membership;
+use offer::Offer;
+use receipt::{Ready, Receipt};
+use register::{Register, Retire};
 
 /// One word to the ledger, in the order of the pipeline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

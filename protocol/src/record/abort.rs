@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::bid::Reason;
+use super::bid::Reason;
+use super::membership::MAX_VALIDATORS;
 use crate::bounded::List;
 use crate::id::{OfferId, SiteId};
-use crate::membership::MAX_VALIDATORS;
 use crate::signed::{Signable, Signed};
 use crate::units::Epoch;
 

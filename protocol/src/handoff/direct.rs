@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::yield_::Yield;
 use crate::id::OfferId;
 use crate::report::Report;
 use crate::signed::Signed;
-use crate::yield_::Yield;
 
 /// One direct word.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
