@@ -4,17 +4,15 @@
 //! blocks holds the same state.
 //! Invariant: only `wal` and `store` do IO; `replica` is driven through `step`.
 
-pub mod attested;
 pub mod audit;
 pub mod author;
 pub mod block;
-pub mod bundle;
 pub mod frames;
 pub mod genesis;
 #[cfg(any(test, feature = "harness"))]
 pub mod harness;
-pub mod lineage;
-pub mod proof;
+pub mod light;
+pub mod merkle;
 pub mod record;
 pub mod refusal;
 pub mod replica;
@@ -25,7 +23,11 @@ pub mod sync;
 pub mod wal;
 
 mod apply;
+mod compat;
 /// A mesh for tests, this crate's and others': names say what there is.
 #[cfg(any(test, feature = "harness"))]
 #[allow(missing_docs, clippy::new_without_default)]
 pub mod testing;
+
+#[doc(hidden)]
+pub use compat::root::*;

@@ -14,7 +14,7 @@ use godwit_protocol::{Event, Forged, Hash, Malformed, MeshId, Message, RecordId,
 
 use crate::apply::Work;
 use crate::block::{Block, Header, Height, MAX_BLOCK, MAX_RECORDS, RULES};
-use crate::proof::records_root;
+use crate::merkle::records_root;
 use crate::record::{MAX_RECORD, Measured, SignedRecord, VerifiedRecord};
 use crate::refusal::Refusal;
 use crate::state::State;

@@ -27,11 +27,11 @@ use rocksdb::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::attested::Attested;
 use crate::block::{Committed, Height};
-use crate::bundle::Bundle;
 use crate::genesis::Genesis;
-use crate::lineage::{self, Lineage};
+use crate::light::bundle::Bundle;
+use crate::light::certified_record::Attested;
+use crate::light::validator_chain::{self, Lineage};
 use crate::replica::{Commit, LedgerMessage, MAX_BLOCKS};
 use crate::rules::{self, BadBlock};
 use crate::state::{BadSnapshot, State};
@@ -484,7 +484,7 @@ impl Disk {
         for (id, place) in placed(height, records) {
             batch.put_cf(self.column(RECORDS), id.0, canonical(&place));
         }
-        if let Some(link) = lineage::link(committed, state.validators_hash()) {
+        if let Some(link) = validator_chain::link(committed, state.validators_hash()) {
             batch.put_cf(self.column(LINKS), height.0.to_be_bytes(), canonical(&link));
         }
         if pace.is_due(height, decides) {
@@ -608,7 +608,7 @@ impl Store for Memory {
             return Err(StoreError::Order { last: self.height(), got });
         }
         self.places.extend(placed(got, &commit.records));
-        self.links.extend(lineage::link(&commit.committed, commit.state.validators_hash()));
+        self.links.extend(validator_chain::link(&commit.committed, commit.state.validators_hash()));
         self.chain.push(commit.committed.clone());
         Ok(())
     }

@@ -22,7 +22,7 @@ use godwit_protocol::{
 
 use crate::block::{Block, Certificate, Committed, precommit_bytes};
 use crate::genesis::Genesis;
-use crate::proof::records_root;
+use crate::merkle::records_root;
 use crate::record::{Record, SignedRecord, VerifiedRecord, record_id};
 use crate::refusal::Refusal;
 use crate::rules::{Applied, BadBlock, build, validate, verify_records};

@@ -6,7 +6,7 @@ use godwit_protocol::{Malformed, Message, decode, encode};
 
 use super::*;
 use crate::block::Certificate;
-use crate::proof::records_root;
+use crate::merkle::records_root;
 use crate::record::{SignedRecord, record_id};
 use crate::refusal::Refusal;
 use crate::testing::{Mesh, container, done, member, offer, register, site};

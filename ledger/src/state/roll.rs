@@ -8,7 +8,7 @@ use godwit_protocol::{ContainerId, SiteId};
 use super::{Seat, State};
 use crate::apply::EVIDENCE_WINDOW;
 use crate::block::{Height, validators_hash};
-use crate::lineage;
+use crate::light::validator_chain;
 
 impl State {
     /// Whether a member contradicted itself and lost its rights but for its vote.
@@ -33,7 +33,7 @@ impl State {
     /// Puts a decided change into force.
     pub(crate) fn change(&mut self, change: Change) {
         // By what light clients go by as well.
-        let elected = lineage::elect(&self.validators, &change);
+        let elected = validator_chain::elect(&self.validators, &change);
         match change {
             Change::Put(member) => {
                 // More than two thirds of the validators put it back: that lifts a suspension.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use godwit_protocol::{Address, ContainerId, Hash, OfferId, SiteId, encode};
 use serde::Serialize;
 
-use crate::proof;
+use crate::merkle;
 
 /// Enough that a block touches few entries beside those it changes, few enough that the tree above them is cheap.
 const BUCKETS: usize = 64;
@@ -63,7 +63,7 @@ pub struct Table<K, V> {
     dirty: BTreeSet<usize>,
     len: usize,
     /// Over the buckets' hashes.
-    tree: Arc<proof::Tree>,
+    tree: Arc<merkle::Tree>,
 }
 
 fn bucket_of<K: Key>(key: &K) -> usize {
@@ -74,7 +74,7 @@ impl<K: Key, V: Clone + Serialize> Table<K, V> {
     pub fn new() -> Self {
         let empty = Arc::new(Bucket::new());
         let buckets = Arc::new(vec![empty; BUCKETS]);
-        let tree = Arc::new(proof::Tree::of(BUCKETS, &Hash::ZERO.0));
+        let tree = Arc::new(merkle::Tree::of(BUCKETS, &Hash::ZERO.0));
         Self { buckets, dirty: BTreeSet::new(), len: 0, tree }
     }
 

@@ -9,7 +9,7 @@ use super::{
     BASE, BLOCKS, Disk, EVENTS, LINKS, META, Pace, RECORDS, SNAPSHOT, SNAPSHOTS, StoreError, TIP, canonical, tip_of,
 };
 use crate::block::{Certificate, Committed, Header, Height};
-use crate::lineage::Lineage;
+use crate::light::validator_chain::Lineage;
 use crate::replica::Adopted;
 use crate::state::State;
 use crate::sync::snapshot::{MAX_CHUNK, MAX_CHUNKS, Offer, chunk_hash};

@@ -9,11 +9,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{BLOCKS, Damage, LINKS, Place, RECORDS, StoreError};
-use crate::attested::Attested;
 use crate::block::{Committed, Height};
-use crate::bundle::Bundle;
 use crate::genesis::Genesis;
-use crate::lineage::Lineage;
+use crate::light::bundle::Bundle;
+use crate::light::certified_record::Attested;
+use crate::light::validator_chain::Lineage;
 
 /// An open database and its folder.
 #[derive(Clone, Copy)]

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ANSWER;
 use crate::block::{Certificate, Header, Height};
-use crate::lineage::{BadLink, Lineage, Undecided, Validators};
+use crate::light::validator_chain::{BadLink, Lineage, Undecided, Validators};
 use crate::state::State;
 
 /// Chunks of one snapshot: 8 GiB of state. Their hashes take 1 MiB of a message.

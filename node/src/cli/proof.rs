@@ -4,8 +4,8 @@ use std::fs::File;
 use std::io::{IsTerminal, Read, Write};
 use std::path::Path;
 
-use godwit_ledger::bundle::{Bundle, MAX_BUNDLE, Proved};
 use godwit_ledger::genesis::Genesis;
+use godwit_ledger::light::bundle::{Bundle, MAX_BUNDLE, Proved};
 use godwit_protocol::{MeshId, RecordId, SiteId};
 use serde::Serialize;
 

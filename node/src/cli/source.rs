@@ -132,7 +132,7 @@ mod tests {
     use std::sync::Arc;
 
     use godwit_ledger::block::Block;
-    use godwit_ledger::bundle::Bundle;
+    use godwit_ledger::light::bundle::Bundle;
     use godwit_protocol::bounded::List;
     use godwit_protocol::encode;
     use tokio_util::sync::CancellationToken;

@@ -457,7 +457,7 @@ async fn a_proof_is_written_by_a_site_and_verified_without_it() {
     let absent = typed(&site, &format!("prove 71 --out {}", file.display())).await.unwrap_err();
     assert!(absent.text(false).contains("no record"), "{}", absent.text(false));
 
-    let bundle = godwit_ledger::bundle::Bundle::from_bytes(&std::fs::read(&file).unwrap()).unwrap();
+    let bundle = godwit_ledger::light::bundle::Bundle::from_bytes(&std::fs::read(&file).unwrap()).unwrap();
     let genesis = folder.path().join("genesis.toml");
     crate::genesis::write_new(&genesis, &bundle.genesis).unwrap();
     for trust in
@@ -488,7 +488,7 @@ async fn a_bad_proof_is_refused_by_what_is_wrong_with_it() {
 fn what_was_proved_is_told_in_words_and_what_is_to_be_compared_is_said() {
     console::set_colors_enabled(false);
     let bytes = std::fs::read(golden("valid.proof")).unwrap();
-    let bundle = godwit_ledger::bundle::Bundle::from_bytes(&bytes).unwrap();
+    let bundle = godwit_ledger::light::bundle::Bundle::from_bytes(&bytes).unwrap();
     let proved = bundle.check().unwrap();
     let text = proof::shown_text(&proof::shown(&bundle.genesis, proved.clone(), None));
     for told in

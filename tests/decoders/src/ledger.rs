@@ -1,16 +1,14 @@
 //! What is read of the ledger.
 
 use godwit_ledger::block::{Committed, Height};
-use godwit_ledger::bundle::Bundle;
-use godwit_ledger::frames;
+use godwit_ledger::light::bundle::Bundle;
 use godwit_ledger::record::{SignedRecord, record_id};
 use godwit_ledger::replica::{Config, Effect, Input, LedgerMessage, MAX_BLOCKS, Replica, TimerToken};
-use godwit_ledger::rules;
 use godwit_ledger::state::State;
 use godwit_ledger::sync::SNAPSHOT_GAP;
 use godwit_ledger::sync::snapshot::Offer;
 use godwit_ledger::testing::{key, site};
-use godwit_ledger::wal;
+use godwit_ledger::{frames, rules, wal};
 use godwit_protocol::{Hash, Message, Millis, SiteId, Time};
 
 use crate::mesh::{LISTENER, MESH, SITES};

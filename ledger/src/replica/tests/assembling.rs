@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::block::{Block, Header};
-use crate::proof::records_root;
+use crate::merkle::records_root;
 use crate::testing::fat_offers;
 
 /// The first proposer, and a validator that is another.

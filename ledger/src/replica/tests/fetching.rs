@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::*;
-use crate::lineage::Lineage;
+use crate::light::validator_chain::Lineage;
 use crate::sync::snapshot::{Kept, Offer, chunk_hash};
 
 /// Sites that serve are members like any other; their votes play no part here.

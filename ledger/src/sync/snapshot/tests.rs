@@ -4,7 +4,7 @@ use godwit_protocol::Message;
 use godwit_protocol::record::membership::{Change, Role};
 
 use super::*;
-use crate::lineage::link;
+use crate::light::validator_chain::link;
 use crate::testing::{Mesh, member, register, site};
 
 const A: SiteId = SiteId([1; 32]);

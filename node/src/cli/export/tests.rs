@@ -4,7 +4,7 @@ use std::io::Write;
 use std::sync::{Arc, Mutex};
 
 use godwit_ledger::block::{Block, Committed};
-use godwit_ledger::bundle::Bundle;
+use godwit_ledger::light::bundle::Bundle;
 use godwit_protocol::bounded::List;
 use godwit_protocol::encode;
 use parquet::file::reader::{FileReader, SerializedFileReader};

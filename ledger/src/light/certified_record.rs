@@ -3,9 +3,9 @@
 use godwit_protocol::{Forged, RecordId};
 use serde::{Deserialize, Serialize};
 
+use super::validator_chain::{Undecided, Validators};
 use crate::block::{Certificate, Committed, Header};
-use crate::lineage::{Undecided, Validators};
-use crate::proof::{self, Inclusion};
+use crate::merkle::{self, Inclusion};
 use crate::record::{SignedRecord, VerifiedRecord, record_id};
 
 /// A record, its place in a block, and the block's header with what its validators signed. The other records stay away.
@@ -45,7 +45,7 @@ impl Attested {
         let record = block.records.get(index)?.clone();
         let ids: Option<Vec<_>> =
             block.records.iter().map(|record| record_id(&block.header.mesh, record).ok()).collect();
-        let inclusion = proof::prove(&ids?, index)?;
+        let inclusion = merkle::prove(&ids?, index)?;
         Some(Self { header: block.header.clone(), certificate: certificate.clone(), inclusion, record })
     }
 
@@ -59,7 +59,7 @@ impl Attested {
         // The header's root covers author and content; the signature has to hold by itself.
         let record = self.record.clone().verify(&mesh).map_err(BadAttested::Forged)?;
         let id = record_id(&mesh, &record).map_err(|_| BadAttested::NotIncluded)?;
-        if proof::verify(self.header.records, &id, &self.inclusion) {
+        if merkle::verify(self.header.records, &id, &self.inclusion) {
             Ok((id, record))
         } else {
             Err(BadAttested::NotIncluded)

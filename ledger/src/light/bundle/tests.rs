@@ -8,7 +8,7 @@ use godwit_protocol::record::membership::{Change, Role};
 use proptest::prelude::*;
 
 use super::*;
-use crate::lineage::link;
+use crate::light::validator_chain::link;
 use crate::testing::{Mesh, done, member, register, site};
 
 /// A mesh whose validators change by an admission, a new key and a punishment, and at last a block of five records.

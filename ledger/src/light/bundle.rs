@@ -6,15 +6,15 @@
 //! ```
 //!
 //! `docs/proof-format.md` describes it byte by byte, `tests/golden/` has examples: it is meant to be verified by others'
-//! programs too. What whoever verifies it trusts is said at [`crate::lineage`]; the mesh's id is what has to be compared.
+//! programs too. What whoever verifies it trusts is said at [`super::validator_chain`]; the mesh's id is what has to be compared.
 
 use godwit_protocol::{Hash, Malformed, MeshId, Message, RecordId, SiteId, Time, decode, encode};
 use serde::{Deserialize, Serialize};
 
-use crate::attested::{Attested, BadAttested};
+use super::certified_record::{Attested, BadAttested};
+use super::validator_chain::{BadLineage, Lineage};
 use crate::block::Height;
 use crate::genesis::Genesis;
-use crate::lineage::{BadLineage, Lineage};
 
 /// With what a proof begins.
 pub const MAGIC: [u8; 8] = *b"GDWPROOF";

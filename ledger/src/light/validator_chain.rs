@@ -23,8 +23,8 @@ use godwit_protocol::record::membership::{Change, Role};
 use godwit_protocol::{Hash, MeshId, Message, SiteId};
 use serde::{Deserialize, Serialize};
 
+use super::certified_record::{Attested, BadAttested};
 use crate::apply::sentence;
-use crate::attested::{Attested, BadAttested};
 use crate::block::{BadCertificate, Certificate, Committed, Header, Height, RULES, validators_hash};
 use crate::genesis::{BadGenesis, Genesis};
 use crate::state::State;
