@@ -7,13 +7,15 @@ pub mod api;
 pub mod chunks;
 pub mod cli;
 pub mod config;
-pub mod genesis;
-pub mod journal;
-pub mod key;
+pub mod daemon;
 pub mod monitor;
-pub mod rebuild;
-pub mod run;
 pub mod runtime;
+pub mod storage;
+
+mod compat;
+
+#[doc(hidden)]
+pub use compat::root::*;
 
 #[cfg(not(debug_assertions))]
 const _: () = assert!(godwit_protocol::IS_SOUND, "a site must not be built with the simulator's features");

@@ -193,8 +193,8 @@ fn the_set_changes_from_four_to_seven_to_five_while_every_record_is_committed() 
     let mut mesh = Mesh::found(nodes, &Settings::for_tests())?;
     let (writer, line) = newcomer(&mesh, &folder, 9)?;
     Change::of(&["admit", &line]).commit(&mesh, &mesh.nodes)?;
-    let key = godwit::key::read(Path::new(&writer.path("site.key")))?;
-    let founding = godwit::genesis::read(Path::new(&mesh.node(1).genesis()))?;
+    let key = godwit::storage::key::read(Path::new(&writer.path("site.key")))?;
+    let founding = godwit::storage::genesis::read(Path::new(&mesh.node(1).genesis()))?;
     let writer = Writer::start(key, founding.mesh(), members(mesh.node(1))?);
     writer.gets_through(&mesh, mesh.node(1), "by four validators")?;
 

@@ -9,7 +9,7 @@ use axum::http::request::Parts;
 use godwit_deadline::scaled;
 use serde::de::DeserializeOwned;
 
-use super::fault::{Fault, Kind};
+use super::error::{Fault, Kind};
 
 /// The largest body that is read. A membership change of 31 approvals has some 60 KB as JSON.
 pub const BODY_MAX: usize = 128 * 1024;

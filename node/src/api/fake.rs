@@ -15,8 +15,8 @@ use godwit_protocol::{
 };
 use tokio::sync::mpsc;
 
-use super::fault::{Fault, Kind};
-use super::site::{Ask, Notice, SiteEnd, SiteHandle, channel};
+use super::error::{Fault, Kind};
+use super::request::{Ask, Notice, SiteEnd, SiteHandle, channel};
 use super::view::{
     BidView, BlockView, CapacityView, ContainerState, ContainerView, DeclineView, HealthView, ImageView, LogItem,
     LogLine, MembersView, OfferState, OfferView, Problem, RecordView, RouteView, ShareView, SiteView, StatusView,

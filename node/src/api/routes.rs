@@ -22,9 +22,9 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::body::{BODY_MAX, Body, Named, Params};
-use super::fault::{Fault, Kind};
-use super::find::{Candidate, SHOWN, one};
-use super::site::{Ask, Notice, SiteHandle};
+use super::error::{Fault, Kind};
+use super::request::{Ask, Notice, SiteHandle};
+use super::resolve::{Candidate, SHOWN, one};
 use super::view::{
     Appended, BlockView, ContainerView, Deploy, Drain, Draining, HealthView, ImageView, LoadImage, LogItem,
     MembersView, Migrate, OfferView, Offered, SiteView, StatusView, TimelineView,

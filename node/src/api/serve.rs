@@ -19,8 +19,8 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
+use super::auth::{BadToken, Token, require};
 use super::routes::{Api, router};
-use super::token::{BadToken, Token, require};
 
 /// Connections at a time on each listener: an operator's shells, a dashboard, a scraper, with room.
 const CONNECTIONS_MAX: usize = 128;

@@ -14,8 +14,8 @@ use tokio_stream::wrappers::errors::BroadcastStreamRecvError;
 use tokio_stream::wrappers::{BroadcastStream, ReceiverStream};
 use tokio_util::sync::CancellationToken;
 
-use super::fault::{Fault, Kind};
-use super::site::Notice;
+use super::error::{Fault, Kind};
+use super::request::Notice;
 use super::view::LogItem;
 
 /// A comment this often keeps proxies from closing an idle stream, and finds readers that went away.

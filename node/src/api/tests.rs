@@ -16,13 +16,13 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use super::auth::Token;
 use super::body::BODY_MAX;
+use super::error::{Fault, Kind};
 use super::fake;
-use super::fault::{Fault, Kind};
+use super::request::{ASKS_MAX, Ask, NOTICES_MAX, Notice, SiteHandle, channel};
 use super::routes::Api;
 use super::serve::{Listeners, ServeError};
-use super::site::{ASKS_MAX, Ask, NOTICES_MAX, Notice, SiteHandle, channel};
-use super::token::Token;
 use super::view::{ContainerView, LogLine, StatusView};
 
 /// An API that serves until it is stopped.

@@ -11,11 +11,11 @@ use godwit_protocol::{Bytes, ClientId, Dbm, MeshId, MilliCpu, Millis};
 use libp2p::Multiaddr;
 
 use super::client::Endpoint;
-use super::export::Format;
+use super::commands::export::Format;
 use super::input;
 use crate::api::view::Port;
 use crate::config::Setting;
-use crate::runtime::helper;
+use crate::runtime::migration::helpers;
 
 const EXAMPLES: &str = "\
 A mesh of four sites:
@@ -86,10 +86,10 @@ Examples:
   godwit run --set cpu_threshold=700 --set log=debug")]
     Run(SettingArgs),
     /// Hold the dump of a container, for the site that starts this
-    #[command(name = helper::HOLD, hide = true)]
+    #[command(name = helpers::HOLD, hide = true)]
     HoldDump { socket: PathBuf },
     /// Guard what a restored container still lacks, for the site that starts this
-    #[command(name = helper::GUARD, hide = true)]
+    #[command(name = helpers::GUARD, hide = true)]
     GuardPages {
         control: PathBuf,
         lost: PathBuf,

@@ -10,9 +10,9 @@ use reqwest::{Method, Response, Url};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::failure::Failure;
-use crate::api::fault::Fault;
-use crate::api::site::Notice;
+use super::error::Failure;
+use crate::api::error::Fault;
+use crate::api::request::Notice;
 use crate::api::view::HealthView;
 use crate::config::Config;
 

@@ -6,32 +6,16 @@
 //!
 //! Invariant: standard output carries what was asked for and nothing else; progress and errors go to standard error.
 
+mod approvals;
 mod args;
-mod audit;
 mod client;
-mod containers;
-mod doctor;
-mod export;
-mod failure;
-mod follow;
-mod found;
-mod host;
+mod commands;
+mod error;
 mod input;
-mod ledger;
+mod ledger_source;
 mod logging;
-mod member;
-mod moves;
-mod out;
-mod outlook;
-mod petition;
-mod proof;
-mod rebuild;
-mod reclaim;
+mod output;
 pub mod seam;
-mod site;
-mod source;
-mod table;
-mod vehicle;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -41,12 +25,13 @@ use godwit_checkpoint::criu::holder;
 use godwit_checkpoint::pages::guard;
 
 pub use args::Cli;
-pub use failure::Failure;
+pub use error::Failure;
 
 use args::{ClientCommand, Command, GenesisCommand, MemberCommand, ReclaimCommand};
 use client::ApiClient;
-use member::Verb;
-use out::Out;
+use commands::member::Verb;
+use commands::{audit, containers, export, follow, found, host, log, member, migrate, proof, rebuild, reclaim, site};
+use output::Out;
 
 /// For how long a site that has ended waits for what its threads are at. A handoff may wait for its other side for minutes; it
 /// goes on from what is written down.
@@ -78,11 +63,11 @@ pub fn main() -> ExitCode {
 fn helper(command: &Command) -> Option<ExitCode> {
     let ended = match command {
         Command::HoldDump { socket } => {
-            crate::runtime::helper::take_name(c"godwit-holder");
+            crate::runtime::migration::helpers::take_name(c"godwit-holder");
             guard::harden().map_err(anyhow::Error::from).and_then(|()| Ok(holder::run(socket)?))
         }
         Command::GuardPages { control, lost, restore_s, patience_s, criu } => {
-            crate::runtime::helper::take_name(c"godwit-guard");
+            crate::runtime::migration::helpers::take_name(c"godwit-guard");
             let [restore, patience] = [*restore_s, *patience_s].map(Duration::from_secs);
             let (criu, control, lost) = (criu.clone(), control.clone(), lost.clone());
             let config = guard::Config { criu, control, restore, patience, lost };
@@ -134,12 +119,12 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Stop { containers } => containers::stop(&api()?, &containers, out).await,
         Command::Rm { containers, force } => containers::remove(&api()?, &containers, force, out).await,
         Command::Logs { container, tail, follow } => containers::logs(&api()?, &container, tail, follow, out).await,
-        Command::Offers => moves::offers(&api()?, out).await,
-        Command::Migrate { container, prefer, wait } => moves::migrate(&api()?, &container, prefer, wait, out).await,
-        Command::Drain { off } => moves::drain(&api()?, !off, out).await,
-        Command::Timeline { offer } => moves::timeline(&api()?, &offer, out).await,
-        Command::Log { from, most, follow } => ledger::log(&api()?, from, most, follow, out).await,
-        Command::Events => ledger::events(&api()?, out).await,
+        Command::Offers => migrate::offers(&api()?, out).await,
+        Command::Migrate { container, prefer, wait } => migrate::migrate(&api()?, &container, prefer, wait, out).await,
+        Command::Drain { off } => migrate::drain(&api()?, !off, out).await,
+        Command::Timeline { offer } => migrate::timeline(&api()?, &offer, out).await,
+        Command::Log { from, most, follow } => log::log(&api()?, from, most, follow, out).await,
+        Command::Events => log::events(&api()?, out).await,
         Command::Audit(args) => audit::audit(args, config, api, out).await,
         Command::Prove(args) => proof::prove(&args, config, api).await,
         Command::Verify(args) => proof::verify(&args, out),
@@ -163,8 +148,8 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
             reclaim::approve(&api()?, &args.files, args.force, out).await
         }
         Command::Reclaim(ReclaimCommand::Submit(args)) => reclaim::submit(&api()?, &args.files, args.force, out).await,
-        Command::Client(ClientCommand::Init { key }) => vehicle::init(&key, out),
-        Command::Client(ClientCommand::Report(args)) => vehicle::report(&args, out).await,
+        Command::Client(ClientCommand::Init { key }) => commands::client::init(&key, out),
+        Command::Client(ClientCommand::Report(args)) => commands::client::report(&args, out).await,
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "godwit", &mut script);

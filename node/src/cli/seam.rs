@@ -11,13 +11,14 @@ use godwit_ledger::store::Archive;
 use godwit_protocol::Message;
 use serde::Serialize;
 
-use super::failure::Failure;
-use crate::api::fault::chain;
+use super::error::Failure;
+use crate::api::error::chain;
 use crate::config::Config;
-use crate::run::History;
-use crate::run::follow::Followed;
-use crate::runtime::late::Choice;
-use crate::runtime::{self, register};
+use crate::daemon::History;
+use crate::daemon::observer::Followed;
+use crate::runtime;
+use crate::runtime::engine::docker::daemon_config;
+use crate::runtime::lazy::Choice;
 
 /// The outcome of one check of `godwit doctor`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -119,7 +120,8 @@ pub fn per_second(count: u64, span: Duration) -> u64 {
 /// # Errors
 /// If there is no ledger.
 pub fn archive(dir: &Path) -> Result<Archive, Failure> {
-    let ledger = Some(dir.join(crate::run::LEDGER)).filter(|ledger| ledger.is_dir()).unwrap_or_else(|| dir.to_owned());
+    let ledger =
+        Some(dir.join(crate::daemon::LEDGER)).filter(|ledger| ledger.is_dir()).unwrap_or_else(|| dir.to_owned());
     Archive::open(&ledger).map_err(|error| Failure::Part {
         what: "open the ledger",
         source: error.into(),
@@ -133,7 +135,7 @@ pub fn summary(genesis: &Genesis, message: &Message) -> String {
     for member in genesis.members.iter() {
         names.name_site(member.site, member.name.as_str());
     }
-    crate::run::summary(message, &names)
+    crate::daemon::summary(message, &names)
 }
 
 /// Follows the ledger until it is told to stop by a signal, or has the block of this height.
@@ -146,7 +148,7 @@ pub async fn follow(
     told: &mut (dyn FnMut(&Followed) + Send),
 ) -> Result<Followed, Failure> {
     let failed = |error: anyhow::Error| Failure::Part { what: "follow the ledger", source: error.into(), remedy: None };
-    crate::run::follow::follow(config, until, told).await.map_err(failed)
+    crate::daemon::observer::follow(config, until, told).await.map_err(failed)
 }
 
 /// Runs the site until it is told to stop by a signal.
@@ -156,13 +158,13 @@ pub async fn follow(
 pub async fn run(config: Config) -> Result<(), Failure> {
     let failed = |error: anyhow::Error| Failure::Part {
         what: "run the site",
-        remedy: crate::run::is_loss(&error).then(|| {
+        remedy: crate::daemon::is_loss(&error).then(|| {
             "`godwit rebuild` moves the damaged ledger aside and lets this site fetch it again from the others"
                 .to_owned()
         }),
         source: error.into(),
     };
-    crate::run::run(config).await.map_err(failed)
+    crate::daemon::run(config).await.map_err(failed)
 }
 
 /// Checks of the container engine, CRIU and the kernel.
@@ -195,22 +197,22 @@ pub async fn register_runtime(config: &Config) -> Result<&'static str, Failure> 
             "the engine runc needs no configuration"
         });
     };
-    let program = register::program().ok_or_else(|| Failure::Input {
-        what: register::PROGRAM.to_owned(),
+    let program = daemon_config::program().ok_or_else(|| Failure::Input {
+        what: daemon_config::PROGRAM.to_owned(),
         reason: "it is neither beside godwit nor in the search path".to_owned(),
-        remedy: register::INSTALL.to_owned(),
+        remedy: daemon_config::INSTALL.to_owned(),
     })?;
     let live_restore = runtime::doctor::lacks_live_restore(socket).await;
-    let registered = register::register(Path::new(register::DAEMON_FILE), &program, live_restore);
+    let registered = daemon_config::register(Path::new(daemon_config::DAEMON_FILE), &program, live_restore);
     let failed = |cause| Failure::Input {
         what: "tell Docker of godwit's runtime".to_owned(),
         reason: chain(&cause),
-        remedy: format!("see that {} is valid and can be written: run as root", register::DAEMON_FILE),
+        remedy: format!("see that {} is valid and can be written: run as root", daemon_config::DAEMON_FILE),
     };
     Ok(match registered.map_err(failed)? {
-        register::Registered::Already => "Docker's configuration has all that is needed",
-        register::Registered::Reloaded => "Docker's configuration was changed, and Docker reads it again",
-        register::Registered::AtRestart => {
+        daemon_config::Registered::Already => "Docker's configuration has all that is needed",
+        daemon_config::Registered::Reloaded => "Docker's configuration was changed, and Docker reads it again",
+        daemon_config::Registered::AtRestart => {
             "Docker's configuration was changed, and no Docker runs: systemctl start docker"
         }
     })

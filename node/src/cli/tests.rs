@@ -215,7 +215,7 @@ faro   a2a2a2a2a2a2  validator  away   -          -        tunnel        -      
 OFFER         OPENED        CONTAINER  SOURCE  WHY       STATE    WINNER  BIDS  DECLINES  ATTEMPT  ENDED
 9c9c9c9c9c9c  04:15:07.123  cam        porto   overload  awarded  faro       1         1        1  -
 ";
-    assert_eq!(moves::offers_table(&fake::offers()), expected);
+    assert_eq!(migrate::offers_table(&fake::offers()), expected);
 
     let expected = "\
 offer 9c9c9c9c9c9c: cam from porto to faro, done
@@ -230,13 +230,13 @@ measured by the target: stood still for 215 ms (commit 15 ms, send 200 ms)
 from the award until it lacked nothing: 900 ms
 moved 1.5 MiB
 ";
-    assert_eq!(moves::timeline_table(&fake::timeline()), expected);
+    assert_eq!(migrate::timeline_table(&fake::timeline()), expected);
 
     let expected = "\
 block 2 111111111111  2026-11-22 04:15:07.123 UTC  by porto, 3 signers, round 0
   070707070707  abort       porto             attempt 1 of 9c9c9c9c: silent
 ";
-    assert_eq!(ledger::block_text(&fake::block(2)), expected);
+    assert_eq!(log::block_text(&fake::block(2)), expected);
 
     let status = site::status_table(&fake::status());
     assert!(status.contains("role         validator\n"), "{status}");
@@ -330,7 +330,7 @@ fn what_would_let_a_container_go_is_told_unless_it_went_later() {
         offer("web", 4, OfferState::Ended, &[]),
         offer("old", 5, OfferState::Ended, &[Reason::Kernel]),
     ];
-    let told = moves::stayed(&offers);
+    let told = migrate::stayed(&offers);
     assert!(told[0].starts_with("cam, db stayed: ") && told[0].contains("fewer `--cpus`"), "{told:?}");
     assert!(told[1].starts_with("web stayed: no other site answered") && told.len() == 2, "{told:?}");
 }
@@ -341,16 +341,16 @@ fn a_site_that_is_drained_tells_what_is_still_there_and_how_far_that_is() {
     left.truncate(2);
     let arrival = OfferView { container: left[1].container, state: OfferState::Done, ..fake::offers().remove(0) };
     let earlier = OfferView { state: OfferState::Ended, ..fake::offers().remove(0) };
-    let offers = moves::last_offers(&left, [fake::offers(), vec![arrival, earlier]].concat());
+    let offers = migrate::last_offers(&left, [fake::offers(), vec![arrival, earlier]].concat());
     assert_eq!(offers, fake::offers());
-    let text = moves::left_text(&left, &offers);
+    let text = migrate::left_text(&left, &offers);
     assert!(text.contains("not done yet: cam (running), redis (running)\n"), "{text}");
-    assert!(text.ends_with(&moves::offers_table(&offers)), "{text}");
+    assert!(text.ends_with(&migrate::offers_table(&offers)), "{text}");
     left.iter_mut().for_each(|left| left.state = ContainerState::Stopped);
-    let text = moves::left_text(&left, &offers);
+    let text = migrate::left_text(&left, &offers);
     assert!(text.contains("nothing runs here any more") && text.contains("cam (stopped), redis (stopped)"), "{text}");
     let taken = OfferView { state: OfferState::Received, ..fake::offers().remove(0) };
-    let text = moves::left_text(&left, &[taken]);
+    let text = migrate::left_text(&left, &[taken]);
     assert!(text.contains("not done yet: cam (stopped)\n"), "it lacks memory, which its source has: {text}");
 }
 
@@ -407,7 +407,7 @@ async fn sites_are_made_and_found_a_mesh() {
         "godwit genesis create --name harbour {place}/porto/member.json {place}/faro/member.json --out {place}/genesis.toml"
     );
     run(parse(&create).unwrap()).await.unwrap();
-    let genesis = crate::genesis::read(&folder.path().join("genesis.toml")).unwrap();
+    let genesis = crate::storage::genesis::read(&folder.path().join("genesis.toml")).unwrap();
     assert_eq!((genesis.members.len(), genesis.name.as_str()), (2, "harbour"));
     run(parse(&format!("godwit genesis show {place}/genesis.toml --json")).unwrap()).await.unwrap();
     let twice = format!("godwit genesis create --name b {place}/faro/member.json {place}/faro/member.json");
@@ -459,7 +459,7 @@ async fn a_proof_is_written_by_a_site_and_verified_without_it() {
 
     let bundle = godwit_ledger::light::bundle::Bundle::from_bytes(&std::fs::read(&file).unwrap()).unwrap();
     let genesis = folder.path().join("genesis.toml");
-    crate::genesis::write_new(&genesis, &bundle.genesis).unwrap();
+    crate::storage::genesis::write_new(&genesis, &bundle.genesis).unwrap();
     for trust in
         [String::new(), format!("--mesh {}", bundle.genesis.mesh()), format!("--genesis {}", genesis.display())]
     {

@@ -14,7 +14,7 @@ use toml::Value;
 use tracing_subscriber::EnvFilter;
 
 use super::LogFormat;
-use crate::runtime::place::Place;
+use crate::runtime::migration::work_dir::Place;
 
 /// Addresses in one list; the ledger's members have at most 8.
 const LIST_MAX: usize = 64;

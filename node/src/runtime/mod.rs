@@ -26,41 +26,21 @@
 //! Invariant: no process of a container runs before [`Runtime::resume`] at the target, nor after [`Runtime::freeze`] at the
 //! source unless [`Runtime::thaw`] was asked for, whoever dies.
 
-pub mod arrive;
-mod conntrack;
 pub mod containers;
-pub mod depart;
-pub mod docker;
 pub mod doctor;
-mod doors;
-mod drain;
 pub mod engine;
 mod error;
-mod farewell;
-pub mod files;
-pub mod helper;
-mod hold;
 pub mod image;
-mod iptables;
-mod knock;
-pub mod late;
+pub mod lazy;
 pub mod logs;
-pub mod manifest;
+pub mod migration;
 mod namespace;
-mod netlink;
 pub mod network;
-pub mod place;
-pub mod register;
-pub mod replay;
-mod returns;
-pub mod runc;
-mod six;
 mod spec;
 pub(crate) mod systemd;
 pub(crate) mod teardown;
 #[cfg(test)]
 pub mod testing;
-pub mod tunnel;
 
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
@@ -70,6 +50,9 @@ use futures::stream::BoxStream;
 use godwit_protocol::container::{Image, Mode};
 use godwit_protocol::{Address, Bytes, ContainerId, Hash, ImageId, LayerId, MilliCpu, Millis};
 use serde::{Deserialize, Serialize};
+
+#[doc(hidden)]
+pub use crate::compat::runtime::*;
 
 pub use doctor::Check;
 pub use error::{Cause, Error};

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use super::late::Choice;
-use super::network::{BRIDGE, OURS, nft, nft_says};
-use super::runc::{apparmor, conmon};
-use super::{Cause, Error, Range, Runtime, State, iptables};
+use super::engine::runc::{apparmor, conmon};
+use super::lazy::Choice;
+use super::network::{BRIDGE, OURS, iptables, nft, nft_says};
+use super::{Cause, Error, Range, Runtime, State};
 use crate::monitor::platform::said;
 
 /// `ip` answers at once.

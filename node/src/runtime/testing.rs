@@ -8,8 +8,8 @@ use std::process::Command;
 use std::sync::mpsc;
 use std::thread;
 
-use super::network::{BRIDGE, setting};
-use super::{Range, six};
+use super::Range;
+use super::network::{BRIDGE, ipv6, setting};
 
 pub const RANGE: Range =
     Range { network: Ipv4Addr::new(10, 50, 0, 0), prefix: 16, six: Ipv6Addr::new(0xfd00, 0x67, 0, 0, 0, 0, 0, 0) };
@@ -75,7 +75,7 @@ pub fn become_site() {
     ip(&format!("link set {BRIDGE} address 02:00:00:00:00:01 up"));
     ip(&format!("addr add 10.50.0.1/16 dev {BRIDGE}"));
     ip(&format!("addr add {}/64 dev {BRIDGE} nodad", RANGE.six(RANGE.gateway())));
-    six::forward().and_then(|()| six::open()).expect("it is this namespace's own");
+    ipv6::forward().and_then(|()| ipv6::open()).expect("it is this namespace's own");
 }
 
 /// Makes this thread's network namespace a site: a client at 192.0.2.2 on one side, a container at 10.50.0.2 on its bridge.

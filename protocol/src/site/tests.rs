@@ -11,6 +11,7 @@ use crate::bounded::List;
 use crate::container::{Image, Kind, Mode, Needs, Profile};
 use crate::event::EndReason;
 use crate::handoff::Stage;
+use crate::handoff::direct::Word;
 use crate::id::{Hash, ImageId, MeshId};
 use crate::record::bid::{Bid, Decline, Reason};
 use crate::record::done::{Done, Spans};
@@ -663,9 +664,7 @@ fn a_report_reaches_the_owner_elsewhere() {
     let mut bench = Bench::of(3);
     bench.sees(Event::Registered { owner: site(1), register: register(5) });
     let effects = bench.reports(1, -100, -60);
-    assert!(
-        matches!(&effects[..], [Effect::Say { to, word: crate::handoff::direct::Word::Report(_) }] if *to == site(1))
-    );
+    assert!(matches!(&effects[..], [Effect::Say { to, word: Word::Report(_) }] if *to == site(1)));
 }
 
 #[test]

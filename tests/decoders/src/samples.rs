@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 use godwit::chunks::wire::{Answer, Place, Refused, Request};
 use godwit::chunks::{Part, PartKey};
-use godwit::genesis as file;
+use godwit::storage::genesis as file;
 use godwit_layer::{Form, Limits, Moment, Scanner, changes};
 use godwit_ledger::block::{Block, Height};
 use godwit_ledger::frames::Framing;

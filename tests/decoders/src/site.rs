@@ -3,10 +3,11 @@
 use std::fs;
 use std::path::Path;
 
+use godwit::api;
 use godwit::api::view::Deploy;
 use godwit::chunks::wire::{Answer, Request};
 use godwit::runtime::Spec;
-use godwit::{api, genesis as file};
+use godwit::storage::genesis as file;
 use godwit_layer::{Form, Limits, Receiver};
 use godwit_ledger::state::State;
 use godwit_protocol::capacity::Capacity;

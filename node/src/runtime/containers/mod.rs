@@ -1,10 +1,10 @@
-//! The mesh's containers on this site, whatever engine has them: what is asked for, what moves in ([`enter`]) and out
-//! ([`leave`]), and where their packets go. An [`Engine`] does what only it can.
+//! The mesh's containers on this site, whatever engine has them: what is asked for, what moves in ([`target`]) and out
+//! ([`source`]), and where their packets go. An [`Engine`] does what only it can.
 
-mod enter;
-mod frozen;
-mod leave;
-mod life;
+mod checkpoint_dir;
+mod lifecycle;
+mod source;
+mod target;
 #[cfg(test)]
 mod testing;
 
@@ -24,19 +24,19 @@ use godwit_protocol::container::Mode;
 use godwit_protocol::{Address, ContainerId, ImageId, MeshId, Millis};
 use serde::de::DeserializeOwned;
 
-use self::enter::Entrance;
-use self::leave::Ahead;
-pub(crate) use self::leave::SPACE as CHECKPOINT_SPACE;
 use super::engine::{Container, Engine};
-use super::files::{Incoming, Outgoing};
-use super::late::Choice;
+use super::lazy::Choice;
+use super::migration::file_sync::{Incoming, Outgoing};
+use super::migration::work_dir::Place;
+use super::network::tunnel::Tunnel;
 use super::network::{Range, Routes, Way};
-use super::place::Place;
-use super::tunnel::Tunnel;
 use super::{
     Answer, Cause, Check, Deploy, Deployed, Description, Error, Filled, Found, Frozen, Layered, LogStream, Logs,
     Resumed, Runtime, Spec, State, Usage, doctor,
 };
+use source::Ahead;
+pub(crate) use source::SPACE as CHECKPOINT_SPACE;
+use target::Entrance;
 
 /// What the engine knows by heart: longer and it hangs.
 const QUICK: Duration = Duration::from_secs(20);

@@ -12,11 +12,11 @@ use godwit_protocol::{Bytes, ContainerId, ImageId, MeshId};
 
 use super::{Config, Containers};
 use crate::runtime::engine::{Busy, Container, Engine, Starting};
-use crate::runtime::late::Choice;
+use crate::runtime::lazy::Choice;
+use crate::runtime::logs::transfer::Output;
+use crate::runtime::network::tunnel::Tunnel;
 use crate::runtime::network::{Range, Routes};
-use crate::runtime::replay::Output;
 use crate::runtime::spec::tests::spec;
-use crate::runtime::tunnel::Tunnel;
 use crate::runtime::{Cause, Layered, LogLine, Logs, Spec, State};
 
 #[derive(Clone)]

@@ -9,7 +9,7 @@ use godwit_deadline::scaled;
 
 use super::host::{MEMORY_CONTROLLER, disk};
 use super::{Check, DEADLINE, PRUNE};
-use crate::runtime::docker::{GATEWAY_MODE, NETWORK, RUNTIME, Store, routes_directly};
+use crate::runtime::engine::docker::{GATEWAY_MODE, NETWORK, RUNTIME, Store, routes_directly};
 
 async fn ask(socket: &Path) -> Result<(Docker, SystemInfo), bollard::errors::Error> {
     let docker = Docker::connect_with_unix(&socket.to_string_lossy(), scaled(DEADLINE).as_secs(), API_DEFAULT_VERSION)?;

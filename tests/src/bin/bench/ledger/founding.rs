@@ -36,7 +36,7 @@ pub fn found(folder: &Path, validators: usize) -> Result<Founded> {
     };
     let guests = writers.iter().map(line).collect::<Result<Vec<_>>>()?;
     genesis::found_with(&nodes, &guests, &["--network", RANGE], &Settings::for_bench())?;
-    let genesis = godwit::genesis::read(Path::new(&nodes[0].genesis())).context("read the genesis")?;
+    let genesis = godwit::storage::genesis::read(Path::new(&nodes[0].genesis())).context("read the genesis")?;
     Ok(Founded { nodes, genesis, writers })
 }
 
@@ -118,7 +118,7 @@ pub fn stop(mesh: &Mesh) -> Result<()> {
 
 /// The node's own key.
 pub fn key(node: &Node) -> Result<SigningKey> {
-    godwit::key::read(Path::new(&node.path("site.key"))).context("read a site's key")
+    godwit::storage::key::read(Path::new(&node.path("site.key"))).context("read a site's key")
 }
 
 /// Where a node keeps its ledger.

@@ -1,0 +1,108 @@
+//! What needs the validators' consent, on its way: a file that travels between operators and gathers their approvals.
+
+use std::collections::BTreeMap;
+
+use godwit_protocol::bounded::List;
+use godwit_protocol::record::membership::MAX_VALIDATORS;
+use godwit_protocol::signed::Signable;
+use godwit_protocol::{MeshId, Signed, SiteId};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::commands::found::read_text;
+use super::error::Failure;
+use super::output::Out;
+
+/// What operators hand to each other.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, bound(deserialize = "T: Deserialize<'de>"))]
+pub struct Petition<T: Signable> {
+    /// For people. What counts is the proposal, and whoever approves it is told in words what that says.
+    pub what: String,
+    /// The mesh.
+    pub mesh: MeshId,
+    /// What validators sign.
+    pub proposal: T,
+    /// Who has signed it.
+    pub approvals: Vec<Signed<T>>,
+}
+
+impl<T: Signable<Author = SiteId> + DeserializeOwned + PartialEq> Petition<T> {
+    /// Reads files, or `-` for standard input, that all hold the same proposal; its approvals together.
+    pub fn read(sources: &[String]) -> Result<Self, Failure> {
+        let mut found: Option<Self> = None;
+        for source in sources {
+            for petition in serde_json::Deserializer::from_str(&read_text(source)?).into_iter() {
+                let petition: Self = petition.map_err(|error| bad(source, error.to_string()))?;
+                match &mut found {
+                    None => found = Some(petition),
+                    Some(known) if (known.mesh, &known.proposal) == (petition.mesh, &petition.proposal) => {
+                        known.approvals.extend(petition.approvals);
+                    }
+                    Some(_) => return Err(bad(source, "it is about something else, or of another epoch".to_owned())),
+                }
+            }
+        }
+        let mut petition = found.ok_or_else(|| bad("FILE", "there is no proposal in it".to_owned()))?;
+        // A copy that went round twice brings an approval twice, which the ledger would refuse.
+        let approvals: BTreeMap<SiteId, Signed<T>> =
+            petition.approvals.into_iter().map(|approval| (approval.author, approval)).collect();
+        petition.approvals = approvals.into_values().collect();
+        Ok(petition)
+    }
+
+    /// Prints it with what a validator has signed, for the next one or for the record.
+    pub fn approved(mut self, what: String, approval: Signed<T>, needed: u32, out: Out) -> Result<(), Failure> {
+        self.approvals.retain(|known| known.author != approval.author);
+        self.approvals.push(approval);
+        let has = self.approvals.len();
+        out.remark(&format!("approved: {what}\n{has} of the {needed} approvals that it needs are in this file"));
+        out.json_line(&Self { what, ..self })
+    }
+
+    /// What a record takes, if the approvals are as many as it needs.
+    pub fn enough(self, needed: u32) -> Result<(T, List<Signed<T>, MAX_VALIDATORS>), Failure> {
+        let has = self.approvals.len();
+        if has < needed as usize {
+            return Err(bad("FILE", format!("{has} validators have approved it, and it needs {needed}")));
+        }
+        let approvals = List::new(self.approvals).map_err(|long| bad("FILE", long.to_string()))?;
+        Ok((self.proposal, approvals))
+    }
+}
+
+pub fn bad(what: &str, reason: String) -> Failure {
+    let remedy = "`godwit member --help` and `godwit reclaim --help` show how a proposal goes round".to_owned();
+    Failure::Input { what: what.chars().take(80).collect(), reason, remedy }
+}
+
+#[cfg(test)]
+mod tests {
+    use ed25519_dalek::SigningKey;
+    use godwit_protocol::record::membership::{Change, Proposal};
+
+    use super::*;
+
+    fn key(n: u8) -> SigningKey {
+        SigningKey::from_bytes(&[n; 32])
+    }
+
+    #[test]
+    fn copies_of_a_petition_come_together_with_each_approval_once() {
+        let folder = tempfile::tempdir().unwrap();
+        let mesh = MeshId([1; 32]);
+        let proposal = Proposal { epoch: 3, change: Change::Remove(key(4).verifying_key().into()) };
+        let approve = |n: u8| Signed::sign(&mesh, &key(n), proposal.clone()).unwrap().into_signed();
+        let write = |name: &str, epoch: u64, approvals: Vec<Signed<Proposal>>| {
+            let proposal = Proposal { epoch, ..proposal.clone() };
+            let petition = Petition { what: "anything".to_owned(), mesh, proposal, approvals };
+            let file = folder.path().join(name);
+            std::fs::write(&file, serde_json::to_string(&petition).unwrap()).unwrap();
+            file.display().to_string()
+        };
+        let (one, other) = (write("a", 3, vec![approve(1), approve(2)]), write("b", 3, vec![approve(2), approve(3)]));
+        assert_eq!(Petition::<Proposal>::read(&[one.clone(), other]).unwrap().approvals.len(), 3);
+        let stale = write("c", 2, vec![]);
+        assert!(Petition::<Proposal>::read(&[one, stale]).unwrap_err().to_string().contains("another epoch"));
+    }
+}

@@ -1,0 +1,202 @@
+//! `member`: how the membership changes, by the signatures of its validators.
+
+pub(in crate::cli) mod preview;
+
+use std::path::Path;
+
+use godwit_protocol::record::membership::{Change, Member, Membership, Proposal, Role, Rotation};
+use godwit_protocol::{Signed, SiteId};
+
+use super::found::{members_table, read_members};
+use crate::api::view::{Appended, MembersView, SiteView, StatusView};
+use crate::cli::approvals::{Petition, bad};
+use crate::cli::args::{ProposeArgs, RotateArgs};
+use crate::cli::client::ApiClient;
+use crate::cli::error::Failure;
+use crate::cli::output::Out;
+use crate::config::Config;
+use crate::storage::key;
+use preview::{Outlook, named};
+
+/// `godwit member list`.
+pub async fn list(api: &ApiClient, out: Out) -> Result<(), Failure> {
+    let members = members(api).await?;
+    out.show(&members, |members| {
+        let mut text = members_table(&members.members);
+        let called = |site: &SiteId| members.members.iter().find(|m| m.site == *site).map(|m| m.name.to_string());
+        for name in members.suspended.iter().filter_map(called) {
+            text.push_str(&format!("\n{name} contradicted itself and is suspended: remove it, or readmit it\n"));
+        }
+        format!("{text}\nepoch {}; a change needs {} approvals\n", members.epoch, members.approvals_needed)
+    })
+}
+
+/// What a verb wants of the member that it names.
+#[derive(Clone, Copy, Debug)]
+pub enum Verb {
+    /// Become a member, or from that a validator.
+    Promote,
+    /// Vote no longer, or offer and bid no longer.
+    Demote,
+    /// Leave.
+    Remove,
+    /// Be as before it was suspended.
+    Readmit,
+}
+
+impl Verb {
+    /// The change that it takes, or why there is none.
+    fn change(self, member: &Member, is_suspended: bool) -> Result<Change, &'static str> {
+        let role = match (self, member.role) {
+            (Self::Remove, _) => return Ok(Change::Remove(member.site)),
+            (Self::Readmit, _) if !is_suspended => return Err("it is not suspended"),
+            (Self::Readmit, role) => role,
+            (Self::Promote, Role::Validator) => return Err("it is a validator"),
+            (Self::Promote, Role::Member) => Role::Validator,
+            (Self::Promote, Role::Observer) | (Self::Demote, Role::Validator) => Role::Member,
+            (Self::Demote, Role::Member) => Role::Observer,
+            (Self::Demote, Role::Observer) => return Err("it is an observer"),
+        };
+        Ok(Change::Put(Member { role, ..member.clone() }))
+    }
+}
+
+/// `godwit member admit`.
+pub async fn admit(api: &ApiClient, source: &str, force: bool, out: Out) -> Result<(), Failure> {
+    let member = match read_members(source)?.as_slice() {
+        [member] => member.clone(),
+        several => return Err(bad(source, format!("{} members, where one is admitted at a time", several.len()))),
+    };
+    propose(api, Change::Put(member), force, out).await
+}
+
+/// `godwit member promote`, `demote`, `remove`, `readmit`.
+pub async fn change(api: &ApiClient, verb: Verb, args: &ProposeArgs, out: Out) -> Result<(), Failure> {
+    let change = match (verb, args.site.parse::<SiteId>()) {
+        // Who has left is not among the members, and may still own containers.
+        (Verb::Remove, Ok(site)) => Change::Remove(site),
+        _ => {
+            let members = members(api).await?;
+            let member = named(&members, &args.site)?;
+            let change = verb.change(&member, members.suspended.contains(&member.site));
+            change.map_err(|reason| bad(&args.site, reason.to_owned()))?
+        }
+    };
+    propose(api, change, args.force, out).await
+}
+
+/// `godwit member rotate`, on the site itself.
+pub async fn rotate(api: &ApiClient, config: Option<&Path>, args: &RotateArgs, out: Out) -> Result<(), Failure> {
+    let status: StatusView = api.get(&["v1", "status"], &[]).await?;
+    let path = match &args.key {
+        Some(path) => path.clone(),
+        None => Config::load(config, std::env::vars(), &[])?.key,
+    };
+    if SiteId::from(key::read(&path)?.verifying_key()) != status.site {
+        let reason = format!("it is not the key of the site that answers, {}", status.site.short());
+        return Err(bad(&path.display().to_string(), reason));
+    }
+    let next = key::next_of(&path);
+    let new = if next.exists() {
+        out.remark(&format!("kept the new key {}", next.display()));
+        key::read(&next)?
+    } else {
+        let new = key::write_new(&next)?;
+        out.remark(&format!("made the new key {}: keep it secret, and a copy of it safe", next.display()));
+        new
+    };
+    let rotation = Signed::sign(&status.mesh, &new, Rotation { old: status.site })
+        .map_err(|source| Failure::Encode { what: "the rotation", source })?;
+    out.remark("leave both where they are: once the change is in force, the site starts anew with the new one");
+    propose(api, Change::Rotate(rotation.into_signed()), args.force, out).await
+}
+
+/// `godwit member rotate --finish`, for a site that was away when its new key came into force.
+pub fn finish_rotation(config: Option<&Path>, args: &RotateArgs, out: Out) -> Result<(), Failure> {
+    let path = match &args.key {
+        Some(path) => path.clone(),
+        None => Config::load(config, std::env::vars(), &[])?.key,
+    };
+    let new = SiteId::from(key::succeed(&path)?.verifying_key());
+    out.show(&serde_json::json!({ "site": new }), |_| {
+        format!("the site is {new} from its next start on; its old key is {}\n", key::old_of(&path).display())
+    })
+}
+
+/// `godwit member approve`.
+pub async fn approve(api: &ApiClient, sources: &[String], force: bool, out: Out) -> Result<(), Failure> {
+    let petition = Petition::<Proposal>::read(sources)?;
+    let members = members(api).await?;
+    let what = outlook(api, &petition.proposal.change, &members, force, out).await?;
+    let approval = api.post(&["v1", "approvals"], &petition.proposal).await?;
+    petition.approved(what, approval, members.approvals_needed, out)
+}
+
+/// `godwit member submit`.
+pub async fn submit(api: &ApiClient, sources: &[String], force: bool, out: Out) -> Result<(), Failure> {
+    let petition = Petition::<Proposal>::read(sources)?;
+    let members = members(api).await?;
+    let (proposal, approvals) = petition.enough(members.approvals_needed)?;
+    let what = outlook(api, &proposal.change, &members, force, out).await?;
+    let appended: Appended = api.post(&["v1", "members"], &Membership { proposal, approvals }).await?;
+    out.show(&appended, |appended| format!("appended as {}: {what}\n", appended.record))
+}
+
+async fn propose(api: &ApiClient, change: Change, force: bool, out: Out) -> Result<(), Failure> {
+    let members = members(api).await?;
+    let status: StatusView = api.get(&["v1", "status"], &[]).await?;
+    let what = outlook(api, &change, &members, force, out).await?;
+    out.remark(&format!(
+        "proposed: {what}\nhave {} validators approve it: `godwit member approve FILE`, then `submit` what they print",
+        members.approvals_needed
+    ));
+    let proposal = Proposal { epoch: members.epoch, change };
+    out.json_line(&Petition { what, mesh: status.mesh, proposal, approvals: Vec::new() })
+}
+
+pub(in crate::cli) async fn members(api: &ApiClient) -> Result<MembersView, Failure> {
+    Ok(api.get(&["v1", "members"], &[]).await?)
+}
+
+/// What a change does, in words; refused if the mesh could not go on after it, as far as the asked site sees.
+async fn outlook(
+    api: &ApiClient,
+    change: &Change,
+    members: &MembersView,
+    force: bool,
+    out: Out,
+) -> Result<String, Failure> {
+    let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
+    let outlook = Outlook::of(change, &members.members, &sites);
+    for warning in &outlook.warnings {
+        out.remark(&format!("warning: {warning}"));
+    }
+    match outlook.fatal {
+        Some(reason) if force => out.remark(&format!("warning, overruled by --force: {reason}")),
+        Some(reason) => {
+            let remedy = "bring the missing sites back first, or say --force if you know better".to_owned();
+            return Err(Failure::Input { what: outlook.what, reason, remedy });
+        }
+        None => {}
+    }
+    Ok(outlook.what)
+}
+
+#[cfg(test)]
+mod tests {
+    use godwit_protocol::bounded::{List, Text};
+
+    use super::*;
+
+    #[test]
+    fn a_role_changes_by_one_step_down_to_an_observer_and_back() {
+        let with = |role| Member { site: SiteId([1; 32]), role, name: Text::default(), addresses: List::default() };
+        let after = |verb: Verb, role| verb.change(&with(role), false);
+        let steps = [(Role::Validator, Role::Member), (Role::Member, Role::Observer)];
+        for (higher, lower) in steps {
+            assert_eq!(after(Verb::Demote, higher), Ok(Change::Put(with(lower))));
+            assert_eq!(after(Verb::Promote, lower), Ok(Change::Put(with(higher))));
+        }
+        assert!(after(Verb::Promote, Role::Validator).is_err() && after(Verb::Demote, Role::Observer).is_err());
+    }
+}

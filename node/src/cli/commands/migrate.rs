@@ -1,0 +1,273 @@
+//! `offers`, `migrate`, `drain`, `timeline`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::{Stream, StreamExt};
+use godwit_protocol::event::EndReason;
+use godwit_protocol::record::bid::Reason;
+use godwit_protocol::{Event, Millis, OfferId};
+use indicatif::ProgressBar;
+
+use super::containers;
+use crate::api::request::Notice;
+use crate::api::view::{
+    ContainerState, ContainerView, Drain, Draining, Migrate, OfferState, OfferView, Offered, TimelineView,
+};
+use crate::cli::client::{ApiClient, ApiError};
+use crate::cli::error::Failure;
+use crate::cli::output::table::{bytes, moment, or_dash, short, span, table, time_of_day};
+use crate::cli::output::{Out, measure_bytes};
+use crate::daemon::say;
+
+/// `godwit offers`.
+pub async fn offers(api: &ApiClient, out: Out) -> Result<(), Failure> {
+    let offers: Vec<OfferView> = api.get(&["v1", "offers"], &[]).await?;
+    out.show(&offers, |offers| offers_table(offers))?;
+    stayed(&offers).iter().for_each(|stayed| out.remark(stayed));
+    Ok(())
+}
+
+/// The containers that stayed when they were last offered, by what would let them go.
+pub(in crate::cli) fn stayed(offers: &[OfferView]) -> Vec<String> {
+    let (mut seen, mut ways) = (BTreeSet::new(), BTreeMap::<String, Vec<&str>>::new());
+    // The newest come first.
+    for last in offers.iter().filter(|offer| seen.insert(offer.container)) {
+        if let Some(way) = way_out(last).filter(|_| last.state == OfferState::Ended) {
+            ways.entry(way).or_default().push(&last.container_name);
+        }
+    }
+    ways.into_iter().map(|(way, names)| format!("{} stayed: {way}", names.join(", "))).collect()
+}
+
+/// What would let a container go that stayed, as far as those tell that declined it.
+fn way_out(offer: &OfferView) -> Option<String> {
+    if offer.bids.is_empty() && offer.declines.is_empty() {
+        return Some("no other site answered: `godwit sites` shows which are up".to_owned());
+    }
+    let ways: BTreeSet<&str> = offer.declines.iter().filter_map(|decline| remedy(&decline.reason)).collect();
+    (!ways.is_empty()).then(|| ways.into_iter().collect::<Vec<_>>().join("; "))
+}
+
+/// What an operator can do about a decline.
+fn remedy(reason: &Reason) -> Option<&'static str> {
+    Some(match reason {
+        Reason::Cpu => {
+            "a site takes nothing that could bring it above its `cpu_threshold`, half of its processors if not set: \
+             deploy the container with fewer `--cpus`, or raise that setting at the other sites"
+        }
+        Reason::Memory => {
+            "a site takes nothing that could bring it above its `memory_threshold`, half of its memory if not set: \
+             deploy the container with less `--memory`, or raise that setting at the other sites"
+        }
+        Reason::Draining => "a site that is drained takes nothing: `godwit drain --off` there ends it",
+        Reason::Criu | Reason::GpuState => "`godwit doctor` at the other sites says what they lack",
+        _ => return None,
+    })
+}
+
+pub(in crate::cli) fn offers_table(offers: &[OfferView]) -> String {
+    let row = |offer: &OfferView| {
+        vec![
+            short(&offer.offer),
+            time_of_day(offer.opened),
+            offer.container_name.clone(),
+            offer.source_name.clone(),
+            offer.why.clone(),
+            state(offer.state).to_owned(),
+            or_dash(offer.winner_name.clone()),
+            offer.bids.len().to_string(),
+            offer.declines.len().to_string(),
+            offer.attempt.to_string(),
+            or_dash(offer.ended.clone()),
+        ]
+    };
+    let headings =
+        ["OFFER", "OPENED", "CONTAINER", "SOURCE", "WHY", "STATE", "WINNER", ">BIDS", ">DECLINES", ">ATTEMPT", "ENDED"];
+    table(&headings, &offers.iter().map(row).collect::<Vec<_>>())
+}
+
+fn state(state: OfferState) -> &'static str {
+    match state {
+        OfferState::Bidding => "bidding",
+        OfferState::Awarded => "awarded",
+        OfferState::Ready => "ready",
+        OfferState::Received => "received",
+        OfferState::Done => "done",
+        OfferState::Ended => "ended",
+    }
+}
+
+/// `godwit migrate`.
+pub async fn migrate(
+    api: &ApiClient,
+    container: &str,
+    prefer: Option<String>,
+    wait: bool,
+    out: Out,
+) -> Result<(), Failure> {
+    // Listening first: the handoff may be over before the answer is read.
+    let mut notices = api.notices().await?;
+    let offered: Offered = api.post(&["v1", "containers", container, "migrate"], &Migrate { prefer }).await?;
+    if !wait {
+        return out.show(&offered, |offered| {
+            format!("offered as {}; `godwit timeline {}` shows how it goes\n", offered.offer, short(&offered.offer))
+        });
+    }
+    let bar = out.progress(&format!("offer {}", short(&offered.offer)));
+    let ended = follow(api, &mut notices, offered.offer, &bar).await;
+    bar.finish_and_clear();
+    let ended = ended?;
+    timeline(api, &offered.offer.to_string(), out).await?;
+    match ended {
+        None => Ok(()),
+        Some(why) => {
+            let offer = api.get::<OfferView>(&["v1", "offers", &offered.offer.to_string()], &[]).await;
+            Err(Failure::Stayed { why, remedy: offer.ok().as_ref().and_then(way_out) })
+        }
+    }
+}
+
+/// Waits for the end of a handoff; why the container stayed, if it did.
+async fn follow(
+    api: &ApiClient,
+    notices: &mut (impl Stream<Item = Result<Notice, ApiError>> + Unpin),
+    offer: OfferId,
+    bar: &ProgressBar,
+) -> Result<Option<String>, Failure> {
+    while let Some(notice) = notices.next().await {
+        match notice? {
+            Notice::Committed { event, .. } if event.offer() == Some(offer) => match *event {
+                Event::Closed { .. } => return Ok(None),
+                Event::Ended { reason, .. } => return Ok(Some(why(&reason))),
+                Event::Returned { .. } => return Ok(Some("it was taken back after its receipt".to_owned())),
+                event => bar.set_message(stage(&event)),
+            },
+            Notice::Step { offer: about, step } if about == offer => bar.set_message(step.name),
+            Notice::Progress { subject, task, done, total } if subject == offer.to_string() => {
+                measure_bytes(bar, &task, done, total);
+            }
+            // Its end may be among what was missed.
+            Notice::Missed { .. } => {
+                let now: OfferView = api.get(&["v1", "offers", &offer.to_string()], &[]).await?;
+                match now.state {
+                    OfferState::Done => return Ok(None),
+                    OfferState::Ended => return Ok(Some(now.ended.unwrap_or_default())),
+                    _ => {}
+                }
+            }
+            _ => {}
+        }
+    }
+    Err(Failure::Verdict(format!("the site stopped before the handoff ended; `godwit timeline {}`", short(&offer))))
+}
+
+fn stage(event: &Event) -> String {
+    match event {
+        Event::Opened { .. } => "bidding",
+        Event::BidPlaced { .. } => "bids come in",
+        Event::Awarded { .. } => "awarded",
+        Event::Passed { .. } => "the next runner-up is on",
+        Event::Readied { .. } => "ready",
+        Event::Received { .. } => "received",
+        _ => "goes on",
+    }
+    .to_owned()
+}
+
+fn why(reason: &EndReason) -> String {
+    match reason {
+        EndReason::NoBids => "no site bid for it".to_owned(),
+        EndReason::NoneLeft(last) => format!("all bidders gave up, the last one: {}", say(last)),
+        EndReason::Aborted(why) => format!("the source ended the offer: {}", say(why)),
+    }
+}
+
+/// `godwit drain`.
+pub async fn drain(api: &ApiClient, on: bool, out: Out) -> Result<(), Failure> {
+    let draining: Draining = api.post(&["v1", "drain"], &Drain { on }).await?;
+    if draining.containers.is_empty() {
+        let told = if on {
+            "draining: nothing runs here any more, and the site accepts nothing\n"
+        } else {
+            "the site accepts containers again\n"
+        };
+        return out.show(&draining, |_| told.to_owned());
+    }
+    let mut left: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await?;
+    left.retain(|container| draining.containers.contains(&container.container));
+    let offers = last_offers(&left, api.get(&["v1", "offers"], &[]).await?);
+    out.show(&draining, |_| left_text(&left, &offers))?;
+    stayed(&offers).iter().for_each(|stayed| out.remark(stayed));
+    Ok(())
+}
+
+/// The last offer of each of these containers, unless it came here by that.
+pub(in crate::cli) fn last_offers(left: &[ContainerView], mut offers: Vec<OfferView>) -> Vec<OfferView> {
+    let mut unseen: BTreeSet<_> = left.iter().map(|container| container.container).collect();
+    // The newest come first.
+    offers.retain(|offer| unseen.remove(&offer.container) && offer.state != OfferState::Done);
+    offers
+}
+
+/// What is still at a site that is drained, and how far it is on its way. What does not run has nothing to lose, and
+/// stays; but one that ended before all of its memory had come is whole at its source alone.
+pub(in crate::cli) fn left_text(left: &[ContainerView], offers: &[OfferView]) -> String {
+    let lacks = |left: &ContainerView| {
+        offers.iter().any(|offer| offer.container == left.container && offer.state == OfferState::Received)
+    };
+    let rests =
+        |left: &&ContainerView| matches!(left.state, ContainerState::Stopped | ContainerState::Failed) && !lacks(left);
+    let (resting, going): (Vec<_>, Vec<_>) = left.iter().partition(rests);
+    let names = |left: Vec<&ContainerView>| {
+        let name = |left: &ContainerView| format!("{} ({})", left.name, containers::state(left.state));
+        left.into_iter().map(name).collect::<Vec<_>>().join(", ")
+    };
+    if going.is_empty() {
+        return format!(
+            "draining: nothing runs here any more, and the site accepts nothing; still here: {}\n",
+            names(resting)
+        );
+    }
+    let text = format!("draining: not done yet: {}\n", names(going));
+    if offers.is_empty() { text } else { format!("{text}\n{}", offers_table(offers)) }
+}
+
+/// `godwit timeline`.
+pub async fn timeline(api: &ApiClient, offer: &str, out: Out) -> Result<(), Failure> {
+    let timeline: TimelineView = api.get(&["v1", "offers", offer, "timeline"], &[]).await?;
+    out.show(&timeline, timeline_table)
+}
+
+pub(in crate::cli) fn timeline_table(timeline: &TimelineView) -> String {
+    let target = timeline.target_name.as_deref().unwrap_or("nobody yet");
+    let mut text = format!(
+        "offer {}: {} from {} to {target}, {}\n",
+        short(&timeline.offer),
+        timeline.container_name,
+        timeline.source_name,
+        state(timeline.state)
+    );
+    let Some(first) = timeline.steps.first().map(|step| step.at_ms) else { return text };
+    text.push_str(&format!("from {} UTC\n\n", moment(first)));
+    let rows: Vec<_> = timeline
+        .steps
+        .iter()
+        .map(|step| {
+            let since = format!("+{}", span(step.since_previous_ms));
+            vec![span(step.at_ms.since(first)), since, step.name.clone(), step.site.clone(), step.detail.clone()]
+        })
+        .collect();
+    text.push_str(&table(&[">AT", ">SINCE LAST", "STEP", "SITE", "DETAIL"], &rows));
+    if let Some(downtime) = &timeline.downtime_ms {
+        let parts: Vec<_> = downtime.iter().map(|(name, ms)| format!("{name} {ms} ms")).collect();
+        let still = span(Millis(downtime.values().sum()));
+        text.push_str(&format!("\nmeasured by the target: stood still for {still} ({})\n", parts.join(", ")));
+    }
+    if let Some(total) = timeline.total_ms {
+        text.push_str(&format!("from the award until it lacked nothing: {}\n", span(total)));
+    }
+    if let Some(moved) = timeline.bytes {
+        text.push_str(&format!("moved {}\n", bytes(moved)));
+    }
+    text
+}

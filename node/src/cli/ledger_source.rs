@@ -1,0 +1,177 @@
+//! Where a command takes the ledger from: a copy on disk, or a live site.
+
+use godwit_ledger::block::{Committed, Height};
+use godwit_ledger::store::Archive;
+use godwit_protocol::decode;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tokio::task::block_in_place;
+
+use super::args::SourceArgs;
+use super::client::{ApiClient, ApiError};
+use super::error::Failure;
+use super::seam;
+use crate::api::raw;
+use crate::api::routes::BLOCKS_MAX;
+use crate::api::view::StatusView;
+
+/// Answers of a live site that wait to be looked at, of 4 MB at most: the next one travels meanwhile.
+const PAGES_MAX: usize = 2;
+
+/// Why a block cannot be had.
+pub type Unreadable = Box<dyn std::error::Error + Send + Sync>;
+
+/// A ledger's blocks.
+pub enum Source {
+    /// On disk.
+    Kept(Archive),
+    /// From a site, as they arrive.
+    Live {
+        /// The first block that it keeps.
+        base: Height,
+        /// Its answers.
+        pages: mpsc::Receiver<Result<Vec<Vec<u8>>, ApiError>>,
+    },
+}
+
+impl Source {
+    /// Opens what the arguments name; from a live site, blocks are asked for from a height on.
+    pub fn open(
+        args: &SourceArgs,
+        from: u64,
+        api: impl FnOnce() -> Result<ApiClient, Failure>,
+    ) -> Result<Self, Failure> {
+        match &args.dir {
+            Some(dir) => seam::archive(dir).map(Self::Kept),
+            None => {
+                let api = api()?;
+                // The command has nothing else to do yet.
+                let status: StatusView =
+                    block_in_place(|| Handle::current().block_on(api.get(&["v1", "status"], &[])))?;
+                Ok(Self::Live { base: Height(status.base), pages: pages(api, from.max(status.base)) })
+            }
+        }
+    }
+
+    /// The first block that it holds: 1 unless older ones were pruned, or it began with a state that was fetched.
+    pub fn base(&self) -> Result<Height, Failure> {
+        match self {
+            Self::Kept(archive) => {
+                archive.base().map_err(|error| Failure::Part { what: "read", source: error.into(), remedy: None })
+            }
+            Self::Live { base, .. } => Ok(*base),
+        }
+    }
+
+    /// That it begins with block 1: what it does not hold cannot be verified.
+    pub fn check_whole(&self) -> Result<(), Failure> {
+        let base = self.base()?;
+        if base <= Height(1) {
+            return Ok(());
+        }
+        Err(Failure::Input {
+            what: "the copy".to_owned(),
+            reason: format!("it begins at block {base}: it keeps no older ones, or began with a fetched state"),
+            remedy: "audit the copy of a site with `retain = \"all\"`, or one made by `godwit follow`".to_owned(),
+        })
+    }
+
+    /// Hands the bytes of the blocks from a height on to `look`, in order. It blocks the thread.
+    pub fn blocks<T>(
+        self,
+        from: u64,
+        look: impl FnOnce(&mut dyn Iterator<Item = Result<Vec<u8>, Unreadable>>) -> T,
+    ) -> T {
+        match self {
+            Self::Kept(archive) => look(&mut archive.raw(Height(from)).map(|block| block.map_err(Into::into))),
+            Self::Live { mut pages, .. } => {
+                let pages = std::iter::from_fn(move || pages.blocking_recv());
+                look(&mut pages.flat_map(|page| match page {
+                    Ok(blocks) => blocks.into_iter().map(Ok).collect(),
+                    Err(error) => vec![Err(error.into())],
+                }))
+            }
+        }
+    }
+}
+
+/// Asks a site for all its blocks from a height on.
+fn pages(api: ApiClient, from: u64) -> mpsc::Receiver<Result<Vec<Vec<u8>>, ApiError>> {
+    let (pages, read) = mpsc::channel(PAGES_MAX);
+    tokio::spawn(async move {
+        let mut next = from.max(1);
+        loop {
+            let page = page(&api, next).await;
+            let onward = page.as_ref().map_or(next, |blocks| after(next, blocks));
+            // The end of the chain is no page; a failure is the last one.
+            if page.as_ref().is_ok_and(Vec::is_empty) || pages.send(page).await.is_err() || onward == next {
+                return;
+            }
+            next = onward;
+        }
+    });
+    read
+}
+
+/// The height after a page that was asked for from `next` on. It begins later if the site has dropped old blocks meanwhile.
+fn after(next: u64, page: &[Vec<u8>]) -> u64 {
+    let last = page.last().and_then(|block| decode::<Committed>(block).ok());
+    let told = last.map_or(0, |last| last.block.header.height.0.saturating_add(1));
+    // What is no block, or lies about its height, is for whoever looks at it.
+    told.max(next.saturating_add(page.len() as u64))
+}
+
+async fn page(api: &ApiClient, from: u64) -> Result<Vec<Vec<u8>>, ApiError> {
+    let query = [("from", from.to_string()), ("most", BLOCKS_MAX.to_string())];
+    let body = api.bytes(&["v1", "blocks", "raw"], &query).await?;
+    raw::split(&body).ok_or_else(|| ApiError::Stream { what: "blocks", reason: "they break off".to_owned() })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use godwit_ledger::block::Block;
+    use godwit_ledger::light::bundle::Bundle;
+    use godwit_protocol::bounded::List;
+    use godwit_protocol::encode;
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+    use crate::api::fake;
+    use crate::api::routes::Api;
+    use crate::api::serve::Listeners;
+    use crate::cli::client::Endpoint;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_running_site_gives_each_of_its_blocks_once() {
+        let folder = tempfile::tempdir().unwrap();
+        let socket = folder.path().join("api.sock");
+        let listeners = Listeners::bind(&socket, None).await.unwrap();
+        let api = Api { site: fake::site(), metrics: Arc::default(), stopping: CancellationToken::new() };
+        tokio::spawn(listeners.serve(api));
+        let client = || ApiClient::new(Some(Endpoint::Socket(socket)), None, None);
+        let source = Source::open(&SourceArgs { dir: None, live: true }, 1, client).unwrap();
+        source.check_whole().unwrap();
+        let count = tokio::task::spawn_blocking(|| source.blocks(1, |blocks| blocks.filter(Result::is_ok).count()));
+        assert_eq!(count.await.unwrap() as u64, fake::status().height);
+    }
+
+    #[test]
+    fn a_site_that_lacks_the_first_blocks_is_not_audited() {
+        let live = |base| Source::Live { base: Height(base), pages: mpsc::channel(1).1 };
+        assert!(live(1).check_whole().is_ok());
+        let refused = live(4097).check_whole().unwrap_err().to_string();
+        assert!(refused.contains("it begins at block 4097"), "{refused}");
+    }
+
+    #[test]
+    fn no_block_is_asked_for_again_when_a_page_begins_later_than_it_should() {
+        let attested = Bundle::from_bytes(include_bytes!("../../../tests/golden/valid.proof")).unwrap().attested;
+        let height = attested.header.height.0;
+        let block = Block { header: attested.header, records: List::first([attested.record]) };
+        let page = [encode(&Committed { block, certificate: attested.certificate }).unwrap()];
+        assert_eq!([after(height, &page), after(1, &page)], [height + 1; 2]);
+        assert_eq!((after(7, &[vec![0]]), after(7, &[])), (8, 7));
+    }
+}

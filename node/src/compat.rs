@@ -1,0 +1,26 @@
+//! Public paths of the first release. Each submodule is re-exported by the module that had these names.
+
+pub mod root {
+    pub use crate::storage::{genesis, journal, key, rebuild};
+
+    /// The event loop: see [`crate::daemon`].
+    pub mod run {
+        pub use crate::daemon::{LEDGER, WAL, is_loss, now, observer as follow, run};
+    }
+}
+
+pub mod api {
+    pub use crate::api::{auth as token, error as fault, request as site};
+}
+
+pub mod runtime {
+    pub use crate::runtime::engine::docker::daemon_config as register;
+    pub use crate::runtime::engine::{docker, runc};
+    pub use crate::runtime::image::manifest;
+    pub use crate::runtime::lazy as late;
+    pub use crate::runtime::logs::transfer as replay;
+    pub use crate::runtime::migration::{
+        dump as depart, file_sync as files, helpers as helper, restore as arrive, work_dir as place,
+    };
+    pub use crate::runtime::network::tunnel;
+}

@@ -1,0 +1,280 @@
+//! Images between sites: layer by layer, only what is missing, from all who have it.
+//!
+//! ```text
+//! target                                             source                      other members
+//! ImageWanted, until something comes --------------> saves the image once
+//! <- its configuration: its digest is in the ledger
+//! <- layers that no image here has, from ----------- all that is missing, and -- what they have of the image
+//! each layer is checked against the configuration, and the engine loads what it lacks
+//! ```
+//!
+//! What came of a transfer that broke stays, in `images/coming`, for the next one of the same image.
+//!
+//! Invariant: the ledger's word covers every byte that the engine gets to see, whoever sent it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use godwit_ledger::state::State;
+use godwit_net::Endpoint;
+use godwit_protocol::handoff::manifest::Manifest;
+use godwit_protocol::record::membership::Role;
+use godwit_protocol::{ImageId, LayerId, OfferId, SiteId};
+use tempfile::TempDir;
+use tokio::sync::OwnedMutexGuard;
+use tracing::{debug, warn};
+
+use super::layer_cache::Shelf;
+use super::{Context, Failure, lock, make, remove};
+use crate::api::error::chain;
+use crate::chunks::{Part, PartKey, PullError, manifest_of};
+use crate::runtime::{self, Cause, Runtime, image};
+
+/// Members that are asked for an image: more are not worth the question.
+const MEMBERS_MAX: usize = 8;
+
+/// Broken transfers that are kept.
+const BROKEN_MAX: usize = 2;
+
+/// What a site keeps of images, beside its engine.
+pub struct Images {
+    runtime: Arc<dyn Runtime>,
+    dir: PathBuf,
+    shelf: Shelf,
+    /// An engine writes an image as a whole, which takes disk and processor: one at a time.
+    saving: Arc<tokio::sync::Mutex<()>>,
+    /// Whoever comes second for an image finds it here.
+    turns: Mutex<BTreeMap<ImageId, Arc<tokio::sync::Mutex<()>>>>,
+}
+
+impl Images {
+    /// Keeps them in a folder on disk.
+    ///
+    /// # Errors
+    /// When it cannot be made.
+    pub fn open(runtime: Arc<dyn Runtime>, dir: PathBuf) -> io::Result<Self> {
+        let shelf = Shelf::open(dir.join("shelf"))?;
+        std::fs::create_dir_all(dir.join("coming"))?;
+        Ok(Self { runtime, dir, shelf, saving: Arc::default(), turns: Mutex::default() })
+    }
+
+    /// The image in a folder of its own, to be served.
+    pub async fn lay_out(self: &Arc<Self>, image: ImageId, dir: &Path) -> Result<Manifest, Failure> {
+        let turn = Arc::clone(&self.saving).lock_owned().await;
+        if let Some(manifest) = self.take(image, dir).await? {
+            return Ok(manifest);
+        }
+        let (saved, manifest) = self.save(image, turn).await?;
+        remove(dir).await?;
+        let failed = |source| Failure::Io { what: "lay out", path: dir.to_owned(), source };
+        std::fs::rename(saved.path(), dir).map_err(failed)?;
+        Ok(manifest)
+    }
+
+    /// From the shelf, if all of it is there, as it was.
+    async fn take(&self, image: ImageId, dir: &Path) -> Result<Option<Manifest>, Failure> {
+        remove(dir).await?;
+        make(dir).await?;
+        let failed = |source| Failure::Io { what: "lay out", path: dir.to_owned(), source };
+        let mut names = vec![image.to_string()];
+        if !self.shelf.take(&names, dir).map_err(failed)? {
+            return Ok(None);
+        }
+        let layers = image::layers(image, dir).unwrap_or_default();
+        names.extend(layers.iter().map(ToString::to_string));
+        if !self.shelf.take(&names, dir).map_err(failed)? {
+            return Ok(None);
+        }
+        if let Err(failure) = check(image, layers.into_iter().collect(), dir).await {
+            warn!(failure = chain(&failure), "what was kept of an image is damaged: it is taken from the engine again");
+            self.shelf.forget(Some(&names)).map_err(failed)?;
+            return Ok(None);
+        }
+        Ok(Some(self.shelf.manifest(&names)))
+    }
+
+    /// From the engine, in a fresh folder. An engine writes on when nobody waits for it any more: its turn lasts until
+    /// it is done, and whoever comes next finds the image on the shelf.
+    async fn save(self: &Arc<Self>, image: ImageId, turn: OwnedMutexGuard<()>) -> Result<(TempDir, Manifest), Failure> {
+        let images = Arc::clone(self);
+        let save = async move {
+            let _turn = turn;
+            let dir = images.shelf.dir();
+            let dir =
+                tempfile::tempdir_in(dir).map_err(|source| Failure::Io { what: "use", path: dir.into(), source })?;
+            images.runtime.save_image(image, dir.path().to_owned()).await?;
+            let manifest = manifest_of(dir.path()).await?;
+            images.keep(image, dir.path(), &manifest);
+            Ok((dir, manifest))
+        };
+        tokio::spawn(save).await.unwrap_or_else(|error| Err(refused(error.into())))
+    }
+
+    /// For whoever lacks it next.
+    fn keep(&self, image: ImageId, dir: &Path, manifest: &Manifest) {
+        if let Err(error) = self.shelf.keep(image, dir, manifest) {
+            warn!(%error, "an image is not kept for others: it will be taken from the engine again");
+        }
+    }
+
+    /// What another member may have of an image of these layers. An engine writes only whole images: one is written that is
+    /// made of nothing else.
+    pub async fn lend(self: &Arc<Self>, layers: Vec<LayerId>) -> (PathBuf, Manifest) {
+        let asked: BTreeSet<LayerId> = layers.into_iter().collect();
+        let names: Vec<String> = asked.iter().map(ToString::to_string).collect();
+        // Whoever asks has others to ask.
+        if self.shelf.manifest(&names).files.len() < names.len()
+            && let Ok(turn) = Arc::clone(&self.saving).try_lock_owned()
+            && let Err(failure) = self.fill_shelf(&asked, turn).await
+        {
+            debug!(failure = chain(&failure), "an image is not taken from the engine for another site");
+        }
+        (self.shelf.dir().to_owned(), self.shelf.layers(&names))
+    }
+
+    async fn fill_shelf(self: &Arc<Self>, asked: &BTreeSet<LayerId>, turn: OwnedMutexGuard<()>) -> Result<(), Failure> {
+        let images = self.runtime.images().await?;
+        let within = images.into_iter().filter(|image| image.layers.iter().all(|layer| asked.contains(layer)));
+        let Some(best) = within.max_by_key(|image| image.layers.len()) else { return Ok(()) };
+        let names: Vec<String> = best.layers.iter().map(ToString::to_string).collect();
+        let distinct: BTreeSet<&String> = names.iter().collect();
+        if self.shelf.manifest(&names).files.len() < distinct.len() {
+            self.save(best.image, turn).await?;
+        }
+        Ok(())
+    }
+
+    fn turn(&self, image: ImageId) -> Arc<tokio::sync::Mutex<()>> {
+        let mut turns = lock(&self.turns);
+        turns.retain(|_, turn| Arc::strong_count(turn) > 1);
+        Arc::clone(turns.entry(image).or_default())
+    }
+
+    /// Where the layers of an image come in.
+    fn coming(&self, image: ImageId) -> PathBuf {
+        self.dir.join("coming").join(image.to_string())
+    }
+
+    /// Drops what broken transfers have left, but for the latest `keep`; whether there was anything.
+    fn clear_broken(&self, keep: usize) -> bool {
+        let busy: Vec<String> = lock(&self.turns).keys().map(ToString::to_string).collect();
+        let mut left: Vec<_> = std::fs::read_dir(self.dir.join("coming"))
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter(|entry| !busy.iter().any(|image| entry.file_name().to_string_lossy().starts_with(image)))
+            .map(|entry| (entry.metadata().and_then(|meta| meta.modified()).ok(), entry.path()))
+            .collect();
+        left.sort();
+        left.truncate(left.len().saturating_sub(keep));
+        // What cannot be removed stays until the next time.
+        left.iter().filter(|(_, path)| std::fs::remove_dir_all(path).is_ok()).count() > 0
+    }
+}
+
+/// Members that may have an image beside its source, the likeliest first: those that run it.
+pub fn members_with(image: ImageId, source: SiteId, state: &State, net: &Endpoint) -> Vec<SiteId> {
+    let run = state.containers().filter(|(_, known)| known.register.image.id == image).map(|(_, known)| known.owner);
+    let others = state.members().filter(|member| member.role != Role::Observer).map(|member| member.site);
+    let mut asked = BTreeSet::from([source]);
+    run.chain(others).filter(|site| net.is_connected(site) && asked.insert(*site)).take(MEMBERS_MAX).collect()
+}
+
+impl Context {
+    // H4, source
+    pub(in crate::daemon) async fn publish_image(
+        &self,
+        offer: OfferId,
+        image: ImageId,
+        target: SiteId,
+    ) -> Result<(), Failure> {
+        let key = PartKey { offer, part: Part::Image };
+        if self.server.offers(&key, target) {
+            return Ok(()); // said again meanwhile
+        }
+        let dir = self.disk(offer, "image");
+        let manifest = self.images.lay_out(image, &dir).await?;
+        self.server.publish(key, &dir, manifest, target)?;
+        Ok(())
+    }
+
+    /// Has the engine have the image.
+    // H4, target
+    pub(in crate::daemon) async fn obtain_image(
+        &self,
+        offer: OfferId,
+        image: ImageId,
+        source: SiteId,
+        members: Vec<SiteId>,
+    ) -> Result<(), Failure> {
+        if self.runtime.image_present(image).await? {
+            return Ok(());
+        }
+        let turn = self.images.turn(image);
+        let _turn = self.unless_ended(offer, turn.lock()).await?;
+        if self.runtime.image_present(image).await? {
+            return Ok(());
+        }
+        self.images.clear_broken(BROKEN_MAX);
+        let dir = self.images.coming(image);
+        let (layers, manifest) = tokio::select! {
+            pulled = self.pull_image(offer, image, source, members, &dir) => pulled?,
+            never = self.want_image(offer, source) => never,
+        };
+        let loaded = match check(image, layers, &dir).await {
+            Ok(()) => self.runtime.load_image(image, dir.clone()).await.map_err(Failure::from),
+            refused => refused,
+        };
+        if loaded.is_ok() {
+            self.images.keep(image, &dir, &manifest);
+        }
+        // If it was refused, it is no good to anybody.
+        remove(&dir).await?;
+        loaded
+    }
+
+    /// Pulls the configuration, and those layers that are not here; says which these are.
+    async fn pull_image(
+        &self,
+        offer: OfferId,
+        image: ImageId,
+        source: SiteId,
+        members: Vec<SiteId>,
+        dir: &Path,
+    ) -> Result<(BTreeSet<LayerId>, Manifest), Failure> {
+        let name = image.to_string();
+        let first = self.disk(offer, "image");
+        self.pull(self.part(offer, Part::Image, source, &first).only([name.clone()].into())).await?;
+        let layers = image::layers(image, &first).map_err(refused)?;
+        let lacking = image::lacking(&layers, &self.runtime.images().await?);
+        let files = lacking.iter().map(ToString::to_string).chain([name]).collect();
+        let pull = self.part(offer, Part::Image, source, dir).only(files).with_help(members, layers);
+        let pulled = match self.pull(pull.clone()).await {
+            Err(Failure::Pull(PullError::DiskFull { .. })) if self.make_room() => self.pull(pull).await?,
+            pulled => pulled?,
+        };
+        Ok((lacking, pulled.manifest))
+    }
+
+    /// Drops what is kept for later; whether there was anything.
+    fn make_room(&self) -> bool {
+        let broken = self.images.clear_broken(0);
+        self.images.shelf.forget(None).unwrap_or(false) || broken
+    }
+}
+
+/// Whether an image's configuration and these of its layers are in the folder.
+async fn check(image: ImageId, layers: BTreeSet<LayerId>, dir: &Path) -> Result<(), Failure> {
+    let dir = dir.to_owned();
+    let checked = tokio::task::spawn_blocking(move || {
+        image::layers(image, &dir)?;
+        image::check(image, &layers, &dir)
+    });
+    checked.await.unwrap_or_else(|error| Err(error.into())).map_err(refused)
+}
+
+fn refused(cause: Cause) -> Failure {
+    runtime::Error { operation: "take an image", container: None, cause }.into()
+}

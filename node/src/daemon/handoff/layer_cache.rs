@@ -1,0 +1,210 @@
+//! Files of images that went through here, kept for whoever lacks them next: a bounded cache on disk.
+//!
+//! Whoever uses a file has a name of his own for it, in his own folder, and loses nothing when the shelf drops it.
+//!
+//! Invariant: what an earlier life left is not believed; a file is named by its SHA-256 digest, and known by its chunks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::{fs, io};
+
+use godwit_protocol::ImageId;
+use godwit_protocol::bounded::List;
+use godwit_protocol::handoff::manifest::{File, Manifest};
+
+use crate::runtime::migration::file_sync::free_bytes;
+
+/// Some images of usual size. Never more than what is still free on the disk.
+const SIZE_MAX: u64 = 4 << 30;
+
+/// The cache.
+#[derive(Debug)]
+pub struct Shelf {
+    dir: PathBuf,
+    size_max: u64,
+    kept: Mutex<Kept>,
+}
+
+#[derive(Debug, Default)]
+struct Kept {
+    /// With the turn in which each was last used.
+    files: BTreeMap<String, (File, u64)>,
+    /// Those that are the configurations of images.
+    configurations: BTreeSet<String>,
+    turn: u64,
+}
+
+impl Kept {
+    fn manifest(&self, is_wanted: impl Fn(&String) -> bool) -> Manifest {
+        let here = self.files.iter().filter(|(name, _)| is_wanted(name));
+        Manifest { files: List::first(here.map(|(_, (file, _))| file.clone())) }
+    }
+}
+
+impl Shelf {
+    /// An empty one.
+    ///
+    /// # Errors
+    /// When the folder cannot be emptied or made.
+    pub fn open(dir: PathBuf) -> io::Result<Self> {
+        match fs::remove_dir_all(&dir) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => fs::create_dir_all(&dir)?,
+        }
+        Ok(Self { dir, size_max: SIZE_MAX, kept: Mutex::default() })
+    }
+
+    /// Where the files are.
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    fn kept(&self) -> MutexGuard<'_, Kept> {
+        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Gives the files of an image's folder a name here too, and drops those that were not used for longest.
+    ///
+    /// # Errors
+    /// The file system's.
+    pub fn keep(&self, image: ImageId, from: &Path, manifest: &Manifest) -> io::Result<()> {
+        let mut kept = self.kept();
+        kept.turn += 1;
+        kept.configurations.insert(image.to_string());
+        for file in manifest.files.iter() {
+            let name = file.path.as_str();
+            match fs::hard_link(from.join(name), self.dir.join(name)) {
+                Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+                _ => {}
+            }
+            let turn = kept.turn;
+            kept.files.insert(name.to_owned(), (file.clone(), turn));
+        }
+        let room = self.size_max.min(free_bytes(&self.dir).unwrap_or(0));
+        while kept.files.values().map(|(file, _)| file.size.0).sum::<u64>() > room {
+            let oldest = kept.files.iter().min_by_key(|(_, (_, used))| *used).map(|(name, _)| name.clone());
+            let Some(oldest) = oldest else { break };
+            self.drop_file(&mut kept, &oldest)?;
+        }
+        Ok(())
+    }
+
+    /// Gives those of these files that are here a name in another folder; whether all are.
+    ///
+    /// # Errors
+    /// The file system's.
+    pub fn take(&self, names: &[String], into: &Path) -> io::Result<bool> {
+        let mut kept = self.kept();
+        kept.turn += 1;
+        let (turn, mut all) = (kept.turn, true);
+        for name in names {
+            let Some((_, used)) = kept.files.get_mut(name) else {
+                all = false;
+                continue;
+            };
+            *used = turn;
+            match fs::hard_link(self.dir.join(name), into.join(name)) {
+                Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(all)
+    }
+
+    /// The manifest of those of these files that are here.
+    pub fn manifest(&self, names: &[String]) -> Manifest {
+        self.kept().manifest(|name| names.contains(name))
+    }
+
+    /// As [`Shelf::manifest`], for any member: only who knows an image can name its layers. Its configuration lists
+    /// them, and the ledger tells everybody what that is called: it is left out.
+    pub fn layers(&self, names: &[String]) -> Manifest {
+        let kept = self.kept();
+        kept.manifest(|name| names.contains(name) && !kept.configurations.contains(name))
+    }
+
+    /// Drops these files, or all: whether there were any.
+    ///
+    /// # Errors
+    /// The file system's.
+    pub fn forget(&self, names: Option<&[String]>) -> io::Result<bool> {
+        let mut kept = self.kept();
+        let dropped: Vec<String> =
+            kept.files.keys().filter(|name| names.is_none_or(|names| names.contains(name))).cloned().collect();
+        dropped.iter().try_for_each(|name| self.drop_file(&mut kept, name))?;
+        Ok(!dropped.is_empty())
+    }
+
+    fn drop_file(&self, kept: &mut Kept, name: &str) -> io::Result<()> {
+        kept.files.remove(name);
+        kept.configurations.remove(name);
+        fs::remove_file(self.dir.join(name))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::chunks::manifest_of;
+
+    const IMAGE: ImageId = ImageId([1; 32]);
+
+    fn names(names: &[&str]) -> Vec<String> {
+        names.iter().map(ToString::to_string).collect()
+    }
+
+    async fn shelf_of(size_max: u64) -> (tempfile::TempDir, Shelf) {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir_all(dir.path().join("shelf")).unwrap();
+        fs::write(dir.path().join("shelf/old"), "of an earlier life").unwrap();
+        let shelf = Shelf { size_max, ..Shelf::open(dir.path().join("shelf")).unwrap() };
+        for name in ["a", "b", "c"] {
+            let from = dir.path().join(name);
+            fs::create_dir(&from).unwrap();
+            fs::write(from.join(name), [7; 1000]).unwrap();
+            shelf.keep(IMAGE, &from, &manifest_of(&from).await.unwrap()).unwrap();
+            // Used again each time.
+            fs::create_dir_all(dir.path().join("used")).unwrap();
+            shelf.take(&names(&["a"]), &dir.path().join("used")).unwrap();
+        }
+        (dir, shelf)
+    }
+
+    #[tokio::test]
+    async fn what_was_not_used_for_longest_makes_room() {
+        let (dir, shelf) = shelf_of(2500).await;
+        let all = names(&["a", "b", "c", "old"]);
+        let here: Vec<_> = shelf.manifest(&all).files.iter().map(|file| file.path.to_string()).collect();
+        assert_eq!(here, ["a", "c"]);
+        assert_eq!(fs::read_dir(shelf.dir()).unwrap().count(), 2);
+        // Who has it keeps it.
+        assert_eq!(fs::read(dir.path().join("b/b")).unwrap(), [7; 1000]);
+        assert!(!shelf.take(&all, &dir.path().join("used")).unwrap());
+        assert!(shelf.take(&names(&["a", "c"]), &dir.path().join("used")).unwrap());
+        assert_eq!(fs::read(dir.path().join("used/c")).unwrap(), [7; 1000]);
+    }
+
+    #[tokio::test]
+    async fn members_get_the_layers_that_they_can_name_and_no_configuration_which_would_name_them() {
+        let (dir, shelf) = shelf_of(1 << 20).await;
+        let (from, configuration) = (dir.path().join("image"), IMAGE.to_string());
+        fs::create_dir(&from).unwrap();
+        fs::write(from.join(&configuration), "{}").unwrap();
+        shelf.keep(IMAGE, &from, &manifest_of(&from).await.unwrap()).unwrap();
+        let asked = names(&["a", &configuration]);
+        assert_eq!(shelf.manifest(&asked).files.len(), 2);
+        let lent: Vec<_> = shelf.layers(&asked).files.iter().map(|file| file.path.to_string()).collect();
+        assert_eq!(lent, ["a"]);
+    }
+
+    #[tokio::test]
+    async fn what_is_forgotten_is_gone_from_disk() {
+        let (_dir, shelf) = shelf_of(1 << 20).await;
+        assert!(shelf.forget(Some(&names(&["b"]))).unwrap());
+        assert_eq!(fs::read_dir(shelf.dir()).unwrap().count(), 2);
+        assert!(shelf.forget(None).unwrap());
+        assert!(!shelf.forget(None).unwrap());
+        assert_eq!(fs::read_dir(shelf.dir()).unwrap().count(), 0);
+    }
+}

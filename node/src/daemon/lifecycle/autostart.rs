@@ -1,0 +1,212 @@
+//! After a restart of its machine a site starts its containers again, each once and from its beginning: it may stand
+//! where nobody is. What an operator has stopped stays so.
+//!
+//! Invariant: nothing is started that may run elsewhere. Whose a container is must be certain, and no handoff of it
+//! open; one that begins later waits for the start, as it does for all that an operator wants done.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use godwit_protocol::ContainerId;
+use tokio::sync::{mpsc, oneshot};
+use tracing::{info, warn};
+
+use crate::daemon::host::{Host, Order};
+use crate::daemon::start::{BEGUN, HANDOFFS};
+use crate::runtime::{Cause, Runtime, State};
+use crate::storage::markers::Marks;
+
+/// In the data folder from a restart of the machine until the engine has said what ended: godwit may restart before.
+const RESTARTED: &str = "restarted";
+
+/// In the data folder: what ended with the machine, each until it is started again, or is known not to be.
+const ENDED: &str = "ended";
+
+/// In the data folder: what an operator has stopped.
+const STOPPED: &str = "stopped";
+
+/// How often is asked again what is not certain yet, and an engine that is not up yet.
+const AGAIN: Duration = Duration::from_secs(3);
+
+/// Writes down that the machine was restarted since this site's last life, if it was: then what that had in memory, in
+/// `run`, is gone. To be asked before it is made anew. No boot id would tell: sites of the lab share a kernel.
+pub fn notice(data: &Path, run: &Path) -> io::Result<()> {
+    if run.join(HANDOFFS).exists() || !data.join(BEGUN).exists() {
+        return Ok(());
+    }
+    File::create(data.join(RESTARTED))?.sync_all()?;
+    File::open(data)?.sync_all()
+}
+
+/// What it takes to start them again.
+struct Revival {
+    restarted: PathBuf,
+    ended: Marks,
+    orders: mpsc::UnboundedSender<Order>,
+}
+
+impl Revival {
+    async fn run(self, runtime: Arc<dyn Runtime>) {
+        if self.restarted.exists()
+            && let Err(error) = self.note(&ended(runtime.as_ref()).await)
+        {
+            warn!(%error, "some containers that ended with the machine may stay stopped");
+        }
+        self.settle_all().await;
+    }
+
+    /// Writes down what ended with the machine, so that no later life asks again: what ends from now on ends by itself,
+    /// or by somebody's wish.
+    fn note(&self, ended: &[ContainerId]) -> io::Result<()> {
+        ended.iter().try_for_each(|container| self.ended.set(container))?;
+        fs::remove_file(&self.restarted)
+    }
+
+    async fn settle_all(self) {
+        join_all(self.ended.all().into_iter().map(|container| self.settle(container))).await;
+    }
+
+    /// Until it was started, or is known not to be this site's affair.
+    async fn settle(&self, container: ContainerId) {
+        loop {
+            let (tell, told) = oneshot::channel();
+            drop(self.orders.send(Order::Revive(container, tell)));
+            // Without an answer the site is stopping, and its next life goes on.
+            if told.await.unwrap_or_default() {
+                return self.ended.clear(&container);
+            }
+            tokio::time::sleep(AGAIN).await;
+        }
+    }
+}
+
+/// What has ended, as soon as the engine says so: it may be up later than this site.
+async fn ended(runtime: &dyn Runtime) -> Vec<ContainerId> {
+    loop {
+        if let Ok(found) = runtime.list().await {
+            let ended = found.into_iter().filter(|found| matches!(found.state, State::Ended { .. }));
+            return ended.map(|found| found.spec.deploy.container).collect();
+        }
+        tokio::time::sleep(AGAIN).await;
+    }
+}
+
+impl Host {
+    /// Begins to start again what ended with the machine, if that was restarted.
+    pub(in crate::daemon) fn revive_all(&self) {
+        let (restarted, ended) = (self.asks.config.data_dir.join(RESTARTED), self.ended());
+        if self.asks.config.revive {
+            let revival = Revival { restarted, ended, orders: self.asks.orders.clone() };
+            tokio::spawn(revival.run(Arc::clone(&self.asks.runtime)));
+        } else {
+            // Else it would be made up for when that changes, whenever that is.
+            let _ = fs::remove_file(restarted);
+            ended.all().iter().for_each(|container| ended.clear(container));
+        }
+    }
+
+    /// Starts a container that ended with the machine, if it is to run here; tells whether that is settled.
+    pub(in crate::daemon) fn revive(&mut self, container: ContainerId, tell: oneshot::Sender<bool>) {
+        let is_to_run = self.is_to_run(&container);
+        if is_to_run != Some(true) {
+            let _ = tell.send(is_to_run.is_some());
+            return;
+        }
+        let (runtime, name) = (Arc::clone(&self.asks.runtime), self.history.container(&container));
+        self.tasks.start_other(container, async move {
+            let is_settled = match runtime.start(container).await {
+                Ok(()) => {
+                    info!(%container, %name, "started again after a restart of the machine");
+                    true
+                }
+                // An operator was faster, or the engine did not answer when it was started.
+                Err(error) if matches!(error.cause, Cause::StillRunning) => true,
+                Err(error) if error.cause.is_unclear() => false,
+                Err(error) => {
+                    warn!(%container, %name, %error, "it stays stopped after a restart of the machine");
+                    true
+                }
+            };
+            let _ = tell.send(is_settled);
+        });
+    }
+
+    /// Whether a container that ended with the machine is to run here; unknown while it may be another site's by now,
+    /// or a handoff, deployment or removal of it is not settled.
+    fn is_to_run(&self, container: &ContainerId) -> Option<bool> {
+        // An operator was faster, and it may have ended again since.
+        if !self.ended().has(container) {
+            return Some(false);
+        }
+        if self.unsettled().marks.has(container) {
+            return None;
+        }
+        if !self.is_named(container)? || !self.owns(container) {
+            return Some(false);
+        }
+        self.is_ours_and_at_rest(container).ok()?;
+        Some(!self.stopped().has(container))
+    }
+
+    /// Containers that an operator has stopped, and that a restart of the machine is not to run again.
+    pub(in crate::daemon) fn stopped(&self) -> Marks {
+        Marks(self.asks.config.data_dir.join(STOPPED))
+    }
+
+    /// Containers that ended with the machine and have yet to be started again.
+    pub(in crate::daemon) fn ended(&self) -> Marks {
+        Marks(self.asks.config.data_dir.join(ENDED))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restart_of_the_machine_is_noticed_but_neither_a_first_start_nor_a_restart_of_godwit() {
+        let root = tempfile::tempdir().unwrap();
+        let [data, run] = ["data", "run"].map(|name| root.path().join(name));
+        fs::create_dir(&data).unwrap();
+        let is_noticed = || {
+            notice(&data, &run).unwrap();
+            fs::create_dir_all(run.join(HANDOFFS)).unwrap();
+            fs::write(data.join(BEGUN), "1").unwrap();
+            data.join(RESTARTED).exists()
+        };
+        assert!(!is_noticed(), "a first start");
+        assert!(!is_noticed(), "a restart of godwit");
+        fs::remove_dir_all(&run).unwrap();
+        assert!(is_noticed());
+        assert!(is_noticed(), "forgotten by a restart of godwit before the engine has answered");
+    }
+
+    #[tokio::test]
+    async fn what_ended_with_the_machine_is_started_again_once_and_what_ends_later_is_not() {
+        let root = tempfile::tempdir().unwrap();
+        let [restarted, ended] = [RESTARTED, ENDED].map(|name| root.path().join(name));
+        let (orders, mut ordered) = mpsc::unbounded_channel();
+        let revival = Revival { restarted, ended: Marks(ended), orders };
+        File::create(&revival.restarted).unwrap();
+        let with_the_machine = [1, 2].map(|n| ContainerId([n; 16]));
+        revival.note(&with_the_machine).unwrap();
+        assert!(!revival.restarted.exists(), "the next life would ask the engine what has ended by then");
+
+        let marks = revival.ended.clone();
+        let site = async {
+            let mut started = Vec::new();
+            while let Some(Order::Revive(container, tell)) = ordered.recv().await {
+                started.push(container);
+                tell.send(true).unwrap();
+            }
+            started
+        };
+        let (started, ()) = tokio::join!(site, revival.settle_all());
+        assert_eq!(started, with_the_machine);
+        assert!(marks.all().is_empty(), "the next life would start them once more");
+    }
+}

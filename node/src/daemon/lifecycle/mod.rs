@@ -1,0 +1,5 @@
+//! A container's life at its owner, outside handoffs: deployment, removal, and the start after a reboot.
+
+pub(in crate::daemon) mod address;
+pub(in crate::daemon) mod autostart;
+pub(in crate::daemon) mod reconcile;

@@ -1,0 +1,160 @@
+//! Containers that are being deployed or removed. Ledger and engine are told one after the other; either may fail, or godwit die,
+//! in between. In the end the engine follows the ledger.
+//!
+//! Invariant: only what was written down here first is removed. What else the ledger does not name may be of a ledger that was
+//! lost, and is all that is left of it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use godwit_ledger::block::is_quorum;
+use godwit_protocol::ContainerId;
+use tokio::sync::{mpsc, oneshot};
+use tracing::warn;
+
+use crate::api::error::Fault;
+use crate::daemon::host::{Host, Order, container_of, now};
+use crate::runtime::Runtime;
+use crate::storage::markers::Marks;
+
+/// In the data folder.
+const UNSETTLED: &str = "unsettled";
+
+/// After this the record that was said last is in a block, or never will be: it waits for half a minute (`ledger/src/author.rs`).
+const SOON: Duration = Duration::from_secs(60);
+
+/// An engine that goes on refusing is asked this often.
+const SELDOM: Duration = Duration::from_secs(3600);
+
+/// What is written down of them, and what settling them takes.
+#[derive(Clone)]
+pub struct Unsettled {
+    pub(in crate::daemon) marks: Marks,
+    runtime: Arc<dyn Runtime>,
+    orders: mpsc::UnboundedSender<Order>,
+}
+
+impl Unsettled {
+    /// Deploys or removes a container; if that breaks off, it is settled later.
+    pub async fn carry_out(
+        self,
+        container: ContainerId,
+        work: impl Future<Output = Result<(), Fault>>,
+    ) -> Result<(), Fault> {
+        self.marks
+            .set(&container)
+            .map_err(|error| Fault::failed(&error).remedy("free or mend the disk of the data folder, and ask again"))?;
+        let done = work.await;
+        if done.is_ok() {
+            self.marks.clear(&container);
+        } else {
+            tokio::spawn(self.settle(container));
+        }
+        done
+    }
+
+    /// Settles what an earlier life of this site has left, and tells of containers that nobody knows.
+    pub fn begin(self) {
+        for container in self.marks.all() {
+            tokio::spawn(self.clone().settle(container));
+        }
+        tokio::spawn(async move {
+            tokio::time::sleep(SOON).await;
+            // Without an engine there is nothing to tell.
+            for found in self.runtime.list().await.unwrap_or_default() {
+                let (container, name) = (found.spec.deploy.container, found.spec.deploy.name);
+                if self.is_named(container).await == Some(false) && !self.marks.has(&container) {
+                    warn!(%container, %name, "the engine has a container of this mesh that the ledger does not know; it stays");
+                }
+            }
+        });
+    }
+
+    /// Has the engine follow the ledger, as soon as it is certain what that says.
+    async fn settle(self, container: ContainerId) {
+        let mut wait = SOON;
+        loop {
+            tokio::time::sleep(wait).await;
+            match self.is_named(container).await {
+                None => {}
+                Some(true) => break,
+                // Its address may be another's by now: a removal would route that here.
+                Some(false) => match self.runtime.discard(container, true).await {
+                    Ok(()) => break,
+                    Err(error) => {
+                        warn!(%container, %error, "the engine may still have a container that the ledger does not know");
+                        wait = SELDOM.min(wait * 2);
+                    }
+                },
+            }
+        }
+        self.marks.clear(&container);
+    }
+
+    async fn is_named(&self, container: ContainerId) -> Option<bool> {
+        let (tell, told) = oneshot::channel();
+        drop(self.orders.send(Order::IsNamed(container, tell)));
+        told.await.unwrap_or_default()
+    }
+}
+
+impl Host {
+    pub(in crate::daemon) fn unsettled(&self) -> Unsettled {
+        let (runtime, orders) = (Arc::clone(&self.asks.runtime), self.asks.orders.clone());
+        Unsettled { marks: Marks(self.asks.config.data_dir.join(UNSETTLED)), runtime, orders }
+    }
+
+    /// Whether the ledger names a container; unknown while a handoff of it is not settled here, or blocks may be missing.
+    pub(in crate::daemon) fn is_named(&self, container: &ContainerId) -> Option<bool> {
+        let is_promised = self.promises.iter().filter_map(container_of).any(|promised| promised == *container);
+        let is_known = || self.ledger.state().container(container).is_some();
+        (self.has_all_blocks() && !is_promised).then(is_known)
+    }
+
+    /// Whether so many validators say that they are no further that the others cannot have decided more.
+    fn has_all_blocks(&self) -> bool {
+        let (state, now) = (self.ledger.state(), now());
+        let (validators, height) = (state.validators(), state.height());
+        let no_further = self.site.heard(now).filter(|(site, has)| validators.contains(site) && has.height <= height);
+        let own = usize::from(validators.contains(&self.me));
+        self.site.is_awake() && is_quorum(no_further.count() + own, validators.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::api::error::Kind;
+    use crate::runtime::lazy::{Choice, Late};
+    use crate::runtime::network::tunnel::Tunnel;
+    use crate::runtime::{Range, containers};
+    use godwit_protocol::MeshId;
+
+    #[tokio::test]
+    async fn what_broke_off_is_known_to_the_next_life_and_what_was_done_is_not() {
+        let root = tempfile::tempdir().unwrap();
+        let mesh = MeshId([1; 32]);
+        let engine = containers::Config {
+            state: root.path().join("engine"),
+            run: root.path().join("run"),
+            criu: "criu".into(),
+            mesh,
+            range: Range::of(&mesh, [10, 77, 0, 0].into(), 16),
+            tunnel: Tunnel::new().0,
+        };
+        let runtime = Arc::new(Late::new(Choice::Docker(root.path().join("no-engine.sock")), engine));
+        let marks = Marks(root.path().join(UNSETTLED));
+        let unsettled = Unsettled { marks, runtime, orders: mpsc::unbounded_channel().0 };
+        let (done, broken) = (ContainerId([1; 16]), ContainerId([2; 16]));
+        let work = async {
+            assert!(unsettled.marks.has(&done), "it was begun before it was written down");
+            Ok::<_, Fault>(())
+        };
+        unsettled.clone().carry_out(done, work).await.unwrap();
+        let fault = Fault::new(Kind::Unavailable, "the site is stopping");
+        unsettled.clone().carry_out(broken, async { Err(fault) }).await.unwrap_err();
+        assert_eq!(unsettled.marks.all(), BTreeSet::from([broken]));
+    }
+}

@@ -1,0 +1,353 @@
+//! Packets follow containers: each container's address is routed to the site that owns it, by the kernel if that site can be
+//! its next hop, else through the [tunnel](overlay).
+
+pub(in crate::daemon) mod overlay;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::ops::Bound;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use godwit_protocol::{Address, ContainerId, SiteId};
+use tokio::sync::mpsc;
+use tracing::{info, warn};
+
+use crate::api::view::RouteView;
+use crate::runtime::network::is_neighbour;
+use crate::runtime::{Runtime, Way};
+use overlay::Packets;
+
+/// In the data folder: from which site each container came here.
+pub const ORIGINS: &str = "origins";
+
+/// Routes that are set again at a time: each takes some tenths of a millisecond.
+const AGAIN_MAX: usize = 16;
+
+/// Between two such times, however many neighbours there are: what has changed must not wait behind what has not.
+const AGAIN: Duration = Duration::from_secs(1);
+
+/// Which way each container's packets go from here.
+#[derive(Debug)]
+pub struct Routes {
+    me: SiteId,
+    sites: BTreeMap<SiteId, Way>,
+    containers: BTreeMap<ContainerId, (Address, SiteId)>,
+    /// When routes were last set again, and whose was the last.
+    again: Option<(Instant, ContainerId)>,
+    /// From which site containers came here, also those that have moved on: some of their connections go through it.
+    origins: BTreeMap<ContainerId, SiteId>,
+    /// Where the next life finds them.
+    kept: PathBuf,
+    /// What is there is not what holds any more.
+    is_stale: bool,
+    /// In order: the last word about an address is the one that holds.
+    wishes: mpsc::UnboundedSender<(Address, Way)>,
+    packets: Packets,
+}
+
+impl Routes {
+    /// Sets routes through the runtime, one after the other. The queue is unbounded: the ledger's events fill it, two a
+    /// handoff, and neighbours' gossip, a few a second. Where containers came from is `kept` there.
+    pub fn new(me: SiteId, runtime: Arc<dyn Runtime>, packets: Packets, kept: PathBuf) -> Self {
+        let (wishes, mut queue) = mpsc::unbounded_channel();
+        tokio::spawn(async move {
+            let mut unset = BTreeSet::new();
+            while let Some((address, way)) = queue.recv().await {
+                match runtime.route(address, way).await {
+                    Ok(()) => {
+                        unset.remove(&address);
+                    }
+                    // Once: it is tried again and again.
+                    Err(error) if unset.insert(address) => warn!(%address, %error, "a route is not set"),
+                    Err(_) => {}
+                }
+            }
+        });
+        Self::wishing(me, wishes, packets, kept)
+    }
+
+    fn wishing(me: SiteId, wishes: mpsc::UnboundedSender<(Address, Way)>, packets: Packets, kept: PathBuf) -> Self {
+        let origin = |line: &str| -> Option<(ContainerId, SiteId)> {
+            let (container, site) = line.split_once(' ')?;
+            Some((container.parse().ok()?, site.parse().ok()?))
+        };
+        let origins = fs::read_to_string(&kept).unwrap_or_default().lines().filter_map(origin).collect();
+        let (sites, containers) = Default::default();
+        Self { me, sites, containers, again: None, origins, kept, is_stale: false, wishes, packets }
+    }
+
+    /// Where a site says it is, and whether it is connected from there.
+    pub fn site_at(&mut self, site: SiteId, address: Address, is_reached: bool) {
+        let is_near = is_reached && is_neighbour(address.0);
+        let way = if is_near { Way::Via(address.0) } else { Way::Tunnel };
+        if self.sites.insert(site, way) == Some(way) {
+            return;
+        }
+        info!(site = %site.short(), ?way, "the way to its containers");
+        let there: Vec<ContainerId> =
+            self.containers.iter().filter(|(_, (_, owner))| *owner == site).map(|(id, _)| *id).collect();
+        for container in there {
+            self.refresh(container);
+        }
+    }
+
+    /// Sets a few of the routes to other sites again, if it is time: the kernel forgets those over a link that was
+    /// down, network managers remove what is not theirs, and a bridge that is made anew answers for nobody. Packets for
+    /// containers that move may wait here. Also writes down where containers came from: none stands still for that.
+    pub fn set_again(&mut self, now: Instant, moves: impl Fn(&ContainerId) -> bool) {
+        let last = match self.again {
+            Some((before, _)) if now.duration_since(before) < AGAIN => return,
+            Some((_, last)) => last,
+            None => ContainerId([0; 16]),
+        };
+        if std::mem::take(&mut self.is_stale) {
+            self.keep_origins();
+        }
+        let next = in_turn(&self.containers, last, |id, owner| self.sites.contains_key(owner) && !moves(id));
+        for container in &next {
+            self.refresh(*container);
+        }
+        self.again = Some((now, next.last().copied().unwrap_or(last)));
+    }
+
+    /// How packets get to a site's containers, once it was heard of.
+    pub fn to(&self, site: &SiteId) -> Option<RouteView> {
+        self.sites.get(site).map(|way| if *way == Way::Tunnel { RouteView::Tunnel } else { RouteView::Direct })
+    }
+
+    /// A container that the ledger knows when this site starts. It came from `origin`, or else as was written down.
+    pub fn found(&mut self, container: ContainerId, address: Address, owner: SiteId, origin: Option<SiteId>) {
+        if let Some(origin) = origin.or_else(|| self.origins.get(&container).copied()) {
+            self.origins.insert(container, origin);
+            self.packets.container_at(address, origin);
+            self.packets.container_at(address, self.me);
+        }
+        self.container_at(container, address, owner);
+    }
+
+    /// A container is at a site.
+    pub fn container_at(&mut self, container: ContainerId, address: Address, owner: SiteId) {
+        self.containers.insert(container, (address, owner));
+        self.packets.container_at(address, owner);
+        self.refresh(container);
+    }
+
+    /// A container has another owner. One that comes here stands still: whoever lets it go on lets its packets in.
+    pub fn moved(&mut self, container: ContainerId, owner: SiteId) {
+        let Some((address, place)) = self.containers.get_mut(&container) else { return };
+        let (address, before) = (*address, std::mem::replace(place, owner));
+        self.packets.container_at(address, owner);
+        if owner == self.me {
+            self.origins.insert(container, before);
+            self.is_stale = true;
+        } else if before == self.me && !self.sites.contains_key(&owner) {
+            // Its site is still to be heard of; its address belongs here no more.
+            self.wish(address, Way::Tunnel);
+        } else {
+            self.refresh(container);
+        }
+    }
+
+    /// A site goes on where it is, under another key.
+    pub fn renamed(&mut self, old: SiteId, new: SiteId) {
+        let owners = self.containers.values_mut().map(|(_, owner)| owner);
+        owners.chain(self.origins.values_mut()).filter(|site| **site == old).for_each(|site| *site = new);
+        if let Some(way) = self.sites.remove(&old) {
+            self.sites.insert(new, way);
+        }
+        self.packets.renamed(old, new);
+        self.is_stale = true;
+    }
+
+    /// Writes down from where containers came. Not synced: a machine that restarts has lost the connections, too.
+    fn keep_origins(&mut self) {
+        self.origins.retain(|container, _| self.containers.contains_key(container));
+        let lines: String = self.origins.iter().map(|(container, site)| format!("{container} {site}\n")).collect();
+        let beside = self.kept.with_extension("new");
+        if let Err(error) = fs::write(&beside, lines).and_then(|()| fs::rename(&beside, &self.kept)) {
+            warn!(%error, "after a restart of this site, connections that containers brought with them may be lost");
+        }
+    }
+
+    /// What this site had prepared for a container is removed: packets that waited here go where it is.
+    pub fn not_coming(&self, container: ContainerId) {
+        if self.containers.get(&container).is_some_and(|(_, owner)| *owner != self.me) {
+            self.refresh(container);
+        }
+    }
+
+    /// A container left the mesh.
+    pub fn gone(&mut self, container: ContainerId) {
+        if let Some((address, _)) = self.containers.remove(&container) {
+            self.packets.gone(address);
+            self.wish(address, Way::Here);
+        }
+    }
+
+    /// Says again which way a container's packets go. Of a site that was never heard of none is known.
+    fn refresh(&self, container: ContainerId) {
+        let Some((address, owner)) = self.containers.get(&container) else { return };
+        let way = if *owner == self.me { Some(Way::Here) } else { self.sites.get(owner).copied() };
+        if let Some(way) = way {
+            self.wish(*address, way);
+        }
+    }
+
+    fn wish(&self, address: Address, way: Way) {
+        // The worker goes only when the site stops.
+        if self.wishes.send((address, way)).is_err() {
+            warn!(%address, "routes are no longer set");
+        }
+    }
+}
+
+/// The next few containers of some behind the `last` one, and from the beginning again.
+fn in_turn(
+    containers: &BTreeMap<ContainerId, (Address, SiteId)>,
+    last: ContainerId,
+    is_one: impl Fn(&ContainerId, &SiteId) -> bool,
+) -> Vec<ContainerId> {
+    let behind = containers.range((Bound::Excluded(last), Bound::Unbounded));
+    let all = behind.chain(containers.range(..=last));
+    all.filter(|(id, (_, owner))| is_one(id, owner)).map(|(id, _)| *id).take(AGAIN_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::runtime::testing::RANGE;
+
+    const ME: SiteId = SiteId([1; 32]);
+    const FIRST: SiteId = SiteId([2; 32]);
+    const NEXT: SiteId = SiteId([3; 32]);
+
+    fn id(number: u8) -> ContainerId {
+        ContainerId([number; 16])
+    }
+
+    fn address(number: u8) -> Address {
+        Address([10, 50, 0, number].into())
+    }
+
+    /// Those of a site with this data folder, and what they wish for.
+    fn routes(data: &Path) -> (Routes, mpsc::UnboundedReceiver<(Address, Way)>) {
+        let (wishes, wished) = mpsc::unbounded_channel();
+        (Routes::wishing(ME, wishes, Packets::idle(ME, RANGE), data.join(ORIGINS)), wished)
+    }
+
+    #[test]
+    fn packets_follow_a_container_to_a_site_that_is_still_to_be_heard_of() {
+        let data = tempfile::tempdir().unwrap();
+        let (mut routes, mut wishes) = routes(data.path());
+        let mut wished = || wishes.try_recv().ok();
+        routes.container_at(id(2), address(2), ME);
+        assert_eq!(wished(), Some((address(2), Way::Here)));
+        routes.moved(id(2), NEXT);
+        assert_eq!(wished(), Some((address(2), Way::Tunnel)));
+        // On the loopback device's network.
+        let near = Address([127, 0, 0, 2].into());
+        routes.site_at(NEXT, near, true);
+        assert_eq!(wished(), Some((address(2), Way::Via(near.0))), "it turns out to be a neighbour");
+    }
+
+    #[test]
+    fn a_site_knows_after_a_restart_from_where_containers_came_that_are_here_or_have_moved_on() {
+        let data = tempfile::tempdir().unwrap();
+        let (mut before, _wishes) = routes(data.path());
+        for number in 2..=4 {
+            before.container_at(id(number), address(number), FIRST);
+            before.moved(id(number), ME);
+            if number == 2 {
+                before.gone(id(number));
+            }
+        }
+        before.moved(id(3), NEXT);
+        before.set_again(Instant::now(), |_| false);
+
+        let (mut after, mut wishes) = routes(data.path());
+        after.found(id(3), address(3), NEXT, None);
+        assert!(wishes.try_recv().is_err(), "it is not here");
+        after.found(id(4), address(4), ME, None);
+        assert_eq!([3, 4].map(|number| after.packets.asked(address(number))), [Some(FIRST); 2]);
+        assert!(!after.origins.contains_key(&id(2)), "it is gone");
+    }
+
+    #[test]
+    fn a_container_that_comes_does_not_stand_still_for_a_file() {
+        let data = tempfile::tempdir().unwrap();
+        let (mut routes, _wishes) = routes(data.path());
+        routes.container_at(id(2), address(2), FIRST);
+        routes.moved(id(2), ME);
+        assert!(!data.path().join(ORIGINS).exists());
+        routes.set_again(Instant::now(), |_| false);
+        assert!(data.path().join(ORIGINS).exists());
+    }
+
+    #[test]
+    fn a_container_knows_the_way_back_through_a_site_that_goes_on_under_another_key() {
+        let data = tempfile::tempdir().unwrap();
+        let (mut before, _wishes) = routes(data.path());
+        before.container_at(id(2), address(2), FIRST);
+        before.moved(id(2), ME);
+        before.renamed(FIRST, NEXT);
+        assert_eq!(before.packets.asked(address(2)), Some(NEXT));
+        before.set_again(Instant::now(), |_| false);
+
+        let (mut after, _wishes) = routes(data.path());
+        after.found(id(2), address(2), ME, None);
+        assert_eq!(after.packets.asked(address(2)), Some(NEXT), "after a restart, too");
+    }
+
+    #[test]
+    fn a_route_through_the_tunnel_is_set_again_too() {
+        let data = tempfile::tempdir().unwrap();
+        let (mut routes, mut wishes) = routes(data.path());
+        routes.site_at(NEXT, Address([192, 0, 2, 1].into()), false);
+        routes.container_at(id(2), address(2), NEXT);
+        for _ in ["set", "set again"] {
+            assert_eq!(wishes.try_recv(), Ok((address(2), Way::Tunnel)));
+            routes.set_again(Instant::now(), |_| false);
+        }
+    }
+
+    #[test]
+    fn however_many_neighbours_there_are_no_more_routes_are_set_again_at_a_time() {
+        let data = tempfile::tempdir().unwrap();
+        let (mut routes, mut wishes) = routes(data.path());
+        for number in 2..50 {
+            let site = SiteId([number; 32]);
+            // On the loopback device's network.
+            routes.site_at(site, Address([127, 0, 0, number].into()), true);
+            routes.container_at(id(number), address(number), site);
+        }
+        let mut set = || std::iter::from_fn(|| wishes.try_recv().ok()).count();
+        assert_eq!(set(), 48);
+        let now = Instant::now();
+        for _ in 2..50 {
+            routes.set_again(now, |_| false);
+        }
+        assert_eq!(set(), AGAIN_MAX);
+        routes.set_again(now + AGAIN, |_| false);
+        assert_eq!(set(), AGAIN_MAX);
+    }
+
+    #[test]
+    fn all_routes_to_a_neighbour_have_their_turn_but_for_those_of_containers_that_move() {
+        let (near, other) = (SiteId([1; 32]), SiteId([2; 32]));
+        let place = |number: u8| {
+            let owner = if number.is_multiple_of(2) { near } else { other };
+            (id(number), (address(number), owner))
+        };
+        let containers: BTreeMap<_, _> = (1..=60).map(place).collect();
+        let after = |last| in_turn(&containers, last, |one, owner| *owner == near && *one != id(4));
+        let first = after(id(0));
+        let second = after(first[AGAIN_MAX - 1]);
+        let set: BTreeSet<_> = first.iter().chain(&second).copied().collect();
+        let due: BTreeSet<_> = (1..=30).map(|half| id(2 * half)).filter(|one| *one != id(4)).collect();
+        assert_eq!((first.len(), set), (AGAIN_MAX, due));
+    }
+}

@@ -1,0 +1,420 @@
+//! Packets that the kernel cannot route to another site, carried there and back inside the mesh's connections.
+//!
+//! ```text
+//! kernel ─► tunnel ─► carry ══ a member's stream ══► serve ─► tunnel ─► kernel ─► container
+//! ```
+//!
+//! A packet for a container goes to the site that owns it. Any other that the kernel hands over is a container's reply to
+//! somebody who reached it through another site. He sees what he would see without a tunnel, and so does the container: the
+//! addresses stay as they are. The reply goes to that site, which knows the way to him. Where nobody has spoken since the container
+//! came, it goes to the site that it came from, which has seen all of its connections.
+//!
+//! Invariant: a member can send nothing through this site but what is for a container of the mesh, or from one; and nothing to this
+//! site's own address among theirs.
+//!
+//! Not promised: that nobody but a client's gateway gets the replies to him. He may change it at any time, and a member
+//! that forges his packets looks the same, until he speaks again.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use futures::StreamExt;
+use godwit_net::metrics::Channel;
+use godwit_net::{Endpoint, PACKET_BYTES_MAX, PeerStream, Protocol, Refusal, Refusals, framing, greet};
+use godwit_protocol::{Address, SiteId};
+use tokio::sync::mpsc;
+use tokio_util::codec::FramedRead;
+use tracing::debug;
+
+use crate::runtime::Range;
+use crate::runtime::network::tunnel::Tunnel;
+
+/// Connections whose way back is known; beyond twice as many the oldest are forgotten. Some 4 MB.
+const CONNECTIONS_MAX: usize = 32 * 1024;
+
+/// Packets of a peer that are handled together, if so many have come.
+const AT_ONCE: usize = 128;
+
+/// Where packets go. Clones are the same.
+#[derive(Clone, Debug)]
+pub struct Packets(Arc<Mutex<Places>>);
+
+impl Packets {
+    /// Carries what comes out of the tunnel to other sites, and into it what comes from them. To be called once for an endpoint.
+    #[must_use]
+    pub fn start(net: &Endpoint, range: Range, tunnel: &Tunnel, leaving: mpsc::Receiver<Vec<u8>>) -> Self {
+        let packets = Self(Arc::new(Mutex::new(Places::new(net.site(), range))));
+        tokio::spawn(packets.clone().carry(net.clone(), leaving));
+        let (served, tunnel, refusals) = (packets.clone(), tunnel.clone(), net.refusals());
+        net.serve(Protocol::Packet, move |site, stream| {
+            let (packets, tunnel, refusals) = (served.clone(), tunnel.clone(), refusals.clone());
+            async move {
+                if let Err(error) = packets.serve(site, stream, &tunnel, &refusals).await {
+                    debug!(%site, %error, "packets.stream_ended");
+                }
+            }
+        });
+        packets
+    }
+
+    /// A container is at a site, or comes there now.
+    pub fn container_at(&self, address: Address, site: SiteId) {
+        self.places().container_at(address.0, site);
+    }
+
+    /// No container has this address any more.
+    pub fn gone(&self, address: Address) {
+        self.places().containers.remove(&address.0);
+    }
+
+    /// A site goes on under another key.
+    pub fn renamed(&self, old: SiteId, new: SiteId) {
+        self.places().renamed(old, new);
+    }
+
+    async fn carry(self, net: Endpoint, mut leaving: mpsc::Receiver<Vec<u8>>) {
+        let send = |site, packet| net.send_packet(site, packet).map_err(io::Error::other);
+        while let Some(packet) = leaving.recv().await {
+            let onward = self.places().onward(&packet);
+            let sent = match onward {
+                Onward::To(site) => send(site, packet),
+                Onward::Ask(Some(site), _) if net.is_connected(&site) => send(site, packet),
+                Onward::Ask(_, to) => Tunnel::pass_by(&packet, to),
+                Onward::Nowhere => Ok(()),
+            };
+            if let Err(error) = sent {
+                debug!(%error, "a packet is lost");
+            }
+        }
+    }
+
+    async fn serve(
+        &self,
+        site: SiteId,
+        mut stream: PeerStream,
+        tunnel: &Tunnel,
+        refusals: &Refusals,
+    ) -> io::Result<()> {
+        greet(&mut stream).await?;
+        let mut packets = FramedRead::new(stream, framing(PACKET_BYTES_MAX)).ready_chunks(AT_ONCE);
+        let mut entrance = tunnel.entrance();
+        while let Some(packets) = packets.next().await {
+            let mut admitted = Vec::with_capacity(packets.len());
+            for packet in packets {
+                let packet = packet?;
+                refusals.metrics().receive(Channel::Packet, packet.len());
+                let Some(header) = Header::of(&packet) else {
+                    refusals.refuse(site, Refusal::Malformed);
+                    return Ok(());
+                };
+                if self.places().admit(header, site) {
+                    admitted.push(packet);
+                } else {
+                    // Not held against it: it may know of a container that this site has yet to hear of.
+                    refusals.metrics().drop_frame(Channel::Packet);
+                }
+            }
+            entrance.arrive(admitted.iter().map(|packet| &packet[..])).await;
+        }
+        Ok(())
+    }
+
+    fn places(&self) -> MutexGuard<'_, Places> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+impl Packets {
+    /// Nobody's: they carry nothing.
+    pub fn idle(me: SiteId, range: Range) -> Self {
+        Self(Arc::new(Mutex::new(Places::new(me, range))))
+    }
+
+    /// Which site is asked about a container's connections that nobody has spoken on here.
+    pub fn asked(&self, address: Address) -> Option<SiteId> {
+        self.places().containers.get(&address.0)?.before
+    }
+}
+
+/// Where a packet goes that came out of the tunnel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Onward {
+    To(SiteId),
+    /// To the site that its container came from, if there is one that can be asked; else straight to this address: nobody
+    /// translates it.
+    Ask(Option<SiteId>, IpAddr),
+    Nowhere,
+}
+
+/// A container's.
+#[derive(Clone, Copy, Debug)]
+struct Place {
+    at: SiteId,
+    /// Where it was before it came here.
+    before: Option<SiteId>,
+}
+
+/// Where containers are, and through which site others speak to those that are here.
+#[derive(Debug)]
+struct Places {
+    me: SiteId,
+    range: Range,
+    /// By their IPv4 addresses.
+    containers: HashMap<Ipv4Addr, Place>,
+    /// By the header of what a container answers. When the younger are too many they become the older, which are forgotten.
+    younger: HashMap<Header, SiteId>,
+    older: HashMap<Header, SiteId>,
+}
+
+impl Places {
+    fn new(me: SiteId, range: Range) -> Self {
+        Self { me, range, containers: HashMap::new(), younger: HashMap::new(), older: HashMap::new() }
+    }
+
+    fn container(&self, address: IpAddr) -> Option<&Place> {
+        self.containers.get(&self.range.four(address)?)
+    }
+
+    fn container_at(&mut self, address: Ipv4Addr, site: SiteId) {
+        let place = self.containers.entry(address).or_insert(Place { at: site, before: None });
+        if site == self.me && place.at != site {
+            place.before = Some(place.at);
+        }
+        place.at = site;
+    }
+
+    fn renamed(&mut self, old: SiteId, new: SiteId) {
+        let places = self.containers.values_mut().flat_map(|place| [Some(&mut place.at), place.before.as_mut()]);
+        let ways = self.younger.values_mut().chain(self.older.values_mut());
+        places.flatten().chain(ways).filter(|site| **site == old).for_each(|site| *site = new);
+    }
+
+    fn onward(&self, packet: &[u8]) -> Onward {
+        let Some(header) = Header::of(packet) else { return Onward::Nowhere };
+        if let Some(place) = self.container(header.to) {
+            // What is for a container here was on its way when that came.
+            return if place.at == self.me { Onward::Nowhere } else { Onward::To(place.at) };
+        }
+        if let Some(site) = self.younger.get(&header).or_else(|| self.older.get(&header)) {
+            return Onward::To(*site);
+        }
+        match self.container(header.from) {
+            Some(place) if place.at == self.me => Onward::Ask(place.before, header.to),
+            // It has moved on, and so has its connection.
+            Some(Place { before: Some(site), .. }) => Onward::To(*site),
+            _ => Onward::Nowhere,
+        }
+    }
+
+    /// Whether a packet of another site may go on here. Who speaks to a container through that site is answered through it.
+    fn admit(&mut self, header: Header, site: SiteId) -> bool {
+        if self.container(header.to).is_none() {
+            // What else is in the range is this host's: its bridge's address, which is the same on every site, and everybody's at once.
+            return !self.range.holds(header.to) && self.container(header.from).is_some();
+        }
+        if self.container(header.from).is_none() {
+            if self.younger.len() >= CONNECTIONS_MAX {
+                self.older = std::mem::take(&mut self.younger);
+            }
+            let answer = header.answer();
+            // A later fragment has no ports.
+            self.younger.extend([(answer, site), (Header { ports: [0; 2], ..answer }, site)]);
+        }
+        true
+    }
+}
+
+/// What tells the packets of one connection, and one direction, from others (RFC 791, section 3.1; RFC 8200, section 3).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Header {
+    from: IpAddr,
+    to: IpAddr,
+    protocol: u8,
+    /// The sender's and the receiver's; zeros where there are none.
+    ports: [u16; 2],
+}
+
+impl Header {
+    /// Of a whole packet; none of anything else.
+    fn of(packet: &[u8]) -> Option<Self> {
+        let short = |at: usize| Some(u16::from_be_bytes(*packet.get(at..)?.first_chunk()?));
+        let four = |at: usize| Some(IpAddr::from(Ipv4Addr::from(*packet.get(at..)?.first_chunk::<4>()?)));
+        let six = |at: usize| Some(IpAddr::from(Ipv6Addr::from(*packet.get(at..)?.first_chunk::<16>()?)));
+        let first = *packet.first()?;
+        let (length, from, to, protocol, payload) = match first >> 4 {
+            4 => (usize::from(short(2)?), four(12)?, four(16)?, packet[9], usize::from(first & 0xf) * 4),
+            6 => (usize::from(short(4)?) + 40, six(8)?, six(24)?, packet[6], 40),
+            _ => return None,
+        };
+        if length != packet.len() || !(20..=length).contains(&payload) {
+            return None;
+        }
+        // Of fragments only the first has ports. Over IPv6 they are another protocol.
+        let is_first = first >> 4 == 6 || short(6)? & 0x1fff == 0;
+        let has_ports = is_first && [TCP, UDP].contains(&protocol);
+        let ports = if has_ports { [short(payload)?, short(payload + 2)?] } else { [0; 2] };
+        Some(Self { from, to, protocol, ports })
+    }
+
+    fn answer(self) -> Self {
+        let [from, to] = self.ports;
+        Self { from: self.to, to: self.from, ports: [to, from], ..self }
+    }
+}
+
+/// Protocols with ports (RFC 9293, RFC 768), by their numbers.
+const TCP: u8 = 6;
+const UDP: u8 = 17;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::testing::RANGE;
+    use proptest::prelude::*;
+
+    const ME: SiteId = SiteId([1; 32]);
+    const OTHER: SiteId = SiteId([2; 32]);
+    const GATEWAY: SiteId = SiteId([3; 32]);
+
+    /// A container here, one at another site, and somebody who is none.
+    const HERE: Ipv4Addr = Ipv4Addr::new(10, 50, 0, 2);
+    const THERE: Ipv4Addr = Ipv4Addr::new(10, 50, 0, 3);
+    const CLIENT: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 9);
+
+    fn places() -> Places {
+        let mut places = Places::new(ME, RANGE);
+        places.container_at(HERE, ME);
+        places.container_at(THERE, OTHER);
+        places
+    }
+
+    fn packet(from: Ipv4Addr, to: Ipv4Addr, ports: [u16; 2]) -> Vec<u8> {
+        let mut packet = vec![0; 40];
+        packet[0] = 0x45;
+        packet[3] = 40;
+        packet[9] = TCP;
+        packet[12..16].copy_from_slice(&from.octets());
+        packet[16..20].copy_from_slice(&to.octets());
+        packet[20..22].copy_from_slice(&ports[0].to_be_bytes());
+        packet[22..24].copy_from_slice(&ports[1].to_be_bytes());
+        packet
+    }
+
+    fn admitted(places: &mut Places, packet: &[u8], site: SiteId) -> bool {
+        places.admit(Header::of(packet).expect("a packet"), site)
+    }
+
+    #[test]
+    fn a_packet_for_a_container_goes_to_its_site_and_follows_it() {
+        let mut places = places();
+        let sent = packet(CLIENT, THERE, [5, 80]);
+        assert_eq!(places.onward(&sent), Onward::To(OTHER));
+        places.container_at(THERE, GATEWAY);
+        assert_eq!(places.onward(&sent), Onward::To(GATEWAY));
+        places.container_at(THERE, ME);
+        assert_eq!(places.onward(&sent), Onward::Nowhere);
+    }
+
+    #[test]
+    fn who_speaks_first_after_a_move_asks_the_site_that_it_came_from() {
+        let mut places = places();
+        let reply = packet(THERE, CLIENT, [80, 5]);
+        assert_eq!(
+            places.onward(&packet(HERE, CLIENT, [80, 5])),
+            Onward::Ask(None, CLIENT.into()),
+            "it was always here"
+        );
+        places.container_at(THERE, ME);
+        assert_eq!(places.onward(&reply), Onward::Ask(Some(OTHER), CLIENT.into()));
+        // And this site is asked when it has moved on.
+        places.container_at(THERE, GATEWAY);
+        assert_eq!(places.onward(&reply), Onward::To(OTHER));
+    }
+
+    #[test]
+    fn a_reply_goes_back_through_the_site_that_its_connection_came_through() {
+        let mut places = places();
+        let reply = packet(HERE, CLIENT, [80, 5]);
+        assert!(admitted(&mut places, &packet(CLIENT, HERE, [5, 80]), GATEWAY));
+        assert!(admitted(&mut places, &packet(CLIENT, HERE, [6, 80]), OTHER));
+        assert_eq!(places.onward(&reply), Onward::To(GATEWAY));
+        assert_eq!(places.onward(&packet(HERE, CLIENT, [80, 6])), Onward::To(OTHER));
+        let mut fragment = packet(HERE, CLIENT, [7, 7]);
+        fragment[7] = 185;
+        assert_eq!(places.onward(&fragment), Onward::To(OTHER), "as the last one to speak");
+    }
+
+    #[test]
+    fn connections_outlive_a_change_of_the_key_of_the_site_that_they_go_through() {
+        let mut places = places();
+        places.container_at(THERE, ME);
+        assert!(admitted(&mut places, &packet(CLIENT, HERE, [5, 80]), OTHER));
+        places.renamed(OTHER, GATEWAY);
+        assert_eq!(places.onward(&packet(HERE, CLIENT, [80, 5])), Onward::To(GATEWAY));
+        let first = places.onward(&packet(THERE, CLIENT, [80, 6]));
+        assert_eq!(first, Onward::Ask(Some(GATEWAY), CLIENT.into()), "it came from there");
+    }
+
+    #[test]
+    fn a_container_is_known_by_its_ipv6_address_too() {
+        let mut places = places();
+        let six = |from: Ipv6Addr, to: Ipv6Addr| {
+            let mut packet = vec![0; 60];
+            (packet[0], packet[5], packet[6]) = (0x60, 20, TCP);
+            packet[8..24].copy_from_slice(&from.octets());
+            packet[24..40].copy_from_slice(&to.octets());
+            packet
+        };
+        let client = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 9);
+        assert_eq!(places.onward(&six(client, RANGE.six(THERE))), Onward::To(OTHER));
+        assert!(admitted(&mut places, &six(client, RANGE.six(HERE)), GATEWAY));
+        assert_eq!(places.onward(&six(RANGE.six(HERE), client)), Onward::To(GATEWAY));
+        assert!(!admitted(&mut places, &six(client, client), GATEWAY));
+    }
+
+    #[test]
+    fn what_is_neither_for_a_container_nor_from_one_is_not_admitted() {
+        let mut places = places();
+        let stranger = Ipv4Addr::new(198, 51, 100, 1);
+        assert!(!admitted(&mut places, &packet(CLIENT, stranger, [5, 22]), OTHER));
+        assert!(admitted(&mut places, &packet(THERE, CLIENT, [80, 5]), OTHER), "a reply to somebody here");
+        assert!(admitted(&mut places, &packet(THERE, HERE, [5, 80]), OTHER));
+        assert!(places.younger.is_empty(), "containers are found by their own addresses");
+    }
+
+    #[test]
+    fn no_other_site_reaches_the_services_of_this_one() {
+        let mut places = places();
+        let (gateway, everybody) = (RANGE.gateway(), Ipv4Addr::new(10, 50, 255, 255));
+        for to in [IpAddr::from(gateway), RANGE.six(gateway).into(), everybody.into()] {
+            for from in [IpAddr::from(THERE), RANGE.six(THERE).into(), CLIENT.into()] {
+                let header = Header { from, to, protocol: TCP, ports: [5, 22] };
+                assert!(!places.admit(header, OTHER), "{header:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn ways_back_are_bounded_and_the_oldest_are_forgotten() {
+        let mut places = places();
+        let from = |number: usize| Ipv4Addr::from_bits(0xc633_0000 + u32::try_from(number).expect("few"));
+        for number in 0..4 * CONNECTIONS_MAX {
+            assert!(admitted(&mut places, &packet(from(number), HERE, [5, 80]), OTHER));
+            assert!(places.younger.len() + places.older.len() <= 2 * (CONNECTIONS_MAX + 2));
+        }
+        assert_eq!(places.onward(&packet(HERE, from(0), [80, 5])), Onward::Ask(None, from(0).into()));
+        assert_eq!(places.onward(&packet(HERE, from(4 * CONNECTIONS_MAX - 1), [80, 5])), Onward::To(OTHER));
+    }
+
+    proptest! {
+        #[test]
+        fn any_bytes_are_a_packet_or_none(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
+            if let Some(header) = Header::of(&bytes) {
+                prop_assert_eq!(header.answer().answer(), header);
+            }
+        }
+    }
+}

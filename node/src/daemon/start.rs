@@ -1,0 +1,277 @@
+//! Starts a site: opens what is on disk, recovers both machines, then opens the doors.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fs::{self, DirBuilder, Permissions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::Context;
+use godwit_ledger::author::Author;
+use godwit_ledger::genesis::Genesis;
+use godwit_ledger::replica;
+use godwit_ledger::wal::replace;
+use godwit_net::{Endpoint, NetConfig};
+use godwit_protocol::handoff::{Patience, Promise};
+use godwit_protocol::site::{Config as Brain, Load, Site};
+use godwit_protocol::{Millis, SiteId, Time};
+use prometheus_client::registry::Registry;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use super::handlers::Desk;
+use super::handoff::image_store::Images;
+use super::handoff::{Places, Tasks};
+use super::history::History;
+use super::host::{Host, Sources, Step, now};
+use super::lifecycle::autostart;
+use super::metrics::Metrics;
+use super::replica::Ledger;
+use super::routing::overlay::Packets;
+use super::routing::{ORIGINS, Routes};
+use super::{checkpoint_space, load};
+use crate::api::error::chain;
+use crate::config::Config;
+use crate::runtime::lazy::{Choice, Late};
+use crate::runtime::network::tunnel::Tunnel;
+use crate::runtime::{Range, Runtime, containers};
+use crate::storage::genesis;
+use crate::storage::journal::Journal;
+use crate::{api, chunks, monitor};
+
+/// Gossip of a peer is believed for three intervals: this site's own, or the usual ones if those are longer.
+const STALE_INTERVALS: u64 = 3;
+
+/// How often a site gossips whose operator has not said otherwise.
+const USUAL_INTERVAL: Millis = Millis(5_000);
+
+/// In the data folder: when the latest life of this site began, in ms since 1970.
+pub(super) const BEGUN: &str = "begun";
+
+/// What a site may gossip in one life, however soon after it the next one seems to begin: months at the usual interval.
+const GOSSIP_MAX: u64 = 1 << 20;
+
+/// In the data folder: the container engine's part.
+const ENGINE: &str = "engine";
+
+/// In the data folder: what is kept of images.
+const IMAGES: &str = "images";
+
+/// In the data folder and in the one in memory: what travels.
+pub(super) const HANDOFFS: &str = "handoffs";
+
+/// Everything up to the first event.
+pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
+    godwit_deadline::set_scale(config.deadline_scale);
+    let config = Arc::new(config);
+    let founding = genesis::read(&config.genesis)?;
+    let mesh = founding.mesh();
+    if let Err(error) = autostart::notice(&config.data_dir, &config.run_dir) {
+        warn!(%error, "containers that ended with the machine stay stopped");
+    }
+    if let Err(error) = checkpoint_space::mount_if_needed(&config.run_dir) {
+        warn!(%error, "cannot mount a tmpfs for checkpoints; they share {} with the host", config.run_dir.display());
+    }
+    for (folder, own) in [(&config.data_dir, &[ENGINE, IMAGES, HANDOFFS][..]), (&config.run_dir, &[HANDOFFS][..])] {
+        make_private(folder, own).with_context(|| format!("make {} for its owner only", folder.display()))?;
+    }
+    let (mut ledger, key) = Ledger::open(&config, &founding)?;
+    let me = SiteId::from(key.verifying_key());
+    let (journal, promises) = Journal::<Promise>::open(config.data_dir.join("journal"))?;
+    if ledger.state().member(&me).is_none() {
+        warn!(site = %me, "this site is no member of mesh {} (yet): it waits to be admitted", founding.name);
+    }
+
+    let (tunnel, leaving) = Tunnel::new();
+    let engine = engine_config(&config, &founding, tunnel.clone());
+    let range = engine.range;
+    let gives_gpus = matches!(config.engine, Choice::Docker(_));
+    let runtime: Arc<dyn Runtime> = Arc::new(Late::new(config.engine.clone(), engine));
+    let measured = monitor::watch(monitor::Scope::Auto).await.context("watch this site's load")?;
+    let platform = monitor::platform(&config.criu).await;
+    let gpu_state = gives_gpus && monitor::gpu::state(&config.criu).await.is_ok();
+
+    let (net, heard) = Endpoint::start(NetConfig {
+        key: key.clone(),
+        mesh,
+        listen: config.net.listen.clone(),
+        peers: config.net.peers.clone(),
+        mdns: config.net.mdns,
+        reach: config.net.reach,
+    })?;
+    let server = chunks::Server::start(&net);
+
+    let begun = now();
+    let gossip = Millis(u64::try_from(config.net.gossip.as_millis()).unwrap_or(u64::MAX));
+    let brain = Brain {
+        me,
+        address: config.net.address,
+        network: config.net.network.clone(),
+        platform,
+        gpu_state,
+        limits: config.limits.clone(),
+        patience: patience(config.patience, Millis(founding.clock_bound_ms)),
+        // The ledger refuses an offer with a shorter one.
+        window: config.offer_window.max(founding.min_window()),
+        gossip,
+        stale: Millis(gossip.max(USUAL_INTERVAL).0.saturating_mul(STALE_INTERVALS * u64::from(config.deadline_scale))),
+    };
+    let site = Site::new(brain, first_sequence(&config.data_dir, begun));
+
+    let mut history = History::default();
+    ledger.tell_past(&mut history)?;
+    ledger.admit(&net, &mut history);
+    ledger.admit_clients(&net);
+    let packets = Packets::start(&net, range, &tunnel, leaving);
+    let mut routes = Routes::new(me, Arc::clone(&runtime), packets, config.data_dir.join(ORIGINS));
+    for (id, known) in ledger.state().containers() {
+        // The last one to come may not be written down yet.
+        let origin = history.source_of(id).filter(|_| known.owner == me);
+        routes.found(*id, known.register.address, known.owner, origin);
+    }
+
+    let (finished, finished_tasks) = mpsc::unbounded_channel();
+    let (advances, advancing) = mpsc::unbounded_channel();
+    let (orders, ordered) = mpsc::unbounded_channel();
+    let (verified, records) = mpsc::unbounded_channel();
+    let places = Places { disk: config.data_dir.join(HANDOFFS), memory: config.run_dir.join(HANDOFFS) };
+    let images = Images::open(Arc::clone(&runtime), config.data_dir.join(IMAGES)).context("keep images")?;
+    let tasks = Tasks::new(Arc::clone(&runtime), server, images, net.clone(), places, finished, advances);
+    let author = Author::new(ledger.state(), key.clone());
+    let (handle, end) = api::request::channel();
+    let loopback = config.api.loopback.as_ref().map(|(address, token)| (*address, token.as_path()));
+    let listeners = api::Listeners::bind(&config.api.socket, loopback).await?;
+    let mut registry = Registry::default();
+    net.metrics().register(&mut registry);
+    let counted = Metrics::default();
+    counted.register(&mut registry);
+    let stopping = CancellationToken::new();
+    let desk = api::routes::Api { site: handle, metrics: Arc::new(registry), stopping: stopping.clone() };
+    let api = tokio::spawn(listeners.serve(desk));
+
+    let mut host = Host {
+        me,
+        key,
+        started: begun,
+        latest: begun,
+        site,
+        ledger,
+        author,
+        journal,
+        promises,
+        net,
+        tasks,
+        routes,
+        history,
+        metrics: counted,
+        notices: end.notices,
+        stopping,
+        api,
+        load: Load::default(),
+        asks: Desk { runtime: Arc::clone(&runtime), orders, config, range },
+        waiting: BTreeMap::new(),
+        queue: VecDeque::from([Step::Replica(replica::Input::Start)]),
+        renewed: false,
+        verified,
+    };
+    host.wake()?;
+    host.drain()?;
+    if !host.site.is_awake() {
+        warn!("{}", super::replica::UNAWARE);
+    }
+    host.measure();
+    info!(mesh = %mesh, height = %host.ledger.state().height(), open = host.promises.len(), "recovered");
+    let loads = load::watch(measured, runtime, gives_gpus);
+    let sources = Sources {
+        net: heard,
+        asks: end.asks,
+        finished: finished_tasks,
+        advances: advancing,
+        loads,
+        orders: ordered,
+        verified: records,
+    };
+    Ok((host, sources))
+}
+
+/// What the container engine needs to know of the site and its mesh.
+pub(crate) fn engine_config(config: &Config, genesis: &Genesis, tunnel: Tunnel) -> containers::Config {
+    let mesh = genesis.mesh();
+    containers::Config {
+        state: config.data_dir.join(ENGINE),
+        run: config.run_dir.clone(),
+        criu: config.criu.clone(),
+        mesh,
+        range: Range::of(&mesh, genesis.network.0, genesis.prefix),
+        tunnel,
+    }
+}
+
+/// How old a block is tells its proposer's clock. That one and this site's may each be off by the mesh's bound.
+fn patience(wanted: Patience, clock_bound: Millis) -> Patience {
+    Patience { fresh: wanted.fresh.max(clock_bound.plus(clock_bound)), ..wanted }
+}
+
+/// Where this life's gossip begins: above all that was said before, by whatever clock. Else the others would refuse it.
+fn first_sequence(data: &Path, now: Time) -> u64 {
+    let path = data.join(BEGUN);
+    let before: Option<u64> = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok());
+    let begun = before.map_or(now.0, |before| now.0.max(before.saturating_add(1)));
+    if let Err(error) = replace(&path, format!("{begun}\n").as_bytes()) {
+        warn!(error = chain(&error), "if the clock is set back, others may ignore this site after its next start");
+    }
+    begun.saturating_mul(GOSSIP_MAX)
+}
+
+/// Makes a folder, and the site's `own` ones in it, for the owner only: memory and files of containers are there.
+fn make_private(folder: &Path, own: &[&str]) -> io::Result<()> {
+    let make = |path: &Path| DirBuilder::new().recursive(true).mode(0o700).create(path);
+    // One that was there before keeps its mode: it may be shared, as `/tmp` is.
+    make(folder)?;
+    own.iter().map(|name| folder.join(name)).try_for_each(|path| {
+        make(&path)?;
+        fs::set_permissions(&path, Permissions::from_mode(0o700))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_a_site_keeps_is_closed_to_others_and_a_folder_that_was_there_before_is_not() {
+        let root = tempfile::tempdir().unwrap();
+        let modes = |folder: &Path| {
+            [folder.to_owned(), folder.join(ENGINE)]
+                .map(|path| fs::metadata(path).unwrap().permissions().mode() & 0o777)
+        };
+        let (new, shared) = (root.path().join("site/data"), root.path().join("shared"));
+        fs::create_dir_all(shared.join(ENGINE)).unwrap();
+        for open in [shared.clone(), shared.join(ENGINE)] {
+            fs::set_permissions(open, Permissions::from_mode(0o755)).unwrap();
+        }
+        for folder in [&new, &shared] {
+            make_private(folder, &[ENGINE]).unwrap();
+        }
+        assert_eq!((modes(&new), modes(&shared)), ([0o700, 0o700], [0o755, 0o700]));
+    }
+
+    #[test]
+    fn a_source_takes_a_target_for_ready_whose_block_is_as_old_as_the_clocks_may_differ() {
+        let fresh = |clock_bound| patience(Patience::default(), Millis(clock_bound)).fresh;
+        assert_eq!((fresh(500), fresh(5_000)), (Millis(2_000), Millis(10_000)));
+    }
+
+    #[test]
+    fn gossip_begins_above_all_that_was_said_before_also_by_a_clock_that_was_ahead() {
+        let data = tempfile::tempdir().unwrap();
+        let begins = |now| first_sequence(data.path(), Time(now));
+        let ahead = begins(9_000_000);
+        let said = ahead + GOSSIP_MAX - 1;
+        let right = begins(1_000);
+        assert!(right > said && begins(1_000) > right);
+        assert_eq!(begins(9_500_000), 9_500_000 * GOSSIP_MAX, "the clock has caught up");
+    }
+}

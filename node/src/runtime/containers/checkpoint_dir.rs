@@ -1,0 +1,203 @@
+//! The folder of a frozen container: what of it travels beside its memory.
+//!
+//! ```text
+//! images/        CRIU's
+//! ahead          which pages that were sent ahead are still what they were, if any were
+//! along          pages that are likely to be touched first
+//! files-0        the last changes of the writable layer
+//! files-N        and those of the Nth volume
+//! log            what it has written and the target has not heard
+//! frozen.json    written last: all the rest is there
+//! ```
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use godwit_checkpoint::pages::{MemoryStore, ServiceError, Store, along, shared};
+use godwit_checkpoint::precopy;
+use godwit_protocol::ContainerId;
+use serde::{Deserialize, Serialize};
+
+use super::read_at_most;
+use crate::runtime::engine::Container;
+use crate::runtime::logs::Follower;
+use crate::runtime::logs::transfer::{self, Replay};
+use crate::runtime::migration::file_sync::{self, Incoming, Still, Syncing};
+use crate::runtime::{Cause, Frozen};
+
+/// CRIU's images.
+pub(super) const IMAGES: &str = "images";
+const AHEAD: &str = "ahead";
+/// Pages that go along.
+const ALONG: &str = "along";
+const LOG: &str = "log";
+const COMPLETE: &str = "frozen.json";
+
+/// Bytes of what a source says as JSON: paths, of which `spec.json` may have as many.
+pub(super) const JSON_MAX: u64 = 4 << 20;
+/// Bytes of which pages came ahead, as [`precopy::Final`] has them; those that come along are fewer.
+const PAGES_MAX: u64 = 16 << 20;
+
+/// What a frozen container says of itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Mark {
+    pub container: ContainerId,
+    /// Where its volumes are mounted, in their order.
+    pub volumes: Vec<String>,
+    /// Its standard streams at the source, as CRIU names them; none of a stateless container.
+    pub stdio: Option<[String; 3]>,
+    /// How it went.
+    pub frozen: Frozen,
+}
+
+impl Mark {
+    /// Completes a folder.
+    pub fn write(&self, dir: &Path) -> Result<(), Cause> {
+        let (path, beside) = (dir.join(COMPLETE), dir.join(format!("{COMPLETE}.new")));
+        let json = serde_json::to_vec(self).map_err(|e| Cause::io("write", &path)(e.into()))?;
+        let write = || {
+            let mut file = File::create(&beside)?;
+            file.write_all(&json)?;
+            file.sync_all()?;
+            fs::rename(&beside, &path)?;
+            File::open(dir)?.sync_all()
+        };
+        write().map_err(Cause::io("write", &path))
+    }
+
+    /// Of a complete folder of this container.
+    pub fn read(dir: &Path, container: ContainerId) -> Result<Self, Cause> {
+        let json = read_at_most(&dir.join(COMPLETE), JSON_MAX).map_err(|_| Cause::Incomplete(dir.to_owned()))?;
+        let mark: Option<Self> = serde_json::from_slice(&json).ok();
+        mark.filter(|mark| mark.container == container).ok_or_else(|| Cause::Incomplete(dir.to_owned()))
+    }
+}
+
+/// The folder, empty: without what an earlier attempt has left.
+pub(super) fn begin(dir: &Path) -> Result<(), Cause> {
+    match fs::remove_dir_all(dir) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(Cause::io("clear", dir)(error)),
+        _ => {}
+    }
+    let images = dir.join(IMAGES);
+    fs::create_dir_all(&images).map_err(Cause::io("make", &images))
+}
+
+/// Which pages that were sent ahead are still what they were.
+pub(super) fn tell_ahead(dir: &Path, told: &precopy::Final) -> Result<(), Cause> {
+    let path = dir.join(AHEAD);
+    fs::write(&path, told.encode()).map_err(Cause::io("write", &path))
+}
+
+/// Pages that are likely to be touched first.
+pub(super) fn keep_along(dir: &Path, pages: &[u8]) -> Result<(), Cause> {
+    let path = dir.join(ALONG);
+    fs::write(&path, pages).map_err(Cause::io("write", &path))
+}
+
+/// The pages that are here before they are asked for: those that came along, and those that came ahead.
+pub(super) fn pages_here(dir: &Path, ahead: Option<precopy::Receiver>) -> Result<Box<dyn Store>, Cause> {
+    let ahead = keep_ahead(dir, ahead);
+    let path = dir.join(ALONG);
+    match read_at_most(&path, PAGES_MAX) {
+        Ok(pages) => Ok(along::unpack(&pages, ahead)?),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(ahead),
+        Err(error) => Err(Cause::io("read", &path)(error)),
+    }
+}
+
+/// Of those that were received ahead, the ones that are what the frozen container has; none if that cannot be told.
+fn keep_ahead(dir: &Path, received: Option<precopy::Receiver>) -> Box<dyn Store> {
+    let kept = received.map(|received| {
+        let path = dir.join(AHEAD);
+        let told = read_at_most(&path, PAGES_MAX).map_err(Cause::io("read", &path))?;
+        let shared = shared::read(&dir.join(IMAGES)).map_err(ServiceError::Image)?;
+        Ok::<_, Cause>(received.finish(&precopy::Final::decode(&told)?, &shared)?)
+    });
+    match kept {
+        Some(Ok(arena)) => Box::new(arena),
+        Some(Err(cause)) => {
+            tracing::info!(%cause, "what was received ahead is of no use");
+            Box::new(MemoryStore::default())
+        }
+        None => Box::new(MemoryStore::default()),
+    }
+}
+
+/// Everything but memory into the folder. The container stands.
+pub(super) fn collect(trees: Vec<Still>, log: Follower, dir: &Path) -> Result<(), Cause> {
+    for (index, mut tree) in trees.into_iter().enumerate() {
+        tree.collect(&changes_of(dir, index))?;
+    }
+    transfer::keep(log, &dir.join(LOG))
+}
+
+/// The folder's changes and the rest of the log into a prepared container. What was before that came ahead. The container may run
+/// when its files are on disk.
+pub(super) fn lay(
+    dir: &Path,
+    mark: &Mark,
+    container: &Container,
+    ahead: Option<Incoming>,
+    replay: &mut Replay,
+) -> Result<Syncing, Cause> {
+    let volumes = container.volumes.iter().map(|(at, _)| at);
+    if !volumes.eq(&mark.volumes) {
+        return Err(Cause::Unsupported(format!(
+            "its volumes are [{}], and the image here has others",
+            mark.volumes.join(", ")
+        )));
+    }
+    let syncing = file_sync::apply(ahead, &container.trees()?, container.merged()?, |index| changes_of(dir, index))?;
+    replay.rest(&dir.join(LOG))?;
+    Ok(syncing)
+}
+
+fn changes_of(dir: &Path, index: usize) -> PathBuf {
+    dir.join(format!("files-{index}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use godwit_protocol::Millis;
+
+    fn mark() -> Mark {
+        let frozen = Frozen { stop_ms: Millis(1), copy_ms: Millis(2) };
+        Mark { container: ContainerId([1; 16]), volumes: vec!["/data".into()], stdio: None, frozen }
+    }
+
+    #[test]
+    fn a_mark_is_read_back_for_its_own_container_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(matches!(Mark::read(dir.path(), mark().container), Err(Cause::Incomplete(_))));
+        mark().write(dir.path()).unwrap();
+        assert_eq!(Mark::read(dir.path(), mark().container).unwrap(), mark());
+        assert!(matches!(Mark::read(dir.path(), ContainerId([2; 16])), Err(Cause::Incomplete(_))));
+    }
+
+    #[test]
+    fn what_is_longer_than_any_source_makes_it_is_not_read() {
+        let dir = tempfile::tempdir().unwrap();
+        mark().write(dir.path()).unwrap();
+        let mut file = File::options().append(true).open(dir.path().join(COMPLETE)).unwrap();
+        file.write_all(&vec![b' '; 4 << 20]).unwrap();
+        assert!(matches!(Mark::read(dir.path(), mark().container), Err(Cause::Incomplete(_))));
+        File::create(dir.path().join(ALONG)).unwrap().set_len(PAGES_MAX + 1).unwrap();
+        assert!(matches!(pages_here(dir.path(), None), Err(Cause::Io { .. })));
+    }
+
+    #[test]
+    fn a_new_attempt_begins_without_what_the_last_one_left() {
+        let dir = tempfile::tempdir().unwrap();
+        let frozen = dir.path().join("frozen");
+        for _ in 0..2 {
+            begin(&frozen).unwrap();
+            let names: Vec<_> = fs::read_dir(&frozen).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+            assert_eq!(names, [IMAGES]);
+            fs::write(frozen.join(IMAGES).join("old"), "").unwrap();
+            mark().write(&frozen).unwrap();
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! From a container's first start on this site to its removal, when it does not move.
+
+use std::path::PathBuf;
+use std::time::Instant;
+
+use futures::{StreamExt, TryStreamExt};
+use godwit_protocol::bounded::Text;
+use godwit_protocol::container::{Image, Kind};
+use godwit_protocol::{Bytes, ContainerId, MilliCpu};
+
+use super::{Containers, on_thread, target};
+use crate::monitor::milli_cpu;
+use crate::runtime::engine::{Container, Engine};
+use crate::runtime::migration::dump::{self, Init};
+use crate::runtime::migration::file_sync::tree_size;
+use crate::runtime::{Cause, Deploy, Deployed, Description, Error, Found, LogStream, Logs, Spec, State, Usage, Way};
+
+impl<E: Engine> Containers<E> {
+    pub(super) async fn deploy_new(&self, deploy: Deploy) -> Result<Deployed, Cause> {
+        deploy.check()?;
+        if self.find(deploy.container).await?.is_some() {
+            return Err(Cause::Occupied);
+        }
+        let id = self.engine.obtain_image(&deploy.image).await?;
+        let image = Image { id, reference: Text::clipped(&deploy.image) };
+        let spec = Spec { deploy, image: image.clone() };
+        let engine_id = self.engine.create(&spec).await?;
+        let started = async { self.engine.start(&self.engine.inspect(&engine_id).await?).await };
+        if let Err(error) = started.await {
+            // It never ran: nothing of it is worth keeping, and its address must be free for the next attempt.
+            let _ = self.remove_found(spec.deploy.container).await;
+            return Err(error);
+        }
+        self.routes.has_ports(&spec.deploy.ports).await;
+        Ok(Deployed { engine_id, image })
+    }
+
+    pub(super) async fn start_anew(&self, container: ContainerId) -> Result<(), Cause> {
+        let found = self.expect(container).await?;
+        match found.state {
+            // To its engine it runs.
+            _ if self.is_frozen(container) => Err(Cause::Frozen),
+            State::Running => Err(Cause::StillRunning),
+            State::Ended { .. } => {
+                self.engine.start(&found).await?;
+                self.runs_here(&found.spec()?).await
+            }
+            // It is on its way here.
+            State::Prepared | State::Absent => Err(Cause::Frozen),
+        }
+    }
+
+    pub(super) async fn stop_found(&self, container: ContainerId) -> Result<(), Cause> {
+        let found = self.expect(container).await?;
+        match found.state {
+            _ if self.is_frozen(container) => Err(Cause::Frozen),
+            State::Running => self.engine.stop(&found).await,
+            // Pages that it lost are given up with that: whoever asks has looked whether its source still has them.
+            State::Ended { .. } => self.arrives_at(container).forget_loss(),
+            // It is on its way here, and would run when it may.
+            State::Prepared | State::Absent => Err(Cause::NotRunning),
+        }
+    }
+
+    /// Removes a container that does not move, and frees its address for another.
+    pub(super) async fn remove_for_good(&self, container: ContainerId) -> Result<(), Cause> {
+        let spec = self.find(container).await?.and_then(|found| found.spec().ok());
+        if self.is_frozen(container) {
+            return Err(Cause::Frozen);
+        }
+        self.remove_found(container).await?;
+        match spec {
+            Some(spec) => self.routes.set(spec.deploy.address, Way::Here).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Removes whatever is there of it, with its volumes.
+    pub(super) async fn remove_found(&self, container: ContainerId) -> Result<(), Cause> {
+        let found = self.find(container).await?;
+        if let Some(found) = &found {
+            match self.engine.remove(&found.id).await {
+                Ok(()) | Err(Cause::Absent) => {}
+                Err(error) => return Err(error),
+            }
+            // Also of one that has run: its engine may have died in an earlier start. It is gone, and nobody would ask again.
+            if let Err(cause) = self.engine.clear(found).await {
+                tracing::warn!(%container, %cause, "containers.not_cleared");
+            }
+        }
+        self.set_frozen(container, false)?;
+        // Nobody waits for its packets any more.
+        match found.and_then(|found| found.spec().ok()).map(|spec| spec.deploy.address) {
+            Some(address) if self.waited_for().remove(&address) => self.routes.set(address, Way::Here).await,
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) async fn list_found(&self) -> Result<Vec<Found>, Cause> {
+        let mut found = Vec::new();
+        for (container, id) in self.engine.ids(None).await? {
+            let inspected = match Container::entering(&self.place(container))? {
+                Some(entering) => Ok(entering),
+                None => self.engine.inspect(&id).await,
+            };
+            match inspected {
+                Ok(container) => match container.spec() {
+                    Ok(spec) => found.push(Found { engine_id: id, spec, state: container.state }),
+                    Err(error) => tracing::warn!(engine_id = id, %error, "containers.foreign_spec"),
+                },
+                Err(Cause::Absent) => {} // removed meanwhile
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(found)
+    }
+
+    pub(super) async fn log_stream(&self, container: ContainerId, logs: Logs) -> Result<LogStream, Cause> {
+        let found = self.expect(container).await?;
+        let failed = move |cause| Error { operation: "read the logs of", container: Some(container), cause };
+        Ok(self.engine.logs(&found, logs).await?.map_err(failed).boxed())
+    }
+
+    pub(super) async fn usage_of_all(&self) -> Result<Vec<Usage>, Cause> {
+        let busy = self.engine.usage().await?;
+        let now = Instant::now();
+        let mut before = self.before.lock().unwrap_or_else(|e| e.into_inner());
+        before.retain(|container, _| busy.iter().any(|running| running.container == *container));
+        let usage = busy.into_iter().map(|running| {
+            let cpu = match before.insert(running.container, (now, running.cpu_time)) {
+                Some((then, earlier)) => milli_cpu(running.cpu_time.saturating_sub(earlier), now.duration_since(then)),
+                None => MilliCpu(0),
+            };
+            Usage { container: running.container, cpu, memory: running.memory }
+        });
+        Ok(usage.collect())
+    }
+
+    pub(super) async fn describe_into(&self, container: ContainerId, dir: PathBuf) -> Result<Description, Cause> {
+        // What an earlier target was sent.
+        self.forget_ahead(container).await?;
+        let found = self.expect(container).await?;
+        if found.state != State::Running {
+            return Err(Cause::NotRunning);
+        }
+        let (spec, pid) = (found.spec()?, found.pid.ok_or(Cause::NotRunning)?);
+        if spec.deploy.kind == Kind::Stateful {
+            // Else all of it would travel first, again and again.
+            let limit = spec.deploy.memory;
+            on_thread(move || dump::can_leave(Init::of(pid)?, limit)).await?;
+        }
+        let image = Bytes(self.engine.image_size(spec.image.id).await?);
+        let (mut memory, mut layer) = (Bytes(0), Bytes(0));
+        if spec.deploy.kind == Kind::Stateful {
+            memory = self.engine.memory_of(&found.id).await?;
+            let trees = found.folders();
+            layer = on_thread(move || Ok(Bytes(trees.iter().map(|tree| tree_size(tree)).sum()))).await?;
+        }
+        let (written, engine) = (spec.clone(), self.engine.clone());
+        on_thread(move || {
+            std::fs::create_dir_all(&dir).map_err(Cause::io("make", &dir))?;
+            if written.deploy.kind == Kind::Stateful {
+                target::write_stdio(&dir, &engine.stdio(&found)?)?;
+            }
+            written.write(&dir)
+        })
+        .await?;
+        Ok(Description { spec, memory, layer, image })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::containers::testing::containers;
+    use crate::runtime::migration::dump::tests::with_open;
+    use crate::runtime::spec::tests::spec;
+
+    #[tokio::test]
+    async fn a_container_that_runs_or_moves_is_not_started_from_its_beginning() {
+        let container = spec().deploy.container;
+        for (state, is_frozen, why) in [
+            (State::Running, false, Cause::StillRunning),
+            (State::Running, true, Cause::Frozen),
+            (State::Ended { code: 137 }, true, Cause::Frozen),
+            (State::Prepared, false, Cause::Frozen),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let containers = containers(dir.path(), state);
+            containers.set_frozen(container, is_frozen).unwrap();
+            let refused = containers.start_anew(container).await.unwrap_err();
+            assert_eq!(refused.to_string(), why.to_string());
+        }
+    }
+
+    #[tokio::test]
+    async fn nobody_is_told_that_a_container_is_stopped_which_is_still_to_run() {
+        let dir = tempfile::tempdir().unwrap();
+        let stopped = containers(dir.path(), State::Prepared).stop_found(spec().deploy.container).await;
+        assert!(matches!(stopped, Err(Cause::NotRunning)), "{stopped:?}");
+        containers(dir.path(), State::Ended { code: 0 }).stop_found(spec().deploy.container).await.unwrap();
+    }
+
+    /// As root.
+    #[tokio::test]
+    async fn what_keeps_a_container_from_leaving_is_said_before_anything_of_it_travels() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("app.db");
+        std::fs::write(&file, "SQLite format 3\0").unwrap();
+        let (init, _container) = with_open(&file, "<>");
+        let mut containers = containers(dir.path(), State::Running);
+        containers.engine.found.pid = Some(init.pid);
+        let described = containers.describe_into(spec().deploy.container, dir.path().join("spec")).await;
+        assert!(matches!(described, Err(Cause::Database(_))), "{described:?}");
+    }
+}

@@ -1,0 +1,195 @@
+//! Tells Docker of our OCI runtime, and to let containers outlive it, in its configuration file, which it reads again.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde_json::{Value, json};
+
+use super::RUNTIME;
+use crate::runtime::Cause;
+
+/// Docker's configuration, where its packages look for it.
+pub const DAEMON_FILE: &str = "/etc/docker/daemon.json";
+
+/// Where a running daemon says which process it is.
+const PID_FILES: [&str; 2] = ["/run/docker.pid", "/var/run/docker.pid"];
+
+/// The setting by which containers outlive the daemon.
+const LIVE_RESTORE: &str = "live-restore";
+
+/// The program's name.
+pub const PROGRAM: &str = "godwit-runtime";
+
+/// What to do if it is missing.
+pub(crate) const INSTALL: &str =
+    "install Godwit again: its package and `cargo install` both put godwit-runtime beside godwit";
+
+/// Our OCI runtime: beside this program, as both are installed, or in the search path.
+#[must_use]
+pub fn program() -> Option<PathBuf> {
+    let beside = std::env::current_exe().ok().and_then(|own| Some(own.parent()?.join(PROGRAM)));
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let found = beside.into_iter().chain(std::env::split_paths(&path).map(|folder| folder.join(PROGRAM)));
+    found.into_iter().find(|program| program.is_file())
+}
+
+/// What was changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Registered {
+    /// All of it was there.
+    Already,
+    /// The daemon has read the change.
+    Reloaded,
+    /// No daemon runs that could read it now.
+    AtRestart,
+}
+
+/// Writes into Docker's configuration what moving containers takes, keeps all else that is there, and tells the daemon.
+/// With `live_restore` containers are to outlive the daemon, unless something else is said there.
+///
+/// # Errors
+/// [`Cause::Io`]; [`Cause::Unsupported`] if the file is not what Docker reads. It is unchanged then.
+pub fn register(daemon: &Path, program: &Path, live_restore: bool) -> Result<Registered, Cause> {
+    let before = read(daemon)?;
+    let after = with(&before, program, live_restore)
+        .ok_or_else(|| Cause::Unsupported(format!("{} is not a map with a map of runtimes", daemon.display())))?;
+    if after == before {
+        return Ok(Registered::Already);
+    }
+    write(daemon, &after).map_err(Cause::io("write", daemon))?;
+    if after.get(LIVE_RESTORE) != before.get(LIVE_RESTORE) {
+        File::create(marker(daemon)).map_err(Cause::io("create", &marker(daemon)))?;
+    }
+    Ok(if reload() { Registered::Reloaded } else { Registered::AtRestart })
+}
+
+/// Takes out of Docker's configuration what [`register`] put there, and tells the daemon. A file that is then empty is removed.
+///
+/// # Errors
+/// As [`register`].
+pub(crate) fn unregister(daemon: &Path) -> Result<(), Cause> {
+    let before = read(daemon)?;
+    let after = without(&before, fs::remove_file(marker(daemon)).is_ok());
+    if after == before {
+        return Ok(());
+    }
+    let changed = if after == json!({}) { fs::remove_file(daemon) } else { write(daemon, &after) };
+    changed.map_err(Cause::io("write", daemon))?;
+    reload();
+    Ok(())
+}
+
+/// Exists if Godwit switched `live-restore` on, and not the operator. The file itself can hold no comment.
+fn marker(daemon: &Path) -> PathBuf {
+    daemon.with_file_name("godwit-added-live-restore")
+}
+
+fn read(daemon: &Path) -> Result<Value, Cause> {
+    match fs::read(daemon) {
+        Ok(text) => serde_json::from_slice(&text).map_err(|error| {
+            Cause::Unsupported(format!("{} is not valid: {error}; correct it first", daemon.display()))
+        }),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(json!({})),
+        Err(error) => Err(Cause::io("read", daemon)(error)),
+    }
+}
+
+/// The same configuration, without our runtime.
+fn without(before: &Value, added_live_restore: bool) -> Value {
+    let mut after = before.clone();
+    let Some(map) = after.as_object_mut() else { return after };
+    if added_live_restore {
+        map.remove(LIVE_RESTORE);
+    }
+    if let Some(runtimes) = map.get_mut("runtimes").and_then(Value::as_object_mut)
+        && runtimes.remove(RUNTIME).is_some()
+        && runtimes.is_empty()
+    {
+        map.remove("runtimes");
+    }
+    after
+}
+
+/// The same configuration, with our runtime.
+fn with(before: &Value, program: &Path, live_restore: bool) -> Option<Value> {
+    let mut after = before.clone();
+    let map = after.as_object_mut()?;
+    if live_restore {
+        map.entry(LIVE_RESTORE).or_insert(json!(true));
+    }
+    let runtimes = map.entry("runtimes").or_insert_with(|| json!({})).as_object_mut()?;
+    runtimes.insert(RUNTIME.into(), json!({ "path": program }));
+    Some(after)
+}
+
+fn write(daemon: &Path, content: &Value) -> std::io::Result<()> {
+    if let Some(folder) = daemon.parent() {
+        fs::create_dir_all(folder)?;
+    }
+    let beside = daemon.with_extension("json.godwit");
+    let mut file = File::create(&beside)?;
+    file.write_all(serde_json::to_string_pretty(content)?.as_bytes())?;
+    file.write_all(b"\n")?;
+    file.sync_all()?;
+    if let Ok(known) = fs::metadata(daemon) {
+        fs::set_permissions(&beside, known.permissions())?;
+    }
+    fs::rename(&beside, daemon)
+}
+
+/// Whether there is a daemon, which reads its configuration again.
+fn reload() -> bool {
+    let pid = PID_FILES.iter().find_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok());
+    pid.is_some_and(|pid| kill(Pid::from_raw(pid), Signal::SIGHUP).is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OURS: &str = "/opt/godwit-runtime";
+
+    #[test]
+    fn what_an_operator_has_configured_stays() {
+        let before = json!({
+            "data-root": "/srv/docker",
+            "runtimes": { "kata": { "path": "/usr/bin/kata" }, "godwit": { "path": "/old" } },
+        });
+        let after = with(&before, Path::new(OURS), false).unwrap();
+        let expected = json!({
+            "data-root": "/srv/docker",
+            "runtimes": { "kata": { "path": "/usr/bin/kata" }, "godwit": { "path": OURS } },
+        });
+        assert_eq!(after, expected);
+        assert_eq!(with(&after, Path::new(OURS), false), Some(after.clone()), "once is enough");
+    }
+
+    #[test]
+    fn containers_are_to_outlive_the_engine_unless_an_operator_has_said_otherwise() {
+        let said = |before: Value| with(&before, Path::new(OURS), true).unwrap()["live-restore"].clone();
+        assert_eq!(said(json!({})), json!(true));
+        assert_eq!(said(json!({ "live-restore": false })), json!(false));
+    }
+
+    #[test]
+    fn a_file_that_docker_would_not_read_is_left_alone() {
+        let folder = tempfile::tempdir().unwrap();
+        let daemon = folder.path().join("daemon.json");
+        for text in ["{", "[]", r#"{"runtimes": 7}"#] {
+            fs::write(&daemon, text).unwrap();
+            assert!(matches!(register(&daemon, Path::new(OURS), true), Err(Cause::Unsupported(_))));
+            assert_eq!(fs::read_to_string(&daemon).unwrap(), text);
+        }
+    }
+
+    #[test]
+    fn what_was_added_can_be_taken_out_again() {
+        let kata = json!({ "live-restore": true, "runtimes": { "kata": { "path": "/usr/bin/kata" } } });
+        for (before, added_live_restore) in [(json!({}), true), (kata, false)] {
+            assert_eq!(without(&with(&before, Path::new(OURS), true).unwrap(), added_live_restore), before);
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! Images: from a registry, and from and to the folders in which they travel.
+
+use std::fs;
+use std::io::BufWriter;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+
+use bollard::models::ImageSummary;
+use bollard::query_parameters::{CreateImageOptionsBuilder, ImportImageOptions, ListImagesOptionsBuilder};
+use futures::{StreamExt, TryStreamExt};
+use godwit_protocol::{ImageId, LayerId};
+use tokio::io::AsyncWriteExt;
+use tokio_util::io::ReaderStream;
+
+use super::{DockerRuntime, Store, free_bytes, on_thread};
+use crate::runtime::migration::file_sync::tree_size;
+use crate::runtime::{Cause, Layered, image};
+
+/// Beside an image's own size, for its configuration and its archives' headers.
+const ROOM: u64 = 16 << 20;
+
+/// What the engine says of an image.
+pub(super) struct Seen {
+    /// Its name for it.
+    pub(super) id: String,
+    image: Layered,
+    size: u64,
+}
+
+impl DockerRuntime {
+    /// The image of that name; pulled if it is absent.
+    pub(super) async fn obtain_image(&self, reference: &str) -> Result<ImageId, Cause> {
+        if let Some(seen) = self.inspect_image(reference).await? {
+            return Ok(seen.image.image);
+        }
+        // A bare name would pull every tag there is.
+        let tagged = reference.rsplit('/').next().is_some_and(|last| last.contains([':', '@']));
+        let name = if tagged { reference.to_owned() } else { format!("{reference}:latest") };
+        let options = CreateImageOptionsBuilder::new().from_image(&name).build();
+        let pulled = self.docker.create_image(Some(options), None, None).try_for_each(|_| async { Ok(()) }).await;
+        pulled.map_err(|error| Cause::Pull { reference: name.clone(), reason: error.to_string() })?;
+        self.inspect_image(&name).await?.map(|seen| seen.image.image).ok_or(Cause::ImageAbsent(name))
+    }
+
+    pub(super) async fn has_image(&self, image: ImageId) -> Result<bool, Cause> {
+        Ok(self.find_image(image).await?.is_some())
+    }
+
+    pub(super) async fn image_size(&self, image: ImageId) -> Result<u64, Cause> {
+        Ok(self.expect_image(image).await?.size)
+    }
+
+    pub(super) async fn expect_image(&self, image: ImageId) -> Result<Seen, Cause> {
+        self.find_image(image).await?.ok_or_else(|| Cause::ImageAbsent(image.to_string()))
+    }
+
+    async fn find_image(&self, image: ImageId) -> Result<Option<Seen>, Cause> {
+        if self.store == Store::Engine {
+            return self.inspect_image(&format!("sha256:{image}")).await;
+        }
+        let listed = self.list_images().await?;
+        let (store, root) = (self.store, self.store_root.clone());
+        let is_it = move |summary: &ImageSummary| store.image(&root, &summary.id) == Some(image);
+        let Some(summary) = on_thread(move || Ok(listed.into_iter().find(is_it))).await? else { return Ok(None) };
+        let seen = self.inspect_image(&summary.id).await?;
+        // Of that store's images the engine says how large they are packed, and only here what they take unpacked.
+        Ok(seen.map(|seen| Seen { size: seen.size.max(summary.size.try_into().unwrap_or(0)), ..seen }))
+    }
+
+    async fn list_images(&self) -> Result<Vec<ImageSummary>, Cause> {
+        Ok(self.docker.list_images(Some(ListImagesOptionsBuilder::new().all(true).build())).await?)
+    }
+
+    /// Those that other images were made from too.
+    pub(super) async fn all_images(&self) -> Result<Vec<Layered>, Cause> {
+        let mut all = Vec::new();
+        for summary in self.list_images().await? {
+            match self.inspect_image(&summary.id).await {
+                // Removed meanwhile, if it is not there.
+                Ok(seen) => all.extend(seen.map(|seen| seen.image)),
+                // Pulled for another platform: it has no layers to share with the images that run here.
+                Err(Cause::Unsupported(_)) => {}
+                Err(cause) => return Err(cause),
+            }
+        }
+        Ok(all)
+    }
+
+    async fn inspect_image(&self, name: &str) -> Result<Option<Seen>, Cause> {
+        let found = match self.docker.inspect_image(name).await {
+            Ok(found) => found,
+            Err(bollard::errors::Error::DockerResponseServerError { status_code: 404, .. }) => return Ok(None),
+            Err(error) => return Err(error.into()),
+        };
+        let id = found.id.unwrap_or_default();
+        let parsed = self.store.image(&self.store_root, &id);
+        let parsed = parsed.ok_or_else(|| {
+            Cause::Unsupported(format!(
+                "the image {name} has no manifest for this machine's platform in containerd's store"
+            ))
+        })?;
+        let layers = found.root_fs.and_then(|root| root.layers).unwrap_or_default();
+        let layers = layers.iter().map_while(|layer| image::layer_id(layer)).collect();
+        let size = found.size.and_then(|size| size.try_into().ok()).unwrap_or(0);
+        Ok(Some(Seen { id, image: Layered { image: parsed, layers }, size }))
+    }
+
+    pub(super) async fn save_image_into(&self, image: ImageId, dir: PathBuf) -> Result<(), Cause> {
+        let found = self.expect_image(image).await?;
+        let needed = found.size.saturating_add(ROOM);
+        fs::create_dir_all(&dir).map_err(Cause::io("make", &dir))?;
+        let free = free_bytes(&dir)?;
+        if free < needed {
+            return Err(Cause::DiskFull { path: dir, needed, free });
+        }
+        let (mut near, far) = pipe().map_err(Cause::io("make a pipe to", &dir))?;
+        let mut archive = self.docker.export_image(&found.id).boxed();
+        let feed = async move {
+            while let Some(piece) = archive.try_next().await? {
+                if near.write_all(&piece).await.is_err() {
+                    break; // the other end says why
+                }
+            }
+            Ok::<_, Cause>(())
+        };
+        let (fed, unpacked) = tokio::join!(feed, on_thread(move || image::unpack(far, image, &dir)));
+        fed.and(unpacked)
+    }
+
+    pub(super) async fn load_image_from(&self, image: ImageId, dir: PathBuf) -> Result<(), Cause> {
+        if self.has_image(image).await? {
+            return Ok(());
+        }
+        if self.store == Store::Containerd {
+            self.complete(image, &dir).await?;
+        }
+        // The engine keeps the archive until it has unpacked it.
+        let needed = 2 * tree_size(&dir) + ROOM;
+        let free = free_bytes(&self.root)?;
+        if free < needed {
+            return Err(Cause::DiskFull { path: self.root.clone(), needed, free });
+        }
+        let (near, far) = pipe().map_err(Cause::io("make a pipe from", &dir))?;
+        let pieces = ReaderStream::with_capacity(near, 1 << 20);
+        let options = ImportImageOptions { quiet: true, ..ImportImageOptions::default() };
+        let load = self.docker.import_image_stream(options, pieces, None).try_for_each(|_| async { Ok(()) });
+        let (packed, loaded) = tokio::join!(on_thread(move || image::pack(image, &dir, BufWriter::new(far))), load);
+        match packed {
+            // The engine has heard enough, and says why.
+            Err(Cause::Io { source, .. }) if source.kind() == std::io::ErrorKind::BrokenPipe => {}
+            packed => packed?,
+        }
+        let refused = |why: String| Cause::WrongImage { expected: image, why };
+        loaded.map_err(|error| refused(format!("the engine refuses it: {error}")))?;
+        if self.has_image(image).await? { Ok(()) } else { Err(refused("loaded, and the image is not there".into())) }
+    }
+
+    /// Containerd takes an image only with all of its layers: the folder gets those that it lacks from other images here.
+    async fn complete(&self, image: ImageId, dir: &Path) -> Result<(), Cause> {
+        let layers = image::layers(image, dir)?;
+        let beside = dir.join("beside");
+        for other in self.all_images().await? {
+            let lacks = |layer: &&LayerId| !dir.join(layer.to_string()).exists();
+            let has: Vec<&LayerId> = layers.iter().filter(lacks).filter(|layer| other.layers.contains(layer)).collect();
+            if has.is_empty() {
+                continue;
+            }
+            self.save_image_into(other.image, beside.clone()).await?;
+            for layer in has.into_iter().map(ToString::to_string) {
+                fs::rename(beside.join(&layer), dir.join(&layer)).map_err(Cause::io("take a layer from", &beside))?;
+            }
+            fs::remove_dir_all(&beside).map_err(Cause::io("remove", &beside))?;
+        }
+        Ok(())
+    }
+}
+
+/// From a thread that may wait to a task that may not, and back.
+fn pipe() -> std::io::Result<(tokio::net::UnixStream, UnixStream)> {
+    let (near, far) = UnixStream::pair()?;
+    near.set_nonblocking(true)?;
+    Ok((tokio::net::UnixStream::from_std(near)?, far))
+}

@@ -1,0 +1,238 @@
+//! Docker Engine, through its HTTP API.
+//!
+//! Containers are known by labels: [`LABEL_MESH`], [`LABEL_CONTAINER`], and [`LABEL_SPEC`], which holds all that a container
+//! was created from. The engine's own database is thus the only place where it says what runs here.
+//!
+//! Some of what moves has no API: the writable layer and the logs of a container are read and written in the engine's data
+//! directory. So godwit must see that directory under the engine's own path, as root. Processes are captured without the
+//! engine, and restored by our OCI runtime, which the engine must know.
+
+mod create;
+pub mod daemon_config;
+mod image;
+mod inspect;
+mod load;
+mod store;
+#[cfg(test)]
+mod testing;
+mod usage;
+mod wait;
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bollard::query_parameters::{
+    ListContainersOptionsBuilder, LogsOptionsBuilder, RemoveContainerOptions, StartContainerOptions,
+    StopContainerOptionsBuilder,
+};
+use bollard::{API_DEFAULT_VERSION, Docker};
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
+use godwit_deadline::scaled;
+use godwit_protocol::{Bytes, ContainerId, ImageId};
+
+use super::{Busy, Container, Engine, Starting};
+use crate::runtime::containers::{Config, TRANSFER, on_thread};
+use crate::runtime::logs::flush;
+use crate::runtime::logs::transfer::Output;
+use crate::runtime::migration::file_sync::free_bytes;
+use crate::runtime::migration::work_dir::Place;
+use crate::runtime::{Cause, Layered, LogLine, Logs, Spec};
+pub use create::RUNTIME;
+pub(in crate::runtime) use create::{GATEWAY_MODE, NETWORK, routes_directly};
+pub use store::Store;
+
+/// The mesh that a container belongs to.
+pub const LABEL_MESH: &str = "io.godwit.mesh";
+/// The container's id in the mesh.
+pub const LABEL_CONTAINER: &str = "io.godwit.container";
+/// The container's specification, as JSON.
+pub const LABEL_SPEC: &str = "io.godwit.spec";
+
+/// How long a container may take to end when it is asked to, in seconds.
+const GRACE_S: i32 = 10;
+
+/// The backend.
+#[derive(Clone)]
+pub struct DockerRuntime {
+    docker: Docker,
+    config: Config,
+    /// The engine's data directory.
+    root: PathBuf,
+    store: Store,
+    /// See [`Store::root`].
+    store_root: PathBuf,
+}
+
+impl DockerRuntime {
+    /// Finds the engine, and makes the mesh's network on it and in this machine's firewall.
+    ///
+    /// # Errors
+    /// [`Cause::Unreachable`] without an engine; [`Cause::Network`] if the network cannot be made.
+    pub async fn connect(socket: PathBuf, config: Config) -> Result<Self, Cause> {
+        let unreachable = |error| Cause::Unreachable(socket.clone(), error);
+        let docker =
+            Docker::connect_with_unix(&socket.to_string_lossy(), scaled(TRANSFER).as_secs(), API_DEFAULT_VERSION)
+                .map_err(unreachable)?
+                .negotiate_version()
+                .await
+                .map_err(unreachable)?;
+        let info = docker.info().await?;
+        let store = Store::of(&info);
+        let store_root = store.root(&info);
+        let root = info.docker_root_dir.unwrap_or_else(|| "/var/lib/docker".into()).into();
+        let runtime = Self { docker, config, root, store, store_root };
+        runtime.ensure_network().await?;
+        Ok(runtime)
+    }
+
+    fn place(&self, container: ContainerId) -> Place {
+        Place::of(&self.config.run, container)
+    }
+
+    fn labels(&self, container: Option<ContainerId>) -> HashMap<String, Vec<String>> {
+        let mut labels = vec![format!("{LABEL_MESH}={}", self.config.mesh)];
+        labels.extend(container.map(|container| format!("{LABEL_CONTAINER}={container}")));
+        HashMap::from([("label".into(), labels)])
+    }
+}
+
+impl Engine for DockerRuntime {
+    async fn ids(&self, only: Option<ContainerId>) -> Result<Vec<(ContainerId, String)>, Cause> {
+        let options = ListContainersOptionsBuilder::new().all(true).filters(&self.labels(only)).build();
+        let listed = self.docker.list_containers(Some(options)).await?.into_iter();
+        let id = |summary: bollard::models::ContainerSummary| {
+            Some((summary.labels?.get(LABEL_CONTAINER)?.parse().ok()?, summary.id?))
+        };
+        Ok(listed.filter_map(id).collect())
+    }
+
+    async fn inspect(&self, id: &str) -> Result<Container, Cause> {
+        self.inspect_id(id).await
+    }
+
+    async fn create(&self, spec: &Spec) -> Result<String, Cause> {
+        // The one of `create.rs`; so with all that have their name from there.
+        Self::create(self, spec).await
+    }
+
+    async fn start(&self, found: &Container) -> Result<(), Cause> {
+        Ok(self.docker.start_container(&found.id, None::<StartContainerOptions>).await?)
+    }
+
+    async fn stop(&self, found: &Container) -> Result<(), Cause> {
+        let options = StopContainerOptionsBuilder::new().t(GRACE_S).build();
+        Ok(self.docker.stop_container(&found.id, Some(options)).await?)
+    }
+
+    async fn pause(&self, id: &str, stands: bool) -> Result<(), Cause> {
+        Ok(if stands { self.docker.pause_container(id).await } else { self.docker.unpause_container(id).await }?)
+    }
+
+    async fn remove(&self, id: &str) -> Result<(), Cause> {
+        let options = RemoveContainerOptions { v: true, force: true, link: false };
+        Ok(self.docker.remove_container(id, Some(options)).await?)
+    }
+
+    async fn clear(&self, found: &Container) -> Result<(), Cause> {
+        let found = found.clone();
+        on_thread(move || {
+            wait::end_shim(&found.id)?;
+            found.merged.as_deref().map_or(Ok(()), wait::unmount)
+        })
+        .await
+    }
+
+    async fn obtain_image(&self, reference: &str) -> Result<ImageId, Cause> {
+        Self::obtain_image(self, reference).await
+    }
+
+    async fn has_image(&self, image: ImageId) -> Result<bool, Cause> {
+        Self::has_image(self, image).await
+    }
+
+    async fn image_size(&self, image: ImageId) -> Result<u64, Cause> {
+        Self::image_size(self, image).await
+    }
+
+    async fn images(&self) -> Result<Vec<Layered>, Cause> {
+        self.all_images().await
+    }
+
+    async fn save_image(&self, image: ImageId, dir: PathBuf) -> Result<(), Cause> {
+        self.save_image_into(image, dir).await
+    }
+
+    async fn load_image(&self, image: ImageId, dir: PathBuf) -> Result<(), Cause> {
+        self.load_image_from(image, dir).await
+    }
+
+    async fn add_image(&self, archive: PathBuf, name: Option<String>) -> Result<(ImageId, Vec<String>), Cause> {
+        self.load(archive, name).await
+    }
+
+    async fn can_enter(&self) -> Result<(), Cause> {
+        if self.knows_runtime().await? {
+            return Ok(());
+        }
+        let why = "this engine was not told of godwit's OCI runtime: godwit doctor --fix registers it";
+        Err(Cause::Unsupported(why.into()))
+    }
+
+    async fn enter(&self, found: &Container) -> Result<Starting, Cause> {
+        self.link_handoff(found)?;
+        // Our OCI runtime sees that the container is awaited, and the call lasts until it runs.
+        let (engine, found) = (self.clone(), found.clone());
+        Ok(tokio::spawn(async move { engine.start(&found).await }))
+    }
+
+    async fn connect(&self, _: &Container, _: u32) -> Result<(), Cause> {
+        // The engine has made it.
+        Ok(())
+    }
+
+    fn replay_to(&self, found: &Container, output: [File; 2]) -> Result<Output, Cause> {
+        // It shows only as much of a log as it has written itself, so that the file cannot be put in its place.
+        Output::streams(output, &found.log).map_err(Cause::io("read", &found.log))
+    }
+
+    async fn adopt(&self, _: &str) {
+        // It answers nothing before.
+    }
+
+    async fn settle(&self, id: &str) -> Result<(), Cause> {
+        self.written_down(id).await
+    }
+
+    fn bundle(&self, found: &Container) -> Result<PathBuf, Cause> {
+        wait::bundle(&found.id)
+    }
+
+    fn records(&self, found: &Container) -> Result<PathBuf, Cause> {
+        wait::records(&found.id)
+    }
+
+    fn drain(pipes: &[File], log: &Path) -> io::Result<()> {
+        flush::docker(pipes, log, scaled(flush::STANDING))
+    }
+
+    async fn logs(&self, found: &Container, logs: Logs) -> Result<BoxStream<'static, Result<LogLine, Cause>>, Cause> {
+        let tail = logs.tail.map_or_else(|| "all".to_owned(), |lines| lines.to_string());
+        let options = LogsOptionsBuilder::new().stdout(true).stderr(true).follow(logs.follow).tail(&tail).build();
+        let lines = self.docker.logs(&found.id, Some(options)).map_ok(|output| {
+            let stderr = matches!(output, bollard::container::LogOutput::StdErr { .. });
+            LogLine::of_docker(stderr, &output.into_bytes())
+        });
+        Ok(lines.map_err(Cause::from).boxed())
+    }
+
+    async fn usage(&self) -> Result<Vec<Busy>, Cause> {
+        self.usage_of_all().await
+    }
+
+    async fn memory_of(&self, id: &str) -> Result<Bytes, Cause> {
+        Self::memory_of(self, id).await
+    }
+}

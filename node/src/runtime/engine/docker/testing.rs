@@ -1,0 +1,25 @@
+//! An engine for what is decided without any, or with one that a test plays.
+
+use std::path::{Path, PathBuf};
+
+use bollard::{API_DEFAULT_VERSION, Docker};
+use godwit_protocol::MeshId;
+
+use super::{DockerRuntime, Store};
+use crate::runtime::containers::{Config, TRANSFER};
+use crate::runtime::network::tunnel::Tunnel;
+use crate::runtime::testing::RANGE;
+
+/// The one behind this socket, which has not been asked anything.
+pub fn engine(socket: &Path) -> DockerRuntime {
+    let config = Config {
+        state: PathBuf::new(),
+        run: PathBuf::new(),
+        criu: PathBuf::new(),
+        mesh: MeshId([1; 32]),
+        range: RANGE,
+        tunnel: Tunnel::new().0,
+    };
+    let docker = Docker::connect_with_unix(&socket.to_string_lossy(), TRANSFER.as_secs(), API_DEFAULT_VERSION).unwrap();
+    DockerRuntime { docker, config, root: PathBuf::new(), store: Store::Engine, store_root: PathBuf::new() }
+}

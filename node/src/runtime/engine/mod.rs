@@ -1,0 +1,229 @@
+//! What a container engine does itself. All else that a container's life on a site takes is the same for each: see
+//! [`containers`](super::containers).
+
+pub mod docker;
+pub mod runc;
+
+use std::fs::File;
+use std::future::Future;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures::stream::BoxStream;
+use godwit_layer::Form;
+use godwit_protocol::{Bytes, ContainerId, ImageId};
+use procfs::process::Process;
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinHandle;
+
+use super::logs::transfer::Output;
+use super::migration::file_sync::Place as Tree;
+use super::{Cause, Layered, LogLine, Logs, Spec, State};
+use crate::api::error::chain;
+
+/// The answer of an engine that was asked to start a container whose images are still to come.
+pub type Starting = JoinHandle<Result<(), Cause>>;
+
+/// An engine. It is cheap to clone.
+pub trait Engine: Clone + Send + Sync + 'static {
+    /// The mesh's containers, or this one of them, with the engine's own ids.
+    fn ids(&self, only: Option<ContainerId>) -> impl Future<Output = Result<Vec<(ContainerId, String)>, Cause>> + Send;
+
+    /// A container by the engine's id; [`Cause::Absent`] if there is none.
+    fn inspect(&self, id: &str) -> impl Future<Output = Result<Container, Cause>> + Send;
+
+    /// Creates a container; the engine's id for it.
+    fn create(&self, spec: &Spec) -> impl Future<Output = Result<String, Cause>> + Send;
+
+    /// Runs a container from its beginning.
+    fn start(&self, found: &Container) -> impl Future<Output = Result<(), Cause>> + Send;
+
+    /// Asks a container to end, and ends it after ten seconds.
+    fn stop(&self, found: &Container) -> impl Future<Output = Result<(), Cause>> + Send;
+
+    /// Has a container stand, or go on.
+    fn pause(&self, id: &str, stands: bool) -> impl Future<Output = Result<(), Cause>> + Send;
+
+    /// Removes a container with its files, running or not.
+    fn remove(&self, id: &str) -> impl Future<Output = Result<(), Cause>> + Send;
+
+    /// Clears away what the engine itself has forgotten of a container that was removed.
+    fn clear(&self, found: &Container) -> impl Future<Output = Result<(), Cause>> + Send;
+
+    /// The image of that name, which is fetched if it is absent and the engine can.
+    fn obtain_image(&self, reference: &str) -> impl Future<Output = Result<ImageId, Cause>> + Send;
+
+    /// Whether an image is here.
+    fn has_image(&self, image: ImageId) -> impl Future<Output = Result<bool, Cause>> + Send;
+
+    /// How many bytes an image has; [`Cause::ImageAbsent`].
+    fn image_size(&self, image: ImageId) -> impl Future<Output = Result<u64, Cause>> + Send;
+
+    /// See [`Runtime::images`](super::Runtime::images).
+    fn images(&self) -> impl Future<Output = Result<Vec<Layered>, Cause>> + Send;
+
+    /// See [`Runtime::save_image`](super::Runtime::save_image).
+    fn save_image(&self, image: ImageId, dir: PathBuf) -> impl Future<Output = Result<(), Cause>> + Send;
+
+    /// See [`Runtime::load_image`](super::Runtime::load_image).
+    fn load_image(&self, image: ImageId, dir: PathBuf) -> impl Future<Output = Result<(), Cause>> + Send;
+
+    /// See [`Runtime::add_image`](super::Runtime::add_image).
+    fn add_image(
+        &self,
+        archive: PathBuf,
+        name: Option<String>,
+    ) -> impl Future<Output = Result<(ImageId, Vec<String>), Cause>> + Send;
+
+    /// Refuses, with the reason, if it cannot start containers whose images are still to come.
+    fn can_enter(&self) -> impl Future<Output = Result<(), Cause>> + Send;
+
+    /// Starts a container that was created as far as it goes without images: our OCI runtime waits for them.
+    fn enter(&self, found: &Container) -> impl Future<Output = Result<Starting, Cause>> + Send;
+
+    /// Makes the network of a container that waits for its images, by a process in it, unless that is done.
+    fn connect(&self, found: &Container, holder: u32) -> impl Future<Output = Result<(), Cause>> + Send;
+
+    /// Where it takes what a container has written elsewhere, whose output will go to these two streams.
+    ///
+    /// # Errors
+    /// [`Cause::Io`].
+    fn replay_to(&self, found: &Container, output: [File; 2]) -> Result<Output, Cause>;
+
+    /// The container that waited runs: returns when the engine knows it as its own.
+    fn adopt(&self, id: &str) -> impl Future<Output = ()> + Send;
+
+    /// The container that came has all that it needs: sees to it that the engine still knows it after a restart.
+    fn settle(&self, id: &str) -> impl Future<Output = Result<(), Cause>> + Send;
+
+    /// The `config.json` of a container that runs.
+    ///
+    /// # Errors
+    /// [`Cause::Unsupported`] if it is not where it should be.
+    fn bundle(&self, found: &Container) -> Result<PathBuf, Cause>;
+
+    /// The folder in which runc keeps its record of a container that runs, and those of others.
+    ///
+    /// # Errors
+    /// [`Cause::Unsupported`], [`Cause::Io`] if the engine does not say.
+    fn records(&self, found: &Container) -> Result<PathBuf, Cause>;
+
+    /// The standard streams that it has given a container that runs, as CRIU names them.
+    ///
+    /// # Errors
+    /// [`Cause::Unsupported`] if runc does not know the container.
+    fn stdio(&self, found: &Container) -> Result<[String; 3], Cause> {
+        godwit_oci::state::stdio(&self.records(found)?, &found.id).map_err(|error| {
+            Cause::Unsupported(format!("{}: run `godwit doctor --fix`, and deploy it anew", chain(&error)))
+        })
+    }
+
+    /// Waits until all that a container, which stands, has written to these pipes is in its log.
+    ///
+    /// # Errors
+    /// It does not get there in time.
+    fn drain(pipes: &[File], log: &Path) -> io::Result<()>;
+
+    /// What a container has written to its output.
+    fn logs(
+        &self,
+        found: &Container,
+        logs: Logs,
+    ) -> impl Future<Output = Result<BoxStream<'static, Result<LogLine, Cause>>, Cause>> + Send;
+
+    /// What the running containers use.
+    fn usage(&self) -> impl Future<Output = Result<Vec<Busy>, Cause>> + Send;
+
+    /// The memory of one that runs, without page cache.
+    fn memory_of(&self, id: &str) -> impl Future<Output = Result<Bytes, Cause>> + Send;
+}
+
+/// What one running container has used so far.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Busy {
+    /// Which.
+    pub container: ContainerId,
+    /// Of the processors, since it was started.
+    pub cpu_time: Duration,
+    /// Memory without page cache.
+    pub memory: Bytes,
+}
+
+/// What we need to know of a container.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Container {
+    /// The engine's own id for it.
+    pub id: String,
+    /// What has become of it.
+    pub state: State,
+    /// Its first process, while it runs.
+    pub pid: Option<u32>,
+    /// When it was last started, in the engine's words: another start gives another text.
+    pub started_at: String,
+    /// Its writable layer, where that is known before it is mounted.
+    pub upper: Option<PathBuf>,
+    /// Where its root file system is mounted, from its start to its end.
+    pub merged: Option<PathBuf>,
+    /// Its volumes: where they are mounted, where they are.
+    pub volumes: Vec<(String, PathBuf)>,
+    /// What it has written, in the engine's own format.
+    pub log: PathBuf,
+    /// What it was created from, as JSON.
+    pub spec: Option<String>,
+}
+
+impl Container {
+    /// What it was created from.
+    ///
+    /// # Errors
+    /// [`Cause::Spec`].
+    pub fn spec(&self) -> Result<Spec, Cause> {
+        Ok(Spec::from_json(self.spec.as_deref().unwrap_or_default())?)
+    }
+
+    /// Where its root file system is mounted.
+    ///
+    /// # Errors
+    /// [`Cause::Unsupported`] if it is no overlay.
+    pub fn merged(&self) -> Result<&PathBuf, Cause> {
+        self.merged.as_ref().ok_or_else(not_overlay)
+    }
+
+    /// Its writable layer, as the engine says it, or the kernel while it is mounted.
+    pub fn upper(&self) -> Option<PathBuf> {
+        self.upper.clone().or_else(|| {
+            let (merged, mounts) = (self.merged.as_ref()?, Process::myself().and_then(|me| me.mountinfo()).ok()?);
+            let mount = mounts.into_iter().rfind(|mount| mount.mount_point == *merged)?;
+            mount.super_options.get("upperdir")?.as_ref().map(PathBuf::from)
+        })
+    }
+
+    /// What travels of its files: the layer first, then the volumes.
+    ///
+    /// # Errors
+    /// [`Cause::Unsupported`] if its root file system is no overlay.
+    pub fn trees(&self) -> Result<Vec<Tree>, Cause> {
+        let upper = self.upper().ok_or_else(not_overlay)?;
+        let layer = Tree { path: upper, form: Form::Overlay };
+        let volumes = self.volumes.iter().map(|(_, path)| Tree { path: path.clone(), form: Form::Plain });
+        Ok([layer].into_iter().chain(volumes).collect())
+    }
+
+    /// What is to be synced of its files. A layer whose place is not known is mounted no more, and was synced by that.
+    #[must_use]
+    pub fn folders(&self) -> Vec<PathBuf> {
+        self.volumes.iter().map(|(_, path)| path.clone()).chain(self.upper()).collect()
+    }
+}
+
+/// A setting of a container's own network, with its value. Without it servers built with Go listen with Multipath TCP,
+/// which CRIU cannot capture; with it, with TCP. None if the kernel does not know it: no container would start.
+#[must_use]
+pub fn without_mptcp() -> Option<(&'static str, &'static str)> {
+    Path::new("/proc/sys/net/mptcp/enabled").exists().then_some(("net.mptcp.enabled", "0"))
+}
+
+fn not_overlay() -> Cause {
+    Cause::Unsupported("the engine keeps layers neither with overlay2 nor with containerd's overlayfs".into())
+}

@@ -1,0 +1,212 @@
+//! One image in a tar file: as `docker save` writes it, or an OCI layout, as skopeo, buildah and podman do.
+//!
+//! Nothing in it is believed: its configuration says which image it is, by its digest, and which layers belong to it.
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::{BufReader, Read, Seek, SeekFrom, Take};
+use std::path::{Path, PathBuf};
+
+use godwit_protocol::ImageId;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use sha2::{Digest, Sha256};
+
+use crate::runtime::Cause;
+use crate::runtime::image::manifest::{self, Blob};
+
+/// An image has at most 127 layers, each with a few entries.
+const ENTRIES_MAX: usize = 4096;
+
+/// An archive with one image.
+#[derive(Debug)]
+pub struct Archive {
+    path: PathBuf,
+    /// Where each file is, and how long.
+    entries: HashMap<String, (u64, u64)>,
+    /// The configuration, which decides what the image is.
+    pub config: Vec<u8>,
+    /// Files of the layers, the lowest first.
+    pub layers: Vec<String>,
+    /// What it is called.
+    pub names: Vec<String>,
+}
+
+/// In `manifest.json`.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Saved {
+    config: String,
+    repo_tags: Option<Vec<String>>,
+    layers: Vec<String>,
+}
+
+/// Where an OCI layout has it.
+fn file_of(blob: &Blob) -> String {
+    format!("blobs/{}", blob.digest.replacen(':', "/", 1))
+}
+
+impl Archive {
+    /// Looks through it.
+    ///
+    /// # Errors
+    /// [`Cause::Archive`] if it is none, or not of one image.
+    pub fn open(path: &Path) -> Result<Self, Cause> {
+        let strange = |why: &str| Cause::Archive { path: path.to_owned(), why: why.into() };
+        let unreadable = |error: std::io::Error| Cause::Archive { path: path.to_owned(), why: error.to_string() };
+        let file = File::open(path).map_err(Cause::io("open", path))?;
+        let mut archive = tar::Archive::new(BufReader::new(file));
+        let mut entries = HashMap::new();
+        for entry in archive.entries_with_seek().map_err(unreadable)? {
+            let entry = entry.map_err(unreadable)?;
+            let name = entry.path().map_err(unreadable)?.to_string_lossy().trim_start_matches("./").to_owned();
+            if entry.header().entry_type().is_file() {
+                entries.insert(name, (entry.raw_file_position(), entry.size()));
+            }
+            if entries.len() > ENTRIES_MAX {
+                return Err(strange("too many entries"));
+            }
+        }
+        let empty = (Vec::new(), Vec::new(), Vec::new());
+        let (config, layers, names) = empty;
+        let mut archive = Self { path: path.to_owned(), entries, config, layers, names };
+        let config = if archive.entries.contains_key("manifest.json") {
+            let mut saved: Vec<Saved> = archive.json("manifest.json")?;
+            let (Some(one), true) = (saved.pop(), saved.is_empty()) else { return Err(strange("not one image")) };
+            archive.layers = one.layers;
+            archive.names = one.repo_tags.unwrap_or_default();
+            one.config
+        } else {
+            archive.follow_indexes()?
+        };
+        archive.config = archive.whole(&config)?;
+        Ok(archive)
+    }
+
+    /// From `index.json` to the one image for this machine; the file of its configuration.
+    fn follow_indexes(&mut self) -> Result<String, Cause> {
+        let mut names = Vec::new();
+        let manifest = manifest::follow(self.json("index.json")?, |mut manifests| {
+            let (Some(one), true) = (manifests.pop(), manifests.is_empty()) else {
+                return Err(self.strange("not one image for this machine"));
+            };
+            let keys = ["io.containerd.image.name", "org.opencontainers.image.ref.name"];
+            names.extend(keys.iter().find_map(|key| one.annotations.get(*key)).cloned());
+            self.json(&file_of(&one))
+        })?;
+        let manifest = manifest.ok_or_else(|| self.strange("an index that leads nowhere"))?;
+        (self.names, self.layers) = (names, manifest.layers.iter().map(file_of).collect());
+        Ok(file_of(&manifest.config))
+    }
+
+    /// Which image it is.
+    #[must_use]
+    pub fn id(&self) -> ImageId {
+        ImageId(Sha256::digest(&self.config).into())
+    }
+
+    /// One of its files.
+    ///
+    /// # Errors
+    /// [`Cause::Archive`] if it is not there.
+    pub fn file(&self, name: &str) -> Result<Take<File>, Cause> {
+        let missing = || self.strange(&format!("{name} is not in it"));
+        let (at, size) = *self.entries.get(name.trim_start_matches("./")).ok_or_else(missing)?;
+        let mut file = File::open(&self.path).map_err(Cause::io("open", &self.path))?;
+        file.seek(SeekFrom::Start(at)).map_err(Cause::io("read", &self.path))?;
+        Ok(file.take(size))
+    }
+
+    fn whole(&self, name: &str) -> Result<Vec<u8>, Cause> {
+        let mut bytes = Vec::new();
+        let file = self.file(name)?;
+        if file.limit() > manifest::BYTES_MAX {
+            return Err(self.strange(&format!("{name} is too long")));
+        }
+        { file }.read_to_end(&mut bytes).map_err(Cause::io("read", &self.path))?;
+        Ok(bytes)
+    }
+
+    fn json<T: DeserializeOwned>(&self, name: &str) -> Result<T, Cause> {
+        serde_json::from_slice(&self.whole(name)?).map_err(|error| self.strange(&format!("{name}: {error}")))
+    }
+
+    /// What is wrong with it.
+    #[must_use]
+    pub fn strange(&self, why: &str) -> Cause {
+        Cause::Archive { path: self.path.clone(), why: why.into() }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// A tar file of these files.
+    pub fn tar(path: &Path, files: &[(&str, &[u8])]) {
+        let mut archive = tar::Builder::new(File::create(path).unwrap());
+        for (name, content) in files {
+            let mut header = tar::Header::new_gnu();
+            header.set_size(content.len() as u64);
+            header.set_mode(0o644);
+            header.set_uid(0);
+            header.set_gid(0);
+            archive.append_data(&mut header, name, *content).unwrap();
+        }
+        archive.into_inner().unwrap();
+    }
+
+    #[test]
+    fn the_same_image_is_found_as_docker_saves_it_and_in_an_oci_layout() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("image.tar");
+        let manifest = br#"[{"Config":"c.json","RepoTags":["redis:7"],"Layers":["l"]}]"#;
+        tar(&path, &[("c.json", b"{}"), ("l", b"layer"), ("manifest.json", manifest)]);
+        let saved = Archive::open(&path).unwrap();
+        assert_eq!(
+            (saved.names.as_slice(), saved.layers.as_slice()),
+            (&["redis:7".to_owned()][..], &["l".to_owned()][..])
+        );
+
+        let here = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+        let index = format!(
+            r#"{{"manifests":[{{"digest":"sha256:m","annotations":{{"org.opencontainers.image.ref.name":"redis:7"}},
+            "platform":{{"os":"linux","architecture":"{here}"}}}},
+            {{"digest":"sha256:x","platform":{{"os":"linux","architecture":"s390x"}}}}]}}"#
+        );
+        let manifest = br#"{"config":{"digest":"sha256:c"},"layers":[{"digest":"sha256:l"}]}"#;
+        let files: [(&str, &[u8]); 4] = [
+            ("index.json", index.as_bytes()),
+            ("blobs/sha256/m", manifest),
+            ("blobs/sha256/c", b"{}"),
+            ("blobs/sha256/l", b"layer"),
+        ];
+        tar(&path, &files);
+        let layout = Archive::open(&path).unwrap();
+        assert_eq!((layout.id(), &layout.names), (saved.id(), &saved.names));
+        let mut layer = String::new();
+        layout.file(&layout.layers[0]).unwrap().read_to_string(&mut layer).unwrap();
+        assert_eq!(layer, "layer");
+    }
+
+    #[test]
+    fn what_is_not_one_image_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("image.tar");
+        let two = br#"[{"Config":"c","Layers":[]},{"Config":"c","Layers":[]}]"#;
+        let lacking = br#"[{"Config":"absent","Layers":[]}]"#;
+        let circle = br#"{"manifests":[{"digest":"sha256:i"}]}"#;
+        for files in [
+            vec![("c", &b"{}"[..])],
+            vec![("c", b"{}"), ("manifest.json", two)],
+            vec![("manifest.json", lacking)],
+            vec![("manifest.json", b"{")],
+            vec![("index.json", circle), ("blobs/sha256/i", circle)],
+        ] {
+            tar(&path, &files);
+            assert!(matches!(Archive::open(&path), Err(Cause::Archive { .. })), "{files:?}");
+        }
+        std::fs::write(&path, "no archive").unwrap();
+        assert!(matches!(Archive::open(&path), Err(Cause::Archive { .. })));
+    }
+}

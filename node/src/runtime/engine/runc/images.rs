@@ -1,0 +1,505 @@
+//! The images that a site without Docker has.
+//!
+//! ```text
+//! images/ID.json           the configuration, whose digest is the image's id; written last: its layers are here
+//! layers/DIGEST/           a layer, unpacked; several images may have it
+//! layers/DIGEST.tar.zst    what it came as: other sites check its digest, which no unpacked layer gives
+//! names.json               what operators call them
+//! ```
+//!
+//! Names of layers are cut in half: 127 of them must fit into the one page that the kernel takes for a mount's options.
+//!
+//! An image stays for its next container until the disk is full: then all go that have neither a name nor a container.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, BufWriter, Read};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use godwit_protocol::{ImageId, LayerId};
+use serde::Deserialize;
+
+use super::archive::Archive;
+use super::{CONTAINER, folders, keep_json, layer};
+use crate::runtime::engine::Container;
+use crate::runtime::migration::file_sync::{free_bytes, sync};
+use crate::runtime::{Cause, Layered, image};
+
+/// What an image takes besides its layers.
+const SPACE: u64 = 16 << 20;
+
+/// As many as Docker allows.
+const LAYERS_MAX: usize = 127;
+
+/// Whoever asks for an image has a container made of it within minutes, if at all.
+const WANTED: Duration = Duration::from_secs(3600);
+
+/// All of them.
+#[derive(Clone, Debug)]
+pub struct Images {
+    root: PathBuf,
+    /// One is taken in at a time.
+    loading: Arc<Mutex<()>>,
+}
+
+/// What an image says of itself.
+#[derive(Clone, Debug, Default, Deserialize)]
+pub struct Image {
+    /// How it is run.
+    #[serde(default, rename = "config")]
+    pub run: Run,
+    rootfs: Layers,
+}
+
+/// How an image is run unless the operator says otherwise.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Run {
+    /// `USER[:GROUP]`, by name or number.
+    pub user: Option<String>,
+    /// `NAME=value` each.
+    pub env: Option<Vec<String>>,
+    /// What comes before the command.
+    pub entrypoint: Option<Vec<String>>,
+    /// The command, or its arguments.
+    pub cmd: Option<Vec<String>>,
+    /// Where it starts.
+    pub working_dir: Option<String>,
+    /// Folders that are volumes.
+    pub volumes: Option<BTreeMap<String, serde_json::Value>>,
+    /// What asks it to end.
+    pub stop_signal: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+struct Layers {
+    diff_ids: Vec<String>,
+}
+
+impl Images {
+    /// Those below a folder.
+    ///
+    /// # Errors
+    /// [`Cause::Io`].
+    pub fn open(root: PathBuf) -> Result<Self, Cause> {
+        for folder in ["images", "layers"] {
+            let folder = root.join(folder);
+            fs::create_dir_all(&folder).map_err(Cause::io("make", &folder))?;
+        }
+        Ok(Self { root, loading: Arc::default() })
+    }
+
+    /// Whether an image is here. It stays for a while then: whoever asks wants it.
+    #[must_use]
+    pub fn has(&self, image: ImageId) -> bool {
+        let config = File::open(self.config(image));
+        config.map(|config| drop(config.set_modified(SystemTime::now()))).is_ok()
+    }
+
+    /// What an image says of itself.
+    ///
+    /// # Errors
+    /// [`Cause::ImageAbsent`].
+    pub fn get(&self, image: ImageId) -> Result<Image, Cause> {
+        let json = fs::read(self.config(image)).map_err(|_| Cause::ImageAbsent(image.to_string()))?;
+        serde_json::from_slice(&json).map_err(|error| Cause::io("read", &self.config(image))(error.into()))
+    }
+
+    /// The image of that name, or whose id it is.
+    ///
+    /// # Errors
+    /// [`Cause::ImageAbsent`].
+    pub fn named(&self, reference: &str) -> Result<ImageId, Cause> {
+        let by_id = reference.strip_prefix("sha256:").unwrap_or(reference).parse().ok().filter(|id| self.has(*id));
+        let named = || self.names().get(&full_name(reference)).copied().filter(|id| self.has(*id));
+        by_id.or_else(named).ok_or_else(|| Cause::ImageAbsent(reference.to_owned()))
+    }
+
+    /// All of them.
+    ///
+    /// # Errors
+    /// [`Cause::Io`].
+    pub fn all(&self) -> Result<Vec<Layered>, Cause> {
+        let folder = self.root.join("images");
+        let files = fs::read_dir(&folder).map_err(Cause::io("look into", &folder))?.flatten();
+        let ids = files.filter_map(|file| file.file_name().to_str()?.strip_suffix(".json")?.parse().ok());
+        ids.map(|image| Ok(Layered { image, layers: self.get(image)?.digests().collect() })).collect()
+    }
+
+    /// How many bytes it takes here, packed.
+    ///
+    /// # Errors
+    /// [`Cause::ImageAbsent`], [`Cause::Io`].
+    pub fn size(&self, image: ImageId) -> Result<u64, Cause> {
+        let size = |layer: &PathBuf| fs::metadata(layer).map(|meta| meta.len()).map_err(Cause::io("look at", layer));
+        self.get(image)?.digests().map(|layer| size(&self.packed(&short(layer)))).sum()
+    }
+
+    /// Where layers are unpacked, and the names of an image's, the highest first. One that is there twice hides the lower of
+    /// the two, and is named once: overlayfs refuses the same folder twice.
+    #[must_use]
+    pub fn folders(&self, image: &Image) -> (PathBuf, Vec<String>) {
+        let mut seen = BTreeSet::new();
+        let layers: Vec<String> = image.digests().map(short).collect();
+        let layers = layers.into_iter().rev().filter(|layer| seen.insert(layer.clone()));
+        (self.root.join("layers"), layers.collect())
+    }
+
+    /// Writes an image into a folder, as [`image`] says.
+    ///
+    /// # Errors
+    /// [`Cause::ImageAbsent`], [`Cause::DiskFull`], [`Cause::Io`].
+    pub fn save(&self, image: ImageId, dir: &Path) -> Result<(), Cause> {
+        fs::create_dir_all(dir).map_err(Cause::io("make", dir))?;
+        for layer in self.get(image)?.digests() {
+            let (packed, path) = (self.packed(&short(layer)), dir.join(layer.to_string()));
+            if path.exists() {
+                continue; // an image may have a layer twice
+            }
+            let unpack = || zstd::stream::copy_decode(File::open(&packed)?, File::create(&path)?);
+            unpack().map_err(|error| match error.kind() {
+                io::ErrorKind::StorageFull => {
+                    Cause::DiskFull { path: dir.to_owned(), needed: SPACE, free: free_bytes(dir).unwrap_or(0) }
+                }
+                _ => Cause::io("unpack", &packed)(error),
+            })?;
+        }
+        let config = self.config(image);
+        fs::copy(&config, dir.join(image.to_string())).map(drop).map_err(Cause::io("copy", &config))
+    }
+
+    /// Takes an image in from such a folder; layers that are here already may lack.
+    ///
+    /// # Errors
+    /// [`Cause::WrongImage`], [`Cause::DiskFull`], [`Cause::Io`].
+    pub fn load(&self, image: ImageId, dir: &Path) -> Result<(), Cause> {
+        let wrong = |why: String| Cause::WrongImage { expected: image, why };
+        let _one = self.loading.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.has(image) {
+            return Ok(());
+        }
+        let layers = image::layers(image, dir)?;
+        if layers.len() > LAYERS_MAX {
+            return Err(wrong(format!("it has more than {LAYERS_MAX} layers")));
+        }
+        for layer in &layers {
+            let path = dir.join(layer.to_string());
+            let open = || {
+                let file = File::open(&path).map_err(|error| wrong(format!("layer {}: {error}", layer.short())))?;
+                let size = file.metadata().map_err(Cause::io("look at", &path))?.len();
+                Ok(file.take(size))
+            };
+            self.keep_layer(*layer, &layers, open, wrong)?;
+        }
+        let config = dir.join(image.to_string());
+        self.keep(image, &fs::read(&config).map_err(Cause::io("read", &config))?)
+    }
+
+    /// Takes an image in from an archive: nothing of it is believed that its digests do not say.
+    ///
+    /// # Errors
+    /// [`Cause::Archive`], [`Cause::DiskFull`], [`Cause::Io`].
+    pub fn take(&self, archive: &Archive) -> Result<ImageId, Cause> {
+        let id = archive.id();
+        let _one = self.loading.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.has(id) {
+            return Ok(id);
+        }
+        let image: Image = serde_json::from_slice(&archive.config)
+            .map_err(|error| archive.strange(&format!("its configuration: {error}")))?;
+        let layers: Vec<LayerId> = image.digests().collect();
+        let same = layers.len() == archive.layers.len() && layers.len() == image.rootfs.diff_ids.len();
+        if !same || layers.len() > LAYERS_MAX {
+            return Err(archive.strange("its configuration has other layers, or too many"));
+        }
+        for (layer, file) in layers.iter().zip(&archive.layers) {
+            let wrong = |why: String| archive.strange(&format!("{file}: {why}"));
+            self.keep_layer(*layer, &layers, || archive.file(file), wrong)?;
+        }
+        self.keep(id, &archive.config)?;
+        Ok(id)
+    }
+
+    /// Last of all: from now on the image is here.
+    fn keep(&self, image: ImageId, config: &[u8]) -> Result<(), Cause> {
+        let (path, beside) = (self.config(image), self.config(image).with_extension("new"));
+        fs::write(&beside, config)
+            .and_then(|()| File::open(&beside)?.sync_all())
+            .and_then(|()| fs::rename(&beside, &path))
+            .map_err(Cause::io("write", &path))
+    }
+
+    /// Unpacks a layer of an image that has these, unless it is here.
+    fn keep_layer(
+        &self,
+        layer: LayerId,
+        all: &[LayerId],
+        open: impl FnOnce() -> Result<io::Take<File>, Cause>,
+        wrong: impl Fn(String) -> Cause,
+    ) -> Result<(), Cause> {
+        let layers = self.root.join("layers");
+        let name = short(layer);
+        let folder = layers.join(&name);
+        if folder.exists() {
+            return Ok(());
+        }
+        let packed = open()?;
+        // Unpacked, and packed beside it.
+        let needed = packed.limit().saturating_mul(2).saturating_add(SPACE);
+        if free_bytes(&layers)? < needed {
+            self.clear(all)?;
+        }
+        let free = free_bytes(&layers)?;
+        if free < needed {
+            return Err(Cause::DiskFull { path: layers, needed, free });
+        }
+        let (new, keep) = (layers.join("new"), layers.join("new.tar.zst"));
+        // Of an earlier try.
+        let _ = fs::remove_dir_all(&new);
+        fs::create_dir(&new).map_err(Cause::io("make", &new))?;
+        let kept = File::create(&keep).map_err(Cause::io("make", &keep))?;
+        let refused = match layer::unpack(packed, &new, BufWriter::new(kept), (free - SPACE) / 2) {
+            Ok(found) if found == layer.0 => None,
+            Ok(_) => Some(wrong("it is not the layer that the configuration names".into())),
+            Err(error) => Some(wrong(error.to_string())),
+        };
+        if let Some(refused) = refused {
+            let _ = fs::remove_dir_all(&new).and_then(|()| fs::remove_file(&keep));
+            return Err(refused);
+        }
+        // Once a layer has its name nobody looks into it again, whatever a power cut has left of it.
+        sync(&[layers])?;
+        fs::rename(&keep, self.packed(&name))
+            .and_then(|()| fs::rename(&new, &folder))
+            .map_err(Cause::io("keep", &folder))
+    }
+
+    /// Removes images that nobody needs, and all layers that are no image's but for those of one that is `coming`.
+    fn clear(&self, coming: &[LayerId]) -> Result<(), Cause> {
+        let mut needed: BTreeSet<ImageId> = self.names().into_values().collect();
+        needed.extend(self.with_container()?);
+        let mut kept: BTreeSet<String> = coming.iter().copied().map(short).collect();
+        for Layered { image, layers } in self.all()? {
+            let config = self.config(image);
+            let asked =
+                fs::metadata(&config).and_then(|meta| meta.modified()).map_err(Cause::io("look at", &config))?;
+            if needed.contains(&image) || asked.elapsed().is_ok_and(|since| since < WANTED) {
+                kept.extend(layers.into_iter().map(short));
+            } else {
+                fs::remove_file(&config).map_err(Cause::io("remove", &config))?;
+            }
+        }
+        let (layers, new) = (self.root.join("layers"), self.root.join("layers/new"));
+        // Of an earlier try.
+        let _ = fs::remove_dir_all(&new);
+        for packed in folders(&layers)? {
+            let name = packed.file_name().and_then(|name| name.to_str()?.strip_suffix(".tar.zst"));
+            let Some(name) = name.filter(|name| !kept.contains(*name)) else { continue };
+            let folder = layers.join(name);
+            let remove = || {
+                if folder.exists() {
+                    // Under its own name half a layer would be taken for a whole one.
+                    fs::rename(&folder, &new)?;
+                    fs::remove_dir_all(&new)?;
+                }
+                fs::remove_file(&packed)
+            };
+            remove().map_err(Cause::io("remove", &folder))?;
+        }
+        Ok(())
+    }
+
+    /// The images of all containers here, whatever their mesh.
+    fn with_container(&self) -> Result<BTreeSet<ImageId>, Cause> {
+        let mut images = BTreeSet::new();
+        for mesh in folders(&self.root.join("containers"))? {
+            for path in folders(&mesh)?.into_iter().map(|folder| folder.join(CONTAINER)) {
+                let json = match fs::read(&path) {
+                    // It is still being made, and has asked for its image just now.
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                    json => json.map_err(Cause::io("read", &path))?,
+                };
+                let container: Container =
+                    serde_json::from_slice(&json).map_err(|error| Cause::io("read", &path)(error.into()))?;
+                images.insert(container.spec()?.image.id);
+            }
+        }
+        Ok(images)
+    }
+
+    /// From now on an image is called that.
+    ///
+    /// # Errors
+    /// [`Cause::Io`].
+    pub fn call(&self, image: ImageId, name: &str) -> Result<(), Cause> {
+        let _one = self.loading.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut names = self.names();
+        names.insert(full_name(name), image);
+        keep_json(&self.root.join("names.json"), &names)
+    }
+
+    fn names(&self) -> BTreeMap<String, ImageId> {
+        fs::read(self.root.join("names.json"))
+            .ok()
+            .and_then(|json| serde_json::from_slice(&json).ok())
+            .unwrap_or_default()
+    }
+
+    fn config(&self, image: ImageId) -> PathBuf {
+        self.root.join("images").join(format!("{image}.json"))
+    }
+
+    fn packed(&self, layer: &str) -> PathBuf {
+        self.root.join("layers").join(format!("{layer}.tar.zst"))
+    }
+}
+
+impl Image {
+    /// Its layers, the lowest first.
+    fn digests(&self) -> impl Iterator<Item = LayerId> {
+        self.rootfs.diff_ids.iter().filter_map(|digest| image::layer_id(digest))
+    }
+}
+
+/// 128 bits: nobody finds another layer for them.
+fn short(layer: LayerId) -> String {
+    layer.to_string().chars().take(32).collect()
+}
+
+/// As Docker understands it: `redis` is `docker.io/library/redis:latest`.
+fn full_name(name: &str) -> String {
+    let name = name.strip_prefix("docker.io/").unwrap_or(name);
+    let name = name.strip_prefix("library/").unwrap_or(name);
+    let tagged = name.rsplit('/').next().is_some_and(|last| last.contains([':', '@']));
+    if tagged { name.to_owned() } else { format!("{name}:latest") }
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::mount::{MsFlags, mount};
+    use serde_json::json;
+    use sha2::{Digest, Sha256};
+
+    use super::*;
+    use crate::runtime::engine::runc::archive::tests::tar;
+    use crate::runtime::engine::runc::testing::{apart, lose_power};
+    use crate::runtime::engine::runc::tests::made;
+    use crate::runtime::spec::tests::spec;
+
+    /// An archive of an image with a layer for each of these, which has it in one file.
+    fn image(dir: &Path, contents: &[&[u8]]) -> PathBuf {
+        let path = dir.join("made.tar");
+        let layer = |content: &&[u8]| {
+            tar(&path, &[("hello", *content)]);
+            fs::read(&path).unwrap()
+        };
+        let layers: Vec<Vec<u8>> = contents.iter().map(layer).collect();
+        let digest = |layer: &Vec<u8>| format!("sha256:{}", ImageId(Sha256::digest(layer).into()));
+        let digests: Vec<String> = layers.iter().map(digest).collect();
+        let config = json!({
+            "config": { "Cmd": ["/hello"], "Volumes": { "/data": {} } },
+            "rootfs": { "type": "layers", "diff_ids": digests },
+        });
+        let manifest = json!([{ "Config": "c.json", "RepoTags": ["hello:1"], "Layers": digests }]).to_string();
+        let config = config.to_string();
+        let mut files = vec![("c.json", config.as_bytes()), ("manifest.json", manifest.as_bytes())];
+        files.extend(digests.iter().zip(&layers).map(|(name, layer)| (name.as_str(), layer.as_slice())));
+        tar(&path, &files);
+        path
+    }
+
+    #[test]
+    fn an_image_goes_from_store_to_store_and_stays_the_same() {
+        let dir = tempfile::tempdir().unwrap();
+        let [here, there] = ["here", "there"].map(|name| Images::open(dir.path().join(name)).unwrap());
+        let archive = Archive::open(&image(dir.path(), &[b"world"])).unwrap();
+        let id = here.take(&archive).unwrap();
+        here.call(id, &archive.names[0]).unwrap();
+        assert_eq!(here.named("docker.io/library/hello:1").unwrap(), id);
+        assert_eq!(here.named(&format!("sha256:{id}")).unwrap(), id);
+        assert!(matches!(here.named("hello"), Err(Cause::ImageAbsent(_))));
+
+        let travels = dir.path().join("travels");
+        here.save(id, &travels).unwrap();
+        for _ in 0..2 {
+            there.load(id, &travels).unwrap();
+        }
+        assert!(there.names().is_empty(), "names are each site's own");
+        assert_eq!(there.all().unwrap(), here.all().unwrap());
+        let found = there.get(id).unwrap();
+        assert_eq!(found.run.cmd.as_deref(), Some(&["/hello".to_owned()][..]));
+        let (layers, names) = there.folders(&found);
+        assert_eq!(fs::read_to_string(layers.join(&names[0]).join("hello")).unwrap(), "world");
+        assert_eq!(there.size(id).unwrap(), here.size(id).unwrap());
+    }
+
+    /// As root: on a small disk of its own.
+    #[test]
+    fn a_full_disk_loses_the_images_that_nobody_needs_and_no_others() {
+        let dir = tempfile::tempdir().unwrap();
+        let (archives, disk) = (dir.path().to_owned(), dir.path().join("disk"));
+        fs::create_dir(&disk).unwrap();
+        apart(move || {
+            mount(None::<&str>, &disk, Some("tmpfs"), MsFlags::empty(), Some("size=56m")).expect("root may mount");
+            let images = Images::open(disk.clone()).unwrap();
+            let container = disk.join("containers/mesh/container");
+            fs::create_dir_all(&container).unwrap();
+            let take = |contents: &[&[u8]]| images.take(&Archive::open(&image(&archives, contents)).unwrap());
+            let [much, less, others] = [16, 6, 20].map(|megabytes| vec![0_u8; megabytes << 20]);
+            let old = take(&[&much[..]]).unwrap();
+            fs::write(disk.join("others"), others).unwrap();
+
+            // There is room for the first of its layers.
+            let new = || take(&[&b"low"[..], &less[..]]);
+            let stays = |why: &str| assert!(matches!(new(), Err(Cause::DiskFull { .. })), "{why}");
+            stays("somebody has just asked for it");
+            let asked = SystemTime::now() - 2 * WANTED;
+            File::open(images.config(old)).unwrap().set_modified(asked).unwrap();
+            images.call(old, "old:1").unwrap();
+            stays("it has a name");
+            fs::remove_file(disk.join("names.json")).unwrap();
+            let mut spec = spec();
+            spec.image.id = old;
+            made(&container, &spec);
+            stays("a container has it");
+            fs::remove_dir_all(&container).unwrap();
+
+            let new = new().unwrap();
+            assert!(!images.has(old));
+            let (layers, names) = images.folders(&images.get(new).unwrap());
+            assert!(names.iter().all(|name| layers.join(name).join("hello").exists()), "{names:?}");
+            assert_eq!(fs::read_dir(layers).unwrap().count(), 2 * names.len());
+        });
+    }
+
+    #[test]
+    fn an_image_has_its_name_after_a_loss_of_power() {
+        const IMAGE: ImageId = ImageId([1; 32]);
+        lose_power(
+            |disk| Images::open(disk.to_owned()).unwrap().call(IMAGE, "hello:1").unwrap(),
+            |disk| {
+                let names = Images::open(disk.to_owned()).unwrap().names();
+                assert_eq!(names.get("hello:1"), Some(&IMAGE));
+            },
+        );
+    }
+
+    #[test]
+    fn a_layer_that_is_not_the_named_one_is_refused_and_leaves_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let images = Images::open(dir.path().join("images")).unwrap();
+        let config = json!({ "rootfs": { "diff_ids": [format!("sha256:{}", ImageId([1; 32]))] } }).to_string();
+        let (path, manifest) = (dir.path().join("a.tar"), br#"[{"Config":"c","Layers":["l"]}]"#);
+        tar(&path, &[("c", config.as_bytes()), ("l", b""), ("manifest.json", manifest)]);
+        let refused = images.take(&Archive::open(&path).unwrap());
+        assert!(matches!(refused, Err(Cause::Archive { .. })), "{refused:?}");
+        let (image, travels) = (ImageId(Sha256::digest(&config).into()), dir.path().join("travels"));
+        fs::create_dir(&travels).unwrap();
+        fs::write(travels.join(image.to_string()), &config).unwrap();
+        let refused = images.load(image, &travels);
+        assert!(matches!(refused, Err(Cause::WrongImage { .. })), "it lacks a layer: {refused:?}");
+        assert_eq!(fs::read_dir(dir.path().join("images/layers")).unwrap().count(), 0);
+    }
+}

@@ -1,0 +1,712 @@
+//! Containers without a daemon: runc runs them, and a small process each, conmon, looks after them. Both are told by files, and
+//! all of them outlive this process.
+//!
+//! ```text
+//! engine/runc/        images.rs says what is in it, and:
+//!   containers/MESH/ID/
+//!     container.json               what it is; there as long as the container is
+//!     upper, work, rootfs          its writable layer, and all of its layers, mounted while it runs
+//!     volumes/N                    its volumes
+//!     config.json, hosts, ...      the bundle, made anew for each start: bundle.rs
+//!     pid, exit, log               of its last run: conmon.rs
+//!     ran                          how the run before ended, if there was one
+//! run/runc/ID/                     what runc knows of it while it runs, in memory
+//! ```
+
+pub(in crate::runtime) mod apparmor;
+mod archive;
+mod bundle;
+pub(in crate::runtime) mod conmon;
+mod images;
+mod layer;
+mod logs;
+mod mount;
+pub mod network;
+mod pull;
+#[cfg(test)]
+mod testing;
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use futures::stream::BoxStream;
+use godwit_deadline::scaled;
+use godwit_ledger::wal::replace;
+use godwit_protocol::{Address, Bytes, ContainerId, ImageId};
+use procfs::process::Process;
+use serde::{Deserialize, Serialize};
+use tokio::process::Command;
+
+use super::docker::daemon_config;
+use super::{Busy, Container, Engine, Starting};
+use crate::monitor::cgroup::Cgroup;
+use crate::runtime::containers::{Config, on_thread, write_json};
+use crate::runtime::logs::flush;
+use crate::runtime::logs::transfer::Output;
+use crate::runtime::migration::work_dir::Place;
+use crate::runtime::{Cause, Deploy, Layered, LogLine, Logs, Spec, State};
+use archive::Archive;
+use bundle::Bundle;
+use conmon::Conmon;
+use images::Images;
+
+/// How long a container may take to end when it is asked to.
+const GRACE: Duration = Duration::from_secs(10);
+
+/// Conmon notes how a container ended within milliseconds.
+const NOTING: Duration = Duration::from_secs(1);
+
+/// Our OCI runtime tells runc of the process that it has restored within milliseconds, or gives up after ten seconds.
+const ADOPTING: Duration = Duration::from_secs(12);
+
+/// As often it is looked whether something has ended.
+const LOOK: Duration = Duration::from_millis(5);
+
+/// The code of a container whose end nobody has seen, as after a restart of the machine.
+const UNSEEN: i64 = 255;
+
+const CONTAINER: &str = "container.json";
+
+/// How a container had ended when it was started again.
+const RAN: &str = "ran";
+
+/// The backend.
+#[derive(Clone)]
+pub struct Runc {
+    config: Config,
+    images: Images,
+    /// The containers' folders.
+    containers: PathBuf,
+    /// Runc's records.
+    records: PathBuf,
+}
+
+/// What matters of runc's record.
+#[derive(Deserialize)]
+struct Record {
+    init_process_pid: i32,
+    /// In clock ticks since the machine was started: it tells the process from another that was given its number.
+    init_process_start: u64,
+}
+
+impl Record {
+    fn read(folder: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(folder.join("state.json")).ok()?).ok()
+    }
+
+    fn is_alive(&self) -> bool {
+        let stat = Process::new(self.init_process_pid).and_then(|process| process.stat());
+        stat.is_ok_and(|stat| stat.starttime == self.init_process_start && !['Z', 'X'].contains(&stat.state))
+    }
+}
+
+impl Runc {
+    /// Makes the mesh's network on this site, and clears away what was half made or half removed.
+    ///
+    /// # Errors
+    /// [`Cause::Network`], [`Cause::Io`].
+    pub async fn connect(config: Config) -> Result<Self, Cause> {
+        let root = config.state.join("runc");
+        let containers = root.join("containers").join(config.mesh.to_string());
+        let records = config.run.join("runc");
+        let images = Images::open(root)?;
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&containers)
+            .map_err(Cause::io("make", &containers))?;
+        let all = containers.clone();
+        on_thread(move || tidy(&all)).await?;
+        network::open(config.range).await?;
+        if let Err(cause) = apparmor::load().await {
+            tracing::warn!(%cause, "containers run without AppArmor; install the package apparmor and restart godwit");
+        }
+        Ok(Self { config, images, containers, records })
+    }
+
+    fn folder(&self, id: &str) -> PathBuf {
+        self.containers.join(id)
+    }
+
+    /// A container of this engine and what has become of it, as the files say.
+    fn look(&self, id: &str) -> Result<Container, Cause> {
+        let (folder, record) = (self.folder(id), self.records.join(id));
+        let json = fs::read(folder.join(CONTAINER)).map_err(|_| Cause::Absent)?;
+        let mut found: Container =
+            serde_json::from_slice(&json).map_err(|error| Cause::io("read", &folder)(error.into()))?;
+        // All of the site's state may have moved since.
+        found.upper = Some(folder.join("upper"));
+        found.merged = Some(folder.join("rootfs"));
+        found.log = folder.join(conmon::LOG);
+        for (number, (_, path)) in found.volumes.iter_mut().enumerate() {
+            *path = volume(&folder, number);
+        }
+        let known = Record::read(&record);
+        if let Some(Record { init_process_pid, init_process_start }) = &known {
+            found.started_at = format!("{init_process_pid} {init_process_start}");
+        }
+        let code = |file: &str| Some(fs::read_to_string(folder.join(file)).ok()?.trim().parse().unwrap_or(UNSEEN));
+        // Runc's own process waits at the fifo until the container is started, or restored.
+        if !folder.join(conmon::PID).exists() || record.join("exec.fifo").exists() {
+            if let Some(code) = code(RAN) {
+                found.state = State::Ended { code };
+            }
+            return Ok(found);
+        }
+        if let Some(alive) = known.filter(Record::is_alive) {
+            found.state = State::Running;
+            found.pid = u32::try_from(alive.init_process_pid).ok();
+            return Ok(found);
+        }
+        let until = Instant::now() + scaled(NOTING);
+        while !folder.join(conmon::EXIT).exists() && conmon::runs(&folder) && Instant::now() < until {
+            std::thread::sleep(LOOK);
+        }
+        found.state = State::Ended { code: code(conmon::EXIT).unwrap_or(UNSEEN) };
+        Ok(found)
+    }
+
+    async fn all(&self) -> Result<Vec<Container>, Cause> {
+        let engine = self.clone();
+        on_thread(move || {
+            let ids = folders(&engine.containers)?;
+            let found = ids.iter().filter_map(|folder| engine.look(folder.file_name()?.to_str()?).ok());
+            Ok(found.collect())
+        })
+        .await
+    }
+
+    /// What is taken would be found out too late: when the container that moves is started.
+    async fn check(&self, deploy: &Deploy) -> Result<(), Cause> {
+        if deploy.gpu > 0 {
+            return Err(Cause::Unsupported("GPUs need the engine `docker`".into()));
+        }
+        if !self.config.range.admits(deploy.address.0) {
+            let reason = format!("not an address for containers in {}", self.config.range);
+            return Err(Cause::Route { address: deploy.address, reason });
+        }
+        for other in self.all().await?.iter().filter_map(|other| other.spec().ok()) {
+            if other.deploy.address == deploy.address {
+                return Err(Cause::AddressTaken(Address(deploy.address.0)));
+            }
+            let site = |port: &crate::runtime::Port| (port.site, port.protocol);
+            if let Some(port) =
+                deploy.ports.iter().find(|port| other.deploy.ports.iter().any(|o| site(o) == site(port)))
+            {
+                return Err(Cause::PortTaken(port.site));
+            }
+        }
+        deploy.ports.iter().try_for_each(crate::runtime::Port::check_free)
+    }
+
+    /// Makes what a container is on disk.
+    fn make(&self, id: &str, spec: &Spec) -> Result<(), Cause> {
+        let (folder, image) = (self.folder(id), self.images.get(spec.image.id)?);
+        // Files of an earlier one would be among its own.
+        clear(&folder)?;
+        for name in ["upper", "work", "rootfs", "volumes"] {
+            let path = folder.join(name);
+            fs::create_dir_all(&path).map_err(Cause::io("make", &path))?;
+        }
+        let declared = image.run.volumes.iter().flat_map(|volumes| volumes.keys());
+        let named: BTreeSet<&String> = declared.chain(&spec.deploy.volumes).collect();
+        if !named.is_empty() {
+            mount::mount(&folder, &self.images.folders(&image))?;
+            let fill = |(number, at): (usize, &&String)| mount::fill(&folder, at, &volume(&folder, number));
+            let filled = named.iter().enumerate().try_for_each(fill);
+            mount::unmount(&folder)?;
+            filled?;
+        }
+        let container = Container {
+            id: id.to_owned(),
+            state: State::Prepared,
+            pid: None,
+            started_at: String::new(),
+            // Where they are, `look` says.
+            upper: None,
+            merged: None,
+            volumes: named.into_iter().map(|at| (at.clone(), PathBuf::new())).collect(),
+            log: PathBuf::new(),
+            spec: Some(spec.to_json()?),
+        };
+        keep_json(&folder.join(CONTAINER), &container)
+    }
+
+    /// All that a start takes but the container's processes.
+    async fn ready(&self, found: &Container) -> Result<(), Cause> {
+        self.end(&found.id).await?;
+        let (engine, found) = (self.clone(), found.clone());
+        on_thread(move || {
+            let (folder, spec) = (engine.folder(&found.id), found.spec()?);
+            let (image, place) =
+                (engine.images.get(spec.image.id)?, Place::of(&engine.config.run, spec.deploy.container));
+            mount::mount(&folder, &engine.images.folders(&image))?;
+            fs::create_dir_all(&engine.records).map_err(Cause::io("make", &engine.records))?;
+            let bundle = Bundle {
+                deploy: &spec.deploy,
+                image: &image.run,
+                folder: &folder,
+                root: found.merged()?,
+                volumes: &found.volumes,
+                cgroup: cgroup(&found.id),
+                handoff: place.root(),
+                apparmor: apparmor::is_loaded().then_some(apparmor::PROFILE),
+            };
+            bundle.write()
+        })
+        .await
+    }
+
+    async fn run(&self, found: &Container) -> Result<(), Cause> {
+        self.ready(found).await?;
+        let conmon = Conmon::start(&found.id, &self.folder(&found.id), &self.records, false)?;
+        let pid = conmon.answer().await?;
+        self.connect(found, pid).await?;
+        self.runc(&["start", &found.id]).await
+    }
+
+    /// Ends what runs of a container, and clears away what its last run has left but for its files and its log.
+    async fn end(&self, id: &str) -> Result<(), Cause> {
+        let folder = self.folder(id);
+        if self.records.join(id).exists() {
+            self.runc(&["delete", "--force", id]).await?;
+        }
+        if !conmon::ended(&folder, scaled(GRACE)).await {
+            return Err(Cause::Program {
+                program: "conmon",
+                reason: format!("it does not end, at {}", folder.display()),
+            });
+        }
+        network::unplug(number(id)?).await?;
+        for name in [conmon::PID, conmon::EXIT] {
+            match fs::remove_file(folder.join(name)) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    return Err(Cause::io("remove", &folder.join(name))(error));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    async fn runc(&self, arguments: &[&str]) -> Result<(), Cause> {
+        let refused = |reason: String| Cause::Program { program: "runc", reason };
+        let mut command = Command::new("runc");
+        command.arg("--root").arg(&self.records).args(arguments).stdin(Stdio::null()).kill_on_drop(true);
+        let output = command.output().await.map_err(|error| refused(error.to_string()))?;
+        let said = String::from_utf8_lossy(&output.stderr);
+        if output.status.success() { Ok(()) } else { Err(refused(format!("{}: {}", arguments.join(" "), said.trim()))) }
+    }
+
+    /// Whether a container has ended before the time has passed.
+    async fn has_ended(&self, id: &str, most: Duration) -> Result<bool, Cause> {
+        let until = Instant::now() + most;
+        while self.inspect(id).await?.state == State::Running {
+            if Instant::now() > until {
+                return Ok(false);
+            }
+            tokio::time::sleep(LOOK * 4).await;
+        }
+        Ok(true)
+    }
+}
+
+impl Engine for Runc {
+    async fn ids(&self, only: Option<ContainerId>) -> Result<Vec<(ContainerId, String)>, Cause> {
+        let found = match only {
+            Some(container) => vec![self.folder(&container.to_string())],
+            None => folders(&self.containers)?,
+        };
+        let id = |folder: PathBuf| {
+            let id = folder.file_name()?.to_str()?.to_owned();
+            Some((id.parse().ok()?, id)).filter(|_| folder.join(CONTAINER).exists())
+        };
+        Ok(found.into_iter().filter_map(id).collect())
+    }
+
+    async fn inspect(&self, id: &str) -> Result<Container, Cause> {
+        // One that was let go on runs before runc knows of it. Whoever took it for one that never ran would restore it once more.
+        adopted(&self.folder(id)).await;
+        let (engine, id) = (self.clone(), id.to_owned());
+        on_thread(move || engine.look(&id)).await
+    }
+
+    async fn create(&self, spec: &Spec) -> Result<String, Cause> {
+        self.check(&spec.deploy).await?;
+        let (engine, spec, id) = (self.clone(), spec.clone(), spec.deploy.container.to_string());
+        on_thread(move || {
+            let made = engine.make(&id, &spec);
+            if made.is_err() {
+                let _ = clear(&engine.folder(&id));
+            }
+            made.map(|()| id)
+        })
+        .await
+    }
+
+    async fn start(&self, found: &Container) -> Result<(), Cause> {
+        if let State::Ended { code } = found.state {
+            // It ran before, and that must not be forgotten if this start fails, or ends with this process.
+            let ran = self.folder(&found.id).join(RAN);
+            fs::write(&ran, code.to_string()).map_err(Cause::io("write", &ran))?;
+        }
+        let started = self.run(found).await;
+        if started.is_err() {
+            self.end(&found.id).await?;
+        }
+        started
+    }
+
+    async fn stop(&self, found: &Container) -> Result<(), Cause> {
+        let image = self.images.get(found.spec()?.image.id)?;
+        let signal = image.run.stop_signal.as_deref().filter(|signal| !signal.is_empty()).unwrap_or("TERM");
+        let mut asked = Ok(());
+        for signal in [known_to_runc(signal), "KILL".into()] {
+            asked = self.runc(&["kill", &found.id, &signal]).await;
+            // Nobody may have heard it.
+            let grace = if asked.is_ok() { GRACE } else { Duration::ZERO };
+            if self.has_ended(&found.id, grace).await? {
+                return Ok(());
+            }
+        }
+        asked?;
+        Err(Cause::StillRunning)
+    }
+
+    async fn pause(&self, id: &str, stands: bool) -> Result<(), Cause> {
+        self.runc(&[if stands { "pause" } else { "resume" }, id]).await
+    }
+
+    async fn remove(&self, id: &str) -> Result<(), Cause> {
+        self.end(id).await?;
+        let folder = self.folder(id);
+        on_thread(move || clear(&folder)).await
+    }
+
+    async fn clear(&self, _: &Container) -> Result<(), Cause> {
+        // It forgets nothing.
+        Ok(())
+    }
+
+    async fn obtain_image(&self, reference: &str) -> Result<ImageId, Cause> {
+        match self.images.named(reference) {
+            // What looks like an image's id is nothing that a registry could find.
+            Err(Cause::ImageAbsent(_)) if !reference.starts_with("sha256:") => {}
+            found => return found,
+        }
+        // What holds no container is cleared away there when the site starts.
+        let folder = tempfile::tempdir_in(&self.containers).map_err(Cause::io("make a folder in", &self.containers))?;
+        let archive = folder.path().join("image.tar");
+        pull::pull(reference, folder.path(), &archive).await?;
+        Ok(self.add_image(archive, Some(reference.to_owned())).await?.0)
+    }
+
+    async fn has_image(&self, image: ImageId) -> Result<bool, Cause> {
+        Ok(self.images.has(image))
+    }
+
+    async fn image_size(&self, image: ImageId) -> Result<u64, Cause> {
+        self.images.size(image)
+    }
+
+    async fn images(&self) -> Result<Vec<Layered>, Cause> {
+        let images = self.images.clone();
+        on_thread(move || images.all()).await
+    }
+
+    async fn save_image(&self, image: ImageId, dir: PathBuf) -> Result<(), Cause> {
+        let images = self.images.clone();
+        on_thread(move || images.save(image, &dir)).await
+    }
+
+    async fn load_image(&self, image: ImageId, dir: PathBuf) -> Result<(), Cause> {
+        let images = self.images.clone();
+        on_thread(move || images.load(image, &dir)).await
+    }
+
+    async fn add_image(&self, archive: PathBuf, name: Option<String>) -> Result<(ImageId, Vec<String>), Cause> {
+        let images = self.images.clone();
+        on_thread(move || {
+            let archive = Archive::open(&archive)?;
+            let image = images.take(&archive)?;
+            let names = name.map_or_else(|| archive.names.clone(), |name| vec![name]);
+            names.iter().try_for_each(|name| images.call(image, name))?;
+            Ok((image, names))
+        })
+        .await
+    }
+
+    async fn can_enter(&self) -> Result<(), Cause> {
+        let missing = || Cause::Program { program: daemon_config::PROGRAM, reason: "it is not installed".into() };
+        daemon_config::program().map(drop).ok_or_else(missing)
+    }
+
+    async fn enter(&self, found: &Container) -> Result<Starting, Cause> {
+        self.ready(found).await?;
+        let conmon = Conmon::start(&found.id, &self.folder(&found.id), &self.records, true)?;
+        Ok(tokio::spawn(async move { conmon.answer().await.map(drop) }))
+    }
+
+    async fn connect(&self, found: &Container, holder: u32) -> Result<(), Cause> {
+        let Deploy { container, address, ports, .. } = found.spec()?.deploy;
+        network::plug(container, address, &ports, self.config.range, holder).await
+    }
+
+    fn replay_to(&self, found: &Container, _: [File; 2]) -> Result<Output, Cause> {
+        // Conmon reads what the container writes only when it runs. It appends to the same file.
+        Output::conmon(&found.log).map_err(Cause::io("open", &found.log))
+    }
+
+    async fn adopt(&self, id: &str) {
+        let folder = self.folder(id);
+        adopted(&folder).await;
+        // After a loss of power nothing else says that it ran here: its source would go on with what it was.
+        let sync = move || File::open(&folder).and_then(|open| open.sync_all()).map_err(Cause::io("sync", &folder));
+        if let Err(cause) = on_thread(sync).await {
+            tracing::warn!(container = id, %cause, "a loss of power may undo what a container has done");
+        }
+    }
+
+    async fn settle(&self, _: &str) -> Result<(), Cause> {
+        // What it knows is in files from the beginning.
+        Ok(())
+    }
+
+    fn bundle(&self, found: &Container) -> Result<PathBuf, Cause> {
+        Ok(self.folder(&found.id).join("config.json"))
+    }
+
+    fn records(&self, _: &Container) -> Result<PathBuf, Cause> {
+        Ok(self.records.clone())
+    }
+
+    fn drain(pipes: &[File], log: &Path) -> io::Result<()> {
+        flush::conmon(pipes, log, scaled(flush::STANDING))
+    }
+
+    async fn logs(&self, found: &Container, logs: Logs) -> Result<BoxStream<'static, Result<LogLine, Cause>>, Cause> {
+        let (engine, id) = (self.clone(), found.id.clone());
+        let runs = move || engine.look(&id).is_ok_and(|found| found.state == State::Running);
+        Ok(logs::stream(found.log.clone(), logs, runs))
+    }
+
+    async fn usage(&self) -> Result<Vec<Busy>, Cause> {
+        let running = self.all().await?.into_iter().filter(|found| found.state == State::Running);
+        let busy = running.filter_map(|found| {
+            let container = found.id.parse().ok()?;
+            // One that ends meanwhile has no figures, and needs none.
+            let cgroup = figures(&found.id).ok()?;
+            Some(Busy { container, cpu_time: cgroup.cpu_time().ok()?, memory: cgroup.memory_used().ok()? })
+        });
+        Ok(busy.collect())
+    }
+
+    async fn memory_of(&self, id: &str) -> Result<Bytes, Cause> {
+        let used = figures(id).and_then(|cgroup| cgroup.memory_used());
+        used.map_err(|error| Cause::Program { program: "cgroup", reason: crate::api::error::chain(&error) })
+    }
+}
+
+/// Until runc knows of the process that our OCI runtime has restored, which writes its number last.
+async fn adopted(folder: &Path) {
+    let until = Instant::now() + scaled(ADOPTING);
+    while !folder.join(conmon::PID).exists() && conmon::runs(folder) && Instant::now() < until {
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
+/// Below the root of all cgroups.
+fn cgroup(id: &str) -> String {
+    format!("/godwit/{id}")
+}
+
+fn figures(id: &str) -> Result<Cgroup, crate::monitor::Error> {
+    let root = Path::new("/sys/fs/cgroup");
+    let below = |controller: &str| root.join(controller).join(cgroup(id).trim_start_matches('/'));
+    Cgroup::at(&["", "memory", "cpu", "cpuacct"].map(below))
+}
+
+fn number(id: &str) -> Result<ContainerId, Cause> {
+    id.parse().map_err(|_| Cause::Absent)
+}
+
+fn folders(containers: &Path) -> Result<Vec<PathBuf>, Cause> {
+    let entries = fs::read_dir(containers).map_err(Cause::io("look into", containers))?;
+    Ok(entries.flatten().map(|entry| entry.path()).collect())
+}
+
+/// Clears away what was half made or half removed. What stays keeps no site from its work.
+fn tidy(containers: &Path) -> Result<(), Cause> {
+    for folder in folders(containers)?.into_iter().filter(|folder| !folder.join(CONTAINER).exists()) {
+        if let Err(cause) = clear(&folder) {
+            tracing::warn!(%cause, "a container's folder stays");
+        }
+    }
+    Ok(())
+}
+
+/// Removes a container's folder, and first of all what says that there is a container.
+fn clear(folder: &Path) -> Result<(), Cause> {
+    let _ = fs::remove_file(folder.join(CONTAINER));
+    mount::unmount(folder)?;
+    mount::remove(folder)
+}
+
+/// Where a volume is in its container's folder.
+fn volume(folder: &Path, number: usize) -> PathBuf {
+    folder.join("volumes").join(number.to_string())
+}
+
+/// As JSON, in place of what was there, and on disk when this returns.
+fn keep_json(path: &Path, value: &impl Serialize) -> Result<(), Cause> {
+    let json = serde_json::to_vec(value).map_err(io::Error::from);
+    let kept = json.and_then(|json| replace(path, &json).map_err(|error| error.source));
+    kept.map(drop).map_err(Cause::io("write", path))
+}
+
+/// It knows signals for real-time use, such as `SIGRTMIN+3`, by their numbers alone.
+fn known_to_runc(signal: &str) -> String {
+    const RTMIN: u8 = 34;
+    let above = signal.trim_start_matches("SIG").strip_prefix("RTMIN+").and_then(|above| above.parse::<u8>().ok());
+    above.map_or_else(|| signal.to_owned(), |above| RTMIN.saturating_add(above).to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use godwit_protocol::MeshId;
+    use nix::mount::MsFlags;
+    use nix::sched::{CloneFlags, unshare};
+
+    use super::testing::{apart, lose_power};
+    use super::*;
+    use crate::runtime::migration::file_sync;
+    use crate::runtime::network::tunnel::Tunnel;
+    use crate::runtime::spec::tests::spec;
+    use crate::runtime::testing::RANGE;
+
+    /// A container's folder, as `make` leaves it.
+    pub fn made(folder: &Path, spec: &Spec) {
+        fs::create_dir_all(folder).unwrap();
+        let container = Container {
+            id: spec.deploy.container.to_string(),
+            state: State::Prepared,
+            pid: None,
+            started_at: String::new(),
+            upper: None,
+            merged: None,
+            volumes: Vec::new(),
+            log: PathBuf::new(),
+            spec: Some(spec.to_json().unwrap()),
+        };
+        write_json(&folder.join(CONTAINER), &container).unwrap();
+    }
+
+    fn engine(root: &Path) -> Runc {
+        let config = Config {
+            state: root.to_owned(),
+            run: root.to_owned(),
+            criu: PathBuf::new(),
+            mesh: MeshId([1; 32]),
+            range: RANGE,
+            tunnel: Tunnel::new().0,
+        };
+        let images = Images::open(root.join("images")).unwrap();
+        Runc { config, images, containers: root.join("containers"), records: root.join("records") }
+    }
+
+    /// As root: in a network namespace of its own.
+    #[test]
+    fn a_container_that_ran_is_known_for_that_when_its_next_start_is_cut_short() {
+        std::thread::spawn(|| {
+            unshare(CloneFlags::CLONE_NEWNET).expect("root may make a network namespace");
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            runtime.block_on(async {
+                let dir = tempfile::tempdir().unwrap();
+                let (engine, id) = (engine(dir.path()), spec().deploy.container.to_string());
+                let folder = engine.folder(&id);
+                made(&folder, &spec());
+                assert_eq!(engine.inspect(&id).await.unwrap().state, State::Prepared);
+                fs::write(folder.join(conmon::PID), "").unwrap();
+                fs::write(folder.join(conmon::EXIT), "3").unwrap();
+                let found = engine.inspect(&id).await.unwrap();
+                assert_eq!(found.state, State::Ended { code: 3 });
+                engine.start(&found).await.expect_err("its image is not here");
+                // The next start comes as far as this.
+                engine.end(&id).await.unwrap();
+                assert_eq!(engine.inspect(&id).await.unwrap().state, State::Ended { code: 3 });
+            });
+        })
+        .join()
+        .expect("as promised");
+    }
+
+    #[test]
+    fn a_container_that_came_is_known_to_have_run_after_a_loss_of_power() {
+        lose_power(
+            |disk| {
+                let (engine, id) = (engine(disk), spec().deploy.container.to_string());
+                let folder = engine.folder(&id);
+                made(&folder, &spec());
+                file_sync::sync(&[disk.to_owned()]).unwrap();
+                // So does our OCI runtime.
+                fs::write(folder.join(conmon::PID), "1").unwrap();
+                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+                runtime.block_on(engine.adopt(&id));
+            },
+            |disk| {
+                let found = engine(disk).look(&spec().deploy.container.to_string()).unwrap();
+                assert_eq!(found.state, State::Ended { code: UNSEEN });
+            },
+        );
+    }
+
+    /// As root: it mounts.
+    #[test]
+    fn a_containers_files_are_found_where_the_sites_state_has_moved() {
+        // Where temporary files are on an overlay, nothing can be mounted on them.
+        let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+        let [before, after] = ["before", "after"].map(|name| dir.path().join(name));
+        let (spec, made_by) = (spec(), engine(&before));
+        let image = before.join(format!("images/images/{}.json", spec.image.id));
+        fs::write(image, r#"{"rootfs": {"diff_ids": []}}"#).unwrap();
+        let id = spec.deploy.container.to_string();
+        made_by.make(&id, &spec).unwrap();
+        fs::rename(&before, &after).unwrap();
+        let engine = engine(&after);
+        let (found, folder) = (engine.look(&id).unwrap(), engine.folder(&id));
+        assert_eq!(found.folders(), ["volumes/0", "upper"].map(|name| folder.join(name)));
+        assert!(found.folders().iter().all(|folder| folder.is_dir()));
+        assert_eq!(found.merged().unwrap(), &folder.join("rootfs"));
+        assert_eq!(found.log, folder.join(conmon::LOG));
+    }
+
+    /// As root: it mounts.
+    #[test]
+    fn a_folder_that_cannot_be_cleared_away_keeps_no_site_from_its_work() {
+        let dir = tempfile::tempdir().unwrap();
+        let containers = dir.path().to_owned();
+        apart(move || {
+            let [stays, goes] = ["stays", "goes"].map(|name| containers.join(name));
+            for folder in [&stays, &goes] {
+                fs::create_dir(folder).unwrap();
+            }
+            let inside = stays.join("inside");
+            fs::create_dir(&inside).unwrap();
+            let nothing = None::<&str>;
+            nix::mount::mount(nothing, &inside, Some("tmpfs"), MsFlags::empty(), nothing).unwrap();
+            tidy(&containers).unwrap();
+            assert!(stays.exists() && !goes.exists());
+        });
+    }
+
+    #[test]
+    fn signals_for_real_time_use_have_numbers() {
+        let known = ["TERM", "SIGQUIT", "9", "SIGRTMIN+3", "RTMIN+0"].map(known_to_runc);
+        assert_eq!(known, ["TERM", "SIGQUIT", "9", "37", "34"]);
+    }
+}

@@ -1,0 +1,126 @@
+//! An engine that may come up after the site, go away and come back: connected to whenever it is needed.
+
+use std::collections::BTreeMap;
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use godwit_protocol::container::Mode;
+use godwit_protocol::{Address, ContainerId, ImageId, Millis};
+use tokio::sync::Mutex;
+use tracing::{info, warn};
+
+use super::containers::{Config, Containers};
+use super::engine::docker::DockerRuntime;
+use super::engine::runc::Runc;
+use super::{
+    Answer, Check, Deploy, Deployed, Description, Error, Filled, Found, Frozen, Layered, LogStream, Logs, Resumed,
+    Runtime, Spec, State, Usage, Way, doctor,
+};
+
+/// Which engine, and where it is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Choice {
+    /// Docker, at this socket.
+    Docker(PathBuf),
+    /// Runc, without a daemon.
+    Runc,
+}
+
+/// The engine, when it answers.
+#[derive(Debug)]
+pub struct Late {
+    choice: Choice,
+    config: Config,
+    engine: Mutex<Option<Arc<dyn Runtime>>>,
+    /// What was asked for while there was no engine to make the network that routes lead to.
+    ways: Mutex<BTreeMap<Address, Way>>,
+}
+
+impl Late {
+    /// Connects with the first request.
+    #[must_use]
+    pub fn new(choice: Choice, config: Config) -> Self {
+        Self { choice, config, engine: Mutex::new(None), ways: Mutex::default() }
+    }
+
+    async fn get(&self) -> Result<Arc<dyn Runtime>, Error> {
+        let mut engine = self.engine.lock().await;
+        if let Some(engine) = engine.as_ref() {
+            return Ok(Arc::clone(engine));
+        }
+        let config = self.config.clone();
+        let connected: Arc<dyn Runtime> = match &self.choice {
+            Choice::Docker(socket) => {
+                let docker = DockerRuntime::connect(socket.clone(), config.clone());
+                Arc::new(Containers::open(self.choice.clone(), config, docker).await?)
+            }
+            Choice::Runc => Arc::new(Containers::open(Choice::Runc, config.clone(), Runc::connect(config)).await?),
+        };
+        info!(engine = ?self.choice, "connected to the container engine");
+        for (address, way) in self.ways.lock().await.iter() {
+            if let Err(error) = connected.route(*address, *way).await {
+                warn!(%address, %error, "a route is not set");
+            }
+        }
+        *engine = Some(Arc::clone(&connected));
+        Ok(connected)
+    }
+}
+
+/// Hands each request on, as soon as there is somebody to take it.
+macro_rules! hand_on {
+    ($($name:ident($($argument:ident: $kind:ty),*) -> $answer:ty;)*) => {$(
+        fn $name(&self, $($argument: $kind),*) -> Answer<'_, $answer> {
+            Box::pin(async move { self.get().await?.$name($($argument),*).await })
+        }
+    )*};
+}
+
+impl Runtime for Late {
+    hand_on! {
+        deploy(deploy: Deploy) -> Deployed;
+        list() -> Vec<Found>;
+        state(container: ContainerId) -> State;
+        start(container: ContainerId) -> ();
+        stop(container: ContainerId) -> ();
+        remove(container: ContainerId) -> ();
+        logs(container: ContainerId, logs: Logs) -> LogStream;
+        usage() -> Vec<Usage>;
+        describe(container: ContainerId, dir: PathBuf) -> Description;
+        image_present(image: ImageId) -> bool;
+        images() -> Vec<Layered>;
+        save_image(image: ImageId, dir: PathBuf) -> ();
+        load_image(image: ImageId, dir: PathBuf) -> ();
+        add_image(archive: PathBuf, name: Option<String>) -> (ImageId, Vec<String>);
+        prepare(container: ContainerId, dir: PathBuf, files: PathBuf) -> Spec;
+        files(container: ContainerId) -> UnixStream;
+        freeze(container: ContainerId, dir: PathBuf) -> Frozen;
+        ahead(container: ContainerId, mode: Mode) -> UnixStream;
+        left(container: ContainerId) -> Option<Millis>;
+        receive(container: ContainerId, source: PathBuf) -> ();
+        pages(container: ContainerId) -> UnixStream;
+        restore(container: ContainerId, dir: PathBuf, pages: PathBuf) -> ();
+        resume(container: ContainerId, dir: PathBuf, pages: PathBuf) -> Resumed;
+        fill(container: ContainerId, dir: PathBuf, pages: PathBuf) -> Filled;
+        thaw(container: ContainerId) -> Resumed;
+        discard(container: ContainerId, elsewhere: bool) -> ();
+        release(container: ContainerId) -> ();
+    }
+
+    fn route(&self, address: Address, way: Way) -> Answer<'_, ()> {
+        Box::pin(async move {
+            self.ways.lock().await.insert(address, way);
+            // Without an engine there is no network yet; the way is set when there is.
+            match self.engine.lock().await.clone() {
+                Some(engine) => engine.route(address, way).await,
+                None => Ok(()),
+            }
+        })
+    }
+
+    fn checks(&self) -> BoxFuture<'_, Vec<Check>> {
+        Box::pin(doctor::checks(&self.choice, &self.config.criu, &self.config.state))
+    }
+}

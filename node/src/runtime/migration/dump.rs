@@ -1,0 +1,564 @@
+//! The source's side of a move, below any engine: a container's processes are captured and held, their memory is read where
+//! it lies, and they are let go or ended.
+//!
+//! Who holds them is a process of its own ([`holder`](godwit_checkpoint::criu::holder)): nobody's death lets them run. Its
+//! socket in the container's [`Place`] is how a site that was restarted finds it again.
+//!
+//! All calls block.
+
+use std::collections::BTreeSet;
+use std::fs::{self, DirEntry, File};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use godwit_checkpoint::criu::holder::{Holder, Status};
+use godwit_checkpoint::criu::{Criu, Dump, Error, Tree};
+use godwit_checkpoint::pages::{Connection, Server, along};
+use godwit_checkpoint::precopy;
+use godwit_deadline::scaled;
+use godwit_oci::external::Seen;
+use godwit_oci::{IPC, NAMESPACES};
+use godwit_protocol::Bytes;
+use godwit_protocol::container::Mode;
+use nix::libc;
+use nix::unistd::Pid;
+use procfs::process::Process;
+use serde::{Deserialize, Serialize};
+
+use super::helpers;
+use super::work_dir::Place;
+use crate::runtime::{Cause, namespace};
+
+/// A helper listens within milliseconds; on a machine that is busy with everything else, within seconds.
+const STARTING: Duration = Duration::from_secs(10);
+
+/// Capturing takes tens of milliseconds; a container that cannot be captured by then goes on.
+const CAPTURING: Duration = Duration::from_secs(10);
+
+/// A health check has ended by then, or is more than that. So has the start of a program.
+const CHECKING: Duration = Duration::from_secs(3);
+
+/// Between two looks at who is in a container.
+const LOOK: Duration = Duration::from_millis(10);
+
+/// Ending or letting go.
+const SETTLING: Duration = Duration::from_secs(10);
+
+/// How a database of SQLite begins.
+const SQLITE: &[u8; 16] = b"SQLite format 3\0";
+
+/// More descriptors are a busy server's connections. Each is looked at while the container stands, in microseconds.
+const DESCRIPTORS_MAX: usize = 4096;
+
+/// The first process of a container: its number, and when it was started, which tells it from another that was given the
+/// number later.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Init {
+    /// As this machine numbers it.
+    pub pid: u32,
+    /// In clock ticks since the machine was started.
+    pub started: u64,
+}
+
+impl Init {
+    /// Of a process that runs.
+    ///
+    /// # Errors
+    /// [`Cause::NotRunning`].
+    pub fn of(pid: u32) -> Result<Self, Cause> {
+        let started = Tree::of(pid).and_then(|tree| tree.started()).map_err(|_| Cause::NotRunning)?;
+        Ok(Self { pid, started })
+    }
+
+    fn tree(self) -> Option<Tree> {
+        Tree::again(self.pid, self.started).ok()
+    }
+}
+
+/// A holder with a CRIU that waits for its request.
+#[derive(Debug)]
+pub struct Departure {
+    holder: Holder,
+    /// Of the container. It has no System V objects that would have to travel.
+    without_objects: Option<u32>,
+}
+
+impl Departure {
+    /// Starts both, and has CRIU do what it can while the container runs, right before that is captured.
+    ///
+    /// # Errors
+    /// [`Cause::Frozen`] if a dump of this container is held already; [`Cause::Checkpoint`] if one of them does not start.
+    pub fn ready(place: &Place, criu: &Path, dump: &Dump) -> Result<Self, Cause> {
+        place.make()?;
+        let socket = place.holder();
+        if let Ok(mut holder) = Holder::connect(&socket) {
+            match holder.status(soon(SETTLING))? {
+                Status::Held { .. } | Status::Killed { .. } => return Err(Cause::Frozen),
+                Status::Idle | Status::Committed | Status::Aborted => holder.quit(soon(SETTLING))?,
+            }
+        }
+        let without_objects = (!has_objects(dump.pid)?).then_some(dump.pid);
+        let shared = NAMESPACES.into_iter().filter(|name| *name != IPC || without_objects.is_some());
+        let criu = Criu::at(criu).in_namespaces(shared.map(|name| format!("/proc/{}/ns/{name}", dump.pid)));
+        let mut holder = Holder::start(helpers::hold(&socket), &socket, &criu, soon(STARTING))?;
+        holder.ready(dump, soon(CAPTURING))?;
+        Ok(Self { holder, without_objects })
+    }
+
+    /// Captures the container and holds it: it stands when this returns, and its images are complete but for its memory.
+    ///
+    /// # Errors
+    /// [`Cause::Criu`] says what cannot be captured; the container runs on.
+    pub fn capture(mut self) -> Result<(), Cause> {
+        match self.holder.hold(soon(CAPTURING)) {
+            Ok(_) if self.without_objects.map_or(Ok(false), has_objects)? => {
+                self.holder.abort(soon(SETTLING))?;
+                Err(Cause::Criu {
+                    reason: "it made System V objects as it was captured; the next time they travel".into(),
+                })
+            }
+            Ok(_) => Ok(()),
+            Err(Error::Holder { reason }) => {
+                let _ = self.holder.quit(soon(SETTLING));
+                Err(Cause::Criu { reason })
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+/// Files that a container may write to and that were looked into, by device and inode: none is read twice.
+pub type Known = BTreeSet<(u64, u64)>;
+
+/// Refuses a container that would lose something by a move, as far as that shows while it runs. `memory` is its limit.
+///
+/// # Errors
+/// Those of [`alone`] and [`databases`]; [`Cause::Unsupported`] if it would take more memory than it may, or speaks Multipath
+/// TCP.
+pub fn can_leave(init: Init, memory: Bytes) -> Result<Known, Cause> {
+    alone(init)?;
+    godwit_checkpoint::criu::watched(init.pid)?;
+    fits(init, memory)?;
+    speaks_plainly(init)?;
+    let mut known = Known::new();
+    databases(init, &mut known)?;
+    Ok(known)
+}
+
+/// Refuses a container that has a database of SQLite open for writing. SQLite knows the file by its inode and writes to
+/// no other (`fileHasMoved` in its `os_unix.c`); at the target every file is another.
+///
+/// # Errors
+/// [`Cause::Database`] names the file.
+pub fn databases(init: Init, known: &mut Known) -> Result<(), Cause> {
+    for descriptor in descriptors(&Tree::of(init.pid)?) {
+        // For most, connections above all, this one system call is enough: the container may stand.
+        let is_new = |file: fs::Metadata| file.is_file() && !known.contains(&(file.dev(), file.ino()));
+        if !fs::metadata(descriptor.path()).is_ok_and(is_new) {
+            continue;
+        }
+        let Some((found, file)) = writable(&descriptor) else { continue };
+        // If it is too short for a database, it may not stay so.
+        let Ok(beginning) = beginning(&found) else { continue };
+        if beginning == *SQLITE {
+            return Err(Cause::Database(fs::read_link(by_descriptor(&found)).unwrap_or_default()));
+        }
+        known.insert(file);
+    }
+    Ok(())
+}
+
+/// Refuses a container that speaks Multipath TCP, as programs in Go do where they can: CRIU captures none of it. Containers
+/// are created without it; this one is from before.
+fn speaks_plainly(init: Init) -> Result<(), Cause> {
+    let protocol = |descriptor: DirEntry| xattr::get_deref(descriptor.path(), "system.sockprotoname").ok().flatten();
+    if descriptors(&Tree::of(init.pid)?).filter_map(protocol).any(|name| name.starts_with(b"MPTCP")) {
+        return Err(Cause::Unsupported("it speaks Multipath TCP, which CRIU cannot capture: deploy it anew".into()));
+    }
+    Ok(())
+}
+
+/// What its processes have open, as far as that is looked at. What is gone meanwhile is not open.
+fn descriptors(tree: &Tree) -> impl Iterator<Item = DirEntry> {
+    let open = |pid: u32| fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    tree.pids().flat_map(open).take(DESCRIPTORS_MAX)
+}
+
+/// What is behind a descriptor. It is not opened: a program may put another there at any time, and to open a device is to act
+/// on it.
+fn find(descriptor: &DirEntry) -> Option<File> {
+    File::options().read(true).custom_flags(libc::O_PATH).open(descriptor.path()).ok()
+}
+
+/// The file behind a descriptor, with its device and inode, if it is a regular one with a name and can be written to
+/// through it.
+fn writable(descriptor: &DirEntry) -> Option<(File, (u64, u64))> {
+    // The mode of the link itself says what the descriptor is good for (proc_pid_fd(5)).
+    descriptor.metadata().ok().filter(|link| link.mode() & 0o200 != 0)?;
+    let found = find(descriptor)?;
+    let file = found.metadata().ok().filter(|file| file.is_file() && file.nlink() > 0)?;
+    Some((found, (file.dev(), file.ino())))
+}
+
+/// How a file that was found begins.
+fn beginning(found: &File) -> io::Result<[u8; SQLITE.len()]> {
+    // Anew: where its program stands in it does not change.
+    let open = |flags: i32| File::options().read(true).custom_flags(flags).open(by_descriptor(found));
+    let opened = open(libc::O_NONBLOCK | libc::O_NOATIME).or_else(|_| open(libc::O_NONBLOCK))?;
+    let mut beginning = [0; SQLITE.len()];
+    opened.read_exact_at(&mut beginning, 0)?;
+    Ok(beginning)
+}
+
+fn by_descriptor(found: &File) -> String {
+    format!("/proc/self/fd/{}", found.as_raw_fd())
+}
+
+/// Refuses a container whose processes would outgrow its limit if each had its own copy of what they share since a
+/// fork: after a move it has. Who starts a program shares all memory with it for a moment (vfork(2)); this waits.
+fn fits(init: Init, limit: Bytes) -> Result<(), Cause> {
+    let until = soon(CHECKING);
+    loop {
+        let needed = apart(init)?;
+        if needed <= limit {
+            return Ok(());
+        }
+        if Instant::now() > until {
+            let [needed, limit] = [needed, limit].map(|bytes| bytes.0 >> 20);
+            return Err(Cause::Unsupported(format!(
+                "after a move each of its processes has its own copy of what they share since a fork, {needed} MiB in \
+                 all, and it may take {limit}: deploy it with more `--memory`, or have it start fewer"
+            )));
+        }
+        std::thread::sleep(LOOK);
+    }
+}
+
+/// What the processes of a container take if each has its own copy of what is not shared for good.
+fn apart(init: Init) -> Result<Bytes, Cause> {
+    let tree = Tree::of(init.pid)?;
+    // Who has ended meanwhile takes nothing.
+    let status = |pid: u32| Process::new(pid.cast_signed()).and_then(|process| process.status()).ok();
+    let (mut own, mut common) = (0, 0);
+    for status in tree.pids().filter_map(status) {
+        own += status.rssanon.unwrap_or(0);
+        // Each counts what it has touched of that: it is no less than any of them has.
+        common = status.rssshmem.unwrap_or(0).max(common);
+    }
+    Ok(Bytes((own + common) << 10))
+}
+
+/// Waits until all that runs in a container descends from its first process: the rest would neither travel nor be ended before the
+/// container goes on elsewhere. A health check takes a moment.
+///
+/// # Errors
+/// [`Cause::Unsupported`] names who stays.
+pub fn alone(init: Init) -> Result<(), Cause> {
+    let until = soon(CHECKING);
+    let its_own = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/pid"));
+    loop {
+        let inside = Seen::by(init.pid.cast_signed()).map_err(|_| Cause::NotRunning)?.inside();
+        // Looked at later: who was born meanwhile is in it alone.
+        let family: BTreeSet<i32> = Tree::of(init.pid)?.pids().map(u32::cast_signed).collect();
+        // What is ours in its cgroups for a moment sees other processes.
+        let space = its_own(init.pid.cast_signed()).map_err(|_| Cause::NotRunning)?;
+        let stranger = inside.difference(&family).find(|pid| its_own(**pid).is_ok_and(|its| its == space));
+        match stranger {
+            None => return Ok(()),
+            Some(pid) if Instant::now() > until => {
+                let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
+                let name = name.trim_end();
+                return Err(Cause::Unsupported(format!(
+                    "`{name}` (process {pid}) was begun in it from outside, as `docker exec` does, and would be lost"
+                )));
+            }
+            Some(_) => std::thread::sleep(LOOK),
+        }
+    }
+}
+
+/// Whether a container has shared memory, semaphores or messages of System V, by any process of it.
+fn has_objects(pid: u32) -> Result<bool, Cause> {
+    let looked = namespace::inside(pid, IPC, || {
+        // A line each, below one that names the columns.
+        let lists = ["shm", "sem", "msg"].map(|kind| fs::read_to_string(format!("/proc/sysvipc/{kind}")));
+        lists.into_iter().try_fold(false, |found, list| Ok::<_, io::Error>(found || list?.lines().nth(1).is_some()))
+    });
+    looked.map_err(Cause::io("look for System V objects in", Path::new("/proc/sysvipc")))
+}
+
+/// Whether the container is captured and held.
+#[must_use]
+pub fn is_held(place: &Place) -> bool {
+    let status = Holder::connect(&place.holder()).and_then(|mut holder| holder.status(soon(SETTLING)));
+    matches!(status, Ok(Status::Held { .. } | Status::Killed { .. }))
+}
+
+/// Lets a container run on that may be held; nothing to do if it is not.
+///
+/// # Errors
+/// [`Cause::StateLost`] if its processes are gone.
+pub fn let_go(place: &Place, init: Init) -> Result<(), Cause> {
+    if let Ok(mut holder) = Holder::connect(&place.holder()) {
+        // A holder that is still capturing answers when it has.
+        match holder.status(soon(CAPTURING + SETTLING))? {
+            Status::Held { .. } => abort(&mut holder),
+            Status::Idle | Status::Aborted => {}
+            Status::Killed { .. } | Status::Committed => return Err(lost("it was ended here")),
+        }
+        holder.quit(soon(SETTLING))?;
+        return init.tree().map(drop).ok_or_else(|| lost("it has ended while it was held"));
+    }
+    // The holder has died: what it held stands stopped by signals.
+    let tree = init.tree().ok_or_else(|| lost("its processes are gone, as after a restart of the machine"))?;
+    if let Err(error) = tree.recover() {
+        tracing::warn!(%error, "a container that was let go is not quite as it was");
+    }
+    Ok(())
+}
+
+fn abort(holder: &mut Holder) {
+    if let Err(error) = holder.abort(soon(SETTLING)) {
+        // It runs nevertheless.
+        tracing::warn!(%error, "a container that was let go is not quite as it was");
+    }
+}
+
+/// Ends a holder of which nothing is written down, or nothing that can be read. What it may hold runs on. False if
+/// there is none.
+///
+/// # Errors
+/// [`Cause::Checkpoint`] if it does not answer.
+pub fn dismiss(place: &Place) -> Result<bool, Cause> {
+    let Ok(mut holder) = Holder::connect(&place.holder()) else { return Ok(false) };
+    // One that is still capturing answers when it has.
+    if let Status::Held { .. } = holder.status(soon(CAPTURING + SETTLING))? {
+        abort(&mut holder);
+    }
+    holder.quit(soon(SETTLING))?;
+    Ok(true)
+}
+
+/// Ends a container that goes on elsewhere; nothing to do if it has ended.
+///
+/// # Errors
+/// [`Cause::Checkpoint`] if it hangs in the kernel: right to ask again.
+pub fn end(place: &Place, init: Init) -> Result<(), Cause> {
+    if let Ok(mut holder) = Holder::connect(&place.holder()) {
+        if let Status::Held { .. } | Status::Killed { .. } = holder.status(soon(SETTLING))? {
+            holder.commit(soon(SETTLING))?;
+        }
+        return Ok(holder.quit(soon(SETTLING))?);
+    }
+    if let Some(tree) = init.tree() {
+        tree.kill();
+        tree.wait(soon(SETTLING))?;
+    }
+    Ok(())
+}
+
+/// A stream on which the memory of a held container is served, by a thread of its own, until the other side hangs up. `sent` is what
+/// it may have had of that before.
+///
+/// # Errors
+/// [`Cause::NotRunning`] if its processes are gone.
+pub fn pages(init: Init, sent: Arc<precopy::Sent>) -> Result<UnixStream, Cause> {
+    let tasks = tasks(init)?.into_iter().map(|(image, pid)| (image, Pid::from_raw(pid)));
+    let server = Server::new(tasks).after(sent);
+    let (ours, theirs) = UnixStream::pair().map_err(Cause::io("make a socket for pages of", Path::new("/proc")))?;
+    let connection = Connection::unix(theirs).map_err(Cause::io("share a socket for pages of", Path::new("/proc")))?;
+    let serve = move || match server.serve(connection) {
+        Ok(ending) => tracing::debug!(?ending, "pages.served"),
+        Err(error) => tracing::warn!(error = crate::api::error::chain(&error), "pages cannot be served"),
+    };
+    let started = std::thread::Builder::new().name("pages-source".into()).spawn(serve);
+    started.map_err(Cause::io("start a thread for pages of", Path::new("/proc")))?;
+    Ok(ours)
+}
+
+/// Of the pages that a captured container's images leave out and that were not sent ahead, the ones that are likely to be
+/// touched first, packed.
+///
+/// # Errors
+/// [`Cause::NotRunning`] if its processes are gone, [`Cause::Along`].
+pub fn along(init: Init, images: &Path, told: Option<&precopy::Final>) -> Result<Vec<u8>, Cause> {
+    let none = precopy::Valid::new();
+    Ok(along::pack(images, &tasks(init)?, told.map_or(&none, precopy::Final::valid))?)
+}
+
+/// As the images name them, and as they are named here.
+fn tasks(init: Init) -> Result<Vec<(i32, i32)>, Cause> {
+    let tree = init.tree().ok_or(Cause::NotRunning)?;
+    let number = |pid: u32| i32::try_from(pid).map_err(|_| Cause::NotRunning);
+    tree.image_pids()?.into_iter().map(|(image, pid)| Ok((number(image)?, number(pid)?))).collect()
+}
+
+/// A stream on which the memory of a running container is sent ahead; the sender is to be told before it is frozen.
+///
+/// Memory that cannot be tracked is compared only if all of it is sent while the container stands otherwise: that takes twenty
+/// times as long as to read it once more. Where it resumes first, reading it is the standstill.
+///
+/// # Errors
+/// [`Cause::Ahead`].
+pub fn ahead(init: Init, mode: Mode) -> Result<(UnixStream, precopy::Sender), Cause> {
+    let root = i32::try_from(init.pid).map_err(|_| Cause::NotRunning)?;
+    let (ours, theirs) = UnixStream::pair().map_err(Cause::io("make a socket for pages of", Path::new("/proc")))?;
+    let connection = Connection::unix(theirs).map_err(Cause::io("share a socket for pages of", Path::new("/proc")))?;
+    let options = precopy::Options { compares: mode.fills_first(), ..precopy::Options::default() };
+    Ok((ours, precopy::Sender::start(root, connection, options)?))
+}
+
+/// The pipes by which a container's output and errors go to its engine, of these standard streams, as far as one of its
+/// processes still has them. Writing to them never waits.
+///
+/// # Errors
+/// [`Cause::Checkpoint`] if its processes are gone.
+pub fn output(init: Init, stdio: &[String; 3]) -> Result<Vec<File>, Cause> {
+    let tree = Tree::of(init.pid)?;
+    let open = |name: &String| {
+        descriptors(&tree).find_map(|descriptor| {
+            let found = find(&descriptor)?;
+            fs::read_link(by_descriptor(&found)).ok().filter(|its| its == Path::new(name))?;
+            File::options().write(true).custom_flags(libc::O_NONBLOCK).open(by_descriptor(&found)).ok()
+        })
+    };
+    Ok(stdio[1..].iter().filter(|name| name.starts_with("pipe:")).filter_map(open).collect())
+}
+
+fn soon(within: Duration) -> Instant {
+    Instant::now() + scaled(within)
+}
+
+fn lost(reason: &str) -> Cause {
+    Cause::StateLost { reason: reason.into() }
+}
+
+#[cfg(test)]
+pub(in crate::runtime) mod tests {
+    use std::io::{BufRead, BufReader, Write};
+    use std::process::{Child, Command, Stdio};
+
+    use super::*;
+
+    /// The first process of a container that has opened a file by this redirection. It ends when the other is dropped.
+    pub fn with_open(file: &Path, redirection: &str) -> (Init, Child) {
+        let script = format!("exec 3{redirection}\"$0\"; echo; read end");
+        let mut container = Command::new("unshare")
+            .args(["--pid", "--fork", "sh", "-euc", &script])
+            .arg(file)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        BufReader::new(container.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+        let first = fs::read_to_string(format!("/proc/{0}/task/{0}/children", container.id())).unwrap();
+        (Init::of(first.trim().parse().unwrap()).unwrap(), container)
+    }
+
+    #[test]
+    fn a_container_that_speaks_multipath_tcp_is_told_so_while_it_runs() {
+        for (protocol, is_refused) in [(libc::IPPROTO_TCP, false), (libc::IPPROTO_MPTCP, true)] {
+            let script = format!("$| = 1; print socket(my $s, 2, 1, {protocol}) ? 1 : 0, qq(\\n); <STDIN>");
+            let mut server = Command::new("perl")
+                .args(["-e", &script])
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .spawn()
+                .unwrap();
+            let made = BufReader::new(server.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+            let told = speaks_plainly(Init::of(server.id()).unwrap());
+            drop(server.stdin.take());
+            server.wait().unwrap();
+            // Not every kernel has it.
+            assert_eq!(told.is_err(), is_refused && made == "1", "{told:?}");
+        }
+    }
+
+    /// As root.
+    #[test]
+    fn a_container_that_may_write_to_a_database_of_sqlite_stays_and_the_file_is_named() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("app.db");
+        let looked = |content: &[u8], redirection: &str| {
+            fs::write(&file, content).unwrap();
+            let (init, _container) = with_open(&file, redirection);
+            databases(init, &mut Known::new())
+        };
+        let refused = looked(SQLITE, "<>");
+        assert!(matches!(&refused, Err(Cause::Database(at)) if at.ends_with("app.db")), "{refused:?}");
+        looked(SQLITE, "<").unwrap();
+        looked(b"no database, but as long", "<>").unwrap();
+        looked(b"", "<>").unwrap();
+    }
+
+    /// It may have become a device, such as a watchdog.
+    #[test]
+    fn what_a_program_puts_in_the_place_of_a_file_is_not_opened() {
+        let dir = tempfile::tempdir().unwrap();
+        let [file, other] = ["file", "other"].map(|name| dir.path().join(name));
+        fs::write(&file, b"no database, but as long").unwrap();
+        fs::write(&other, SQLITE).unwrap();
+        let mut program = Command::new("sh")
+            .args(["-euc", r#"exec 3<>"$0"; echo; read go; exec 3<>"$1"; echo; read end"#])
+            .args([&file, &other])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut says = BufReader::new(program.stdout.take().unwrap()).lines();
+        says.next().unwrap().unwrap();
+        let mut descriptors = fs::read_dir(format!("/proc/{}/fd", program.id())).unwrap().flatten();
+        let (found, _) = writable(&descriptors.find(|one| one.file_name() == "3").unwrap()).unwrap();
+        program.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
+        says.next().unwrap().unwrap();
+        assert_eq!(beginning(&found).unwrap(), *b"no database, but");
+        drop(program.stdin.take());
+        program.wait().unwrap();
+    }
+
+    #[test]
+    fn a_container_that_would_outgrow_its_limit_without_what_its_processes_share_stays() {
+        let script = "exec 3<&0; inherited=$(printf %032000000d 0); echo; read go
+            for worker in 1 2 3; do (echo; read end <&3) & done; wait";
+        let mut container =
+            Command::new("sh").args(["-euc", script]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut says = BufReader::new(container.stdout.take().unwrap()).lines();
+        says.next().unwrap().unwrap();
+        let init = Init::of(container.id()).unwrap();
+        let limit = Bytes(2 * apart(init).unwrap().0);
+        fits(init, limit).unwrap();
+        container.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
+        says.by_ref().take(3).for_each(|line| drop(line.unwrap()));
+        let refused = fits(init, limit);
+        assert!(matches!(&refused, Err(Cause::Unsupported(why)) if why.contains("--memory")), "{refused:?}");
+        drop(container.stdin.take());
+        container.wait().unwrap();
+    }
+
+    /// As root.
+    #[test]
+    fn system_v_objects_of_a_container_are_seen_and_those_of_others_are_not() {
+        for make in ["ipcmk --shmem 4096", "ipcmk --semaphore 1", "ipcmk --queue"] {
+            let script = format!("echo; read go; {make} >/dev/null; echo; exec sleep 60");
+            let mut container = Command::new("unshare")
+                .args(["--ipc", "sh", "-euc", &script])
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .spawn()
+                .unwrap();
+            let mut says = BufReader::new(container.stdout.take().unwrap()).lines();
+            says.next().unwrap().unwrap();
+            assert!(!has_objects(container.id()).unwrap(), "before: {make}");
+            container.stdin.take().unwrap().write_all(b"\n").unwrap();
+            says.next().unwrap().unwrap();
+            assert!(has_objects(container.id()).unwrap(), "{make}");
+            container.kill().unwrap();
+            container.wait().unwrap();
+        }
+    }
+}

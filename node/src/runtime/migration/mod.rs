@@ -1,0 +1,7 @@
+//! Dump and restore with CRIU, and file synchronisation. Knows no container engine.
+
+pub mod dump;
+pub mod file_sync;
+pub mod helpers;
+pub mod restore;
+pub mod work_dir;

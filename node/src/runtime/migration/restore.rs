@@ -1,0 +1,564 @@
+//! The target's side of a move, below any engine: a container that is prepared waits in our OCI runtime, is restored and
+//! held when its images are here, runs when it may, and is given the pages that it lacks.
+//!
+//! The runtime's process waits inside the engine's call, and a guard's process holds what lacks pages: both outlive the
+//! site's and are found again by their sockets in the container's [`Place`].
+//!
+//! All calls block, each within its deadline.
+
+use std::fs::{self, File, OpenOptions, TryLockError};
+use std::io;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use godwit_checkpoint::pages::{self, Connection, MemoryStore, Progress, Service, Store, guard};
+use godwit_deadline::scaled;
+use godwit_oci::SOCKET;
+use godwit_oci::link::{Link, Listener, Order, Said};
+
+use super::helpers;
+use super::work_dir::Place;
+use crate::runtime::Cause;
+use crate::runtime::engine::docker::daemon_config;
+
+/// The engine makes namespaces, network and mounts: half a second, on a busy machine many.
+const PREPARING: Duration = Duration::from_secs(60);
+
+/// A runtime that waits calls again ten times a second. One that was restoring ends CRIU before, and tells.
+const CALLING: Duration = Duration::from_secs(10);
+
+/// Between two looks whether there is a runtime that may call.
+const AGAIN: Duration = Duration::from_millis(100);
+
+/// Restoring takes tens of milliseconds; the runtime itself gives up after 15 s.
+const RESTORING: Duration = Duration::from_secs(25);
+
+/// The last steps of a restore; the runtime itself gives up after ten seconds.
+const RELEASING: Duration = Duration::from_secs(20);
+
+/// From the preparation until the images are here: the runtime waits as long.
+const GUARD_RESTORE: Duration = godwit_oci::COMING;
+
+/// A site that was ended is back by then, or its container lacks pages that nobody will ever bring.
+const GUARD_PATIENCE: Duration = Duration::from_secs(600);
+
+/// A guard listens within milliseconds; on a machine that is busy with everything else, within seconds.
+const STARTING: Duration = Duration::from_secs(10);
+
+/// A source that lives sends something twice a second.
+const STALE: Duration = Duration::from_secs(2);
+
+/// After this the container is stopped until its source is back: half a state serves nobody.
+const SILENCE: Duration = Duration::from_secs(5);
+
+/// As [`LOOK`], while the container stands.
+const SOON: Duration = Duration::from_millis(1);
+
+/// How often it is looked whether all pages are here.
+const LOOK: Duration = Duration::from_millis(20);
+
+/// A container on its way in.
+pub struct Arrival {
+    place: Place,
+    listener: Listener,
+    link: Mutex<Option<(Link, Said)>>,
+    service: Mutex<Option<Service>>,
+}
+
+impl std::fmt::Debug for Arrival {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Arrival").field("place", &self.place).finish_non_exhaustive()
+    }
+}
+
+/// What the source says while the container runs here and lacks pages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum News {
+    /// It is silent: the container should stand until it is back.
+    SourceSilent,
+    /// It is back.
+    SourceBack,
+}
+
+impl Arrival {
+    /// Listens for the runtime, which may be waiting since an earlier life of this site.
+    ///
+    /// # Errors
+    /// [`Cause::Io`].
+    pub fn open(place: Place) -> Result<Self, Cause> {
+        place.make()?;
+        let path = place.root().join(SOCKET);
+        let listener = Listener::at(&path).map_err(Cause::io("listen at", &path))?;
+        Ok(Self { place, listener, link: Mutex::default(), service: Mutex::default() })
+    }
+
+    /// Waits until the container is prepared as far as it can be without its images. `stdio` names the standard streams that
+    /// it had at the source.
+    ///
+    /// # Errors
+    /// [`Cause::Runtime`] with the runtime's words, or without any when the time has passed; [`Cause::Program`] if it is gone.
+    pub fn expect(&self, stdio: &[String; 3]) -> Result<(), Cause> {
+        let mut link = self.link();
+        self.meet(&mut link, Instant::now() + scaled(PREPARING))?;
+        if let Some((_, Said::Prepared { .. })) = &*link {
+            let order = Order::Expect { stdio: stdio.clone(), work: self.place.work(), lazy: true };
+            ask(&mut link, &order, scaled(PREPARING))?;
+        }
+        match &*link {
+            // The guard is there before CRIU looks for it.
+            Some((_, Said::Ready { .. })) => self.start_guard(),
+            Some((_, Said::Held { .. })) => Ok(()),
+            _ => Err(out_of_step(&link)),
+        }
+    }
+
+    /// Whether a runtime waits with this container.
+    pub fn is_awaited(&self) -> bool {
+        let mut link = self.link();
+        let until = Instant::now() + scaled(CALLING);
+        while link.is_none() && self.has_runtime() && Instant::now() < until {
+            let _ = self.meet(&mut link, Instant::now() + AGAIN);
+        }
+        link.is_some()
+    }
+
+    /// Whether one lives, be it that it waits, restores or gives up, or is still to come.
+    fn has_runtime(&self) -> bool {
+        match File::open(self.lock()) {
+            Ok(lock) => matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)),
+            Err(_) => true,
+        }
+    }
+
+    fn lock(&self) -> PathBuf {
+        self.place.root().join(godwit_oci::LOCK)
+    }
+
+    /// Whether its engine may have been told its output, and it has not run: it is ready for its images, or restored.
+    pub fn is_ready_or_held(&self) -> bool {
+        matches!(&*self.link(), Some((_, Said::Ready { .. } | Said::Held { .. })))
+    }
+
+    /// A process in the prepared container; none once it is restored.
+    pub fn holder(&self) -> Option<u32> {
+        match &*self.link() {
+            Some((_, Said::Ready { holder })) => u32::try_from(*holder).ok(),
+            _ => None,
+        }
+    }
+
+    /// Where the output of the prepared container goes, and its errors: the pipes that its process will have. None once it is
+    /// restored.
+    ///
+    /// # Errors
+    /// [`Cause::Io`].
+    pub fn output(&self) -> Result<Option<[File; 2]>, Cause> {
+        let Some(holder) = self.holder() else { return Ok(None) };
+        let open = |stream: u8| {
+            let path = PathBuf::from(format!("/proc/{holder}/fd/{stream}"));
+            OpenOptions::new().write(true).open(&path).map_err(Cause::io("open", &path))
+        };
+        Ok(Some([open(1)?, open(2)?]))
+    }
+
+    /// Restores the container and holds it before its first instruction; nothing to do if that is done. What it lacks is asked
+    /// for at the Unix socket `source`, but for what `store` has.
+    ///
+    /// # Errors
+    /// [`Cause::Criu`] with CRIU's reason, [`Cause::Runtime`]: nothing of the restore is left.
+    pub fn restore(&self, images: &Path, source: &Path, store: Box<dyn Store>) -> Result<(), Cause> {
+        let mut link = self.link();
+        self.meet(&mut link, Instant::now() + scaled(CALLING))?;
+        let began = Instant::now();
+        // If the container is held since an earlier life of this site, a service has filled what a store had.
+        self.serve(images, source, store)?;
+        let serves = began.elapsed();
+        if let Some((_, Said::Ready { .. })) = &*link {
+            let order = Order::Restore { images: images.to_owned() };
+            ask(&mut link, &order, scaled(RESTORING)).map_err(|cause| match cause {
+                Cause::Runtime { reason } | Cause::Program { reason, .. } => Cause::Criu { reason },
+                other => other,
+            })?;
+        }
+        let Some((_, Said::Held { pid })) = &*link else { return Err(out_of_step(&link)) };
+        let progress = self.service().as_ref().map(Service::progress);
+        tracing::debug!(?serves, held = ?began.elapsed(), ?progress, "arrive.held");
+        self.protect(*pid)?;
+        Ok(self.service().as_ref().map_or(Ok(()), Service::watch_shared)?)
+    }
+
+    /// Lets the restored container run. Whoever calls this has made sure that no other copy does.
+    ///
+    /// # Errors
+    /// [`Cause::Criu`]: it has failed in its last steps and does not run. [`Cause::Deadline`]: it may run.
+    pub fn release(&self) -> Result<(), Cause> {
+        let mut link = self.link();
+        match &*link {
+            Some((_, Said::Held { .. })) => {}
+            Some((_, Said::Running { .. })) => return Ok(()),
+            _ => return Err(out_of_step(&link)),
+        }
+        if let Some(service) = &*self.service() {
+            service.tasks_may_run();
+        }
+        match ask(&mut link, &Order::Release, scaled(RELEASING)) {
+            Ok(()) => match &*link {
+                Some((_, Said::Running { .. })) => Ok(()),
+                _ => Err(out_of_step(&link)),
+            },
+            Err(Cause::Runtime { reason }) => Err(Cause::Criu { reason }),
+            Err(_) => Err(Cause::Deadline(scaled(RELEASING))),
+        }
+    }
+
+    /// Gives the running container what it still lacks, until it lacks nothing. `first` is its first process; `news` is
+    /// told of the source.
+    ///
+    /// # Errors
+    /// [`Cause::Pages`]: why pages are missing still. Right to ask again. [`Cause::PagesLost`]: it was ended for it.
+    pub fn fill(
+        &self,
+        images: &Path,
+        source: &Path,
+        first: Option<u32>,
+        mut news: impl FnMut(News),
+    ) -> Result<Progress, Cause> {
+        if self.place.lost().exists() {
+            return Err(Cause::PagesLost);
+        }
+        let stands = self.place.stands();
+        let mut news = |what: News| {
+            // Before it stands, and after it goes on: whoever ends in between leaves word of it.
+            if what == News::SourceSilent {
+                let _ = fs::write(&stands, "");
+            }
+            news(what);
+            if what == News::SourceBack {
+                let _ = fs::remove_file(&stands);
+            }
+        };
+        if !self.take_up(images, source, first, &mut news)? {
+            return Ok(Progress { finished: true, ..Progress::default() });
+        }
+        loop {
+            let service = self.service();
+            let Some(running) = service.as_ref() else { return Err(Cause::Pages("nobody serves them".into(), None)) };
+            if running.ended() {
+                break;
+            }
+            let event = running.event(Duration::ZERO);
+            // Before the wait: whoever gives the container up would hardly ever get it else.
+            drop(service);
+            match event {
+                Some(pages::Event::SourceSilent) => news(News::SourceSilent),
+                Some(pages::Event::SourceBack) => news(News::SourceBack),
+                Some(pages::Event::ConnectionLost(error)) => {
+                    tracing::debug!(%error, "pages.reconnect");
+                }
+                None => std::thread::sleep(LOOK),
+            }
+        }
+        let ended = self.service().take().map(Service::wait);
+        // The last page may have come before it was told that the source is back.
+        if stands.exists() {
+            news(News::SourceBack);
+        }
+        Ok(ended.transpose()?.unwrap_or_default())
+    }
+
+    /// Has pages served, unless that is under way; false if none are missing.
+    fn take_up(
+        &self,
+        images: &Path,
+        source: &Path,
+        first: Option<u32>,
+        news: &mut impl FnMut(News),
+    ) -> Result<bool, Cause> {
+        if self.service().is_some() {
+            return Ok(true);
+        }
+        // An earlier life had it stand. If its source is silent still, that is found out anew.
+        if self.place.stands().exists() {
+            news(News::SourceBack);
+        }
+        if !self.place.guard().exists() {
+            return Ok(false);
+        }
+        self.serve(images, source, Box::new(MemoryStore::default()))?;
+        // The guard was told by that life. If it dies, the next one hears from this service whom to end.
+        if let Err(cause) = first.map_or(Ok(()), |pid| self.protect(pid)) {
+            // Whoever asks again begins anew.
+            drop(self.service().take());
+            return Err(cause);
+        }
+        Ok(true)
+    }
+
+    /// Gives the restored container, which is held, all that it lacks: from then on it depends on nobody.
+    ///
+    /// # Errors
+    /// [`Cause::Pages`]: why pages are missing still, or that the source has fallen silent.
+    pub fn complete(&self) -> Result<(), Cause> {
+        loop {
+            let mut service = self.service();
+            let Some(running) = service.as_ref() else { return Err(Cause::Pages("nobody serves them".into(), None)) };
+            running.tasks_are_held();
+            if running.progress().whole {
+                return Ok(());
+            }
+            if running.ended() {
+                return service.take().map_or(Ok(()), |ended| ended.wait().map(drop).map_err(Cause::from));
+            }
+            match running.event(Duration::ZERO) {
+                // Its source takes it back.
+                Some(pages::Event::SourceSilent) => return Err(Cause::Pages("the source is silent".into(), None)),
+                Some(pages::Event::ConnectionLost(error)) => tracing::debug!(%error, "pages.reconnect"),
+                Some(pages::Event::SourceBack) | None => {}
+            }
+            drop(service);
+            std::thread::sleep(SOON);
+        }
+    }
+
+    /// Ends what was prepared or restored, also when its runtime has still to call.
+    pub fn cancel(&self) {
+        // One that does not call is gone.
+        self.is_awaited();
+        self.give_up();
+    }
+
+    /// Nothing of it may run from here on: calls the runtime off, which waits if what failed was none of its doing, and ends
+    /// who guards its pages.
+    pub fn give_up(&self) {
+        let mut link = self.link();
+        if link.is_some() {
+            // It says that it was called off, or is gone.
+            let _ = ask(&mut link, &Order::Cancel, scaled(RELEASING));
+        }
+        drop(link);
+        if let Some(service) = self.service().take() {
+            service.abandon();
+        }
+        pages::dismiss(&self.place.guard());
+    }
+
+    /// What is left of an earlier try, whose runtime is gone, is no part of the next one.
+    pub fn begin(&self) {
+        let _ = fs::remove_file(self.lock());
+        pages::dismiss(&self.place.guard());
+    }
+
+    /// The runtime calls, and says where it stands.
+    fn meet(&self, link: &mut Option<(Link, Said)>, until: Instant) -> Result<(), Cause> {
+        if link.is_some() {
+            return Ok(());
+        }
+        loop {
+            let called =
+                self.listener.accept(until).map_err(Cause::io("listen at", &self.place.root().join(SOCKET)))?;
+            let mut met = called.ok_or_else(|| Cause::Runtime { reason: "it does not answer".into() })?;
+            match met.hear::<Said>(Some(scaled(CALLING))) {
+                Ok(Said::Failed { why }) => return Err(Cause::Runtime { reason: why }),
+                Ok(said) => {
+                    *link = Some((met, said));
+                    return Ok(());
+                }
+                // One that has hung up meanwhile calls again.
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Unless there is one since an earlier life of this site. One that has died has left its socket, at which nobody answers.
+    fn start_guard(&self) -> Result<(), Cause> {
+        let guard = self.guard(Some(self.place.lazy_pages()));
+        if pages::guard_at(&guard.control).is_some() {
+            return Ok(());
+        }
+        // Of an earlier try, of which nothing is left.
+        match fs::remove_file(&guard.lost) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(Cause::io("remove", &guard.lost)(error));
+            }
+            _ => {}
+        }
+        start_guard(&guard).map_err(Cause::io("start a guard at", &guard.control))
+    }
+
+    /// One that takes over waits for no CRIU.
+    fn guard(&self, criu: Option<PathBuf>) -> guard::Config {
+        guard::Config {
+            criu,
+            control: self.place.guard(),
+            restore: scaled(GUARD_RESTORE),
+            patience: scaled(GUARD_PATIENCE),
+            lost: self.place.lost(),
+        }
+    }
+
+    /// Serves pages, unless that is under way.
+    fn serve(&self, images: &Path, source: &Path, store: Box<dyn Store>) -> Result<(), Cause> {
+        let mut service = self.service();
+        if service.as_ref().is_some_and(|service| !service.ended()) {
+            return Ok(());
+        }
+        let source: PathBuf = source.to_owned();
+        let another = self.guard(None);
+        let options = pages::Options {
+            images: images.to_owned(),
+            guard: self.place.guard(),
+            regard: Box::new(move || start_guard(&another)),
+            lost: self.place.lost(),
+            store,
+            connect: Box::new(move || Connection::unix(UnixStream::connect(&source)?)),
+            stale: scaled(STALE),
+            silence: scaled(SILENCE),
+        };
+        *service = Some(Service::start(options)?);
+        Ok(())
+    }
+
+    /// The container dies rather than read a zero.
+    fn protect(&self, pid: u32) -> Result<(), Cause> {
+        let root = godwit_checkpoint::criu::Tree::of(pid).and_then(|tree| tree.root())?;
+        Ok(self.service().as_ref().map_or(Ok(()), |service| service.protect(root))?)
+    }
+
+    fn link(&self) -> MutexGuard<'_, Option<(Link, Said)>> {
+        self.link.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn service(&self) -> MutexGuard<'_, Option<Service>> {
+        self.service.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// In a process of its own, which listens when this returns.
+fn start_guard(guard: &guard::Config) -> io::Result<()> {
+    let mut child = helpers::guard(guard).spawn()?;
+    let until = Instant::now() + scaled(STARTING);
+    // The one before may not be quite dead.
+    while pages::guard_at(&guard.control) != Some(child.id()) {
+        if let Some(status) = child.try_wait()? {
+            return Err(io::Error::other(format!("it has ended: {status}")));
+        }
+        if Instant::now() > until {
+            child.kill()?;
+            child.wait()?;
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        std::thread::sleep(SOON);
+    }
+    let reap = move || drop(child.wait());
+    std::thread::Builder::new().name("guard".into()).spawn(reap).map(drop)
+}
+
+/// Orders something; where the runtime stands then.
+fn ask(link: &mut Option<(Link, Said)>, order: &Order, patience: Duration) -> Result<(), Cause> {
+    let Some((talk, stands)) = link.as_mut() else { return Err(Cause::Runtime { reason: "it is gone".into() }) };
+    match talk.say(order).and_then(|()| talk.hear(Some(patience))) {
+        Ok(Said::Failed { why }) => {
+            *link = None;
+            Err(Cause::Runtime { reason: why })
+        }
+        Ok(said) => {
+            *stands = said;
+            Ok(())
+        }
+        // What it has done is unknown.
+        Err(broken) => {
+            *link = None;
+            Err(Cause::Program { program: daemon_config::PROGRAM, reason: crate::api::error::chain(&broken) })
+        }
+    }
+}
+
+fn out_of_step(link: &Option<(Link, Said)>) -> Cause {
+    let state = match link.as_ref().map(|(_, said)| said) {
+        None => "it is not connected",
+        Some(Said::Prepared { .. }) => "it has prepared the container",
+        Some(Said::Ready { .. }) => "it waits for the checkpoint",
+        Some(Said::Held { .. }) => "it has restored the container",
+        Some(Said::Running { .. }) => "the container runs",
+        Some(Said::Failed { why }) => why,
+    };
+    Cause::Runtime { reason: format!("it is in an unexpected state: {state}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::ExitStatusExt;
+    use std::process::Command;
+
+    use godwit_protocol::ContainerId;
+
+    use super::*;
+
+    /// In a thread, in place of a process of its own.
+    fn guarded(arrival: &Arrival) {
+        let guard = arrival.guard(Some(arrival.place.lazy_pages()));
+        std::thread::spawn(move || guard::run(&guard));
+        while pages::guard_at(&arrival.place.guard()).is_none() {
+            std::thread::sleep(SOON);
+        }
+    }
+
+    #[test]
+    fn a_container_that_an_earlier_life_had_stand_goes_on() {
+        let run = tempfile::tempdir().unwrap();
+        let place = Place::of(run.path(), ContainerId([1; 16]));
+        let arrival = Arrival::open(place.clone()).unwrap();
+        fs::write(place.stands(), "").unwrap();
+        let mut heard = Vec::new();
+        arrival.fill(Path::new(""), Path::new(""), None, |news| heard.push(news)).unwrap();
+        assert_eq!(heard, [News::SourceBack]);
+        assert!(!place.stands().exists());
+    }
+
+    /// As root: a guard talks to nobody else.
+    #[test]
+    fn a_container_that_stands_for_its_silent_source_does_not_go_on_because_somebody_asks_again() {
+        let run = tempfile::tempdir().unwrap();
+        let place = Place::of(run.path(), ContainerId([1; 16]));
+        let arrival = Arrival::open(place.clone()).unwrap();
+        guarded(&arrival);
+        let nowhere = Path::new("/nowhere");
+        arrival.serve(run.path(), nowhere, Box::new(MemoryStore::default())).unwrap();
+        fs::write(place.stands(), "").unwrap();
+        let mut heard = Vec::new();
+        assert!(arrival.take_up(run.path(), nowhere, None, &mut |news| heard.push(news)).unwrap());
+        arrival.give_up();
+        assert!(heard.is_empty(), "{heard:?}");
+    }
+
+    /// As root, too.
+    #[test]
+    fn a_container_that_is_filled_after_a_restart_is_ended_when_its_pages_are_given_up() {
+        let run = tempfile::tempdir().unwrap();
+        let arrival = Arrival::open(Place::of(run.path(), ContainerId([1; 16]))).unwrap();
+        guarded(&arrival);
+        let mut container = Command::new("sleep").arg("60").spawn().unwrap();
+        let first = Some(container.id());
+        assert!(arrival.take_up(run.path(), Path::new("/nowhere"), first, &mut |_| ()).unwrap());
+        arrival.give_up();
+        assert_eq!(container.wait().unwrap().signal(), Some(9));
+    }
+
+    #[test]
+    fn a_container_whose_runtime_goes_away_when_it_is_to_let_it_run_may_run() {
+        let run = tempfile::tempdir().unwrap();
+        let place = Place::of(run.path(), ContainerId([1; 16]));
+        let arrival = Arrival::open(place.clone()).unwrap();
+        let runtime = std::thread::spawn(move || {
+            let mut site = Link::call(&place.root().join(SOCKET), None).unwrap();
+            site.say(&Said::Held { pid: 1 }).unwrap();
+            site.hear::<Order>(None).unwrap()
+        });
+        assert!(arrival.is_awaited());
+        let released = arrival.release();
+        assert!(matches!(released, Err(Cause::Deadline(_))), "{released:?}");
+        assert_eq!(runtime.join().unwrap(), Order::Release);
+    }
+}

@@ -1,0 +1,256 @@
+//! Published ports of containers that have left.
+//!
+//! With a container its engine forgets its published ports, and all connections through them. Those who use them know nothing of
+//! a move. So this site goes on: it translates as the engine did, and the container's [routes](crate::runtime::network) lead to where it is.
+//! Connections that there were are listed before the engine forgets them: a reply that comes first must find its way, too.
+//!
+//! They share a table in the firewall, which outlives this process. Each port has a chain there, whose name is all that
+//! must be known of it, and a map leads to it: the kernel takes a thousand chains at a hook, and has each new
+//! connection pass them all. The engine's own rules come first, so that another container here can have the port at any
+//! time.
+
+use std::collections::BTreeSet;
+use std::fmt::{self, Write};
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::sync::Arc;
+
+use godwit_protocol::Address;
+use tokio::sync::Mutex;
+
+use super::conntrack::{self, Connection};
+use super::{nft, nft_says};
+use crate::runtime::error::Cause;
+use crate::runtime::{Port, Protocol};
+
+/// The table. It goes with its last door.
+const TABLE: &str = "godwit-doors";
+
+/// What the names of its chains begin with.
+const PREFIX: &str = "godwit-";
+
+/// Of one port; a busy server has some thousands. Those beyond go on when their clients speak next.
+const CONNECTIONS_MAX: usize = 16 * 1024;
+
+/// The ports that are kept open. Clones are the same.
+#[derive(Clone, Debug, Default)]
+pub(in crate::runtime) struct Doors(Arc<Mutex<BTreeSet<Door>>>);
+
+/// A port of this site that leads to a container elsewhere.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Door {
+    to: Ipv4Addr,
+    protocol: Protocol,
+    port: u16,
+}
+
+impl Doors {
+    /// Those of an earlier life.
+    pub async fn find() -> Result<Self, Cause> {
+        let chains = nft_says(&["list", "chains", "ip"], "").await?;
+        let doors = chains.split_whitespace().filter_map(Door::named).collect();
+        Ok(Self(Arc::new(Mutex::new(doors))))
+    }
+
+    /// Keeps a container's ports open, from before its engine forgets them. Repeated, it finds its work done.
+    pub async fn open(&self, address: Address, ports: &[Port]) -> Result<(), Cause> {
+        let mut doors = self.0.lock().await;
+        let new = |port: &&Port| !doors.contains(&Door::of(address, port));
+        let ports: Vec<Port> = ports.iter().filter(new).copied().collect();
+        if ports.is_empty() {
+            return Ok(());
+        }
+        let connections = tokio::task::spawn_blocking(conntrack::translated).await?.unwrap_or_else(|error| {
+            tracing::warn!(%address, %error, "cannot list tracked connections: those through its ports resume when the client sends");
+            Vec::new()
+        });
+        let taken = |door: &Door| ports.iter().any(|port| Door::of(address, port).is_at(door));
+        close(&mut doors, taken).await?;
+        let rules = ports.iter().map(|port| rules(address, port, &through(&connections, address, port)));
+        nft(&(table() + &rules.collect::<String>())).await?;
+        doors.extend(ports.iter().map(|port| Door::of(address, port)));
+        Ok(())
+    }
+
+    /// From now on whoever listens on one of these ports comes first. Not before the engine has let go of them: it listens, too.
+    pub async fn give_way(&self, address: Address, ports: &[Port]) -> Result<(), Cause> {
+        let rule = |port: &Port| {
+            let door = Door::of(address, port);
+            format!("insert rule ip {TABLE} {door} socket wildcard {{ 0, 1 }} accept\n")
+        };
+        nft(&ports.iter().map(rule).collect::<String>()).await
+    }
+
+    /// The container is here again, or has left the mesh.
+    pub async fn close(&self, address: Address) -> Result<(), Cause> {
+        close(&mut *self.0.lock().await, |door| door.to == address.0).await
+    }
+
+    /// Another container here has these ports.
+    pub async fn close_ports(&self, ports: &[Port]) -> Result<(), Cause> {
+        let taken = |door: &Door| ports.iter().any(|port| (port.protocol, port.site) == (door.protocol, door.port));
+        close(&mut *self.0.lock().await, taken).await
+    }
+}
+
+async fn close(doors: &mut BTreeSet<Door>, which: impl Fn(&Door) -> bool) -> Result<(), Cause> {
+    let (closing, open): (BTreeSet<Door>, BTreeSet<Door>) = doors.iter().copied().partition(which);
+    if closing.is_empty() {
+        return Ok(());
+    }
+    let rules = if open.is_empty() {
+        // Naming a table makes it, if it is gone already.
+        format!("table ip {TABLE}\ndelete table ip {TABLE}\n")
+    } else {
+        let mut closed: BTreeSet<Ipv4Addr> = closing.iter().map(|door| door.to).collect();
+        closed.retain(|container| open.iter().all(|door| door.to != *container));
+        let ports = closing.iter().map(|door| forget("come", &door.key(), &door.to_string()));
+        let containers = closed.iter().map(|container| forget("go", &container.to_string(), &back(*container)));
+        table() + &ports.chain(containers).collect::<String>()
+    };
+    nft(&rules).await?;
+    *doors = open;
+    Ok(())
+}
+
+impl Door {
+    fn of(address: Address, port: &Port) -> Self {
+        Self { to: address.0, protocol: port.protocol, port: port.site }
+    }
+
+    fn is_at(&self, other: &Self) -> bool {
+        (self.protocol, self.port) == (other.protocol, other.port)
+    }
+
+    /// What whoever comes in has asked for.
+    fn key(&self) -> String {
+        format!("{} . {}", self.protocol, self.port)
+    }
+
+    fn named(chain: &str) -> Option<Self> {
+        let mut parts = chain.strip_prefix(PREFIX)?.split('-');
+        let to = parts.next()?.parse().ok()?;
+        let protocol = parts.next()?;
+        let protocol = [Protocol::Tcp, Protocol::Udp].into_iter().find(|one| one.to_string() == protocol)?;
+        Some(Self { to, protocol, port: parts.next()?.parse().ok()? })
+    }
+}
+
+impl fmt::Display for Door {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{PREFIX}{}-{}-{}", self.to, self.protocol, self.port)
+    }
+}
+
+/// The connections that reach a port of a container through a published port of this site.
+fn through(connections: &[Connection], address: Address, port: &Port) -> Vec<Connection> {
+    let ours = (port.protocol, SocketAddrV4::new(address.0, port.container));
+    connections.iter().filter(|it| (it.protocol, it.server) == ours).take(CONNECTIONS_MAX).copied().collect()
+}
+
+/// The table is there, with what leads to its chains.
+fn table() -> String {
+    format!(
+        "table ip {TABLE} {{\n\
+         map come {{ type inet_proto . inet_service : verdict; }}\n\
+         map go {{ type ipv4_addr : verdict; }}\n\
+         chain come {{ type nat hook prerouting priority dstnat + 1; }}\n\
+         chain go {{ type nat hook postrouting priority srcnat - 1; }}\n}}\n\
+         flush chain ip {TABLE} come\n\
+         flush chain ip {TABLE} go\n\
+         add rule ip {TABLE} come fib daddr type local meta l4proto . th dport vmap @come\n\
+         add rule ip {TABLE} go ip saddr vmap @go\n"
+    )
+}
+
+/// A chain is there, and a map leads to it.
+fn lead(map: &str, key: &str, chain: &str) -> String {
+    format!("add chain ip {TABLE} {chain}\nadd element ip {TABLE} {map} {{ {key} : goto {chain} }}\n")
+}
+
+/// Neither is there any more. What is gone already is made first, or the firewall would refuse.
+fn forget(map: &str, key: &str, chain: &str) -> String {
+    let gone = format!("delete element ip {TABLE} {map} {{ {key} }}\ndelete chain ip {TABLE} {chain}\n");
+    lead(map, key, chain) + &gone
+}
+
+/// The chain for what comes back from a container.
+fn back(container: Ipv4Addr) -> String {
+    format!("{PREFIX}{container}")
+}
+
+/// Who comes in by a port is sent on, and what comes back of a connection that there was has its old address again.
+fn rules(address: Address, port: &Port, through: &[Connection]) -> String {
+    let (door, back, protocol) = (Door::of(address, port), back(address.0), port.protocol);
+    let mut known = String::new();
+    for Connection { client, dialled, .. } in through {
+        // Into memory.
+        let _ = write!(known, "{} . {} : {} . {}, ", client.ip(), client.port(), dialled.ip(), dialled.port());
+    }
+    let (site, container) = (port.site, port.container);
+    let mut rules = lead("come", &door.key(), &door.to_string()) + &lead("go", &address.to_string(), &back);
+    let _ = writeln!(rules, "add rule ip {TABLE} {door} {protocol} dport {site} dnat to {address}:{container}");
+    if !known.is_empty() {
+        let old = format!("snat ip to ip daddr . {protocol} dport map {{ {known} }}");
+        let _ = writeln!(rules, "add rule ip {TABLE} {back} {protocol} sport {container} {old}");
+    }
+    rules
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CONTAINER: Address = Address(Ipv4Addr::new(10, 50, 0, 3));
+    const PORT: Port = Port { site: 8080, container: 80, protocol: Protocol::Tcp };
+
+    #[test]
+    fn a_chain_is_named_by_its_door_and_no_other_is_taken_for_one() {
+        let door = Door::of(CONTAINER, &PORT);
+        assert_eq!(door.to_string(), "godwit-10.50.0.3-tcp-8080");
+        assert_eq!(Door::named(&door.to_string()), Some(door));
+        for other in ["godwit0", "godwit-10.50.0.3-icmp-1", "godwit-10.50.0.3", "nat", "godwit-x-tcp-1"] {
+            assert_eq!(Door::named(other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn connections_through_the_port_are_told_from_all_others() {
+        let connection = |protocol, server: &str| {
+            let [client, dialled, server] = ["192.0.2.9:37632", "192.0.2.1:8080", server].map(|it| it.parse().unwrap());
+            Connection { protocol, client, dialled, server }
+        };
+        let ours = connection(Protocol::Tcp, "10.50.0.3:80");
+        let all = [
+            connection(Protocol::Udp, "10.50.0.3:80"),
+            connection(Protocol::Tcp, "10.50.0.4:80"),
+            connection(Protocol::Tcp, "10.50.0.3:81"),
+            ours,
+        ];
+        assert_eq!(through(&all, CONTAINER, &PORT), [ours]);
+    }
+
+    /// As root: in a network namespace of its own.
+    #[test]
+    fn more_ports_are_kept_open_than_the_kernel_takes_chains_and_nothing_is_left_of_them() {
+        std::thread::spawn(|| {
+            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("root may make a network namespace");
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+            runtime.block_on(async {
+                let (doors, other) = (Doors::default(), Address(Ipv4Addr::new(10, 50, 0, 4)));
+                let many: Vec<Port> = (1..=1_100).map(|site| Port { site, ..PORT }).collect();
+                doors.open(CONTAINER, &many).await.expect("opened");
+                doors.open(other, &[PORT]).await.expect("opened");
+                // As after a restart.
+                let doors = Doors::find().await.expect("listed");
+                assert_eq!(doors.0.lock().await.len(), 1_101);
+                doors.close(CONTAINER).await.expect("closed");
+                let left = nft_says(&["list", "ruleset"], "").await.expect("nftables is there");
+                assert!(left.contains("dnat to 10.50.0.4:80") && !left.contains("10.50.0.3"), "{left}");
+                doors.close(other).await.expect("closed");
+                assert_eq!(nft_says(&["list", "ruleset"], "").await.expect("nftables is there"), "");
+            });
+        })
+        .join()
+        .expect("as promised");
+    }
+}

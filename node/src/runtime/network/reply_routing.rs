@@ -1,0 +1,96 @@
+//! Replies go back the way that their connection came.
+//!
+//! Somebody may reach a container through another site: one that is his gateway, or whose published port he uses. The packets
+//! come here through the [tunnel](super::tunnel), and so must the replies go: the other site may be the only one that knows the
+//! way to him, or the only one that can undo its translation of addresses. The kernel remembers that of each connection, in a bit
+//! of its mark, also while this process is away: then such replies wait for it to be sent again.
+//!
+//! What a site translates for a container that has left therefore goes through the tunnel, too, even to a site that is a next hop.
+//! And where a container speaks first after it has come, in the middle of a connection, only the site that it came from knows
+//! which way: it is asked, until the other side has spoken here.
+//!
+//! Invariant: through another site nothing begins but what is for a container.
+
+use std::net::IpAddr;
+
+use godwit_protocol::Address;
+use rtnetlink::Handle;
+use rtnetlink::packet_route::AddressFamily;
+use rtnetlink::packet_route::route::RouteType;
+
+use super::{
+    BRIDGE, LASTING, PASSING, Range, by_mark, everything, ipv6, nft, packet_buffer, remove, replace, route, tunnel,
+};
+use crate::runtime::error::Cause;
+
+/// The bit of a packet's and a connection's mark. Others that mark packets (Docker, Kubernetes, Tailscale) use lower ones.
+const MARK: u32 = 0x0100_0000;
+
+/// Marked packets have routes of their own, in a table of this number; so has the rule that says so.
+const TABLE: u32 = 103;
+
+/// Sets all of it, in place of an earlier life's; `device` is the tunnel's index.
+pub(in crate::runtime) async fn open(handle: &Handle, range: Range, device: u32) -> Result<(), Cause> {
+    let four = (AddressFamily::Inet, "ip", IpAddr::V4(range.network), range.prefix);
+    let six = (AddressFamily::Inet6, "ip6", IpAddr::V6(range.six), 64);
+    for (family, name, network, prefix) in [four].into_iter().chain(ipv6::is_here().then_some(six)) {
+        nft(&rules(name, &format!("{network}/{prefix}"))).await?;
+        let failed = |error: rtnetlink::Error| Cause::Network(format!("routes into the tunnel: {error}"));
+        let all = || everything(family, TABLE);
+        let here = all().destination_prefix(network, prefix).map_err(|error| Cause::Network(error.to_string()))?;
+        // Containers that are here are found as always.
+        let routes = [
+            here.kind(RouteType::Throw),
+            all().priority(LASTING).kind(RouteType::BlackHole),
+            all().priority(PASSING).output_interface(device),
+        ];
+        for route in routes {
+            replace(handle, route).await.map_err(failed)?;
+        }
+        by_mark(handle, family, TABLE, MARK).await.map_err(failed)?;
+    }
+    Ok(())
+}
+
+/// Marked packets for a container elsewhere go into this device; for one that is here, or waits here, they go as all others.
+pub(in crate::runtime) async fn lead(
+    handle: &Handle,
+    address: Address,
+    device: Option<u32>,
+) -> Result<(), rtnetlink::Error> {
+    let way = |metric| route(address, metric).table_id(TABLE);
+    match device {
+        Some(device) => {
+            replace(handle, way(LASTING).kind(RouteType::BlackHole)).await?;
+            replace(handle, way(PASSING).output_interface(device)).await
+        }
+        None => {
+            remove(handle, way(PASSING)).await?;
+            remove(handle, way(LASTING)).await
+        }
+    }
+}
+
+/// In their order: a connection that came through the tunnel is marked; one that has found another way is no more; one that a
+/// container goes on with before anybody else has spoken is, but for a reset; what is marked goes through the tunnel, and so does
+/// what this site translates, has kept, or was sent through it, for a container that has left: on a shorter way it would look
+/// like a connection that has found another.
+fn rules(ip: &str, range: &str) -> String {
+    let (tunnel, hold) = (tunnel::DEVICE, packet_buffer::DEVICE);
+    let mark = format!("meta mark set meta mark | {MARK}");
+    format!(
+        "table {ip} {BRIDGE} {{ chain returns {{ type filter hook prerouting priority dstnat + 10; }}; }}\n\
+         flush chain {ip} {BRIDGE} returns\n\
+         table {ip} {BRIDGE} {{ chain returns {{\n\
+         iifname {tunnel} {ip} saddr != {range} ct mark set ct mark | {MARK}\n\
+         iifname != {{ {tunnel}, {hold}, {BRIDGE} }} {ip} daddr {range} ct mark & {MARK} != 0 ct mark set ct mark ^ {MARK}\n\
+         iifname {BRIDGE} {ip} daddr != {range} ct state new tcp flags & (syn | rst) == 0 ct mark set ct mark | {MARK}\n\
+         {ip} daddr != {range} ct mark & {MARK} != 0 {mark}\n\
+         {ip} daddr {range} ct status dnat {mark}\n\
+         {ip} daddr {range} ct status snat {mark}\n\
+         iifname {{ {hold}, {tunnel} }} {ip} daddr {range} {mark}\n\
+         iifname {tunnel} {ip} daddr != {range} ct state new meta l4proto != tcp drop\n\
+         iifname {tunnel} {ip} daddr != {range} ct state new tcp flags & (syn | ack) == syn drop\n\
+         }}; }}\n"
+    )
+}

@@ -1,0 +1,220 @@
+//! New connections to a container that is about to stand still.
+//!
+//! What is captured of a container are connections that its programs have accepted. One that is still being made would be lost:
+//! its client believes in it, speaks, and is reset. The farther away clients are, the more of them there always are. So shortly
+//! before a container is stopped, whoever begins waits with his first packet ([`wait`]), as all packets do once it stands; and who
+//! has begun is let in first ([`let_in`]).
+
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+use std::{io, thread};
+
+use netlink_packet_sock_diag::SockDiagMessage;
+use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP, TCP_LISTEN};
+use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, SocketId, StateFlags};
+use rtnetlink::Handle;
+use rtnetlink::packet_route::AddressFamily;
+use rtnetlink::sys::protocols::NETLINK_SOCK_DIAG;
+use rtnetlink::sys::{Socket, SocketAddr};
+
+use super::{BRIDGE, PASSING, by_mark, everything, ipv6, netlink, nft, packet_buffer, replace};
+use crate::runtime::error::Cause;
+use crate::runtime::namespace;
+
+/// The bit of a packet's mark, beside [that of replies](super::reply_routing).
+const MARK: u32 = 0x0200_0000;
+
+/// Marked packets have a route of their own, in a table of this number. If its device goes, they go as all others.
+const TABLE: u32 = 102;
+
+/// The way to a client and back, and the program's time to accept him. Whoever takes longer is lost.
+const PATIENCE: Duration = Duration::from_millis(300);
+const LOOK: Duration = Duration::from_millis(1);
+
+/// First packets for the addresses go into the device from now on, for two seconds: by then the container stands, and all of them
+/// do, or it goes on.
+pub(in crate::runtime) async fn wait(handle: &Handle, device: u32, addresses: [IpAddr; 2]) -> Result<(), Cause> {
+    let failed = |error: rtnetlink::Error| Cause::Network(format!("routes for new connections: {error}"));
+    let (mut all_rules, mut elements) = (String::new(), Vec::new());
+    for address in addresses.into_iter().filter(|address| address.is_ipv4() || ipv6::is_here()) {
+        let (family, ip, kind) = match address {
+            IpAddr::V4(_) => (AddressFamily::Inet, "ip", "ipv4_addr"),
+            IpAddr::V6(_) => (AddressFamily::Inet6, "ip6", "ipv6_addr"),
+        };
+        let all = everything(family, TABLE).priority(PASSING).output_interface(device);
+        replace(handle, all).await.map_err(failed)?;
+        by_mark(handle, family, TABLE, MARK).await.map_err(failed)?;
+        all_rules += &rules(ip, kind);
+        elements.push(format!("add element {ip} {BRIDGE} knock {{ {address} }}\n"));
+    }
+    // Apart: who replaces a rule is kept some 15 ms, until the kernel has freed the old one. No client is to wait for that.
+    nft(&all_rules).await?;
+    nft(&elements.concat()).await
+}
+
+/// For one family of addresses, as nftables names it and their type.
+fn rules(ip: &str, kind: &str) -> String {
+    format!(
+        "table {ip} {BRIDGE} {{ set knock {{ type {kind}; flags timeout; timeout 2s; }};\n\
+         chain knock {{ type filter hook prerouting priority dstnat + 11; }}; }}\n\
+         flush chain {ip} {BRIDGE} knock\n\
+         table {ip} {BRIDGE} {{ chain knock {{\n\
+         iifname != {} {ip} daddr @knock tcp flags & (syn | ack) == syn meta mark set meta mark | {MARK}\n\
+         }}; }}\n",
+        packet_buffer::DEVICE
+    )
+}
+
+/// Waits until the programs in the network namespace of this process have accepted all connections that are being made, or for as
+/// long as that should take.
+pub(in crate::runtime) fn let_in(pid: u32) {
+    let until = Instant::now() + PATIENCE;
+    let waited = sockets_of(pid).and_then(|kernel| {
+        while is_knocking(&kernel)? {
+            if Instant::now() > until {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+            thread::sleep(LOOK);
+        }
+        Ok(())
+    });
+    if let Err(error) = waited {
+        tracing::info!(pid, %error, "connections that are not accepted yet are lost");
+    }
+}
+
+/// Asks the kernel about the sockets of a process's network namespace (sock_diag(7)). Its list in `/proc` takes four times as long.
+fn sockets_of(pid: u32) -> io::Result<Socket> {
+    namespace::inside(pid, "net", || {
+        let socket = Socket::new(NETLINK_SOCK_DIAG)?;
+        socket.connect(&SocketAddr::new(0, 0))?;
+        Ok(socket)
+    })
+}
+
+/// Whether a connection waits for the last word of its beginning, or for a program that has still to accept it.
+fn is_knocking(kernel: &Socket) -> io::Result<bool> {
+    let mut is_knocking = false;
+    for (family, any) in [(AF_INET, SocketId::new_v4()), (AF_INET6, SocketId::new_v6())] {
+        let states = StateFlags::LISTEN | StateFlags::SYN_RECV;
+        let extensions = ExtensionFlags::empty();
+        let request = InetRequest { family, protocol: IPPROTO_TCP, extensions, states, socket_id: any };
+        netlink::dump(kernel, SockDiagMessage::InetRequest(request), |answer| {
+            if let SockDiagMessage::InetResponse(socket) = answer {
+                // Of a socket that listens, the queue is of those to be accepted.
+                is_knocking |= socket.header.state != TCP_LISTEN || socket.header.recv_queue > 0;
+            }
+        })?;
+        if is_knocking {
+            break;
+        }
+    }
+    Ok(is_knocking)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::{SocketAddr, TcpListener, TcpStream};
+    use std::process::Command;
+
+    use godwit_protocol::Address;
+
+    use super::*;
+    use crate::runtime::network::{Routes, Way};
+    use crate::runtime::testing::{Namespace, RANGE, connect, inside};
+
+    /// As root: in a network namespace of its own.
+    #[test]
+    fn who_is_not_accepted_yet_is_told_from_all_others() {
+        const LAST_WORD_IS_LOST: &str = "table inet t { chain c { type filter hook input priority 0; \
+            tcp flags & (syn | ack | psh | fin | rst) == ack drop; }; }";
+        let (namespace, ..) = Namespace::with_socket();
+        let thread = namespace.thread.unsigned_abs();
+        let asked = move || {
+            let run = |program: &str, arguments: &[&str]| {
+                assert!(Command::new(program).args(arguments).status().expect("starts").success(), "{program}");
+            };
+            run("ip", &["link", "set", "lo", "up"]);
+            for address in ["127.0.0.1:0", "[::1]:0"].into_iter().take(if ipv6::is_here() { 2 } else { 1 }) {
+                let kernel = sockets_of(thread).expect("answers");
+                let knocks = || is_knocking(&kernel).expect("answers");
+                let listener = TcpListener::bind(address).expect("listens");
+                let connect = || TcpStream::connect(listener.local_addr().expect("it has one")).expect("connected");
+                assert!(!knocks(), "nobody is there");
+                let mut client = connect();
+                assert!(knocks(), "he is not accepted yet");
+                let accepted = listener.accept().expect("accepted");
+                client.write_all(b"unread").expect("sent");
+                assert!(!knocks(), "he is in");
+                run("nft", &[LAST_WORD_IS_LOST]);
+                let half = connect();
+                assert!(knocks(), "his last word is missing");
+                run("nft", &["delete table inet t"]);
+                drop((accepted, half));
+            }
+        };
+        inside(&namespace, asked).join().expect("as promised");
+    }
+
+    fn echo(stream: &mut TcpStream, byte: u8) -> u8 {
+        let mut answer = [0];
+        stream.write_all(&[byte]).expect("sent");
+        stream.read_exact(&mut answer).expect("answered");
+        answer[0]
+    }
+
+    /// First packets that were sent again, in this thread's network namespace.
+    fn again() -> String {
+        let text = std::fs::read_to_string("/proc/thread-self/net/netstat").expect("Linux");
+        let mut lines = text.lines().filter(|line| line.starts_with("TcpExt:")).map(str::split_whitespace);
+        let (names, values) = (lines.next().expect("names"), lines.next().expect("values"));
+        names.zip(values).find(|(name, _)| *name == "TCPSynRetrans").expect("counted").1.to_owned()
+    }
+
+    /// A client, a site between, a container on the site's bridge. As root: in network namespaces of its own.
+    #[test]
+    fn who_begins_waits_and_who_has_begun_goes_on() {
+        // This thread becomes the site.
+        let site = thread::spawn(|| {
+            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("root may make a network namespace");
+            let ((client, ..), (container, ..)) = (Namespace::with_socket(), Namespace::with_socket());
+            connect(&client, &container);
+            let to: SocketAddr = "10.50.0.2:7777".parse().expect("an address");
+            let listener = inside(&container, move || TcpListener::bind(to).expect("it has the address"));
+            let listener = listener.join().expect("listens");
+            thread::spawn(move || {
+                for mut stream in listener.incoming().flatten() {
+                    thread::spawn(move || {
+                        let mut byte = [0];
+                        while stream.read_exact(&mut byte).is_ok() && stream.write_all(&byte).is_ok() {}
+                    });
+                }
+            });
+            let reach = move || TcpStream::connect(to).expect("nobody is refused");
+            let mut early = inside(&client, reach).join().expect("connected");
+
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+            runtime.block_on(async {
+                let routes = Routes::open(RANGE).expect("netlink");
+                let address = Address("10.50.0.2".parse().expect("an address"));
+                for round in 0..2 {
+                    routes.keep_new(address).await;
+                    let late = inside(&client, move || (reach(), again()));
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                    assert_eq!(echo(&mut early, round), round, "who has begun goes on");
+                    assert!(!late.is_finished(), "who begins waits");
+                    routes.set(address, Way::Nowhere).await.expect("held");
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                    routes.set(address, Way::Here).await.expect("released");
+                    while !late.is_finished() {
+                        tokio::time::sleep(Duration::from_millis(1)).await;
+                    }
+                    let (mut late, again) = late.join().expect("connected");
+                    assert_eq!((echo(&mut late, 7), again.as_str()), (7, "0"), "his packet was kept");
+                }
+            });
+        });
+        site.join().expect("as promised");
+    }
+}

@@ -1,0 +1,7 @@
+//! The files that a site keeps beside its ledger: key, genesis, handoff journal and marker files.
+
+pub mod genesis;
+pub mod journal;
+pub mod key;
+pub(crate) mod markers;
+pub mod rebuild;
