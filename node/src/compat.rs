@@ -5,12 +5,20 @@ pub mod root {
 
     /// The event loop: see [`crate::daemon`].
     pub mod run {
-        pub use crate::daemon::{LEDGER, WAL, is_loss, now, observer as follow, run};
+        pub use crate::clock::now;
+        pub use crate::daemon::{is_loss, observer as follow, run};
+        pub use crate::storage::layout::{LEDGER, WAL};
     }
 }
 
 pub mod api {
-    pub use crate::api::{auth as token, error as fault, request as site};
+    pub use crate::api::{auth as token, request as site};
+
+    /// The API's errors: see [`crate::api::error`].
+    pub mod fault {
+        pub use crate::api::error::*;
+        pub use crate::error::chain;
+    }
 }
 
 pub mod runtime {

@@ -6,8 +6,10 @@
 pub mod api;
 pub mod chunks;
 pub mod cli;
+pub mod clock;
 pub mod config;
 pub mod daemon;
+pub mod error;
 pub mod monitor;
 pub mod runtime;
 pub mod storage;

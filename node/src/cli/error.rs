@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use godwit_protocol::Malformed;
 
 use super::client::ApiError;
-use crate::api::error::chain;
 use crate::config::BadConfig;
+use crate::error::chain;
 use crate::storage::genesis::BadGenesisFile;
 use crate::storage::key::BadKey;
 

@@ -12,10 +12,10 @@ use godwit_protocol::Message;
 use serde::Serialize;
 
 use super::error::Failure;
-use crate::api::error::chain;
 use crate::config::Config;
 use crate::daemon::History;
 use crate::daemon::observer::Followed;
+use crate::error::chain;
 use crate::runtime;
 use crate::runtime::engine::docker::daemon_config;
 use crate::runtime::lazy::Choice;
@@ -120,8 +120,9 @@ pub fn per_second(count: u64, span: Duration) -> u64 {
 /// # Errors
 /// If there is no ledger.
 pub fn archive(dir: &Path) -> Result<Archive, Failure> {
-    let ledger =
-        Some(dir.join(crate::daemon::LEDGER)).filter(|ledger| ledger.is_dir()).unwrap_or_else(|| dir.to_owned());
+    let ledger = Some(dir.join(crate::storage::layout::LEDGER))
+        .filter(|ledger| ledger.is_dir())
+        .unwrap_or_else(|| dir.to_owned());
     Archive::open(&ledger).map_err(|error| Failure::Part {
         what: "open the ledger",
         source: error.into(),

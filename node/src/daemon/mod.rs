@@ -12,10 +12,13 @@
 
 pub(crate) mod checkpoint_space;
 mod clients;
+mod committed;
+mod dispatch;
+mod effects;
 mod handlers;
 mod handoff;
 mod history;
-mod host;
+mod inbound;
 mod lifecycle;
 mod load;
 mod metrics;
@@ -24,40 +27,180 @@ mod replica;
 mod routing;
 mod start;
 
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::task;
 use std::time::Duration;
 
 use anyhow::Context;
-use godwit_ledger::replica::BadWal;
+use ed25519_dalek::SigningKey;
+use godwit_ledger::author::Author;
+use godwit_ledger::record::VerifiedRecord;
+use godwit_ledger::replica::{BadWal, Input as ReplicaInput, TimerToken};
 use godwit_ledger::store::StoreError;
 use godwit_ledger::wal::WalError;
+use godwit_net::{Endpoint, NetEvent};
+use godwit_protocol::handoff::Promise;
+use godwit_protocol::site::{self, Load, Site};
+use godwit_protocol::{ContainerId, Malformed, Message, RecordId, SiteId, Time};
 use nix::sys::wait::waitpid;
 use nix::unistd::Pid;
 use procfs::process::Process;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::{broadcast, mpsc, oneshot};
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use crate::api::request::{Ask, Notice, Reply};
+use crate::api::view::{ContainerView, HealthView, Problem};
 use crate::config::Config;
 use crate::runtime::migration::helpers;
-use crate::runtime::{systemd, teardown};
-pub use host::now;
+use crate::runtime::{Check, State, systemd, teardown};
+use crate::storage::journal::{self, Journal};
+use handoff::{Advance, Finished, Tasks};
+use metrics::Metrics;
+use replica::Ledger;
+use routing::Routes;
 
-use host::Event;
-
-pub(crate) use history::{History, say, summary};
+pub(crate) use history::History;
+pub(crate) use history::describe::{say, summary};
 pub(crate) use start::engine_config;
-
-/// The ledger's place in the data folder.
-pub const LEDGER: &str = "ledger";
-
-/// The write-ahead log's place in the data folder.
-pub const WAL: &str = "wal";
-
-/// In the data folder while the site is drained: an operator's wish outlives a restart.
-const DRAINED: &str = "drained";
 
 /// How often the brain is asked what time it is. A tenth of its shortest patience.
 const TICK: Duration = Duration::from_millis(200);
+
+/// Everything of a running site.
+struct Host {
+    me: SiteId,
+    key: SigningKey,
+    started: Time,
+    /// The latest time that its clock has shown.
+    latest: Time,
+    site: Site,
+    ledger: Ledger,
+    author: Author,
+    journal: Journal<Promise>,
+    /// The journal's content, without what is over.
+    promises: Vec<Promise>,
+    net: Endpoint,
+    tasks: Tasks,
+    routes: Routes,
+    history: History,
+    metrics: Metrics,
+    notices: broadcast::Sender<Notice>,
+    load: Load,
+    asks: handlers::Desk,
+    /// Who waits for the fate of a record of ours.
+    waiting: BTreeMap<RecordId, oneshot::Sender<Fate>>,
+    queue: VecDeque<Step>,
+    /// The site must start anew: it has another key or a ledger that was fetched, its clock was set back, or it heard
+    /// late that a container is its own.
+    renewed: bool,
+    /// Where records go once they are verified.
+    verified: mpsc::UnboundedSender<Vec<VerifiedRecord>>,
+    /// Ends the API and its streams.
+    stopping: CancellationToken,
+    api: JoinHandle<()>,
+}
+
+/// Where events come from.
+struct Sources {
+    net: mpsc::Receiver<NetEvent>,
+    asks: mpsc::Receiver<Ask>,
+    finished: mpsc::UnboundedReceiver<Finished>,
+    advances: mpsc::UnboundedReceiver<Advance>,
+    loads: mpsc::Receiver<Load>,
+    orders: mpsc::UnboundedReceiver<Order>,
+    verified: mpsc::UnboundedReceiver<Vec<VerifiedRecord>>,
+}
+
+/// Something happened.
+enum Event {
+    /// Time passed.
+    Tick,
+    /// From the network.
+    Net(NetEvent),
+    /// From the API.
+    Ask(Ask),
+    /// A task ended.
+    Finished(Finished),
+    /// A transfer advances.
+    Advance(Advance),
+    /// A measurement.
+    Load(Load),
+    /// From a task of the site's own.
+    Order(Order),
+    /// A timer of the replica.
+    Timer(TimerToken),
+    /// Records that were sent directly, and whose signatures hold.
+    Verified(Vec<VerifiedRecord>),
+}
+
+/// What a long-running request needs from the loop.
+enum Order {
+    /// Say this in the ledger, and tell what became of it.
+    Append(Box<Message>, oneshot::Sender<Fate>),
+    /// Answer with all containers, given what has become of those here by the engine.
+    List(BTreeMap<ContainerId, State>, Reply<Vec<ContainerView>>),
+    /// Answer with what is wrong, given that and how the engine is, if that was found out in time, and what there is to
+    /// tell of the disk.
+    Health(Option<Vec<Check>>, BTreeMap<ContainerId, State>, Option<Problem>, Reply<HealthView>),
+    /// Answer with a container that was just deployed.
+    Show(ContainerId, Reply<ContainerView>),
+    /// Tell whether the ledger names a container, if that is certain.
+    IsNamed(ContainerId, oneshot::Sender<Option<bool>>),
+    /// Start a container again that ended with the machine, if it is to run here, and tell whether that is settled.
+    Revive(ContainerId, oneshot::Sender<bool>),
+}
+
+/// What became of a record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Fate {
+    /// It is in a block.
+    Committed,
+    /// It had no effect.
+    Refused(String),
+    /// It was not committed in time.
+    Expired,
+}
+
+/// One input for one of the two machines.
+enum Step {
+    Brain(site::Input),
+    Replica(ReplicaInput),
+}
+
+/// Why a site must not go on.
+#[derive(Debug, thiserror::Error)]
+enum Fatal {
+    /// A promise that cannot be kept must not be made.
+    #[error("a promise cannot be written down")]
+    Journal(#[from] journal::Error),
+    /// A vote that may be forgotten must not be cast.
+    #[error(transparent)]
+    Ledger(#[from] replica::Error),
+    /// Our own words fit their limits.
+    #[error("this site's own word is malformed")]
+    Malformed(#[from] Malformed),
+}
+
+impl Host {
+    fn me(&self) -> SiteId {
+        self.me
+    }
+
+    fn poll_timer(&mut self, context: &mut task::Context<'_>) -> task::Poll<Option<TimerToken>> {
+        self.ledger.poll_timer(context)
+    }
+
+    /// Ends connections and tasks; what was begun with the engine goes on there, and is found again.
+    async fn stop(self) {
+        self.stopping.cancel();
+        drop(self.api.await);
+        self.net.shutdown().await;
+    }
+}
 
 /// Runs the site until it is told to stop.
 ///

@@ -13,8 +13,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing::{debug, info, warn};
 
 use super::history::History;
-use super::host::now;
 use super::replica::{Ledger, Left};
+use crate::clock::now;
 use crate::config::Config;
 use crate::storage::genesis;
 

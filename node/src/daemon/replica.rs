@@ -21,16 +21,16 @@ use godwit_protocol::bounded::List;
 use godwit_protocol::record::evidence::Evidence;
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::record::register::Register;
-use godwit_protocol::{ContainerId, Malformed, Millis, RecordId, Signed, SiteId, Time};
+use godwit_protocol::{ContainerId, Malformed, Millis, RecordId, SiteId, Time};
 use tokio_util::time::DelayQueue;
 use tracing::{debug, error, info, warn};
 
 use super::clients::Clients;
 use super::history::History;
-use super::host::{Fatal, Host, now};
-use crate::api::error::chain;
 use crate::api::request::FOUND_MAX;
+use crate::clock::now;
 use crate::config::Config;
+use crate::error::chain;
 use crate::storage::{key, rebuild};
 
 /// How many blocks are read again at the start for what the history remembers: its offers' and more.
@@ -97,7 +97,7 @@ impl Ledger {
     pub fn open(config: &Config, founding: &Genesis) -> anyhow::Result<(Self, SigningKey)> {
         let data = &config.data_dir;
         std::fs::create_dir_all(data).with_context(|| format!("make the data folder {}", data.display()))?;
-        let (ledger, wal) = (data.join(super::LEDGER), data.join(super::WAL));
+        let (ledger, wal) = (data.join(crate::storage::layout::LEDGER), data.join(crate::storage::layout::WAL));
         // The log is made before the ledger: a ledger without one has lost it.
         if !ledger.exists() {
             Wal::found(&wal)?;
@@ -355,39 +355,6 @@ fn post(net: &Endpoint, to: &[SiteId], message: &LedgerMessage) -> Result<(), Er
         }
     }
     Ok(())
-}
-
-impl Host {
-    /// Does what the replica wants, in order.
-    pub(super) fn perform(&mut self, effect: Effect) -> Result<(), Fatal> {
-        match self.ledger.perform(&self.net, effect)? {
-            None => {}
-            Some(Left::Committed(commit)) => {
-                let header = &commit.committed.block.header;
-                debug!(height = %header.height, records = commit.records.len(), "committed");
-                self.committed(header.height.0, header.time, &commit.records, commit.events);
-            }
-            Some(Left::Adopted) => self.renewed = true,
-            Some(Left::Refused { id, why }) => {
-                debug!(record = %id.short(), %why, "not appended");
-                self.refused(&id, chain(&why));
-            }
-            Some(Left::Gossip(record)) => {
-                // Our own signature is verified once more, which costs less than a second path for trust.
-                let mesh = self.ledger.state().mesh();
-                let Ok(record) = Signed::verify(*record, &mesh) else { return Ok(()) };
-                let net = self.net.clone();
-                tokio::spawn(async move {
-                    if let Err(error) = net.publish_record(&record).await {
-                        debug!(%error, "a record is not heard");
-                    }
-                });
-            }
-            Some(Left::Misbehaved(what)) => self.metrics.misbehave(what),
-            Some(Left::Accuse(evidence)) => self.accuse(*evidence)?,
-        }
-        Ok(())
-    }
 }
 
 /// A clock that differs may be this site's own, and shows no bad intent.

@@ -25,20 +25,21 @@ use super::handlers::Desk;
 use super::handoff::image_store::Images;
 use super::handoff::{Places, Tasks};
 use super::history::History;
-use super::host::{Host, Sources, Step, now};
 use super::lifecycle::autostart;
 use super::metrics::Metrics;
 use super::replica::Ledger;
+use super::routing::Routes;
 use super::routing::overlay::Packets;
-use super::routing::{ORIGINS, Routes};
-use super::{checkpoint_space, load};
-use crate::api::error::chain;
+use super::{Host, Sources, Step, checkpoint_space, load};
+use crate::clock::now;
 use crate::config::Config;
+use crate::error::chain;
 use crate::runtime::lazy::{Choice, Late};
 use crate::runtime::network::tunnel::Tunnel;
 use crate::runtime::{Range, Runtime, containers};
 use crate::storage::genesis;
 use crate::storage::journal::Journal;
+use crate::storage::layout::{BEGUN, ENGINE, HANDOFFS, IMAGES, JOURNAL, ORIGINS};
 use crate::{api, chunks, monitor};
 
 /// Gossip of a peer is believed for three intervals: this site's own, or the usual ones if those are longer.
@@ -47,20 +48,8 @@ const STALE_INTERVALS: u64 = 3;
 /// How often a site gossips whose operator has not said otherwise.
 const USUAL_INTERVAL: Millis = Millis(5_000);
 
-/// In the data folder: when the latest life of this site began, in ms since 1970.
-pub(super) const BEGUN: &str = "begun";
-
 /// What a site may gossip in one life, however soon after it the next one seems to begin: months at the usual interval.
 const GOSSIP_MAX: u64 = 1 << 20;
-
-/// In the data folder: the container engine's part.
-const ENGINE: &str = "engine";
-
-/// In the data folder: what is kept of images.
-const IMAGES: &str = "images";
-
-/// In the data folder and in the one in memory: what travels.
-pub(super) const HANDOFFS: &str = "handoffs";
 
 /// Everything up to the first event.
 pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
@@ -79,7 +68,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
     }
     let (mut ledger, key) = Ledger::open(&config, &founding)?;
     let me = SiteId::from(key.verifying_key());
-    let (journal, promises) = Journal::<Promise>::open(config.data_dir.join("journal"))?;
+    let (journal, promises) = Journal::<Promise>::open(config.data_dir.join(JOURNAL))?;
     if ledger.state().member(&me).is_none() {
         warn!(site = %me, "this site is no member of mesh {} (yet): it waits to be admitted", founding.name);
     }

@@ -155,7 +155,7 @@ impl Cause {
 
 impl From<godwit_checkpoint::pages::ServiceError> for Cause {
     fn from(error: godwit_checkpoint::pages::ServiceError) -> Self {
-        Self::Pages(crate::api::error::chain(&error), Some(error))
+        Self::Pages(crate::error::chain(&error), Some(error))
     }
 }
 

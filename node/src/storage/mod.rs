@@ -3,5 +3,6 @@
 pub mod genesis;
 pub mod journal;
 pub mod key;
+pub mod layout;
 pub(crate) mod markers;
 pub mod rebuild;

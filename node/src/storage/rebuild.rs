@@ -13,7 +13,7 @@ use godwit_protocol::Time;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 
-use crate::daemon::{LEDGER, WAL};
+use super::layout::{LEDGER, WAL};
 
 /// In the data folder: when this site lost what it had said, in ms since 1970.
 pub const FORGOT: &str = "forgot";

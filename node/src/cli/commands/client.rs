@@ -15,12 +15,12 @@ use libp2p::Multiaddr;
 use serde::Serialize;
 
 use super::found::read_text;
-use crate::api::error::chain;
 use crate::cli::args::ReportArgs;
 use crate::cli::error::Failure;
 use crate::cli::input;
 use crate::cli::output::Out;
-use crate::daemon::now;
+use crate::clock::now;
+use crate::error::chain;
 use crate::storage::{genesis, key};
 
 /// Sites that a client hears; a report holds no more.

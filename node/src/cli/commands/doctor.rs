@@ -12,13 +12,13 @@ use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 use tokio::process::Command;
 
-use crate::api::error::chain;
 use crate::api::view::StatusView;
 use crate::cli::client::{ApiClient, Endpoint};
 use crate::cli::error::Failure;
 use crate::cli::seam::{Check, Verdict};
 use crate::config::Config;
 use crate::daemon::checkpoint_space;
+use crate::error::chain;
 use crate::runtime::containers::CHECKPOINT_SPACE;
 use crate::storage::{genesis, key};
 

@@ -10,7 +10,6 @@ use godwit_protocol::{MeshId, RecordId, SiteId};
 use serde::Serialize;
 
 use super::audit::trusted_genesis;
-use crate::api::error::chain;
 use crate::api::request::FOUND_MAX;
 use crate::api::resolve::{Candidate, one};
 use crate::cli::args::{ProveArgs, VerifyArgs};
@@ -19,6 +18,7 @@ use crate::cli::error::Failure;
 use crate::cli::output::Out;
 use crate::cli::output::table::{fields, moment};
 use crate::cli::seam;
+use crate::error::chain;
 use crate::storage::genesis;
 
 /// `godwit prove`.

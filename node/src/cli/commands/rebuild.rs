@@ -11,8 +11,8 @@ use crate::cli::error::Failure;
 use crate::cli::output::Out;
 use crate::cli::output::table::{fields, moment};
 use crate::cli::seam::Verdict;
+use crate::clock::now;
 use crate::config::Config;
-use crate::daemon::now;
 use crate::storage::genesis;
 use crate::storage::rebuild::Rebuilt;
 

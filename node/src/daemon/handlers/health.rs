@@ -13,9 +13,11 @@ use tokio::task::spawn_blocking;
 use super::{UNAWARE_REMEDY, in_time};
 use crate::api::request::Reply;
 use crate::api::view::{HealthView, Problem};
+use crate::clock::now;
+use crate::daemon::committed::suspended_remedy;
 use crate::daemon::history::History;
-use crate::daemon::host::{Host, Order, now, suspended_remedy};
 use crate::daemon::replica::{ABSTAINS, UNAWARE};
+use crate::daemon::{Host, Order};
 use crate::runtime::migration::file_sync::free_bytes;
 use crate::runtime::{Check, State};
 
@@ -27,7 +29,7 @@ impl Host {
     pub(in crate::daemon) fn health(&self, reply: Reply<HealthView>) {
         let (runtime, orders) = (Arc::clone(&self.asks.runtime), self.asks.orders.clone());
         let (states, config) = (self.states(), &self.asks.config);
-        let archive = config.retain.is_none().then(|| config.data_dir.join(crate::daemon::LEDGER));
+        let archive = config.retain.is_none().then(|| config.data_dir.join(crate::storage::layout::LEDGER));
         let room = spawn_blocking(move || room(&archive?));
         tokio::spawn(async move {
             let checks = in_time(async move { runtime.checks().await });

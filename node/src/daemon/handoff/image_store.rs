@@ -1,48 +1,30 @@
-//! Images between sites: layer by layer, only what is missing, from all who have it.
-//!
-//! ```text
-//! target                                             source                      other members
-//! ImageWanted, until something comes --------------> saves the image once
-//! <- its configuration: its digest is in the ledger
-//! <- layers that no image here has, from ----------- all that is missing, and -- what they have of the image
-//! each layer is checked against the configuration, and the engine loads what it lacks
-//! ```
-//!
-//! What came of a transfer that broke stays, in `images/coming`, for the next one of the same image.
-//!
-//! Invariant: the ledger's word covers every byte that the engine gets to see, whoever sent it.
+//! The images that a site keeps beside its engine: cached layers to serve, and partial transfers to continue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use godwit_ledger::state::State;
-use godwit_net::Endpoint;
 use godwit_protocol::handoff::manifest::Manifest;
-use godwit_protocol::record::membership::Role;
-use godwit_protocol::{ImageId, LayerId, OfferId, SiteId};
+use godwit_protocol::{ImageId, LayerId};
 use tempfile::TempDir;
 use tokio::sync::OwnedMutexGuard;
 use tracing::{debug, warn};
 
+use super::context::{Failure, lock, make, remove};
 use super::layer_cache::Shelf;
-use super::{Context, Failure, lock, make, remove};
-use crate::api::error::chain;
-use crate::chunks::{Part, PartKey, PullError, manifest_of};
+use crate::chunks::manifest_of;
+use crate::error::chain;
 use crate::runtime::{self, Cause, Runtime, image};
 
-/// Members that are asked for an image: more are not worth the question.
-const MEMBERS_MAX: usize = 8;
-
 /// Broken transfers that are kept.
-const BROKEN_MAX: usize = 2;
+pub(super) const BROKEN_MAX: usize = 2;
 
 /// What a site keeps of images, beside its engine.
 pub struct Images {
     runtime: Arc<dyn Runtime>,
     dir: PathBuf,
-    shelf: Shelf,
+    pub(super) shelf: Shelf,
     /// An engine writes an image as a whole, which takes disk and processor: one at a time.
     saving: Arc<tokio::sync::Mutex<()>>,
     /// Whoever comes second for an image finds it here.
@@ -61,7 +43,7 @@ impl Images {
     }
 
     /// The image in a folder of its own, to be served.
-    pub async fn lay_out(self: &Arc<Self>, image: ImageId, dir: &Path) -> Result<Manifest, Failure> {
+    pub(super) async fn lay_out(self: &Arc<Self>, image: ImageId, dir: &Path) -> Result<Manifest, Failure> {
         let turn = Arc::clone(&self.saving).lock_owned().await;
         if let Some(manifest) = self.take(image, dir).await? {
             return Ok(manifest);
@@ -74,7 +56,7 @@ impl Images {
     }
 
     /// From the shelf, if all of it is there, as it was.
-    async fn take(&self, image: ImageId, dir: &Path) -> Result<Option<Manifest>, Failure> {
+    pub(super) async fn take(&self, image: ImageId, dir: &Path) -> Result<Option<Manifest>, Failure> {
         remove(dir).await?;
         make(dir).await?;
         let failed = |source| Failure::Io { what: "lay out", path: dir.to_owned(), source };
@@ -113,7 +95,7 @@ impl Images {
     }
 
     /// For whoever lacks it next.
-    fn keep(&self, image: ImageId, dir: &Path, manifest: &Manifest) {
+    pub(super) fn keep(&self, image: ImageId, dir: &Path, manifest: &Manifest) {
         if let Err(error) = self.shelf.keep(image, dir, manifest) {
             warn!(%error, "an image is not kept for others: it will be taken from the engine again");
         }
@@ -146,19 +128,19 @@ impl Images {
         Ok(())
     }
 
-    fn turn(&self, image: ImageId) -> Arc<tokio::sync::Mutex<()>> {
+    pub(super) fn turn(&self, image: ImageId) -> Arc<tokio::sync::Mutex<()>> {
         let mut turns = lock(&self.turns);
         turns.retain(|_, turn| Arc::strong_count(turn) > 1);
         Arc::clone(turns.entry(image).or_default())
     }
 
     /// Where the layers of an image come in.
-    fn coming(&self, image: ImageId) -> PathBuf {
+    pub(super) fn coming(&self, image: ImageId) -> PathBuf {
         self.dir.join("coming").join(image.to_string())
     }
 
     /// Drops what broken transfers have left, but for the latest `keep`; whether there was anything.
-    fn clear_broken(&self, keep: usize) -> bool {
+    pub(super) fn clear_broken(&self, keep: usize) -> bool {
         let busy: Vec<String> = lock(&self.turns).keys().map(ToString::to_string).collect();
         let mut left: Vec<_> = std::fs::read_dir(self.dir.join("coming"))
             .into_iter()
@@ -174,99 +156,8 @@ impl Images {
     }
 }
 
-/// Members that may have an image beside its source, the likeliest first: those that run it.
-pub fn members_with(image: ImageId, source: SiteId, state: &State, net: &Endpoint) -> Vec<SiteId> {
-    let run = state.containers().filter(|(_, known)| known.register.image.id == image).map(|(_, known)| known.owner);
-    let others = state.members().filter(|member| member.role != Role::Observer).map(|member| member.site);
-    let mut asked = BTreeSet::from([source]);
-    run.chain(others).filter(|site| net.is_connected(site) && asked.insert(*site)).take(MEMBERS_MAX).collect()
-}
-
-impl Context {
-    // H4, source
-    pub(in crate::daemon) async fn publish_image(
-        &self,
-        offer: OfferId,
-        image: ImageId,
-        target: SiteId,
-    ) -> Result<(), Failure> {
-        let key = PartKey { offer, part: Part::Image };
-        if self.server.offers(&key, target) {
-            return Ok(()); // said again meanwhile
-        }
-        let dir = self.disk(offer, "image");
-        let manifest = self.images.lay_out(image, &dir).await?;
-        self.server.publish(key, &dir, manifest, target)?;
-        Ok(())
-    }
-
-    /// Has the engine have the image.
-    // H4, target
-    pub(in crate::daemon) async fn obtain_image(
-        &self,
-        offer: OfferId,
-        image: ImageId,
-        source: SiteId,
-        members: Vec<SiteId>,
-    ) -> Result<(), Failure> {
-        if self.runtime.image_present(image).await? {
-            return Ok(());
-        }
-        let turn = self.images.turn(image);
-        let _turn = self.unless_ended(offer, turn.lock()).await?;
-        if self.runtime.image_present(image).await? {
-            return Ok(());
-        }
-        self.images.clear_broken(BROKEN_MAX);
-        let dir = self.images.coming(image);
-        let (layers, manifest) = tokio::select! {
-            pulled = self.pull_image(offer, image, source, members, &dir) => pulled?,
-            never = self.want_image(offer, source) => never,
-        };
-        let loaded = match check(image, layers, &dir).await {
-            Ok(()) => self.runtime.load_image(image, dir.clone()).await.map_err(Failure::from),
-            refused => refused,
-        };
-        if loaded.is_ok() {
-            self.images.keep(image, &dir, &manifest);
-        }
-        // If it was refused, it is no good to anybody.
-        remove(&dir).await?;
-        loaded
-    }
-
-    /// Pulls the configuration, and those layers that are not here; says which these are.
-    async fn pull_image(
-        &self,
-        offer: OfferId,
-        image: ImageId,
-        source: SiteId,
-        members: Vec<SiteId>,
-        dir: &Path,
-    ) -> Result<(BTreeSet<LayerId>, Manifest), Failure> {
-        let name = image.to_string();
-        let first = self.disk(offer, "image");
-        self.pull(self.part(offer, Part::Image, source, &first).only([name.clone()].into())).await?;
-        let layers = image::layers(image, &first).map_err(refused)?;
-        let lacking = image::lacking(&layers, &self.runtime.images().await?);
-        let files = lacking.iter().map(ToString::to_string).chain([name]).collect();
-        let pull = self.part(offer, Part::Image, source, dir).only(files).with_help(members, layers);
-        let pulled = match self.pull(pull.clone()).await {
-            Err(Failure::Pull(PullError::DiskFull { .. })) if self.make_room() => self.pull(pull).await?,
-            pulled => pulled?,
-        };
-        Ok((lacking, pulled.manifest))
-    }
-
-    /// Drops what is kept for later; whether there was anything.
-    fn make_room(&self) -> bool {
-        let broken = self.images.clear_broken(0);
-        self.images.shelf.forget(None).unwrap_or(false) || broken
-    }
-}
-
 /// Whether an image's configuration and these of its layers are in the folder.
-async fn check(image: ImageId, layers: BTreeSet<LayerId>, dir: &Path) -> Result<(), Failure> {
+pub(super) async fn check(image: ImageId, layers: BTreeSet<LayerId>, dir: &Path) -> Result<(), Failure> {
     let dir = dir.to_owned();
     let checked = tokio::task::spawn_blocking(move || {
         image::layers(image, &dir)?;
@@ -275,6 +166,6 @@ async fn check(image: ImageId, layers: BTreeSet<LayerId>, dir: &Path) -> Result<
     checked.await.unwrap_or_else(|error| Err(error.into())).map_err(refused)
 }
 
-fn refused(cause: Cause) -> Failure {
+pub(super) fn refused(cause: Cause) -> Failure {
     runtime::Error { operation: "take an image", container: None, cause }.into()
 }

@@ -26,7 +26,7 @@ use tokio_util::io::InspectReader;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use super::lock;
+use super::context::lock;
 use crate::chunks::{self, Part, PartKey};
 use crate::runtime::Runtime;
 

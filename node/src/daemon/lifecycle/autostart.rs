@@ -15,19 +15,10 @@ use godwit_protocol::ContainerId;
 use tokio::sync::{mpsc, oneshot};
 use tracing::{info, warn};
 
-use crate::daemon::host::{Host, Order};
-use crate::daemon::start::{BEGUN, HANDOFFS};
+use crate::daemon::{Host, Order};
 use crate::runtime::{Cause, Runtime, State};
+use crate::storage::layout::{BEGUN, ENDED, HANDOFFS, RESTARTED, STOPPED};
 use crate::storage::markers::Marks;
-
-/// In the data folder from a restart of the machine until the engine has said what ended: godwit may restart before.
-const RESTARTED: &str = "restarted";
-
-/// In the data folder: what ended with the machine, each until it is started again, or is known not to be.
-const ENDED: &str = "ended";
-
-/// In the data folder: what an operator has stopped.
-const STOPPED: &str = "stopped";
 
 /// How often is asked again what is not certain yet, and an engine that is not up yet.
 const AGAIN: Duration = Duration::from_secs(3);

@@ -13,12 +13,12 @@ use tokio::sync::{mpsc, oneshot};
 use tracing::warn;
 
 use crate::api::error::Fault;
-use crate::daemon::host::{Host, Order, container_of, now};
+use crate::clock::now;
+use crate::daemon::effects::container_of;
+use crate::daemon::{Host, Order};
 use crate::runtime::Runtime;
+use crate::storage::layout::UNSETTLED;
 use crate::storage::markers::Marks;
-
-/// In the data folder.
-const UNSETTLED: &str = "unsettled";
 
 /// After this the record that was said last is in a block, or never will be: it waits for half a minute (`ledger/src/author.rs`).
 const SOON: Duration = Duration::from_secs(60);

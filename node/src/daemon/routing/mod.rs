@@ -19,9 +19,6 @@ use crate::runtime::network::is_neighbour;
 use crate::runtime::{Runtime, Way};
 use overlay::Packets;
 
-/// In the data folder: from which site each container came here.
-pub const ORIGINS: &str = "origins";
-
 /// Routes that are set again at a time: each takes some tenths of a millisecond.
 const AGAIN_MAX: usize = 16;
 
@@ -220,6 +217,7 @@ mod tests {
 
     use super::*;
     use crate::runtime::testing::RANGE;
+    use crate::storage::layout::ORIGINS;
 
     const ME: SiteId = SiteId([1; 32]);
     const FIRST: SiteId = SiteId([2; 32]);

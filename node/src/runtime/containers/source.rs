@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::checkpoint_dir::{self, IMAGES, Mark};
 use super::{Containers, on_thread, read_json, write_json};
-use crate::api::error::chain;
+use crate::error::chain;
 use crate::runtime::engine::{Container, Engine};
 use crate::runtime::migration::dump::{self, Departure, Init};
 use crate::runtime::migration::file_sync::free_bytes;

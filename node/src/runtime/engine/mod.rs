@@ -20,7 +20,7 @@ use tokio::task::JoinHandle;
 use super::logs::transfer::Output;
 use super::migration::file_sync::Place as Tree;
 use super::{Cause, Layered, LogLine, Logs, Spec, State};
-use crate::api::error::chain;
+use crate::error::chain;
 
 /// The answer of an engine that was asked to start a container whose images are still to come.
 pub type Starting = JoinHandle<Result<(), Cause>>;

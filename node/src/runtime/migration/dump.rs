@@ -374,7 +374,7 @@ pub fn pages(init: Init, sent: Arc<precopy::Sent>) -> Result<UnixStream, Cause> 
     let connection = Connection::unix(theirs).map_err(Cause::io("share a socket for pages of", Path::new("/proc")))?;
     let serve = move || match server.serve(connection) {
         Ok(ending) => tracing::debug!(?ending, "pages.served"),
-        Err(error) => tracing::warn!(error = crate::api::error::chain(&error), "pages cannot be served"),
+        Err(error) => tracing::warn!(error = crate::error::chain(&error), "pages cannot be served"),
     };
     let started = std::thread::Builder::new().name("pages-source".into()).spawn(serve);
     started.map_err(Cause::io("start a thread for pages of", Path::new("/proc")))?;

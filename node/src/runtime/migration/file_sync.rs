@@ -30,7 +30,7 @@ use std::time::{Duration, Instant};
 use godwit_deadline::scaled;
 use godwit_layer::{Base, Form, LayerError, Limits, Moment, Receiver, Scanner, Sender, SessionError, changes};
 
-use crate::api::error::chain;
+use crate::error::chain;
 use crate::runtime::Cause;
 use crate::runtime::logs::Follower;
 use crate::runtime::logs::transfer::{self, Ahead, Replay};

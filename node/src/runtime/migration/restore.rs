@@ -470,7 +470,7 @@ fn ask(link: &mut Option<(Link, Said)>, order: &Order, patience: Duration) -> Re
         // What it has done is unknown.
         Err(broken) => {
             *link = None;
-            Err(Cause::Program { program: daemon_config::PROGRAM, reason: crate::api::error::chain(&broken) })
+            Err(Cause::Program { program: daemon_config::PROGRAM, reason: crate::error::chain(&broken) })
         }
     }
 }

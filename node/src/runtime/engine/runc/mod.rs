@@ -508,7 +508,7 @@ impl Engine for Runc {
 
     async fn memory_of(&self, id: &str) -> Result<Bytes, Cause> {
         let used = figures(id).and_then(|cgroup| cgroup.memory_used());
-        used.map_err(|error| Cause::Program { program: "cgroup", reason: crate::api::error::chain(&error) })
+        used.map_err(|error| Cause::Program { program: "cgroup", reason: crate::error::chain(&error) })
     }
 }
 

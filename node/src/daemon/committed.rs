@@ -1,0 +1,131 @@
+//! Applies a committed block to everything beside the state machines: routes, admission, history, metrics and waiting requests.
+
+use godwit_ledger::record::{SignedRecord, record_id};
+use godwit_protocol::record::evidence::Sentence;
+use godwit_protocol::record::membership::Change as Membership;
+use godwit_protocol::site;
+use godwit_protocol::{ContainerId, Event as Change, RecordId, SiteId, Time};
+use tracing::info;
+
+use super::{Fate, Host};
+use crate::api::request::Notice;
+use crate::clock::now;
+
+impl Host {
+    /// A committed block: its records are settled, and what it changed is told to everybody in order.
+    pub(super) fn committed(&mut self, height: u64, time: Time, ids: &[RecordId], changes: Vec<Change>) {
+        self.author.seen(self.ledger.state().next_sequence(&self.me));
+        for id in ids {
+            self.author.settle(id);
+            self.settle(id, Fate::Committed);
+        }
+        self.measure();
+        for event in changes {
+            self.history.committed(time, &event);
+            self.metrics.committed(&event);
+            self.follow(&event);
+            drop(self.notices.send(Notice::Committed { height, time, event: Box::new(event.clone()) }));
+            // While this site does not know the ledger it acts on none of what was long ago.
+            if self.site.is_awake() {
+                self.brain(site::Input::Ledger { time, event });
+            }
+        }
+    }
+
+    /// Brings the gauges up to date.
+    pub(super) fn measure(&self) {
+        let state = self.ledger.state();
+        let owned = state.containers().filter(|(_, known)| known.owner == self.me).count();
+        let gauge = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
+        self.metrics.height.set(i64::try_from(state.height().0).unwrap_or(i64::MAX));
+        self.metrics.open_offers.set(gauge(state.offers().count()));
+        self.metrics.containers.set(gauge(owned));
+    }
+
+    /// A record of ours had no effect.
+    pub(super) fn refused(&mut self, id: &RecordId, why: String) {
+        self.settle(id, Fate::Refused(why));
+        if let Some(message) = self.author.settle(id) {
+            self.metrics.refuse(message.name());
+            self.brain(site::Input::Refused(message));
+        }
+    }
+
+    pub(super) fn settle(&mut self, id: &RecordId, fate: Fate) {
+        if let Some(waiting) = self.waiting.remove(id) {
+            drop(waiting.send(fate));
+        }
+    }
+
+    /// Routes, admission and names follow the ledger.
+    fn follow(&mut self, event: &Change) {
+        let ends = matches!(event, Change::Closed { .. } | Change::Ended { .. } | Change::Returned { .. });
+        if ends && self.ledger.dismiss_guests(now()) {
+            self.ledger.admit(&self.net, &mut self.history);
+        }
+        match event {
+            Change::Registered { owner, register } => {
+                self.routes.container_at(register.container, register.address, *owner);
+                self.ledger.container_came(&self.net, register);
+            }
+            Change::Received { container, owner, .. } | Change::Returned { container, owner, .. } => {
+                self.routes.moved(*container, *owner);
+                // What is followed once more, after a rebuild, was long ago: it may have been stopped since.
+                if self.site.is_awake() {
+                    self.stopped().clear(container);
+                }
+            }
+            Change::Retired { container, .. } => {
+                self.routes.gone(*container);
+                self.stopped().clear(container);
+                self.ledger.container_went(&self.net, container);
+            }
+            Change::MembershipChanged { change } => {
+                if let Membership::Rotate(rotation) = change {
+                    self.rotated(rotation.body.old, rotation.author);
+                }
+                self.ledger.admit(&self.net, &mut self.history);
+            }
+            Change::Punished { site, height, sentence } => {
+                let name = self.history.site(site);
+                let problem = format!("{name} contradicted itself at height {height}");
+                match sentence {
+                    Sentence::Removed => self.alert(
+                        format!("{problem}: it is removed from the mesh"),
+                        "its operator should find out why; `godwit member admit` takes it back".to_owned(),
+                    ),
+                    Sentence::Suspended => {
+                        self.alert(format!("{problem}: it is suspended, and only votes"), suspended_remedy(&name));
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// A member goes on under another key, with its containers.
+    fn rotated(&mut self, old: SiteId, new: SiteId) {
+        self.ledger.give_up(now(), old);
+        if old == self.me {
+            info!(site = %new, "this site's key has changed: it starts anew with the new one");
+            self.renewed = true;
+            return;
+        }
+        self.routes.renamed(old, new);
+    }
+
+    /// The record's id; a record that the replica hands out has one.
+    pub(super) fn id_of(&self, record: &SignedRecord) -> Option<RecordId> {
+        record_id(&self.ledger.state().mesh(), record).ok()
+    }
+
+    /// Whether this site holds a container by the ledger.
+    pub(super) fn owns(&self, container: &ContainerId) -> bool {
+        self.ledger.state().container(container).is_some_and(|known| known.owner == self.me)
+    }
+}
+
+/// What operators do about a member that is suspended.
+pub(super) fn suspended_remedy(name: &str) -> String {
+    format!("decide with the other operators: `godwit member remove {name}`, or `godwit member readmit {name}`")
+}

@@ -1,0 +1,142 @@
+//! Turns each event into inputs of the two state machines, and steps them until no input is left.
+
+use godwit_ledger::block::may_decide;
+use godwit_ledger::replica;
+use godwit_protocol::handoff::{Action, Promise};
+use godwit_protocol::site;
+use godwit_protocol::{Message, Millis};
+use tracing::{info, warn};
+
+use super::handoff::Finished;
+use super::{Event, Fatal, Fate, Host, Order, Step};
+use crate::api::request::Notice;
+use crate::clock::now;
+
+/// Whatever waits for a time waits longer by as much as the clock is set back. More than this is worth a new beginning.
+const SET_BACK: Millis = Millis(5_000);
+
+impl Host {
+    /// One event, with everything that follows from it.
+    pub(super) fn handle(&mut self, event: Event) -> Result<(), Fatal> {
+        match event {
+            Event::Tick => self.ticked()?,
+            Event::Net(event) => self.heard(event),
+            Event::Ask(ask) => self.asked(ask)?,
+            Event::Finished(Finished { task, outcome }) => {
+                if task.action == Action::Discard {
+                    self.routes.not_coming(task.container);
+                }
+                self.brain(site::Input::Outcome { offer: task.offer, action: task.action, outcome });
+            }
+            Event::Advance(advance) => {
+                drop(self.notices.send(Notice::Progress {
+                    subject: advance.offer.to_string(),
+                    task: format!("pull {:?}", advance.part).to_lowercase(),
+                    done: advance.progress.done,
+                    total: advance.progress.total,
+                }));
+            }
+            Event::Load(load) => {
+                self.load = load.clone();
+                self.brain(site::Input::Load(load));
+            }
+            Event::Order(Order::Append(message, fate)) => {
+                let id = self.append(*message)?;
+                self.waiting.insert(id, fate);
+            }
+            Event::Order(Order::List(states, reply)) => reply.send(Ok(self.list(&states))),
+            Event::Order(Order::Health(checks, states, filling, reply)) => {
+                reply.send(Ok(self.diagnose(checks, &states, filling)));
+            }
+            Event::Order(Order::Show(container, reply)) => reply.send(self.show(&container)),
+            Event::Order(Order::IsNamed(container, tell)) => drop(tell.send(self.is_named(&container))),
+            Event::Order(Order::Revive(container, tell)) => self.revive(container, tell),
+            Event::Timer(token) => self.queue.push_back(Step::Replica(replica::Input::Timer(token))),
+            Event::Verified(records) => self.queue.push_back(Step::Replica(replica::Input::Records(records))),
+        }
+        self.drain()
+    }
+
+    pub(super) fn brain(&mut self, input: site::Input) {
+        self.queue.push_back(Step::Brain(input));
+    }
+
+    /// Steps until nothing follows any more.
+    pub(super) fn drain(&mut self) -> Result<(), Fatal> {
+        while let Some(step) = self.queue.pop_front().filter(|_| !self.renewed) {
+            match step {
+                Step::Brain(input) => {
+                    let effects = self.site.step(now(), input);
+                    self.obey(effects)?;
+                }
+                Step::Replica(input) => {
+                    let effects = self.ledger.step(now(), input);
+                    for effect in effects {
+                        self.perform(effect)?;
+                    }
+                    self.wake()?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The brain goes on from the ledger and its promises, as soon as all that these rest on is known here.
+    pub(super) fn wake(&mut self) -> Result<(), Fatal> {
+        if self.site.is_awake() || self.renewed || !self.ledger.is_current() {
+            return Ok(());
+        }
+        self.tasks.clear(&self.promises.iter().map(Promise::offer).collect());
+        let (state, now) = (self.ledger.state(), now());
+        let (roles, containers, open) = (state.roles(), state.known(now), state.open());
+        let effects = self.site.recover(now, roles, containers, open, &self.promises);
+        self.obey(effects)?;
+        if self.asks.config.data_dir.join(crate::storage::layout::DRAINED).exists() {
+            info!("this site is still being drained; `godwit drain --off` ends it");
+            self.brain(site::Input::Operator(site::Wish::Drain(true)));
+        }
+        // In this life nothing was deployed or removed yet: that is refused until here.
+        self.unsettled().begin();
+        self.revive_all();
+        Ok(())
+    }
+
+    fn ticked(&mut self) -> Result<(), Fatal> {
+        if self.is_set_back() {
+            warn!("the clock was set back: this site starts anew, or handoffs would wait too long; containers run on");
+            self.renewed = true;
+            return Ok(());
+        }
+        let bound = Millis(self.ledger.state().founding().clock_bound_ms);
+        for (id, message) in self.author.expire(now(), bound) {
+            self.settle(&id, Fate::Expired);
+            // A contradiction stays one, however long the mesh could not decide.
+            if let Message::Evidence(evidence) = &message {
+                self.accuse(evidence.clone())?;
+            }
+            self.brain(site::Input::Refused(message));
+        }
+        if self.ledger.has_ended(now()) {
+            self.ledger.admit(&self.net, &mut self.history);
+        }
+        for offer in self.tasks.taken() {
+            self.brain(site::Input::Taken(offer));
+        }
+        self.brain(site::Input::Tick);
+        Ok(())
+    }
+
+    /// Whether the clock was set back, and this site may start anew.
+    fn is_set_back(&mut self) -> bool {
+        let now = now();
+        self.latest = self.latest.max(now);
+        self.latest.since(now) > SET_BACK && self.may_renew()
+    }
+
+    /// Whether so many validators are there that the rest, with as many liars as there can be, decides nothing. Else a
+    /// site that starts does not go on with what it takes over, and a container that lacks memory for long is ended.
+    pub(super) fn may_renew(&self) -> bool {
+        let (present, total) = self.present();
+        !may_decide(total - present, total)
+    }
+}

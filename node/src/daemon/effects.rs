@@ -1,0 +1,194 @@
+//! Performs the effects of the site state machine and of the replica, in order.
+
+use godwit_ledger::replica;
+use godwit_protocol::bounded::List;
+use godwit_protocol::capacity::Capacity;
+use godwit_protocol::effect::{Effect, Notice as Told, What};
+use godwit_protocol::handoff::direct::Word;
+use godwit_protocol::handoff::{Action, Promise};
+use godwit_protocol::record::evidence::Evidence;
+use godwit_protocol::{ContainerId, Message, OfferId, RecordId, Signed, SiteId};
+use tracing::{debug, warn};
+
+use super::handoff::Known;
+use super::handoff::image_transfer;
+use super::history::describe::say;
+use super::replica::Left;
+use super::{Fatal, Host, Step};
+use crate::api::request::Notice;
+use crate::clock::now;
+use crate::error::chain;
+use godwit_ledger::replica::Effect as ReplicaEffect;
+
+impl Host {
+    /// Does what the replica wants, in order.
+    pub(super) fn perform(&mut self, effect: ReplicaEffect) -> Result<(), Fatal> {
+        match self.ledger.perform(&self.net, effect)? {
+            None => {}
+            Some(Left::Committed(commit)) => {
+                let header = &commit.committed.block.header;
+                debug!(height = %header.height, records = commit.records.len(), "committed");
+                self.committed(header.height.0, header.time, &commit.records, commit.events);
+            }
+            Some(Left::Adopted) => self.renewed = true,
+            Some(Left::Refused { id, why }) => {
+                debug!(record = %id.short(), %why, "not appended");
+                self.refused(&id, chain(&why));
+            }
+            Some(Left::Gossip(record)) => {
+                // Our own signature is verified once more, which costs less than a second path for trust.
+                let mesh = self.ledger.state().mesh();
+                let Ok(record) = Signed::verify(*record, &mesh) else { return Ok(()) };
+                let net = self.net.clone();
+                tokio::spawn(async move {
+                    if let Err(error) = net.publish_record(&record).await {
+                        debug!(%error, "a record is not heard");
+                    }
+                });
+            }
+            Some(Left::Misbehaved(what)) => self.metrics.misbehave(what),
+            Some(Left::Accuse(evidence)) => self.accuse(*evidence)?,
+        }
+        Ok(())
+    }
+
+    /// Does what the brain asks, in order; the offers that were made.
+    pub(super) fn obey(&mut self, effects: Vec<Effect>) -> Result<Vec<OfferId>, Fatal> {
+        let mut offers = Vec::new();
+        for effect in effects {
+            match effect {
+                Effect::Journal(promise) => self.promise(promise)?,
+                Effect::Append(message) => {
+                    let is_offer = matches!(message, Message::Offer(_));
+                    let id = self.append(message)?;
+                    if is_offer {
+                        offers.push(id.into());
+                    }
+                }
+                Effect::Yield { to, body } => {
+                    let signed = Signed::sign(&self.ledger.state().mesh(), &self.key, body)?;
+                    self.send(to, Word::Yield(signed.into_signed()));
+                }
+                Effect::Say { to, word } => self.send(to, word),
+                Effect::Do(task) => {
+                    // A container that has left the mesh is only ever dropped, which needs no image.
+                    let state = self.ledger.state();
+                    let known = state.container(&task.container);
+                    let mut known = known.map_or_else(Known::gone, |known| Known::of(known, &self.me));
+                    known.source = state.offer(&task.offer).map(|auction| auction.source);
+                    if let Action::Prepare { source } = task.action {
+                        known.members = image_transfer::members_with(known.image, source, state, &self.net);
+                    }
+                    self.tasks.start(task, known);
+                }
+                Effect::Renew => {
+                    if self.may_renew() {
+                        self.alert(
+                            "a receipt came late, or this machine's clock is ahead: this site starts anew".to_owned(),
+                            "if it does so whenever a container comes, it is the clock: `godwit doctor`".to_owned(),
+                        );
+                        self.renewed = true;
+                    }
+                }
+                Effect::Gossip(capacity) => {
+                    let relays = List::first(self.net.reach().hidden_behind());
+                    let capacity = Capacity { height: self.ledger.state().height(), relays, ..capacity };
+                    let capacity = Signed::sign(&self.ledger.state().mesh(), &self.key, capacity)?;
+                    let net = self.net.clone();
+                    tokio::spawn(async move {
+                        if let Err(error) = net.publish_capacity(&capacity).await {
+                            debug!(%error, "capacity is not heard");
+                        }
+                    });
+                }
+                Effect::Tell(told) => self.tell(&told),
+            }
+        }
+        Ok(offers)
+    }
+
+    fn promise(&mut self, promise: Promise) -> Result<(), Fatal> {
+        let Promise::Closed { offer } = promise else {
+            self.journal.append(&promise)?;
+            self.promises.push(promise);
+            return Ok(());
+        };
+        let promised = self.promises.iter().filter(|promise| promise.offer() == offer).find_map(container_of);
+        // Rewritten without the offer: the journal holds only what still binds.
+        self.promises.retain(|promise| promise.offer() != offer);
+        self.journal.rewrite(&self.promises)?;
+        if let Some(container) = promised.or_else(|| self.history.container_of(&offer)) {
+            self.tasks.clean(container, offer);
+        }
+        Ok(())
+    }
+
+    /// Says something in the ledger.
+    pub(super) fn append(&mut self, message: Message) -> Result<RecordId, Fatal> {
+        debug!(message = message.name(), "append");
+        let (id, record) = self.author.write(now(), message)?;
+        self.queue.push_back(Step::Replica(replica::Input::Submit(record)));
+        Ok(id)
+    }
+
+    /// Says in the ledger that a validator contradicted itself, unless that is settled.
+    pub(super) fn accuse(&mut self, evidence: Evidence) -> Result<(), Fatal> {
+        if self.ledger.state().judge(&evidence).is_ok() {
+            self.append(Message::Evidence(evidence))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn send(&self, to: SiteId, word: Word) {
+        let net = self.net.clone();
+        tokio::spawn(async move {
+            // What matters is repeated by the brain.
+            if let Err(error) = net.send_word(to, &word).await {
+                debug!(to = %to.short(), %error, "a word did not go out");
+            }
+        });
+    }
+
+    fn tell(&mut self, told: &Told) {
+        if let Some(step) = self.history.local(now(), self.me, told.offer, &told.what) {
+            drop(self.notices.send(Notice::Step { offer: told.offer, step }));
+        }
+        let alert = match &told.what {
+            What::Step(_) => return,
+            What::Failed(action, reason) => {
+                warn!(offer = %told.offer.short(), ?action, reason = say(reason), "a step of a handoff failed");
+                return;
+            }
+            What::Undecided => (
+                format!("handoff {}: the ledger does not decide", told.offer.short()),
+                "look whether more than two thirds of the validators are up and connected: godwit sites",
+            ),
+            What::Dependent(limit) => (
+                format!(
+                    "handoff {}: the container has depended on its source for longer than {limit}",
+                    told.offer.short()
+                ),
+                "if its source is lost now, so is what is missing of its memory: look at the source, and at the link to it",
+            ),
+            What::Unclear(reason) => (
+                format!("handoff {}: nobody knows whether the copy here ran: {}", told.offer.short(), say(reason)),
+                "look at the engine (docker ps -a); if it runs here, all is well once the engine answers again",
+            ),
+        };
+        self.alert(alert.0, alert.1.to_owned());
+    }
+
+    /// Tells the operator.
+    pub(super) fn alert(&self, problem: String, remedy: String) {
+        warn!("{problem}");
+        drop(self.notices.send(Notice::Alert { problem, remedy: Some(remedy) }));
+    }
+}
+
+/// The container that a promise is about, if it says so: the first one of each handoff does.
+pub(super) fn container_of(promise: &Promise) -> Option<ContainerId> {
+    match promise {
+        Promise::Bid { container, .. } | Promise::Freeze { container, .. } => Some(*container),
+        _ => None,
+    }
+}

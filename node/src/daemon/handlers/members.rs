@@ -1,0 +1,58 @@
+//! Lists the members, and signs approvals as a validator.
+
+use godwit_ledger::state::Phase;
+use godwit_protocol::record::abort::ReclaimApproval;
+use godwit_protocol::record::membership::Proposal;
+use godwit_protocol::{Signable, Signed, SiteId, Verified};
+
+use crate::api::error::{Fault, Kind};
+use crate::api::view::MembersView;
+use crate::daemon::Host;
+
+impl Host {
+    pub(super) fn members(&self) -> MembersView {
+        let state = self.ledger.state();
+        let needed = state.validators().len() * 2 / 3 + 1;
+        MembersView {
+            epoch: state.membership_epoch(),
+            approvals_needed: u32::try_from(needed).unwrap_or(u32::MAX),
+            members: state.members().cloned().collect(),
+            suspended: state.members().map(|member| member.site).filter(|site| state.is_suspended(site)).collect(),
+        }
+    }
+
+    pub(super) fn approve(&self, proposal: Proposal) -> Result<Signed<Proposal>, Fault> {
+        let state = self.ledger.state();
+        if proposal.epoch != state.membership_epoch() {
+            let epoch = state.membership_epoch();
+            return Err(Fault::new(Kind::Conflict, format!("the membership is at epoch {epoch}"))
+                .remedy("make the proposal for that epoch"));
+        }
+        state
+            .check_change(&proposal.change)
+            .map_err(|refusal| Fault::new(Kind::Conflict, format!("the ledger would refuse it: {refusal}")))?;
+        self.sign_as_validator(proposal)
+    }
+
+    pub(super) fn approve_reclaim(&self, consent: ReclaimApproval) -> Result<Signed<ReclaimApproval>, Fault> {
+        let state = self.ledger.state();
+        let taken = state.offer(&consent.offer).filter(|auction| auction.phase == Phase::Received);
+        let epoch = taken.and_then(|auction| state.container(&auction.body.container)).map(|known| known.epoch);
+        if epoch != Some(consent.epoch) {
+            return Err(Fault::new(
+                Kind::Conflict,
+                "this offer leaves no container with a site that has yet to say that it runs",
+            )
+            .remedy("`godwit offers` shows where it stands"));
+        }
+        self.sign_as_validator(consent)
+    }
+
+    fn sign_as_validator<T: Signable<Author = SiteId>>(&self, word: T) -> Result<Signed<T>, Fault> {
+        let state = self.ledger.state();
+        if !state.validators().contains(&self.me) {
+            return Err(Fault::new(Kind::Conflict, "this site is not a validator: its approval counts for nothing"));
+        }
+        Signed::sign(&state.mesh(), &self.key, word).map(Verified::into_signed).map_err(|error| Fault::failed(&error))
+    }
+}

@@ -1,0 +1,211 @@
+//! The state that all handoff tasks share, their error type, and the transfer steps that both sides use.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use godwit_deadline::scaled;
+use godwit_net::Endpoint;
+use godwit_protocol::bounded::Text;
+use godwit_protocol::record::bid::Reason;
+use godwit_protocol::{Bytes, Hash, Millis, OfferId, SiteId};
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::warn;
+
+use crate::chunks::{self, ManifestError, Part, PartKey, Progress, PublishError, Pull, PullError, Pulled};
+use crate::error::chain;
+use crate::runtime::{self, Cause, Runtime};
+
+use super::dirs::Places;
+use super::image_store::Images;
+use super::{Advance, Finished, streams};
+use streams::Which;
+
+/// How long a part is asked for that its source has not yet published: the engine takes minutes to write an image of some
+/// gigabytes.
+const PUBLICATION: Duration = Duration::from_secs(600);
+
+/// What all workers share.
+pub(super) struct Context {
+    pub(super) runtime: Arc<dyn Runtime>,
+    pub(super) server: chunks::Server,
+    pub(super) images: Arc<Images>,
+    pub(super) net: Endpoint,
+    pub(super) places: Places,
+    pub(super) leaving: streams::Leaving,
+    /// Ways to the sources of containers that arrive.
+    pub(super) bridges: Mutex<BTreeMap<OfferId, streams::Bridge>>,
+    pub(super) finished: mpsc::UnboundedSender<Finished>,
+    pub(super) advances: mpsc::UnboundedSender<Advance>,
+    /// Ends what is under way for an attempt that is over: what it waits for may never come.
+    pub(super) ends: Mutex<BTreeMap<OfferId, CancellationToken>>,
+    /// Frozen states that come by themselves.
+    pub(super) coming: Mutex<BTreeMap<OfferId, Coming>>,
+    /// Bytes that were pulled for a handoff.
+    pub(super) travelled: Mutex<BTreeMap<OfferId, u64>>,
+}
+
+type Coming = AbortOnDropHandle<Result<Pulled, Failure>>;
+
+/// What goes wrong with a task, for the other sites and for people.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    #[error(transparent)]
+    Engine(#[from] runtime::Error),
+    #[error(transparent)]
+    Pull(#[from] PullError),
+    #[error(transparent)]
+    Hash(#[from] ManifestError),
+    #[error(transparent)]
+    Publish(#[from] PublishError),
+    #[error("by its source's specification it has another {0} than in the ledger")]
+    Other(&'static str),
+    #[error("to send what is left of its memory takes {left}, and it may stand still for {max_downtime}")]
+    TooMuchLeft { left: Millis, max_downtime: Millis },
+    #[error("the attempt has ended meanwhile")]
+    Ended,
+    #[error("{what} {path}")]
+    Io { what: &'static str, path: PathBuf, source: std::io::Error },
+}
+
+impl From<Failure> for Reason {
+    fn from(failure: Failure) -> Self {
+        let text = Text::clipped(&chain(&failure));
+        match failure {
+            Failure::Engine(error) if matches!(error.cause, Cause::ImageAbsent(_) | Cause::WrongImage { .. }) => {
+                Self::Image(text)
+            }
+            _ => Self::Failed(text),
+        }
+    }
+}
+
+impl Context {
+    pub(super) async fn clean(&self, offer: OfferId) {
+        self.ends().remove(&offer);
+        lock(&self.coming).remove(&offer);
+        lock(&self.travelled).remove(&offer);
+        self.withdraw(offer);
+        lock(&self.bridges).remove(&offer);
+        for folder in [&self.places.disk, &self.places.memory] {
+            if let Err(failure) = remove(&folder.join(offer.to_string())).await {
+                warn!(offer = %offer.short(), failure = chain(&failure), "the handoff's folder stays");
+            }
+        }
+    }
+
+    pub(super) fn withdraw(&self, offer: OfferId) {
+        self.leaving.remove(offer);
+        for part in [Part::Spec, Part::Image, Part::Checkpoint] {
+            self.server.withdraw(&PartKey { offer, part });
+        }
+    }
+
+    pub(super) async fn publish(
+        &self,
+        offer: OfferId,
+        part: Part,
+        dir: PathBuf,
+        target: SiteId,
+    ) -> Result<(Hash, Bytes), Failure> {
+        let manifest = chunks::manifest_of(&dir).await?;
+        let bytes = manifest.bytes();
+        let root = self.server.publish(PartKey { offer, part }, &dir, manifest, target)?;
+        Ok((root, bytes))
+    }
+
+    pub(super) fn end(&self, offer: OfferId) -> CancellationToken {
+        self.ends().entry(offer).or_default().clone()
+    }
+
+    pub(super) fn ends(&self) -> MutexGuard<'_, BTreeMap<OfferId, CancellationToken>> {
+        lock(&self.ends)
+    }
+
+    /// From here on the socket leads to the source.
+    pub(super) fn bridge(&self, offer: OfferId, source: SiteId) -> Result<(), Failure> {
+        let mut bridges = lock(&self.bridges);
+        if let Entry::Vacant(vacant) = bridges.entry(offer) {
+            vacant.insert(self.open(offer, source, Which::Late)?.1);
+        }
+        Ok(())
+    }
+
+    /// A socket that leads to the source.
+    pub(super) fn open(
+        &self,
+        offer: OfferId,
+        source: SiteId,
+        which: Which,
+    ) -> Result<(PathBuf, streams::Bridge), Failure> {
+        let (path, end) = (self.places.socket(offer, which), self.end(offer));
+        match streams::Bridge::open(&self.net, offer, source, which, &path, end) {
+            Ok(bridge) => Ok((path, bridge)),
+            Err(source) => Err(Failure::Io { what: "listen at", path, source }),
+        }
+    }
+
+    pub(super) fn part(&self, offer: OfferId, part: Part, source: SiteId, into: &Path) -> Pull {
+        Pull::new(&self.net, source, PartKey { offer, part }, into).publication(scaled(PUBLICATION))
+    }
+
+    /// Pulls a part, unless the attempt ends before it is here.
+    pub(super) async fn pull(&self, pull: Pull) -> Result<Pulled, Failure> {
+        let key = pull.key();
+        let offer = key.offer;
+        // The pull makes the folder itself, when it is complete.
+        for folder in [&self.places.disk, &self.places.memory] {
+            make(&folder.join(offer.to_string())).await?;
+        }
+        let pulled = self.unless_ended(offer, pull.run(self.advance(key))).await??;
+        *lock(&self.travelled).entry(offer).or_default() += pulled.transferred;
+        Ok(pulled)
+    }
+
+    /// Tells how far a pull is.
+    pub(super) fn advance(&self, PartKey { offer, part }: PartKey) -> impl Fn(Progress) + Send + Sync + use<> {
+        let advances = self.advances.clone();
+        move |progress| drop(advances.send(Advance { offer, part, progress }))
+    }
+
+    /// What comes of work, unless the attempt is over before it is done.
+    pub(super) async fn unless_ended<T>(&self, offer: OfferId, work: impl Future<Output = T>) -> Result<T, Failure> {
+        self.end(offer).run_until_cancelled(work).await.ok_or(Failure::Ended)
+    }
+
+    pub(super) fn disk(&self, offer: OfferId, name: &str) -> PathBuf {
+        self.places.disk.join(offer.to_string()).join(name)
+    }
+
+    /// The frozen state.
+    pub(super) fn memory(&self, offer: OfferId) -> PathBuf {
+        self.places.memory.join(offer.to_string()).join("frozen")
+    }
+
+    /// Leads to the source of memory that is still missing.
+    pub(super) fn socket(&self, offer: OfferId) -> PathBuf {
+        self.places.socket(offer, Which::Late)
+    }
+}
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+pub(super) async fn make(path: &Path) -> Result<(), Failure> {
+    let made = tokio::fs::create_dir_all(path).await;
+    made.map_err(|source| Failure::Io { what: "make the folder", path: path.to_owned(), source })
+}
+
+pub(super) async fn remove(path: &Path) -> Result<(), Failure> {
+    match tokio::fs::remove_dir_all(path).await {
+        Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
+            Err(Failure::Io { what: "remove", path: path.to_owned(), source })
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,132 @@
+//! Images between sites: layer by layer, only what is missing, from all who have it.
+//!
+//! ```text
+//! target                                             source                      other members
+//! ImageWanted, until something comes --------------> saves the image once
+//! <- its configuration: its digest is in the ledger
+//! <- layers that no image here has, from ----------- all that is missing, and -- what they have of the image
+//! each layer is checked against the configuration, and the engine loads what it lacks
+//! ```
+//!
+//! What came of a transfer that broke stays, in `images/coming`, for the next one of the same image.
+//!
+//! Invariant: the ledger's word covers every byte that the engine gets to see, whoever sent it.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use godwit_ledger::state::State;
+use godwit_net::Endpoint;
+use godwit_protocol::handoff::direct::Word;
+use godwit_protocol::handoff::manifest::Manifest;
+use godwit_protocol::record::membership::Role;
+use godwit_protocol::{ImageId, LayerId, OfferId, SiteId};
+use tracing::warn;
+
+use super::context::{Context, Failure, remove};
+use super::image_store::{BROKEN_MAX, check, refused};
+use crate::chunks::{Part, PartKey, PullError};
+use crate::runtime::image;
+
+/// Members that are asked for an image: more are not worth the question.
+const MEMBERS_MAX: usize = 8;
+
+/// Members that may have an image beside its source, the likeliest first: those that run it.
+pub fn members_with(image: ImageId, source: SiteId, state: &State, net: &Endpoint) -> Vec<SiteId> {
+    let run = state.containers().filter(|(_, known)| known.register.image.id == image).map(|(_, known)| known.owner);
+    let others = state.members().filter(|member| member.role != Role::Observer).map(|member| member.site);
+    let mut asked = BTreeSet::from([source]);
+    run.chain(others).filter(|site| net.is_connected(site) && asked.insert(*site)).take(MEMBERS_MAX).collect()
+}
+
+/// How often the source is told again that the target lacks the image: words may be lost.
+const SAY_AGAIN: Duration = Duration::from_secs(5);
+
+impl Context {
+    /// Asks for the image, again and again.
+    pub(super) async fn want_image(&self, offer: OfferId, source: SiteId) -> ! {
+        loop {
+            if let Err(failure) = self.net.send_word(source, &Word::ImageWanted { offer }).await {
+                warn!(offer = %offer.short(), %failure, "cannot ask for the image");
+            }
+            tokio::time::sleep(SAY_AGAIN).await;
+        }
+    }
+
+    // H4, source
+    pub(super) async fn publish_image(&self, offer: OfferId, image: ImageId, target: SiteId) -> Result<(), Failure> {
+        let key = PartKey { offer, part: Part::Image };
+        if self.server.offers(&key, target) {
+            return Ok(()); // said again meanwhile
+        }
+        let dir = self.disk(offer, "image");
+        let manifest = self.images.lay_out(image, &dir).await?;
+        self.server.publish(key, &dir, manifest, target)?;
+        Ok(())
+    }
+
+    /// Has the engine have the image.
+    // H4, target
+    pub(super) async fn obtain_image(
+        &self,
+        offer: OfferId,
+        image: ImageId,
+        source: SiteId,
+        members: Vec<SiteId>,
+    ) -> Result<(), Failure> {
+        if self.runtime.image_present(image).await? {
+            return Ok(());
+        }
+        let turn = self.images.turn(image);
+        let _turn = self.unless_ended(offer, turn.lock()).await?;
+        if self.runtime.image_present(image).await? {
+            return Ok(());
+        }
+        self.images.clear_broken(BROKEN_MAX);
+        let dir = self.images.coming(image);
+        let (layers, manifest) = tokio::select! {
+            pulled = self.pull_image(offer, image, source, members, &dir) => pulled?,
+            never = self.want_image(offer, source) => never,
+        };
+        let loaded = match check(image, layers, &dir).await {
+            Ok(()) => self.runtime.load_image(image, dir.clone()).await.map_err(Failure::from),
+            refused => refused,
+        };
+        if loaded.is_ok() {
+            self.images.keep(image, &dir, &manifest);
+        }
+        // If it was refused, it is no good to anybody.
+        remove(&dir).await?;
+        loaded
+    }
+
+    /// Pulls the configuration, and those layers that are not here; says which these are.
+    async fn pull_image(
+        &self,
+        offer: OfferId,
+        image: ImageId,
+        source: SiteId,
+        members: Vec<SiteId>,
+        dir: &Path,
+    ) -> Result<(BTreeSet<LayerId>, Manifest), Failure> {
+        let name = image.to_string();
+        let first = self.disk(offer, "image");
+        self.pull(self.part(offer, Part::Image, source, &first).only([name.clone()].into())).await?;
+        let layers = image::layers(image, &first).map_err(refused)?;
+        let lacking = image::lacking(&layers, &self.runtime.images().await?);
+        let files = lacking.iter().map(ToString::to_string).chain([name]).collect();
+        let pull = self.part(offer, Part::Image, source, dir).only(files).with_help(members, layers);
+        let pulled = match self.pull(pull.clone()).await {
+            Err(Failure::Pull(PullError::DiskFull { .. })) if self.make_room() => self.pull(pull).await?,
+            pulled => pulled?,
+        };
+        Ok((lacking, pulled.manifest))
+    }
+
+    /// Drops what is kept for later; whether there was anything.
+    fn make_room(&self) -> bool {
+        let broken = self.images.clear_broken(0);
+        self.images.shelf.forget(None).unwrap_or(false) || broken
+    }
+}

@@ -1,0 +1,87 @@
+//! The source's tasks in a handoff: serve, freeze, then thaw or release.
+
+use std::time::Instant;
+
+use godwit_protocol::container::{Mode, Profile};
+use godwit_protocol::handoff::Outcome;
+use godwit_protocol::{ContainerId, Millis, OfferId, SiteId};
+
+use super::streams;
+use crate::chunks::{Part, PartKey};
+use crate::runtime::Cause;
+
+use super::context::{Context, Failure, make, remove};
+
+impl Context {
+    // H4, source
+    pub(super) async fn serve(
+        &self,
+        offer: OfferId,
+        container: ContainerId,
+        mode: Mode,
+        target: SiteId,
+    ) -> Result<Outcome, Failure> {
+        // From here on it is this attempt's work that ends with the attempt.
+        self.ends().remove(&offer);
+        let spec = self.disk(offer, "spec");
+        make(&spec).await?;
+        // A winner that was passed over gets nothing more.
+        self.withdraw(offer);
+        self.runtime.describe(container, spec.clone()).await?;
+        self.leaving.insert(offer, container, mode);
+        self.publish(offer, Part::Spec, spec, target).await?;
+        Ok(Outcome::Serving)
+    }
+
+    // H5
+    pub(super) async fn freeze(
+        &self,
+        offer: OfferId,
+        container: ContainerId,
+        Profile { mode, max_downtime_ms: max_downtime, .. }: Profile,
+        target: SiteId,
+    ) -> Result<Outcome, Failure> {
+        let dir = self.memory(offer);
+        make(&dir).await?;
+        // Written last: after a restart the state is already here, and is served again.
+        let (freeze, copy) = if dir.join("frozen.json").exists() {
+            (Millis(0), Millis(0))
+        } else {
+            if mode == Mode::PreCopy && max_downtime > Millis(0) {
+                let left = self.runtime.left(container).await?;
+                if let Some(left) = left.filter(|left| *left > max_downtime) {
+                    return Err(Failure::TooMuchLeft { left, max_downtime });
+                }
+            }
+            let frozen = self.runtime.freeze(container, dir.clone()).await?;
+            (frozen.stop_ms, frozen.copy_ms)
+        };
+        let hashing = Instant::now();
+        self.leaving.insert(offer, container, mode);
+        let (root, bytes) = self.publish(offer, Part::Checkpoint, dir, target).await?;
+        let collect = copy.plus(Millis(hashing.elapsed().as_millis().try_into().unwrap_or(u64::MAX)));
+        Ok(Outcome::Frozen { root, bytes, freeze, collect })
+    }
+
+    pub(super) async fn thaw(&self, offer: OfferId, container: ContainerId) -> Result<Outcome, Failure> {
+        self.leaving.remove(offer);
+        self.server.withdraw(&PartKey { offer, part: Part::Checkpoint });
+        let dir = self.memory(offer);
+        match self.runtime.thaw(container).await {
+            Ok(_) => {}
+            // Nothing of it stands still any more.
+            Err(error) if matches!(error.cause, Cause::AlreadyRan { .. } | Cause::Absent) => {}
+            Err(error) => return Err(error.into()),
+        }
+        // What was frozen is stale from the first instruction on.
+        remove(&dir).await?;
+        Ok(Outcome::Settled)
+    }
+
+    // H8
+    pub(super) async fn release(&self, offer: OfferId, container: ContainerId) -> Result<Outcome, Failure> {
+        self.withdraw(offer);
+        self.runtime.release(container).await?;
+        Ok(Outcome::Settled)
+    }
+}

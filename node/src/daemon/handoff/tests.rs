@@ -1,0 +1,233 @@
+use std::future::{pending, ready};
+use std::io::Write;
+use std::os::unix::net::UnixStream;
+
+use super::streams::Which;
+use super::*;
+use crate::chunks::PartKey;
+use crate::runtime::{
+    Answer, Check, Deploy, Deployed, Description, Filled, Found, Frozen, Layered, LogStream, Logs, Resumed, Usage, Way,
+};
+use futures::FutureExt;
+use godwit_net::testing::{Site, TCP, pair, soon};
+use godwit_protocol::container::Image;
+use sha2::{Digest, Sha256};
+use std::path::{Path, PathBuf};
+use tokio::io::AsyncReadExt;
+use tokio::sync::{Notify, oneshot};
+
+type Lie = fn(&mut Spec);
+
+const CONTAINER: ContainerId = ContainerId([1; 16]);
+const OFFER: OfferId = OfferId([2; 32]);
+const IMAGE: ImageId = ImageId([3; 32]);
+
+/// Of an image without layers.
+const CONFIGURATION: &str = r#"{"rootfs":{"diff_ids":[]}}"#;
+
+/// An engine that answers next to nothing, and tells when it is to write an image or to describe a container. It
+/// has written the one once it is asked for the other.
+#[derive(Debug)]
+struct Silent {
+    asked: Arc<Notify>,
+    writes: Notify,
+    files: UnixStream,
+}
+
+macro_rules! silent {
+        ($($name:ident($($argument:ty),*) -> $answer:ty;)*) => {$(
+            fn $name(&self, $(_: $argument),*) -> Answer<'_, $answer> {
+                Box::pin(pending())
+            }
+        )*};
+    }
+
+impl Runtime for Silent {
+    silent! {
+        deploy(Deploy) -> Deployed;
+        list() -> Vec<Found>;
+        state(ContainerId) -> State;
+        start(ContainerId) -> ();
+        stop(ContainerId) -> ();
+        remove(ContainerId) -> ();
+        logs(ContainerId, Logs) -> LogStream;
+        usage() -> Vec<Usage>;
+        image_present(ImageId) -> bool;
+        images() -> Vec<Layered>;
+        load_image(ImageId, PathBuf) -> ();
+        add_image(PathBuf, Option<String>) -> (ImageId, Vec<String>);
+        prepare(ContainerId, PathBuf, PathBuf) -> Spec;
+        freeze(ContainerId, PathBuf) -> Frozen;
+        ahead(ContainerId, Mode) -> UnixStream;
+        left(ContainerId) -> Option<Millis>;
+        receive(ContainerId, PathBuf) -> ();
+        pages(ContainerId) -> UnixStream;
+        restore(ContainerId, PathBuf, PathBuf) -> ();
+        resume(ContainerId, PathBuf, PathBuf) -> Resumed;
+        fill(ContainerId, PathBuf, PathBuf) -> Filled;
+        thaw(ContainerId) -> Resumed;
+        discard(ContainerId, bool) -> ();
+        release(ContainerId) -> ();
+        route(Address, Way) -> ();
+    }
+
+    fn save_image(&self, image: ImageId, dir: PathBuf) -> Answer<'_, ()> {
+        self.asked.notify_one();
+        Box::pin(async move {
+            self.writes.notified().await;
+            std::fs::write(dir.join(image.to_string()), CONFIGURATION).unwrap();
+            Ok(())
+        })
+    }
+
+    fn describe(&self, _: ContainerId, _: PathBuf) -> Answer<'_, Description> {
+        self.writes.notify_one();
+        self.asked.notify_one();
+        Box::pin(ready(Err(runtime::Error { operation: "describe", container: None, cause: Cause::Absent })))
+    }
+
+    fn files(&self, _: ContainerId) -> Answer<'_, UnixStream> {
+        Box::pin(ready(Ok(self.files.try_clone().unwrap())))
+    }
+
+    fn checks(&self) -> BoxFuture<'_, Vec<Check>> {
+        Box::pin(pending())
+    }
+}
+
+/// The tasks of a site with such an engine, what that tells, and the container's end of its files.
+fn tasks_of(site: &Site, root: &Path) -> (Tasks, Arc<Notify>, UnixStream) {
+    let (asked, (files, container)) = (Arc::new(Notify::new()), UnixStream::pair().unwrap());
+    let runtime: Arc<dyn Runtime> = Arc::new(Silent { asked: Arc::clone(&asked), writes: Notify::new(), files });
+    let images = Images::open(Arc::clone(&runtime), root.join("images")).unwrap();
+    let places = Places { disk: root.join("disk"), memory: root.join("memory") };
+    let (server, net) = (chunks::Server::start(&site.net), site.net.clone());
+    let (finished, advances) = (mpsc::unbounded_channel().0, mpsc::unbounded_channel().0);
+    (Tasks::new(runtime, server, images, net, places, finished, advances), asked, container)
+}
+
+#[tokio::test]
+async fn what_an_operator_wants_does_not_wait_for_the_image_of_a_handoff_that_is_over() {
+    let (root, site) = (tempfile::tempdir().unwrap(), Site::hidden(1));
+    let (mut tasks, asked, _files) = tasks_of(&site, root.path());
+    tasks.serve_image(CONTAINER, OFFER, IMAGE, SiteId([4; 32]));
+    soon(asked.notified()).await;
+    tasks.clean(CONTAINER, OFFER);
+    let (stop, stopped) = oneshot::channel();
+    tasks.start_other(CONTAINER, async move { stop.send(()).unwrap() });
+    soon(stopped).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_next_target_does_not_wait_for_the_image_that_the_last_one_lacked_and_gets_what_became_of_it() {
+    let (root, site) = (tempfile::tempdir().unwrap(), Site::hidden(1));
+    let (mut tasks, asked, _files) = tasks_of(&site, root.path());
+    let ([last, next], image) = ([4, 5].map(|n| SiteId([n; 32])), ImageId(Sha256::digest(CONFIGURATION).into()));
+    tasks.serve_image(CONTAINER, OFFER, image, last);
+    soon(asked.notified()).await;
+    let action = Action::Serve { target: next };
+    tasks.start(Task { offer: OFFER, container: CONTAINER, action }, Known::gone());
+    soon(asked.notified()).await;
+    tasks.serve_image(CONTAINER, OFFER, image, next);
+    let key = PartKey { offer: OFFER, part: Part::Image };
+    soon(async {
+        while !tasks.context.server.offers(&key, next) {
+            tokio::task::yield_now().await;
+        }
+    })
+    .await;
+    assert!(tasks.context.disk(OFFER, "image").join(image.to_string()).exists());
+    assert!(asked.notified().now_or_never().is_none(), "the engine writes it once");
+}
+
+#[tokio::test]
+async fn a_worker_goes_when_there_is_nothing_left_to_do_and_comes_back_for_the_next_task() {
+    let (root, site) = (tempfile::tempdir().unwrap(), Site::hidden(1));
+    let (mut tasks, _asked, _files) = tasks_of(&site, root.path());
+    let other = |n: u8| ContainerId([n; 16]);
+    for n in 2..50 {
+        tasks.clean(other(n), OFFER);
+    }
+    soon(async {
+        while tasks.workers.len() > 1 {
+            tokio::task::yield_now().await;
+            tasks.start_other(CONTAINER, ready(()));
+        }
+    })
+    .await;
+    let (work, done) = oneshot::channel();
+    tasks.start_other(other(2), async move { work.send(()).unwrap() });
+    soon(done).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_target_gets_nothing_more_of_a_container_once_the_handoff_is_over() {
+    let (root, (source, target)) = (tempfile::tempdir().unwrap(), pair(TCP).await);
+    let (mut tasks, _asked, mut files) = tasks_of(&source, root.path());
+    let (spec, socket) = (root.path().join("spec"), root.path().join("socket"));
+    std::fs::create_dir(&spec).unwrap();
+    std::fs::write(spec.join("spec.json"), "{}").unwrap();
+    tasks.context.leaving.insert(OFFER, CONTAINER, Mode::default());
+    tasks.context.publish(OFFER, Part::Spec, spec, target.net.site()).await.unwrap();
+
+    // A target that never hangs up.
+    let (from, end) = (source.net.site(), CancellationToken::new());
+    let _bridge = streams::Bridge::open(&target.net, OFFER, from, Which::Files, &socket, end).unwrap();
+    let mut coming = tokio::net::UnixStream::connect(&socket).await.unwrap();
+    files.write_all(b"x").unwrap();
+    assert_eq!(soon(coming.read_u8()).await.unwrap(), b'x');
+    tasks.clean(CONTAINER, OFFER);
+    assert_eq!(soon(coming.read(&mut [0])).await.unwrap_or(0), 0);
+}
+
+#[tokio::test]
+async fn a_restore_after_a_restart_can_ask_for_pages() {
+    for action in [Action::Restore, Action::Resume] {
+        let (root, site) = (tempfile::tempdir().unwrap(), Site::hidden(1));
+        let (mut tasks, _asked, _files) = tasks_of(&site, root.path());
+        let known = Known { source: Some(SiteId([4; 32])), elsewhere: false, ..Known::gone() };
+        tasks.start(Task { offer: OFFER, container: CONTAINER, action }, known);
+        soon(async {
+            while UnixStream::connect(tasks.context.socket(OFFER)).is_err() {
+                tokio::task::yield_now().await;
+            }
+        })
+        .await;
+    }
+}
+
+#[test]
+fn what_a_source_says_otherwise_than_the_ledger_is_refused_by_name() {
+    let known = Known::gone();
+    let deploy = Deploy {
+        container: ContainerId([1; 16]),
+        name: "cam".into(),
+        image: "cam:1".into(),
+        command: vec![],
+        env: vec![],
+        ports: vec![],
+        volumes: vec![],
+        cpu: known.profile.cpu,
+        memory: known.profile.memory,
+        gpu: known.profile.gpu,
+        address: known.address,
+        hostname: None,
+        kind: known.profile.kind,
+    };
+    let spec = Spec { deploy, image: Image { id: known.image, reference: Text::clipped("cam:1") } };
+    assert!(known.check(&spec).is_ok());
+    let lies: [(&str, Lie); 6] = [
+        ("image", |spec| spec.image.id = ImageId([1; 32])),
+        ("address", |spec| spec.deploy.address = Address([10, 77, 0, 1].into())),
+        ("processors", |spec| spec.deploy.cpu = MilliCpu(1)),
+        ("memory", |spec| spec.deploy.memory = Bytes(1)),
+        ("GPUs", |spec| spec.deploy.gpu = 1),
+        ("kind", |spec| spec.deploy.kind = Kind::Stateless),
+    ];
+    for (what, lie) in lies {
+        let mut spec = spec.clone();
+        lie(&mut spec);
+        let refused = known.check(&spec).unwrap_err().to_string();
+        assert!(refused.contains(what), "{what}: {refused}");
+    }
+}

@@ -1,0 +1,119 @@
+//! One-line descriptions of records, reasons and handoff steps.
+
+use godwit_protocol::effect::Step;
+use godwit_protocol::handoff::Action;
+use godwit_protocol::record::bid::Reason;
+use godwit_protocol::record::membership::Change;
+use godwit_protocol::record::offer::Why;
+use godwit_protocol::{Message, OfferId};
+
+use super::History;
+
+/// A message in one line, for people.
+#[must_use]
+pub fn summary(message: &Message, names: &History) -> String {
+    let about = |offer: &OfferId| format!("offer {}", offer.short());
+    match message {
+        Message::Register(register) => {
+            format!("{} ({}), {}", register.name, register.container.short(), register.image.reference)
+        }
+        Message::Retire(retire) => names.container(&retire.container),
+        Message::Offer(offer) => format!("{}: {}, {}", names.container(&offer.container), why(&offer.why), offer.size),
+        Message::Bid(bid) => {
+            format!("{}, load {}, predicted {} of {}", about(&bid.offer), bid.load, bid.downtime_ms, bid.total_ms)
+        }
+        Message::Decline(decline) => format!("{}: {}", about(&decline.offer), say(&decline.reason)),
+        Message::Ready(ready) => format!("{}, attempt {}", about(&ready.offer), ready.attempt),
+        Message::Receipt(receipt) => {
+            format!(
+                "{}, attempt {}, state {}",
+                about(&receipt.offer),
+                receipt.attempt,
+                receipt.yielded.body.root.short()
+            )
+        }
+        Message::Abort(abort) => format!("{}, attempt {}: {}", about(&abort.offer), abort.attempt, say(&abort.reason)),
+        Message::Done(done) => {
+            let still = done.spans.standstill();
+            format!("{}, {} travelled, stood still for {still}", about(&done.offer), done.bytes)
+        }
+        Message::Reclaim(reclaim) => about(&reclaim.offer),
+        Message::Membership(membership) => match &membership.proposal.change {
+            Change::Put(member) => format!("{} is {:?}", member.name, member.role).to_lowercase(),
+            Change::Remove(site) => format!("{} leaves", names.site(site)),
+            Change::Rotate(rotation) => {
+                format!("{} is {} from now on", names.site(&rotation.body.old), rotation.author.short())
+            }
+        },
+        Message::Evidence(evidence) => {
+            format!("{} contradicted itself at height {}", names.site(&evidence.culprit()), evidence.height())
+        }
+    }
+}
+
+/// The reason of an offer in a word.
+#[must_use]
+pub fn why(why: &Why) -> &'static str {
+    match why {
+        Why::Overload { .. } => "overload",
+        Why::Mobility { .. } => "mobility",
+        Why::Drain => "drain",
+        Why::Manual { .. } => "manual",
+    }
+}
+
+/// A reason for people.
+#[must_use]
+pub fn say(reason: &Reason) -> String {
+    match reason {
+        Reason::Cpu => "it would pass its processor threshold".to_owned(),
+        Reason::Memory => "it would pass its memory threshold".to_owned(),
+        Reason::Gpu => "not enough GPUs".to_owned(),
+        Reason::Draining => "it is being drained".to_owned(),
+        Reason::Architecture => "another machine architecture".to_owned(),
+        Reason::CpuFeature(name) => format!("its processor lacks {name}"),
+        Reason::Kernel => "its kernel is too old".to_owned(),
+        Reason::Criu => "its CRIU is missing or too old".to_owned(),
+        Reason::Image(cause) => format!("the image cannot be had: {cause}"),
+        Reason::Failed(cause) => cause.to_string(),
+        Reason::Silent => "no word in time".to_owned(),
+        Reason::Downtime(predicted) => format!("it would stand still for {predicted}, longer than it may"),
+        Reason::GpuState => "what it keeps in its GPUs cannot be restored there".to_owned(),
+        Reason::Operator => "an operator said so".to_owned(),
+    }
+}
+
+pub(super) fn action_name(action: &Action) -> &'static str {
+    match action {
+        Action::Serve { .. } => "Serve",
+        Action::Prepare { .. } => "Prepare",
+        Action::Freeze { .. } => "Freeze",
+        Action::Fetch { .. } => "Fetch",
+        Action::Restore => "Restore",
+        Action::Resume => "Resume",
+        Action::Fill { .. } => "Fill",
+        Action::Discard => "Discard",
+        Action::Thaw => "Thaw",
+        Action::Release => "Release",
+    }
+}
+
+pub(super) fn step_name(step: Step) -> &'static str {
+    match step {
+        Step::Serving => "serving",
+        Step::Prepared => "prepared",
+        Step::Freezing => "freezing",
+        Step::Frozen => "frozen",
+        Step::Yielded => "yield",
+        Step::YieldReceived => "yield received",
+        Step::Fetched => "fetched",
+        Step::Restored => "restored",
+        Step::Resuming => "resuming",
+        Step::Resumed => "resumed",
+        Step::Filled => "filled",
+        Step::Thawing => "thawing",
+        Step::Thawed => "thawed",
+        Step::Discarded => "discarded",
+        Step::Released => "released",
+    }
+}

@@ -1,0 +1,118 @@
+//! Handles messages from the network: verifies them and passes them to the state machines.
+
+use std::time::Instant;
+
+use godwit_ledger::record::{SignedRecord, VerifiedRecord};
+use godwit_ledger::replica::{self, LedgerMessage};
+use godwit_net::{Frame, NetEvent, Refusal};
+use godwit_protocol::handoff::direct::Word;
+use godwit_protocol::signed::Keys;
+use godwit_protocol::site;
+use godwit_protocol::{ContainerId, Message, SiteId};
+use tracing::{debug, warn};
+
+use super::{Host, Step};
+use crate::clock::now;
+
+impl Host {
+    pub(super) fn heard(&mut self, event: NetEvent) {
+        match event {
+            NetEvent::Connected(site) => self.queue.push_back(Step::Replica(replica::Input::Connected(site))),
+            NetEvent::Disconnected(site) => self.queue.push_back(Step::Replica(replica::Input::Disconnected(site))),
+            NetEvent::Ledger { from, bytes } => match LedgerMessage::decode(&bytes) {
+                Ok(LedgerMessage::Records(records)) => self.verify(from, bytes, records.into_inner()),
+                Ok(message) => self.queue.push_back(Step::Replica(replica::Input::Message { from, message })),
+                Err(error) => {
+                    debug!(from = %from.short(), %error, "a malformed ledger message");
+                    self.net.metrics().refuse(Refusal::Malformed);
+                }
+            },
+            NetEvent::Record(record) => {
+                self.overhear(&record);
+                self.queue.push_back(Step::Replica(replica::Input::Record(*record)));
+            }
+            NetEvent::Capacity(capacity) => {
+                let (site, address, height) = (capacity.author, capacity.body.address, capacity.body.height);
+                self.brain(site::Input::Capacity(*capacity));
+                let state = self.ledger.state();
+                let moves = |id: &ContainerId| state.container(id).is_some_and(|known| known.open.is_some());
+                self.routes.site_at(site, address, self.net.is_reached_at(&site, address.0));
+                self.routes.set_again(Instant::now(), moves);
+                self.queue.push_back(Step::Replica(replica::Input::Reach { site, height }));
+            }
+            NetEvent::Word { from, word } => self.told(from, word),
+            NetEvent::Report(report) => self.brain(site::Input::Report(*report)),
+            NetEvent::Refused { peer, what } => debug!(peer = ?peer.map(|peer| peer.short()), %what, "refused"),
+        }
+    }
+
+    /// Verifies records that were sent directly, away from the loop. Their frame counts against the sender's share of memory
+    /// until that is done, which bounds how many wait.
+    fn verify(&self, from: SiteId, frame: Frame, mut records: Vec<SignedRecord>) {
+        records.retain(|record| !self.ledger.knows(record));
+        if records.is_empty() || !self.ledger.state().validators().contains(&self.me) {
+            return;
+        }
+        let (mesh, verified, metrics) = (self.ledger.state().mesh(), self.verified.clone(), self.net.metrics().clone());
+        tokio::task::spawn_blocking(move || {
+            let (mut keys, mut good) = (Keys::default(), Vec::with_capacity(records.len()));
+            for record in records {
+                match record.verify_with(&mesh, &mut keys) {
+                    Ok(record) => good.push(record),
+                    Err(error) => {
+                        warn!(from = %from.short(), %error, "a record is refused");
+                        metrics.refuse(Refusal::Forged);
+                        break;
+                    }
+                }
+            }
+            if !good.is_empty() {
+                // The loop goes only when the site stops.
+                drop(verified.send(good));
+            }
+            drop(frame);
+        });
+    }
+
+    /// An offer on its way into the ledger is answered at once, if the ledger would take it.
+    fn overhear(&mut self, record: &VerifiedRecord) {
+        let Message::Offer(body) = &record.body.message else { return };
+        let state = self.ledger.state();
+        if let (Ok(()), Some(id)) = (state.check(record, now()), self.id_of(record)) {
+            let (source, expires) = (record.author, record.body.expires);
+            self.brain(site::Input::Heard { offer: id.into(), source, body: body.clone(), expires });
+        }
+    }
+
+    fn told(&mut self, from: SiteId, word: Word) {
+        let mesh = self.ledger.state().mesh();
+        match word {
+            Word::Yield(yielded) => match yielded.verify(&mesh) {
+                Ok(yielded) => self.brain(site::Input::Yielded(yielded)),
+                Err(error) => {
+                    warn!(from = %from.short(), %error, "a yield is refused");
+                    self.net.metrics().refuse(Refusal::Forged);
+                }
+            },
+            Word::Report(report) => match report.verify(&mesh) {
+                Ok(report) => self.brain(site::Input::Report(report)),
+                Err(error) => {
+                    warn!(from = %from.short(), %error, "a report is refused");
+                    self.net.metrics().refuse(Refusal::Forged);
+                }
+            },
+            Word::Preparing { offer, attempt } => self.brain(site::Input::Preparing { from, offer, attempt }),
+            Word::ImageWanted { offer } => {
+                let state = self.ledger.state();
+                let Some(auction) = state.offer(&offer) else { return };
+                let image = state.container(&auction.body.container).map(|container| container.register.image.id);
+                match image {
+                    Some(image) if auction.source == self.me && auction.winner() == Some(from) => {
+                        self.tasks.serve_image(auction.body.container, offer, image, from);
+                    }
+                    _ => debug!(from = %from.short(), offer = %offer.short(), "not to be served"),
+                }
+            }
+        }
+    }
+}
