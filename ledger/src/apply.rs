@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use godwit_protocol::event::EndReason;
 use godwit_protocol::record::bid::Reason;
-use godwit_protocol::record::evidence::Sentence;
+use godwit_protocol::record::evidence::Penalty;
 use godwit_protocol::record::membership::{Change, Role};
 use godwit_protocol::{Event, Hash, Message, Millis, OfferId, RecordId, SiteId, Time};
 
@@ -40,7 +40,7 @@ pub(crate) struct Work {
 #[derive(Debug)]
 enum Turn {
     Change(Change),
-    Punishment { site: SiteId, height: Height, sentence: Sentence },
+    Punishment { site: SiteId, height: Height, sentence: Penalty },
 }
 
 impl Work {
@@ -108,8 +108,8 @@ impl Work {
             Some(Turn::Punishment { site, height, sentence }) => {
                 self.events.push(Event::Punished { site, height, sentence });
                 match sentence {
-                    Sentence::Removed => self.change(Change::Remove(site)),
-                    Sentence::Suspended => self.state.suspend(&site),
+                    Penalty::Removed => self.change(Change::Remove(site)),
+                    Penalty::Suspended => self.state.suspend(&site),
                 }
             }
         }

@@ -1,6 +1,15 @@
 //! Public paths of the first release. Each submodule is re-exported by the module that had these names.
+#![allow(missing_docs)] // hidden from the documentation
 
 pub mod root {
-    pub use crate::light::{bundle, certified_record as attested, validator_chain as lineage};
+    pub use crate::light::bundle;
     pub use crate::merkle as proof;
+
+    pub mod attested {
+        pub use crate::light::certified_record::{CertifiedRecord as Attested, *};
+    }
+
+    pub mod lineage {
+        pub use crate::light::validator_chain::{ValidatorChain as Lineage, *};
+    }
 }

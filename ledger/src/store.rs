@@ -30,8 +30,8 @@ use serde::{Deserialize, Serialize};
 use crate::block::{Committed, Height};
 use crate::genesis::Genesis;
 use crate::light::bundle::Bundle;
-use crate::light::certified_record::Attested;
-use crate::light::validator_chain::{self, Lineage};
+use crate::light::certified_record::CertifiedRecord;
+use crate::light::validator_chain::{self, ValidatorChain};
 use crate::replica::{Commit, LedgerMessage, MAX_BLOCKS};
 use crate::rules::{self, BadBlock};
 use crate::state::{BadSnapshot, State};
@@ -212,7 +212,7 @@ pub trait Store {
     ///
     /// # Errors
     /// [`StoreError`] if they cannot be read.
-    fn lineage(&self, below: Height) -> Result<Lineage, StoreError>;
+    fn lineage(&self, below: Height) -> Result<ValidatorChain, StoreError>;
 
     /// What to answer to a site that asks for blocks: at least one if there is one, and no more than a message holds.
     ///
@@ -533,7 +533,7 @@ impl Store for Disk {
         self.tables().locate(record)
     }
 
-    fn lineage(&self, below: Height) -> Result<Lineage, StoreError> {
+    fn lineage(&self, below: Height) -> Result<ValidatorChain, StoreError> {
         self.tables().lineage(below)
     }
 }
@@ -594,7 +594,7 @@ impl Archive {
 pub struct Memory {
     chain: Vec<Committed>,
     places: BTreeMap<RecordId, Place>,
-    links: Vec<Attested>,
+    links: Vec<CertifiedRecord>,
 }
 
 impl Store for Memory {
@@ -622,9 +622,9 @@ impl Store for Memory {
         Ok(self.places.get(record).copied())
     }
 
-    fn lineage(&self, below: Height) -> Result<Lineage, StoreError> {
+    fn lineage(&self, below: Height) -> Result<ValidatorChain, StoreError> {
         let links = self.links.iter().filter(|link| link.header.height < below).cloned();
-        Ok(Lineage { links: List::first(links) })
+        Ok(ValidatorChain { links: List::first(links) })
     }
 }
 

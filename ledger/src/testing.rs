@@ -9,7 +9,7 @@ use godwit_protocol::record::bid::{Bid, Decline, Reason};
 use godwit_protocol::record::done::{Done, Spans};
 use godwit_protocol::record::evidence::Evidence;
 use godwit_protocol::record::membership::{Change, Member, Membership, Proposal, Role, Rotation};
-use godwit_protocol::record::offer::{DEFAULT_WINDOW, MAX_WINDOW, Offer, Why};
+use godwit_protocol::record::offer::{DEFAULT_WINDOW, MAX_WINDOW, Offer, OfferReason};
 use godwit_protocol::record::receipt::{Ready, Receipt};
 use godwit_protocol::record::register::Register;
 use godwit_protocol::report::{Report, Signal};
@@ -99,7 +99,7 @@ pub fn offer(n: u8, epoch: u64, named: &[u8]) -> Offer {
         cpu: MilliCpu(500),
         gpu: 0,
         memory: Bytes(64 << 20),
-        why: Why::Drain,
+        why: OfferReason::Drain,
         needs: Needs {
             architecture: Text::clipped("x86_64"),
             cpu_features: List::default(),
@@ -399,6 +399,6 @@ impl Mesh {
     }
 
     pub fn mobility(&self, n: u8, report: Signed<Report>) -> Message {
-        Message::Offer(Offer { why: Why::Mobility { report }, ..offer(n, 1, &[1, 2, 3]) })
+        Message::Offer(Offer { why: OfferReason::Mobility { report }, ..offer(n, 1, &[1, 2, 3]) })
     }
 }

@@ -1,9 +1,9 @@
 //! Public paths of the first release. Each submodule is re-exported by the module that had these names.
+#![allow(missing_docs)] // hidden from the documentation
 
 pub mod root {
     pub use crate::storage::{genesis, journal, key, rebuild};
 
-    /// The event loop: see [`crate::daemon`].
     pub mod run {
         pub use crate::clock::now;
         pub use crate::daemon::{is_loss, observer as follow, run};
@@ -12,23 +12,38 @@ pub mod root {
 }
 
 pub mod api {
-    pub use crate::api::{auth as token, request as site};
+    pub use crate::api::{ApiProblem as Fault, ApiRequest as Ask, auth as token};
 
-    /// The API's errors: see [`crate::api::error`].
     pub mod fault {
-        pub use crate::api::error::*;
+        pub use crate::api::error::{ApiProblem as Fault, *};
         pub use crate::error::chain;
     }
+
+    pub mod site {
+        pub use crate::api::request::{ApiRequest as Ask, *};
+    }
+}
+
+pub mod cli {
+    pub use crate::cli::CliError as Failure;
 }
 
 pub mod runtime {
     pub use crate::runtime::engine::docker::daemon_config as register;
     pub use crate::runtime::engine::{docker, runc};
     pub use crate::runtime::image::manifest;
-    pub use crate::runtime::lazy as late;
     pub use crate::runtime::logs::transfer as replay;
     pub use crate::runtime::migration::{
         dump as depart, file_sync as files, helpers as helper, restore as arrive, work_dir as place,
     };
     pub use crate::runtime::network::tunnel;
+    pub use crate::runtime::{ErrorKind as Cause, ListedContainer as Found, NextHop as Way};
+
+    pub mod late {
+        pub use crate::runtime::lazy::{EngineKind as Choice, LazyRuntime as Late};
+    }
+}
+
+pub mod network {
+    pub use crate::runtime::network::NextHop as Way;
 }

@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use godwit_net::ReachSettings;
 use godwit_protocol::bounded::Text;
-use godwit_protocol::handoff::Patience;
+use godwit_protocol::handoff::Timeouts;
 use godwit_protocol::policy::Limits;
 use godwit_protocol::record::offer::MAX_WINDOW;
 use godwit_protocol::{Address, Dbm, Millis, PerMille};
 use libp2p::Multiaddr;
 
-use crate::runtime::lazy::Choice;
+use crate::runtime::lazy::EngineKind;
 
 pub use keys::{KEYS, example};
 pub use layers::{BadConfig, Setting, Source};
@@ -48,13 +48,13 @@ pub struct Config {
     /// When containers leave and may come.
     pub limits: Limits,
     /// How long this site waits for the other side of a handoff, by its own clock.
-    pub patience: Patience,
+    pub patience: Timeouts,
     /// How long bidding on this site's offers lasts at most.
     pub offer_window: Millis,
     /// How many of the newest blocks are kept; none: all.
     pub retain: Option<u64>,
     /// The container engine.
-    pub engine: Choice,
+    pub engine: EngineKind,
     /// The CRIU program: a path, or a name to look up in `PATH`.
     pub criu: PathBuf,
     /// The factor for all deadlines. `patience` and `offer_window` already include it.
@@ -142,8 +142,8 @@ impl Config {
             offer_window: Millis(offer_window * u64::from(deadline_scale)).min(MAX_WINDOW),
             retain: layers.get("retain", parse::retain)?,
             engine: match layers.get("engine", parse::engine)? {
-                Engine::Docker => Choice::Docker(layers.get("docker", parse::unix_socket)?),
-                Engine::Runc => Choice::Runc,
+                Engine::Docker => EngineKind::Docker(layers.get("docker", parse::unix_socket)?),
+                Engine::Runc => EngineKind::Runc,
             },
             criu: layers.get("criu", parse::auto_or_path)?.unwrap_or_else(default_criu),
             deadline_scale,
@@ -218,10 +218,10 @@ fn default_criu() -> PathBuf {
     packaged.filter(|criu| criu.is_file()).unwrap_or_else(|| "criu".into())
 }
 
-fn patience(layers: &Layers, scale: u32) -> Result<Patience, BadConfig> {
+fn patience(layers: &Layers, scale: u32) -> Result<Timeouts, BadConfig> {
     let deadline =
         |key, least: u64, most| layers.get(key, parse::whole(least, most)).map(|ms| Millis(ms * u64::from(scale)));
-    Ok(Patience {
+    Ok(Timeouts {
         ready: deadline("ready_timeout_ms", 100, 3_600_000)?,
         prepare: deadline("prepare_timeout_ms", 1_000, 86_400_000)?,
         fresh: deadline("ready_fresh_ms", 100, 60_000)?,

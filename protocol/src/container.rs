@@ -39,19 +39,19 @@ pub enum Mode {
 impl Mode {
     /// Whether memory travels while the container runs at its source.
     #[must_use]
-    pub const fn copies_ahead(self) -> bool {
+    pub const fn uses_precopy(self) -> bool {
         matches!(self, Self::PreCopy | Self::Hybrid)
     }
 
     /// Whether the container lacks nothing when it changes its owner: from then on nothing depends on its source.
     #[must_use]
-    pub const fn fills_first(self) -> bool {
+    pub const fn completes_before_resume(self) -> bool {
         matches!(self, Self::StopAndCopy | Self::PreCopy)
     }
 
     /// Whether the container runs at its new site before all of its memory is there.
     #[must_use]
-    pub const fn fills_late(self) -> bool {
+    pub const fn uses_postcopy(self) -> bool {
         matches!(self, Self::PostCopy | Self::Hybrid)
     }
 

@@ -3,9 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::capacity::Capacity;
-use crate::handoff::direct::Word;
+use crate::handoff::direct::DirectMessage;
 use crate::handoff::yield_::Yield;
-use crate::handoff::{Action, Promise, Task};
+use crate::handoff::{Action, JournalEntry, Task};
 use crate::id::{OfferId, SiteId};
 use crate::record::Message;
 use crate::record::bid::Reason;
@@ -15,7 +15,7 @@ use crate::units::Millis;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Effect {
     /// Sync to disk before anything that follows.
-    Journal(Promise),
+    Journal(JournalEntry),
     /// Say it in the ledger.
     Append(Message),
     /// Sign and send to a peer.
@@ -30,7 +30,7 @@ pub enum Effect {
         /// To whom.
         to: SiteId,
         /// What.
-        word: Word,
+        word: DirectMessage,
     },
     /// Have it done.
     Do(Task),

@@ -6,7 +6,7 @@ use crate::auction::award::Award;
 use crate::id::{ContainerId, OfferId, SiteId};
 use crate::record::bid::{Bid, Reason};
 use crate::record::done::Done;
-use crate::record::evidence::Sentence;
+use crate::record::evidence::Penalty;
 use crate::record::membership::Change;
 use crate::record::offer::Offer;
 use crate::record::register::Register;
@@ -135,7 +135,7 @@ pub enum Event {
         /// Where it contradicted itself.
         height: Height,
         /// What becomes of it, from the next height on.
-        sentence: Sentence,
+        sentence: Penalty,
     },
 }
 

@@ -11,7 +11,7 @@ use godwit_ledger::state::{Auction, State};
 use godwit_protocol::auction::award::Award;
 use godwit_protocol::capacity::Capacity;
 use godwit_protocol::container::Kind;
-use godwit_protocol::handoff::{Action, Promise, Task};
+use godwit_protocol::handoff::{Action, JournalEntry, Task};
 use godwit_protocol::record::membership::Change;
 use godwit_protocol::{Bytes, ContainerId, Epoch, Event, Hash, MilliCpu, OfferId, SiteId, Time, auction};
 
@@ -211,7 +211,7 @@ impl Checker {
             return Ok(());
         }
         let copy = hosts[at].engine.copies[&id];
-        if copy.lacks().is_some() && known.is_some_and(|known| known.register.profile.mode.fills_first()) {
+        if copy.lacks().is_some() && known.is_some_and(|known| known.register.profile.mode.completes_before_resume()) {
             return refuse(format!("{id:?} runs at site {at} and depends on its source, which its mode forbids"));
         }
         let count = copy.count(now);
@@ -309,8 +309,8 @@ pub fn one_copy(hosts: &[Host], container: ContainerId) -> Check {
 /// An honest source has promised, on its disk, what this site has taken over in this attempt.
 fn was_yielded(before: &State, hosts: &[Host], offer: &OfferId, attempt: u32, target: SiteId) -> Check {
     let Some(auction) = before.offer(offer) else { return Ok(()) };
-    let is_it = |promise: &Promise| match promise {
-        Promise::Yield(body) => (body.offer, body.attempt, body.target) == (*offer, attempt, target),
+    let is_it = |promise: &JournalEntry| match promise {
+        JournalEntry::Yield(body) => (body.offer, body.attempt, body.target) == (*offer, attempt, target),
         _ => false,
     };
     let source = hosts.iter().find(|host| host.is_sound() && host.is_known_as(auction.source));

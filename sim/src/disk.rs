@@ -4,7 +4,7 @@ use godwit_ledger::block::Height;
 use godwit_ledger::frames::{self, Framing, Unreadable};
 use godwit_ledger::wal::KIND;
 use godwit_protocol::Time;
-use godwit_protocol::handoff::Promise;
+use godwit_protocol::handoff::JournalEntry;
 
 use crate::plan::Dice;
 
@@ -28,7 +28,7 @@ pub struct Disk {
     /// When its operator had its ledger fetched anew, by its clock.
     pub forgot: Option<Time>,
     /// The promises; each is synced before anything follows from it.
-    pub journal: Vec<Promise>,
+    pub journal: Vec<JournalEntry>,
 }
 
 impl Disk {

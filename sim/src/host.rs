@@ -10,7 +10,7 @@ use godwit_ledger::state::State;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::capacity::{Capacity, Platform, Share};
 use godwit_protocol::effect::Effect;
-use godwit_protocol::handoff::{Patience, Promise};
+use godwit_protocol::handoff::{JournalEntry, Timeouts};
 use godwit_protocol::planted::{self, Bug};
 use godwit_protocol::policy::Limits;
 use godwit_protocol::site::{Config, Load, Site, Use};
@@ -99,7 +99,7 @@ impl Host {
             },
             gpu_state: false,
             limits: Limits { dwell: Millis(5_000), retry: Millis(10_000), ..Limits::default() },
-            patience: Patience { prepare: Millis(90_000), ..Patience::default() },
+            patience: Timeouts { prepare: Millis(90_000), ..Timeouts::default() },
             window: Millis(1_000),
             gossip,
             stale: Millis(3 * gossip.0),
@@ -218,10 +218,10 @@ impl Host {
 
     /// The promises of offers that are not closed: what a rewritten journal holds.
     #[must_use]
-    pub fn binding(&self) -> Vec<Promise> {
+    pub fn binding(&self) -> Vec<JournalEntry> {
         let mut last = BTreeMap::new();
         for promise in &self.disk.journal {
-            last.insert(promise.offer(), matches!(promise, Promise::Closed { .. }));
+            last.insert(promise.offer(), matches!(promise, JournalEntry::Closed { .. }));
         }
         self.disk.journal.iter().filter(|promise| !last[&promise.offer()]).cloned().collect()
     }

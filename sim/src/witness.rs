@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use godwit_ledger::block::{Certificate, Committed, Header, Height, precommit_bytes};
 use godwit_ledger::genesis::Genesis;
-use godwit_ledger::light::validator_chain::{self, Lineage};
+use godwit_ledger::light::validator_chain::{self, ValidatorChain};
 use godwit_ledger::replica::Commit;
 use godwit_ledger::state::State;
 use godwit_ledger::sync::snapshot::{Offer, chunk_hash};
@@ -74,7 +74,7 @@ impl Witness {
         let links = before
             .filter_map(|at| self.blocks.get(usize::try_from(at).ok()?))
             .filter_map(|sealed| validator_chain::link(&sealed.committed, sealed.state.validators_hash()));
-        let lineage = Lineage { links: List::first(links) };
+        let lineage = ValidatorChain { links: List::first(links) };
         let chunks = List::first(self.state_at(height).chunks().iter().map(|chunk| chunk_hash(chunk)));
         Some(Offer { header: committed.block.header, certificate: committed.certificate, lineage, chunks })
     }

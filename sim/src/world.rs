@@ -7,11 +7,11 @@ use ed25519_dalek::SigningKey;
 use godwit_ledger::record::VerifiedRecord;
 use godwit_ledger::replica::{self, LedgerMessage, TimerToken};
 use godwit_protocol::capacity::Capacity;
-use godwit_protocol::handoff::direct::Word;
+use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::record::membership::Change;
 use godwit_protocol::record::register::Register;
 use godwit_protocol::report::Report;
-use godwit_protocol::site::{self, Wish};
+use godwit_protocol::site::{self, OperatorCommand};
 use godwit_protocol::{Bytes, ContainerId, Event, Hash, MeshId, Millis, OfferId, SiteId, Time, Verified};
 
 use crate::check::{Checker, Violation};
@@ -55,7 +55,7 @@ enum Happening {
     Tick(usize),
     Measure(usize),
     Hear(usize, Arc<Verified<Capacity>>),
-    Told(usize, usize, Word),
+    Told(usize, usize, DirectMessage),
     Reported(usize, Box<Verified<Report>>),
     /// A replica's message, from and to.
     Ledger(usize, usize, Arc<Sent>),
@@ -66,7 +66,7 @@ enum Happening {
     Register(usize, Box<Register>),
     Ends(usize, ContainerId),
     Start(usize),
-    Wished(usize, Wish),
+    Wished(usize, OperatorCommand),
     Press(usize, Bytes),
     /// A link in one direction.
     Block(usize, usize, bool),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use godwit_protocol::event::EndReason;
 use godwit_protocol::record::bid::{Bid, Decline};
-use godwit_protocol::record::offer::{MAX_WINDOW, MIN_NAMED, Offer, Why};
+use godwit_protocol::record::offer::{MAX_WINDOW, MIN_NAMED, Offer, OfferReason};
 use godwit_protocol::report::Report;
 use godwit_protocol::{Event, Millis, OfferId, Signed, SiteId, auction};
 
@@ -38,7 +38,7 @@ impl Work {
         if open_offers >= MAX_OPEN_OFFERS {
             return Err(Refusal::TooManyOffers(open_offers));
         }
-        if let Why::Mobility { report } = &offer.why { self.check_report(container, report) } else { Ok(()) }
+        if let OfferReason::Mobility { report } = &offer.why { self.check_report(container, report) } else { Ok(()) }
     }
 
     pub(super) fn offer(&mut self, author: SiteId, id: OfferId, offer: &Offer) {

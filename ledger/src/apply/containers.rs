@@ -110,7 +110,7 @@ fn check_profile(profile: &Profile) -> Result<(), Refusal> {
     if stateful == (mode == Mode::Restart) {
         return Err(Refusal::ModeOfKind { stateful, mode });
     }
-    if profile.max_dependency_ms > Millis(0) && !mode.fills_late() {
+    if profile.max_dependency_ms > Millis(0) && !mode.uses_postcopy() {
         return Err(Refusal::NothingDepends(mode));
     }
     Ok(())

@@ -16,7 +16,7 @@
 //! is left alone: by then blocks may be pruned, and nobody could look into what happened.
 
 use godwit_protocol::SiteId;
-use godwit_protocol::record::evidence::{Evidence, Sentence};
+use godwit_protocol::record::evidence::{Evidence, Penalty};
 
 use super::{Turn, Work};
 use crate::block::Height;
@@ -49,7 +49,7 @@ impl State {
     ///
     /// # Errors
     /// Why it leads to nothing.
-    pub fn judge(&self, evidence: &Evidence) -> Result<Sentence, Refusal> {
+    pub fn judge(&self, evidence: &Evidence) -> Result<Penalty, Refusal> {
         let (site, height, next) = (evidence.culprit(), evidence.height(), self.height().next());
         if !evidence.is_contradiction() {
             return Err(Refusal::NoContradiction);
@@ -73,8 +73,8 @@ impl State {
 }
 
 /// What becomes of a culprit, by who decides the height at which the evidence is committed.
-pub(crate) fn sentence(validators: &[SiteId], culprit: &SiteId) -> Sentence {
+pub(crate) fn sentence(validators: &[SiteId], culprit: &SiteId) -> Penalty {
     let others = validators.iter().filter(|validator| *validator != culprit).count();
     let needed = validators.contains(culprit) && others < LEAST_VALIDATORS;
-    if needed { Sentence::Suspended } else { Sentence::Removed }
+    if needed { Penalty::Suspended } else { Penalty::Removed }
 }

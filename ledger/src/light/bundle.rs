@@ -11,8 +11,8 @@
 use godwit_protocol::{Hash, Malformed, MeshId, Message, RecordId, SiteId, Time, decode, encode};
 use serde::{Deserialize, Serialize};
 
-use super::certified_record::{Attested, BadAttested};
-use super::validator_chain::{BadLineage, Lineage};
+use super::certified_record::{BadAttested, CertifiedRecord};
+use super::validator_chain::{BadLineage, ValidatorChain};
 use crate::block::Height;
 use crate::genesis::Genesis;
 
@@ -31,9 +31,9 @@ pub struct Bundle {
     /// The mesh's founding document; its hash is the mesh's id.
     pub genesis: Genesis,
     /// How the validators of the record's height follow from it.
-    pub lineage: Lineage,
+    pub lineage: ValidatorChain,
     /// The record, and that they agreed on it.
-    pub attested: Attested,
+    pub attested: CertifiedRecord,
 }
 
 /// Why a proof proves nothing.
@@ -113,7 +113,7 @@ impl Bundle {
     pub fn check(&self) -> Result<Proved, BadBundle> {
         let validators = self.lineage.follow(&self.genesis)?;
         let (id, record) = self.attested.check(&validators)?;
-        let Attested { inclusion, header, certificate, .. } = &self.attested;
+        let CertifiedRecord { inclusion, header, certificate, .. } = &self.attested;
         Ok(Proved {
             mesh: validators.mesh(),
             record: id,

@@ -13,7 +13,7 @@ use crate::record::{SignedRecord, VerifiedRecord, record_id};
 /// The record comes last: author and signature are its last 96 bytes, so that a program which knows none of the messages
 /// still finds what is hashed and signed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Attested {
+pub struct CertifiedRecord {
     /// The block's header.
     pub header: Header,
     /// That the block was decided.
@@ -38,7 +38,7 @@ pub enum BadAttested {
     NotIncluded,
 }
 
-impl Attested {
+impl CertifiedRecord {
     /// The record at `index` of a block; none if there is no such record.
     #[must_use]
     pub fn of(Committed { block, certificate }: &Committed, index: usize) -> Option<Self> {
@@ -80,17 +80,17 @@ mod tests {
         let id = mesh.received(1);
         mesh.say(1, done(id));
         let validators = Validators::founding(&mesh.genesis).expect("a genesis");
-        let shown = Attested::of(&mesh.chain[0], 0).expect("a record");
-        assert_eq!(Attested::of(&mesh.chain[0], 1), None);
+        let shown = CertifiedRecord::of(&mesh.chain[0], 0).expect("a record");
+        assert_eq!(CertifiedRecord::of(&mesh.chain[0], 1), None);
         let (id, record) = shown.check(&validators).expect("it holds");
         assert_eq!((id, record.into_signed()), (mesh.id_of(&shown.record), shown.record.clone()));
-        let read: Attested = decode(&encode(&shown).expect("small")).expect("canonical");
+        let read: CertifiedRecord = decode(&encode(&shown).expect("small")).expect("canonical");
         assert_eq!(read, shown);
 
-        let other = Attested::of(&mesh.chain[1], 0).expect("a record");
-        let swapped = Attested { record: other.record, ..shown.clone() };
+        let other = CertifiedRecord::of(&mesh.chain[1], 0).expect("a record");
+        let swapped = CertifiedRecord { record: other.record, ..shown.clone() };
         assert_eq!(swapped.check(&validators), Err(BadAttested::NotIncluded));
-        let uncertified = Attested { header: other.header, ..shown.clone() };
+        let uncertified = CertifiedRecord { header: other.header, ..shown.clone() };
         assert!(matches!(uncertified.check(&validators), Err(BadAttested::Undecided(Undecided::Certificate(_)))));
         let mut forged = shown;
         forged.record.signature.0[1] ^= 1;

@@ -18,12 +18,12 @@
 //! A change decided at a height acts from the next one on.
 
 use godwit_protocol::bounded::List;
-use godwit_protocol::record::evidence::Sentence;
+use godwit_protocol::record::evidence::Penalty;
 use godwit_protocol::record::membership::{Change, Role};
 use godwit_protocol::{Hash, MeshId, Message, SiteId};
 use serde::{Deserialize, Serialize};
 
-use super::certified_record::{Attested, BadAttested};
+use super::certified_record::{BadAttested, CertifiedRecord};
 use crate::apply::sentence;
 use crate::block::{BadCertificate, Certificate, Committed, Header, Height, RULES, validators_hash};
 use crate::genesis::{BadGenesis, Genesis};
@@ -42,8 +42,8 @@ pub fn after(validators: &[SiteId], message: &Message) -> Vec<SiteId> {
     match message {
         Message::Membership(membership) => elect(validators, &membership.proposal.change),
         Message::Evidence(evidence) => match sentence(validators, &evidence.culprit()) {
-            Sentence::Removed => elect(validators, &Change::Remove(evidence.culprit())),
-            Sentence::Suspended => validators.to_vec(),
+            Penalty::Removed => elect(validators, &Change::Remove(evidence.culprit())),
+            Penalty::Suspended => validators.to_vec(),
         },
         Message::Register(_)
         | Message::Retire(_)
@@ -82,14 +82,14 @@ pub(crate) fn elect(validators: &[SiteId], change: &Change) -> Vec<SiteId> {
 
 /// The link that a block adds, if the validators `after` it, by their hash, are others than those who decided it.
 #[must_use]
-pub fn link(committed: &Committed, after: Hash) -> Option<Attested> {
+pub fn link(committed: &Committed, after: Hash) -> Option<CertifiedRecord> {
     let block = &committed.block;
     if block.header.validators == after {
         return None;
     }
     let turns = |message: &Message| matches!(message, Message::Membership(_) | Message::Evidence(_));
     let index = block.records.iter().position(|record| turns(&record.body.message))?;
-    Attested::of(committed, index)
+    CertifiedRecord::of(committed, index)
 }
 
 /// Who decides the heights after some height, until the next change.
@@ -222,7 +222,7 @@ impl Validators {
     ///
     /// # Errors
     /// [`BadLink`] says what is wrong with it.
-    pub fn follow(&self, link: &Attested) -> Result<Self, BadLink> {
+    pub fn follow(&self, link: &CertifiedRecord) -> Result<Self, BadLink> {
         let (_, record) = link.check(self)?;
         let sites = after(&self.sites, &record.body.message);
         if sites == self.sites {
@@ -235,12 +235,12 @@ impl Validators {
 /// Every change of the validators, from the genesis to some height.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Lineage {
+pub struct ValidatorChain {
     /// One link for each, by height.
-    pub links: List<Attested, MAX_LINKS>,
+    pub links: List<CertifiedRecord, MAX_LINKS>,
 }
 
-impl Lineage {
+impl ValidatorChain {
     /// The validators to which it leads.
     ///
     /// # Errors
@@ -277,7 +277,7 @@ mod tests {
     }
 
     /// All changes of the validators in a chain.
-    fn lineage(mesh: &Mesh) -> Vec<Attested> {
+    fn lineage(mesh: &Mesh) -> Vec<CertifiedRecord> {
         let mut validators = Validators::founding(&mesh.genesis).expect("a genesis").sites;
         let mut links = Vec::new();
         for committed in &mesh.chain {
@@ -289,8 +289,8 @@ mod tests {
         links
     }
 
-    fn follow(mesh: &Mesh, links: Vec<Attested>) -> Result<Validators, BadLineage> {
-        Lineage { links: List::new(links).expect("few") }.follow(&mesh.genesis)
+    fn follow(mesh: &Mesh, links: Vec<CertifiedRecord>) -> Result<Validators, BadLineage> {
+        ValidatorChain { links: List::new(links).expect("few") }.follow(&mesh.genesis)
     }
 
     /// A site joins, a member is renamed, one leaves, one stops voting.
@@ -369,14 +369,14 @@ mod tests {
     #[test]
     fn what_is_no_change_of_the_validators_is_no_link() {
         let mesh = changed();
-        let bad = |index: usize, link: Attested| {
+        let bad = |index: usize, link: CertifiedRecord| {
             let mut links = lineage(&mesh);
             links.insert(index, link);
             let Err(BadLineage::Link { index: at, source, .. }) = follow(&mesh, links) else { panic!("it passes") };
             assert_eq!(at, index + 1);
             source
         };
-        let record = |height: usize| Attested::of(&mesh.chain[height - 1], 0).expect("a record");
+        let record = |height: usize| CertifiedRecord::of(&mesh.chain[height - 1], 0).expect("a record");
         assert_eq!(bad(0, record(1)), BadLink::Idle, "a container");
         assert_eq!(bad(1, record(4)), BadLink::Idle, "an observer's name");
         // Twice the same: its validators are not those any more, and its height has passed.

@@ -9,7 +9,7 @@ use super::{
     BASE, BLOCKS, Disk, EVENTS, LINKS, META, Pace, RECORDS, SNAPSHOT, SNAPSHOTS, StoreError, TIP, canonical, tip_of,
 };
 use crate::block::{Certificate, Committed, Header, Height};
-use crate::light::validator_chain::Lineage;
+use crate::light::validator_chain::ValidatorChain;
 use crate::replica::Adopted;
 use crate::state::State;
 use crate::sync::snapshot::{MAX_CHUNK, MAX_CHUNKS, Offer, chunk_hash};
@@ -40,7 +40,7 @@ impl Disk {
         let described = self.read::<Described>(SNAPSHOTS, &height.0.to_be_bytes(), &what)?;
         let Described { header, certificate, chunks } = described.ok_or_else(|| self.damaged(&what, None))?;
         let links = List::new(self.tables().links(trusted, height)?).ok();
-        let offer = links.map(|links| Offer { header, certificate, lineage: Lineage { links }, chunks });
+        let offer = links.map(|links| Offer { header, certificate, lineage: ValidatorChain { links }, chunks });
         // More changes than a message holds: then there is nothing that its asker could believe.
         Ok(offer.filter(|offer| encode(offer).is_ok_and(|bytes| bytes.len() <= MAX_CHUNK)))
     }

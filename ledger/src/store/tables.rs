@@ -12,8 +12,8 @@ use super::{BLOCKS, Damage, LINKS, Place, RECORDS, StoreError};
 use crate::block::{Committed, Height};
 use crate::genesis::Genesis;
 use crate::light::bundle::Bundle;
-use crate::light::certified_record::Attested;
-use crate::light::validator_chain::Lineage;
+use crate::light::certified_record::CertifiedRecord;
+use crate::light::validator_chain::ValidatorChain;
 
 /// An open database and its folder.
 #[derive(Clone, Copy)]
@@ -82,7 +82,7 @@ impl<'a> Tables<'a> {
     }
 
     /// What changed the validators after one height and below another, in order.
-    pub fn links(self, after: Height, below: Height) -> Result<Vec<Attested>, StoreError> {
+    pub fn links(self, after: Height, below: Height) -> Result<Vec<CertifiedRecord>, StoreError> {
         let from = after.next().0.to_be_bytes();
         let entries = self.db.iterator_cf(self.column(LINKS), IteratorMode::From(&from, Direction::Forward));
         let mut links = Vec::new();
@@ -97,9 +97,9 @@ impl<'a> Tables<'a> {
     }
 
     /// The changes of the validators below a height.
-    pub fn lineage(self, below: Height) -> Result<Lineage, StoreError> {
+    pub fn lineage(self, below: Height) -> Result<ValidatorChain, StoreError> {
         // More than a lineage holds lead nowhere, as whoever follows them finds out.
-        Ok(Lineage { links: List::first(self.links(Height(0), below)?) })
+        Ok(ValidatorChain { links: List::first(self.links(Height(0), below)?) })
     }
 
     /// What there is to prove a record by.
@@ -107,7 +107,7 @@ impl<'a> Tables<'a> {
         let Some(Place { height, index }) = self.locate(record)? else { return Ok(None) };
         let what = format!("block {height}");
         let block: Option<Committed> = self.read(BLOCKS, &height.0.to_be_bytes(), &what)?;
-        let attested = usize::try_from(index).ok().and_then(|index| Attested::of(&block?, index));
+        let attested = usize::try_from(index).ok().and_then(|index| CertifiedRecord::of(&block?, index));
         let attested = attested.ok_or_else(|| self.damaged(&what, None))?;
         Ok(Some(Bundle { genesis: genesis.clone(), lineage: self.lineage(height)?, attested }))
     }

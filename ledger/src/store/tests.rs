@@ -46,7 +46,7 @@ fn check(store: &mut impl Store) {
     assert_eq!(store.serve(Height(u64::MAX), 1).expect("reads").len(), 0);
     let report = audit(&mesh.genesis, store.blocks(Height(1))).expect("an honest ledger");
     assert_eq!((report.height, report.root), (Height(100), mesh.state.root()));
-    assert_eq!(store.lineage(Height(100)).expect("reads"), Lineage::default());
+    assert_eq!(store.lineage(Height(100)).expect("reads"), ValidatorChain::default());
     let again =
         Commit { committed: mesh.chain[50].clone(), state: mesh.state.clone(), events: vec![], records: vec![] };
     assert!(matches!(store.commit(&again), Err(StoreError::Order { .. })));

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ANSWER;
 use crate::block::{Certificate, Header, Height};
-use crate::light::validator_chain::{BadLink, Lineage, Undecided, Validators};
+use crate::light::validator_chain::{BadLink, Undecided, ValidatorChain, Validators};
 use crate::state::State;
 
 /// Chunks of one snapshot: 8 GiB of state. Their hashes take 1 MiB of a message.
@@ -46,7 +46,7 @@ pub struct Offer {
     /// That the block was decided.
     pub certificate: Certificate,
     /// Every change of the validators from the height that the asker trusts to the block.
-    pub lineage: Lineage,
+    pub lineage: ValidatorChain,
     /// The hash of each chunk, as [`chunk_hash`] has it.
     pub chunks: List<Hash, MAX_CHUNKS>,
 }

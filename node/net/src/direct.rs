@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures::SinkExt;
 use godwit_deadline::scaled;
-use godwit_protocol::handoff::direct::Word;
+use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::{Malformed, MeshId, SiteId, codec, decode, encode};
 use libp2p::PeerId;
 use libp2p::bytes::Bytes;
@@ -164,7 +164,7 @@ impl Links {
     }
 
     /// Sends a word and says whether it went out.
-    pub(super) async fn send_word(&self, site: SiteId, word: &Word) -> Result<(), SendError> {
+    pub(super) async fn send_word(&self, site: SiteId, word: &DirectMessage) -> Result<(), SendError> {
         let bytes = encode(word).map_err(|source| SendError::Encode { site, source })?;
         if bytes.len() > WORD_BYTES_MAX {
             return Err(SendError::TooLarge { site, bytes: bytes.len(), most: WORD_BYTES_MAX });
@@ -414,7 +414,7 @@ impl Inbound {
         while let Some(frame) = stream::next_frame(&mut frames).await {
             let Ok(frame) = frame else { return self.refuse(Refusal::BadFrame) };
             self.metrics.receive(Channel::Word, frame.len());
-            let Ok(word) = decode::<Word>(&frame) else { return self.refuse(Refusal::Malformed) };
+            let Ok(word) = decode::<DirectMessage>(&frame) else { return self.refuse(Refusal::Malformed) };
             if self.events.send(NetEvent::Word { from: self.site, word }).await.is_err() {
                 return;
             }

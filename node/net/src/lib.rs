@@ -45,7 +45,7 @@ use std::sync::{Arc, Mutex};
 use ed25519_dalek::SigningKey;
 use godwit_ledger::record::VerifiedRecord;
 use godwit_protocol::capacity::Capacity;
-use godwit_protocol::handoff::direct::Word;
+use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::report::Report;
 use godwit_protocol::{ClientId, Malformed, MeshId, SiteId, Verified, encode};
 use libp2p::gossipsub::PublishError as GossipError;
@@ -116,7 +116,7 @@ pub enum NetEvent {
         /// Proved by the connection.
         from: SiteId,
         /// What it says.
-        word: Word,
+        word: DirectMessage,
     },
     /// A connected client reported about itself.
     Report(Box<Verified<Report>>),
@@ -442,7 +442,7 @@ impl Endpoint {
     ///
     /// # Errors
     /// [`SendError`] says why it did not go out.
-    pub async fn send_word(&self, to: SiteId, word: &Word) -> Result<(), SendError> {
+    pub async fn send_word(&self, to: SiteId, word: &DirectMessage) -> Result<(), SendError> {
         self.0.links.send_word(to, word).await
     }
 

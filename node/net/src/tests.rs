@@ -87,7 +87,7 @@ async fn members_talk(listen: &str) {
         .await;
     assert_eq!((from, &bytes[..]), (site(1), &block[..]));
 
-    let word = Word::Preparing { offer: OfferId([4; 32]), attempt: 1 };
+    let word = DirectMessage::Preparing { offer: OfferId([4; 32]), attempt: 1 };
     soon(a.net.send_word(site(2), &word)).await.unwrap();
     let heard = b
         .until(|event| match event {

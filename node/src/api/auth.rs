@@ -10,7 +10,7 @@ use axum::http::header::AUTHORIZATION;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
-use super::error::{Fault, Kind};
+use super::error::{ApiProblem, Kind};
 
 /// Shorter ones can be guessed; `godwit init` writes 64 hexadecimal digits.
 const SHORTEST: usize = 32;
@@ -99,7 +99,7 @@ pub async fn require(State(token): State<Token>, request: Request, next: Next) -
     if token.admits(&request) {
         return next.run(request).await;
     }
-    Fault::new(Kind::Unauthorized, "the bearer token is missing or wrong")
+    ApiProblem::new(Kind::Unauthorized, "the bearer token is missing or wrong")
         .remedy("send the header `authorization: Bearer TOKEN` with the content of the site's token file")
         .into_response()
 }

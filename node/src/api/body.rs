@@ -1,4 +1,4 @@
-//! Extractors whose refusals are [`Fault`]s, so that every answer of the API has one shape.
+//! Extractors whose refusals are [`ApiProblem`]s, so that every answer of the API has one shape.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use axum::http::request::Parts;
 use godwit_deadline::scaled;
 use serde::de::DeserializeOwned;
 
-use super::error::{Fault, Kind};
+use super::error::{ApiProblem, Kind};
 
 /// The largest body that is read. A membership change of 31 approvals has some 60 KB as JSON.
 pub const BODY_MAX: usize = 128 * 1024;
@@ -27,44 +27,45 @@ pub struct Params<T>(pub T);
 pub struct Named(pub String);
 
 impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
-    type Rejection = Fault;
+    type Rejection = ApiProblem;
 
-    async fn from_request(request: Request, state: &S) -> Result<Self, Fault> {
+    async fn from_request(request: Request, state: &S) -> Result<Self, ApiProblem> {
         match tokio::time::timeout(scaled(BODY_WAIT), Json::from_request(request, state)).await {
             Ok(Ok(Json(body))) => Ok(Self(body)),
             Ok(Err(refused)) => Err(refused_body(&refused)),
-            Err(_) => {
-                Err(Fault::new(Kind::Timeout, format!("the body took longer than {} s", scaled(BODY_WAIT).as_secs())))
-            }
+            Err(_) => Err(ApiProblem::new(
+                Kind::Timeout,
+                format!("the body took longer than {} s", scaled(BODY_WAIT).as_secs()),
+            )),
         }
     }
 }
 
-fn refused_body(refused: &JsonRejection) -> Fault {
+fn refused_body(refused: &JsonRejection) -> ApiProblem {
     match refused.status() {
         StatusCode::PAYLOAD_TOO_LARGE => {
-            Fault::new(Kind::TooLarge, format!("the body is larger than {BODY_MAX} bytes"))
+            ApiProblem::new(Kind::TooLarge, format!("the body is larger than {BODY_MAX} bytes"))
         }
-        StatusCode::UNSUPPORTED_MEDIA_TYPE => Fault::new(Kind::MediaType, "the body is not declared as JSON")
+        StatusCode::UNSUPPORTED_MEDIA_TYPE => ApiProblem::new(Kind::MediaType, "the body is not declared as JSON")
             .remedy("send the header `content-type: application/json`"),
-        _ => Fault::new(Kind::Invalid, refused.body_text()).remedy("GET /v1/openapi.json describes every body"),
+        _ => ApiProblem::new(Kind::Invalid, refused.body_text()).remedy("GET /v1/openapi.json describes every body"),
     }
 }
 
 impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Params<T> {
-    type Rejection = Fault;
+    type Rejection = ApiProblem;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Fault> {
-        let refused = |refused: QueryRejection| Fault::new(Kind::Invalid, refused.body_text());
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiProblem> {
+        let refused = |refused: QueryRejection| ApiProblem::new(Kind::Invalid, refused.body_text());
         Query::from_request_parts(parts, state).await.map(|Query(params)| Self(params)).map_err(refused)
     }
 }
 
 impl<S: Send + Sync> FromRequestParts<S> for Named {
-    type Rejection = Fault;
+    type Rejection = ApiProblem;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Fault> {
-        let refused = |refused: PathRejection| Fault::new(Kind::Invalid, refused.body_text());
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiProblem> {
+        let refused = |refused: PathRejection| ApiProblem::new(Kind::Invalid, refused.body_text());
         Path::from_request_parts(parts, state).await.map(|Path(name)| Self(name)).map_err(refused)
     }
 }

@@ -11,7 +11,8 @@ use crate::error::chain;
 /// What went wrong and what to do about it. The body of every answer that is not a success.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema, thiserror::Error)]
 #[error("{error}")]
-pub struct Fault {
+#[schema(as = Fault)]
+pub struct ApiProblem {
     /// The sort of failure; decides the HTTP status.
     pub kind: Kind,
     /// What went wrong.
@@ -66,7 +67,7 @@ impl Kind {
     }
 }
 
-impl Fault {
+impl ApiProblem {
     /// A failure without a remedy.
     pub fn new(kind: Kind, error: impl Into<String>) -> Self {
         Self { kind, error: error.into(), remedy: None }
@@ -86,7 +87,7 @@ impl Fault {
     }
 }
 
-impl IntoResponse for Fault {
+impl IntoResponse for ApiProblem {
     fn into_response(self) -> Response {
         (self.kind.status(), Json(self)).into_response()
     }
@@ -102,14 +103,14 @@ mod tests {
 
     #[test]
     fn a_failure_keeps_its_causes() {
-        let fault = Fault::failed(&Outer(std::io::Error::other("no space left")));
+        let fault = ApiProblem::failed(&Outer(std::io::Error::other("no space left")));
         assert_eq!(fault.error, "restore container: no space left");
         assert_eq!(fault.kind.status(), StatusCode::INTERNAL_SERVER_ERROR);
     }
 
     #[test]
     fn no_remedy_leaves_no_trace_in_the_answer() {
-        let text = serde_json::to_string(&Fault::new(Kind::NotFound, "no such container")).unwrap();
+        let text = serde_json::to_string(&ApiProblem::new(Kind::NotFound, "no such container")).unwrap();
         assert_eq!(text, r#"{"kind":"not-found","error":"no such container"}"#);
     }
 }

@@ -15,8 +15,8 @@ use godwit_protocol::{
 };
 use tokio::sync::mpsc;
 
-use super::error::{Fault, Kind};
-use super::request::{Ask, Notice, SiteEnd, SiteHandle, channel};
+use super::error::{ApiProblem, Kind};
+use super::request::{ApiRequest, Notice, SiteEnd, SiteHandle, channel};
 use super::view::{
     BidView, BlockView, CapacityView, ContainerState, ContainerView, DeclineView, HealthView, ImageView, LogItem,
     LogLine, MembersView, OfferState, OfferView, Problem, RecordView, RouteView, ShareView, SiteView, StatusView,
@@ -36,20 +36,20 @@ pub fn site() -> SiteHandle {
 async fn answer(SiteEnd { mut asks, notices }: SiteEnd) {
     while let Some(ask) = asks.recv().await {
         match ask {
-            Ask::Status(reply) => reply.send(Ok(status())),
-            Ask::Health(reply) => reply.send(Ok(health())),
-            Ask::Sites(reply) => reply.send(Ok(sites())),
-            Ask::Members(reply) => reply.send(Ok(members())),
+            ApiRequest::Status(reply) => reply.send(Ok(status())),
+            ApiRequest::Health(reply) => reply.send(Ok(health())),
+            ApiRequest::Sites(reply) => reply.send(Ok(sites())),
+            ApiRequest::Members(reply) => reply.send(Ok(members())),
             // What a site does that stops: it answers nothing.
-            Ask::Approve(_, reply) => drop(reply),
-            Ask::ApproveReclaim(_, reply) => drop(reply),
-            Ask::Submit(_, reply) => reply.send(Ok(RecordId([7; 32]))),
-            Ask::Containers(reply) => reply.send(Ok(containers())),
-            Ask::LoadImage(load, reply) => {
+            ApiRequest::Approve(_, reply) => drop(reply),
+            ApiRequest::ApproveReclaim(_, reply) => drop(reply),
+            ApiRequest::Submit(_, reply) => reply.send(Ok(RecordId([7; 32]))),
+            ApiRequest::Containers(reply) => reply.send(Ok(containers())),
+            ApiRequest::LoadImage(load, reply) => {
                 let names = load.name.iter().map(ToString::to_string).collect();
                 reply.send(Ok(ImageView { image: ImageId([5; 32]), names }));
             }
-            Ask::Deploy(deploy, reply) => {
+            ApiRequest::Deploy(deploy, reply) => {
                 let subject = deploy.image.to_string();
                 let pull = Notice::Progress { subject, task: "pull".to_owned(), done: 1, total: 2 };
                 drop(notices.send(pull));
@@ -58,23 +58,27 @@ async fn answer(SiteEnd { mut asks, notices }: SiteEnd) {
                 container.memory_bytes = deploy.memory_bytes;
                 reply.send(Ok(container));
             }
-            Ask::Start(container, reply) => reply.send(elsewhere(container, "start")),
-            Ask::Stop(container, reply) => reply.send(elsewhere(container, "stop")),
-            Ask::Remove { container, force, reply } => {
-                reply.send(if force { Ok(()) } else { Err(Fault::new(Kind::Conflict, format!("{container} runs"))) });
+            ApiRequest::Start(container, reply) => reply.send(elsewhere(container, "start")),
+            ApiRequest::Stop(container, reply) => reply.send(elsewhere(container, "stop")),
+            ApiRequest::Remove { container, force, reply } => {
+                reply.send(if force {
+                    Ok(())
+                } else {
+                    Err(ApiProblem::new(Kind::Conflict, format!("{container} runs")))
+                });
             }
-            Ask::Logs { tail, follow, reply, .. } => {
+            ApiRequest::Logs { tail, follow, reply, .. } => {
                 let (lines, read) = mpsc::channel(8);
                 for line in log_lines().into_iter().rev().take(tail.map_or(8, |tail| tail as usize)).rev() {
                     drop(lines.try_send(LogItem::Line(line)));
                 }
                 // Who waits for more sees the engine die.
                 if follow {
-                    drop(lines.try_send(LogItem::Cut(Fault::new(Kind::Failed, "the engine is gone"))));
+                    drop(lines.try_send(LogItem::Cut(ApiProblem::new(Kind::Failed, "the engine is gone"))));
                 }
                 reply.send(Ok(read));
             }
-            Ask::Migrate { prefer, reply, .. } => {
+            ApiRequest::Migrate { prefer, reply, .. } => {
                 let offer = offers().remove(0).offer;
                 reply.send(Ok(offer));
                 // A preference makes this one fail.
@@ -84,39 +88,39 @@ async fn answer(SiteEnd { mut asks, notices }: SiteEnd) {
                 };
                 drop(notices.send(Notice::Committed { height: TIP, time: Time(5), event: Box::new(event) }));
             }
-            Ask::Drain { on, reply } => {
+            ApiRequest::Drain { on, reply } => {
                 let here = containers().into_iter().filter(|c| on && c.local).map(|c| c.container);
                 reply.send(Ok(here.collect()));
             }
-            Ask::Offers(reply) => reply.send(Ok(offers())),
-            Ask::Timeline(_, reply) => reply.send(Ok(timeline())),
-            Ask::Log { from: Height(from), most, reply } => {
+            ApiRequest::Offers(reply) => reply.send(Ok(offers())),
+            ApiRequest::Timeline(_, reply) => reply.send(Ok(timeline())),
+            ApiRequest::Log { from: Height(from), most, reply } => {
                 let heights = (from..=TIP).take(most.into());
                 reply.send(Ok(heights.map(block).collect()));
             }
-            Ask::Raw { from: Height(from), most, reply } => {
+            ApiRequest::Raw { from: Height(from), most, reply } => {
                 let heights = (from..=TIP).take(most.into());
                 reply.send(Ok(heights.map(|height| height.to_le_bytes().to_vec()).collect()));
             }
-            Ask::Find(beginning, reply) => {
+            ApiRequest::Find(beginning, reply) => {
                 let ids = [0x70, 0x71, 0x88].map(|byte| RecordId([byte; 32]));
                 reply.send(Ok(ids.into_iter().filter(|id| id.to_string().starts_with(&beginning)).collect()));
             }
-            Ask::Prove(record, reply) => reply.send(if record == RecordId([0x88; 32]) {
+            ApiRequest::Prove(record, reply) => reply.send(if record == RecordId([0x88; 32]) {
                 Ok(include_bytes!("../../../tests/golden/valid.proof").to_vec())
             } else {
-                Err(Fault::new(Kind::NotFound, format!("no record {record}")))
+                Err(ApiProblem::new(Kind::NotFound, format!("no record {record}")))
             }),
         }
     }
 }
 
-fn elsewhere(container: ContainerId, what: &str) -> Result<(), Fault> {
+fn elsewhere(container: ContainerId, what: &str) -> Result<(), ApiProblem> {
     match containers().iter().find(|c| c.container == container) {
         Some(found) if found.local => Ok(()),
-        Some(found) => Err(Fault::new(Kind::Conflict, format!("{} is at {}", found.name, found.owner_name))
+        Some(found) => Err(ApiProblem::new(Kind::Conflict, format!("{} is at {}", found.name, found.owner_name))
             .remedy(format!("{what} it at {}", found.owner_name))),
-        None => Err(Fault::new(Kind::NotFound, format!("no container {container}"))),
+        None => Err(ApiProblem::new(Kind::NotFound, format!("no container {container}"))),
     }
 }
 

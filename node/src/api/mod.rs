@@ -1,6 +1,6 @@
 //! The local HTTP API: all that an operator, the CLI or a dashboard can ask of a site.
 //!
-//! A request becomes an [`request::Ask`] that carries the place for its typed answer; the site's own loop answers it. The
+//! A request becomes an [`request::ApiRequest`] that carries the place for its typed answer; the site's own loop answers it. The
 //! API decides nothing, and holds nothing but the site's end of that channel.
 //!
 //! It listens on a UNIX socket that only its owner can open and, if configured, on loopback behind a bearer token.
@@ -19,8 +19,8 @@ mod body;
 pub(crate) mod resolve;
 mod stream;
 
-pub use error::{Fault, Kind};
-pub use request::{Ask, Notice, Reply, SiteHandle};
+pub use error::{ApiProblem, Kind};
+pub use request::{ApiRequest, Notice, Reply, SiteHandle};
 pub use serve::{Listeners, ServeError};
 
 #[doc(hidden)]

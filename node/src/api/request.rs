@@ -1,6 +1,6 @@
 //! The seam between the API and the site: what can be asked, and where the answer goes.
 //!
-//! The site's loop receives [`Ask`]s from a bounded channel. Each variant carries its own [`Reply`], so an answer of the
+//! The site's loop receives [`ApiRequest`]s from a bounded channel. Each variant carries its own [`Reply`], so an answer of the
 //! wrong type does not compile, and whatever takes long can take its `Reply` along into a task of its own.
 
 use std::time::Duration;
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{broadcast, mpsc, oneshot};
 use utoipa::ToSchema;
 
-use super::error::{Fault, Kind};
+use super::error::{ApiProblem, Kind};
 use super::view::{
     BlockView, ContainerView, Deploy, HealthView, ImageView, LoadImage, LogItem, MembersView, OfferView, SiteView,
     StatusView, StepView, TimelineView,
@@ -34,7 +34,7 @@ pub const FOUND_MAX: usize = 16;
 
 /// One request to the site.
 #[derive(Debug)]
-pub enum Ask {
+pub enum ApiRequest {
     /// The site at a glance.
     Status(Reply<StatusView>),
     /// What is wrong with it, if anything is.
@@ -125,11 +125,11 @@ pub enum Ask {
 
 /// Where an answer goes. Dropped unused it answers "unavailable".
 #[derive(Debug)]
-pub struct Reply<T>(oneshot::Sender<Result<T, Fault>>);
+pub struct Reply<T>(oneshot::Sender<Result<T, ApiProblem>>);
 
 impl<T> Reply<T> {
     /// Answers. Whoever asked may have gone; that is its own affair.
-    pub fn send(self, answer: Result<T, Fault>) {
+    pub fn send(self, answer: Result<T, ApiProblem>) {
         drop(self.0.send(answer));
     }
 
@@ -204,7 +204,7 @@ impl Notice {
 /// The API's hold on the site.
 #[derive(Clone, Debug)]
 pub struct SiteHandle {
-    asks: mpsc::Sender<Ask>,
+    asks: mpsc::Sender<ApiRequest>,
     notices: broadcast::Sender<Notice>,
 }
 
@@ -212,7 +212,7 @@ pub struct SiteHandle {
 #[derive(Debug)]
 pub struct SiteEnd {
     /// What is asked.
-    pub asks: mpsc::Receiver<Ask>,
+    pub asks: mpsc::Receiver<ApiRequest>,
     /// Where to say what happens. Saying it to nobody is no error.
     pub notices: broadcast::Sender<Notice>,
 }
@@ -230,21 +230,25 @@ impl SiteHandle {
     ///
     /// # Errors
     /// What the site answers; [`Kind::Unavailable`] if it cannot take the request, [`Kind::Timeout`] after `wait`.
-    pub async fn ask<T>(&self, wait: Duration, ask: impl FnOnce(Reply<T>) -> Ask) -> Result<T, Fault> {
+    pub async fn ask<T>(&self, wait: Duration, ask: impl FnOnce(Reply<T>) -> ApiRequest) -> Result<T, ApiProblem> {
         let wait = scaled(wait);
         let (answer, answered) = oneshot::channel();
         self.asks.try_send(ask(Reply(answer))).map_err(|refused| match refused {
             mpsc::error::TrySendError::Full(_) => {
-                Fault::new(Kind::Unavailable, format!("the site has {ASKS_MAX} requests waiting"))
+                ApiProblem::new(Kind::Unavailable, format!("the site has {ASKS_MAX} requests waiting"))
                     .remedy("try again in a moment; if it persists, look at the site's log and its load")
             }
-            mpsc::error::TrySendError::Closed(_) => Fault::new(Kind::Unavailable, "the site is stopping"),
+            mpsc::error::TrySendError::Closed(_) => ApiProblem::new(Kind::Unavailable, "the site is stopping"),
         })?;
         match tokio::time::timeout(wait, answered).await {
             Ok(Ok(answer)) => answer,
-            Ok(Err(_)) => Err(Fault::new(Kind::Unavailable, "the site dropped the request, it is probably stopping")),
-            Err(_) => Err(Fault::new(Kind::Timeout, format!("no answer from the site within {} s", wait.as_secs()))
-                .remedy("it may still be carried out: look again before you repeat it")),
+            Ok(Err(_)) => {
+                Err(ApiProblem::new(Kind::Unavailable, "the site dropped the request, it is probably stopping"))
+            }
+            Err(_) => {
+                Err(ApiProblem::new(Kind::Timeout, format!("no answer from the site within {} s", wait.as_secs()))
+                    .remedy("it may still be carried out: look again before you repeat it"))
+            }
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use super::error::{Fault, Kind};
+use super::error::{ApiProblem, Kind};
 
 /// How many candidates are listed when a name fits several.
 const LISTED: usize = 5;
@@ -22,7 +22,7 @@ pub struct Candidate<I> {
 ///
 /// # Errors
 /// [`Kind::NotFound`] if there is none, [`Kind::Conflict`] if there are several.
-pub fn one<I: Display + Copy>(what: &str, text: &str, candidates: &[Candidate<I>]) -> Result<I, Fault> {
+pub fn one<I: Display + Copy>(what: &str, text: &str, candidates: &[Candidate<I>]) -> Result<I, ApiProblem> {
     let named: Vec<_> = candidates.iter().filter(|c| !text.is_empty() && c.name == text).collect();
     let fitting = if named.is_empty() {
         candidates.iter().filter(|c| !text.is_empty() && c.id.to_string().starts_with(text)).collect()
@@ -31,12 +31,15 @@ pub fn one<I: Display + Copy>(what: &str, text: &str, candidates: &[Candidate<I>
     };
     match fitting.as_slice() {
         [only] => Ok(only.id),
-        [] => Err(Fault::new(Kind::NotFound, format!("no {what} is named `{text}` or has an id that begins with it"))
-            .remedy(format!("list what there is: {}", listing(what)))),
+        [] => Err(ApiProblem::new(
+            Kind::NotFound,
+            format!("no {what} is named `{text}` or has an id that begins with it"),
+        )
+        .remedy(format!("list what there is: {}", listing(what)))),
         several => {
             let ids: Vec<_> = several.iter().take(LISTED).map(|c| short(&c.id)).collect();
             let more = if several.len() > LISTED { ", …" } else { "" };
-            Err(Fault::new(
+            Err(ApiProblem::new(
                 Kind::Conflict,
                 format!("`{text}` fits {} {what}s: {}{more}", several.len(), ids.join(", ")),
             )

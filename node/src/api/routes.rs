@@ -1,4 +1,4 @@
-//! The routes: each turns a request into one [`Ask`] and its answer into JSON.
+//! The routes: each turns a request into one [`ApiRequest`] and its answer into JSON.
 
 #![allow(unused_qualifications)] // `utoipa::path` qualifies the parameter types that it is given
 
@@ -22,8 +22,8 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::body::{BODY_MAX, Body, Named, Params};
-use super::error::{Fault, Kind};
-use super::request::{Ask, Notice, SiteHandle};
+use super::error::{ApiProblem, Kind};
+use super::request::{ApiRequest, Notice, SiteHandle};
 use super::resolve::{Candidate, SHOWN, one};
 use super::view::{
     Appended, BlockView, ContainerView, Deploy, Drain, Draining, HealthView, ImageView, LoadImage, LogItem,
@@ -58,11 +58,11 @@ pub struct Api {
 #[derive(OpenApi)]
 #[openapi(
     info(title = "Godwit", description = "The local API of a Godwit site.", license(name = "Apache-2.0")),
-    components(schemas(Fault, Notice, LogItem))
+    components(schemas(ApiProblem, Notice, LogItem))
 )]
 struct Document;
 
-type Answer<T> = Result<Json<T>, Fault>;
+type Answer<T> = Result<Json<T>, ApiProblem>;
 
 /// All routes.
 pub fn router(api: Api) -> Router {
@@ -102,74 +102,76 @@ fn described() -> OpenApiRouter<Api> {
         .routes(routes!(openapi))
 }
 
-async fn no_such_route() -> Fault {
-    Fault::new(Kind::NotFound, "no such route").remedy("GET /v1/openapi.json lists all routes")
+async fn no_such_route() -> ApiProblem {
+    ApiProblem::new(Kind::NotFound, "no such route").remedy("GET /v1/openapi.json lists all routes")
 }
 
-async fn no_such_method() -> Fault {
-    Fault::new(Kind::Method, "this route does not have this method").remedy("GET /v1/openapi.json lists all routes")
+async fn no_such_method() -> ApiProblem {
+    ApiProblem::new(Kind::Method, "this route does not have this method")
+        .remedy("GET /v1/openapi.json lists all routes")
 }
 
 /// The site at a glance.
-#[utoipa::path(get, path = "/v1/status", responses((status = OK, body = StatusView), (status = "default", body = Fault)))]
+#[utoipa::path(get, path = "/v1/status", responses((status = OK, body = StatusView), (status = "default", body = ApiProblem)))]
 async fn status(State(api): State<Api>) -> Answer<StatusView> {
-    api.site.ask(ANSWER_WAIT, Ask::Status).await.map(Json)
+    api.site.ask(ANSWER_WAIT, ApiRequest::Status).await.map(Json)
 }
 
 /// Whether the site is well: 200, or 503 with what is wrong.
 #[utoipa::path(get, path = "/v1/health", responses(
-    (status = OK, body = HealthView), (status = SERVICE_UNAVAILABLE, body = HealthView), (status = "default", body = Fault)
+    (status = OK, body = HealthView), (status = SERVICE_UNAVAILABLE, body = HealthView), (status = "default", body = ApiProblem)
 ))]
-async fn health(State(api): State<Api>) -> Result<(StatusCode, Json<HealthView>), Fault> {
-    let health = api.site.ask(ANSWER_WAIT, Ask::Health).await?;
+async fn health(State(api): State<Api>) -> Result<(StatusCode, Json<HealthView>), ApiProblem> {
+    let health = api.site.ask(ANSWER_WAIT, ApiRequest::Health).await?;
     let status = if health.healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     Ok((status, Json(health)))
 }
 
 /// All sites of the mesh.
-#[utoipa::path(get, path = "/v1/sites", responses((status = OK, body = Vec<SiteView>), (status = "default", body = Fault)))]
+#[utoipa::path(get, path = "/v1/sites", responses((status = OK, body = Vec<SiteView>), (status = "default", body = ApiProblem)))]
 async fn sites(State(api): State<Api>) -> Answer<Vec<SiteView>> {
-    api.site.ask(ANSWER_WAIT, Ask::Sites).await.map(Json)
+    api.site.ask(ANSWER_WAIT, ApiRequest::Sites).await.map(Json)
 }
 
 /// The membership in force.
-#[utoipa::path(get, path = "/v1/members", responses((status = OK, body = MembersView), (status = "default", body = Fault)))]
+#[utoipa::path(get, path = "/v1/members", responses((status = OK, body = MembersView), (status = "default", body = ApiProblem)))]
 async fn members(State(api): State<Api>) -> Answer<MembersView> {
-    api.site.ask(ANSWER_WAIT, Ask::Members).await.map(Json)
+    api.site.ask(ANSWER_WAIT, ApiRequest::Members).await.map(Json)
 }
 
 /// Append a membership change that carries enough approvals.
 #[utoipa::path(post, path = "/v1/members", request_body(content = Object, description = "A change with its approvals"),
-    responses((status = OK, body = Appended), (status = "default", body = Fault)))]
+    responses((status = OK, body = Appended), (status = "default", body = ApiProblem)))]
 async fn submit_membership(State(api): State<Api>, Body(change): Body<Membership>) -> Answer<Appended> {
-    let record = api.site.ask(ANSWER_WAIT, |reply| Ask::Submit(Box::new(Message::Membership(change)), reply)).await?;
+    let record =
+        api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Submit(Box::new(Message::Membership(change)), reply)).await?;
     Ok(Json(Appended { record }))
 }
 
 /// Sign a membership change as this site.
 #[utoipa::path(post, path = "/v1/approvals", request_body(content = Object, description = "A membership epoch and a change"),
-    responses((status = OK, body = Object, description = "The signed change"), (status = "default", body = Fault)))]
+    responses((status = OK, body = Object, description = "The signed change"), (status = "default", body = ApiProblem)))]
 async fn approve(State(api): State<Api>, Body(proposal): Body<Proposal>) -> Answer<Signed<Proposal>> {
-    api.site.ask(ANSWER_WAIT, |reply| Ask::Approve(Box::new(proposal), reply)).await.map(Json)
+    api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Approve(Box::new(proposal), reply)).await.map(Json)
 }
 
 /// Append that a container comes back from a site that is gone, with enough approvals; at the site that it left.
 #[utoipa::path(post, path = "/v1/reclaims", request_body(content = Object, description = "An offer with its approvals"),
-    responses((status = OK, body = Appended), (status = "default", body = Fault)))]
+    responses((status = OK, body = Appended), (status = "default", body = ApiProblem)))]
 async fn submit_reclaim(State(api): State<Api>, Body(reclaim): Body<Reclaim>) -> Answer<Appended> {
     let message = Box::new(Message::Reclaim(reclaim));
-    let record = api.site.ask(ANSWER_WAIT, |reply| Ask::Submit(message, reply)).await?;
+    let record = api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Submit(message, reply)).await?;
     Ok(Json(Appended { record }))
 }
 
 /// Consent to that as this site.
 #[utoipa::path(post, path = "/v1/reclaims/approvals", request_body(content = Object, description = "An offer and an epoch"),
-    responses((status = OK, body = Object, description = "The signed consent"), (status = "default", body = Fault)))]
+    responses((status = OK, body = Object, description = "The signed consent"), (status = "default", body = ApiProblem)))]
 async fn approve_reclaim(
     State(api): State<Api>,
     Body(consent): Body<ReclaimApproval>,
 ) -> Answer<Signed<ReclaimApproval>> {
-    api.site.ask(ANSWER_WAIT, |reply| Ask::ApproveReclaim(consent, reply)).await.map(Json)
+    api.site.ask(ANSWER_WAIT, |reply| ApiRequest::ApproveReclaim(consent, reply)).await.map(Json)
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -183,42 +185,42 @@ struct Scope {
 
 /// The containers of the mesh.
 #[utoipa::path(get, path = "/v1/containers", params(Scope),
-    responses((status = OK, body = Vec<ContainerView>), (status = "default", body = Fault)))]
+    responses((status = OK, body = Vec<ContainerView>), (status = "default", body = ApiProblem)))]
 async fn containers(State(api): State<Api>, Params(scope): Params<Scope>) -> Answer<Vec<ContainerView>> {
-    let mut containers = api.site.ask(ANSWER_WAIT, Ask::Containers).await?;
+    let mut containers = api.site.ask(ANSWER_WAIT, ApiRequest::Containers).await?;
     containers.retain(|container| container.local || !scope.local);
     Ok(Json(containers))
 }
 
 /// Take an image from an archive on the site's machine.
 #[utoipa::path(post, path = "/v1/images", request_body = LoadImage,
-    responses((status = CREATED, body = ImageView), (status = "default", body = Fault)))]
+    responses((status = CREATED, body = ImageView), (status = "default", body = ApiProblem)))]
 async fn load_image(
     State(api): State<Api>,
     Body(load): Body<LoadImage>,
-) -> Result<(StatusCode, Json<ImageView>), Fault> {
+) -> Result<(StatusCode, Json<ImageView>), ApiProblem> {
     if !load.archive.is_absolute() {
-        return Err(Fault::new(Kind::Invalid, "`archive` is not an absolute path"));
+        return Err(ApiProblem::new(Kind::Invalid, "`archive` is not an absolute path"));
     }
-    let image = api.site.ask(DEPLOY_WAIT, |reply| Ask::LoadImage(Box::new(load), reply)).await?;
+    let image = api.site.ask(DEPLOY_WAIT, |reply| ApiRequest::LoadImage(Box::new(load), reply)).await?;
     Ok((StatusCode::CREATED, Json(image)))
 }
 
 /// Run a container on this site.
 #[utoipa::path(post, path = "/v1/containers", request_body = Deploy,
-    responses((status = CREATED, body = ContainerView), (status = "default", body = Fault)))]
+    responses((status = CREATED, body = ContainerView), (status = "default", body = ApiProblem)))]
 async fn deploy(
     State(api): State<Api>,
     Body(deploy): Body<Deploy>,
-) -> Result<(StatusCode, Json<ContainerView>), Fault> {
+) -> Result<(StatusCode, Json<ContainerView>), ApiProblem> {
     check(&deploy)?;
-    let container = api.site.ask(DEPLOY_WAIT, |reply| Ask::Deploy(Box::new(deploy), reply)).await?;
+    let container = api.site.ask(DEPLOY_WAIT, |reply| ApiRequest::Deploy(Box::new(deploy), reply)).await?;
     Ok((StatusCode::CREATED, Json(container)))
 }
 
 /// What types cannot say of a deployment.
-fn check(deploy: &Deploy) -> Result<(), Fault> {
-    let refuse = |error: String| Err(Fault::new(Kind::Invalid, error));
+fn check(deploy: &Deploy) -> Result<(), ApiProblem> {
+    let refuse = |error: String| Err(ApiProblem::new(Kind::Invalid, error));
     if deploy.image.as_str().trim().is_empty() {
         return refuse("`image` is empty".to_owned());
     }
@@ -247,12 +249,12 @@ fn check(deploy: &Deploy) -> Result<(), Fault> {
 
 /// One container, by name, id or a unique beginning of it.
 #[utoipa::path(get, path = "/v1/containers/{container}", params(("container" = String, Path)),
-    responses((status = OK, body = ContainerView), (status = "default", body = Fault)))]
+    responses((status = OK, body = ContainerView), (status = "default", body = ApiProblem)))]
 async fn container(State(api): State<Api>, Named(name): Named) -> Answer<ContainerView> {
-    let containers = api.site.ask(ANSWER_WAIT, Ask::Containers).await?;
+    let containers = api.site.ask(ANSWER_WAIT, ApiRequest::Containers).await?;
     let id = container_named(&name, &containers)?;
     let found = containers.into_iter().find(|container| container.container == id);
-    found.map(Json).ok_or_else(|| Fault::new(Kind::NotFound, format!("container {id} is gone")))
+    found.map(Json).ok_or_else(|| ApiProblem::new(Kind::NotFound, format!("container {id} is gone")))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -266,32 +268,32 @@ struct Removal {
 
 /// Remove a container of this site and retire it.
 #[utoipa::path(delete, path = "/v1/containers/{container}", params(("container" = String, Path), Removal),
-    responses((status = NO_CONTENT), (status = "default", body = Fault)))]
+    responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
 async fn remove(
     State(api): State<Api>,
     Named(name): Named,
     Params(Removal { force }): Params<Removal>,
-) -> Result<StatusCode, Fault> {
+) -> Result<StatusCode, ApiProblem> {
     let container = api.container(&name).await?;
-    api.site.ask(STOP_WAIT, |reply| Ask::Remove { container, force, reply }).await?;
+    api.site.ask(STOP_WAIT, |reply| ApiRequest::Remove { container, force, reply }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// Run a container of this site that has ended once more, from its beginning and with its files.
 #[utoipa::path(post, path = "/v1/containers/{container}/start", params(("container" = String, Path)),
-    responses((status = NO_CONTENT), (status = "default", body = Fault)))]
-async fn start(State(api): State<Api>, Named(name): Named) -> Result<StatusCode, Fault> {
+    responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
+async fn start(State(api): State<Api>, Named(name): Named) -> Result<StatusCode, ApiProblem> {
     let container = api.container(&name).await?;
-    api.site.ask(STOP_WAIT, |reply| Ask::Start(container, reply)).await?;
+    api.site.ask(STOP_WAIT, |reply| ApiRequest::Start(container, reply)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// Stop a container of this site.
 #[utoipa::path(post, path = "/v1/containers/{container}/stop", params(("container" = String, Path)),
-    responses((status = NO_CONTENT), (status = "default", body = Fault)))]
-async fn stop(State(api): State<Api>, Named(name): Named) -> Result<StatusCode, Fault> {
+    responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
+async fn stop(State(api): State<Api>, Named(name): Named) -> Result<StatusCode, ApiProblem> {
     let container = api.container(&name).await?;
-    api.site.ask(STOP_WAIT, |reply| Ask::Stop(container, reply)).await?;
+    api.site.ask(STOP_WAIT, |reply| ApiRequest::Stop(container, reply)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -308,64 +310,64 @@ struct LogParams {
 
 /// The output of a container of this site, one JSON object a line.
 #[utoipa::path(get, path = "/v1/containers/{container}/logs", params(("container" = String, Path), LogParams),
-    responses((status = OK, body = LogItem, content_type = "application/x-ndjson"), (status = "default", body = Fault)))]
+    responses((status = OK, body = LogItem, content_type = "application/x-ndjson"), (status = "default", body = ApiProblem)))]
 async fn logs(
     State(api): State<Api>,
     Named(name): Named,
     Params(LogParams { tail, follow }): Params<LogParams>,
-) -> Result<Response, Fault> {
+) -> Result<Response, ApiProblem> {
     let container = api.container(&name).await?;
-    let lines = api.site.ask(ANSWER_WAIT, |reply| Ask::Logs { container, tail, follow, reply }).await?;
+    let lines = api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Logs { container, tail, follow, reply }).await?;
     Ok(stream::log_lines(lines, api.stopping))
 }
 
 /// Offer a container of this site to the others.
 #[utoipa::path(post, path = "/v1/containers/{container}/migrate", params(("container" = String, Path)), request_body = Migrate,
-    responses((status = ACCEPTED, body = Offered), (status = "default", body = Fault)))]
+    responses((status = ACCEPTED, body = Offered), (status = "default", body = ApiProblem)))]
 async fn migrate(
     State(api): State<Api>,
     Named(name): Named,
     Body(Migrate { prefer }): Body<Migrate>,
-) -> Result<(StatusCode, Json<Offered>), Fault> {
+) -> Result<(StatusCode, Json<Offered>), ApiProblem> {
     let container = api.container(&name).await?;
     let prefer = match prefer {
         Some(name) => Some(api.site_named(&name).await?),
         None => None,
     };
-    let offer = api.site.ask(ANSWER_WAIT, |reply| Ask::Migrate { container, prefer, reply }).await?;
+    let offer = api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Migrate { container, prefer, reply }).await?;
     Ok((StatusCode::ACCEPTED, Json(Offered { offer })))
 }
 
 /// Empty this site and accept nothing, or end that. Asked again, it says what is still here.
 #[utoipa::path(post, path = "/v1/drain", request_body = Drain,
-    responses((status = OK, body = Draining), (status = "default", body = Fault)))]
+    responses((status = OK, body = Draining), (status = "default", body = ApiProblem)))]
 async fn drain(State(api): State<Api>, Body(Drain { on }): Body<Drain>) -> Answer<Draining> {
-    let containers = api.site.ask(ANSWER_WAIT, |reply| Ask::Drain { on, reply }).await?;
+    let containers = api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Drain { on, reply }).await?;
     Ok(Json(Draining { on, containers }))
 }
 
 /// Open offers and those that ended lately, newest first.
-#[utoipa::path(get, path = "/v1/offers", responses((status = OK, body = Vec<OfferView>), (status = "default", body = Fault)))]
+#[utoipa::path(get, path = "/v1/offers", responses((status = OK, body = Vec<OfferView>), (status = "default", body = ApiProblem)))]
 async fn offers(State(api): State<Api>) -> Answer<Vec<OfferView>> {
-    api.site.ask(ANSWER_WAIT, Ask::Offers).await.map(Json)
+    api.site.ask(ANSWER_WAIT, ApiRequest::Offers).await.map(Json)
 }
 
 /// One offer, by id or a unique beginning of it.
 #[utoipa::path(get, path = "/v1/offers/{offer}", params(("offer" = String, Path)),
-    responses((status = OK, body = OfferView), (status = "default", body = Fault)))]
+    responses((status = OK, body = OfferView), (status = "default", body = ApiProblem)))]
 async fn offer(State(api): State<Api>, Named(name): Named) -> Answer<OfferView> {
-    let offers = api.site.ask(ANSWER_WAIT, Ask::Offers).await?;
+    let offers = api.site.ask(ANSWER_WAIT, ApiRequest::Offers).await?;
     let id = one("offer", &name, &offer_candidates(&offers))?;
     let found = offers.into_iter().find(|offer| offer.offer == id);
-    found.map(Json).ok_or_else(|| Fault::new(Kind::NotFound, format!("offer {id} is gone")))
+    found.map(Json).ok_or_else(|| ApiProblem::new(Kind::NotFound, format!("offer {id} is gone")))
 }
 
 /// One handoff, step by step.
 #[utoipa::path(get, path = "/v1/offers/{offer}/timeline", params(("offer" = String, Path)),
-    responses((status = OK, body = TimelineView), (status = "default", body = Fault)))]
+    responses((status = OK, body = TimelineView), (status = "default", body = ApiProblem)))]
 async fn timeline(State(api): State<Api>, Named(name): Named) -> Answer<TimelineView> {
     let offer = api.offer(&name).await?;
-    api.site.ask(ANSWER_WAIT, |reply| Ask::Timeline(offer, reply)).await.map(Json)
+    api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Timeline(offer, reply)).await.map(Json)
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -386,62 +388,65 @@ fn twenty() -> u16 {
 /// Committed blocks in order of height, from 1 if `from` is absent, as they are stored: each is its length in four bytes,
 /// little-endian, and its canonical bytes. There are fewer than `most` if they are large; an empty body is the end.
 #[utoipa::path(get, path = "/v1/blocks/raw", params(Range),
-    responses((status = OK, body = Vec<u8>, content_type = "application/octet-stream"), (status = "default", body = Fault)))]
-async fn raw_blocks(State(api): State<Api>, Params(Range { from, most }): Params<Range>) -> Result<Response, Fault> {
+    responses((status = OK, body = Vec<u8>, content_type = "application/octet-stream"), (status = "default", body = ApiProblem)))]
+async fn raw_blocks(
+    State(api): State<Api>,
+    Params(Range { from, most }): Params<Range>,
+) -> Result<Response, ApiProblem> {
     check_most(most)?;
     let from = Height(from.unwrap_or(1).max(1));
-    let blocks = api.site.ask(ANSWER_WAIT, |reply| Ask::Raw { from, most, reply }).await?;
+    let blocks = api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Raw { from, most, reply }).await?;
     Ok(octets(raw::join(&blocks)))
 }
 
 /// The proof of one record, by id or a unique beginning of it, as a file for `godwit verify`.
 #[utoipa::path(get, path = "/v1/records/{record}/proof", params(("record" = String, Path)),
-    responses((status = OK, body = Vec<u8>, content_type = "application/octet-stream"), (status = "default", body = Fault)))]
-async fn proof(State(api): State<Api>, Named(name): Named) -> Result<Response, Fault> {
+    responses((status = OK, body = Vec<u8>, content_type = "application/octet-stream"), (status = "default", body = ApiProblem)))]
+async fn proof(State(api): State<Api>, Named(name): Named) -> Result<Response, ApiProblem> {
     let record = api.record(&name).await?;
-    api.site.ask(ANSWER_WAIT, |reply| Ask::Prove(record, reply)).await.map(octets)
+    api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Prove(record, reply)).await.map(octets)
 }
 
 fn octets(bytes: Vec<u8>) -> Response {
     ([(CONTENT_TYPE, "application/octet-stream")], bytes).into_response()
 }
 
-fn check_most(most: u16) -> Result<(), Fault> {
+fn check_most(most: u16) -> Result<(), ApiProblem> {
     if (1..=BLOCKS_MAX).contains(&most) {
         return Ok(());
     }
-    Err(Fault::new(Kind::Invalid, format!("`most` is 1 to {BLOCKS_MAX}, not {most}")))
+    Err(ApiProblem::new(Kind::Invalid, format!("`most` is 1 to {BLOCKS_MAX}, not {most}")))
 }
 
 /// Committed blocks in order of height.
 #[utoipa::path(get, path = "/v1/blocks", params(Range),
-    responses((status = OK, body = Vec<BlockView>), (status = "default", body = Fault)))]
+    responses((status = OK, body = Vec<BlockView>), (status = "default", body = ApiProblem)))]
 async fn blocks(State(api): State<Api>, Params(Range { from, most }): Params<Range>) -> Answer<Vec<BlockView>> {
     check_most(most)?;
     let from = match from {
         Some(height) => height.max(1),
         None => {
-            let tip = api.site.ask(ANSWER_WAIT, Ask::Status).await?.height;
+            let tip = api.site.ask(ANSWER_WAIT, ApiRequest::Status).await?.height;
             tip.saturating_sub(u64::from(most) - 1).max(1)
         }
     };
-    api.site.ask(ANSWER_WAIT, |reply| Ask::Log { from: Height(from), most, reply }).await.map(Json)
+    api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Log { from: Height(from), most, reply }).await.map(Json)
 }
 
 /// What happens, as it happens: server-sent events whose data is a `Notice`.
 #[utoipa::path(get, path = "/v1/events",
-    responses((status = OK, body = Notice, content_type = "text/event-stream"), (status = "default", body = Fault)))]
+    responses((status = OK, body = Notice, content_type = "text/event-stream"), (status = "default", body = ApiProblem)))]
 async fn events(State(api): State<Api>) -> Response {
     stream::events(api.site.notices(), api.stopping)
 }
 
 /// Metrics in the OpenMetrics text format.
 #[utoipa::path(get, path = "/metrics",
-    responses((status = OK, body = String, content_type = "application/openmetrics-text"), (status = "default", body = Fault)))]
-async fn metrics(State(api): State<Api>) -> Result<Response, Fault> {
+    responses((status = OK, body = String, content_type = "application/openmetrics-text"), (status = "default", body = ApiProblem)))]
+async fn metrics(State(api): State<Api>) -> Result<Response, ApiProblem> {
     let mut text = String::new();
     prometheus_client::encoding::text::encode(&mut text, &api.metrics)
-        .map_err(|error| Fault::new(Kind::Failed, format!("encode metrics: {error}")))?;
+        .map_err(|error| ApiProblem::new(Kind::Failed, format!("encode metrics: {error}")))?;
     Ok(([(CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")], text).into_response())
 }
 
@@ -452,32 +457,32 @@ async fn openapi() -> Json<utoipa::openapi::OpenApi> {
 }
 
 impl Api {
-    async fn container(&self, name: &str) -> Result<ContainerId, Fault> {
+    async fn container(&self, name: &str) -> Result<ContainerId, ApiProblem> {
         if let Ok(id) = name.parse() {
             return Ok(id);
         }
-        container_named(name, &self.site.ask(ANSWER_WAIT, Ask::Containers).await?)
+        container_named(name, &self.site.ask(ANSWER_WAIT, ApiRequest::Containers).await?)
     }
 
-    async fn offer(&self, name: &str) -> Result<OfferId, Fault> {
+    async fn offer(&self, name: &str) -> Result<OfferId, ApiProblem> {
         if let Ok(id) = name.parse() {
             return Ok(id);
         }
-        let offers = self.site.ask(ANSWER_WAIT, Ask::Offers).await?;
+        let offers = self.site.ask(ANSWER_WAIT, ApiRequest::Offers).await?;
         one("offer", name, &offer_candidates(&offers))
     }
 
-    async fn record(&self, name: &str) -> Result<RecordId, Fault> {
+    async fn record(&self, name: &str) -> Result<RecordId, ApiProblem> {
         if let Ok(id) = name.parse() {
             return Ok(id);
         }
-        let found = self.site.ask(ANSWER_WAIT, |reply| Ask::Find(name.to_owned(), reply)).await?;
+        let found = self.site.ask(ANSWER_WAIT, |reply| ApiRequest::Find(name.to_owned(), reply)).await?;
         let candidates: Vec<_> = found.into_iter().map(|id| Candidate { id, name: String::new() }).collect();
         one("record", name, &candidates)
     }
 
-    async fn site_named(&self, name: &str) -> Result<SiteId, Fault> {
-        let sites = self.site.ask(ANSWER_WAIT, Ask::Sites).await?;
+    async fn site_named(&self, name: &str) -> Result<SiteId, ApiProblem> {
+        let sites = self.site.ask(ANSWER_WAIT, ApiRequest::Sites).await?;
         let candidates: Vec<_> =
             sites.iter().map(|site| Candidate { id: site.site, name: site.name.clone() }).collect();
         one("site", name, &candidates)
@@ -486,7 +491,7 @@ impl Api {
 
 /// One of this site's before those of others, who may give theirs any name. Fewer digits of an id than are shown may
 /// be the name of one that has left.
-fn container_named(name: &str, containers: &[ContainerView]) -> Result<ContainerId, Fault> {
+fn container_named(name: &str, containers: &[ContainerView]) -> Result<ContainerId, ApiProblem> {
     if let Ok(id) = name.parse() {
         return Ok(id);
     }

@@ -18,9 +18,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::auth::Token;
 use super::body::BODY_MAX;
-use super::error::{Fault, Kind};
+use super::error::{ApiProblem, Kind};
 use super::fake;
-use super::request::{ASKS_MAX, Ask, NOTICES_MAX, Notice, SiteHandle, channel};
+use super::request::{ASKS_MAX, ApiRequest, NOTICES_MAX, Notice, SiteHandle, channel};
 use super::routes::Api;
 use super::serve::{Listeners, ServeError};
 use super::view::{ContainerView, LogLine, StatusView};
@@ -144,7 +144,7 @@ async fn each_request_has_its_status_and_each_refusal_its_reason() {
         let answer = request.send().await.unwrap();
         assert_eq!(answer.status().as_u16(), status, "{method} {path} {body:?}");
         if status >= 400 && path != "/v1/health" {
-            let fault: Fault = answer.json().await.unwrap();
+            let fault: ApiProblem = answer.json().await.unwrap();
             assert_eq!(fault.kind.status().as_u16(), status, "{method} {path}: {fault}");
             assert!(!fault.error.is_empty());
         }
@@ -156,7 +156,7 @@ async fn serve_containers(containers: Vec<ContainerView>) -> Served {
     let (site, mut end) = channel();
     tokio::spawn(async move {
         while let Some(ask) = end.asks.recv().await {
-            let Ask::Containers(reply) = ask else { panic!("only the containers are asked for") };
+            let ApiRequest::Containers(reply) = ask else { panic!("only the containers are asked for") };
             reply.send(Ok(containers.clone()));
         }
     });
@@ -216,7 +216,7 @@ async fn a_bad_deployment_is_refused_by_what_is_wrong_with_it() {
         body[key] = value.clone();
         let answer = served.request(Method::POST, "/v1/containers").json(&body).send().await.unwrap();
         assert_eq!(answer.status(), StatusCode::BAD_REQUEST, "{key} = {value}");
-        let fault: Fault = answer.json().await.unwrap();
+        let fault: ApiProblem = answer.json().await.unwrap();
         assert!(fault.error.contains(named), "{key} = {value}: {fault}");
     }
 }
@@ -226,7 +226,7 @@ async fn a_site_learns_that_whoever_asked_for_a_container_has_gone() {
     let (site, mut end) = channel();
     let served = serve(site).await;
     let asking = tokio::spawn(served.request(Method::POST, "/v1/containers").json(&deployment()).send());
-    let Some(Ask::Deploy(_, mut reply)) = end.asks.recv().await else { panic!("nothing is to be deployed") };
+    let Some(ApiRequest::Deploy(_, mut reply)) = end.asks.recv().await else { panic!("nothing is to be deployed") };
     asking.abort();
     tokio::time::timeout(Duration::from_secs(10), reply.abandoned()).await.unwrap();
 }
@@ -237,7 +237,7 @@ async fn a_site_learns_that_whoever_follows_a_container_that_writes_nothing_has_
     let served = serve(site).await;
     let path = format!("/v1/containers/{}/logs?follow=true", "31".repeat(16));
     let answered = async {
-        let Some(Ask::Logs { reply, .. }) = end.asks.recv().await else { panic!("no logs are asked for") };
+        let Some(ApiRequest::Logs { reply, .. }) = end.asks.recv().await else { panic!("no logs are asked for") };
         let (lines, reader) = mpsc::channel(1);
         reply.send(Ok(reader));
         lines
@@ -255,7 +255,7 @@ async fn a_body_that_is_too_large_or_no_json_is_not_read() {
     };
     let large = post(vec![b' '; BODY_MAX + 1], "application/json").await.unwrap();
     assert_eq!(large.status(), StatusCode::PAYLOAD_TOO_LARGE);
-    assert!(large.json::<Fault>().await.unwrap().error.contains("131072 bytes"));
+    assert!(large.json::<ApiProblem>().await.unwrap().error.contains("131072 bytes"));
     let text = post(b"{\"on\":true}".to_vec(), "text/plain").await.unwrap();
     assert_eq!(text.status(), StatusCode::UNSUPPORTED_MEDIA_TYPE);
     let broken = post(b"{".to_vec(), "application/json").await.unwrap();
@@ -370,7 +370,7 @@ async fn a_log_that_ends_with_its_site_says_so() {
     let ((_lines, read), stopping) = (mpsc::channel(1), CancellationToken::new());
     let body = super::stream::log_lines(read, stopping.clone()).into_body();
     stopping.cancel();
-    let last: Fault = serde_json::from_slice(&axum::body::to_bytes(body, usize::MAX).await.unwrap()).unwrap();
+    let last: ApiProblem = serde_json::from_slice(&axum::body::to_bytes(body, usize::MAX).await.unwrap()).unwrap();
     assert_eq!(last.kind, Kind::Unavailable);
 }
 
@@ -464,13 +464,13 @@ async fn a_site_that_hangs_or_stops_is_said_to() {
     let (site, end) = channel();
     let short = Duration::from_millis(1);
     for _ in 0..ASKS_MAX {
-        assert_eq!(site.ask(short, Ask::Status).await.unwrap_err().kind, Kind::Timeout);
+        assert_eq!(site.ask(short, ApiRequest::Status).await.unwrap_err().kind, Kind::Timeout);
     }
-    let full = site.ask(short, Ask::Status).await.unwrap_err();
+    let full = site.ask(short, ApiRequest::Status).await.unwrap_err();
     assert_eq!(full.kind, Kind::Unavailable);
     assert!(full.error.contains("waiting"), "{full}");
     drop(end);
-    let stopped = site.ask(short, Ask::Status).await.unwrap_err();
+    let stopped = site.ask(short, ApiRequest::Status).await.unwrap_err();
     assert!(stopped.error.contains("stopping"), "{stopped}");
 }
 

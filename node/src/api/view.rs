@@ -17,7 +17,7 @@ use godwit_protocol::{
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::error::Fault;
+use super::error::ApiProblem;
 
 /// The site at a glance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -487,7 +487,7 @@ pub enum LogItem {
     /// The next line.
     Line(LogLine),
     /// The last object of a log that could not be sent to its end.
-    Cut(Fault),
+    Cut(ApiProblem),
 }
 
 /// A line that a container wrote.

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::commands::found::read_text;
-use super::error::Failure;
+use super::error::CliError;
 use super::output::Out;
 
 /// What operators hand to each other.
@@ -29,7 +29,7 @@ pub struct Petition<T: Signable> {
 
 impl<T: Signable<Author = SiteId> + DeserializeOwned + PartialEq> Petition<T> {
     /// Reads files, or `-` for standard input, that all hold the same proposal; its approvals together.
-    pub fn read(sources: &[String]) -> Result<Self, Failure> {
+    pub fn read(sources: &[String]) -> Result<Self, CliError> {
         let mut found: Option<Self> = None;
         for source in sources {
             for petition in serde_json::Deserializer::from_str(&read_text(source)?).into_iter() {
@@ -52,7 +52,7 @@ impl<T: Signable<Author = SiteId> + DeserializeOwned + PartialEq> Petition<T> {
     }
 
     /// Prints it with what a validator has signed, for the next one or for the record.
-    pub fn approved(mut self, what: String, approval: Signed<T>, needed: u32, out: Out) -> Result<(), Failure> {
+    pub fn approved(mut self, what: String, approval: Signed<T>, needed: u32, out: Out) -> Result<(), CliError> {
         self.approvals.retain(|known| known.author != approval.author);
         self.approvals.push(approval);
         let has = self.approvals.len();
@@ -61,7 +61,7 @@ impl<T: Signable<Author = SiteId> + DeserializeOwned + PartialEq> Petition<T> {
     }
 
     /// What a record takes, if the approvals are as many as it needs.
-    pub fn enough(self, needed: u32) -> Result<(T, List<Signed<T>, MAX_VALIDATORS>), Failure> {
+    pub fn enough(self, needed: u32) -> Result<(T, List<Signed<T>, MAX_VALIDATORS>), CliError> {
         let has = self.approvals.len();
         if has < needed as usize {
             return Err(bad("FILE", format!("{has} validators have approved it, and it needs {needed}")));
@@ -71,9 +71,9 @@ impl<T: Signable<Author = SiteId> + DeserializeOwned + PartialEq> Petition<T> {
     }
 }
 
-pub fn bad(what: &str, reason: String) -> Failure {
+pub fn bad(what: &str, reason: String) -> CliError {
     let remedy = "`godwit member --help` and `godwit reclaim --help` show how a proposal goes round".to_owned();
-    Failure::Input { what: what.chars().take(80).collect(), reason, remedy }
+    CliError::Input { what: what.chars().take(80).collect(), reason, remedy }
 }
 
 #[cfg(test)]

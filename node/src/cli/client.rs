@@ -10,8 +10,8 @@ use reqwest::{Method, Response, Url};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::error::Failure;
-use crate::api::error::Fault;
+use super::error::CliError;
+use crate::api::error::ApiProblem;
 use crate::api::request::Notice;
 use crate::api::view::HealthView;
 use crate::config::Config;
@@ -47,7 +47,7 @@ pub enum ApiError {
     },
     /// The site refused it.
     #[error("{0}")]
-    Refused(Fault),
+    Refused(ApiProblem),
     /// The answer broke off or makes no sense.
     #[error("read the site's answer to {what}")]
     Answer {
@@ -121,7 +121,7 @@ pub struct ApiClient {
 
 impl ApiClient {
     /// Connects to nothing yet. Without an endpoint it takes the configured socket.
-    pub fn new(endpoint: Option<Endpoint>, config: Option<&Path>, token: Option<&Path>) -> Result<Self, Failure> {
+    pub fn new(endpoint: Option<Endpoint>, config: Option<&Path>, token: Option<&Path>) -> Result<Self, CliError> {
         let endpoint = match endpoint {
             Some(endpoint) => endpoint,
             // No other one if that cannot be read: it may be another site's.
@@ -129,7 +129,7 @@ impl ApiClient {
         };
         let token = match token {
             Some(path) => {
-                let text = std::fs::read_to_string(path).map_err(Failure::file("read the token file", path))?;
+                let text = std::fs::read_to_string(path).map_err(CliError::file("read the token file", path))?;
                 Some(text.trim().to_owned())
             }
             None => std::env::var("GODWIT_API_TOKEN").ok(),
@@ -139,7 +139,7 @@ impl ApiClient {
             Endpoint::Socket(path) => builder.unix_socket(path.as_path()),
             Endpoint::Http(_) => builder,
         };
-        let http = builder.build().map_err(|source| Failure::Part {
+        let http = builder.build().map_err(|source| CliError::Part {
             what: "set up the HTTP client",
             source: source.into(),
             remedy: None,
@@ -159,13 +159,13 @@ impl ApiClient {
         #[serde(untagged)]
         enum Told {
             Health(HealthView),
-            Fault(Fault),
+            ApiProblem(ApiProblem),
         }
         let path = ["v1", "health"];
         let told: Told = read(self.request(Method::GET, &path, &[], None::<&()>).await?, &path).await?;
         match told {
             Told::Health(health) => Ok(health),
-            Told::Fault(fault) => Err(ApiError::Refused(fault)),
+            Told::ApiProblem(fault) => Err(ApiError::Refused(fault)),
         }
     }
 
@@ -307,7 +307,7 @@ mod tests {
     #[test]
     fn a_configuration_that_cannot_be_read_leads_to_no_other_site() {
         let refused = ApiClient::new(None, Some(Path::new("/nonexistent/godwit.toml")), None).err();
-        assert!(matches!(refused, Some(Failure::Config(_))), "{refused:?}");
+        assert!(matches!(refused, Some(CliError::Config(_))), "{refused:?}");
     }
 
     #[test]

@@ -13,7 +13,7 @@ use crate::storage::key::BadKey;
 
 /// A command's failure.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
+pub enum CliError {
     /// A request to the site.
     #[error(transparent)]
     Api(#[from] ApiError),
@@ -78,7 +78,7 @@ pub enum Failure {
     },
 }
 
-impl Failure {
+impl CliError {
     /// A failure of reading or writing a file.
     pub fn file(operation: &str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let what = format!("{operation} {}", path.into().display());

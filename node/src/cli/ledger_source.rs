@@ -9,7 +9,7 @@ use tokio::task::block_in_place;
 
 use super::args::SourceArgs;
 use super::client::{ApiClient, ApiError};
-use super::error::Failure;
+use super::error::CliError;
 use super::seam;
 use crate::api::raw;
 use crate::api::routes::BLOCKS_MAX;
@@ -39,8 +39,8 @@ impl Source {
     pub fn open(
         args: &SourceArgs,
         from: u64,
-        api: impl FnOnce() -> Result<ApiClient, Failure>,
-    ) -> Result<Self, Failure> {
+        api: impl FnOnce() -> Result<ApiClient, CliError>,
+    ) -> Result<Self, CliError> {
         match &args.dir {
             Some(dir) => seam::archive(dir).map(Self::Kept),
             None => {
@@ -54,22 +54,22 @@ impl Source {
     }
 
     /// The first block that it holds: 1 unless older ones were pruned, or it began with a state that was fetched.
-    pub fn base(&self) -> Result<Height, Failure> {
+    pub fn base(&self) -> Result<Height, CliError> {
         match self {
             Self::Kept(archive) => {
-                archive.base().map_err(|error| Failure::Part { what: "read", source: error.into(), remedy: None })
+                archive.base().map_err(|error| CliError::Part { what: "read", source: error.into(), remedy: None })
             }
             Self::Live { base, .. } => Ok(*base),
         }
     }
 
     /// That it begins with block 1: what it does not hold cannot be verified.
-    pub fn check_whole(&self) -> Result<(), Failure> {
+    pub fn check_whole(&self) -> Result<(), CliError> {
         let base = self.base()?;
         if base <= Height(1) {
             return Ok(());
         }
-        Err(Failure::Input {
+        Err(CliError::Input {
             what: "the copy".to_owned(),
             reason: format!("it begins at block {base}: it keeps no older ones, or began with a fetched state"),
             remedy: "audit the copy of a site with `retain = \"all\"`, or one made by `godwit follow`".to_owned(),

@@ -24,8 +24,11 @@ use clap::{CommandFactory, Parser};
 use godwit_checkpoint::criu::holder;
 use godwit_checkpoint::pages::guard;
 
+#[doc(hidden)]
+pub use crate::compat::cli::*;
+
 pub use args::Cli;
-pub use error::Failure;
+pub use error::CliError;
 
 use args::{ClientCommand, Command, GenesisCommand, MemberCommand, ReclaimCommand};
 use client::ApiClient;
@@ -47,7 +50,7 @@ pub fn main() -> ExitCode {
     }
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(source) => return failed(&Failure::Io { what: "start the runtime".to_owned(), source }, json),
+        Err(source) => return failed(&CliError::Io { what: "start the runtime".to_owned(), source }, json),
     };
     let ended = match runtime.block_on(run(cli)) {
         Ok(()) => ExitCode::SUCCESS,
@@ -84,7 +87,7 @@ fn helper(command: &Command) -> Option<ExitCode> {
     })
 }
 
-fn failed(failure: &Failure, json: bool) -> ExitCode {
+fn failed(failure: &CliError, json: bool) -> ExitCode {
     eprintln!("{}", failure.text(json));
     ExitCode::FAILURE
 }
@@ -92,8 +95,8 @@ fn failed(failure: &Failure, json: bool) -> ExitCode {
 /// Runs one command.
 ///
 /// # Errors
-/// [`Failure`] says what failed and what to do.
-pub async fn run(cli: Cli) -> Result<(), Failure> {
+/// [`CliError`] says what failed and what to do.
+pub async fn run(cli: Cli) -> Result<(), CliError> {
     let out = Out { json: cli.json };
     let config = cli.config.as_deref();
     let api = || ApiClient::new(cli.api.clone(), config, cli.token_file.as_deref());

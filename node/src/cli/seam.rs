@@ -11,14 +11,14 @@ use godwit_ledger::store::Archive;
 use godwit_protocol::Message;
 use serde::Serialize;
 
-use super::error::Failure;
+use super::error::CliError;
 use crate::config::Config;
 use crate::daemon::History;
 use crate::daemon::observer::Followed;
 use crate::error::chain;
 use crate::runtime;
 use crate::runtime::engine::docker::daemon_config;
-use crate::runtime::lazy::Choice;
+use crate::runtime::lazy::EngineKind;
 
 /// The outcome of one check of `godwit doctor`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -119,11 +119,11 @@ pub fn per_second(count: u64, span: Duration) -> u64 {
 ///
 /// # Errors
 /// If there is no ledger.
-pub fn archive(dir: &Path) -> Result<Archive, Failure> {
+pub fn archive(dir: &Path) -> Result<Archive, CliError> {
     let ledger = Some(dir.join(crate::storage::layout::LEDGER))
         .filter(|ledger| ledger.is_dir())
         .unwrap_or_else(|| dir.to_owned());
-    Archive::open(&ledger).map_err(|error| Failure::Part {
+    Archive::open(&ledger).map_err(|error| CliError::Part {
         what: "open the ledger",
         source: error.into(),
         remedy: Some("name a site's data folder, or a copy of its folder `ledger`".to_owned()),
@@ -147,8 +147,9 @@ pub async fn follow(
     config: Config,
     until: Option<u64>,
     told: &mut (dyn FnMut(&Followed) + Send),
-) -> Result<Followed, Failure> {
-    let failed = |error: anyhow::Error| Failure::Part { what: "follow the ledger", source: error.into(), remedy: None };
+) -> Result<Followed, CliError> {
+    let failed =
+        |error: anyhow::Error| CliError::Part { what: "follow the ledger", source: error.into(), remedy: None };
     crate::daemon::observer::follow(config, until, told).await.map_err(failed)
 }
 
@@ -156,8 +157,8 @@ pub async fn follow(
 ///
 /// # Errors
 /// What kept it from starting, or ended it.
-pub async fn run(config: Config) -> Result<(), Failure> {
-    let failed = |error: anyhow::Error| Failure::Part {
+pub async fn run(config: Config) -> Result<(), CliError> {
+    let failed = |error: anyhow::Error| CliError::Part {
         what: "run the site",
         remedy: crate::daemon::is_loss(&error).then(|| {
             "`godwit rebuild` moves the damaged ledger aside and lets this site fetch it again from the others"
@@ -185,9 +186,9 @@ pub async fn engine_checks(config: &Config) -> Vec<Check> {
 }
 
 /// Tells Docker of our OCI runtime, and that containers are to outlive it; what came of it, for people.
-pub async fn register_runtime(config: &Config) -> Result<&'static str, Failure> {
-    let Choice::Docker(socket) = &config.engine else {
-        let failed = |cause: runtime::Cause| Failure::Part {
+pub async fn register_runtime(config: &Config) -> Result<&'static str, CliError> {
+    let EngineKind::Docker(socket) = &config.engine else {
+        let failed = |cause: runtime::ErrorKind| CliError::Part {
             what: "install the systemd drop-in for the runc engine",
             source: cause.into(),
             remedy: Some("run as root".to_owned()),
@@ -198,14 +199,14 @@ pub async fn register_runtime(config: &Config) -> Result<&'static str, Failure> 
             "the engine runc needs no configuration"
         });
     };
-    let program = daemon_config::program().ok_or_else(|| Failure::Input {
+    let program = daemon_config::program().ok_or_else(|| CliError::Input {
         what: daemon_config::PROGRAM.to_owned(),
         reason: "it is neither beside godwit nor in the search path".to_owned(),
         remedy: daemon_config::INSTALL.to_owned(),
     })?;
     let live_restore = runtime::doctor::lacks_live_restore(socket).await;
     let registered = daemon_config::register(Path::new(daemon_config::DAEMON_FILE), &program, live_restore);
-    let failed = |cause| Failure::Input {
+    let failed = |cause| CliError::Input {
         what: "tell Docker of godwit's runtime".to_owned(),
         reason: chain(&cause),
         remedy: format!("see that {} is valid and can be written: run as root", daemon_config::DAEMON_FILE),

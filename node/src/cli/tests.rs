@@ -262,7 +262,7 @@ async fn answering() -> Answering {
     Answering { _folder: folder, socket }
 }
 
-async fn typed(site: &Answering, line: &str) -> Result<(), Failure> {
+async fn typed(site: &Answering, line: &str) -> Result<(), CliError> {
     run(parse(&format!("godwit --api {} {line}", site.socket.display())).unwrap()).await
 }
 

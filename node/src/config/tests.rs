@@ -39,11 +39,11 @@ fn the_defaults_are_the_documented_ones() {
     let config = load("", &[], &[]).unwrap();
     assert_eq!(config.data_dir, Path::new("/var/lib/godwit"));
     assert_eq!(config.api.socket, Path::new("/run/godwit/api.sock"));
-    assert_eq!(config.engine, Choice::Docker("/var/run/docker.sock".into()));
+    assert_eq!(config.engine, EngineKind::Docker("/var/run/docker.sock".into()));
     assert!(config.revive && !load("revive = false", &[], &[]).unwrap().revive);
     assert_eq!(config.net.listen.len(), 2);
     assert_eq!(config.limits, Limits::default());
-    assert_eq!(config.patience, Patience::default());
+    assert_eq!(config.patience, Timeouts::default());
     assert_eq!(config.offer_window, godwit_protocol::record::offer::DEFAULT_WINDOW);
     assert_eq!(config.retain, None);
     assert_eq!(load("retain = 5000", &[("GODWIT_RETAIN", "6000")], &[]).unwrap().retain, Some(6000));
@@ -186,7 +186,7 @@ fn the_apis_socket_is_found_although_no_site_could_run_with_the_file() {
 fn one_setting_scales_the_deadlines_of_a_handoff_within_what_the_ledger_accepts() {
     let (usual, slow) = (load("", &[], &[]).unwrap(), load("deadline_scale = 10", &[], &[]).unwrap());
     let deadlines = |config: &Config| {
-        let Patience { ready, prepare, fresh, receipt, yield_, .. } = config.patience;
+        let Timeouts { ready, prepare, fresh, receipt, yield_, .. } = config.patience;
         [ready, prepare, fresh, receipt, yield_, config.offer_window].map(|deadline| deadline.0)
     };
     assert_eq!(deadlines(&slow), deadlines(&usual).map(|ms| ms * 10));

@@ -1,7 +1,7 @@
 //! Applies a committed block to everything beside the state machines: routes, admission, history, metrics and waiting requests.
 
 use godwit_ledger::record::{SignedRecord, record_id};
-use godwit_protocol::record::evidence::Sentence;
+use godwit_protocol::record::evidence::Penalty;
 use godwit_protocol::record::membership::Change as Membership;
 use godwit_protocol::site;
 use godwit_protocol::{ContainerId, Event as Change, RecordId, SiteId, Time};
@@ -27,7 +27,7 @@ impl Host {
             drop(self.notices.send(Notice::Committed { height, time, event: Box::new(event.clone()) }));
             // While this site does not know the ledger it acts on none of what was long ago.
             if self.site.is_awake() {
-                self.brain(site::Input::Ledger { time, event });
+                self.enqueue_site_input(site::Input::Ledger { time, event });
             }
         }
     }
@@ -47,7 +47,7 @@ impl Host {
         self.settle(id, Fate::Refused(why));
         if let Some(message) = self.author.settle(id) {
             self.metrics.refuse(message.name());
-            self.brain(site::Input::Refused(message));
+            self.enqueue_site_input(site::Input::Refused(message));
         }
     }
 
@@ -90,11 +90,11 @@ impl Host {
                 let name = self.history.site(site);
                 let problem = format!("{name} contradicted itself at height {height}");
                 match sentence {
-                    Sentence::Removed => self.alert(
+                    Penalty::Removed => self.alert(
                         format!("{problem}: it is removed from the mesh"),
                         "its operator should find out why; `godwit member admit` takes it back".to_owned(),
                     ),
-                    Sentence::Suspended => {
+                    Penalty::Suspended => {
                         self.alert(format!("{problem}: it is suspended, and only votes"), suspended_remedy(&name));
                     }
                 }
@@ -108,7 +108,7 @@ impl Host {
         self.ledger.give_up(now(), old);
         if old == self.me {
             info!(site = %new, "this site's key has changed: it starts anew with the new one");
-            self.renewed = true;
+            self.restart_requested = true;
             return;
         }
         self.routes.renamed(old, new);

@@ -2,13 +2,13 @@
 
 use godwit_ledger::block::may_decide;
 use godwit_ledger::replica;
-use godwit_protocol::handoff::{Action, Promise};
+use godwit_protocol::handoff::{Action, JournalEntry};
 use godwit_protocol::site;
 use godwit_protocol::{Message, Millis};
 use tracing::{info, warn};
 
 use super::handoff::Finished;
-use super::{Event, Fatal, Fate, Host, Order, Step};
+use super::{Event, Fatal, Fate, Host, LoopCommand, Step};
 use crate::api::request::Notice;
 use crate::clock::now;
 
@@ -20,13 +20,13 @@ impl Host {
     pub(super) fn handle(&mut self, event: Event) -> Result<(), Fatal> {
         match event {
             Event::Tick => self.ticked()?,
-            Event::Net(event) => self.heard(event),
-            Event::Ask(ask) => self.asked(ask)?,
+            Event::Net(event) => self.handle_net_event(event),
+            Event::Request(ask) => self.answer_request(ask)?,
             Event::Finished(Finished { task, outcome }) => {
                 if task.action == Action::Discard {
                     self.routes.not_coming(task.container);
                 }
-                self.brain(site::Input::Outcome { offer: task.offer, action: task.action, outcome });
+                self.enqueue_site_input(site::Input::Outcome { offer: task.offer, action: task.action, outcome });
             }
             Event::Advance(advance) => {
                 drop(self.notices.send(Notice::Progress {
@@ -38,36 +38,36 @@ impl Host {
             }
             Event::Load(load) => {
                 self.load = load.clone();
-                self.brain(site::Input::Load(load));
+                self.enqueue_site_input(site::Input::Load(load));
             }
-            Event::Order(Order::Append(message, fate)) => {
+            Event::Command(LoopCommand::Append(message, fate)) => {
                 let id = self.append(*message)?;
                 self.waiting.insert(id, fate);
             }
-            Event::Order(Order::List(states, reply)) => reply.send(Ok(self.list(&states))),
-            Event::Order(Order::Health(checks, states, filling, reply)) => {
+            Event::Command(LoopCommand::List(states, reply)) => reply.send(Ok(self.list(&states))),
+            Event::Command(LoopCommand::Health(checks, states, filling, reply)) => {
                 reply.send(Ok(self.diagnose(checks, &states, filling)));
             }
-            Event::Order(Order::Show(container, reply)) => reply.send(self.show(&container)),
-            Event::Order(Order::IsNamed(container, tell)) => drop(tell.send(self.is_named(&container))),
-            Event::Order(Order::Revive(container, tell)) => self.revive(container, tell),
+            Event::Command(LoopCommand::Show(container, reply)) => reply.send(self.show(&container)),
+            Event::Command(LoopCommand::IsNamed(container, tell)) => drop(tell.send(self.is_named(&container))),
+            Event::Command(LoopCommand::Revive(container, tell)) => self.revive(container, tell),
             Event::Timer(token) => self.queue.push_back(Step::Replica(replica::Input::Timer(token))),
             Event::Verified(records) => self.queue.push_back(Step::Replica(replica::Input::Records(records))),
         }
         self.drain()
     }
 
-    pub(super) fn brain(&mut self, input: site::Input) {
-        self.queue.push_back(Step::Brain(input));
+    pub(super) fn enqueue_site_input(&mut self, input: site::Input) {
+        self.queue.push_back(Step::Site(input));
     }
 
     /// Steps until nothing follows any more.
     pub(super) fn drain(&mut self) -> Result<(), Fatal> {
-        while let Some(step) = self.queue.pop_front().filter(|_| !self.renewed) {
+        while let Some(step) = self.queue.pop_front().filter(|_| !self.restart_requested) {
             match step {
-                Step::Brain(input) => {
+                Step::Site(input) => {
                     let effects = self.site.step(now(), input);
-                    self.obey(effects)?;
+                    self.apply_effects(effects)?;
                 }
                 Step::Replica(input) => {
                     let effects = self.ledger.step(now(), input);
@@ -83,17 +83,17 @@ impl Host {
 
     /// The brain goes on from the ledger and its promises, as soon as all that these rest on is known here.
     pub(super) fn wake(&mut self) -> Result<(), Fatal> {
-        if self.site.is_awake() || self.renewed || !self.ledger.is_current() {
+        if self.site.is_awake() || self.restart_requested || !self.ledger.is_current() {
             return Ok(());
         }
-        self.tasks.clear(&self.promises.iter().map(Promise::offer).collect());
+        self.tasks.clear(&self.promises.iter().map(JournalEntry::offer).collect());
         let (state, now) = (self.ledger.state(), now());
         let (roles, containers, open) = (state.roles(), state.known(now), state.open());
         let effects = self.site.recover(now, roles, containers, open, &self.promises);
-        self.obey(effects)?;
-        if self.asks.config.data_dir.join(crate::storage::layout::DRAINED).exists() {
+        self.apply_effects(effects)?;
+        if self.context.config.data_dir.join(crate::storage::layout::DRAINED).exists() {
             info!("this site is still being drained; `godwit drain --off` ends it");
-            self.brain(site::Input::Operator(site::Wish::Drain(true)));
+            self.enqueue_site_input(site::Input::Operator(site::OperatorCommand::Drain(true)));
         }
         // In this life nothing was deployed or removed yet: that is refused until here.
         self.unsettled().begin();
@@ -104,7 +104,7 @@ impl Host {
     fn ticked(&mut self) -> Result<(), Fatal> {
         if self.is_set_back() {
             warn!("the clock was set back: this site starts anew, or handoffs would wait too long; containers run on");
-            self.renewed = true;
+            self.restart_requested = true;
             return Ok(());
         }
         let bound = Millis(self.ledger.state().founding().clock_bound_ms);
@@ -114,15 +114,15 @@ impl Host {
             if let Message::Evidence(evidence) = &message {
                 self.accuse(evidence.clone())?;
             }
-            self.brain(site::Input::Refused(message));
+            self.enqueue_site_input(site::Input::Refused(message));
         }
         if self.ledger.has_ended(now()) {
             self.ledger.admit(&self.net, &mut self.history);
         }
         for offer in self.tasks.taken() {
-            self.brain(site::Input::Taken(offer));
+            self.enqueue_site_input(site::Input::Taken(offer));
         }
-        self.brain(site::Input::Tick);
+        self.enqueue_site_input(site::Input::Tick);
         Ok(())
     }
 
@@ -130,12 +130,12 @@ impl Host {
     fn is_set_back(&mut self) -> bool {
         let now = now();
         self.latest = self.latest.max(now);
-        self.latest.since(now) > SET_BACK && self.may_renew()
+        self.latest.since(now) > SET_BACK && self.may_restart()
     }
 
     /// Whether so many validators are there that the rest, with as many liars as there can be, decides nothing. Else a
     /// site that starts does not go on with what it takes over, and a container that lacks memory for long is ended.
-    pub(super) fn may_renew(&self) -> bool {
+    pub(super) fn may_restart(&self) -> bool {
         let (present, total) = self.present();
         !may_decide(total - present, total)
     }

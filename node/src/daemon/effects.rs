@@ -4,8 +4,8 @@ use godwit_ledger::replica;
 use godwit_protocol::bounded::List;
 use godwit_protocol::capacity::Capacity;
 use godwit_protocol::effect::{Effect, Notice as Told, What};
-use godwit_protocol::handoff::direct::Word;
-use godwit_protocol::handoff::{Action, Promise};
+use godwit_protocol::handoff::direct::DirectMessage;
+use godwit_protocol::handoff::{Action, JournalEntry};
 use godwit_protocol::record::evidence::Evidence;
 use godwit_protocol::{ContainerId, Message, OfferId, RecordId, Signed, SiteId};
 use tracing::{debug, warn};
@@ -30,7 +30,7 @@ impl Host {
                 debug!(height = %header.height, records = commit.records.len(), "committed");
                 self.committed(header.height.0, header.time, &commit.records, commit.events);
             }
-            Some(Left::Adopted) => self.renewed = true,
+            Some(Left::Adopted) => self.restart_requested = true,
             Some(Left::Refused { id, why }) => {
                 debug!(record = %id.short(), %why, "not appended");
                 self.refused(&id, chain(&why));
@@ -53,11 +53,11 @@ impl Host {
     }
 
     /// Does what the brain asks, in order; the offers that were made.
-    pub(super) fn obey(&mut self, effects: Vec<Effect>) -> Result<Vec<OfferId>, Fatal> {
+    pub(super) fn apply_effects(&mut self, effects: Vec<Effect>) -> Result<Vec<OfferId>, Fatal> {
         let mut offers = Vec::new();
         for effect in effects {
             match effect {
-                Effect::Journal(promise) => self.promise(promise)?,
+                Effect::Journal(promise) => self.write_journal(promise)?,
                 Effect::Append(message) => {
                     let is_offer = matches!(message, Message::Offer(_));
                     let id = self.append(message)?;
@@ -67,7 +67,7 @@ impl Host {
                 }
                 Effect::Yield { to, body } => {
                     let signed = Signed::sign(&self.ledger.state().mesh(), &self.key, body)?;
-                    self.send(to, Word::Yield(signed.into_signed()));
+                    self.send(to, DirectMessage::Yield(signed.into_signed()));
                 }
                 Effect::Say { to, word } => self.send(to, word),
                 Effect::Do(task) => {
@@ -82,12 +82,12 @@ impl Host {
                     self.tasks.start(task, known);
                 }
                 Effect::Renew => {
-                    if self.may_renew() {
+                    if self.may_restart() {
                         self.alert(
                             "a receipt came late, or this machine's clock is ahead: this site starts anew".to_owned(),
                             "if it does so whenever a container comes, it is the clock: `godwit doctor`".to_owned(),
                         );
-                        self.renewed = true;
+                        self.restart_requested = true;
                     }
                 }
                 Effect::Gossip(capacity) => {
@@ -107,8 +107,8 @@ impl Host {
         Ok(offers)
     }
 
-    fn promise(&mut self, promise: Promise) -> Result<(), Fatal> {
-        let Promise::Closed { offer } = promise else {
+    fn write_journal(&mut self, promise: JournalEntry) -> Result<(), Fatal> {
+        let JournalEntry::Closed { offer } = promise else {
             self.journal.append(&promise)?;
             self.promises.push(promise);
             return Ok(());
@@ -139,7 +139,7 @@ impl Host {
         Ok(())
     }
 
-    pub(super) fn send(&self, to: SiteId, word: Word) {
+    pub(super) fn send(&self, to: SiteId, word: DirectMessage) {
         let net = self.net.clone();
         tokio::spawn(async move {
             // What matters is repeated by the brain.
@@ -186,9 +186,9 @@ impl Host {
 }
 
 /// The container that a promise is about, if it says so: the first one of each handoff does.
-pub(super) fn container_of(promise: &Promise) -> Option<ContainerId> {
+pub(super) fn container_of(promise: &JournalEntry) -> Option<ContainerId> {
     match promise {
-        Promise::Bid { container, .. } | Promise::Freeze { container, .. } => Some(*container),
+        JournalEntry::Bid { container, .. } | JournalEntry::Freeze { container, .. } => Some(*container),
         _ => None,
     }
 }

@@ -5,7 +5,7 @@ use std::time::Instant;
 use godwit_ledger::record::{SignedRecord, VerifiedRecord};
 use godwit_ledger::replica::{self, LedgerMessage};
 use godwit_net::{Frame, NetEvent, Refusal};
-use godwit_protocol::handoff::direct::Word;
+use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::signed::Keys;
 use godwit_protocol::site;
 use godwit_protocol::{ContainerId, Message, SiteId};
@@ -15,7 +15,7 @@ use super::{Host, Step};
 use crate::clock::now;
 
 impl Host {
-    pub(super) fn heard(&mut self, event: NetEvent) {
+    pub(super) fn handle_net_event(&mut self, event: NetEvent) {
         match event {
             NetEvent::Connected(site) => self.queue.push_back(Step::Replica(replica::Input::Connected(site))),
             NetEvent::Disconnected(site) => self.queue.push_back(Step::Replica(replica::Input::Disconnected(site))),
@@ -28,20 +28,20 @@ impl Host {
                 }
             },
             NetEvent::Record(record) => {
-                self.overhear(&record);
+                self.answer_uncommitted_offer(&record);
                 self.queue.push_back(Step::Replica(replica::Input::Record(*record)));
             }
             NetEvent::Capacity(capacity) => {
                 let (site, address, height) = (capacity.author, capacity.body.address, capacity.body.height);
-                self.brain(site::Input::Capacity(*capacity));
+                self.enqueue_site_input(site::Input::Capacity(*capacity));
                 let state = self.ledger.state();
                 let moves = |id: &ContainerId| state.container(id).is_some_and(|known| known.open.is_some());
                 self.routes.site_at(site, address, self.net.is_reached_at(&site, address.0));
                 self.routes.set_again(Instant::now(), moves);
                 self.queue.push_back(Step::Replica(replica::Input::Reach { site, height }));
             }
-            NetEvent::Word { from, word } => self.told(from, word),
-            NetEvent::Report(report) => self.brain(site::Input::Report(*report)),
+            NetEvent::Word { from, word } => self.handle_direct_message(from, word),
+            NetEvent::Report(report) => self.enqueue_site_input(site::Input::Report(*report)),
             NetEvent::Refused { peer, what } => debug!(peer = ?peer.map(|peer| peer.short()), %what, "refused"),
         }
     }
@@ -75,34 +75,36 @@ impl Host {
     }
 
     /// An offer on its way into the ledger is answered at once, if the ledger would take it.
-    fn overhear(&mut self, record: &VerifiedRecord) {
+    fn answer_uncommitted_offer(&mut self, record: &VerifiedRecord) {
         let Message::Offer(body) = &record.body.message else { return };
         let state = self.ledger.state();
         if let (Ok(()), Some(id)) = (state.check(record, now()), self.id_of(record)) {
             let (source, expires) = (record.author, record.body.expires);
-            self.brain(site::Input::Heard { offer: id.into(), source, body: body.clone(), expires });
+            self.enqueue_site_input(site::Input::Heard { offer: id.into(), source, body: body.clone(), expires });
         }
     }
 
-    fn told(&mut self, from: SiteId, word: Word) {
+    fn handle_direct_message(&mut self, from: SiteId, word: DirectMessage) {
         let mesh = self.ledger.state().mesh();
         match word {
-            Word::Yield(yielded) => match yielded.verify(&mesh) {
-                Ok(yielded) => self.brain(site::Input::Yielded(yielded)),
+            DirectMessage::Yield(yielded) => match yielded.verify(&mesh) {
+                Ok(yielded) => self.enqueue_site_input(site::Input::Yielded(yielded)),
                 Err(error) => {
                     warn!(from = %from.short(), %error, "a yield is refused");
                     self.net.metrics().refuse(Refusal::Forged);
                 }
             },
-            Word::Report(report) => match report.verify(&mesh) {
-                Ok(report) => self.brain(site::Input::Report(report)),
+            DirectMessage::Report(report) => match report.verify(&mesh) {
+                Ok(report) => self.enqueue_site_input(site::Input::Report(report)),
                 Err(error) => {
                     warn!(from = %from.short(), %error, "a report is refused");
                     self.net.metrics().refuse(Refusal::Forged);
                 }
             },
-            Word::Preparing { offer, attempt } => self.brain(site::Input::Preparing { from, offer, attempt }),
-            Word::ImageWanted { offer } => {
+            DirectMessage::Preparing { offer, attempt } => {
+                self.enqueue_site_input(site::Input::Preparing { from, offer, attempt })
+            }
+            DirectMessage::ImageWanted { offer } => {
                 let state = self.ledger.state();
                 let Some(auction) = state.offer(&offer) else { return };
                 let image = state.container(&auction.body.container).map(|container| container.register.image.id);

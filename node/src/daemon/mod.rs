@@ -40,7 +40,7 @@ use godwit_ledger::replica::{BadWal, Input as ReplicaInput, TimerToken};
 use godwit_ledger::store::StoreError;
 use godwit_ledger::wal::WalError;
 use godwit_net::{Endpoint, NetEvent};
-use godwit_protocol::handoff::Promise;
+use godwit_protocol::handoff::JournalEntry;
 use godwit_protocol::site::{self, Load, Site};
 use godwit_protocol::{ContainerId, Malformed, Message, RecordId, SiteId, Time};
 use nix::sys::wait::waitpid;
@@ -52,7 +52,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::api::request::{Ask, Notice, Reply};
+use crate::api::request::{ApiRequest, Notice, Reply};
 use crate::api::view::{ContainerView, HealthView, Problem};
 use crate::config::Config;
 use crate::runtime::migration::helpers;
@@ -80,9 +80,9 @@ struct Host {
     site: Site,
     ledger: Ledger,
     author: Author,
-    journal: Journal<Promise>,
+    journal: Journal<JournalEntry>,
     /// The journal's content, without what is over.
-    promises: Vec<Promise>,
+    promises: Vec<JournalEntry>,
     net: Endpoint,
     tasks: Tasks,
     routes: Routes,
@@ -90,13 +90,13 @@ struct Host {
     metrics: Metrics,
     notices: broadcast::Sender<Notice>,
     load: Load,
-    asks: handlers::Desk,
+    context: handlers::HandlerContext,
     /// Who waits for the fate of a record of ours.
     waiting: BTreeMap<RecordId, oneshot::Sender<Fate>>,
     queue: VecDeque<Step>,
     /// The site must start anew: it has another key or a ledger that was fetched, its clock was set back, or it heard
     /// late that a container is its own.
-    renewed: bool,
+    restart_requested: bool,
     /// Where records go once they are verified.
     verified: mpsc::UnboundedSender<Vec<VerifiedRecord>>,
     /// Ends the API and its streams.
@@ -107,11 +107,11 @@ struct Host {
 /// Where events come from.
 struct Sources {
     net: mpsc::Receiver<NetEvent>,
-    asks: mpsc::Receiver<Ask>,
+    asks: mpsc::Receiver<ApiRequest>,
     finished: mpsc::UnboundedReceiver<Finished>,
     advances: mpsc::UnboundedReceiver<Advance>,
     loads: mpsc::Receiver<Load>,
-    orders: mpsc::UnboundedReceiver<Order>,
+    commands: mpsc::UnboundedReceiver<LoopCommand>,
     verified: mpsc::UnboundedReceiver<Vec<VerifiedRecord>>,
 }
 
@@ -122,7 +122,7 @@ enum Event {
     /// From the network.
     Net(NetEvent),
     /// From the API.
-    Ask(Ask),
+    Request(ApiRequest),
     /// A task ended.
     Finished(Finished),
     /// A transfer advances.
@@ -130,7 +130,7 @@ enum Event {
     /// A measurement.
     Load(Load),
     /// From a task of the site's own.
-    Order(Order),
+    Command(LoopCommand),
     /// A timer of the replica.
     Timer(TimerToken),
     /// Records that were sent directly, and whose signatures hold.
@@ -138,7 +138,7 @@ enum Event {
 }
 
 /// What a long-running request needs from the loop.
-enum Order {
+enum LoopCommand {
     /// Say this in the ledger, and tell what became of it.
     Append(Box<Message>, oneshot::Sender<Fate>),
     /// Answer with all containers, given what has become of those here by the engine.
@@ -167,7 +167,7 @@ enum Fate {
 
 /// One input for one of the two machines.
 enum Step {
-    Brain(site::Input),
+    Site(site::Input),
     Replica(ReplicaInput),
 }
 
@@ -222,26 +222,26 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
             _ = terminated.recv() => break,
             _ = ticks.tick() => Event::Tick,
             Some(event) = sources.net.recv() => Event::Net(event),
-            Some(ask) = sources.asks.recv() => Event::Ask(ask),
+            Some(ask) = sources.asks.recv() => Event::Request(ask),
             Some(finished) = sources.finished.recv() => Event::Finished(finished),
             Some(load) = sources.loads.recv() => Event::Load(load),
             Some(advance) = sources.advances.recv() => Event::Advance(advance),
-            Some(order) = sources.orders.recv() => Event::Order(order),
+            Some(order) = sources.commands.recv() => Event::Command(order),
             Some(records) = sources.verified.recv() => Event::Verified(records),
             Some(timer) = std::future::poll_fn(|context| host.poll_timer(context)) => Event::Timer(timer),
         };
         // Disk writes are part of a step and block this thread; the others go on.
         tokio::task::block_in_place(|| host.handle(event))?;
-        if host.renewed {
+        if host.restart_requested {
             break;
         }
     }
-    let renewed = host.renewed;
+    let restart_requested = host.restart_requested;
     info!("stopping; containers go on running");
-    let runtime = Arc::clone(&host.asks.runtime);
+    let runtime = Arc::clone(&host.context.runtime);
     host.stop().await;
-    if renewed {
-        return start_anew();
+    if restart_requested {
+        return reexec();
     }
     if systemd::is_shutting_down().await {
         // Neither engine stops them, and systemd would wait 90 s for each that ignores SIGTERM.
@@ -266,7 +266,7 @@ pub fn is_loss(error: &anyhow::Error) -> bool {
 /// Becomes a new process of the same program, with the same process id: only its children are left over of the life before,
 /// which had the old key, or missed what led to a state that was fetched, or waits by a clock that was set back, or believes
 /// what others said before it was cut off.
-fn start_anew() -> anyhow::Result<()> {
+fn reexec() -> anyhow::Result<()> {
     use std::os::unix::process::CommandExt;
     let failed = std::process::Command::new("/proc/self/exe").args(std::env::args_os().skip(1)).exec();
     Err(failed).context("start anew; start this site again")

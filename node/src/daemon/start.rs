@@ -13,17 +13,17 @@ use godwit_ledger::genesis::Genesis;
 use godwit_ledger::replica;
 use godwit_ledger::wal::replace;
 use godwit_net::{Endpoint, NetConfig};
-use godwit_protocol::handoff::{Patience, Promise};
-use godwit_protocol::site::{Config as Brain, Load, Site};
+use godwit_protocol::handoff::{JournalEntry, Timeouts};
+use godwit_protocol::site::{Config as SiteConfig, Load, Site};
 use godwit_protocol::{Millis, SiteId, Time};
 use prometheus_client::registry::Registry;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::handlers::Desk;
+use super::handlers::HandlerContext;
 use super::handoff::image_store::Images;
-use super::handoff::{Places, Tasks};
+use super::handoff::{HandoffDirs, Tasks};
 use super::history::History;
 use super::lifecycle::autostart;
 use super::metrics::Metrics;
@@ -34,7 +34,7 @@ use super::{Host, Sources, Step, checkpoint_space, load};
 use crate::clock::now;
 use crate::config::Config;
 use crate::error::chain;
-use crate::runtime::lazy::{Choice, Late};
+use crate::runtime::lazy::{EngineKind, LazyRuntime};
 use crate::runtime::network::tunnel::Tunnel;
 use crate::runtime::{Range, Runtime, containers};
 use crate::storage::genesis;
@@ -68,7 +68,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
     }
     let (mut ledger, key) = Ledger::open(&config, &founding)?;
     let me = SiteId::from(key.verifying_key());
-    let (journal, promises) = Journal::<Promise>::open(config.data_dir.join(JOURNAL))?;
+    let (journal, promises) = Journal::<JournalEntry>::open(config.data_dir.join(JOURNAL))?;
     if ledger.state().member(&me).is_none() {
         warn!(site = %me, "this site is no member of mesh {} (yet): it waits to be admitted", founding.name);
     }
@@ -76,8 +76,8 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
     let (tunnel, leaving) = Tunnel::new();
     let engine = engine_config(&config, &founding, tunnel.clone());
     let range = engine.range;
-    let gives_gpus = matches!(config.engine, Choice::Docker(_));
-    let runtime: Arc<dyn Runtime> = Arc::new(Late::new(config.engine.clone(), engine));
+    let gives_gpus = matches!(config.engine, EngineKind::Docker(_));
+    let runtime: Arc<dyn Runtime> = Arc::new(LazyRuntime::new(config.engine.clone(), engine));
     let measured = monitor::watch(monitor::Scope::Auto).await.context("watch this site's load")?;
     let platform = monitor::platform(&config.criu).await;
     let gpu_state = gives_gpus && monitor::gpu::state(&config.criu).await.is_ok();
@@ -94,7 +94,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
 
     let begun = now();
     let gossip = Millis(u64::try_from(config.net.gossip.as_millis()).unwrap_or(u64::MAX));
-    let brain = Brain {
+    let site_config = SiteConfig {
         me,
         address: config.net.address,
         network: config.net.network.clone(),
@@ -107,7 +107,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
         gossip,
         stale: Millis(gossip.max(USUAL_INTERVAL).0.saturating_mul(STALE_INTERVALS * u64::from(config.deadline_scale))),
     };
-    let site = Site::new(brain, first_sequence(&config.data_dir, begun));
+    let site = Site::new(site_config, first_sequence(&config.data_dir, begun));
 
     let mut history = History::default();
     ledger.tell_past(&mut history)?;
@@ -123,11 +123,11 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
 
     let (finished, finished_tasks) = mpsc::unbounded_channel();
     let (advances, advancing) = mpsc::unbounded_channel();
-    let (orders, ordered) = mpsc::unbounded_channel();
+    let (commands, received_commands) = mpsc::unbounded_channel();
     let (verified, records) = mpsc::unbounded_channel();
-    let places = Places { disk: config.data_dir.join(HANDOFFS), memory: config.run_dir.join(HANDOFFS) };
+    let dirs = HandoffDirs { disk: config.data_dir.join(HANDOFFS), memory: config.run_dir.join(HANDOFFS) };
     let images = Images::open(Arc::clone(&runtime), config.data_dir.join(IMAGES)).context("keep images")?;
-    let tasks = Tasks::new(Arc::clone(&runtime), server, images, net.clone(), places, finished, advances);
+    let tasks = Tasks::new(Arc::clone(&runtime), server, images, net.clone(), dirs, finished, advances);
     let author = Author::new(ledger.state(), key.clone());
     let (handle, end) = api::request::channel();
     let loopback = config.api.loopback.as_ref().map(|(address, token)| (*address, token.as_path()));
@@ -159,10 +159,10 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
         stopping,
         api,
         load: Load::default(),
-        asks: Desk { runtime: Arc::clone(&runtime), orders, config, range },
+        context: HandlerContext { runtime: Arc::clone(&runtime), commands, config, range },
         waiting: BTreeMap::new(),
         queue: VecDeque::from([Step::Replica(replica::Input::Start)]),
-        renewed: false,
+        restart_requested: false,
         verified,
     };
     host.wake()?;
@@ -179,7 +179,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
         finished: finished_tasks,
         advances: advancing,
         loads,
-        orders: ordered,
+        commands: received_commands,
         verified: records,
     };
     Ok((host, sources))
@@ -199,8 +199,8 @@ pub(crate) fn engine_config(config: &Config, genesis: &Genesis, tunnel: Tunnel) 
 }
 
 /// How old a block is tells its proposer's clock. That one and this site's may each be off by the mesh's bound.
-fn patience(wanted: Patience, clock_bound: Millis) -> Patience {
-    Patience { fresh: wanted.fresh.max(clock_bound.plus(clock_bound)), ..wanted }
+fn patience(wanted: Timeouts, clock_bound: Millis) -> Timeouts {
+    Timeouts { fresh: wanted.fresh.max(clock_bound.plus(clock_bound)), ..wanted }
 }
 
 /// Where this life's gossip begins: above all that was said before, by whatever clock. Else the others would refuse it.
@@ -249,7 +249,7 @@ mod tests {
 
     #[test]
     fn a_source_takes_a_target_for_ready_whose_block_is_as_old_as_the_clocks_may_differ() {
-        let fresh = |clock_bound| patience(Patience::default(), Millis(clock_bound)).fresh;
+        let fresh = |clock_bound| patience(Timeouts::default(), Millis(clock_bound)).fresh;
         assert_eq!((fresh(500), fresh(5_000)), (Millis(2_000), Millis(10_000)));
     }
 

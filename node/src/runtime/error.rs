@@ -17,13 +17,13 @@ pub struct Error {
     /// On which container, if it was about one.
     pub container: Option<ContainerId>,
     /// Why.
-    pub cause: Cause,
+    pub cause: ErrorKind,
 }
 
 /// Why an operation failed.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)] // the fields are named by the messages
-pub enum Cause {
+pub enum ErrorKind {
     #[error("the engine refuses: {0}")]
     Engine(#[source] bollard::errors::Error),
     #[error("the engine does not answer at {}", .0.display())]
@@ -100,7 +100,7 @@ pub enum Cause {
     Worker(#[from] tokio::task::JoinError),
 }
 
-impl Cause {
+impl ErrorKind {
     pub(super) fn io(what: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Self {
         let path = path.to_owned();
         move |source| Self::Io { what, path, source }
@@ -153,13 +153,13 @@ impl Cause {
     }
 }
 
-impl From<godwit_checkpoint::pages::ServiceError> for Cause {
+impl From<godwit_checkpoint::pages::ServiceError> for ErrorKind {
     fn from(error: godwit_checkpoint::pages::ServiceError) -> Self {
         Self::Pages(crate::error::chain(&error), Some(error))
     }
 }
 
-impl From<bollard::errors::Error> for Cause {
+impl From<bollard::errors::Error> for ErrorKind {
     fn from(error: bollard::errors::Error) -> Self {
         match error {
             bollard::errors::Error::DockerResponseServerError { status_code: 404, ref message }

@@ -15,13 +15,13 @@ use super::containers::{Config, Containers};
 use super::engine::docker::DockerRuntime;
 use super::engine::runc::Runc;
 use super::{
-    Answer, Check, Deploy, Deployed, Description, Error, Filled, Found, Frozen, Layered, LogStream, Logs, Resumed,
-    Runtime, Spec, State, Usage, Way, doctor,
+    Answer, Check, Deploy, Deployed, Description, Error, Filled, Frozen, Layered, ListedContainer, LogStream, Logs,
+    NextHop, Resumed, Runtime, Spec, State, Usage, doctor,
 };
 
 /// Which engine, and where it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Choice {
+pub enum EngineKind {
     /// Docker, at this socket.
     Docker(PathBuf),
     /// Runc, without a daemon.
@@ -30,18 +30,18 @@ pub enum Choice {
 
 /// The engine, when it answers.
 #[derive(Debug)]
-pub struct Late {
-    choice: Choice,
+pub struct LazyRuntime {
+    choice: EngineKind,
     config: Config,
     engine: Mutex<Option<Arc<dyn Runtime>>>,
     /// What was asked for while there was no engine to make the network that routes lead to.
-    ways: Mutex<BTreeMap<Address, Way>>,
+    ways: Mutex<BTreeMap<Address, NextHop>>,
 }
 
-impl Late {
+impl LazyRuntime {
     /// Connects with the first request.
     #[must_use]
-    pub fn new(choice: Choice, config: Config) -> Self {
+    pub fn new(choice: EngineKind, config: Config) -> Self {
         Self { choice, config, engine: Mutex::new(None), ways: Mutex::default() }
     }
 
@@ -52,11 +52,13 @@ impl Late {
         }
         let config = self.config.clone();
         let connected: Arc<dyn Runtime> = match &self.choice {
-            Choice::Docker(socket) => {
+            EngineKind::Docker(socket) => {
                 let docker = DockerRuntime::connect(socket.clone(), config.clone());
                 Arc::new(Containers::open(self.choice.clone(), config, docker).await?)
             }
-            Choice::Runc => Arc::new(Containers::open(Choice::Runc, config.clone(), Runc::connect(config)).await?),
+            EngineKind::Runc => {
+                Arc::new(Containers::open(EngineKind::Runc, config.clone(), Runc::connect(config)).await?)
+            }
         };
         info!(engine = ?self.choice, "connected to the container engine");
         for (address, way) in self.ways.lock().await.iter() {
@@ -78,10 +80,10 @@ macro_rules! hand_on {
     )*};
 }
 
-impl Runtime for Late {
+impl Runtime for LazyRuntime {
     hand_on! {
         deploy(deploy: Deploy) -> Deployed;
-        list() -> Vec<Found>;
+        list() -> Vec<ListedContainer>;
         state(container: ContainerId) -> State;
         start(container: ContainerId) -> ();
         stop(container: ContainerId) -> ();
@@ -109,7 +111,7 @@ impl Runtime for Late {
         release(container: ContainerId) -> ();
     }
 
-    fn route(&self, address: Address, way: Way) -> Answer<'_, ()> {
+    fn route(&self, address: Address, way: NextHop) -> Answer<'_, ()> {
         Box::pin(async move {
             self.ways.lock().await.insert(address, way);
             // Without an engine there is no network yet; the way is set when there is.

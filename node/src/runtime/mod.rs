@@ -55,8 +55,8 @@ use serde::{Deserialize, Serialize};
 pub use crate::compat::runtime::*;
 
 pub use doctor::Check;
-pub use error::{Cause, Error};
-pub use network::{Range, Way};
+pub use error::{Error, ErrorKind};
+pub use network::{NextHop, Range};
 pub use spec::{BadSpec, Deploy, Port, Protocol, Spec, is_volume};
 
 /// The future answer to a request.
@@ -69,17 +69,17 @@ pub trait Runtime: Send + Sync + std::fmt::Debug {
     fn deploy(&self, deploy: Deploy) -> Answer<'_, Deployed>;
 
     /// The mesh's containers on this engine, running or not.
-    fn list(&self) -> Answer<'_, Vec<Found>>;
+    fn list(&self) -> Answer<'_, Vec<ListedContainer>>;
 
     /// What has become of a container; [`State::Absent`] for one that this engine does not know.
     fn state(&self, container: ContainerId) -> Answer<'_, State>;
 
     /// Runs a container that has ended once more from its beginning, for example after the host was restarted. Refused by
-    /// [`Cause::StillRunning`] if it runs, and by [`Cause::Frozen`] while it moves: it would be a second copy.
+    /// [`ErrorKind::StillRunning`] if it runs, and by [`ErrorKind::Frozen`] while it moves: it would be a second copy.
     fn start(&self, container: ContainerId) -> Answer<'_, ()>;
 
     /// Asks a container to end, and ends it after ten seconds; nothing to do if it has ended. Refused by
-    /// [`Cause::NotRunning`] if it is still to run.
+    /// [`ErrorKind::NotRunning`] if it is still to run.
     fn stop(&self, container: ContainerId) -> Answer<'_, ()>;
 
     /// Removes a container with its writable layer and volumes, running or not; nothing to do if it is absent.
@@ -144,7 +144,7 @@ pub trait Runtime: Send + Sync + std::fmt::Debug {
     fn restore(&self, container: ContainerId, dir: PathBuf, pages: PathBuf) -> Answer<'_, ()>;
 
     /// At the target: lets the restored container run, restoring it first if that was not done. Nothing to do if it runs;
-    /// refused by [`Cause::AlreadyRan`] if it ran and ended.
+    /// refused by [`ErrorKind::AlreadyRan`] if it ran and ended.
     fn resume(&self, container: ContainerId, dir: PathBuf, pages: PathBuf) -> Answer<'_, Resumed>;
 
     /// At the target: waits until the container has all its memory, which runs, or is restored and held. Nothing to do if
@@ -152,7 +152,7 @@ pub trait Runtime: Send + Sync + std::fmt::Debug {
     fn fill(&self, container: ContainerId, dir: PathBuf, pages: PathBuf) -> Answer<'_, Filled>;
 
     /// At the source, after an abort: lets the container go on from where it was frozen. Nothing to do if it runs; refused
-    /// by [`Cause::AlreadyRan`] if it ran since it was frozen and ended.
+    /// by [`ErrorKind::AlreadyRan`] if it ran since it was frozen and ended.
     fn thaw(&self, container: ContainerId) -> Answer<'_, Resumed>;
 
     /// At the target, after an abort: removes the prepared container. Refused if it has ever run, unless it is `elsewhere` by now:
@@ -164,7 +164,7 @@ pub trait Runtime: Send + Sync + std::fmt::Debug {
     fn release(&self, container: ContainerId) -> Answer<'_, ()>;
 
     /// Where this site sends packets for a container's address.
-    fn route(&self, address: Address, way: Way) -> Answer<'_, ()>;
+    fn route(&self, address: Address, way: NextHop) -> Answer<'_, ()>;
 
     /// What an operator should know about this engine and its surroundings.
     fn checks(&self) -> BoxFuture<'_, Vec<Check>>;
@@ -190,7 +190,7 @@ pub struct Deployed {
 
 /// A container that the engine has.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Found {
+pub struct ListedContainer {
     /// The engine's own id for it.
     pub engine_id: String,
     /// What it was created from.

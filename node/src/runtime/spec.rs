@@ -9,7 +9,7 @@ use godwit_protocol::container::{Image, Kind};
 use godwit_protocol::{Address, Bytes, ContainerId, MilliCpu};
 use serde::{Deserialize, Serialize};
 
-use super::error::Cause;
+use super::error::ErrorKind;
 
 /// The file in the folder that travels.
 pub const FILE: &str = "spec.json";
@@ -146,14 +146,14 @@ pub fn is_volume(at: &str) -> bool {
 
 impl Port {
     /// Whether nothing listens there on this site.
-    pub(super) fn check_free(&self) -> Result<(), Cause> {
+    pub(super) fn check_free(&self) -> Result<(), ErrorKind> {
         let any = (Ipv4Addr::UNSPECIFIED, self.site);
         let free = match self.protocol {
             Protocol::Tcp => TcpListener::bind(any).map(drop),
             Protocol::Udp => UdpSocket::bind(any).map(drop),
         };
         match free {
-            Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => Err(Cause::PortTaken(self.site)),
+            Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => Err(ErrorKind::PortTaken(self.site)),
             _ => Ok(()),
         }
     }
@@ -233,22 +233,22 @@ impl Spec {
     }
 
     /// Writes `spec.json`, readable by its owner alone: environments hold secrets.
-    pub(super) fn write(&self, dir: &Path) -> Result<(), Cause> {
+    pub(super) fn write(&self, dir: &Path) -> Result<(), ErrorKind> {
         use std::os::unix::fs::OpenOptionsExt;
         let path = dir.join(FILE);
         let mut options = File::options();
         options.write(true).create(true).truncate(true).mode(0o600);
         let json = self.to_json()?;
         let write = |mut file: File| file.write_all(json.as_bytes()).and_then(|()| file.sync_all());
-        options.open(&path).and_then(write).map_err(Cause::io("write", &path))
+        options.open(&path).and_then(write).map_err(ErrorKind::io("write", &path))
     }
 
     /// Reads the `spec.json` of a container.
-    pub(super) fn read(dir: &Path, container: ContainerId) -> Result<Self, Cause> {
+    pub(super) fn read(dir: &Path, container: ContainerId) -> Result<Self, ErrorKind> {
         let path = dir.join(FILE);
-        let file = File::open(&path).map_err(Cause::io("open", &path))?;
+        let file = File::open(&path).map_err(ErrorKind::io("open", &path))?;
         let mut json = String::new();
-        file.take(MAX_FILE + 1).read_to_string(&mut json).map_err(Cause::io("read", &path))?;
+        file.take(MAX_FILE + 1).read_to_string(&mut json).map_err(ErrorKind::io("read", &path))?;
         if json.len() as u64 > MAX_FILE {
             return Err(BadSpec::TooLong.into());
         }
@@ -291,7 +291,7 @@ pub(super) mod tests {
         spec().write(folder.path()).unwrap();
         assert_eq!(Spec::read(folder.path(), ContainerId([7; 16])).unwrap(), spec());
         let other = Spec::read(folder.path(), ContainerId([8; 16]));
-        assert!(matches!(other, Err(Cause::Spec(BadSpec::WrongContainer { .. }))));
+        assert!(matches!(other, Err(ErrorKind::Spec(BadSpec::WrongContainer { .. }))));
     }
 
     #[test]

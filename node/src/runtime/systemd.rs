@@ -7,7 +7,7 @@ use std::{fs, io};
 use godwit_deadline::scaled;
 use tokio::process::Command;
 
-use super::Cause;
+use super::ErrorKind;
 use crate::monitor::platform::said;
 
 /// The drop-in that lifts the unit's restrictions for the runc engine, whose containers would inherit them.
@@ -33,7 +33,7 @@ pub(crate) async fn is_shutting_down() -> bool {
 }
 
 /// Installs the drop-in for the runc engine; false if the machine has no systemd, or has the file already.
-pub(crate) async fn install_runc_drop_in() -> Result<bool, Cause> {
+pub(crate) async fn install_runc_drop_in() -> Result<bool, ErrorKind> {
     let file = Path::new(RUNC_DROP_IN);
     if !Path::new("/run/systemd/system").exists() || file.exists() {
         return Ok(false);
@@ -42,7 +42,7 @@ pub(crate) async fn install_runc_drop_in() -> Result<bool, Cause> {
         fs::create_dir_all(file.parent().unwrap_or(file))?;
         fs::write(file, include_str!("../../../deploy/godwit-runc.conf"))
     };
-    write().map_err(Cause::io("write", file))?;
+    write().map_err(ErrorKind::io("write", file))?;
     let reloaded = said(Path::new("systemctl"), &["daemon-reload"], DEADLINE).await;
-    reloaded.map(|_| true).map_err(|reason| Cause::Program { program: "systemctl", reason })
+    reloaded.map(|_| true).map_err(|reason| ErrorKind::Program { program: "systemctl", reason })
 }

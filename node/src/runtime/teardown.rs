@@ -6,9 +6,9 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use super::engine::runc::{apparmor, conmon};
-use super::lazy::Choice;
+use super::lazy::EngineKind;
 use super::network::{BRIDGE, OURS, iptables, nft, nft_says};
-use super::{Cause, Error, Range, Runtime, State};
+use super::{Error, ErrorKind, Range, Runtime, State};
 use crate::monitor::platform::said;
 
 /// `ip` answers at once.
@@ -28,7 +28,7 @@ pub(crate) async fn stop_containers(runtime: &dyn Runtime) -> Result<usize, Erro
 
 /// Removes the site's firewall rules, routes and policy rules; for the runc engine its bridge, cgroups and AppArmor profile too.
 /// Docker's network stays for as long as stopped containers belong to it.
-pub(crate) async fn clear_kernel(engine: &Choice, range: Range) -> Result<(), Cause> {
+pub(crate) async fn clear_kernel(engine: &EngineKind, range: Range) -> Result<(), ErrorKind> {
     iptables::close(range).await;
     let tables = nft_says(&["list", "tables"], "").await?;
     let ours = tables.lines().filter(|line| line.split(' ').nth(2).is_some_and(|name| name.starts_with("godwit")));
@@ -39,7 +39,7 @@ pub(crate) async fn clear_kernel(engine: &Choice, range: Range) -> Result<(), Ca
         ip(&[family, "route", "flush", "table", "all", "protocol", &protocol]).await;
         ip(&[family, "rule", "flush", "protocol", &protocol]).await;
     }
-    if *engine == Choice::Runc {
+    if *engine == EngineKind::Runc {
         ip(&["link", "delete", BRIDGE]).await;
         // A cgroup that still has processes stays.
         conmon::cgroups().for_each(|cgroup| cgroup.ancestors().take(2).for_each(|it| drop(std::fs::remove_dir(it))));

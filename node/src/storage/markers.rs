@@ -9,9 +9,9 @@ use godwit_protocol::ContainerId;
 
 /// Such a folder, which is made with the first mark.
 #[derive(Clone)]
-pub struct Marks(pub PathBuf);
+pub struct Markers(pub PathBuf);
 
-impl Marks {
+impl Markers {
     /// On disk when this returns.
     pub fn set(&self, container: &ContainerId) -> io::Result<()> {
         fs::create_dir_all(&self.0)?;
@@ -47,7 +47,7 @@ mod tests {
     #[test]
     fn a_mark_is_there_for_the_next_life_until_it_is_cleared() {
         let root = tempfile::tempdir().unwrap();
-        let marks = || Marks(root.path().join("marks"));
+        let marks = || Markers(root.path().join("marks"));
         let [one, other] = [ContainerId([1; 16]), ContainerId([2; 16])];
         marks().clear(&one);
         assert!(marks().all().is_empty());

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use crate::id::{Hash, OfferId, SiteId};
 use crate::planted::{self, Bug};
 use crate::record::bid::Bid;
-use crate::record::offer::{Offer, Why};
+use crate::record::offer::{Offer, OfferReason};
 use award::{Award, Ranked};
 
 /// One dB of the client's signal outweighs every other part together.
@@ -26,10 +26,12 @@ const UNHEARD_DBM: i16 = -200;
 #[must_use]
 pub fn score(offer: &Offer, bidder: &SiteId, bid: &Bid) -> i64 {
     let signal = match &offer.why {
-        Why::Mobility { report } => report.body.signal(bidder).map_or(UNHEARD_DBM, |dbm| dbm.0.max(UNHEARD_DBM)),
+        OfferReason::Mobility { report } => {
+            report.body.signal(bidder).map_or(UNHEARD_DBM, |dbm| dbm.0.max(UNHEARD_DBM))
+        }
         _ => 0,
     };
-    let preferred = matches!(&offer.why, Why::Manual { prefer: Some(site) } if site == bidder);
+    let preferred = matches!(&offer.why, OfferReason::Manual { prefer: Some(site) } if site == bidder);
     i64::from(signal) * SIGNAL + i64::from(preferred) * PREFERRED + i64::from(bid.same_network) * SAME_NETWORK
         - i64::from(bid.load.0)
 }

@@ -10,7 +10,7 @@ use crate::signed::Signed;
 /// One direct word.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Word {
+pub enum DirectMessage {
     /// Source to target: frozen, and yours once your receipt is committed. Repeated until the ledger shows the receipt.
     Yield(Signed<Yield>),
     /// A client's report that reached a site which does not own its containers.

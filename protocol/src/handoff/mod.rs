@@ -14,13 +14,13 @@
 //! H8   deletes its copy             closed    ◄──────────────────  Done
 //! ```
 //!
-//! Where nothing may depend on the source after the switch ([`Mode::fills_first`](crate::container::Mode::fills_first)), the
+//! Where nothing may depend on the source after the switch ([`Mode::completes_before_resume`](crate::container::Mode::completes_before_resume)), the
 //! target restores and fills what it holds between `Yield` and `Receipt`.
 //!
 //! Invariant: the target's copy runs its first instruction only after the ledger made the target the owner.
 //! Invariant: the source resumes only from a journal without `Yield`, or on a committed end of the attempt.
 //! Invariant: the source keeps its copy until the target has said that it lacks nothing.
-//! Invariant: what binds a side is a [`Promise`], and the promise is on disk before it is acted on.
+//! Invariant: what binds a side is a [`JournalEntry`], and the promise is on disk before it is acted on.
 
 pub mod direct;
 pub mod manifest;
@@ -47,10 +47,13 @@ use yield_::Yield;
 pub use source::Source;
 pub use target::Target;
 
+#[doc(hidden)]
+pub use crate::compat::handoff::*;
+
 /// What a site has promised in a handoff: journaled and synced before it is acted on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Promise {
+pub enum JournalEntry {
     /// Target: resources are reserved.
     Bid {
         /// The offer.
@@ -94,7 +97,7 @@ pub enum Promise {
     },
 }
 
-impl Promise {
+impl JournalEntry {
     /// The offer it is about.
     #[must_use]
     pub fn offer(&self) -> OfferId {
@@ -264,7 +267,7 @@ pub enum Stage {
 /// work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Patience {
+pub struct Timeouts {
     /// Source: without a `Ready` or a word that it is being prepared.
     pub ready: Millis,
     /// Source: from the attempt's beginning to its `Ready`, whatever the winner says meanwhile: none keeps a container on
@@ -284,7 +287,7 @@ pub struct Patience {
     pub again: Millis,
 }
 
-impl Default for Patience {
+impl Default for Timeouts {
     fn default() -> Self {
         Self {
             ready: Millis(30_000),

@@ -4,7 +4,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::yield_::Yield;
-use super::{Action, Effect, Input, Notice, Open, Outcome, Patience, Promise, Stage, Step, Task, What};
+use super::{Action, Effect, Input, JournalEntry, Notice, Open, Outcome, Stage, Step, Task, Timeouts, What};
 use crate::auction::award::Award;
 use crate::bounded::Text;
 use crate::event::Event;
@@ -29,7 +29,7 @@ pub struct Source {
     epoch: Epoch,
     /// What the winner must have before its receipt, beside the frozen state: memory that does not follow later.
     memory: Bytes,
-    patience: Patience,
+    patience: Timeouts,
     award: Option<Award>,
     attempt: u32,
     target: Option<SiteId>,
@@ -88,7 +88,7 @@ impl Source {
         container: ContainerId,
         epoch: Epoch,
         memory: Bytes,
-        patience: Patience,
+        patience: Timeouts,
     ) -> Self {
         Self {
             offer,
@@ -112,20 +112,20 @@ impl Source {
     pub fn recover(
         now: Time,
         open: &Open,
-        promises: &[Promise],
+        promises: &[JournalEntry],
         memory: Bytes,
-        patience: Patience,
+        patience: Timeouts,
     ) -> (Self, Vec<Effect>) {
         let mut this = Self::open(now, open.id, open.body.container, open.body.epoch, memory, patience);
         this.award.clone_from(&open.award);
         this.attempt = open.attempt;
         this.target = open.award.as_ref().and_then(|award| award.winner(open.attempt));
         let yielded = promises.iter().rev().find_map(|promise| match promise {
-            Promise::Yield(body) if body.offer == open.id && body.attempt == open.attempt => Some(*body),
+            JournalEntry::Yield(body) if body.offer == open.id && body.attempt == open.attempt => Some(*body),
             _ => None,
         });
         let froze =
-            promises.iter().any(|promise| matches!(promise, Promise::Freeze { offer, .. } if *offer == open.id));
+            promises.iter().any(|promise| matches!(promise, JournalEntry::Freeze { offer, .. } if *offer == open.id));
         let effects = match (open.stage, yielded) {
             (Stage::Received, _) => {
                 this.phase = Phase::Handed;
@@ -156,7 +156,7 @@ impl Source {
         offer: OfferId,
         container: ContainerId,
         ours: bool,
-        patience: Patience,
+        patience: Timeouts,
     ) -> (Self, Vec<Effect>) {
         let mut this = Self::open(now, offer, container, Epoch(0), Bytes(0), patience);
         let effects = if ours {
@@ -400,7 +400,7 @@ impl Source {
         self.enter(now, Phase::Freezing);
         let (offer, container, attempt) = (self.offer, self.container, self.attempt);
         vec![
-            Effect::Journal(Promise::Freeze { offer, container, attempt }),
+            Effect::Journal(JournalEntry::Freeze { offer, container, attempt }),
             self.tell(What::Step(Step::Freezing)),
             self.act(Action::Freeze { target: self.peer() }),
         ]
@@ -411,7 +411,7 @@ impl Source {
         self.enter(now, Phase::Yielded { body, until });
         vec![
             self.tell(What::Step(Step::Frozen)),
-            Effect::Journal(Promise::Yield(body)),
+            Effect::Journal(JournalEntry::Yield(body)),
             Effect::Yield { to: self.peer(), body },
             self.tell(What::Step(Step::Yielded)),
         ]
@@ -431,7 +431,7 @@ impl Source {
 
     fn close(&mut self) -> Vec<Effect> {
         self.phase = Phase::Over;
-        vec![Effect::Journal(Promise::Closed { offer: self.offer })]
+        vec![Effect::Journal(JournalEntry::Closed { offer: self.offer })]
     }
 
     /// An action that must succeed did not. It is asked for again only after the host has answered, so that it never

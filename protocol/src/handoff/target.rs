@@ -3,9 +3,9 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::direct::Word;
+use super::direct::DirectMessage;
 use super::yield_::Yield;
-use super::{Action, Effect, Input, Notice, Open, Outcome, Patience, Promise, Stage, Step, Task, What};
+use super::{Action, Effect, Input, JournalEntry, Notice, Open, Outcome, Stage, Step, Task, Timeouts, What};
 use crate::auction::award::Award;
 use crate::bounded::Text;
 use crate::container::Profile;
@@ -31,9 +31,9 @@ pub struct Target {
     container: ContainerId,
     epoch: Epoch,
     source: SiteId,
-    patience: Patience,
+    patience: Timeouts,
     /// It lacks nothing when it changes its owner.
-    fills_first: bool,
+    completes_before_resume: bool,
     /// How long it may depend on its source; an operator was told, if there is none any more.
     max_dependency: Option<Millis>,
     award: Option<Award>,
@@ -91,15 +91,15 @@ enum Phase {
 impl Target {
     /// A bid of ours is to be made: the first effect reserves, on disk.
     #[must_use]
-    pub fn bid(now: Time, me: SiteId, open: &Open, profile: &Profile, patience: Patience) -> Self {
+    pub fn bid(now: Time, me: SiteId, open: &Open, profile: &Profile, patience: Timeouts) -> Self {
         let waiting = Self::waiting(now, me, open.id, open.body.container, patience);
         let limit = Some(profile.max_dependency_ms).filter(|limit| *limit > Millis(0));
-        let (fills_first, max_dependency) = (profile.mode.fills_first(), limit);
-        Self { epoch: open.body.epoch, source: open.source, fills_first, max_dependency, ..waiting }
+        let (completes_before_resume, max_dependency) = (profile.mode.completes_before_resume(), limit);
+        Self { epoch: open.body.epoch, source: open.source, completes_before_resume, max_dependency, ..waiting }
     }
 
     /// Nothing has happened yet in the handoff, and its source and epoch do not matter or are still to be filled in.
-    fn waiting(now: Time, me: SiteId, offer: OfferId, container: ContainerId, patience: Patience) -> Self {
+    fn waiting(now: Time, me: SiteId, offer: OfferId, container: ContainerId, patience: Timeouts) -> Self {
         Self {
             me,
             offer,
@@ -107,7 +107,7 @@ impl Target {
             epoch: Epoch(0),
             source: me,
             patience,
-            fills_first: false,
+            completes_before_resume: false,
             max_dependency: None,
             award: None,
             attempt: 0,
@@ -134,15 +134,15 @@ impl Target {
         me: SiteId,
         open: &Open,
         profile: &Profile,
-        promises: &[Promise],
-        patience: Patience,
+        promises: &[JournalEntry],
+        patience: Timeouts,
     ) -> (Self, Vec<Effect>) {
         let lapsed = promises.is_empty();
         let mut this = Self { lapsed, ..Self::bid(now, me, open, profile, patience) };
         this.award.clone_from(&open.award);
         this.attempt = open.attempt;
         let yielded = promises.iter().rev().find_map(|promise| match promise {
-            Promise::Receipt { attempt, yielded } if yielded.body.offer == open.id && *attempt == open.attempt => {
+            JournalEntry::Receipt { attempt, yielded } if yielded.body.offer == open.id && *attempt == open.attempt => {
                 Some(yielded.clone())
             }
             _ => None,
@@ -152,7 +152,8 @@ impl Target {
         }
         let mine = this.is_winner();
         // What was journaled first binds.
-        let aborted = promises.iter().any(|promise| matches!(promise, Promise::Abort { offer } if *offer == open.id));
+        let aborted =
+            promises.iter().any(|promise| matches!(promise, JournalEntry::Abort { offer } if *offer == open.id));
         let wanted = match open.stage {
             Stage::Received if mine && aborted => this.give_back(now, Reason::Failed(Text::clipped("restore failed"))),
             Stage::Received if mine => this.resume(now),
@@ -174,7 +175,7 @@ impl Target {
             _ => vec![],
         };
         // Without a promise nobody would settle what it leaves behind, if it ends while this site is away.
-        let promise = Effect::Journal(Promise::Bid { offer: open.id, container: open.body.container });
+        let promise = Effect::Journal(JournalEntry::Bid { offer: open.id, container: open.body.container });
         let effects = lapsed.then_some(promise).into_iter().chain(wanted).collect();
         (this, effects)
     }
@@ -186,7 +187,7 @@ impl Target {
         me: SiteId,
         offer: OfferId,
         container: ContainerId,
-        patience: Patience,
+        patience: Timeouts,
     ) -> (Self, Vec<Effect>) {
         let mut this = Self::waiting(now, me, offer, container, patience);
         let effects = this.discard(now, true);
@@ -245,7 +246,7 @@ impl Target {
             ) => self.decline(now, action, reason),
             (Phase::Preparing, Input::Tick) if now.since(self.said) > self.patience.again => {
                 self.said = now;
-                let word = Word::Preparing { offer: self.offer, attempt: self.attempt };
+                let word = DirectMessage::Preparing { offer: self.offer, attempt: self.attempt };
                 vec![Effect::Say { to: self.source, word }]
             }
 
@@ -268,7 +269,7 @@ impl Target {
                 self.bytes = bytes;
                 self.spans.send_ms = now.since(self.since);
                 let mut effects = vec![self.tell(What::Step(Step::Fetched))];
-                effects.extend(if self.fills_first { self.complete(now) } else { self.claim(now) });
+                effects.extend(if self.completes_before_resume { self.complete(now) } else { self.claim(now) });
                 effects
             }
             (Phase::Fetching, Input::Outcome(action @ Action::Fetch { .. }, Outcome::Failed(reason))) => {
@@ -499,17 +500,19 @@ impl Target {
 
     fn claim(&mut self, now: Time) -> Vec<Effect> {
         self.enter(now, Phase::Claiming);
-        let promise =
-            self.yielded.clone().map(|yielded| Effect::Journal(Promise::Receipt { attempt: self.attempt, yielded }));
+        let promise = self
+            .yielded
+            .clone()
+            .map(|yielded| Effect::Journal(JournalEntry::Receipt { attempt: self.attempt, yielded }));
         // Otherwise it is held already; a resume restores what is not, after the machine was restarted.
-        let restore = (!self.fills_first).then(|| self.act(Action::Restore));
+        let restore = (!self.completes_before_resume).then(|| self.act(Action::Restore));
         promise.into_iter().chain(self.receipt()).chain(restore).collect()
     }
 
     fn resume(&mut self, now: Time) -> Vec<Effect> {
         self.enter(now, Phase::Resuming);
         vec![
-            Effect::Journal(Promise::Resume { offer: self.offer }),
+            Effect::Journal(JournalEntry::Resume { offer: self.offer }),
             self.tell(What::Step(Step::Resuming)),
             self.act(Action::Resume),
         ]
@@ -517,7 +520,7 @@ impl Target {
 
     fn give_back(&mut self, now: Time, reason: Reason) -> Vec<Effect> {
         self.enter(now, Phase::Returning);
-        vec![Effect::Journal(Promise::Abort { offer: self.offer }), self.abort(reason)]
+        vec![Effect::Journal(JournalEntry::Abort { offer: self.offer }), self.abort(reason)]
     }
 
     fn decline(&mut self, now: Time, action: Action, reason: Reason) -> Vec<Effect> {
@@ -544,7 +547,7 @@ impl Target {
 
     fn close(&mut self) -> Vec<Effect> {
         self.phase = Phase::Over;
-        vec![Effect::Journal(Promise::Closed { offer: self.offer })]
+        vec![Effect::Journal(JournalEntry::Closed { offer: self.offer })]
     }
 
     fn enter(&mut self, now: Time, phase: Phase) {

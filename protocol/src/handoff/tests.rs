@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use ed25519_dalek::SigningKey;
 
-use super::direct::Word;
+use super::direct::DirectMessage;
 use super::*;
 use crate::auction::award::Ranked;
 use crate::bounded::{List, Text};
@@ -16,7 +16,7 @@ use crate::id::{ImageId, MeshId};
 use crate::record::Message;
 use crate::record::abort::Then;
 use crate::record::done::{Done, Spans};
-use crate::record::offer::Why;
+use crate::record::offer::OfferReason;
 use crate::units::{Address, Epoch, MilliCpu};
 
 const MESH: MeshId = MeshId([1; 32]);
@@ -53,7 +53,7 @@ fn body() -> Offer {
         cpu: MilliCpu(1),
         gpu: 0,
         memory: Bytes(1),
-        why: Why::Drain,
+        why: OfferReason::Drain,
         needs: Needs {
             architecture: Text::default(),
             cpu_features: List::default(),
@@ -188,13 +188,13 @@ fn brief(effects: &[Effect]) -> Vec<String> {
 fn short(effect: &Effect) -> Option<String> {
     let text = match effect {
         Effect::Journal(promise) => match promise {
-            Promise::Bid { .. } => "journal bid",
-            Promise::Freeze { .. } => "journal freeze",
-            Promise::Yield(_) => "journal yield",
-            Promise::Receipt { .. } => "journal receipt",
-            Promise::Resume { .. } => "journal resume",
-            Promise::Abort { .. } => "journal abort",
-            Promise::Closed { .. } => "journal closed",
+            JournalEntry::Bid { .. } => "journal bid",
+            JournalEntry::Freeze { .. } => "journal freeze",
+            JournalEntry::Yield(_) => "journal yield",
+            JournalEntry::Receipt { .. } => "journal receipt",
+            JournalEntry::Resume { .. } => "journal resume",
+            JournalEntry::Abort { .. } => "journal abort",
+            JournalEntry::Closed { .. } => "journal closed",
         }
         .into(),
         Effect::Append(Message::Abort(abort)) => {
@@ -204,7 +204,7 @@ fn short(effect: &Effect) -> Option<String> {
         Effect::Append(Message::Decline(decline)) => alloc::format!("append decline {}", decline.attempt),
         Effect::Append(message) => alloc::format!("append {}", message.name()),
         Effect::Yield { body, .. } => alloc::format!("send yield {}", body.attempt),
-        Effect::Say { word: Word::Preparing { .. }, .. } => "say preparing".into(),
+        Effect::Say { word: DirectMessage::Preparing { .. }, .. } => "say preparing".into(),
         Effect::Say { .. } => "say".into(),
         Effect::Do(task) => match task.action {
             Action::Serve { .. } => "do serve",
@@ -246,13 +246,13 @@ fn same(what: &str, got: &[Effect], expected: &[&str]) {
 
 impl Side<Source> {
     fn opened() -> Self {
-        let machine = Source::open(START, OFFER, CONTAINER, Epoch(4), MEMORY, Patience::default());
+        let machine = Source::open(START, OFFER, CONTAINER, Epoch(4), MEMORY, Timeouts::default());
         Self { machine, now: START }
     }
 
     #[track_caller]
-    fn recovered(stage: Stage, attempt: u32, promises: &[Promise], expected: &[&str]) -> Self {
-        let (machine, effects) = Source::recover(START, &open(stage, attempt), promises, MEMORY, Patience::default());
+    fn recovered(stage: Stage, attempt: u32, promises: &[JournalEntry], expected: &[&str]) -> Self {
+        let (machine, effects) = Source::recover(START, &open(stage, attempt), promises, MEMORY, Timeouts::default());
         same("recovery", &effects, expected);
         Self { machine, now: START }
     }
@@ -287,19 +287,19 @@ impl Side<Target> {
     }
 
     fn bidding_for(me: u8, profile: &Profile) -> Self {
-        let machine = Target::bid(START, site(me), &open(Stage::Bidding, 0), profile, Patience::default());
+        let machine = Target::bid(START, site(me), &open(Stage::Bidding, 0), profile, Timeouts::default());
         Self { machine, now: START }
     }
 
     #[track_caller]
-    fn recovered(stage: Stage, attempt: u32, promises: &[Promise], expected: &[&str]) -> Self {
+    fn recovered(stage: Stage, attempt: u32, promises: &[JournalEntry], expected: &[&str]) -> Self {
         Self::recovered_in(Mode::Hybrid, stage, attempt, promises, expected)
     }
 
     #[track_caller]
-    fn recovered_in(mode: Mode, stage: Stage, attempt: u32, promises: &[Promise], expected: &[&str]) -> Self {
+    fn recovered_in(mode: Mode, stage: Stage, attempt: u32, promises: &[JournalEntry], expected: &[&str]) -> Self {
         let (machine, effects) =
-            Target::recover(START, site(FIRST), &open(stage, attempt), &profile(mode), promises, Patience::default());
+            Target::recover(START, site(FIRST), &open(stage, attempt), &profile(mode), promises, Timeouts::default());
         same("recovery", &effects, expected);
         Self { machine, now: START }
     }
@@ -368,16 +368,16 @@ const CLAIM: &[&str] = &["journal receipt", "append receipt", "do restore"];
 const RESUME: &[&str] = &["journal resume", "do resume"];
 const THAW_AND_NEXT: &[&str] = &["do thaw", "append abort next 1"];
 
-fn freeze_promise() -> Promise {
-    Promise::Freeze { offer: OFFER, container: CONTAINER, attempt: 1 }
+fn freeze_promise() -> JournalEntry {
+    JournalEntry::Freeze { offer: OFFER, container: CONTAINER, attempt: 1 }
 }
 
-fn bid_promise() -> Promise {
-    Promise::Bid { offer: OFFER, container: CONTAINER }
+fn bid_promise() -> JournalEntry {
+    JournalEntry::Bid { offer: OFFER, container: CONTAINER }
 }
 
-fn receipt_promise() -> Promise {
-    Promise::Receipt { attempt: 1, yielded: yielded(1, FIRST) }
+fn receipt_promise() -> JournalEntry {
+    JournalEntry::Receipt { attempt: 1, yielded: yielded(1, FIRST) }
 }
 
 #[test]
@@ -616,7 +616,7 @@ fn target_that_is_given_up_while_it_fills_discards_its_copy() {
 
 #[test]
 fn source_that_died_after_the_receipt_serves_its_frozen_copy_until_done() {
-    let promises = [freeze_promise(), Promise::Yield(yield_body(1, FIRST))];
+    let promises = [freeze_promise(), JournalEntry::Yield(yield_body(1, FIRST))];
     Side::<Source>::recovered(Stage::Received, 1, &promises, &["do freeze"])
         .on(refrozen(failed()), &[])
         .later(1_999)
@@ -637,7 +637,7 @@ fn source_that_died_after_the_receipt_serves_its_frozen_copy_until_done() {
 
 #[test]
 fn source_that_could_not_serve_its_frozen_copy_tries_again_when_the_receipt_was_first() {
-    let promises = [freeze_promise(), Promise::Yield(yield_body(1, FIRST))];
+    let promises = [freeze_promise(), JournalEntry::Yield(yield_body(1, FIRST))];
     Side::<Source>::recovered(Stage::Ready, 1, &promises, &["do freeze"])
         .on(refrozen(failed()), &["append abort next 1"])
         .sees(Fact::Received(FIRST), &["do freeze"])
@@ -791,7 +791,7 @@ fn target_that_hears_late_of_its_receipt_does_not_resume_before_it_begins_anew()
 
 #[test]
 fn target_that_promised_to_abort_does_not_resume_after_a_restart() {
-    let promises = [bid_promise(), receipt_promise(), Promise::Abort { offer: OFFER }];
+    let promises = [bid_promise(), receipt_promise(), JournalEntry::Abort { offer: OFFER }];
     Side::<Target>::recovered(Stage::Received, 1, &promises, &["journal abort", "append abort end 1"]);
 }
 
@@ -820,7 +820,7 @@ fn target_that_has_another_key_since_its_attempt_leaves_nothing() {
     let again = |stage, attempt| {
         let stranger = site(9);
         let profile = profile(Mode::Hybrid);
-        Target::recover(START, stranger, &open(stage, attempt), &profile, &[bid_promise()], Patience::default())
+        Target::recover(START, stranger, &open(stage, attempt), &profile, &[bid_promise()], Timeouts::default())
     };
     let (machine, effects) = again(Stage::Ready, 2);
     same("recovery", &effects, &["do discard"]);
@@ -873,7 +873,7 @@ fn source_tries_to_thaw_until_it_runs_with_or_without_a_decision() {
 
 #[test]
 fn source_that_died_after_its_yield_stays_frozen() {
-    let promises = [freeze_promise(), Promise::Yield(yield_body(1, FIRST))];
+    let promises = [freeze_promise(), JournalEntry::Yield(yield_body(1, FIRST))];
     let source = Side::<Source>::recovered(Stage::Ready, 1, &promises, &["do freeze"]);
     assert!(source.machine.is_frozen());
     source.on(frozen(), &[]).later(501).on(Input::Tick, &["send yield 1"]).sees(Fact::Received(FIRST), &[]);
@@ -886,7 +886,7 @@ fn source_that_died_after_its_yield_stays_frozen() {
 
 #[test]
 fn source_whose_frozen_state_is_not_what_it_yielded_aborts_and_stays_frozen() {
-    let promises = [freeze_promise(), Promise::Yield(yield_body(1, FIRST))];
+    let promises = [freeze_promise(), JournalEntry::Yield(yield_body(1, FIRST))];
     let source = Side::<Source>::recovered(Stage::Ready, 1, &promises, &["do freeze"])
         .on(frozen_as(LATE), &["append abort next 1"]);
     assert!(source.machine.is_frozen());
@@ -970,7 +970,7 @@ fn a_bid_that_was_given_up_reserves_nothing_and_a_win_by_it_is_judged_anew() {
     let awarded = || Input::Ledger(START, event(Fact::Awarded));
     let lapsed = || {
         let (open, profile) = (open(Stage::Bidding, 0), profile(Mode::Hybrid));
-        let (machine, _) = Target::recover(START, site(FIRST), &open, &profile, &[], Patience::default());
+        let (machine, _) = Target::recover(START, site(FIRST), &open, &profile, &[], Timeouts::default());
         Side { machine, now: START }
     };
     assert!(!lapsed().machine.is_reserving());
@@ -1000,7 +1000,7 @@ fn source_that_cannot_serve_ends_the_offer() {
 
 #[test]
 fn what_ended_while_a_side_was_away_is_settled() {
-    let settle = |ours| Source::settle(START, OFFER, CONTAINER, ours, Patience::default());
+    let settle = |ours| Source::settle(START, OFFER, CONTAINER, ours, Timeouts::default());
     let (machine, effects) = settle(true);
     same("an end", &effects, &["do thaw"]);
     Side { machine, now: START }.on(thawed(), &["journal closed"]);
@@ -1010,7 +1010,7 @@ fn what_ended_while_a_side_was_away_is_settled() {
         .on(Input::Outcome(Action::Release, failed()), &[])
         .later(2_000)
         .on(Input::Tick, &["do release"]);
-    let (machine, effects) = Target::settle(START, site(FIRST), OFFER, CONTAINER, Patience::default());
+    let (machine, effects) = Target::settle(START, site(FIRST), OFFER, CONTAINER, Timeouts::default());
     same("an end", &effects, &["do discard"]);
     Side { machine, now: START }.on(Input::Outcome(Action::Discard, Outcome::Settled), &["journal closed"]);
 }

@@ -19,7 +19,7 @@ pub enum Evidence {
 /// What becomes of a validator that contradicted itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Sentence {
+pub enum Penalty {
     /// It leaves the mesh.
     Removed,
     /// It keeps its vote and loses all other rights, until the operators decide.

@@ -39,7 +39,7 @@ pub struct Offer {
     /// Memory it takes.
     pub memory: Bytes,
     /// Why it is to move.
-    pub why: Why,
+    pub why: OfferReason,
     /// What its next site must have.
     pub needs: Needs,
     /// The sites that the source believes able: when all have answered, bidding ends.
@@ -51,7 +51,7 @@ pub struct Offer {
 /// The reason of an offer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Why {
+pub enum OfferReason {
     /// The site runs short of resources.
     Overload {
         /// Its processor use.

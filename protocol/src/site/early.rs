@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use super::Site;
 use super::market::LOST;
 use crate::effect::Effect;
-use crate::handoff::{Open, Promise, Stage};
+use crate::handoff::{JournalEntry, Open, Stage};
 use crate::id::{OfferId, SiteId};
 use crate::record::offer::Offer;
 use crate::units::Time;
@@ -87,7 +87,7 @@ impl Site {
     pub(super) fn give_up(&mut self, offer: &OfferId) -> Vec<Effect> {
         self.early.remove(offer);
         match self.targets.remove(offer) {
-            Some(_) => vec![Effect::Journal(Promise::Closed { offer: *offer })],
+            Some(_) => vec![Effect::Journal(JournalEntry::Closed { offer: *offer })],
             None => vec![],
         }
     }

@@ -13,9 +13,9 @@ use crate::handoff::{Open, Stage};
 use crate::id::{ClientId, ContainerId, OfferId, SiteId};
 use crate::policy::{fits, mobility};
 use crate::record::bid::Reason;
-use crate::record::evidence::Sentence;
+use crate::record::evidence::Penalty;
 use crate::record::membership::{Change, Role};
-use crate::record::offer::{Offer, Why};
+use crate::record::offer::{Offer, OfferReason};
 use crate::record::register::Register;
 use crate::signed::Verified;
 use crate::units::{Epoch, Millis, Time};
@@ -137,7 +137,7 @@ impl Site {
         }
         fits(&open.body, &capacity, &self.config.limits)?;
         // Without the margin it would go back and forth between two that hardly differ, while the best one is full.
-        if let Why::Mobility { report } = &open.body.why
+        if let OfferReason::Mobility { report } = &open.body.why
             && !mobility::gains(&report.body, &open.source, &self.config.me, &self.config.limits)
         {
             return Err(Reason::Failed(Text::clipped("the client hears this site hardly better than the source")));
@@ -256,13 +256,13 @@ impl Site {
                 self.rotated(&rotation.body.old, rotation.author);
             }
             // It neither offers nor takes anything, until it is put back.
-            Event::Punished { site, sentence: Sentence::Suspended, .. } => {
+            Event::Punished { site, sentence: Penalty::Suspended, .. } => {
                 if let Some(role) = self.members.get_mut(site) {
                     *role = Role::Observer;
                 }
             }
             // That it leaves is told by itself.
-            Event::Punished { sentence: Sentence::Removed, .. } | Event::Declined { .. } => {}
+            Event::Punished { sentence: Penalty::Removed, .. } | Event::Declined { .. } => {}
         }
     }
 
@@ -294,7 +294,7 @@ impl Site {
         let Some(open) = self.offers.get(offer) else { return };
         let (container, retry) = (open.body.container, self.config.limits.retry);
         // The others are for a client or an operator, who asked just then.
-        let repeats = matches!(open.body.why, Why::Overload { .. } | Why::Drain);
+        let repeats = matches!(open.body.why, OfferReason::Overload { .. } | OfferReason::Drain);
         self.known(container, |known| {
             let before = known.tried.filter(|tried| repeats && now.since(tried.at) <= LONGEST_REST.plus(LONGEST_REST));
             let longer = |tried: Tried| tried.rest.plus(tried.rest).clamp(Millis(1_000), LONGEST_REST).max(retry);

@@ -5,19 +5,19 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use super::predict::Forecast;
-use super::{Known, Load, Site, Tried, Wish};
+use super::{Known, Load, OperatorCommand, Site, Tried};
 use crate::auction::score;
 use crate::bounded::{List, Text};
 use crate::container::{Kind, Needs};
 use crate::effect::Effect;
-use crate::handoff::direct::Word;
-use crate::handoff::{Open, Promise, Stage, Target};
+use crate::handoff::direct::DirectMessage;
+use crate::handoff::{JournalEntry, Open, Stage, Target};
 use crate::id::{ContainerId, OfferId, SiteId};
 use crate::policy::{cpu_features, fits, mobility, overload};
 use crate::record::Message;
 use crate::record::bid::{Bid, Decline, Reason};
 use crate::record::membership::Role;
-use crate::record::offer::{MAX_NAMED, MIN_NAMED, Offer, Why};
+use crate::record::offer::{MAX_NAMED, MIN_NAMED, Offer, OfferReason};
 use crate::report::Report;
 use crate::signed::Verified;
 use crate::units::{Bytes, MilliCpu, Millis, Time};
@@ -41,7 +41,7 @@ impl Site {
                 memory.used = memory.used.minus(usage.memory);
             }
         }
-        let why = Why::Overload { cpu: cpu.load_with(MilliCpu(0)), memory: memory.load_with(Bytes(0)) };
+        let why = OfferReason::Overload { cpu: cpu.load_with(MilliCpu(0)), memory: memory.load_with(Bytes(0)) };
         let ours = self.ours(now, self.config.limits.dwell, |tried| tried.rest);
         let candidates = ours.filter_map(|id| self.candidate(&id)).collect();
         let leaving = self.gauge.choose(&cpu, &memory, candidates, &self.config.limits);
@@ -62,8 +62,10 @@ impl Site {
         let mut owners: Vec<SiteId> = theirs.iter().map(|(_, owner)| *owner).filter(|o| *o != self.config.me).collect();
         owners.sort_unstable();
         owners.dedup();
-        let mut effects: Vec<Effect> =
-            owners.into_iter().map(|to| Effect::Say { to, word: Word::Report(report.clone().into_signed()) }).collect();
+        let mut effects: Vec<Effect> = owners
+            .into_iter()
+            .map(|to| Effect::Say { to, word: DirectMessage::Report(report.clone().into_signed()) })
+            .collect();
         let leaves =
             mobility::leaves(now, &self.config.me, &report.body, &self.config.limits, |site| self.is_eligible(site));
         if leaves {
@@ -72,16 +74,16 @@ impl Site {
             let goes = |known: &Known| self.may_go(now, known, dwell, |_| retry);
             let theirs = theirs.into_iter().map(|(id, _)| id);
             let ours: Vec<ContainerId> = theirs.filter(|id| self.containers.get(id).is_some_and(goes)).collect();
-            let why = Why::Mobility { report: report.into_signed() };
+            let why = OfferReason::Mobility { report: report.into_signed() };
             effects.extend(ours.into_iter().filter_map(|id| self.offer(now, id, why.clone())));
         }
         effects
     }
 
     /// *Manual* and *drain*.
-    pub(super) fn wished(&mut self, now: Time, wish: Wish) -> Vec<Effect> {
+    pub(super) fn wished(&mut self, now: Time, wish: OperatorCommand) -> Vec<Effect> {
         match wish {
-            Wish::Drain(on) => {
+            OperatorCommand::Drain(on) => {
                 self.draining = on;
                 // Who asks again may have made room elsewhere.
                 for tried in self.containers.values_mut().filter_map(|known| known.tried.as_mut()) {
@@ -91,10 +93,10 @@ impl Site {
                 effects.extend(self.gossip(now));
                 effects
             }
-            Wish::Migrate { container, prefer } => {
+            OperatorCommand::Migrate { container, prefer } => {
                 // An operator is not made to wait for dwell or retry.
                 if self.may_offer(now, &container) {
-                    self.offer(now, container, Why::Manual { prefer }).into_iter().collect()
+                    self.offer(now, container, OfferReason::Manual { prefer }).into_iter().collect()
                 } else {
                     vec![]
                 }
@@ -108,7 +110,7 @@ impl Site {
             return vec![];
         }
         let next = self.ours(now, Millis(0), |tried| tried.rest).next();
-        next.and_then(|id| self.offer(now, id, Why::Drain)).into_iter().collect()
+        next.and_then(|id| self.offer(now, id, OfferReason::Drain)).into_iter().collect()
     }
 
     /// Whether an offer of ours still waits for its award. All who bid on it keep room free, which the next would lack:
@@ -176,7 +178,7 @@ impl Site {
         let Forecast { downtime_ms, total_ms } = self.pace.forecast_offer(now, profile.mode, &open.body);
         let bid = Bid { offer: open.id, same_network: near, load, downtime_ms, total_ms };
         self.targets.insert(open.id, Target::bid(now, self.config.me, open, &profile, self.config.patience));
-        let promise = Promise::Bid { offer: open.id, container: open.body.container };
+        let promise = JournalEntry::Bid { offer: open.id, container: open.body.container };
         vec![Effect::Journal(promise), Effect::Append(Message::Bid(bid))]
     }
 
@@ -236,7 +238,7 @@ impl Site {
     }
 
     /// An offer for a container of ours.
-    fn offer(&mut self, now: Time, container: ContainerId, why: Why) -> Option<Effect> {
+    fn offer(&mut self, now: Time, container: ContainerId, why: OfferReason) -> Option<Effect> {
         let epoch = self.epoch_of(&container)?;
         let usage = self.load.as_ref().and_then(|load| load.containers.get(&container)).copied().unwrap_or_default();
         let known = self.containers.get_mut(&container)?;

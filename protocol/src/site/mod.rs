@@ -28,7 +28,7 @@ use crate::container::Profile;
 use crate::effect::Effect;
 use crate::event::Event;
 use crate::handoff::yield_::Yield;
-use crate::handoff::{self, Action, Open, Outcome, Patience, Promise, Source, Target};
+use crate::handoff::{self, Action, JournalEntry, Open, Outcome, Source, Target, Timeouts};
 use crate::id::{ClientId, ContainerId, OfferId, SiteId};
 use crate::policy::Limits;
 use crate::policy::overload::Gauge;
@@ -38,6 +38,9 @@ use crate::record::offer::Offer;
 use crate::report::Report;
 use crate::signed::Verified;
 use crate::units::{Address, Bytes, Epoch, MilliCpu, Millis, Time};
+
+#[doc(hidden)]
+pub use crate::compat::site::*;
 
 /// The brain of one site.
 #[derive(Clone, Debug)]
@@ -82,7 +85,7 @@ pub struct Config {
     /// When containers leave and may come.
     pub limits: Limits,
     /// When silence ends an attempt.
-    pub patience: Patience,
+    pub patience: Timeouts,
     /// How long bidding lasts at most.
     pub window: Millis,
     /// How often capacity is gossiped without a change.
@@ -160,7 +163,7 @@ pub enum Input {
     /// The winner has taken something of a container that is frozen here.
     Taken(OfferId),
     /// An operator asks.
-    Operator(Wish),
+    Operator(OperatorCommand),
     /// Another site's offer was gossiped that the ledger would accept now and has not committed yet.
     Heard {
         /// Its id.
@@ -177,7 +180,7 @@ pub enum Input {
 /// What an operator asks of a site. Nobody appoints the destination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Wish {
+pub enum OperatorCommand {
     /// Let this container go.
     Migrate {
         /// Which.
@@ -232,7 +235,7 @@ impl Site {
         members: BTreeMap<SiteId, Role>,
         containers: BTreeMap<ContainerId, Known>,
         offers: Vec<Open>,
-        promises: &[Promise],
+        promises: &[JournalEntry],
     ) -> Vec<Effect> {
         (self.members, self.containers, self.awake) = (members, containers, true);
         self.clients = self.containers.values().flat_map(Known::clients).collect();
@@ -240,9 +243,9 @@ impl Site {
         // What an ended handoff left of a container goes before its next one begins here.
         let mut effects = self.settle(now, promises);
         for open in self.offers.values() {
-            let mut ours: Vec<Promise> =
+            let mut ours: Vec<JournalEntry> =
                 promises.iter().filter(|promise| promise.offer() == open.id).cloned().collect();
-            let closed = matches!(ours.last(), Some(Promise::Closed { .. }));
+            let closed = matches!(ours.last(), Some(JournalEntry::Closed { .. }));
             if closed {
                 ours.clear();
             }
@@ -268,28 +271,30 @@ impl Site {
     }
 
     /// Settles what was promised in offers that the ledger has ended meanwhile.
-    fn settle(&mut self, now: Time, promises: &[Promise]) -> Vec<Effect> {
+    fn settle(&mut self, now: Time, promises: &[JournalEntry]) -> Vec<Effect> {
         let mut effects = vec![];
         let last = |offer| promises.iter().rev().find(|promise| promise.offer() == offer);
-        let closed = |offer| matches!(last(offer), Some(Promise::Closed { .. }));
-        let binds = |promise: &&Promise| !self.offers.contains_key(&promise.offer()) && !closed(promise.offer());
-        let ended: Vec<Promise> = promises.iter().filter(binds).cloned().collect();
+        let closed = |offer| matches!(last(offer), Some(JournalEntry::Closed { .. }));
+        let binds = |promise: &&JournalEntry| !self.offers.contains_key(&promise.offer()) && !closed(promise.offer());
+        let ended: Vec<JournalEntry> = promises.iter().filter(binds).cloned().collect();
         for promise in &ended {
             match promise {
-                Promise::Freeze { offer, container, .. } if !self.sources.contains_key(offer) => {
+                JournalEntry::Freeze { offer, container, .. } if !self.sources.contains_key(offer) => {
                     let (source, wanted) =
                         Source::settle(now, *offer, *container, self.owns(container), self.config.patience);
                     self.sources.insert(*offer, source);
                     effects.extend(wanted);
                 }
-                Promise::Bid { offer, container } if !self.owns(container) => {
+                JournalEntry::Bid { offer, container } if !self.owns(container) => {
                     let (target, wanted) =
                         Target::settle(now, self.config.me, *offer, *container, self.config.patience);
                     self.targets.insert(*offer, target);
                     effects.extend(wanted);
                 }
                 // It is here, and `Done` was said when it ran.
-                Promise::Bid { offer, .. } => effects.push(Effect::Journal(Promise::Closed { offer: *offer })),
+                JournalEntry::Bid { offer, .. } => {
+                    effects.push(Effect::Journal(JournalEntry::Closed { offer: *offer }))
+                }
                 _ => {}
             }
         }
@@ -444,7 +449,7 @@ impl Site {
 
     /// How much of a container's memory its next owner pulls before the receipt.
     fn memory_before(&self, container: &ContainerId) -> Bytes {
-        let first = self.profile(container).filter(|profile| profile.mode.fills_first());
+        let first = self.profile(container).filter(|profile| profile.mode.completes_before_resume());
         first.map_or(Bytes(0), |profile| profile.memory)
     }
 

@@ -89,7 +89,7 @@ impl Pace {
     fn learn(&mut self, now: Time, mode: Mode, done: &Done) {
         let spans = &done.spans;
         let still = spans.standstill();
-        if mode.fills_late() && still > Millis(0) {
+        if mode.uses_postcopy() && still > Millis(0) {
             self.still.push(now, still.0);
         }
         let moving = [spans.prepare_ms, spans.send_ms, spans.pull_ms, spans.fill_ms];

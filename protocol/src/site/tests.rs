@@ -11,11 +11,11 @@ use crate::bounded::List;
 use crate::container::{Image, Kind, Mode, Needs, Profile};
 use crate::event::EndReason;
 use crate::handoff::Stage;
-use crate::handoff::direct::Word;
+use crate::handoff::direct::DirectMessage;
 use crate::id::{Hash, ImageId, MeshId};
 use crate::record::bid::{Bid, Decline, Reason};
 use crate::record::done::{Done, Spans};
-use crate::record::offer::{Offer, Why};
+use crate::record::offer::{Offer, OfferReason};
 use crate::record::register::Register;
 use crate::report::Signal;
 use crate::signed::Signed;
@@ -56,7 +56,7 @@ fn config() -> Config {
         platform,
         gpu_state: false,
         limits: Limits::default(),
-        patience: Patience::default(),
+        patience: Timeouts::default(),
         window: Millis(1_000),
         gossip: Millis(5_000),
         stale: Millis(15_000),
@@ -104,7 +104,7 @@ fn foreign(n: u8, memory: u64, named: &[u8]) -> Offer {
         cpu: MilliCpu(100),
         gpu: 0,
         memory: Bytes(memory * GIB),
-        why: Why::Drain,
+        why: OfferReason::Drain,
         needs: Needs {
             architecture: Text::clipped("x86_64"),
             cpu_features: List::default(),
@@ -242,7 +242,7 @@ fn offered(effects: &[Effect]) -> Vec<ContainerId> {
 
 fn bid(effects: &[Effect]) -> Option<Bid> {
     match effects {
-        [Effect::Journal(Promise::Bid { .. }), Effect::Append(Message::Bid(bid))] => Some(*bid),
+        [Effect::Journal(JournalEntry::Bid { .. }), Effect::Append(Message::Bid(bid))] => Some(*bid),
         _ => None,
     }
 }
@@ -265,7 +265,7 @@ fn overload_that_lasts_offers_the_most_tolerant_until_relieved() {
     assert!(offered(&bench.loaded(6, &[1, 2, 3])).is_empty(), "a peak moves nothing");
     let effects = bench.later(3_000).loaded(6, &[1, 2, 3]);
     assert_eq!(offered(&effects), [id(3)]);
-    assert!(matches!(offers(&effects)[0].why, Why::Overload { memory: PerMille(600), .. }));
+    assert!(matches!(offers(&effects)[0].why, OfferReason::Overload { memory: PerMille(600), .. }));
     assert!(offered(&bench.later(1_000).loaded(6, &[1, 2, 3])).is_empty(), "one after the other");
     bench.sells(7, offers(&effects)[0]);
     let effects = bench.loaded(6, &[1, 2, 3]);
@@ -317,7 +317,7 @@ fn a_container_follows_its_client_only_to_a_site_that_it_hears_better_by_the_mar
         bench.loaded(1, &[]);
         let signals = List::first(signals.iter().map(|(n, dbm)| Signal { site: site(*n), dbm: Dbm(*dbm) }));
         let report = Report { sequence: 1, at: bench.now, signals };
-        let why = Why::Mobility { report: Signed::sign(&MESH, &client(), report).unwrap().into_signed() };
+        let why = OfferReason::Mobility { report: Signed::sign(&MESH, &client(), report).unwrap().into_signed() };
         bid(&bench.opens(7, 1, Offer { why, ..foreign(7, 1, &[ME]) })).is_some()
     };
     assert!(takes(&[(1, -100), (2, -60), (ME, -94)]));
@@ -330,7 +330,7 @@ fn a_container_follows_its_client_only_to_a_site_that_it_hears_better_by_the_mar
 fn a_container_does_not_go_to_a_site_that_has_left_the_mesh_since_its_award() {
     let mut bench = Bench::owning(4, &[1]);
     bench.loaded(1, &[1]);
-    let effects = bench.on(Input::Operator(Wish::Migrate { container: id(1), prefer: None }));
+    let effects = bench.on(Input::Operator(OperatorCommand::Migrate { container: id(1), prefer: None }));
     bench.opens(7, ME, offers(&effects)[0].clone());
     let ranking = vec![Ranked { site: site(1), score: 2 }, Ranked { site: site(2), score: 1 }];
     bench.sees(Event::Awarded { offer: offer_id(7), award: Award { ranking } });
@@ -353,7 +353,7 @@ fn a_gpu_is_not_free_because_its_container_is_idle() {
 
 #[test]
 fn an_offer_names_at_least_three_sites_or_all_there_are_or_none() {
-    let drain = Input::Operator(Wish::Drain(true));
+    let drain = Input::Operator(OperatorCommand::Drain(true));
     let named = |members: u8, heard: &[(u8, u64)]| {
         let mut bench = Bench::owning(members, &[1]);
         bench.loaded(1, &[1]);
@@ -384,7 +384,7 @@ fn stale_gossip_names_nobody() {
     let mut bench = Bench::owning(2, &[1]);
     bench.hears(1, 1);
     bench.later(15_001);
-    let effects = bench.on(Input::Operator(Wish::Drain(true)));
+    let effects = bench.on(Input::Operator(OperatorCommand::Drain(true)));
     assert!(offers(&effects)[0].named.is_empty());
 }
 
@@ -392,13 +392,13 @@ fn stale_gossip_names_nobody() {
 fn a_drained_site_offers_all_and_takes_nothing() {
     let mut bench = Bench::owning(3, &[1, 2]);
     bench.loaded(1, &[1, 2]);
-    let effects = bench.on(Input::Operator(Wish::Drain(true)));
+    let effects = bench.on(Input::Operator(OperatorCommand::Drain(true)));
     assert_eq!(offered(&effects), [id(1)]);
     assert!(offered(&bench.on(Input::Tick)).is_empty(), "one after the other");
     bench.sells(9, offers(&effects)[0]);
     assert_eq!(offered(&bench.on(Input::Tick)), [id(2)], "while the first is on its way");
     assert_eq!(declined(&bench.opens(7, 1, foreign(7, 1, &[ME]))), Some(&Reason::Draining));
-    bench.on(Input::Operator(Wish::Drain(false)));
+    bench.on(Input::Operator(OperatorCommand::Drain(false)));
     assert!(bid(&bench.opens(8, 1, foreign(8, 1, &[ME]))).is_some());
 }
 
@@ -407,8 +407,8 @@ fn a_site_without_criu_offers_no_stateful_container() {
     let mut bench = Bench::owning(3, &[1]);
     bench.site.config.platform.criu = 0;
     assert!(!bench.site.is_movable(&id(1)));
-    assert!(offers(&bench.on(Input::Operator(Wish::Migrate { container: id(1), prefer: None }))).is_empty());
-    assert!(offers(&bench.on(Input::Operator(Wish::Drain(true)))).is_empty());
+    assert!(offers(&bench.on(Input::Operator(OperatorCommand::Migrate { container: id(1), prefer: None }))).is_empty());
+    assert!(offers(&bench.on(Input::Operator(OperatorCommand::Drain(true)))).is_empty());
 }
 
 fn flags(names: &str) -> List<Text<24>, { crate::container::MAX_CPU_FEATURES }> {
@@ -436,7 +436,7 @@ fn a_target_needs_the_instruction_sets_of_the_source_and_none_of_the_flags_that_
 
     let mut bench = Bench::owning(3, &[1]);
     bench.site.config.platform.cpu_features = flags("avx2 hypervisor invpcid_single");
-    let effects = bench.on(Input::Operator(Wish::Migrate { container: id(1), prefer: None }));
+    let effects = bench.on(Input::Operator(OperatorCommand::Migrate { container: id(1), prefer: None }));
     assert_eq!(offers(&effects)[0].needs.cpu_features, flags("avx2"));
 }
 
@@ -476,7 +476,7 @@ fn a_bid_predicts_the_longer_downtime_of_a_source_without_pagemap_scan() {
 fn a_drained_site_does_not_offer_what_has_stopped() {
     let mut bench = Bench::owning(3, &[1, 2]);
     bench.loaded(1, &[2]);
-    let effects = bench.on(Input::Operator(Wish::Drain(true)));
+    let effects = bench.on(Input::Operator(OperatorCommand::Drain(true)));
     assert_eq!(offered(&effects), [id(2)]);
     bench.sells(7, offers(&effects)[0]);
     bench.loaded(1, &[1, 2]);
@@ -497,7 +497,7 @@ fn whatever_its_offer_claims_room_is_kept_for_what_a_container_was_registered_wi
 #[test]
 fn a_fruitless_offer_is_made_again_only_after_a_while_that_grows_until_somebody_asks() {
     let mut bench = Bench::owning(3, &[1]);
-    let drain = Input::Operator(Wish::Drain(true));
+    let drain = Input::Operator(OperatorCommand::Drain(true));
     let mut effects = bench.on(drain.clone());
     for (n, rest) in (7..).zip([30, 60, 120, 240, 480, 900, 900]) {
         bench.keeps(n, offers(&effects)[0], EndReason::NoBids);
@@ -513,7 +513,7 @@ fn a_fruitless_offer_is_made_again_only_after_a_while_that_grows_until_somebody_
 #[test]
 fn what_nobody_had_room_for_is_offered_again_when_another_has_moved() {
     let mut bench = Bench::owning(3, &[1, 2, 3]);
-    let effects = bench.on(Input::Operator(Wish::Drain(true)));
+    let effects = bench.on(Input::Operator(OperatorCommand::Drain(true)));
     bench.sells(7, offers(&effects)[0]);
     for (n, reason) in [(8, EndReason::NoBids), (9, EndReason::Aborted(Reason::Silent))] {
         let effects = bench.on(Input::Tick);
@@ -532,7 +532,7 @@ fn what_nobody_had_room_for_is_offered_again_when_another_has_moved() {
 fn what_nobody_had_room_for_is_offered_again_when_a_site_gains_room_for_it() {
     let mut bench = Bench::owning(3, &[1]);
     bench.loaded(1, &[1]);
-    let mut effects = bench.on(Input::Operator(Wish::Drain(true)));
+    let mut effects = bench.on(Input::Operator(OperatorCommand::Drain(true)));
     for (n, rest) in (7..).zip([30, 60, 120, 240]) {
         bench.keeps(n, offers(&effects)[0], EndReason::NoBids);
         effects = bench.later(rest * 1_000 + 1).on(Input::Tick);
@@ -565,7 +565,7 @@ fn a_drain_fills_all_other_sites_side_by_side_and_goes_on_as_soon_as_one_has_roo
         }
     }
     let tell = |mesh: &mut Vec<Bench>, event: Event| mesh.iter_mut().for_each(|bench| drop(bench.sees(event.clone())));
-    let mut effects = mesh[0].on(Input::Operator(Wish::Drain(true)));
+    let mut effects = mesh[0].on(Input::Operator(OperatorCommand::Drain(true)));
     let (mut made, mut moved, mut most) = (0, 0, 0_usize);
     let mut moving = vec![];
     // Half as long as a container rests.
@@ -611,10 +611,10 @@ fn a_drain_fills_all_other_sites_side_by_side_and_goes_on_as_soon_as_one_has_roo
 fn an_operator_moves_one_container_and_only_ones_own() {
     let mut bench = Bench::owning(3, &[1, 2]);
     bench.sees(Event::Registered { owner: site(1), register: register(5) });
-    let wish = |n| Input::Operator(Wish::Migrate { container: id(n), prefer: Some(site(2)) });
+    let wish = |n| Input::Operator(OperatorCommand::Migrate { container: id(n), prefer: Some(site(2)) });
     let effects = bench.on(wish(1));
     assert_eq!(offered(&effects), [id(1)]);
-    assert_eq!(offers(&effects)[0].why, Why::Manual { prefer: Some(site(2)) });
+    assert_eq!(offers(&effects)[0].why, OfferReason::Manual { prefer: Some(site(2)) });
     assert!(bench.on(wish(1)).is_empty(), "it is on its way");
     assert!(bench.on(wish(5)).is_empty(), "it is another's");
 }
@@ -622,7 +622,7 @@ fn an_operator_moves_one_container_and_only_ones_own() {
 #[test]
 fn a_refused_offer_frees_the_container_for_the_next() {
     let mut bench = Bench::owning(3, &[1]);
-    let wish = Input::Operator(Wish::Migrate { container: id(1), prefer: None });
+    let wish = Input::Operator(OperatorCommand::Migrate { container: id(1), prefer: None });
     let effects = bench.on(wish.clone());
     let refused = Message::Offer(offers(&effects)[0].clone());
     assert!(bench.on(wish.clone()).is_empty());
@@ -636,7 +636,7 @@ fn a_container_follows_its_client() {
     assert!(bench.reports(1, -90, -60).is_empty(), "well served here");
     let effects = bench.reports(2, -100, -60);
     assert_eq!(offered(&effects), [id(1)]);
-    let Why::Mobility { report } = &offers(&effects)[0].why else { panic!("not for mobility") };
+    let OfferReason::Mobility { report } = &offers(&effects)[0].why else { panic!("not for mobility") };
     assert_eq!(report.body.sequence, 2);
 }
 
@@ -664,7 +664,7 @@ fn a_report_reaches_the_owner_elsewhere() {
     let mut bench = Bench::of(3);
     bench.sees(Event::Registered { owner: site(1), register: register(5) });
     let effects = bench.reports(1, -100, -60);
-    assert!(matches!(&effects[..], [Effect::Say { to, word: Word::Report(_) }] if *to == site(1)));
+    assert!(matches!(&effects[..], [Effect::Say { to, word: DirectMessage::Report(_) }] if *to == site(1)));
 }
 
 #[test]
@@ -758,7 +758,7 @@ fn a_refused_bid_frees_what_it_reserved_unless_it_is_in_the_ledger() {
         (effects, bench.reserved())
     };
     let (effects, reserved) = place(7, false);
-    assert_eq!((effects, reserved), (vec![Effect::Journal(Promise::Closed { offer: offer_id(7) })], 0));
+    assert_eq!((effects, reserved), (vec![Effect::Journal(JournalEntry::Closed { offer: offer_id(7) })], 0));
     assert_eq!(place(8, true), (vec![], 1));
 }
 
@@ -794,7 +794,7 @@ fn a_runner_up_that_has_filled_up_meanwhile_passes() {
 fn a_container_does_not_come_back_before_its_last_handoff_is_settled_here() {
     let mut bench = Bench::owning(3, &[1]);
     bench.loaded(1, &[1]);
-    let effects = bench.on(Input::Operator(Wish::Migrate { container: id(1), prefer: None }));
+    let effects = bench.on(Input::Operator(OperatorCommand::Migrate { container: id(1), prefer: None }));
     let body = offers(&effects)[0].clone();
     bench.opens(7, ME, body);
     let award = Award { ranking: vec![Ranked { site: site(1), score: 1 }] };
@@ -820,12 +820,12 @@ fn an_observer_and_an_unmeasured_site_do_not_bid() {
 
 #[test]
 fn after_a_restart_only_promises_that_still_bind_are_settled() {
-    let freeze = |n| Promise::Freeze { offer: offer_id(n), container: id(n), attempt: 1 };
+    let freeze = |n| JournalEntry::Freeze { offer: offer_id(n), container: id(n), attempt: 1 };
     let promises = [
         freeze(1),
         freeze(2),
-        Promise::Closed { offer: offer_id(2) },
-        Promise::Bid { offer: offer_id(3), container: id(3) },
+        JournalEntry::Closed { offer: offer_id(2) },
+        JournalEntry::Bid { offer: offer_id(3), container: id(3) },
     ];
     let mut bench = Bench::of(3);
     let known = Known {
@@ -880,7 +880,7 @@ impl Bench {
     }
 }
 
-const CLOSED: fn(u8) -> Effect = |n| Effect::Journal(Promise::Closed { offer: offer_id(n) });
+const CLOSED: fn(u8) -> Effect = |n| Effect::Journal(JournalEntry::Closed { offer: offer_id(n) });
 
 #[test]
 fn an_offer_that_is_heard_before_its_commit_is_bid_for_once() {
@@ -947,7 +947,7 @@ fn of_two_offers_of_a_container_the_one_that_is_committed_is_bid_for() {
 fn a_bid_that_is_committed_after_all_waits_until_an_earlier_handoff_of_the_container_is_settled_here() {
     let body = foreign(7, 2, &[]);
     let mine = Award { ranking: vec![Ranked { site: site(ME), score: 1 }] };
-    let promise = |n| Promise::Bid { offer: offer_id(n), container: id(7) };
+    let promise = |n| JournalEntry::Bid { offer: offer_id(n), container: id(7) };
     let discarded = |outcome| Input::Outcome { offer: offer_id(2), action: Action::Discard, outcome };
     let failed = || discarded(Outcome::Failed(Reason::Failed(Text::clipped("drop"))));
     let open = Open {
@@ -971,7 +971,7 @@ fn a_bid_that_is_committed_after_all_waits_until_an_earlier_handoff_of_the_conta
         assert_eq!(bench.sees(Event::BidPlaced { bidder: site(ME), bid: late }), []);
         assert_eq!(bench.sees(Event::Awarded { offer: offer_id(1), award: mine.clone() }), []);
         if restarts {
-            let promises = [promise(1), Promise::Closed { offer: offer_id(1) }, promise(2)];
+            let promises = [promise(1), JournalEntry::Closed { offer: offer_id(1) }, promise(2)];
             let known = std::mem::replace(&mut bench.site, Site::new(config(), 0)).containers;
             let open = vec![open.clone()];
             let effects = bench.site.recover(bench.now, members_of(3), known, open, &promises);
@@ -1008,7 +1008,7 @@ fn foreign_known(n: u8) -> Known {
 fn a_bid_from_before_a_restart_whose_offer_is_committed_after_it_is_kept() {
     let mut bench = foreign_bench(&[7], 2);
     let early = bid(&bench.overhears(7, 1, foreign(7, 2, &[ME]))).expect("it fits");
-    let promises = [Promise::Bid { offer: offer_id(7), container: id(7) }];
+    let promises = [JournalEntry::Bid { offer: offer_id(7), container: id(7) }];
     let mut again = Bench { site: Site::new(config(), 0), now: bench.now };
     let known = foreign_known(7);
     let effects = again.site.recover(again.now, members_of(3), [(id(7), known)].into(), vec![], &promises);
@@ -1028,7 +1028,7 @@ fn a_bid_that_is_committed_while_what_it_left_is_discarded_is_stood_by_afterward
     let body = foreign(7, 2, &[ME]);
     let bid =
         Bid { offer: offer_id(7), same_network: true, load: PerMille(0), downtime_ms: Millis(0), total_ms: Millis(0) };
-    let promise = Promise::Bid { offer: offer_id(7), container: id(7) };
+    let promise = JournalEntry::Bid { offer: offer_id(7), container: id(7) };
     // So much of it happens before the discard has ended.
     for before in 1..=3_usize {
         let mut bench = Bench { site: Site::new(config(), 0), now: START };
@@ -1070,8 +1070,8 @@ fn a_bid_that_was_given_up_and_is_in_the_ledger_after_a_restart_is_promised_agai
         stage,
     };
     let known = || [(id(7), foreign_known(7))].into();
-    let promise = Promise::Bid { offer: offer_id(7), container: id(7) };
-    let closed = [promise.clone(), Promise::Closed { offer: offer_id(7) }];
+    let promise = JournalEntry::Bid { offer: offer_id(7), container: id(7) };
+    let closed = [promise.clone(), JournalEntry::Closed { offer: offer_id(7) }];
     // A journal holds what is closed until it is rewritten.
     for promises in [&closed[..], &[]] {
         let mut bench = Bench::of(3);
@@ -1130,6 +1130,6 @@ fn what_a_container_keeps_in_its_gpus_moves_only_between_sites_that_can_move_it(
         assert_eq!(bid(&effects).is_some(), moves, "{kind:?}");
         assert_eq!(declined(&effects), (!moves).then_some(&Reason::GpuState));
         assert_eq!(bench.site.is_movable(&id(8)), moves);
-        assert_eq!(bench.on(Input::Operator(Wish::Drain(true))).is_empty(), !moves, "{kind:?}");
+        assert_eq!(bench.on(Input::Operator(OperatorCommand::Drain(true))).is_empty(), !moves, "{kind:?}");
     }
 }

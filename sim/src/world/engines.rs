@@ -44,7 +44,7 @@ impl World {
         let fails = self.dice.chance(self.faults.task) || (needs_room && self.hosts[at].is_full);
         let profile = self.witness.state().container(&container).map(|known| known.register.profile);
         let stateless = profile.is_some_and(|profile| profile.kind == Kind::Stateless);
-        let fills_first = profile.is_some_and(|profile| profile.mode.fills_first());
+        let completes_before_resume = profile.is_some_and(|profile| profile.mode.completes_before_resume());
         let lost = self.source_of(&asked.task).is_some_and(|source| self.has_lost(source, &container, before));
         let source = self.source_copy(at, &asked.task);
         let world = Circumstances { now: self.now, fails, source, lost, stateless };
@@ -73,7 +73,7 @@ impl World {
             self.checker.lost(&container);
         }
         let runs = matches!(before, Some(Copy::Running { .. }));
-        if lost && fills_first && runs && matches!(outcome, Outcome::Filled { .. }) {
+        if lost && completes_before_resume && runs && matches!(outcome, Outcome::Filled { .. }) {
             self.mark(Mark::SourceLostWhenWhole);
         }
         if asked.life == self.hosts[at].life {

@@ -2,7 +2,7 @@
 
 use godwit_protocol::bounded::List;
 use godwit_protocol::report::{Report, Signal};
-use godwit_protocol::site::Wish;
+use godwit_protocol::site::OperatorCommand;
 use godwit_protocol::{Bytes, Dbm, Millis, Signed};
 
 use super::{Happening, World, container};
@@ -68,13 +68,13 @@ impl World {
             let owner = self.witness.state().container(&container).map(|known| known.owner);
             let prefer = self.dice.chance(5_000).then_some(self.hosts[at].id);
             if let Some(place) = owner.and_then(|owner| self.place(&owner)) {
-                self.put(Millis(0), Happening::Wished(place, Wish::Migrate { container, prefer }));
+                self.put(Millis(0), Happening::Wished(place, OperatorCommand::Migrate { container, prefer }));
             }
         }
         if self.dice.chance(200) {
             let until = self.dice.span(5_000..40_000);
-            self.put(Millis(0), Happening::Wished(at, Wish::Drain(true)));
-            self.put(until, Happening::Wished(at, Wish::Drain(false)));
+            self.put(Millis(0), Happening::Wished(at, OperatorCommand::Drain(true)));
+            self.put(until, Happening::Wished(at, OperatorCommand::Drain(false)));
         }
         if self.dice.chance(1_000) {
             let base = Bytes(self.dice.below(2_400) << 20);

@@ -6,7 +6,7 @@ use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::{Image, Kind, Mode, Profile};
 use godwit_protocol::record::membership::{Change, Member, Role};
 use godwit_protocol::record::register::{Register, Retire};
-use godwit_protocol::site::Wish;
+use godwit_protocol::site::OperatorCommand;
 use godwit_protocol::{Address, Bytes, ContainerId, ImageId, Message, Millis};
 
 use super::{CLOCK_BOUND, FOUNDED, Happening, Summary, World, container};
@@ -126,7 +126,7 @@ impl World {
             self.put(Millis(0), Happening::Fill(at, false));
             self.put(Millis(0), Happening::Clock(at, 0));
             self.put(Millis(1), Happening::Start(at));
-            self.put(Millis(2), Happening::Wished(at, Wish::Drain(false)));
+            self.put(Millis(2), Happening::Wished(at, OperatorCommand::Drain(false)));
             self.put(Millis(2), Happening::Press(at, Bytes(100 << 20)));
             self.put(Millis(100_000), Happening::Probe(at, false));
             self.put(Millis(200_000), Happening::Probe(at, true));

@@ -383,7 +383,7 @@ mod tests {
         let clock = world.hosts[at].clock(world.now);
         let process = world.hosts[at].process.as_mut().expect("it is up");
         // It takes the container for one on offer, of which the ledger never hears.
-        let wish = site::Wish::Migrate { container: container(0), prefer: None };
+        let wish = site::OperatorCommand::Migrate { container: container(0), prefer: None };
         process.brain.step(clock, site::Input::Operator(wish));
         assert!(world.settled().is_err_and(|Violation(why)| why.contains("cannot offer")));
     }

@@ -3,7 +3,7 @@
 use godwit_ledger::refusal::Refusal;
 use godwit_ledger::replica::{Commit, NotAppended};
 use godwit_ledger::state::Phase;
-use godwit_protocol::handoff::Promise;
+use godwit_protocol::handoff::JournalEntry;
 use godwit_protocol::record::bid::Reason;
 use godwit_protocol::record::membership::Change;
 use godwit_protocol::{Event, Message, SiteId};
@@ -19,14 +19,14 @@ impl World {
         let mut hit = Vec::new();
         for (id, auction) in self.witness.state().offers() {
             let source = self.place(&auction.source);
-            let promised = |of: &dyn Fn(&Promise) -> bool| {
+            let promised = |of: &dyn Fn(&JournalEntry) -> bool| {
                 source.is_some_and(|source| self.hosts[source].disk.journal.iter().any(of))
             };
             let yielded = promised(
-                &|promise| matches!(promise, Promise::Yield(body) if body.offer == *id && body.attempt == auction.attempt),
+                &|promise| matches!(promise, JournalEntry::Yield(body) if body.offer == *id && body.attempt == auction.attempt),
             );
             let froze = promised(
-                &|promise| matches!(promise, Promise::Freeze { offer, attempt, .. } if offer == id && *attempt == auction.attempt),
+                &|promise| matches!(promise, JournalEntry::Freeze { offer, attempt, .. } if offer == id && *attempt == auction.attempt),
             );
             let winner = auction.winner();
             let place = winner.and_then(|winner| self.place(&winner));
@@ -68,8 +68,8 @@ impl World {
             let auction = self.witness.state().offer(&promise.offer());
             let mine = auction.is_some_and(|auction| auction.receiver() == Some(me));
             match promise {
-                Promise::Resume { .. } if mine => hit.push(Mark::ResumeBinds),
-                Promise::Abort { .. } if mine => hit.push(Mark::AbortBinds),
+                JournalEntry::Resume { .. } if mine => hit.push(Mark::ResumeBinds),
+                JournalEntry::Abort { .. } if mine => hit.push(Mark::AbortBinds),
                 _ => {}
             }
         }

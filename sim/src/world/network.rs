@@ -1,7 +1,7 @@
 //! The network between the sites: what is said arrives late, twice or not at all.
 
 use godwit_ledger::replica::Input;
-use godwit_protocol::handoff::direct::Word;
+use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::{Millis, SiteId};
 
 use super::{Happening, World};
@@ -11,7 +11,7 @@ use crate::check::Violation;
 pub(super) const RECORD: usize = 400;
 
 impl World {
-    pub(super) fn send(&mut self, from: usize, to: SiteId, word: Word) {
+    pub(super) fn send(&mut self, from: usize, to: SiteId, word: DirectMessage) {
         let Some(to) = self.place(&to) else { return };
         self.deliver(from, to, RECORD, |from| Happening::Told(from, to, word.clone()));
     }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use godwit_ledger::replica;
 use godwit_protocol::capacity::Capacity;
 use godwit_protocol::effect::{Effect, What};
-use godwit_protocol::handoff::Promise;
-use godwit_protocol::handoff::direct::Word;
+use godwit_protocol::handoff::JournalEntry;
+use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::{Message, Millis, Signed, site};
 
 use super::network::RECORD;
@@ -182,7 +182,7 @@ impl World {
                     return Ok(());
                 }
                 self.say(|| format!("         site {at}: {effect:?}"));
-                let promises = matches!(&effect, Effect::Journal(promise) if !matches!(promise, Promise::Bid { .. } | Promise::Closed { .. }));
+                let promises = matches!(&effect, Effect::Journal(promise) if !matches!(promise, JournalEntry::Bid { .. } | JournalEntry::Closed { .. }));
                 self.obey_one(at, effect, queue)?;
                 if !self.hosts[at].is_up() || (promises && self.dies_by_chance(at, AFTER_A_PROMISE)?) {
                     return Ok(());
@@ -203,7 +203,7 @@ impl World {
             }
             Effect::Yield { to, body } => {
                 let signed = Signed::sign(&self.mesh, &self.hosts[at].key, body).expect("a yield is small");
-                self.send(at, to, Word::Yield(signed.into_signed()));
+                self.send(at, to, DirectMessage::Yield(signed.into_signed()));
             }
             Effect::Say { to, word } => self.send(at, to, word),
             Effect::Do(task) => {
@@ -230,9 +230,9 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn told(&mut self, from: usize, at: usize, word: Word) -> Result<(), Violation> {
+    pub(super) fn told(&mut self, from: usize, at: usize, word: DirectMessage) -> Result<(), Violation> {
         match word {
-            Word::Yield(signed) => match signed.verify(&self.mesh) {
+            DirectMessage::Yield(signed) => match signed.verify(&self.mesh) {
                 Ok(yielded) => {
                     let auction = self.witness.state().offer(&yielded.body.offer);
                     if auction.is_some_and(|auction| auction.attempt > yielded.body.attempt) {
@@ -242,15 +242,15 @@ impl World {
                 }
                 Err(forged) => Err(Violation(format!("a yield of site {from}: {forged}"))),
             },
-            Word::Report(signed) => match signed.verify(&self.mesh) {
+            DirectMessage::Report(signed) => match signed.verify(&self.mesh) {
                 Ok(report) => self.brain(at, site::Input::Report(report)),
                 Err(forged) => Err(Violation(format!("a report told by site {from}: {forged}"))),
             },
-            Word::Preparing { offer, attempt } => {
+            DirectMessage::Preparing { offer, attempt } => {
                 let from = self.hosts[from].id;
                 self.brain(at, site::Input::Preparing { from, offer, attempt })
             }
-            Word::ImageWanted { .. } => Ok(()),
+            DirectMessage::ImageWanted { .. } => Ok(()),
         }
     }
 }

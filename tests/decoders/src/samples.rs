@@ -11,8 +11,8 @@ use godwit_layer::{Form, Limits, Moment, Scanner, changes};
 use godwit_ledger::block::{Block, Height};
 use godwit_ledger::frames::Framing;
 use godwit_ledger::light::bundle::Bundle;
-use godwit_ledger::light::certified_record::Attested;
-use godwit_ledger::light::validator_chain::Lineage;
+use godwit_ledger::light::certified_record::CertifiedRecord;
+use godwit_ledger::light::validator_chain::ValidatorChain;
 use godwit_ledger::record::record_id;
 use godwit_ledger::replica::{Effect, Input, LedgerMessage, Mention, Proposed};
 use godwit_ledger::sync::snapshot::{Offer, chunk_hash};
@@ -20,7 +20,7 @@ use godwit_ledger::testing::{client_key, key, offer, register, site};
 use godwit_ledger::wal;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::capacity::{Capacity, Platform, Share};
-use godwit_protocol::handoff::direct::Word;
+use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::handoff::manifest::{File, Manifest};
 use godwit_protocol::handoff::yield_::Yield;
 use godwit_protocol::record::abort::{Abort, Then};
@@ -193,7 +193,7 @@ pub fn snapshots() -> Vec<Vec<u8>> {
 pub fn the_snapshot() -> Offer {
     let last = MESH.chain().last().expect("a block").clone();
     let chunks = List::first(MESH.state().chunks().iter().map(|chunk| chunk_hash(chunk)));
-    Offer { header: last.block.header, certificate: last.certificate, lineage: Lineage::default(), chunks }
+    Offer { header: last.block.header, certificate: last.certificate, lineage: ValidatorChain::default(), chunks }
 }
 
 pub fn snapshot_offers() -> Vec<Vec<u8>> {
@@ -203,8 +203,8 @@ pub fn snapshot_offers() -> Vec<Vec<u8>> {
 pub fn proofs() -> Vec<Vec<u8>> {
     let bundle = |committed| Bundle {
         genesis: MESH.genesis().clone(),
-        lineage: Lineage::default(),
-        attested: Attested::of(committed, 0).expect("a record"),
+        lineage: ValidatorChain::default(),
+        attested: CertifiedRecord::of(committed, 0).expect("a record"),
     };
     MESH.chain().iter().map(|committed| bundle(committed).to_bytes().expect("small")).collect()
 }
@@ -260,10 +260,10 @@ pub fn words() -> Vec<Vec<u8>> {
     let yielded =
         Yield { offer, attempt, target: site(1), epoch: Epoch(1), root, freeze_ms: Millis(7), collect_ms: Millis(5) };
     let words = [
-        Word::Yield(signed(0, yielded)),
-        Word::Report(report()),
-        Word::ImageWanted { offer },
-        Word::Preparing { offer, attempt },
+        DirectMessage::Yield(signed(0, yielded)),
+        DirectMessage::Report(report()),
+        DirectMessage::ImageWanted { offer },
+        DirectMessage::Preparing { offer, attempt },
     ];
     words.iter().map(bytes).collect()
 }

@@ -11,7 +11,7 @@ use godwit::storage::genesis as file;
 use godwit_layer::{Form, Limits, Receiver};
 use godwit_ledger::state::State;
 use godwit_protocol::capacity::Capacity;
-use godwit_protocol::handoff::direct::Word;
+use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::handoff::manifest::Manifest;
 use godwit_protocol::record::membership::{Membership, Proposal};
 use godwit_protocol::report::Report;
@@ -34,12 +34,12 @@ pub fn gossip(bytes: &[u8]) -> bool {
 
 /// A word of a site about a handoff.
 pub fn word(bytes: &[u8]) -> bool {
-    let Some(word) = canonical::<Word>(bytes) else { return false };
+    let Some(word) = canonical::<DirectMessage>(bytes) else { return false };
     let mesh = MESH.genesis().mesh();
     match word {
-        Word::Yield(signed) => drop(signed.verify(&mesh)),
-        Word::Report(signed) => drop(signed.verify(&mesh)),
-        Word::ImageWanted { .. } | Word::Preparing { .. } => {}
+        DirectMessage::Yield(signed) => drop(signed.verify(&mesh)),
+        DirectMessage::Report(signed) => drop(signed.verify(&mesh)),
+        DirectMessage::ImageWanted { .. } | DirectMessage::Preparing { .. } => {}
     }
     true
 }

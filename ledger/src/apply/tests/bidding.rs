@@ -3,7 +3,7 @@
 use godwit_protocol::bounded::List;
 use godwit_protocol::event::EndReason;
 use godwit_protocol::record::membership::Role;
-use godwit_protocol::record::offer::{MAX_WINDOW, Offer, Why};
+use godwit_protocol::record::offer::{MAX_WINDOW, Offer, OfferReason};
 use godwit_protocol::{Epoch, Event, Message, Millis, OfferId, SiteId, Time};
 
 use super::refuses;
@@ -264,5 +264,5 @@ fn of_equal_bids_a_hash_decides_that_the_parent_block_fixes() {
     let open = mesh.state.offer(&id).expect("open");
     let expected = godwit_protocol::auction::close(&parent, &id, &open.body, &open.bids);
     assert_eq!(open.award.as_ref(), Some(&expected));
-    assert!(matches!(open.body.why, Why::Drain));
+    assert!(matches!(open.body.why, OfferReason::Drain));
 }

@@ -1,6 +1,6 @@
 //! `Evidence`: what proves a contradiction, and what becomes of who is convicted.
 
-use godwit_protocol::record::evidence::{Evidence, Sentence};
+use godwit_protocol::record::evidence::{Evidence, Penalty};
 use godwit_protocol::record::membership::{Change, Role};
 use godwit_protocol::vote::{Height, Proposal, Vote, VoteKind};
 use godwit_protocol::{Event, Hash, Message, Signed};
@@ -98,7 +98,7 @@ fn only_who_could_vote_is_judged_and_not_for_what_is_ahead_or_far_back() {
     late.advance(&header);
     let old = Refusal::EvidenceOld { height: Height(3), least: Height(4) };
     assert_eq!(late.judge(&mesh.evidence(3, 3)), Err(old));
-    assert_eq!(late.judge(&mesh.evidence(3, 4)), Ok(Sentence::Removed));
+    assert_eq!(late.judge(&mesh.evidence(3, 4)), Ok(Penalty::Removed));
     let evidence = mesh.accuse(6, 3);
     mesh.say(1, evidence);
     assert_eq!(mesh.state.member(&site(6)), None, "a former validator has left");
@@ -112,7 +112,7 @@ fn where_four_others_are_left_the_culprit_leaves_at_the_next_height() {
     let record = mesh.sign(0, record);
     let events = mesh.commit(vec![record]);
     let expected = [
-        Event::Punished { site: site(3), height: Height(1), sentence: Sentence::Removed },
+        Event::Punished { site: site(3), height: Height(1), sentence: Penalty::Removed },
         Event::MembershipChanged { change: Change::Remove(site(3)) },
     ];
     assert_eq!(events, expected);
@@ -140,7 +140,7 @@ fn one_of_four_keeps_its_vote_and_loses_the_rest_until_it_is_put_back() {
     let record = mesh.accuse(3, 1);
     let record = mesh.sign(4, record);
     let events = mesh.commit(vec![record]);
-    let expected = [Event::Punished { site: site(3), height: Height(1), sentence: Sentence::Suspended }];
+    let expected = [Event::Punished { site: site(3), height: Height(1), sentence: Penalty::Suspended }];
     assert_eq!(events, expected);
     assert!(mesh.state.validators().contains(&site(3)) && !mesh.state.is_eligible(&site(3)));
     assert_eq!(mesh.state.roles()[&site(3)], Role::Observer);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use godwit_protocol::handoff::yield_::Yield;
 use godwit_protocol::record::abort::Then;
-use godwit_protocol::record::evidence::Sentence;
+use godwit_protocol::record::evidence::Penalty;
 use godwit_protocol::record::membership::{Change, Role};
 use godwit_protocol::record::offer::Offer;
 use godwit_protocol::record::receipt::Receipt;
@@ -267,8 +267,8 @@ fn kind(event: &Event) -> &'static str {
         Event::Returned { possible_loss: true, .. } => "reclaimed",
         Event::MembershipChanged { change: Change::Rotate(_) } => "rotated",
         Event::MembershipChanged { .. } => "membership",
-        Event::Punished { sentence: Sentence::Removed, .. } => "removed",
-        Event::Punished { sentence: Sentence::Suspended, .. } => "suspended",
+        Event::Punished { sentence: Penalty::Removed, .. } => "removed",
+        Event::Punished { sentence: Penalty::Suspended, .. } => "suspended",
     }
 }
 

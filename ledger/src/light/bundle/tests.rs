@@ -37,8 +37,8 @@ fn prove(mesh: &Mesh, height: usize, index: usize) -> Bundle {
     let links = mesh.chain[..height - 1].iter().enumerate().filter_map(|(at, committed)| link(committed, after(at)));
     Bundle {
         genesis: mesh.genesis.clone(),
-        lineage: Lineage { links: List::first(links) },
-        attested: Attested::of(&mesh.chain[height - 1], index).expect("a record"),
+        lineage: ValidatorChain { links: List::first(links) },
+        attested: CertifiedRecord::of(&mesh.chain[height - 1], index).expect("a record"),
     }
 }
 
@@ -121,7 +121,9 @@ fn vectors() -> Vec<(&'static str, Vec<u8>)> {
         bytes[at] = byte;
         bytes
     };
-    let clipped = |links: &Lineage, skip: usize| Lineage { links: List::first(links.links.iter().skip(skip).cloned()) };
+    let clipped = |links: &ValidatorChain, skip: usize| ValidatorChain {
+        links: List::first(links.links.iter().skip(skip).cloned()),
+    };
     vec![
         ("first-block.proof", prove(&mesh, 1, 0).to_bytes().expect("small")),
         ("bad-magic.proof", with(0, b'g')),
@@ -134,15 +136,19 @@ fn vectors() -> Vec<(&'static str, Vec<u8>)> {
         (
             "missing-change.proof",
             bent(&|bundle| {
-                bundle.lineage = Lineage { links: List::first(bundle.lineage.links.iter().take(1).cloned()) };
+                bundle.lineage = ValidatorChain { links: List::first(bundle.lineage.links.iter().take(1).cloned()) };
             }),
         ),
         (
             "idle-change.proof",
             bent(&|bundle| {
-                let links =
-                    bundle.lineage.links.iter().cloned().chain([Attested::of(&mesh.chain[10], 0).expect("a record")]);
-                bundle.lineage = Lineage { links: List::first(links) };
+                let links = bundle
+                    .lineage
+                    .links
+                    .iter()
+                    .cloned()
+                    .chain([CertifiedRecord::of(&mesh.chain[10], 0).expect("a record")]);
+                bundle.lineage = ValidatorChain { links: List::first(links) };
             }),
         ),
         (

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::*;
-use crate::light::validator_chain::Lineage;
+use crate::light::validator_chain::ValidatorChain;
 use crate::sync::snapshot::{Kept, Offer, chunk_hash};
 
 /// Sites that serve are members like any other; their votes play no part here.
@@ -28,7 +28,7 @@ fn source(blocks: u8, kept: u8) -> Source {
             let (chunks, last) = (mesh.state.chunks(), mesh.chain.last().expect("a block").clone());
             let hashes = List::first(chunks.iter().map(|chunk| chunk_hash(chunk)));
             let (header, certificate) = (last.block.header, last.certificate);
-            offered = Some((Offer { header, certificate, lineage: Lineage::default(), chunks: hashes }, chunks));
+            offered = Some((Offer { header, certificate, lineage: ValidatorChain::default(), chunks: hashes }, chunks));
         }
     }
     let (offer, chunks) = offered.expect("some are kept");

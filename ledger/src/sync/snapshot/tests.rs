@@ -30,7 +30,7 @@ fn offered() -> (Mesh, Offer, Vec<Vec<u8>>) {
     let offer = Offer {
         header: last.block.header,
         certificate: last.certificate,
-        lineage: Lineage { links: List::first(links) },
+        lineage: ValidatorChain { links: List::first(links) },
         chunks: List::first(chunks.iter().map(|chunk| chunk_hash(chunk))),
     };
     (mesh, offer, chunks)
@@ -58,7 +58,7 @@ fn an_offer_is_believed_if_the_sites_own_state_leads_to_its_validators() {
     assert_eq!(bent(&|offer| offer.chunks = List::default()), BadOffer::Empty);
     assert!(matches!(bent(&|offer| offer.header.state = Hash::ZERO), BadOffer::Undecided(Undecided::Certificate(_))));
     assert!(matches!(
-        bent(&|offer| offer.lineage = Lineage::default()),
+        bent(&|offer| offer.lineage = ValidatorChain::default()),
         BadOffer::Undecided(Undecided::Validators { .. })
     ));
     let second = |offer: &mut Offer| offer.lineage.links = List::first(offer.lineage.links.iter().skip(1).cloned());

@@ -8,7 +8,7 @@ use godwit_ledger::genesis::Genesis;
 
 use crate::cli::args::AuditArgs;
 use crate::cli::client::ApiClient;
-use crate::cli::error::Failure;
+use crate::cli::error::CliError;
 use crate::cli::ledger_source::Source;
 use crate::cli::output::Out;
 use crate::cli::output::table::{fields, moment, or_dash, span};
@@ -17,7 +17,7 @@ use crate::config::Config;
 use crate::storage::genesis;
 
 /// The genesis that is trusted: the one that is named, or the configured one.
-pub(in crate::cli) fn trusted_genesis(file: Option<&Path>, config: Option<&Path>) -> Result<Genesis, Failure> {
+pub(in crate::cli) fn trusted_genesis(file: Option<&Path>, config: Option<&Path>) -> Result<Genesis, CliError> {
     match file {
         Some(file) => Ok(genesis::read(file)?),
         None => Ok(genesis::read(&Config::load(config, std::env::vars(), &[])?.genesis)?),
@@ -28,9 +28,9 @@ pub(in crate::cli) fn trusted_genesis(file: Option<&Path>, config: Option<&Path>
 pub async fn audit(
     args: AuditArgs,
     config: Option<&Path>,
-    api: impl FnOnce() -> Result<ApiClient, Failure>,
+    api: impl FnOnce() -> Result<ApiClient, CliError>,
     out: Out,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     let genesis = trusted_genesis(args.genesis.as_deref(), config)?;
     let source = Source::open(&args.source, 1, api)?;
     source.check_whole()?;
@@ -42,12 +42,12 @@ pub async fn audit(
             seam::judge(&genesis, args.checkpoint, blocks, &mut |at, took| shown.set_message(progress_text(at, took)))
         })
     });
-    let audited = judged.await.map_err(|error| Failure::Part { what: "audit", source: error.into(), remedy: None })?;
+    let audited = judged.await.map_err(|error| CliError::Part { what: "audit", source: error.into(), remedy: None })?;
     bar.finish_and_clear();
     out.show(&audited, audited_text)?;
     match audited {
         Audited::Ok(_) => Ok(()),
-        Audited::Bad { height, reason } => Err(Failure::Verdict(format!("audit: block {height} is bad: {reason}"))),
+        Audited::Bad { height, reason } => Err(CliError::Verdict(format!("audit: block {height} is bad: {reason}"))),
     }
 }
 

@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use super::found::read_text;
 use crate::cli::args::ReportArgs;
-use crate::cli::error::Failure;
+use crate::cli::error::CliError;
 use crate::cli::input;
 use crate::cli::output::Out;
 use crate::clock::now;
@@ -27,7 +27,7 @@ use crate::storage::{genesis, key};
 const HEARD_MAX: usize = 16;
 
 /// `godwit client init`.
-pub fn init(file: &Path, out: Out) -> Result<(), Failure> {
+pub fn init(file: &Path, out: Out) -> Result<(), CliError> {
     let client = ClientId::from(key::write_new(file)?.verifying_key());
     out.remark(&format!("made the key {}; the client's id, for `godwit deploy --client`:", file.display()));
     if out.json { out.json_line(&serde_json::json!({ "client": client })) } else { out.text(&format!("{client}\n")) }
@@ -41,7 +41,7 @@ struct Heard {
 }
 
 /// `godwit client report`.
-pub async fn report(args: &ReportArgs, out: Out) -> Result<(), Failure> {
+pub async fn report(args: &ReportArgs, out: Out) -> Result<(), CliError> {
     let key = key::read(&args.key)?;
     let genesis = genesis::read(&args.genesis)?;
     let mesh = mesh(args, &genesis)?;
@@ -75,7 +75,7 @@ pub async fn report(args: &ReportArgs, out: Out) -> Result<(), Failure> {
     }
     match refused {
         0 => Ok(()),
-        _ => Err(Failure::Verdict(format!("{refused} of {reports} reports were refused"))),
+        _ => Err(CliError::Verdict(format!("{refused} of {reports} reports were refused"))),
     }
 }
 
@@ -87,24 +87,24 @@ struct Reported {
     answer: Answer,
 }
 
-async fn connect(key: &SigningKey, mesh: MeshId, sites: &[Multiaddr]) -> Result<Client, Failure> {
+async fn connect(key: &SigningKey, mesh: MeshId, sites: &[Multiaddr]) -> Result<Client, CliError> {
     Client::connect(key.clone(), mesh, sites).await.map_err(|error| part("connect to a site", error.into()))
 }
 
-fn part(what: &'static str, source: Box<dyn std::error::Error + Send + Sync>) -> Failure {
+fn part(what: &'static str, source: Box<dyn std::error::Error + Send + Sync>) -> CliError {
     let remedy = "does a site run at these addresses, and was a container deployed with `--client` and this key's id?";
-    Failure::Part { what, source, remedy: Some(remedy.to_owned()) }
+    CliError::Part { what, source, remedy: Some(remedy.to_owned()) }
 }
 
 /// The time of the measurement serves as the sequence: it rises over restarts, and clients report seldom. A report that
 /// took long to find a site does not displace a later one.
-fn signed(mesh: &MeshId, key: &SigningKey, at: Time, signals: Vec<Signal>) -> Result<Signed<Report>, Failure> {
+fn signed(mesh: &MeshId, key: &SigningKey, at: Time, signals: Vec<Signal>) -> Result<Signed<Report>, CliError> {
     let report = Report { sequence: at.0, at, signals: List::first(signals) };
     let signed = Signed::sign(mesh, key, report).map(Verified::into_signed);
-    signed.map_err(|source| Failure::Encode { what: "the report", source })
+    signed.map_err(|source| CliError::Encode { what: "the report", source })
 }
 
-fn mesh(args: &ReportArgs, genesis: &Genesis) -> Result<MeshId, Failure> {
+fn mesh(args: &ReportArgs, genesis: &Genesis) -> Result<MeshId, CliError> {
     let mesh = genesis.mesh();
     match args.mesh {
         Some(given) if given != mesh => Err(bad("--mesh", format!("{} founds mesh {mesh}", args.genesis.display()))),
@@ -125,7 +125,7 @@ fn addresses(genesis: &Genesis, heard: &[Signal]) -> Vec<Multiaddr> {
 }
 
 /// One line is one report: milliseconds, then SITE=DBM for each site heard. Empty lines and `#` comments are skipped.
-fn trace(text: &str, genesis: &Genesis) -> Result<Vec<Heard>, Failure> {
+fn trace(text: &str, genesis: &Genesis) -> Result<Vec<Heard>, CliError> {
     let mut trace: Vec<Heard> = Vec::new();
     for (number, line) in text.lines().enumerate() {
         let line = line.split('#').next().unwrap_or_default().trim();
@@ -145,7 +145,7 @@ fn trace(text: &str, genesis: &Genesis) -> Result<Vec<Heard>, Failure> {
     if trace.is_empty() { Err(bad("the trace", "it is empty".to_owned())) } else { Ok(trace) }
 }
 
-fn signals(named: &[(String, Dbm)], genesis: &Genesis) -> Result<Vec<Signal>, Failure> {
+fn signals(named: &[(String, Dbm)], genesis: &Genesis) -> Result<Vec<Signal>, CliError> {
     let mut signals: Vec<Signal> = Vec::new();
     for (name, dbm) in named {
         let site = site(name, genesis)?;
@@ -161,7 +161,7 @@ fn signals(named: &[(String, Dbm)], genesis: &Genesis) -> Result<Vec<Signal>, Fa
 }
 
 /// A site by name or by the beginning of its id, as the genesis knows it; a whole id may be of a later member.
-fn site(name: &str, genesis: &Genesis) -> Result<SiteId, Failure> {
+fn site(name: &str, genesis: &Genesis) -> Result<SiteId, CliError> {
     if let Ok(id) = name.parse() {
         return Ok(id);
     }
@@ -173,7 +173,7 @@ fn site(name: &str, genesis: &Genesis) -> Result<SiteId, Failure> {
     };
     match fitting.as_slice() {
         [one] => Ok(one.site),
-        [] => Err(Failure::Input {
+        [] => Err(CliError::Input {
             what: name.to_owned(),
             reason: "the genesis has no site of this name or id".to_owned(),
             remedy: "name a site that joined later by its whole id: `godwit member list --json` at any site".to_owned(),
@@ -182,9 +182,9 @@ fn site(name: &str, genesis: &Genesis) -> Result<SiteId, Failure> {
     }
 }
 
-fn bad(what: &str, reason: String) -> Failure {
+fn bad(what: &str, reason: String) -> CliError {
     let remedy = "`godwit client report --help` shows how signals and traces are written".to_owned();
-    Failure::Input { what: what.to_owned(), reason, remedy }
+    CliError::Input { what: what.to_owned(), reason, remedy }
 }
 
 #[cfg(test)]

@@ -12,20 +12,20 @@ use crate::api::request::Notice;
 use crate::api::view::{ContainerState, ContainerView, Deploy, ImageView, LoadImage, LogItem, SiteView, Stream};
 use crate::cli::args::DeployArgs;
 use crate::cli::client::{ApiClient, ApiError};
-use crate::cli::error::Failure;
+use crate::cli::error::CliError;
 use crate::cli::output::table::{bytes, cores, or_dash, short, span, table};
 use crate::cli::output::{Out, measure_bytes};
 
 /// `godwit load`.
-pub async fn load(api: &ApiClient, archive: &Path, name: Option<&str>, out: Out) -> Result<(), Failure> {
-    let archive = archive.canonicalize().map_err(Failure::file("find", archive))?;
+pub async fn load(api: &ApiClient, archive: &Path, name: Option<&str>, out: Out) -> Result<(), CliError> {
+    let archive = archive.canonicalize().map_err(CliError::file("find", archive))?;
     let name = name.map(|name| plain(name, "--name")).transpose()?;
     let image: ImageView = api.post(&["v1", "images"], &LoadImage { archive, name }).await?;
     out.show(&image, |image| format!("{}  {}\n", image.image, image.names.join(" ")))
 }
 
 /// `godwit deploy`.
-pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), Failure> {
+pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), CliError> {
     let deploy = request(args)?;
     let bar = out.progress(&format!("deploy {}", deploy.image));
     // Listening first: the pull may begin at once.
@@ -66,9 +66,9 @@ pub(in crate::cli) fn is_too_large(cpu: MilliCpu, sites: &[SiteView]) -> bool {
     others.peek().is_some() && others.all(|has| u64::from(cpu.0) * 2 >= has.cpu_m.total)
 }
 
-fn request(args: DeployArgs) -> Result<Deploy, Failure> {
+fn request(args: DeployArgs) -> Result<Deploy, CliError> {
     let texts = |items: Vec<String>, what: &str| {
-        items.iter().map(|item| plain(item, what)).collect::<Result<Vec<Text<4096>>, Failure>>()
+        items.iter().map(|item| plain(item, what)).collect::<Result<Vec<Text<4096>>, CliError>>()
     };
     Ok(Deploy {
         image: plain(&args.image, "IMAGE")?,
@@ -90,10 +90,10 @@ fn request(args: DeployArgs) -> Result<Deploy, Failure> {
 }
 
 /// A text of the wire, which has no control characters.
-fn plain<const MAX: usize>(text: &str, what: &str) -> Result<Text<MAX>, Failure> {
+fn plain<const MAX: usize>(text: &str, what: &str) -> Result<Text<MAX>, CliError> {
     if text.chars().any(char::is_control) {
         let reason = "it has a control character, such as a line break".to_owned();
-        return Err(Failure::Input {
+        return Err(CliError::Input {
             what: what.to_owned(),
             reason,
             remedy: "put it into the image, or a file".to_owned(),
@@ -102,12 +102,12 @@ fn plain<const MAX: usize>(text: &str, what: &str) -> Result<Text<MAX>, Failure>
     Text::new(text).map_err(|long| too_long(what, long))
 }
 
-fn too_long(what: &str, long: TooLong) -> Failure {
-    Failure::Input { what: what.to_owned(), reason: long.to_string(), remedy: "make it shorter".to_owned() }
+fn too_long(what: &str, long: TooLong) -> CliError {
+    CliError::Input { what: what.to_owned(), reason: long.to_string(), remedy: "make it shorter".to_owned() }
 }
 
 /// `godwit ps`.
-pub async fn ps(api: &ApiClient, local: bool, out: Out) -> Result<(), Failure> {
+pub async fn ps(api: &ApiClient, local: bool, out: Out) -> Result<(), CliError> {
     let containers: Vec<ContainerView> = api.get(&["v1", "containers"], &[("local", local.to_string())]).await?;
     out.show(&containers, |containers| containers_table(containers))?;
     if containers.iter().any(|container| !container.local && container.state == ContainerState::Running) {
@@ -171,7 +171,7 @@ pub(in crate::cli) fn state(state: ContainerState) -> &'static str {
 }
 
 /// `godwit start`.
-pub async fn start(api: &ApiClient, containers: &[String], out: Out) -> Result<(), Failure> {
+pub async fn start(api: &ApiClient, containers: &[String], out: Out) -> Result<(), CliError> {
     for container in containers {
         api.act(Method::POST, &["v1", "containers", container, "start"], &[]).await?;
         done(out, container, "started")?;
@@ -180,7 +180,7 @@ pub async fn start(api: &ApiClient, containers: &[String], out: Out) -> Result<(
 }
 
 /// `godwit stop`.
-pub async fn stop(api: &ApiClient, containers: &[String], out: Out) -> Result<(), Failure> {
+pub async fn stop(api: &ApiClient, containers: &[String], out: Out) -> Result<(), CliError> {
     for container in containers {
         api.act(Method::POST, &["v1", "containers", container, "stop"], &[]).await?;
         done(out, container, "stopped")?;
@@ -189,7 +189,7 @@ pub async fn stop(api: &ApiClient, containers: &[String], out: Out) -> Result<()
 }
 
 /// `godwit rm`.
-pub async fn remove(api: &ApiClient, containers: &[String], force: bool, out: Out) -> Result<(), Failure> {
+pub async fn remove(api: &ApiClient, containers: &[String], force: bool, out: Out) -> Result<(), CliError> {
     for container in containers {
         api.act(Method::DELETE, &["v1", "containers", container], &[("force", force.to_string())]).await?;
         done(out, container, "removed")?;
@@ -197,7 +197,7 @@ pub async fn remove(api: &ApiClient, containers: &[String], force: bool, out: Ou
     Ok(())
 }
 
-fn done(out: Out, container: &str, what: &str) -> Result<(), Failure> {
+fn done(out: Out, container: &str, what: &str) -> Result<(), CliError> {
     if out.json {
         return out.json_line(&serde_json::json!({ "container": container, "done": what }));
     }
@@ -205,7 +205,7 @@ fn done(out: Out, container: &str, what: &str) -> Result<(), Failure> {
 }
 
 /// `godwit logs`: what the container wrote to standard output and error goes to ours.
-pub async fn logs(api: &ApiClient, container: &str, tail: Option<u32>, follow: bool, out: Out) -> Result<(), Failure> {
+pub async fn logs(api: &ApiClient, container: &str, tail: Option<u32>, follow: bool, out: Out) -> Result<(), CliError> {
     let mut query = vec![("follow", follow.to_string())];
     query.extend(tail.map(|tail| ("tail", tail.to_string())));
     let mut lines = api.json_lines::<LogItem>(&["v1", "containers", container, "logs"], &query, "log lines").await?;

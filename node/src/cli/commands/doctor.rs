@@ -14,7 +14,7 @@ use tokio::process::Command;
 
 use crate::api::view::StatusView;
 use crate::cli::client::{ApiClient, Endpoint};
-use crate::cli::error::Failure;
+use crate::cli::error::CliError;
 use crate::cli::seam::{Check, Verdict};
 use crate::config::Config;
 use crate::daemon::checkpoint_space;
@@ -89,7 +89,7 @@ fn checkpoints(run_dir: &Path) -> Check {
 async fn held(socket: &Path) -> Vec<Multiaddr> {
     let ask = async {
         let api = ApiClient::new(Some(Endpoint::Socket(socket.to_owned())), None, None)?;
-        Ok::<StatusView, Failure>(api.get(&["v1", "status"], &[]).await?)
+        Ok::<StatusView, CliError>(api.get(&["v1", "status"], &[]).await?)
     };
     let listening = ask.await.map(|status| status.listening).unwrap_or_default();
     listening.iter().filter_map(|address| address.parse().ok()).collect()

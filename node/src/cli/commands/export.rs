@@ -13,7 +13,7 @@ use clap::ValueEnum;
 
 use crate::cli::args::ExportArgs;
 use crate::cli::client::ApiClient;
-use crate::cli::error::Failure;
+use crate::cli::error::CliError;
 use crate::cli::ledger_source::Source;
 use crate::cli::output::Out;
 use rows::{Flat, Lines, Sheet, Sink};
@@ -43,14 +43,14 @@ type Target = Box<dyn Write + Send>;
 /// `godwit export`.
 pub async fn export(
     args: ExportArgs,
-    api: impl FnOnce() -> Result<ApiClient, Failure>,
+    api: impl FnOnce() -> Result<ApiClient, CliError>,
     out: Out,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     let format = args.format.or_else(|| args.out.as_deref().and_then(Format::of)).unwrap_or(Format::Jsonl);
     let target: Target = match &args.out {
-        Some(file) => Box::new(BufWriter::new(File::create(file).map_err(Failure::file("create", file))?)),
+        Some(file) => Box::new(BufWriter::new(File::create(file).map_err(CliError::file("create", file))?)),
         None if format == Format::Parquet => {
-            return Err(Failure::Input {
+            return Err(CliError::Input {
                 what: "--format parquet".to_owned(),
                 reason: "a Parquet file is written to a file".to_owned(),
                 remedy: "name it: `--out FILE`".to_owned(),
@@ -78,7 +78,7 @@ pub async fn export(
         })
     });
     let written =
-        written.await.map_err(|error| Failure::Part { what: "export", source: error.into(), remedy: None })?;
+        written.await.map_err(|error| CliError::Part { what: "export", source: error.into(), remedy: None })?;
     bar.finish_and_clear();
     let records = written?;
     out.remark(&format!("{records} records"));

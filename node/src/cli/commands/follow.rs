@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::site;
 use crate::cli::args::SettingArgs;
-use crate::cli::error::Failure;
+use crate::cli::error::CliError;
 use crate::cli::output::Out;
 use crate::cli::output::table::{fields, moment};
 use crate::cli::{logging, seam};
@@ -16,7 +16,7 @@ pub async fn follow(
     settings: &SettingArgs,
     until: Option<u64>,
     out: Out,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     let config = site::load(config, settings)?;
     logging::start(&config.log);
     let bar = out.progress("follow");

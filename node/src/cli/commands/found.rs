@@ -17,7 +17,7 @@ use serde::Serialize;
 
 use crate::api::auth::Token;
 use crate::cli::args::{CreateArgs, InitArgs};
-use crate::cli::error::Failure;
+use crate::cli::error::CliError;
 use crate::cli::output::Out;
 use crate::cli::output::table::{fields, moment, short, table};
 use crate::config::{Config, DEFAULT_FILE, example};
@@ -27,7 +27,7 @@ use crate::storage::{genesis, key};
 const MEMBERS_MAX: u64 = 2 * 1024 * 1024;
 
 /// `godwit init`.
-pub fn init(args: &InitArgs, config: Option<&Path>, out: Out) -> Result<(), Failure> {
+pub fn init(args: &InitArgs, config: Option<&Path>, out: Out) -> Result<(), CliError> {
     let file = absolute(config.unwrap_or(Path::new(DEFAULT_FILE)))?;
     let given = given(args, &file)?;
     if file.exists() {
@@ -50,22 +50,22 @@ pub fn init(args: &InitArgs, config: Option<&Path>, out: Out) -> Result<(), Fail
     if let Some((_, token)) = &config.api.loopback
         && !token.exists()
     {
-        Token::write_new(token).map_err(Failure::file("write the token", token))?;
+        Token::write_new(token).map_err(CliError::file("write the token", token))?;
         out.remark(&format!("made the API's token {}", token.display()));
     }
     let line = file.with_file_name("member.json");
     let before = read_members(&line.display().to_string()).ok().and_then(|members| members.into_iter().next());
     let member = member_of(args, &config, site_key.verifying_key().into(), before)?;
-    let text = serde_json::to_string(&member).map_err(|error| Failure::file("write", &line)(error.into()))?;
-    std::fs::write(&line, text + "\n").map_err(Failure::file("write", &line))?;
+    let text = serde_json::to_string(&member).map_err(|error| CliError::file("write", &line)(error.into()))?;
+    std::fs::write(&line, text + "\n").map_err(CliError::file("write", &line))?;
     out.remark(&format!("site {}\nits member line, for whoever founds or governs the mesh:", member.site));
     out.json_line(&member)
 }
 
 /// What the flags set, as TOML. Paths that are not given lie beside a configuration file that is not the default one.
-fn given(args: &InitArgs, file: &Path) -> Result<Vec<(&'static str, String)>, Failure> {
+fn given(args: &InitArgs, file: &Path) -> Result<Vec<(&'static str, String)>, CliError> {
     let folder = file.parent().filter(|_| file != Path::new(DEFAULT_FILE));
-    let place = |given: &Option<PathBuf>, name: &str| -> Result<Option<String>, Failure> {
+    let place = |given: &Option<PathBuf>, name: &str| -> Result<Option<String>, CliError> {
         let path = match (given, folder) {
             (Some(path), _) => Some(absolute(path)?),
             (None, Some(folder)) => Some(folder.join(name)),
@@ -99,31 +99,31 @@ fn quoted(text: &str) -> String {
     toml::Value::String(text.to_owned()).to_string()
 }
 
-fn absolute(path: &Path) -> Result<PathBuf, Failure> {
-    std::path::absolute(path).map_err(Failure::file("find the place of", path))
+fn absolute(path: &Path) -> Result<PathBuf, CliError> {
+    std::path::absolute(path).map_err(CliError::file("find the place of", path))
 }
 
 /// Refuses what the configuration would refuse before it is written.
-fn check(given: &[(&'static str, String)]) -> Result<(), Failure> {
+fn check(given: &[(&'static str, String)]) -> Result<(), CliError> {
     let folder =
-        tempfile::tempdir().map_err(|source| Failure::Io { what: "make a scratch folder".to_owned(), source })?;
+        tempfile::tempdir().map_err(|source| CliError::Io { what: "make a scratch folder".to_owned(), source })?;
     let scratch = folder.path().join("godwit.toml");
-    std::fs::write(&scratch, example(given)).map_err(Failure::file("write", &scratch))?;
+    std::fs::write(&scratch, example(given)).map_err(CliError::file("write", &scratch))?;
     Config::load(Some(&scratch), [], &[])?;
     Ok(())
 }
 
-fn write_config(file: &Path, given: &[(&'static str, String)]) -> Result<(), Failure> {
+fn write_config(file: &Path, given: &[(&'static str, String)]) -> Result<(), CliError> {
     if let Some(folder) = file.parent() {
-        std::fs::create_dir_all(folder).map_err(Failure::file("create", folder))?;
+        std::fs::create_dir_all(folder).map_err(CliError::file("create", folder))?;
     }
     let written =
         File::create_new(file).and_then(|mut f| f.write_all(example(given).as_bytes()).and_then(|()| f.sync_all()));
-    written.map_err(Failure::file("write the configuration", file))
+    written.map_err(CliError::file("write the configuration", file))
 }
 
 /// Flags cannot change a configuration that exists: silently ignoring them would be worse.
-fn refuse_changes(args: &InitArgs, file: &Path) -> Result<(), Failure> {
+fn refuse_changes(args: &InitArgs, file: &Path) -> Result<(), CliError> {
     let flags = [
         ("--address", args.address.is_some()),
         ("--listen", !args.listen.is_empty()),
@@ -135,7 +135,7 @@ fn refuse_changes(args: &InitArgs, file: &Path) -> Result<(), Failure> {
     ];
     match flags.iter().find(|(_, given)| *given) {
         None => Ok(()),
-        Some((flag, _)) => Err(Failure::Input {
+        Some((flag, _)) => Err(CliError::Input {
             what: flag.to_string(),
             reason: format!("the configuration {} exists", file.display()),
             remedy: "change the setting in that file, or name another with `--config`".to_owned(),
@@ -144,7 +144,7 @@ fn refuse_changes(args: &InitArgs, file: &Path) -> Result<(), Failure> {
 }
 
 /// Name and role stay those of the line `before`, unless they are given.
-fn member_of(args: &InitArgs, config: &Config, site: SiteId, before: Option<Member>) -> Result<Member, Failure> {
+fn member_of(args: &InitArgs, config: &Config, site: SiteId, before: Option<Member>) -> Result<Member, CliError> {
     let before = before.filter(|member| member.site == site);
     let role = args.role.or(before.as_ref().map(|member| member.role)).unwrap_or(Role::Validator);
     let name = match (&args.name, &before) {
@@ -152,9 +152,9 @@ fn member_of(args: &InitArgs, config: &Config, site: SiteId, before: Option<Memb
         (None, Some(before)) => before.name.to_string(),
         (None, None) => nix::unistd::gethostname()
             .map(|name| name.to_string_lossy().into_owned())
-            .map_err(|error| Failure::Io { what: "read the host's name".to_owned(), source: error.into() })?,
+            .map_err(|error| CliError::Io { what: "read the host's name".to_owned(), source: error.into() })?,
     };
-    let refused = |what: &str, reason: String| Failure::Input {
+    let refused = |what: &str, reason: String| CliError::Input {
         what: what.to_owned(),
         reason,
         remedy: "choose a shorter one".to_owned(),
@@ -192,14 +192,14 @@ struct Founded<'a> {
 }
 
 /// `godwit genesis create`.
-pub fn create(args: &CreateArgs, out: Out) -> Result<(), Failure> {
+pub fn create(args: &CreateArgs, out: Out) -> Result<(), CliError> {
     let mut members = Vec::new();
     for source in &args.members {
         members.extend(read_members(source)?);
     }
     members.sort_by_key(|member| member.site);
     let founded = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
-    let refused = |what: &str, reason: String| Failure::Input {
+    let refused = |what: &str, reason: String| CliError::Input {
         what: what.to_owned(),
         reason,
         remedy: "`godwit genesis create --help` shows how".to_owned(),
@@ -231,7 +231,7 @@ pub fn create(args: &CreateArgs, out: Out) -> Result<(), Failure> {
 }
 
 /// `godwit genesis show`.
-pub fn show(file: &Path, out: Out) -> Result<(), Failure> {
+pub fn show(file: &Path, out: Out) -> Result<(), CliError> {
     let genesis = genesis::read(file)?;
     out.show(&Founded { mesh: genesis.mesh(), file: Some(file), genesis: &genesis }, founded_text)
 }
@@ -266,9 +266,9 @@ pub(in crate::cli) fn members_table(members: &[Member]) -> String {
 }
 
 /// Members from a file, from `-` for standard input, or from the line itself.
-pub(in crate::cli) fn read_members(source: &str) -> Result<Vec<Member>, Failure> {
+pub(in crate::cli) fn read_members(source: &str) -> Result<Vec<Member>, CliError> {
     let text = if source.trim_start().starts_with('{') { source.to_owned() } else { read_text(source)? };
-    let bad = |reason: String| Failure::Input {
+    let bad = |reason: String| CliError::Input {
         what: format!("member lines of {}", source.chars().take(80).collect::<String>()),
         reason,
         remedy: "a member line is the JSON that `godwit init` prints".to_owned(),
@@ -282,12 +282,12 @@ pub(in crate::cli) fn read_members(source: &str) -> Result<Vec<Member>, Failure>
 }
 
 /// A bounded file, or standard input for `-`.
-pub(in crate::cli) fn read_text(source: &str) -> Result<String, Failure> {
+pub(in crate::cli) fn read_text(source: &str) -> Result<String, CliError> {
     let mut text = String::new();
     let read = if source == "-" {
         std::io::stdin().take(MEMBERS_MAX).read_to_string(&mut text)
     } else {
         File::open(source).and_then(|file| file.take(MEMBERS_MAX).read_to_string(&mut text))
     };
-    read.map_err(Failure::file("read", source)).map(|_| text)
+    read.map_err(CliError::file("read", source)).map(|_| text)
 }

@@ -5,12 +5,12 @@ use futures::StreamExt;
 use crate::api::request::Notice;
 use crate::api::view::BlockView;
 use crate::cli::client::ApiClient;
-use crate::cli::error::Failure;
+use crate::cli::error::CliError;
 use crate::cli::output::Out;
 use crate::cli::output::table::{moment, short};
 
 /// `godwit log`.
-pub async fn log(api: &ApiClient, from: Option<u64>, most: u16, follow: bool, out: Out) -> Result<(), Failure> {
+pub async fn log(api: &ApiClient, from: Option<u64>, most: u16, follow: bool, out: Out) -> Result<(), CliError> {
     // Listening first: no block falls between what is printed and what is followed.
     let notices = if follow { Some(api.notices().await?) } else { None };
     let mut query = vec![("most", most.to_string())];
@@ -32,11 +32,11 @@ pub async fn log(api: &ApiClient, from: Option<u64>, most: u16, follow: bool, ou
             next = catch_up(api, next, out).await?;
         }
     }
-    Err(Failure::Verdict("the site stopped".to_owned()))
+    Err(CliError::Verdict("the site stopped".to_owned()))
 }
 
 /// Prints all blocks from a height on; the height after the last.
-async fn catch_up(api: &ApiClient, mut next: u64, out: Out) -> Result<u64, Failure> {
+async fn catch_up(api: &ApiClient, mut next: u64, out: Out) -> Result<u64, CliError> {
     loop {
         let query = [("from", next.to_string()), ("most", "256".to_owned())];
         let blocks: Vec<BlockView> = api.get(&["v1", "blocks"], &query).await?;
@@ -46,7 +46,7 @@ async fn catch_up(api: &ApiClient, mut next: u64, out: Out) -> Result<u64, Failu
     }
 }
 
-fn print(out: Out, block: &BlockView) -> Result<(), Failure> {
+fn print(out: Out, block: &BlockView) -> Result<(), CliError> {
     if out.json { out.json_line(block) } else { out.text(&block_text(block)) }
 }
 
@@ -68,10 +68,10 @@ pub(in crate::cli) fn block_text(block: &BlockView) -> String {
 }
 
 /// `godwit events`.
-pub async fn events(api: &ApiClient, out: Out) -> Result<(), Failure> {
+pub async fn events(api: &ApiClient, out: Out) -> Result<(), CliError> {
     let mut notices = api.notices().await?;
     while let Some(notice) = notices.next().await {
         out.json_line(&notice?)?;
     }
-    Err(Failure::Verdict("the site stopped".to_owned()))
+    Err(CliError::Verdict("the site stopped".to_owned()))
 }

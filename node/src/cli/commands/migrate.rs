@@ -14,13 +14,13 @@ use crate::api::view::{
     ContainerState, ContainerView, Drain, Draining, Migrate, OfferState, OfferView, Offered, TimelineView,
 };
 use crate::cli::client::{ApiClient, ApiError};
-use crate::cli::error::Failure;
+use crate::cli::error::CliError;
 use crate::cli::output::table::{bytes, moment, or_dash, short, span, table, time_of_day};
 use crate::cli::output::{Out, measure_bytes};
 use crate::daemon::say;
 
 /// `godwit offers`.
-pub async fn offers(api: &ApiClient, out: Out) -> Result<(), Failure> {
+pub async fn offers(api: &ApiClient, out: Out) -> Result<(), CliError> {
     let offers: Vec<OfferView> = api.get(&["v1", "offers"], &[]).await?;
     out.show(&offers, |offers| offers_table(offers))?;
     stayed(&offers).iter().for_each(|stayed| out.remark(stayed));
@@ -104,7 +104,7 @@ pub async fn migrate(
     prefer: Option<String>,
     wait: bool,
     out: Out,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     // Listening first: the handoff may be over before the answer is read.
     let mut notices = api.notices().await?;
     let offered: Offered = api.post(&["v1", "containers", container, "migrate"], &Migrate { prefer }).await?;
@@ -122,7 +122,7 @@ pub async fn migrate(
         None => Ok(()),
         Some(why) => {
             let offer = api.get::<OfferView>(&["v1", "offers", &offered.offer.to_string()], &[]).await;
-            Err(Failure::Stayed { why, remedy: offer.ok().as_ref().and_then(way_out) })
+            Err(CliError::Stayed { why, remedy: offer.ok().as_ref().and_then(way_out) })
         }
     }
 }
@@ -133,7 +133,7 @@ async fn follow(
     notices: &mut (impl Stream<Item = Result<Notice, ApiError>> + Unpin),
     offer: OfferId,
     bar: &ProgressBar,
-) -> Result<Option<String>, Failure> {
+) -> Result<Option<String>, CliError> {
     while let Some(notice) = notices.next().await {
         match notice? {
             Notice::Committed { event, .. } if event.offer() == Some(offer) => match *event {
@@ -158,7 +158,7 @@ async fn follow(
             _ => {}
         }
     }
-    Err(Failure::Verdict(format!("the site stopped before the handoff ended; `godwit timeline {}`", short(&offer))))
+    Err(CliError::Verdict(format!("the site stopped before the handoff ended; `godwit timeline {}`", short(&offer))))
 }
 
 fn stage(event: &Event) -> String {
@@ -183,7 +183,7 @@ fn why(reason: &EndReason) -> String {
 }
 
 /// `godwit drain`.
-pub async fn drain(api: &ApiClient, on: bool, out: Out) -> Result<(), Failure> {
+pub async fn drain(api: &ApiClient, on: bool, out: Out) -> Result<(), CliError> {
     let draining: Draining = api.post(&["v1", "drain"], &Drain { on }).await?;
     if draining.containers.is_empty() {
         let told = if on {
@@ -233,7 +233,7 @@ pub(in crate::cli) fn left_text(left: &[ContainerView], offers: &[OfferView]) ->
 }
 
 /// `godwit timeline`.
-pub async fn timeline(api: &ApiClient, offer: &str, out: Out) -> Result<(), Failure> {
+pub async fn timeline(api: &ApiClient, offer: &str, out: Out) -> Result<(), CliError> {
     let timeline: TimelineView = api.get(&["v1", "offers", offer, "timeline"], &[]).await?;
     out.show(&timeline, timeline_table)
 }

@@ -14,7 +14,7 @@ use crate::api::request::FOUND_MAX;
 use crate::api::resolve::{Candidate, one};
 use crate::cli::args::{ProveArgs, VerifyArgs};
 use crate::cli::client::ApiClient;
-use crate::cli::error::Failure;
+use crate::cli::error::CliError;
 use crate::cli::output::Out;
 use crate::cli::output::table::{fields, moment};
 use crate::cli::seam;
@@ -25,10 +25,10 @@ use crate::storage::genesis;
 pub async fn prove(
     args: &ProveArgs,
     config: Option<&Path>,
-    api: impl FnOnce() -> Result<ApiClient, Failure>,
-) -> Result<(), Failure> {
+    api: impl FnOnce() -> Result<ApiClient, CliError>,
+) -> Result<(), CliError> {
     if args.out.is_none() && std::io::stdout().is_terminal() {
-        return Err(Failure::Input {
+        return Err(CliError::Input {
             what: "prove".to_owned(),
             reason: "a proof is no text for a terminal".to_owned(),
             remedy: "write it to a file: `--out FILE`, or `> FILE`".to_owned(),
@@ -40,19 +40,19 @@ pub async fn prove(
     };
     // Nobody should carry a file to an auditor that proves nothing.
     let proved = Bundle::from_bytes(&bytes).and_then(|bundle| bundle.check());
-    proved.map_err(|bad| Failure::Verdict(format!("the ledger does not prove it: {}", chain(&bad))))?;
+    proved.map_err(|bad| CliError::Verdict(format!("the ledger does not prove it: {}", chain(&bad))))?;
     match &args.out {
-        Some(file) => std::fs::write(file, &bytes).map_err(Failure::file("write the proof", file)),
+        Some(file) => std::fs::write(file, &bytes).map_err(CliError::file("write the proof", file)),
         None => {
             let mut stdout = std::io::stdout().lock();
             let written = stdout.write_all(&bytes).and_then(|()| stdout.flush());
-            written.map_err(|source| Failure::Io { what: "print".to_owned(), source })
+            written.map_err(|source| CliError::Io { what: "print".to_owned(), source })
         }
     }
 }
 
-fn from_copy(dir: &Path, record: &str, genesis: &Genesis) -> Result<Vec<u8>, Failure> {
-    let failed = |source: Box<dyn std::error::Error + Send + Sync>| Failure::Part {
+fn from_copy(dir: &Path, record: &str, genesis: &Genesis) -> Result<Vec<u8>, CliError> {
+    let failed = |source: Box<dyn std::error::Error + Send + Sync>| CliError::Part {
         what: "prove the record",
         source,
         remedy: Some("`godwit audit` says whether the copy is sound".to_owned()),
@@ -67,7 +67,7 @@ fn from_copy(dir: &Path, record: &str, genesis: &Genesis) -> Result<Vec<u8>, Fai
         }
     };
     let bundle = archive.prove(genesis, &id).map_err(|error| failed(error.into()))?;
-    let bundle = bundle.ok_or_else(|| Failure::Input {
+    let bundle = bundle.ok_or_else(|| CliError::Input {
         what: record.to_owned(),
         reason: "this copy holds no such record".to_owned(),
         remedy: "`godwit export` lists the records of a copy".to_owned(),
@@ -91,9 +91,9 @@ pub(in crate::cli) struct Shown {
 }
 
 /// `godwit verify`.
-pub fn verify(args: &VerifyArgs, out: Out) -> Result<(), Failure> {
+pub fn verify(args: &VerifyArgs, out: Out) -> Result<(), CliError> {
     let bytes = read(&args.file)?;
-    let bad = |reason: String| Failure::Verdict(format!("verify: {} proves nothing: {reason}", args.file.display()));
+    let bad = |reason: String| CliError::Verdict(format!("verify: {} proves nothing: {reason}", args.file.display()));
     let bundle = Bundle::from_bytes(&bytes).map_err(|error| bad(chain(&error)))?;
     let proved = bundle.check().map_err(|error| bad(chain(&error)))?;
     let wanted = match &args.genesis {
@@ -106,7 +106,7 @@ pub fn verify(args: &VerifyArgs, out: Out) -> Result<(), Failure> {
     out.show(&shown(&bundle.genesis, proved, wanted), shown_text)
 }
 
-fn read(file: &Path) -> Result<Vec<u8>, Failure> {
+fn read(file: &Path) -> Result<Vec<u8>, CliError> {
     let mut bytes = Vec::new();
     // A byte more than the largest proof shows that it is none.
     let most = MAX_BUNDLE as u64 + 1;
@@ -115,7 +115,7 @@ fn read(file: &Path) -> Result<Vec<u8>, Failure> {
     } else {
         File::open(file).and_then(|file| file.take(most).read_to_end(&mut bytes))
     };
-    read.map_err(Failure::file("read the proof", file)).map(|_| bytes)
+    read.map_err(CliError::file("read the proof", file)).map(|_| bytes)
 }
 
 pub(in crate::cli) fn shown(genesis: &Genesis, proved: Proved, wanted: Option<MeshId>) -> Shown {

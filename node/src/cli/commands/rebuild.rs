@@ -7,7 +7,7 @@ use godwit_protocol::Time;
 use serde::Serialize;
 
 use super::doctor;
-use crate::cli::error::Failure;
+use crate::cli::error::CliError;
 use crate::cli::output::Out;
 use crate::cli::output::table::{fields, moment};
 use crate::cli::seam::Verdict;
@@ -26,14 +26,14 @@ struct Done {
 }
 
 /// `godwit rebuild`.
-pub async fn rebuild(yes: bool, config: Option<&Path>, out: Out) -> Result<(), Failure> {
+pub async fn rebuild(yes: bool, config: Option<&Path>, out: Out) -> Result<(), CliError> {
     let config = Config::load(config, std::env::vars(), &[])?;
     let founded = genesis::read(&config.genesis)?.founded;
     // The clock decides on which blocks this site does not vote.
     let clock = doctor::clock().await;
     let wrong = if now() < founded { "it is before the mesh was founded".to_owned() } else { clock.found };
     if clock.verdict == Verdict::Fail || now() < founded {
-        return Err(Failure::Input {
+        return Err(CliError::Input {
             what: "this machine's clock".to_owned(),
             reason: wrong,
             remedy: clock.remedy.unwrap_or_else(|| "set the clock, then run this again".to_owned()),
@@ -41,9 +41,9 @@ pub async fn rebuild(yes: bool, config: Option<&Path>, out: Out) -> Result<(), F
     }
     let data = config.data_dir.display();
     if !yes && !confirmed(&format!("Move the ledger in {data} aside and fetch it again from the other sites?"))? {
-        return Err(Failure::Verdict("nothing was done".to_owned()));
+        return Err(CliError::Verdict("nothing was done".to_owned()));
     }
-    let done = crate::storage::rebuild::rebuild(&config.data_dir, now()).map_err(|error| Failure::Part {
+    let done = crate::storage::rebuild::rebuild(&config.data_dir, now()).map_err(|error| CliError::Part {
         what: "move the ledger aside",
         remedy: Some(match &error {
             crate::storage::rebuild::Error::Running(_) => {
@@ -71,17 +71,17 @@ fn text(done: &Done) -> String {
 }
 
 /// Asks a person.
-fn confirmed(question: &str) -> Result<bool, Failure> {
+fn confirmed(question: &str) -> Result<bool, CliError> {
     if !std::io::stdin().is_terminal() {
-        return Err(Failure::Input {
+        return Err(CliError::Input {
             what: "rebuild".to_owned(),
             reason: "nobody is there to confirm it".to_owned(),
             remedy: "give --yes".to_owned(),
         });
     }
     eprint!("{question} Type yes: ");
-    std::io::stderr().flush().map_err(Failure::file("write to", "the terminal"))?;
+    std::io::stderr().flush().map_err(CliError::file("write to", "the terminal"))?;
     let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer).map_err(Failure::file("read from", "the terminal"))?;
+    std::io::stdin().read_line(&mut answer).map_err(CliError::file("read from", "the terminal"))?;
     Ok(answer.trim() == "yes")
 }

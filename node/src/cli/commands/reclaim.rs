@@ -6,11 +6,11 @@ use super::member::members;
 use crate::api::view::{Appended, ContainerView, OfferState, OfferView, SiteView, StatusView};
 use crate::cli::approvals::{Petition, bad};
 use crate::cli::client::ApiClient;
-use crate::cli::error::Failure;
+use crate::cli::error::CliError;
 use crate::cli::output::Out;
 
 /// `godwit reclaim propose`.
-pub async fn propose(api: &ApiClient, container: &str, force: bool, out: Out) -> Result<(), Failure> {
+pub async fn propose(api: &ApiClient, container: &str, force: bool, out: Out) -> Result<(), CliError> {
     let found: ContainerView = api.get(&["v1", "containers", container], &[]).await?;
     let offer = found.offer.ok_or_else(|| bad(container, "it is not on its way anywhere".to_owned()))?;
     let proposal = ReclaimApproval { offer, epoch: found.epoch };
@@ -24,7 +24,7 @@ pub async fn propose(api: &ApiClient, container: &str, force: bool, out: Out) ->
 }
 
 /// `godwit reclaim approve`.
-pub async fn approve(api: &ApiClient, sources: &[String], force: bool, out: Out) -> Result<(), Failure> {
+pub async fn approve(api: &ApiClient, sources: &[String], force: bool, out: Out) -> Result<(), CliError> {
     let petition = Petition::<ReclaimApproval>::read(sources)?;
     let (what, _) = outlook(api, &petition.proposal, force, out).await?;
     let approval = api.post(&["v1", "reclaims", "approvals"], &petition.proposal).await?;
@@ -32,7 +32,7 @@ pub async fn approve(api: &ApiClient, sources: &[String], force: bool, out: Out)
 }
 
 /// `godwit reclaim submit`, at the site that the container comes back to.
-pub async fn submit(api: &ApiClient, sources: &[String], force: bool, out: Out) -> Result<(), Failure> {
+pub async fn submit(api: &ApiClient, sources: &[String], force: bool, out: Out) -> Result<(), CliError> {
     let petition = Petition::<ReclaimApproval>::read(sources)?;
     let (proposal, approvals) = petition.enough(members(api).await?.approvals_needed)?;
     let (what, _) = outlook(api, &proposal, force, out).await?;
@@ -46,7 +46,7 @@ async fn outlook(
     proposal: &ReclaimApproval,
     force: bool,
     out: Out,
-) -> Result<(String, String), Failure> {
+) -> Result<(String, String), CliError> {
     let offer: OfferView = api.get(&["v1", "offers", &proposal.offer.to_string()], &[]).await?;
     let (OfferState::Received, Some(winner), Some(name)) = (offer.state, offer.winner, &offer.winner_name) else {
         return Err(bad(
@@ -63,7 +63,7 @@ async fn outlook(
     if sites.iter().any(|site| site.site == winner && (site.local || site.capacity.is_some())) {
         if !force {
             let remedy = "see what keeps it from finishing, or say --force if you know better".to_owned();
-            return Err(Failure::Input { what, reason: format!("{name} answers: it is not gone"), remedy });
+            return Err(CliError::Input { what, reason: format!("{name} answers: it is not gone"), remedy });
         }
         out.remark(&format!("warning, overruled by --force: {name} answers"));
     }

@@ -9,7 +9,7 @@ use super::doctor;
 use crate::api::view::{CapacityView, HealthView, SiteView, StatusView};
 use crate::cli::args::SettingArgs;
 use crate::cli::client::ApiClient;
-use crate::cli::error::Failure;
+use crate::cli::error::CliError;
 use crate::cli::logging;
 use crate::cli::output::Out;
 use crate::cli::output::table::{bytes, cores, fields, moment, or_dash, percent, short, span, table};
@@ -17,14 +17,14 @@ use crate::cli::seam::{self, Check, Verdict};
 use crate::config::{Config, example};
 
 /// Reads the configuration, and applies its `deadline_scale` to this process.
-pub(in crate::cli) fn load(config: Option<&Path>, settings: &SettingArgs) -> Result<Config, Failure> {
+pub(in crate::cli) fn load(config: Option<&Path>, settings: &SettingArgs) -> Result<Config, CliError> {
     let config = Config::load(config, std::env::vars(), &settings.settings())?;
     godwit_deadline::set_scale(config.deadline_scale);
     Ok(config)
 }
 
 /// `godwit run`.
-pub async fn run(config: Option<&Path>, settings: &SettingArgs) -> Result<(), Failure> {
+pub async fn run(config: Option<&Path>, settings: &SettingArgs) -> Result<(), CliError> {
     let config = load(config, settings)?;
     logging::start(&config.log);
     for warning in &config.warnings {
@@ -34,7 +34,7 @@ pub async fn run(config: Option<&Path>, settings: &SettingArgs) -> Result<(), Fa
 }
 
 /// `godwit config`.
-pub fn config(print: bool, file: Option<&Path>, settings: &SettingArgs, out: Out) -> Result<(), Failure> {
+pub fn config(print: bool, file: Option<&Path>, settings: &SettingArgs, out: Out) -> Result<(), CliError> {
     if print {
         return out.text(&example(&[]));
     }
@@ -46,7 +46,7 @@ pub fn config(print: bool, file: Option<&Path>, settings: &SettingArgs, out: Out
 }
 
 /// `godwit doctor`.
-pub async fn doctor(config: Option<&Path>, fix: bool, settings: &SettingArgs, out: Out) -> Result<(), Failure> {
+pub async fn doctor(config: Option<&Path>, fix: bool, settings: &SettingArgs, out: Out) -> Result<(), CliError> {
     let config = load(config, settings)?;
     if fix {
         out.remark(seam::register_runtime(&config).await?);
@@ -56,7 +56,7 @@ pub async fn doctor(config: Option<&Path>, fix: bool, settings: &SettingArgs, ou
     out.show(&found, |found| checks_table(found))?;
     match found.iter().filter(|check| check.verdict == Verdict::Fail).count() {
         0 => Ok(()),
-        failed => Err(Failure::Verdict(format!("{failed} of {} checks failed", found.len()))),
+        failed => Err(CliError::Verdict(format!("{failed} of {} checks failed", found.len()))),
     }
 }
 
@@ -78,7 +78,7 @@ fn finding(verdict: Verdict, found: &str, remedy: Option<&str>) -> String {
 }
 
 /// `godwit status`.
-pub async fn status(api: &ApiClient, out: Out) -> Result<(), Failure> {
+pub async fn status(api: &ApiClient, out: Out) -> Result<(), CliError> {
     let status: StatusView = api.get(&["v1", "status"], &[]).await?;
     out.show(&status, status_table)
 }
@@ -119,13 +119,13 @@ fn reached(status: &StatusView) -> String {
 }
 
 /// `godwit health`.
-pub async fn health(api: &ApiClient, out: Out) -> Result<(), Failure> {
+pub async fn health(api: &ApiClient, out: Out) -> Result<(), CliError> {
     let health = api.health().await?;
     out.show(&health, health_text)?;
     match health.problems.len() {
         0 => Ok(()),
-        1 => Err(Failure::Verdict("the site has a problem".to_owned())),
-        several => Err(Failure::Verdict(format!("the site has {several} problems"))),
+        1 => Err(CliError::Verdict("the site has a problem".to_owned())),
+        several => Err(CliError::Verdict(format!("the site has {several} problems"))),
     }
 }
 
@@ -138,7 +138,7 @@ pub(in crate::cli) fn health_text(health: &HealthView) -> String {
 }
 
 /// `godwit sites`.
-pub async fn sites(api: &ApiClient, out: Out) -> Result<(), Failure> {
+pub async fn sites(api: &ApiClient, out: Out) -> Result<(), CliError> {
     let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
     out.show(&sites, |sites| sites_table(sites))
 }

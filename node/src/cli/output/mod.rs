@@ -7,7 +7,7 @@ use std::io::{IsTerminal, Write};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 
-use super::error::Failure;
+use super::error::CliError;
 
 /// How a command shows its answer.
 #[derive(Clone, Copy, Debug)]
@@ -18,24 +18,24 @@ pub struct Out {
 
 impl Out {
     /// The answer: JSON as it is, or the text that `table` makes of it.
-    pub fn show<T: Serialize>(self, answer: &T, table: impl FnOnce(&T) -> String) -> Result<(), Failure> {
+    pub fn show<T: Serialize>(self, answer: &T, table: impl FnOnce(&T) -> String) -> Result<(), CliError> {
         if self.json { self.json(answer) } else { self.text(&table(answer)) }
     }
 
     /// A JSON document.
-    pub fn json<T: Serialize>(self, answer: &T) -> Result<(), Failure> {
+    pub fn json<T: Serialize>(self, answer: &T) -> Result<(), CliError> {
         let text = serde_json::to_string_pretty(answer).map_err(|error| print_failed(error.into()))?;
         self.text(&format!("{text}\n"))
     }
 
     /// One JSON value in one line.
-    pub fn json_line<T: Serialize>(self, value: &T) -> Result<(), Failure> {
+    pub fn json_line<T: Serialize>(self, value: &T) -> Result<(), CliError> {
         let text = serde_json::to_string(value).map_err(|error| print_failed(error.into()))?;
         self.text(&format!("{text}\n"))
     }
 
     /// Text as it is.
-    pub fn text(self, text: &str) -> Result<(), Failure> {
+    pub fn text(self, text: &str) -> Result<(), CliError> {
         let mut stdout = std::io::stdout().lock();
         stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()).map_err(print_failed)
     }
@@ -71,6 +71,6 @@ pub fn measure_bytes(bar: &ProgressBar, task: &str, done: u64, total: u64) {
     bar.set_position(done);
 }
 
-fn print_failed(source: std::io::Error) -> Failure {
-    Failure::Io { what: "print".to_owned(), source }
+fn print_failed(source: std::io::Error) -> CliError {
+    CliError::Io { what: "print".to_owned(), source }
 }

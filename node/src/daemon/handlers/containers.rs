@@ -8,11 +8,11 @@ use godwit_protocol::{ContainerId, SiteId};
 use tracing::warn;
 
 use super::{engine, in_time, unknown};
-use crate::api::error::{Fault, Kind};
+use crate::api::error::{ApiProblem, Kind};
 use crate::api::request::Reply;
 use crate::api::view::{ContainerState, ContainerView, ImageView, LoadImage, UsageView};
 use crate::clock::now;
-use crate::daemon::{Host, Order};
+use crate::daemon::{Host, LoopCommand};
 use crate::runtime::State;
 
 impl Host {
@@ -33,7 +33,7 @@ impl Host {
             epoch: known.epoch,
             state,
             address: register.address,
-            address_v6: Some(self.asks.range.six(register.address.0)),
+            address_v6: Some(self.context.range.six(register.address.0)),
             kind: register.profile.kind,
             mode: register.profile.mode,
             cpu_m: register.profile.cpu,
@@ -55,14 +55,14 @@ impl Host {
 
     /// Asks the engine, then the loop again: the ledger may have moved on meanwhile.
     pub(in crate::daemon) fn containers(&self, reply: Reply<Vec<ContainerView>>) {
-        let (states, orders) = (self.states(), self.asks.orders.clone());
-        tokio::spawn(async move { drop(orders.send(Order::List(states.await, reply))) });
+        let (states, commands) = (self.states(), self.context.commands.clone());
+        tokio::spawn(async move { drop(commands.send(LoopCommand::List(states.await, reply))) });
     }
 
     /// What has become of the containers here by their engine; nothing if it does not answer. Absent are those that it
     /// lacks though they were at rest here before it was asked: what comes meanwhile is not.
     pub(in crate::daemon) fn states(&self) -> impl Future<Output = BTreeMap<ContainerId, State>> + use<> {
-        let runtime = Arc::clone(&self.asks.runtime);
+        let runtime = Arc::clone(&self.context.runtime);
         let is_at_rest = |id: &ContainerId| self.is_aware().and_then(|()| self.is_ours_and_at_rest(id)).is_ok();
         let at_rest = self.ledger.state().containers().map(|(id, _)| *id).filter(is_at_rest);
         let mut states: BTreeMap<ContainerId, State> = at_rest.map(|id| (id, State::Absent)).collect();
@@ -88,14 +88,14 @@ impl Host {
         containers.map(|(id, known)| self.container(id, known, seen(id, &known.owner))).collect()
     }
 
-    pub(in crate::daemon) fn show(&self, container: &ContainerId) -> Result<ContainerView, Fault> {
+    pub(in crate::daemon) fn show(&self, container: &ContainerId) -> Result<ContainerView, ApiProblem> {
         let known = self.ledger.state().container(container);
         let seen = Seen::Here(Some(State::Running));
         known.map(|known| self.container(container, known, seen)).ok_or_else(|| unknown(container))
     }
 
     pub(super) fn load_image(&self, load: LoadImage, reply: Reply<ImageView>) {
-        let runtime = Arc::clone(&self.asks.runtime);
+        let runtime = Arc::clone(&self.context.runtime);
         tokio::spawn(async move {
             let loaded = runtime.add_image(load.archive, load.name.map(|name| name.to_string())).await;
             reply.send(loaded.map(|(image, names)| ImageView { image, names }).map_err(engine));
@@ -108,7 +108,7 @@ impl Host {
         }
         self.stopped().clear(&container);
         self.ended().clear(&container);
-        let runtime = Arc::clone(&self.asks.runtime);
+        let runtime = Arc::clone(&self.context.runtime);
         self.tasks.start_other(container, async move { reply.send(runtime.start(container).await.map_err(engine)) });
     }
 
@@ -127,10 +127,11 @@ impl Host {
         if let Err(error) = self.stopped().set(&container) {
             warn!(%container, %error, "a restart of the machine will start it again");
         }
-        let (runtime, marks) = (Arc::clone(&self.asks.runtime), self.stopped());
+        let (runtime, marks) = (Arc::clone(&self.context.runtime), self.stopped());
         let stop = async move {
             if has_source && matches!(runtime.state(container).await, Ok(State::Ended { .. })) {
-                let fault = Fault::new(Kind::Conflict, "it has ended, and its source has it as it was when it left");
+                let fault =
+                    ApiProblem::new(Kind::Conflict, "it has ended, and its source has it as it was when it left");
                 return reply.send(Err(fault.remedy("`godwit health` says how to have it run there again")));
             }
             let stopped = runtime.stop(container).await;

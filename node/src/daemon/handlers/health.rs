@@ -17,7 +17,7 @@ use crate::clock::now;
 use crate::daemon::committed::suspended_remedy;
 use crate::daemon::history::History;
 use crate::daemon::replica::{ABSTAINS, UNAWARE};
-use crate::daemon::{Host, Order};
+use crate::daemon::{Host, LoopCommand};
 use crate::runtime::migration::file_sync::free_bytes;
 use crate::runtime::{Check, State};
 
@@ -27,15 +27,15 @@ const SETTLED: Millis = Millis(15_000);
 impl Host {
     /// Asks the engine, then the loop again: the ledger may have moved on meanwhile.
     pub(in crate::daemon) fn health(&self, reply: Reply<HealthView>) {
-        let (runtime, orders) = (Arc::clone(&self.asks.runtime), self.asks.orders.clone());
-        let (states, config) = (self.states(), &self.asks.config);
+        let (runtime, commands) = (Arc::clone(&self.context.runtime), self.context.commands.clone());
+        let (states, config) = (self.states(), &self.context.config);
         let archive = config.retain.is_none().then(|| config.data_dir.join(crate::storage::layout::LEDGER));
         let room = spawn_blocking(move || room(&archive?));
         tokio::spawn(async move {
             let checks = in_time(async move { runtime.checks().await });
             let (checks, states, room) = tokio::join!(checks, states, in_time(room));
             let filling = room.and_then(Result::ok).flatten().and_then(|(ledger, free)| filling(ledger, free));
-            drop(orders.send(Order::Health(checks, states, filling, reply)));
+            drop(commands.send(LoopCommand::Health(checks, states, filling, reply)));
         });
     }
 

@@ -6,7 +6,7 @@ use godwit_protocol::{Message, RecordId};
 use tokio::sync::oneshot;
 
 use super::settled;
-use crate::api::error::{Fault, Kind};
+use crate::api::error::{ApiProblem, Kind};
 use crate::api::request::Reply;
 use crate::api::view::{BlockView, RecordView};
 use crate::daemon::{Fatal, Host, history};
@@ -23,18 +23,18 @@ impl Host {
         Ok(())
     }
 
-    pub(super) fn log(&self, from: Height, most: u16) -> Result<Vec<BlockView>, Fault> {
-        let blocks = self.ledger.blocks(from, most.min(BLOCKS_MAX)).map_err(|error| Fault::failed(&error))?;
+    pub(super) fn log(&self, from: Height, most: u16) -> Result<Vec<BlockView>, ApiProblem> {
+        let blocks = self.ledger.blocks(from, most.min(BLOCKS_MAX)).map_err(|error| ApiProblem::failed(&error))?;
         Ok(blocks.into_iter().map(|committed| self.block(&committed)).collect())
     }
 
-    pub(super) fn prove(&self, record: &RecordId) -> Result<Vec<u8>, Fault> {
-        let bundle = self.ledger.prove(record).map_err(|error| Fault::failed(&error))?;
+    pub(super) fn prove(&self, record: &RecordId) -> Result<Vec<u8>, ApiProblem> {
+        let bundle = self.ledger.prove(record).map_err(|error| ApiProblem::failed(&error))?;
         let bundle = bundle.ok_or_else(|| {
-            Fault::new(Kind::NotFound, format!("record {record} is not in the ledger"))
+            ApiProblem::new(Kind::NotFound, format!("record {record} is not in the ledger"))
                 .remedy("`godwit log` lists them")
         })?;
-        bundle.to_bytes().map_err(|error| Fault::failed(&error))
+        bundle.to_bytes().map_err(|error| ApiProblem::failed(&error))
     }
 
     fn block(&self, committed: &Committed) -> BlockView {

@@ -23,7 +23,7 @@ impl Host {
         if !self.owns(&container) {
             return reply.send(Err(self.elsewhere(&container)));
         }
-        let runtime = Arc::clone(&self.asks.runtime);
+        let runtime = Arc::clone(&self.context.runtime);
         tokio::spawn(async move {
             let output = match runtime.logs(container, runtime::Logs { follow, tail }).await {
                 Ok(output) => output,
@@ -77,13 +77,13 @@ async fn pass_on(mut output: LogStream, lines: mpsc::Sender<LogItem>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::Cause;
+    use crate::runtime::ErrorKind;
     use std::time::Duration;
 
     #[tokio::test]
     async fn a_log_that_its_engine_breaks_off_does_not_look_whole() {
         let begun = runtime::LogLine { stderr: false, bytes: b"half".to_vec() };
-        let error = runtime::Error { operation: "read the logs of", container: None, cause: Cause::Absent };
+        let error = runtime::Error { operation: "read the logs of", container: None, cause: ErrorKind::Absent };
         let (lines, mut reader) = mpsc::channel(2);
         pass_on(futures::stream::iter([Ok(begun), Err(error)]).boxed(), lines).await;
         assert_eq!(reader.recv().await, Some(LogItem::Line(LogLine { stream: Stream::Stdout, line: "half".into() })));

@@ -5,7 +5,7 @@ use godwit_protocol::record::abort::ReclaimApproval;
 use godwit_protocol::record::membership::Proposal;
 use godwit_protocol::{Signable, Signed, SiteId, Verified};
 
-use crate::api::error::{Fault, Kind};
+use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::MembersView;
 use crate::daemon::Host;
 
@@ -21,25 +21,25 @@ impl Host {
         }
     }
 
-    pub(super) fn approve(&self, proposal: Proposal) -> Result<Signed<Proposal>, Fault> {
+    pub(super) fn approve(&self, proposal: Proposal) -> Result<Signed<Proposal>, ApiProblem> {
         let state = self.ledger.state();
         if proposal.epoch != state.membership_epoch() {
             let epoch = state.membership_epoch();
-            return Err(Fault::new(Kind::Conflict, format!("the membership is at epoch {epoch}"))
+            return Err(ApiProblem::new(Kind::Conflict, format!("the membership is at epoch {epoch}"))
                 .remedy("make the proposal for that epoch"));
         }
         state
             .check_change(&proposal.change)
-            .map_err(|refusal| Fault::new(Kind::Conflict, format!("the ledger would refuse it: {refusal}")))?;
+            .map_err(|refusal| ApiProblem::new(Kind::Conflict, format!("the ledger would refuse it: {refusal}")))?;
         self.sign_as_validator(proposal)
     }
 
-    pub(super) fn approve_reclaim(&self, consent: ReclaimApproval) -> Result<Signed<ReclaimApproval>, Fault> {
+    pub(super) fn approve_reclaim(&self, consent: ReclaimApproval) -> Result<Signed<ReclaimApproval>, ApiProblem> {
         let state = self.ledger.state();
         let taken = state.offer(&consent.offer).filter(|auction| auction.phase == Phase::Received);
         let epoch = taken.and_then(|auction| state.container(&auction.body.container)).map(|known| known.epoch);
         if epoch != Some(consent.epoch) {
-            return Err(Fault::new(
+            return Err(ApiProblem::new(
                 Kind::Conflict,
                 "this offer leaves no container with a site that has yet to say that it runs",
             )
@@ -48,11 +48,16 @@ impl Host {
         self.sign_as_validator(consent)
     }
 
-    fn sign_as_validator<T: Signable<Author = SiteId>>(&self, word: T) -> Result<Signed<T>, Fault> {
+    fn sign_as_validator<T: Signable<Author = SiteId>>(&self, word: T) -> Result<Signed<T>, ApiProblem> {
         let state = self.ledger.state();
         if !state.validators().contains(&self.me) {
-            return Err(Fault::new(Kind::Conflict, "this site is not a validator: its approval counts for nothing"));
+            return Err(ApiProblem::new(
+                Kind::Conflict,
+                "this site is not a validator: its approval counts for nothing",
+            ));
         }
-        Signed::sign(&state.mesh(), &self.key, word).map(Verified::into_signed).map_err(|error| Fault::failed(&error))
+        Signed::sign(&state.mesh(), &self.key, word)
+            .map(Verified::into_signed)
+            .map_err(|error| ApiProblem::failed(&error))
     }
 }

@@ -1,4 +1,4 @@
-//! Answers what the API asks. What takes long is done in a task of its own, which comes back to the loop by an [`Order`].
+//! Answers what the API asks. What takes long is done in a task of its own, which comes back to the loop by an [`LoopCommand`].
 
 mod containers;
 mod health;
@@ -15,15 +15,15 @@ use godwit_deadline::scaled;
 use godwit_protocol::ContainerId;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{Fatal, Fate, Host, Order};
-use crate::api::error::{Fault, Kind};
-use crate::api::request::Ask;
-use crate::runtime::{self, Cause, Runtime};
+use super::{Fatal, Fate, Host, LoopCommand};
+use crate::api::error::{ApiProblem, Kind};
+use crate::api::request::ApiRequest;
+use crate::runtime::{self, ErrorKind, Runtime};
 
 /// What answering needs besides the host's own state.
-pub struct Desk {
+pub struct HandlerContext {
     pub(in crate::daemon) runtime: Arc<dyn Runtime>,
-    pub(in crate::daemon) orders: mpsc::UnboundedSender<Order>,
+    pub(in crate::daemon) commands: mpsc::UnboundedSender<LoopCommand>,
     pub(in crate::daemon) config: Arc<crate::config::Config>,
     /// Of the mesh's containers.
     pub(in crate::daemon) range: runtime::Range,
@@ -36,43 +36,47 @@ pub(in crate::daemon) const UNAWARE_REMEDY: &str =
     "wait a moment; if this stays, look at the other sites and the network between them";
 
 impl Host {
-    pub(in crate::daemon) fn asked(&mut self, ask: Ask) -> Result<(), Fatal> {
+    pub(in crate::daemon) fn answer_request(&mut self, ask: ApiRequest) -> Result<(), Fatal> {
         match ask {
-            Ask::Status(reply) => reply.send(Ok(self.status())),
-            Ask::Health(reply) => self.health(reply),
-            Ask::Sites(reply) => reply.send(Ok(self.sites())),
-            Ask::Members(reply) => reply.send(Ok(self.members())),
-            Ask::Approve(proposal, reply) => reply.send(self.approve(*proposal)),
-            Ask::ApproveReclaim(consent, reply) => reply.send(self.approve_reclaim(consent)),
-            Ask::Submit(message, reply) => self.submit(*message, reply)?,
-            Ask::Containers(reply) => self.containers(reply),
-            Ask::LoadImage(load, reply) => self.load_image(*load, reply),
-            Ask::Deploy(deploy, reply) => self.deploy(*deploy, reply),
-            Ask::Start(container, reply) => self.start(container, reply),
-            Ask::Stop(container, reply) => self.halt(container, reply),
-            Ask::Remove { container, force, reply } => self.remove(container, force, reply),
-            Ask::Logs { container, tail, follow, reply } => self.logs(container, tail, follow, reply),
-            Ask::Migrate { container, prefer, reply } => self.migrate(container, prefer, reply)?,
-            Ask::Drain { on, reply } => self.drained(on, reply)?,
-            Ask::Offers(reply) => reply.send(Ok(self.history.offers())),
-            Ask::Timeline(offer, reply) => reply.send(self.timeline(&offer)),
-            Ask::Log { from, most, reply } => reply.send(self.log(from, most)),
-            Ask::Raw { from, most, reply } => reply.send(self.ledger.raw(from, most).map_err(|e| Fault::failed(&e))),
-            Ask::Find(beginning, reply) => reply.send(self.ledger.find(&beginning).map_err(|e| Fault::failed(&e))),
-            Ask::Prove(record, reply) => reply.send(self.prove(&record)),
+            ApiRequest::Status(reply) => reply.send(Ok(self.status())),
+            ApiRequest::Health(reply) => self.health(reply),
+            ApiRequest::Sites(reply) => reply.send(Ok(self.sites())),
+            ApiRequest::Members(reply) => reply.send(Ok(self.members())),
+            ApiRequest::Approve(proposal, reply) => reply.send(self.approve(*proposal)),
+            ApiRequest::ApproveReclaim(consent, reply) => reply.send(self.approve_reclaim(consent)),
+            ApiRequest::Submit(message, reply) => self.submit(*message, reply)?,
+            ApiRequest::Containers(reply) => self.containers(reply),
+            ApiRequest::LoadImage(load, reply) => self.load_image(*load, reply),
+            ApiRequest::Deploy(deploy, reply) => self.deploy(*deploy, reply),
+            ApiRequest::Start(container, reply) => self.start(container, reply),
+            ApiRequest::Stop(container, reply) => self.halt(container, reply),
+            ApiRequest::Remove { container, force, reply } => self.remove(container, force, reply),
+            ApiRequest::Logs { container, tail, follow, reply } => self.logs(container, tail, follow, reply),
+            ApiRequest::Migrate { container, prefer, reply } => self.migrate(container, prefer, reply)?,
+            ApiRequest::Drain { on, reply } => self.drained(on, reply)?,
+            ApiRequest::Offers(reply) => reply.send(Ok(self.history.offers())),
+            ApiRequest::Timeline(offer, reply) => reply.send(self.timeline(&offer)),
+            ApiRequest::Log { from, most, reply } => reply.send(self.log(from, most)),
+            ApiRequest::Raw { from, most, reply } => {
+                reply.send(self.ledger.raw(from, most).map_err(|e| ApiProblem::failed(&e)))
+            }
+            ApiRequest::Find(beginning, reply) => {
+                reply.send(self.ledger.find(&beginning).map_err(|e| ApiProblem::failed(&e)))
+            }
+            ApiRequest::Prove(record, reply) => reply.send(self.prove(&record)),
         }
         Ok(())
     }
 
-    pub(in crate::daemon) fn is_ours_and_at_rest(&self, container: &ContainerId) -> Result<(), Fault> {
+    pub(in crate::daemon) fn is_ours_and_at_rest(&self, container: &ContainerId) -> Result<(), ApiProblem> {
         if !self.owns(container) {
             return Err(self.elsewhere(container));
         }
         match self.ledger.state().container(container).and_then(|known| known.open) {
-            Some(offer) => Err(Fault::new(Kind::Conflict, format!("it is on its way: offer {}", offer.short()))
+            Some(offer) => Err(ApiProblem::new(Kind::Conflict, format!("it is on its way: offer {}", offer.short()))
                 .remedy(format!("wait for it: `godwit timeline {}`, or see `godwit health`", offer.short()))),
             None if self.site.is_frozen(container) => {
-                Err(Fault::new(Kind::Conflict, "it is frozen: a handoff of it has just come to nothing")
+                Err(ApiProblem::new(Kind::Conflict, "it is frozen: a handoff of it has just come to nothing")
                     .remedy("ask again when it runs: `godwit ps`"))
             }
             None => Ok(()),
@@ -80,18 +84,18 @@ impl Host {
     }
 
     /// Whether this site knows what was decided: whose a container is, and what is frozen.
-    pub(super) fn is_aware(&self) -> Result<(), Fault> {
+    pub(super) fn is_aware(&self) -> Result<(), ApiProblem> {
         if self.site.is_awake() {
             return Ok(());
         }
-        Err(Fault::new(Kind::Unavailable, super::replica::UNAWARE).remedy(UNAWARE_REMEDY))
+        Err(ApiProblem::new(Kind::Unavailable, super::replica::UNAWARE).remedy(UNAWARE_REMEDY))
     }
 
-    fn elsewhere(&self, container: &ContainerId) -> Fault {
+    fn elsewhere(&self, container: &ContainerId) -> ApiProblem {
         match self.ledger.state().container(container) {
             Some(known) => {
                 let owner = self.history.site(&known.owner);
-                Fault::new(Kind::Conflict, format!("the container is at {owner}")).remedy("ask that site")
+                ApiProblem::new(Kind::Conflict, format!("the container is at {owner}")).remedy("ask that site")
             }
             None => unknown(container),
         }
@@ -105,17 +109,17 @@ pub(in crate::daemon) async fn in_time<T: Send + 'static>(
     tokio::time::timeout(scaled(ENGINE_WAIT), tokio::spawn(question)).await.ok()?.ok()
 }
 
-fn unknown(container: &ContainerId) -> Fault {
-    Fault::new(Kind::NotFound, format!("the mesh knows no container {container}")).remedy("`godwit ps` lists them")
+fn unknown(container: &ContainerId) -> ApiProblem {
+    ApiProblem::new(Kind::NotFound, format!("the mesh knows no container {container}")).remedy("`godwit ps` lists them")
 }
 
-pub(super) fn engine(error: runtime::Error) -> Fault {
-    let mut fault = Fault::failed(&error);
-    if matches!(error.cause, Cause::StillRunning | Cause::NotRunning | Cause::Frozen) {
+pub(super) fn engine(error: runtime::Error) -> ApiProblem {
+    let mut fault = ApiProblem::failed(&error);
+    if matches!(error.cause, ErrorKind::StillRunning | ErrorKind::NotRunning | ErrorKind::Frozen) {
         fault.kind = Kind::Conflict;
     }
     let remedy = match error.cause {
-        Cause::NotRunning => Some("it may be on its way here: ask again in a moment, or see `godwit health`"),
+        ErrorKind::NotRunning => Some("it may be on its way here: ask again in a moment, or see `godwit health`"),
         ref cause => cause.remedy(),
     };
     match remedy {
@@ -124,13 +128,13 @@ pub(super) fn engine(error: runtime::Error) -> Fault {
     }
 }
 
-pub(super) fn settled(fate: Result<Fate, oneshot::error::RecvError>) -> Result<(), Fault> {
+pub(super) fn settled(fate: Result<Fate, oneshot::error::RecvError>) -> Result<(), ApiProblem> {
     match fate {
         Ok(Fate::Committed) => Ok(()),
-        Ok(Fate::Refused(why)) => Err(Fault::new(Kind::Conflict, format!("the ledger refuses it: {why}"))),
-        Ok(Fate::Expired) => Err(Fault::new(Kind::Unavailable, "the ledger did not commit it in time")
+        Ok(Fate::Refused(why)) => Err(ApiProblem::new(Kind::Conflict, format!("the ledger refuses it: {why}"))),
+        Ok(Fate::Expired) => Err(ApiProblem::new(Kind::Unavailable, "the ledger did not commit it in time")
             .remedy("more than two thirds of the validators must be up and connected: `godwit sites`")),
-        Err(_) => Err(Fault::new(Kind::Unavailable, "the site is stopping")),
+        Err(_) => Err(ApiProblem::new(Kind::Unavailable, "the site is stopping")),
     }
 }
 
@@ -140,7 +144,7 @@ mod tests {
 
     #[test]
     fn whoever_stops_a_container_that_does_not_run_yet_is_told_to_ask_again() {
-        let fault = engine(runtime::Error { operation: "stop", container: None, cause: Cause::NotRunning });
+        let fault = engine(runtime::Error { operation: "stop", container: None, cause: ErrorKind::NotRunning });
         assert_eq!(fault.kind, Kind::Conflict);
         assert!(fault.remedy.is_some_and(|remedy| remedy.contains("ask again")));
     }

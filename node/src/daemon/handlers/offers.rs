@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::fs::File;
 
 use godwit_ledger::state::Auction;
-use godwit_protocol::site::{self, Wish};
+use godwit_protocol::site::{self, OperatorCommand};
 use godwit_protocol::{ContainerId, OfferId, RecordId, SiteId};
 use tokio::sync::oneshot;
 
 use super::settled;
-use crate::api::error::{Fault, Kind};
+use crate::api::error::{ApiProblem, Kind};
 use crate::api::request::Reply;
 use crate::clock::now;
 use crate::daemon::{Fatal, Host};
@@ -27,7 +27,10 @@ impl Host {
             return Ok(());
         }
         if !self.ledger.state().is_eligible(&self.me) {
-            reply.send(Err(Fault::new(Kind::Conflict, "this site may offer nothing: see its role in `godwit status`")));
+            reply.send(Err(ApiProblem::new(
+                Kind::Conflict,
+                "this site may offer nothing: see its role in `godwit status`",
+            )));
             return Ok(());
         }
         if !self.site.is_movable(&container) {
@@ -37,11 +40,11 @@ impl Host {
                 "this site cannot checkpoint a stateful container: its CRIU is missing, too old, or fails on this kernel"
             };
             let remedy = "`godwit doctor` says what is missing; restart godwit once that is fixed";
-            reply.send(Err(Fault::new(Kind::Conflict, why).remedy(remedy)));
+            reply.send(Err(ApiProblem::new(Kind::Conflict, why).remedy(remedy)));
             return Ok(());
         }
-        let effects = self.site.step(now(), site::Input::Operator(Wish::Migrate { container, prefer }));
-        match self.obey(effects)?.first() {
+        let effects = self.site.step(now(), site::Input::Operator(OperatorCommand::Migrate { container, prefer }));
+        match self.apply_effects(effects)?.first() {
             Some(offer) => {
                 let offer = *offer;
                 let (fate, told) = oneshot::channel();
@@ -49,7 +52,7 @@ impl Host {
                 tokio::spawn(async move { reply.send(settled(told.await).map(|()| offer)) });
             }
             None => {
-                let fault = Fault::new(Kind::Conflict, "an offer for it is about to be committed already");
+                let fault = ApiProblem::new(Kind::Conflict, "an offer for it is about to be committed already");
                 reply.send(Err(fault.remedy("watch it with `godwit offers`")));
             }
         }
@@ -58,11 +61,13 @@ impl Host {
 
     pub(super) fn drained(&mut self, on: bool, reply: Reply<Vec<ContainerId>>) -> Result<(), Fatal> {
         if let Err(error) = self.remember_drain(on) {
-            reply.send(Err(Fault::failed(&error).remedy("free or mend the disk of the data folder, and ask again")));
+            reply.send(Err(
+                ApiProblem::failed(&error).remedy("free or mend the disk of the data folder, and ask again")
+            ));
             return Ok(());
         }
-        let effects = self.site.step(now(), site::Input::Operator(Wish::Drain(on)));
-        self.obey(effects)?;
+        let effects = self.site.step(now(), site::Input::Operator(OperatorCommand::Drain(on)));
+        self.apply_effects(effects)?;
         // The wish holds, but a site that may have missed what was decided does not know what it has.
         let left = if on { self.is_aware().map(|()| still_at(&self.me, self.ledger.state())) } else { Ok(Vec::new()) };
         reply.send(left);
@@ -70,7 +75,7 @@ impl Host {
     }
 
     fn remember_drain(&self, on: bool) -> std::io::Result<()> {
-        let folder = &self.asks.config.data_dir;
+        let folder = &self.context.config.data_dir;
         let mark = folder.join(DRAINED);
         match if on { File::create(mark).map(drop) } else { std::fs::remove_file(mark) } {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
@@ -79,9 +84,9 @@ impl Host {
         File::open(folder)?.sync_all()
     }
 
-    pub(super) fn timeline(&self, offer: &OfferId) -> Result<crate::api::view::TimelineView, Fault> {
+    pub(super) fn timeline(&self, offer: &OfferId) -> Result<crate::api::view::TimelineView, ApiProblem> {
         self.history.timeline(offer).ok_or_else(|| {
-            Fault::new(Kind::NotFound, format!("offer {offer} is not among those remembered"))
+            ApiProblem::new(Kind::NotFound, format!("offer {offer} is not among those remembered"))
                 .remedy("`godwit offers` lists them; older ones are in `godwit log`")
         })
     }

@@ -35,7 +35,7 @@ impl Host {
             draining: self.site.is_draining(),
             abstains: self.ledger.abstains(),
             base: self.ledger.base().0,
-            address: self.asks.config.net.address,
+            address: self.context.config.net.address,
             listening: self.net.listening().borrow().iter().map(ToString::to_string).collect(),
             reachable: reach.directly,
             relays: reach.hidden_behind().iter().map(|relay| self.history.site(relay)).collect(),

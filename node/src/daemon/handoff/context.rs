@@ -18,9 +18,9 @@ use tracing::warn;
 
 use crate::chunks::{self, ManifestError, Part, PartKey, Progress, PublishError, Pull, PullError, Pulled};
 use crate::error::chain;
-use crate::runtime::{self, Cause, Runtime};
+use crate::runtime::{self, ErrorKind, Runtime};
 
-use super::dirs::Places;
+use super::dirs::HandoffDirs;
 use super::image_store::Images;
 use super::{Advance, Finished, streams};
 use streams::Which;
@@ -35,7 +35,7 @@ pub(super) struct Context {
     pub(super) server: chunks::Server,
     pub(super) images: Arc<Images>,
     pub(super) net: Endpoint,
-    pub(super) places: Places,
+    pub(super) dirs: HandoffDirs,
     pub(super) leaving: streams::Leaving,
     /// Ways to the sources of containers that arrive.
     pub(super) bridges: Mutex<BTreeMap<OfferId, streams::Bridge>>,
@@ -76,7 +76,9 @@ impl From<Failure> for Reason {
     fn from(failure: Failure) -> Self {
         let text = Text::clipped(&chain(&failure));
         match failure {
-            Failure::Engine(error) if matches!(error.cause, Cause::ImageAbsent(_) | Cause::WrongImage { .. }) => {
+            Failure::Engine(error)
+                if matches!(error.cause, ErrorKind::ImageAbsent(_) | ErrorKind::WrongImage { .. }) =>
+            {
                 Self::Image(text)
             }
             _ => Self::Failed(text),
@@ -91,7 +93,7 @@ impl Context {
         lock(&self.travelled).remove(&offer);
         self.withdraw(offer);
         lock(&self.bridges).remove(&offer);
-        for folder in [&self.places.disk, &self.places.memory] {
+        for folder in [&self.dirs.disk, &self.dirs.memory] {
             if let Err(failure) = remove(&folder.join(offer.to_string())).await {
                 warn!(offer = %offer.short(), failure = chain(&failure), "the handoff's folder stays");
             }
@@ -142,7 +144,7 @@ impl Context {
         source: SiteId,
         which: Which,
     ) -> Result<(PathBuf, streams::Bridge), Failure> {
-        let (path, end) = (self.places.socket(offer, which), self.end(offer));
+        let (path, end) = (self.dirs.socket(offer, which), self.end(offer));
         match streams::Bridge::open(&self.net, offer, source, which, &path, end) {
             Ok(bridge) => Ok((path, bridge)),
             Err(source) => Err(Failure::Io { what: "listen at", path, source }),
@@ -158,7 +160,7 @@ impl Context {
         let key = pull.key();
         let offer = key.offer;
         // The pull makes the folder itself, when it is complete.
-        for folder in [&self.places.disk, &self.places.memory] {
+        for folder in [&self.dirs.disk, &self.dirs.memory] {
             make(&folder.join(offer.to_string())).await?;
         }
         let pulled = self.unless_ended(offer, pull.run(self.advance(key))).await??;
@@ -178,17 +180,17 @@ impl Context {
     }
 
     pub(super) fn disk(&self, offer: OfferId, name: &str) -> PathBuf {
-        self.places.disk.join(offer.to_string()).join(name)
+        self.dirs.disk.join(offer.to_string()).join(name)
     }
 
     /// The frozen state.
     pub(super) fn memory(&self, offer: OfferId) -> PathBuf {
-        self.places.memory.join(offer.to_string()).join("frozen")
+        self.dirs.memory.join(offer.to_string()).join("frozen")
     }
 
     /// Leads to the source of memory that is still missing.
     pub(super) fn socket(&self, offer: OfferId) -> PathBuf {
-        self.places.socket(offer, Which::Late)
+        self.dirs.socket(offer, Which::Late)
     }
 }
 

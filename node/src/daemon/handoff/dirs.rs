@@ -16,14 +16,14 @@ const FILES: &str = "files";
 
 /// Where handoffs have their folders.
 #[derive(Clone, Debug)]
-pub struct Places {
+pub struct HandoffDirs {
     /// On disk.
     pub disk: PathBuf,
     /// In memory, with a short path: there are sockets in it.
     pub memory: PathBuf,
 }
 
-impl Places {
+impl HandoffDirs {
     /// An offer's whole name is too long for a socket.
     pub fn socket(&self, offer: OfferId, which: Which) -> PathBuf {
         let mut name = offer.to_string();
@@ -67,16 +67,16 @@ mod tests {
     #[test]
     fn of_an_earlier_life_only_the_folders_of_open_handoffs_stay() {
         let root = tempfile::tempdir().unwrap();
-        let places = Places { disk: root.path().join("disk"), memory: root.path().join("memory") };
-        places.clear_folders(&BTreeSet::new());
+        let dirs = HandoffDirs { disk: root.path().join("disk"), memory: root.path().join("memory") };
+        dirs.clear_folders(&BTreeSet::new());
         let (open, over) = (OfferId([1; 32]), OfferId([2; 32]));
-        for folder in [&places.disk, &places.memory] {
+        for folder in [&dirs.disk, &dirs.memory] {
             for name in [open.to_string(), over.to_string(), "other".to_owned()] {
                 fs::create_dir_all(folder.join(name).join("image")).unwrap();
             }
         }
-        places.clear_folders(&BTreeSet::from([open]));
-        for folder in [&places.disk, &places.memory] {
+        dirs.clear_folders(&BTreeSet::from([open]));
+        for folder in [&dirs.disk, &dirs.memory] {
             assert!(folder.join(open.to_string()).join("image").exists() && folder.join("other").exists());
             assert!(!folder.join(over.to_string()).exists());
         }

@@ -12,10 +12,10 @@ use tokio::sync::OwnedMutexGuard;
 use tracing::{debug, warn};
 
 use super::context::{Failure, lock, make, remove};
-use super::layer_cache::Shelf;
+use super::layer_cache::LayerCache;
 use crate::chunks::manifest_of;
 use crate::error::chain;
-use crate::runtime::{self, Cause, Runtime, image};
+use crate::runtime::{self, ErrorKind, Runtime, image};
 
 /// Broken transfers that are kept.
 pub(super) const BROKEN_MAX: usize = 2;
@@ -24,7 +24,7 @@ pub(super) const BROKEN_MAX: usize = 2;
 pub struct Images {
     runtime: Arc<dyn Runtime>,
     dir: PathBuf,
-    pub(super) shelf: Shelf,
+    pub(super) cache: LayerCache,
     /// An engine writes an image as a whole, which takes disk and processor: one at a time.
     saving: Arc<tokio::sync::Mutex<()>>,
     /// Whoever comes second for an image finds it here.
@@ -37,9 +37,9 @@ impl Images {
     /// # Errors
     /// When it cannot be made.
     pub fn open(runtime: Arc<dyn Runtime>, dir: PathBuf) -> io::Result<Self> {
-        let shelf = Shelf::open(dir.join("shelf"))?;
+        let cache = LayerCache::open(dir.join("shelf"))?;
         std::fs::create_dir_all(dir.join("coming"))?;
-        Ok(Self { runtime, dir, shelf, saving: Arc::default(), turns: Mutex::default() })
+        Ok(Self { runtime, dir, cache, saving: Arc::default(), turns: Mutex::default() })
     }
 
     /// The image in a folder of its own, to be served.
@@ -61,20 +61,20 @@ impl Images {
         make(dir).await?;
         let failed = |source| Failure::Io { what: "lay out", path: dir.to_owned(), source };
         let mut names = vec![image.to_string()];
-        if !self.shelf.take(&names, dir).map_err(failed)? {
+        if !self.cache.take(&names, dir).map_err(failed)? {
             return Ok(None);
         }
         let layers = image::layers(image, dir).unwrap_or_default();
         names.extend(layers.iter().map(ToString::to_string));
-        if !self.shelf.take(&names, dir).map_err(failed)? {
+        if !self.cache.take(&names, dir).map_err(failed)? {
             return Ok(None);
         }
         if let Err(failure) = check(image, layers.into_iter().collect(), dir).await {
             warn!(failure = chain(&failure), "what was kept of an image is damaged: it is taken from the engine again");
-            self.shelf.forget(Some(&names)).map_err(failed)?;
+            self.cache.forget(Some(&names)).map_err(failed)?;
             return Ok(None);
         }
-        Ok(Some(self.shelf.manifest(&names)))
+        Ok(Some(self.cache.manifest(&names)))
     }
 
     /// From the engine, in a fresh folder. An engine writes on when nobody waits for it any more: its turn lasts until
@@ -83,7 +83,7 @@ impl Images {
         let images = Arc::clone(self);
         let save = async move {
             let _turn = turn;
-            let dir = images.shelf.dir();
+            let dir = images.cache.dir();
             let dir =
                 tempfile::tempdir_in(dir).map_err(|source| Failure::Io { what: "use", path: dir.into(), source })?;
             images.runtime.save_image(image, dir.path().to_owned()).await?;
@@ -96,7 +96,7 @@ impl Images {
 
     /// For whoever lacks it next.
     pub(super) fn keep(&self, image: ImageId, dir: &Path, manifest: &Manifest) {
-        if let Err(error) = self.shelf.keep(image, dir, manifest) {
+        if let Err(error) = self.cache.keep(image, dir, manifest) {
             warn!(%error, "an image is not kept for others: it will be taken from the engine again");
         }
     }
@@ -107,22 +107,22 @@ impl Images {
         let asked: BTreeSet<LayerId> = layers.into_iter().collect();
         let names: Vec<String> = asked.iter().map(ToString::to_string).collect();
         // Whoever asks has others to ask.
-        if self.shelf.manifest(&names).files.len() < names.len()
+        if self.cache.manifest(&names).files.len() < names.len()
             && let Ok(turn) = Arc::clone(&self.saving).try_lock_owned()
-            && let Err(failure) = self.fill_shelf(&asked, turn).await
+            && let Err(failure) = self.fill_cache(&asked, turn).await
         {
             debug!(failure = chain(&failure), "an image is not taken from the engine for another site");
         }
-        (self.shelf.dir().to_owned(), self.shelf.layers(&names))
+        (self.cache.dir().to_owned(), self.cache.layers(&names))
     }
 
-    async fn fill_shelf(self: &Arc<Self>, asked: &BTreeSet<LayerId>, turn: OwnedMutexGuard<()>) -> Result<(), Failure> {
+    async fn fill_cache(self: &Arc<Self>, asked: &BTreeSet<LayerId>, turn: OwnedMutexGuard<()>) -> Result<(), Failure> {
         let images = self.runtime.images().await?;
         let within = images.into_iter().filter(|image| image.layers.iter().all(|layer| asked.contains(layer)));
         let Some(best) = within.max_by_key(|image| image.layers.len()) else { return Ok(()) };
         let names: Vec<String> = best.layers.iter().map(ToString::to_string).collect();
         let distinct: BTreeSet<&String> = names.iter().collect();
-        if self.shelf.manifest(&names).files.len() < distinct.len() {
+        if self.cache.manifest(&names).files.len() < distinct.len() {
             self.save(best.image, turn).await?;
         }
         Ok(())
@@ -166,6 +166,6 @@ pub(super) async fn check(image: ImageId, layers: BTreeSet<LayerId>, dir: &Path)
     checked.await.unwrap_or_else(|error| Err(error.into())).map_err(refused)
 }
 
-pub(super) fn refused(cause: Cause) -> Failure {
+pub(super) fn refused(cause: ErrorKind) -> Failure {
     runtime::Error { operation: "take an image", container: None, cause }.into()
 }

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use godwit_ledger::state::State;
 use godwit_net::Endpoint;
-use godwit_protocol::handoff::direct::Word;
+use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::handoff::manifest::Manifest;
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::{ImageId, LayerId, OfferId, SiteId};
@@ -47,7 +47,7 @@ impl Context {
     /// Asks for the image, again and again.
     pub(super) async fn want_image(&self, offer: OfferId, source: SiteId) -> ! {
         loop {
-            if let Err(failure) = self.net.send_word(source, &Word::ImageWanted { offer }).await {
+            if let Err(failure) = self.net.send_word(source, &DirectMessage::ImageWanted { offer }).await {
                 warn!(offer = %offer.short(), %failure, "cannot ask for the image");
             }
             tokio::time::sleep(SAY_AGAIN).await;
@@ -127,6 +127,6 @@ impl Context {
     /// Drops what is kept for later; whether there was anything.
     fn make_room(&self) -> bool {
         let broken = self.images.clear_broken(0);
-        self.images.shelf.forget(None).unwrap_or(false) || broken
+        self.images.cache.forget(None).unwrap_or(false) || broken
     }
 }

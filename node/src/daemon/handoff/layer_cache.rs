@@ -20,7 +20,7 @@ const SIZE_MAX: u64 = 4 << 30;
 
 /// The cache.
 #[derive(Debug)]
-pub struct Shelf {
+pub struct LayerCache {
     dir: PathBuf,
     size_max: u64,
     kept: Mutex<Kept>,
@@ -42,7 +42,7 @@ impl Kept {
     }
 }
 
-impl Shelf {
+impl LayerCache {
     /// An empty one.
     ///
     /// # Errors
@@ -117,7 +117,7 @@ impl Shelf {
         self.kept().manifest(|name| names.contains(name))
     }
 
-    /// As [`Shelf::manifest`], for any member: only who knows an image can name its layers. Its configuration lists
+    /// As [`LayerCache::manifest`], for any member: only who knows an image can name its layers. Its configuration lists
     /// them, and the ledger tells everybody what that is called: it is left out.
     pub fn layers(&self, names: &[String]) -> Manifest {
         let kept = self.kept();
@@ -154,57 +154,57 @@ mod tests {
         names.iter().map(ToString::to_string).collect()
     }
 
-    async fn shelf_of(size_max: u64) -> (tempfile::TempDir, Shelf) {
+    async fn shelf_of(size_max: u64) -> (tempfile::TempDir, LayerCache) {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir_all(dir.path().join("shelf")).unwrap();
         fs::write(dir.path().join("shelf/old"), "of an earlier life").unwrap();
-        let shelf = Shelf { size_max, ..Shelf::open(dir.path().join("shelf")).unwrap() };
+        let cache = LayerCache { size_max, ..LayerCache::open(dir.path().join("shelf")).unwrap() };
         for name in ["a", "b", "c"] {
             let from = dir.path().join(name);
             fs::create_dir(&from).unwrap();
             fs::write(from.join(name), [7; 1000]).unwrap();
-            shelf.keep(IMAGE, &from, &manifest_of(&from).await.unwrap()).unwrap();
+            cache.keep(IMAGE, &from, &manifest_of(&from).await.unwrap()).unwrap();
             // Used again each time.
             fs::create_dir_all(dir.path().join("used")).unwrap();
-            shelf.take(&names(&["a"]), &dir.path().join("used")).unwrap();
+            cache.take(&names(&["a"]), &dir.path().join("used")).unwrap();
         }
-        (dir, shelf)
+        (dir, cache)
     }
 
     #[tokio::test]
     async fn what_was_not_used_for_longest_makes_room() {
-        let (dir, shelf) = shelf_of(2500).await;
+        let (dir, cache) = shelf_of(2500).await;
         let all = names(&["a", "b", "c", "old"]);
-        let here: Vec<_> = shelf.manifest(&all).files.iter().map(|file| file.path.to_string()).collect();
+        let here: Vec<_> = cache.manifest(&all).files.iter().map(|file| file.path.to_string()).collect();
         assert_eq!(here, ["a", "c"]);
-        assert_eq!(fs::read_dir(shelf.dir()).unwrap().count(), 2);
+        assert_eq!(fs::read_dir(cache.dir()).unwrap().count(), 2);
         // Who has it keeps it.
         assert_eq!(fs::read(dir.path().join("b/b")).unwrap(), [7; 1000]);
-        assert!(!shelf.take(&all, &dir.path().join("used")).unwrap());
-        assert!(shelf.take(&names(&["a", "c"]), &dir.path().join("used")).unwrap());
+        assert!(!cache.take(&all, &dir.path().join("used")).unwrap());
+        assert!(cache.take(&names(&["a", "c"]), &dir.path().join("used")).unwrap());
         assert_eq!(fs::read(dir.path().join("used/c")).unwrap(), [7; 1000]);
     }
 
     #[tokio::test]
     async fn members_get_the_layers_that_they_can_name_and_no_configuration_which_would_name_them() {
-        let (dir, shelf) = shelf_of(1 << 20).await;
+        let (dir, cache) = shelf_of(1 << 20).await;
         let (from, configuration) = (dir.path().join("image"), IMAGE.to_string());
         fs::create_dir(&from).unwrap();
         fs::write(from.join(&configuration), "{}").unwrap();
-        shelf.keep(IMAGE, &from, &manifest_of(&from).await.unwrap()).unwrap();
+        cache.keep(IMAGE, &from, &manifest_of(&from).await.unwrap()).unwrap();
         let asked = names(&["a", &configuration]);
-        assert_eq!(shelf.manifest(&asked).files.len(), 2);
-        let lent: Vec<_> = shelf.layers(&asked).files.iter().map(|file| file.path.to_string()).collect();
+        assert_eq!(cache.manifest(&asked).files.len(), 2);
+        let lent: Vec<_> = cache.layers(&asked).files.iter().map(|file| file.path.to_string()).collect();
         assert_eq!(lent, ["a"]);
     }
 
     #[tokio::test]
     async fn what_is_forgotten_is_gone_from_disk() {
-        let (_dir, shelf) = shelf_of(1 << 20).await;
-        assert!(shelf.forget(Some(&names(&["b"]))).unwrap());
-        assert_eq!(fs::read_dir(shelf.dir()).unwrap().count(), 2);
-        assert!(shelf.forget(None).unwrap());
-        assert!(!shelf.forget(None).unwrap());
-        assert_eq!(fs::read_dir(shelf.dir()).unwrap().count(), 0);
+        let (_dir, cache) = shelf_of(1 << 20).await;
+        assert!(cache.forget(Some(&names(&["b"]))).unwrap());
+        assert_eq!(fs::read_dir(cache.dir()).unwrap().count(), 2);
+        assert!(cache.forget(None).unwrap());
+        assert!(!cache.forget(None).unwrap());
+        assert_eq!(fs::read_dir(cache.dir()).unwrap().count(), 0);
     }
 }

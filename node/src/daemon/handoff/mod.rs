@@ -34,7 +34,7 @@ use crate::chunks::{self, Part, Progress};
 use crate::error::chain;
 use crate::runtime::{Runtime, Spec};
 use context::{Context, Failure};
-pub use dirs::Places;
+pub use dirs::HandoffDirs;
 use image_store::Images;
 
 /// A task that ended.
@@ -154,11 +154,11 @@ impl Tasks {
         server: chunks::Server,
         images: Images,
         net: Endpoint,
-        places: Places,
+        dirs: HandoffDirs,
         finished: mpsc::UnboundedSender<Finished>,
         advances: mpsc::UnboundedSender<Advance>,
     ) -> Self {
-        places.clear_sockets();
+        dirs.clear_sockets();
         let leaving = streams::Leaving::default();
         streams::serve(&net, &server, &leaving, &runtime);
         let images = Arc::new(images);
@@ -173,7 +173,7 @@ impl Tasks {
             server,
             images,
             net,
-            places,
+            dirs,
             leaving,
             bridges,
             finished,
@@ -201,7 +201,7 @@ impl Tasks {
 
     /// Removes what an earlier life has left on disk of all handoffs but these; before the first task.
     pub fn clear(&self, open: &BTreeSet<OfferId>) {
-        self.context.places.clear_folders(open);
+        self.context.dirs.clear_folders(open);
     }
 
     /// Lets the target pull the image.

@@ -6,9 +6,8 @@ use godwit_protocol::container::{Mode, Profile};
 use godwit_protocol::handoff::Outcome;
 use godwit_protocol::{ContainerId, Millis, OfferId, SiteId};
 
-use super::streams;
 use crate::chunks::{Part, PartKey};
-use crate::runtime::Cause;
+use crate::runtime::ErrorKind;
 
 use super::context::{Context, Failure, make, remove};
 
@@ -70,7 +69,7 @@ impl Context {
         match self.runtime.thaw(container).await {
             Ok(_) => {}
             // Nothing of it stands still any more.
-            Err(error) if matches!(error.cause, Cause::AlreadyRan { .. } | Cause::Absent) => {}
+            Err(error) if matches!(error.cause, ErrorKind::AlreadyRan { .. } | ErrorKind::Absent) => {}
             Err(error) => return Err(error.into()),
         }
         // What was frozen is stale from the first instruction on.

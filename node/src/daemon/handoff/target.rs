@@ -13,7 +13,7 @@ use tracing::{info, warn};
 use super::streams;
 use crate::chunks::Part;
 use crate::error::chain;
-use crate::runtime::{self, Cause, State};
+use crate::runtime::{self, ErrorKind, State};
 
 use super::Known;
 use super::context::{Context, Failure, lock, make, remove};
@@ -45,7 +45,7 @@ impl Context {
             self.runtime.discard(container, false).await?;
             return Err(failure);
         }
-        if known.profile.mode.copies_ahead() {
+        if known.profile.mode.uses_precopy() {
             self.receive_ahead(offer, container, source).await?;
         }
         self.expect_checkpoint(offer, source);
@@ -55,7 +55,7 @@ impl Context {
     /// Asks for the frozen state before there is one, so that no round trip for it lies in the standstill.
     fn expect_checkpoint(&self, offer: OfferId, source: SiteId) {
         let pull = self.part(offer, Part::Checkpoint, source, &self.memory(offer)).publication(Duration::ZERO).coming();
-        let (folder, end) = (self.places.memory.join(offer.to_string()), self.end(offer));
+        let (folder, end) = (self.dirs.memory.join(offer.to_string()), self.end(offer));
         let advance = self.advance(pull.key());
         let come = async move {
             make(&folder).await?;
@@ -122,7 +122,7 @@ impl Context {
         };
         match error.cause {
             // It ran here and has ended by itself since: it is ours, and there is nothing to give back.
-            Cause::AlreadyRan { .. } => return Ok(Outcome::Resumed),
+            ErrorKind::AlreadyRan { .. } => return Ok(Outcome::Resumed),
             ref cause if cause.is_unclear() => return Err(error),
             _ => {}
         }
@@ -138,9 +138,9 @@ impl Context {
         match resume().await {
             Ok(_) => Ok(Outcome::Resumed),
             Err(error) => match error.cause {
-                Cause::AlreadyRan { .. } => Ok(Outcome::Resumed),
+                ErrorKind::AlreadyRan { .. } => Ok(Outcome::Resumed),
                 ref cause if cause.is_unclear() => Err(error),
-                Cause::Criu { .. } | Cause::Engine(_) => Ok(Outcome::Failed(reason)),
+                ErrorKind::Criu { .. } | ErrorKind::Engine(_) => Ok(Outcome::Failed(reason)),
                 _ => Ok(Outcome::Unclear(reason)),
             },
         }

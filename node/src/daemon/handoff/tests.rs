@@ -5,8 +5,10 @@ use std::os::unix::net::UnixStream;
 use super::streams::Which;
 use super::*;
 use crate::chunks::PartKey;
+use crate::runtime::{self, ErrorKind, State};
 use crate::runtime::{
-    Answer, Check, Deploy, Deployed, Description, Filled, Found, Frozen, Layered, LogStream, Logs, Resumed, Usage, Way,
+    Answer, Check, Deploy, Deployed, Description, Filled, Frozen, Layered, ListedContainer, LogStream, Logs, NextHop,
+    Resumed, Usage,
 };
 use futures::FutureExt;
 use godwit_net::testing::{Site, TCP, pair, soon};
@@ -15,6 +17,7 @@ use sha2::{Digest, Sha256};
 use std::path::{Path, PathBuf};
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Notify, oneshot};
+use tokio_util::sync::CancellationToken;
 
 type Lie = fn(&mut Spec);
 
@@ -45,7 +48,7 @@ macro_rules! silent {
 impl Runtime for Silent {
     silent! {
         deploy(Deploy) -> Deployed;
-        list() -> Vec<Found>;
+        list() -> Vec<ListedContainer>;
         state(ContainerId) -> State;
         start(ContainerId) -> ();
         stop(ContainerId) -> ();
@@ -68,7 +71,7 @@ impl Runtime for Silent {
         thaw(ContainerId) -> Resumed;
         discard(ContainerId, bool) -> ();
         release(ContainerId) -> ();
-        route(Address, Way) -> ();
+        route(Address, NextHop) -> ();
     }
 
     fn save_image(&self, image: ImageId, dir: PathBuf) -> Answer<'_, ()> {
@@ -83,7 +86,7 @@ impl Runtime for Silent {
     fn describe(&self, _: ContainerId, _: PathBuf) -> Answer<'_, Description> {
         self.writes.notify_one();
         self.asked.notify_one();
-        Box::pin(ready(Err(runtime::Error { operation: "describe", container: None, cause: Cause::Absent })))
+        Box::pin(ready(Err(runtime::Error { operation: "describe", container: None, cause: ErrorKind::Absent })))
     }
 
     fn files(&self, _: ContainerId) -> Answer<'_, UnixStream> {
@@ -100,10 +103,10 @@ fn tasks_of(site: &Site, root: &Path) -> (Tasks, Arc<Notify>, UnixStream) {
     let (asked, (files, container)) = (Arc::new(Notify::new()), UnixStream::pair().unwrap());
     let runtime: Arc<dyn Runtime> = Arc::new(Silent { asked: Arc::clone(&asked), writes: Notify::new(), files });
     let images = Images::open(Arc::clone(&runtime), root.join("images")).unwrap();
-    let places = Places { disk: root.join("disk"), memory: root.join("memory") };
+    let dirs = HandoffDirs { disk: root.join("disk"), memory: root.join("memory") };
     let (server, net) = (chunks::Server::start(&site.net), site.net.clone());
     let (finished, advances) = (mpsc::unbounded_channel().0, mpsc::unbounded_channel().0);
-    (Tasks::new(runtime, server, images, net, places, finished, advances), asked, container)
+    (Tasks::new(runtime, server, images, net, dirs, finished, advances), asked, container)
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use godwit_protocol::effect::Step;
 use godwit_protocol::handoff::Action;
 use godwit_protocol::record::bid::Reason;
 use godwit_protocol::record::membership::Change;
-use godwit_protocol::record::offer::Why;
+use godwit_protocol::record::offer::OfferReason;
 use godwit_protocol::{Message, OfferId};
 
 use super::History;
@@ -53,12 +53,12 @@ pub fn summary(message: &Message, names: &History) -> String {
 
 /// The reason of an offer in a word.
 #[must_use]
-pub fn why(why: &Why) -> &'static str {
+pub fn why(why: &OfferReason) -> &'static str {
     match why {
-        Why::Overload { .. } => "overload",
-        Why::Mobility { .. } => "mobility",
-        Why::Drain => "drain",
-        Why::Manual { .. } => "manual",
+        OfferReason::Overload { .. } => "overload",
+        OfferReason::Mobility { .. } => "mobility",
+        OfferReason::Drain => "drain",
+        OfferReason::Manual { .. } => "manual",
     }
 }
 

@@ -15,10 +15,10 @@ use godwit_protocol::ContainerId;
 use tokio::sync::{mpsc, oneshot};
 use tracing::{info, warn};
 
-use crate::daemon::{Host, Order};
-use crate::runtime::{Cause, Runtime, State};
+use crate::daemon::{Host, LoopCommand};
+use crate::runtime::{ErrorKind, Runtime, State};
 use crate::storage::layout::{BEGUN, ENDED, HANDOFFS, RESTARTED, STOPPED};
-use crate::storage::markers::Marks;
+use crate::storage::markers::Markers;
 
 /// How often is asked again what is not certain yet, and an engine that is not up yet.
 const AGAIN: Duration = Duration::from_secs(3);
@@ -36,8 +36,8 @@ pub fn notice(data: &Path, run: &Path) -> io::Result<()> {
 /// What it takes to start them again.
 struct Revival {
     restarted: PathBuf,
-    ended: Marks,
-    orders: mpsc::UnboundedSender<Order>,
+    ended: Markers,
+    commands: mpsc::UnboundedSender<LoopCommand>,
 }
 
 impl Revival {
@@ -65,7 +65,7 @@ impl Revival {
     async fn settle(&self, container: ContainerId) {
         loop {
             let (tell, told) = oneshot::channel();
-            drop(self.orders.send(Order::Revive(container, tell)));
+            drop(self.commands.send(LoopCommand::Revive(container, tell)));
             // Without an answer the site is stopping, and its next life goes on.
             if told.await.unwrap_or_default() {
                 return self.ended.clear(&container);
@@ -89,10 +89,10 @@ async fn ended(runtime: &dyn Runtime) -> Vec<ContainerId> {
 impl Host {
     /// Begins to start again what ended with the machine, if that was restarted.
     pub(in crate::daemon) fn revive_all(&self) {
-        let (restarted, ended) = (self.asks.config.data_dir.join(RESTARTED), self.ended());
-        if self.asks.config.revive {
-            let revival = Revival { restarted, ended, orders: self.asks.orders.clone() };
-            tokio::spawn(revival.run(Arc::clone(&self.asks.runtime)));
+        let (restarted, ended) = (self.context.config.data_dir.join(RESTARTED), self.ended());
+        if self.context.config.revive {
+            let revival = Revival { restarted, ended, commands: self.context.commands.clone() };
+            tokio::spawn(revival.run(Arc::clone(&self.context.runtime)));
         } else {
             // Else it would be made up for when that changes, whenever that is.
             let _ = fs::remove_file(restarted);
@@ -107,7 +107,7 @@ impl Host {
             let _ = tell.send(is_to_run.is_some());
             return;
         }
-        let (runtime, name) = (Arc::clone(&self.asks.runtime), self.history.container(&container));
+        let (runtime, name) = (Arc::clone(&self.context.runtime), self.history.container(&container));
         self.tasks.start_other(container, async move {
             let is_settled = match runtime.start(container).await {
                 Ok(()) => {
@@ -115,7 +115,7 @@ impl Host {
                     true
                 }
                 // An operator was faster, or the engine did not answer when it was started.
-                Err(error) if matches!(error.cause, Cause::StillRunning) => true,
+                Err(error) if matches!(error.cause, ErrorKind::StillRunning) => true,
                 Err(error) if error.cause.is_unclear() => false,
                 Err(error) => {
                     warn!(%container, %name, %error, "it stays stopped after a restart of the machine");
@@ -144,13 +144,13 @@ impl Host {
     }
 
     /// Containers that an operator has stopped, and that a restart of the machine is not to run again.
-    pub(in crate::daemon) fn stopped(&self) -> Marks {
-        Marks(self.asks.config.data_dir.join(STOPPED))
+    pub(in crate::daemon) fn stopped(&self) -> Markers {
+        Markers(self.context.config.data_dir.join(STOPPED))
     }
 
     /// Containers that ended with the machine and have yet to be started again.
-    pub(in crate::daemon) fn ended(&self) -> Marks {
-        Marks(self.asks.config.data_dir.join(ENDED))
+    pub(in crate::daemon) fn ended(&self) -> Markers {
+        Markers(self.context.config.data_dir.join(ENDED))
     }
 }
 
@@ -180,8 +180,8 @@ mod tests {
     async fn what_ended_with_the_machine_is_started_again_once_and_what_ends_later_is_not() {
         let root = tempfile::tempdir().unwrap();
         let [restarted, ended] = [RESTARTED, ENDED].map(|name| root.path().join(name));
-        let (orders, mut ordered) = mpsc::unbounded_channel();
-        let revival = Revival { restarted, ended: Marks(ended), orders };
+        let (commands, mut received_commands) = mpsc::unbounded_channel();
+        let revival = Revival { restarted, ended: Markers(ended), commands };
         File::create(&revival.restarted).unwrap();
         let with_the_machine = [1, 2].map(|n| ContainerId([n; 16]));
         revival.note(&with_the_machine).unwrap();
@@ -190,7 +190,7 @@ mod tests {
         let marks = revival.ended.clone();
         let site = async {
             let mut started = Vec::new();
-            while let Some(Order::Revive(container, tell)) = ordered.recv().await {
+            while let Some(LoopCommand::Revive(container, tell)) = received_commands.recv().await {
                 started.push(container);
                 tell.send(true).unwrap();
             }

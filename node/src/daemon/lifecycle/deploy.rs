@@ -12,11 +12,11 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::address;
 use super::reconcile::Unsettled;
-use crate::api::error::{Fault, Kind};
+use crate::api::error::{ApiProblem, Kind};
 use crate::api::request::Reply;
 use crate::api::view::{ContainerView, Deploy, Transport};
 use crate::daemon::handlers::{engine, settled};
-use crate::daemon::{Host, Order};
+use crate::daemon::{Host, LoopCommand};
 use crate::runtime::{self, Runtime, State};
 
 /// The default name of a container is the last part of its image's reference.
@@ -32,26 +32,26 @@ impl Host {
         }
         let state = self.ledger.state();
         if state.member(&self.me).is_none_or(|member| member.role == Role::Observer) {
-            return reply.send(Err(Fault::new(Kind::Conflict, "this site is an observer: it runs no containers")));
+            return reply.send(Err(ApiProblem::new(Kind::Conflict, "this site is an observer: it runs no containers")));
         }
         if self.site.is_draining() {
-            let fault = Fault::new(Kind::Conflict, "this site is being drained");
+            let fault = ApiProblem::new(Kind::Conflict, "this site is being drained");
             return reply.send(Err(fault.remedy("`godwit drain --off`, or deploy at another site")));
         }
         let container = ContainerId(rand::random());
         let taken: BTreeSet<Address> = state.containers().map(|(_, known)| known.register.address).collect();
         let Some(address) = address::free(state.founding(), &taken, &container) else {
-            let fault = Fault::new(Kind::Conflict, "all addresses of the mesh's range are taken");
+            let fault = ApiProblem::new(Kind::Conflict, "all addresses of the mesh's range are taken");
             return reply.send(Err(fault.remedy("remove containers that are no longer needed")));
         };
         let name = deploy.name.clone().unwrap_or_else(|| default_name(deploy.image.as_str()));
-        let (runtime, orders) = (Arc::clone(&self.asks.runtime), self.asks.orders.clone());
+        let (runtime, commands) = (Arc::clone(&self.context.runtime), self.context.commands.clone());
         let unsettled = self.unsettled();
         tokio::spawn(async move {
-            let brought = bring_up(runtime.as_ref(), &orders, container, name, address, deploy, &mut reply);
+            let brought = bring_up(runtime.as_ref(), &commands, container, name, address, deploy, &mut reply);
             let brought = unsettled.carry_out(container, brought).await;
             match brought {
-                Ok(()) => drop(orders.send(Order::Show(container, reply))),
+                Ok(()) => drop(commands.send(LoopCommand::Show(container, reply))),
                 Err(fault) => reply.send(Err(fault)),
             }
         });
@@ -61,31 +61,31 @@ impl Host {
         if let Err(fault) = self.is_aware().and_then(|()| self.is_ours_and_at_rest(&container)) {
             return reply.send(Err(fault));
         }
-        let (runtime, orders) = (Arc::clone(&self.asks.runtime), self.asks.orders.clone());
+        let (runtime, commands) = (Arc::clone(&self.context.runtime), self.context.commands.clone());
         let unsettled = self.unsettled();
         tokio::spawn(async move {
-            reply.send(take_down(runtime.as_ref(), &orders, unsettled, container, force).await);
+            reply.send(take_down(runtime.as_ref(), &commands, unsettled, container, force).await);
         });
     }
 }
 
 /// Says something in the ledger and waits for what becomes of it.
-async fn append(orders: &mpsc::UnboundedSender<Order>, message: Message) -> Result<(), Fault> {
+async fn append(commands: &mpsc::UnboundedSender<LoopCommand>, message: Message) -> Result<(), ApiProblem> {
     let (fate, told) = oneshot::channel();
-    drop(orders.send(Order::Append(Box::new(message), fate)));
+    drop(commands.send(LoopCommand::Append(Box::new(message), fate)));
     settled(told.await)
 }
 
 /// Creates and starts the container, then registers it; undone if the mesh refuses it, or nobody waits for it any more.
 async fn bring_up(
     runtime: &dyn Runtime,
-    orders: &mpsc::UnboundedSender<Order>,
+    commands: &mpsc::UnboundedSender<LoopCommand>,
     container: ContainerId,
     name: Text<63>,
     address: Address,
     deploy: Deploy,
     reply: &mut Reply<ContainerView>,
-) -> Result<(), Fault> {
+) -> Result<(), ApiProblem> {
     let stateful = deploy.kind == ContainerKind::Stateful;
     let wanted = runtime::Deploy {
         container,
@@ -121,7 +121,7 @@ async fn bring_up(
     let Some(deployed) = deployed else {
         // At once: whoever asks again wants its ports.
         runtime.remove(container).await.map_err(engine)?;
-        return Err(Fault::new(Kind::Unavailable, "whoever asked for it has gone"));
+        return Err(ApiProblem::new(Kind::Unavailable, "whoever asked for it has gone"));
     };
     let deployed = deployed.map_err(engine)?;
     let register = Register {
@@ -141,7 +141,7 @@ async fn bring_up(
         address,
         clients: List::first(deploy.clients.iter().copied()),
     };
-    let registered = append(orders, Message::Register(register)).await;
+    let registered = append(commands, Message::Register(register)).await;
     if registered.as_ref().is_err_and(|fault| fault.kind == Kind::Conflict) {
         // Refused for good: it must not run on unknown to the mesh. If the ledger has not answered, it may still take it.
         runtime.remove(container).await.map_err(engine)?;
@@ -151,18 +151,18 @@ async fn bring_up(
 
 async fn take_down(
     runtime: &dyn Runtime,
-    orders: &mpsc::UnboundedSender<Order>,
+    commands: &mpsc::UnboundedSender<LoopCommand>,
     unsettled: Unsettled,
     container: ContainerId,
     force: bool,
-) -> Result<(), Fault> {
+) -> Result<(), ApiProblem> {
     let state = runtime.state(container).await.map_err(engine)?;
     if state == State::Running && !force {
-        return Err(Fault::new(Kind::Conflict, "it runs").remedy("`godwit stop` it first, or `godwit rm --force`"));
+        return Err(ApiProblem::new(Kind::Conflict, "it runs").remedy("`godwit stop` it first, or `godwit rm --force`"));
     }
     let taken = async {
         // First out of the mesh: a container that nobody may offer any more can be removed in peace.
-        append(orders, Message::Retire(Retire { container })).await?;
+        append(commands, Message::Retire(Retire { container })).await?;
         runtime.remove(container).await.map_err(|error| {
             engine(error).remedy("it has left the mesh; this site removes what is left of it as soon as it can")
         })

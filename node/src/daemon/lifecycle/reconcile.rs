@@ -12,13 +12,13 @@ use godwit_protocol::ContainerId;
 use tokio::sync::{mpsc, oneshot};
 use tracing::warn;
 
-use crate::api::error::Fault;
+use crate::api::error::ApiProblem;
 use crate::clock::now;
 use crate::daemon::effects::container_of;
-use crate::daemon::{Host, Order};
+use crate::daemon::{Host, LoopCommand};
 use crate::runtime::Runtime;
 use crate::storage::layout::UNSETTLED;
-use crate::storage::markers::Marks;
+use crate::storage::markers::Markers;
 
 /// After this the record that was said last is in a block, or never will be: it waits for half a minute (`ledger/src/author.rs`).
 const SOON: Duration = Duration::from_secs(60);
@@ -29,9 +29,9 @@ const SELDOM: Duration = Duration::from_secs(3600);
 /// What is written down of them, and what settling them takes.
 #[derive(Clone)]
 pub struct Unsettled {
-    pub(in crate::daemon) marks: Marks,
+    pub(in crate::daemon) marks: Markers,
     runtime: Arc<dyn Runtime>,
-    orders: mpsc::UnboundedSender<Order>,
+    commands: mpsc::UnboundedSender<LoopCommand>,
 }
 
 impl Unsettled {
@@ -39,11 +39,11 @@ impl Unsettled {
     pub async fn carry_out(
         self,
         container: ContainerId,
-        work: impl Future<Output = Result<(), Fault>>,
-    ) -> Result<(), Fault> {
-        self.marks
-            .set(&container)
-            .map_err(|error| Fault::failed(&error).remedy("free or mend the disk of the data folder, and ask again"))?;
+        work: impl Future<Output = Result<(), ApiProblem>>,
+    ) -> Result<(), ApiProblem> {
+        self.marks.set(&container).map_err(|error| {
+            ApiProblem::failed(&error).remedy("free or mend the disk of the data folder, and ask again")
+        })?;
         let done = work.await;
         if done.is_ok() {
             self.marks.clear(&container);
@@ -93,15 +93,15 @@ impl Unsettled {
 
     async fn is_named(&self, container: ContainerId) -> Option<bool> {
         let (tell, told) = oneshot::channel();
-        drop(self.orders.send(Order::IsNamed(container, tell)));
+        drop(self.commands.send(LoopCommand::IsNamed(container, tell)));
         told.await.unwrap_or_default()
     }
 }
 
 impl Host {
     pub(in crate::daemon) fn unsettled(&self) -> Unsettled {
-        let (runtime, orders) = (Arc::clone(&self.asks.runtime), self.asks.orders.clone());
-        Unsettled { marks: Marks(self.asks.config.data_dir.join(UNSETTLED)), runtime, orders }
+        let (runtime, commands) = (Arc::clone(&self.context.runtime), self.context.commands.clone());
+        Unsettled { marks: Markers(self.context.config.data_dir.join(UNSETTLED)), runtime, commands }
     }
 
     /// Whether the ledger names a container; unknown while a handoff of it is not settled here, or blocks may be missing.
@@ -127,7 +127,7 @@ mod tests {
 
     use super::*;
     use crate::api::error::Kind;
-    use crate::runtime::lazy::{Choice, Late};
+    use crate::runtime::lazy::{EngineKind, LazyRuntime};
     use crate::runtime::network::tunnel::Tunnel;
     use crate::runtime::{Range, containers};
     use godwit_protocol::MeshId;
@@ -144,16 +144,16 @@ mod tests {
             range: Range::of(&mesh, [10, 77, 0, 0].into(), 16),
             tunnel: Tunnel::new().0,
         };
-        let runtime = Arc::new(Late::new(Choice::Docker(root.path().join("no-engine.sock")), engine));
-        let marks = Marks(root.path().join(UNSETTLED));
-        let unsettled = Unsettled { marks, runtime, orders: mpsc::unbounded_channel().0 };
+        let runtime = Arc::new(LazyRuntime::new(EngineKind::Docker(root.path().join("no-engine.sock")), engine));
+        let marks = Markers(root.path().join(UNSETTLED));
+        let unsettled = Unsettled { marks, runtime, commands: mpsc::unbounded_channel().0 };
         let (done, broken) = (ContainerId([1; 16]), ContainerId([2; 16]));
         let work = async {
             assert!(unsettled.marks.has(&done), "it was begun before it was written down");
-            Ok::<_, Fault>(())
+            Ok::<_, ApiProblem>(())
         };
         unsettled.clone().carry_out(done, work).await.unwrap();
-        let fault = Fault::new(Kind::Unavailable, "the site is stopping");
+        let fault = ApiProblem::new(Kind::Unavailable, "the site is stopping");
         unsettled.clone().carry_out(broken, async { Err(fault) }).await.unwrap_err();
         assert_eq!(unsettled.marks.all(), BTreeSet::from([broken]));
     }

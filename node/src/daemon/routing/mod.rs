@@ -16,7 +16,7 @@ use tracing::{info, warn};
 
 use crate::api::view::RouteView;
 use crate::runtime::network::is_neighbour;
-use crate::runtime::{Runtime, Way};
+use crate::runtime::{NextHop, Runtime};
 use overlay::Packets;
 
 /// Routes that are set again at a time: each takes some tenths of a millisecond.
@@ -29,7 +29,7 @@ const AGAIN: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Routes {
     me: SiteId,
-    sites: BTreeMap<SiteId, Way>,
+    sites: BTreeMap<SiteId, NextHop>,
     containers: BTreeMap<ContainerId, (Address, SiteId)>,
     /// When routes were last set again, and whose was the last.
     again: Option<(Instant, ContainerId)>,
@@ -40,7 +40,7 @@ pub struct Routes {
     /// What is there is not what holds any more.
     is_stale: bool,
     /// In order: the last word about an address is the one that holds.
-    wishes: mpsc::UnboundedSender<(Address, Way)>,
+    wishes: mpsc::UnboundedSender<(Address, NextHop)>,
     packets: Packets,
 }
 
@@ -65,7 +65,7 @@ impl Routes {
         Self::wishing(me, wishes, packets, kept)
     }
 
-    fn wishing(me: SiteId, wishes: mpsc::UnboundedSender<(Address, Way)>, packets: Packets, kept: PathBuf) -> Self {
+    fn wishing(me: SiteId, wishes: mpsc::UnboundedSender<(Address, NextHop)>, packets: Packets, kept: PathBuf) -> Self {
         let origin = |line: &str| -> Option<(ContainerId, SiteId)> {
             let (container, site) = line.split_once(' ')?;
             Some((container.parse().ok()?, site.parse().ok()?))
@@ -78,7 +78,7 @@ impl Routes {
     /// Where a site says it is, and whether it is connected from there.
     pub fn site_at(&mut self, site: SiteId, address: Address, is_reached: bool) {
         let is_near = is_reached && is_neighbour(address.0);
-        let way = if is_near { Way::Via(address.0) } else { Way::Tunnel };
+        let way = if is_near { NextHop::Via(address.0) } else { NextHop::Tunnel };
         if self.sites.insert(site, way) == Some(way) {
             return;
         }
@@ -111,7 +111,7 @@ impl Routes {
 
     /// How packets get to a site's containers, once it was heard of.
     pub fn to(&self, site: &SiteId) -> Option<RouteView> {
-        self.sites.get(site).map(|way| if *way == Way::Tunnel { RouteView::Tunnel } else { RouteView::Direct })
+        self.sites.get(site).map(|way| if *way == NextHop::Tunnel { RouteView::Tunnel } else { RouteView::Direct })
     }
 
     /// A container that the ledger knows when this site starts. It came from `origin`, or else as was written down.
@@ -141,7 +141,7 @@ impl Routes {
             self.is_stale = true;
         } else if before == self.me && !self.sites.contains_key(&owner) {
             // Its site is still to be heard of; its address belongs here no more.
-            self.wish(address, Way::Tunnel);
+            self.wish(address, NextHop::Tunnel);
         } else {
             self.refresh(container);
         }
@@ -179,20 +179,20 @@ impl Routes {
     pub fn gone(&mut self, container: ContainerId) {
         if let Some((address, _)) = self.containers.remove(&container) {
             self.packets.gone(address);
-            self.wish(address, Way::Here);
+            self.wish(address, NextHop::Here);
         }
     }
 
     /// Says again which way a container's packets go. Of a site that was never heard of none is known.
     fn refresh(&self, container: ContainerId) {
         let Some((address, owner)) = self.containers.get(&container) else { return };
-        let way = if *owner == self.me { Some(Way::Here) } else { self.sites.get(owner).copied() };
+        let way = if *owner == self.me { Some(NextHop::Here) } else { self.sites.get(owner).copied() };
         if let Some(way) = way {
             self.wish(*address, way);
         }
     }
 
-    fn wish(&self, address: Address, way: Way) {
+    fn wish(&self, address: Address, way: NextHop) {
         // The worker goes only when the site stops.
         if self.wishes.send((address, way)).is_err() {
             warn!(%address, "routes are no longer set");
@@ -232,7 +232,7 @@ mod tests {
     }
 
     /// Those of a site with this data folder, and what they wish for.
-    fn routes(data: &Path) -> (Routes, mpsc::UnboundedReceiver<(Address, Way)>) {
+    fn routes(data: &Path) -> (Routes, mpsc::UnboundedReceiver<(Address, NextHop)>) {
         let (wishes, wished) = mpsc::unbounded_channel();
         (Routes::wishing(ME, wishes, Packets::idle(ME, RANGE), data.join(ORIGINS)), wished)
     }
@@ -243,13 +243,13 @@ mod tests {
         let (mut routes, mut wishes) = routes(data.path());
         let mut wished = || wishes.try_recv().ok();
         routes.container_at(id(2), address(2), ME);
-        assert_eq!(wished(), Some((address(2), Way::Here)));
+        assert_eq!(wished(), Some((address(2), NextHop::Here)));
         routes.moved(id(2), NEXT);
-        assert_eq!(wished(), Some((address(2), Way::Tunnel)));
+        assert_eq!(wished(), Some((address(2), NextHop::Tunnel)));
         // On the loopback device's network.
         let near = Address([127, 0, 0, 2].into());
         routes.site_at(NEXT, near, true);
-        assert_eq!(wished(), Some((address(2), Way::Via(near.0))), "it turns out to be a neighbour");
+        assert_eq!(wished(), Some((address(2), NextHop::Via(near.0))), "it turns out to be a neighbour");
     }
 
     #[test]
@@ -307,7 +307,7 @@ mod tests {
         routes.site_at(NEXT, Address([192, 0, 2, 1].into()), false);
         routes.container_at(id(2), address(2), NEXT);
         for _ in ["set", "set again"] {
-            assert_eq!(wishes.try_recv(), Ok((address(2), Way::Tunnel)));
+            assert_eq!(wishes.try_recv(), Ok((address(2), NextHop::Tunnel)));
             routes.set_again(Instant::now(), |_| false);
         }
     }

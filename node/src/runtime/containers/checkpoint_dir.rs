@@ -24,7 +24,7 @@ use crate::runtime::engine::Container;
 use crate::runtime::logs::Follower;
 use crate::runtime::logs::transfer::{self, Replay};
 use crate::runtime::migration::file_sync::{self, Incoming, Still, Syncing};
-use crate::runtime::{Cause, Frozen};
+use crate::runtime::{ErrorKind, Frozen};
 
 /// CRIU's images.
 pub(super) const IMAGES: &str = "images";
@@ -53,9 +53,9 @@ pub(super) struct Mark {
 
 impl Mark {
     /// Completes a folder.
-    pub fn write(&self, dir: &Path) -> Result<(), Cause> {
+    pub fn write(&self, dir: &Path) -> Result<(), ErrorKind> {
         let (path, beside) = (dir.join(COMPLETE), dir.join(format!("{COMPLETE}.new")));
-        let json = serde_json::to_vec(self).map_err(|e| Cause::io("write", &path)(e.into()))?;
+        let json = serde_json::to_vec(self).map_err(|e| ErrorKind::io("write", &path)(e.into()))?;
         let write = || {
             let mut file = File::create(&beside)?;
             file.write_all(&json)?;
@@ -63,47 +63,47 @@ impl Mark {
             fs::rename(&beside, &path)?;
             File::open(dir)?.sync_all()
         };
-        write().map_err(Cause::io("write", &path))
+        write().map_err(ErrorKind::io("write", &path))
     }
 
     /// Of a complete folder of this container.
-    pub fn read(dir: &Path, container: ContainerId) -> Result<Self, Cause> {
-        let json = read_at_most(&dir.join(COMPLETE), JSON_MAX).map_err(|_| Cause::Incomplete(dir.to_owned()))?;
+    pub fn read(dir: &Path, container: ContainerId) -> Result<Self, ErrorKind> {
+        let json = read_at_most(&dir.join(COMPLETE), JSON_MAX).map_err(|_| ErrorKind::Incomplete(dir.to_owned()))?;
         let mark: Option<Self> = serde_json::from_slice(&json).ok();
-        mark.filter(|mark| mark.container == container).ok_or_else(|| Cause::Incomplete(dir.to_owned()))
+        mark.filter(|mark| mark.container == container).ok_or_else(|| ErrorKind::Incomplete(dir.to_owned()))
     }
 }
 
 /// The folder, empty: without what an earlier attempt has left.
-pub(super) fn begin(dir: &Path) -> Result<(), Cause> {
+pub(super) fn begin(dir: &Path) -> Result<(), ErrorKind> {
     match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(Cause::io("clear", dir)(error)),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(ErrorKind::io("clear", dir)(error)),
         _ => {}
     }
     let images = dir.join(IMAGES);
-    fs::create_dir_all(&images).map_err(Cause::io("make", &images))
+    fs::create_dir_all(&images).map_err(ErrorKind::io("make", &images))
 }
 
 /// Which pages that were sent ahead are still what they were.
-pub(super) fn tell_ahead(dir: &Path, told: &precopy::Final) -> Result<(), Cause> {
+pub(super) fn tell_ahead(dir: &Path, told: &precopy::Final) -> Result<(), ErrorKind> {
     let path = dir.join(AHEAD);
-    fs::write(&path, told.encode()).map_err(Cause::io("write", &path))
+    fs::write(&path, told.encode()).map_err(ErrorKind::io("write", &path))
 }
 
 /// Pages that are likely to be touched first.
-pub(super) fn keep_along(dir: &Path, pages: &[u8]) -> Result<(), Cause> {
+pub(super) fn keep_along(dir: &Path, pages: &[u8]) -> Result<(), ErrorKind> {
     let path = dir.join(ALONG);
-    fs::write(&path, pages).map_err(Cause::io("write", &path))
+    fs::write(&path, pages).map_err(ErrorKind::io("write", &path))
 }
 
 /// The pages that are here before they are asked for: those that came along, and those that came ahead.
-pub(super) fn pages_here(dir: &Path, ahead: Option<precopy::Receiver>) -> Result<Box<dyn Store>, Cause> {
+pub(super) fn pages_here(dir: &Path, ahead: Option<precopy::Receiver>) -> Result<Box<dyn Store>, ErrorKind> {
     let ahead = keep_ahead(dir, ahead);
     let path = dir.join(ALONG);
     match read_at_most(&path, PAGES_MAX) {
         Ok(pages) => Ok(along::unpack(&pages, ahead)?),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(ahead),
-        Err(error) => Err(Cause::io("read", &path)(error)),
+        Err(error) => Err(ErrorKind::io("read", &path)(error)),
     }
 }
 
@@ -111,9 +111,9 @@ pub(super) fn pages_here(dir: &Path, ahead: Option<precopy::Receiver>) -> Result
 fn keep_ahead(dir: &Path, received: Option<precopy::Receiver>) -> Box<dyn Store> {
     let kept = received.map(|received| {
         let path = dir.join(AHEAD);
-        let told = read_at_most(&path, PAGES_MAX).map_err(Cause::io("read", &path))?;
+        let told = read_at_most(&path, PAGES_MAX).map_err(ErrorKind::io("read", &path))?;
         let shared = shared::read(&dir.join(IMAGES)).map_err(ServiceError::Image)?;
-        Ok::<_, Cause>(received.finish(&precopy::Final::decode(&told)?, &shared)?)
+        Ok::<_, ErrorKind>(received.finish(&precopy::Final::decode(&told)?, &shared)?)
     });
     match kept {
         Some(Ok(arena)) => Box::new(arena),
@@ -126,7 +126,7 @@ fn keep_ahead(dir: &Path, received: Option<precopy::Receiver>) -> Box<dyn Store>
 }
 
 /// Everything but memory into the folder. The container stands.
-pub(super) fn collect(trees: Vec<Still>, log: Follower, dir: &Path) -> Result<(), Cause> {
+pub(super) fn collect(trees: Vec<Still>, log: Follower, dir: &Path) -> Result<(), ErrorKind> {
     for (index, mut tree) in trees.into_iter().enumerate() {
         tree.collect(&changes_of(dir, index))?;
     }
@@ -141,10 +141,10 @@ pub(super) fn lay(
     container: &Container,
     ahead: Option<Incoming>,
     replay: &mut Replay,
-) -> Result<Syncing, Cause> {
+) -> Result<Syncing, ErrorKind> {
     let volumes = container.volumes.iter().map(|(at, _)| at);
     if !volumes.eq(&mark.volumes) {
-        return Err(Cause::Unsupported(format!(
+        return Err(ErrorKind::Unsupported(format!(
             "its volumes are [{}], and the image here has others",
             mark.volumes.join(", ")
         )));
@@ -171,10 +171,10 @@ mod tests {
     #[test]
     fn a_mark_is_read_back_for_its_own_container_alone() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(matches!(Mark::read(dir.path(), mark().container), Err(Cause::Incomplete(_))));
+        assert!(matches!(Mark::read(dir.path(), mark().container), Err(ErrorKind::Incomplete(_))));
         mark().write(dir.path()).unwrap();
         assert_eq!(Mark::read(dir.path(), mark().container).unwrap(), mark());
-        assert!(matches!(Mark::read(dir.path(), ContainerId([2; 16])), Err(Cause::Incomplete(_))));
+        assert!(matches!(Mark::read(dir.path(), ContainerId([2; 16])), Err(ErrorKind::Incomplete(_))));
     }
 
     #[test]
@@ -183,9 +183,9 @@ mod tests {
         mark().write(dir.path()).unwrap();
         let mut file = File::options().append(true).open(dir.path().join(COMPLETE)).unwrap();
         file.write_all(&vec![b' '; 4 << 20]).unwrap();
-        assert!(matches!(Mark::read(dir.path(), mark().container), Err(Cause::Incomplete(_))));
+        assert!(matches!(Mark::read(dir.path(), mark().container), Err(ErrorKind::Incomplete(_))));
         File::create(dir.path().join(ALONG)).unwrap().set_len(PAGES_MAX + 1).unwrap();
-        assert!(matches!(pages_here(dir.path(), None), Err(Cause::Io { .. })));
+        assert!(matches!(pages_here(dir.path(), None), Err(ErrorKind::Io { .. })));
     }
 
     #[test]

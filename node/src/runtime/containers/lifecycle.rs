@@ -13,13 +13,15 @@ use crate::monitor::milli_cpu;
 use crate::runtime::engine::{Container, Engine};
 use crate::runtime::migration::dump::{self, Init};
 use crate::runtime::migration::file_sync::tree_size;
-use crate::runtime::{Cause, Deploy, Deployed, Description, Error, Found, LogStream, Logs, Spec, State, Usage, Way};
+use crate::runtime::{
+    Deploy, Deployed, Description, Error, ErrorKind, ListedContainer, LogStream, Logs, NextHop, Spec, State, Usage,
+};
 
 impl<E: Engine> Containers<E> {
-    pub(super) async fn deploy_new(&self, deploy: Deploy) -> Result<Deployed, Cause> {
+    pub(super) async fn deploy_new(&self, deploy: Deploy) -> Result<Deployed, ErrorKind> {
         deploy.check()?;
         if self.find(deploy.container).await?.is_some() {
-            return Err(Cause::Occupied);
+            return Err(ErrorKind::Occupied);
         }
         let id = self.engine.obtain_image(&deploy.image).await?;
         let image = Image { id, reference: Text::clipped(&deploy.image) };
@@ -35,52 +37,52 @@ impl<E: Engine> Containers<E> {
         Ok(Deployed { engine_id, image })
     }
 
-    pub(super) async fn start_anew(&self, container: ContainerId) -> Result<(), Cause> {
+    pub(super) async fn start_anew(&self, container: ContainerId) -> Result<(), ErrorKind> {
         let found = self.expect(container).await?;
         match found.state {
             // To its engine it runs.
-            _ if self.is_frozen(container) => Err(Cause::Frozen),
-            State::Running => Err(Cause::StillRunning),
+            _ if self.is_frozen(container) => Err(ErrorKind::Frozen),
+            State::Running => Err(ErrorKind::StillRunning),
             State::Ended { .. } => {
                 self.engine.start(&found).await?;
                 self.runs_here(&found.spec()?).await
             }
             // It is on its way here.
-            State::Prepared | State::Absent => Err(Cause::Frozen),
+            State::Prepared | State::Absent => Err(ErrorKind::Frozen),
         }
     }
 
-    pub(super) async fn stop_found(&self, container: ContainerId) -> Result<(), Cause> {
+    pub(super) async fn stop_found(&self, container: ContainerId) -> Result<(), ErrorKind> {
         let found = self.expect(container).await?;
         match found.state {
-            _ if self.is_frozen(container) => Err(Cause::Frozen),
+            _ if self.is_frozen(container) => Err(ErrorKind::Frozen),
             State::Running => self.engine.stop(&found).await,
             // Pages that it lost are given up with that: whoever asks has looked whether its source still has them.
             State::Ended { .. } => self.arrives_at(container).forget_loss(),
             // It is on its way here, and would run when it may.
-            State::Prepared | State::Absent => Err(Cause::NotRunning),
+            State::Prepared | State::Absent => Err(ErrorKind::NotRunning),
         }
     }
 
     /// Removes a container that does not move, and frees its address for another.
-    pub(super) async fn remove_for_good(&self, container: ContainerId) -> Result<(), Cause> {
+    pub(super) async fn remove_for_good(&self, container: ContainerId) -> Result<(), ErrorKind> {
         let spec = self.find(container).await?.and_then(|found| found.spec().ok());
         if self.is_frozen(container) {
-            return Err(Cause::Frozen);
+            return Err(ErrorKind::Frozen);
         }
         self.remove_found(container).await?;
         match spec {
-            Some(spec) => self.routes.set(spec.deploy.address, Way::Here).await,
+            Some(spec) => self.routes.set(spec.deploy.address, NextHop::Here).await,
             None => Ok(()),
         }
     }
 
     /// Removes whatever is there of it, with its volumes.
-    pub(super) async fn remove_found(&self, container: ContainerId) -> Result<(), Cause> {
+    pub(super) async fn remove_found(&self, container: ContainerId) -> Result<(), ErrorKind> {
         let found = self.find(container).await?;
         if let Some(found) = &found {
             match self.engine.remove(&found.id).await {
-                Ok(()) | Err(Cause::Absent) => {}
+                Ok(()) | Err(ErrorKind::Absent) => {}
                 Err(error) => return Err(error),
             }
             // Also of one that has run: its engine may have died in an earlier start. It is gone, and nobody would ask again.
@@ -91,12 +93,12 @@ impl<E: Engine> Containers<E> {
         self.set_frozen(container, false)?;
         // Nobody waits for its packets any more.
         match found.and_then(|found| found.spec().ok()).map(|spec| spec.deploy.address) {
-            Some(address) if self.waited_for().remove(&address) => self.routes.set(address, Way::Here).await,
+            Some(address) if self.waited_for().remove(&address) => self.routes.set(address, NextHop::Here).await,
             _ => Ok(()),
         }
     }
 
-    pub(super) async fn list_found(&self) -> Result<Vec<Found>, Cause> {
+    pub(super) async fn list_found(&self) -> Result<Vec<ListedContainer>, ErrorKind> {
         let mut found = Vec::new();
         for (container, id) in self.engine.ids(None).await? {
             let inspected = match Container::entering(&self.place(container))? {
@@ -105,23 +107,23 @@ impl<E: Engine> Containers<E> {
             };
             match inspected {
                 Ok(container) => match container.spec() {
-                    Ok(spec) => found.push(Found { engine_id: id, spec, state: container.state }),
+                    Ok(spec) => found.push(ListedContainer { engine_id: id, spec, state: container.state }),
                     Err(error) => tracing::warn!(engine_id = id, %error, "containers.foreign_spec"),
                 },
-                Err(Cause::Absent) => {} // removed meanwhile
+                Err(ErrorKind::Absent) => {} // removed meanwhile
                 Err(error) => return Err(error),
             }
         }
         Ok(found)
     }
 
-    pub(super) async fn log_stream(&self, container: ContainerId, logs: Logs) -> Result<LogStream, Cause> {
+    pub(super) async fn log_stream(&self, container: ContainerId, logs: Logs) -> Result<LogStream, ErrorKind> {
         let found = self.expect(container).await?;
         let failed = move |cause| Error { operation: "read the logs of", container: Some(container), cause };
         Ok(self.engine.logs(&found, logs).await?.map_err(failed).boxed())
     }
 
-    pub(super) async fn usage_of_all(&self) -> Result<Vec<Usage>, Cause> {
+    pub(super) async fn usage_of_all(&self) -> Result<Vec<Usage>, ErrorKind> {
         let busy = self.engine.usage().await?;
         let now = Instant::now();
         let mut before = self.before.lock().unwrap_or_else(|e| e.into_inner());
@@ -136,14 +138,14 @@ impl<E: Engine> Containers<E> {
         Ok(usage.collect())
     }
 
-    pub(super) async fn describe_into(&self, container: ContainerId, dir: PathBuf) -> Result<Description, Cause> {
+    pub(super) async fn describe_into(&self, container: ContainerId, dir: PathBuf) -> Result<Description, ErrorKind> {
         // What an earlier target was sent.
         self.forget_ahead(container).await?;
         let found = self.expect(container).await?;
         if found.state != State::Running {
-            return Err(Cause::NotRunning);
+            return Err(ErrorKind::NotRunning);
         }
-        let (spec, pid) = (found.spec()?, found.pid.ok_or(Cause::NotRunning)?);
+        let (spec, pid) = (found.spec()?, found.pid.ok_or(ErrorKind::NotRunning)?);
         if spec.deploy.kind == Kind::Stateful {
             // Else all of it would travel first, again and again.
             let limit = spec.deploy.memory;
@@ -158,7 +160,7 @@ impl<E: Engine> Containers<E> {
         }
         let (written, engine) = (spec.clone(), self.engine.clone());
         on_thread(move || {
-            std::fs::create_dir_all(&dir).map_err(Cause::io("make", &dir))?;
+            std::fs::create_dir_all(&dir).map_err(ErrorKind::io("make", &dir))?;
             if written.deploy.kind == Kind::Stateful {
                 target::write_stdio(&dir, &engine.stdio(&found)?)?;
             }
@@ -180,10 +182,10 @@ mod tests {
     async fn a_container_that_runs_or_moves_is_not_started_from_its_beginning() {
         let container = spec().deploy.container;
         for (state, is_frozen, why) in [
-            (State::Running, false, Cause::StillRunning),
-            (State::Running, true, Cause::Frozen),
-            (State::Ended { code: 137 }, true, Cause::Frozen),
-            (State::Prepared, false, Cause::Frozen),
+            (State::Running, false, ErrorKind::StillRunning),
+            (State::Running, true, ErrorKind::Frozen),
+            (State::Ended { code: 137 }, true, ErrorKind::Frozen),
+            (State::Prepared, false, ErrorKind::Frozen),
         ] {
             let dir = tempfile::tempdir().unwrap();
             let containers = containers(dir.path(), state);
@@ -197,7 +199,7 @@ mod tests {
     async fn nobody_is_told_that_a_container_is_stopped_which_is_still_to_run() {
         let dir = tempfile::tempdir().unwrap();
         let stopped = containers(dir.path(), State::Prepared).stop_found(spec().deploy.container).await;
-        assert!(matches!(stopped, Err(Cause::NotRunning)), "{stopped:?}");
+        assert!(matches!(stopped, Err(ErrorKind::NotRunning)), "{stopped:?}");
         containers(dir.path(), State::Ended { code: 0 }).stop_found(spec().deploy.container).await.unwrap();
     }
 
@@ -211,6 +213,6 @@ mod tests {
         let mut containers = containers(dir.path(), State::Running);
         containers.engine.found.pid = Some(init.pid);
         let described = containers.describe_into(spec().deploy.container, dir.path().join("spec")).await;
-        assert!(matches!(described, Err(Cause::Database(_))), "{described:?}");
+        assert!(matches!(described, Err(ErrorKind::Database(_))), "{described:?}");
     }
 }

@@ -25,14 +25,14 @@ use godwit_protocol::{Address, ContainerId, ImageId, MeshId, Millis};
 use serde::de::DeserializeOwned;
 
 use super::engine::{Container, Engine};
-use super::lazy::Choice;
+use super::lazy::EngineKind;
 use super::migration::file_sync::{Incoming, Outgoing};
 use super::migration::work_dir::Place;
 use super::network::tunnel::Tunnel;
-use super::network::{Range, Routes, Way};
+use super::network::{NextHop, Range, Routes};
 use super::{
-    Answer, Cause, Check, Deploy, Deployed, Description, Error, Filled, Found, Frozen, Layered, LogStream, Logs,
-    Resumed, Runtime, Spec, State, Usage, doctor,
+    Answer, Check, Deploy, Deployed, Description, Error, ErrorKind, Filled, Frozen, Layered, ListedContainer,
+    LogStream, Logs, Resumed, Runtime, Spec, State, Usage, doctor,
 };
 use source::Ahead;
 pub(crate) use source::SPACE as CHECKPOINT_SPACE;
@@ -66,7 +66,7 @@ pub struct Config {
 
 /// The containers that an engine has.
 pub struct Containers<E> {
-    choice: Choice,
+    choice: EngineKind,
     engine: E,
     config: Config,
     routes: Routes,
@@ -94,14 +94,14 @@ impl<E: Engine> Containers<E> {
     /// Those of an engine that `connect` finds and makes ready.
     ///
     /// # Errors
-    /// What `connect` says; [`Cause::Network`] without the kernel's routes.
+    /// What `connect` says; [`ErrorKind::Network`] without the kernel's routes.
     pub async fn open(
-        choice: Choice,
+        choice: EngineKind,
         config: Config,
-        connect: impl Future<Output = Result<E, Cause>>,
+        connect: impl Future<Output = Result<E, ErrorKind>>,
     ) -> Result<Self, Error> {
         within("connect to the engine", None, SLOW, async {
-            fs::create_dir_all(&config.state).map_err(Cause::io("make", &config.state))?;
+            fs::create_dir_all(&config.state).map_err(ErrorKind::io("make", &config.state))?;
             let routes = Routes::open(config.range)?.with_tunnel(&config.tunnel).await;
             let (entrances, departures, before) = (Mutex::default(), Mutex::default(), Mutex::default());
             let (outgoing, incoming) = (Mutex::default(), Mutex::default());
@@ -157,7 +157,7 @@ impl<E: Engine> Containers<E> {
         self.frozen_flag(container).exists()
     }
 
-    fn set_frozen(&self, container: ContainerId, frozen: bool) -> Result<(), Cause> {
+    fn set_frozen(&self, container: ContainerId, frozen: bool) -> Result<(), ErrorKind> {
         let flag = self.frozen_flag(container);
         let folder = flag.parent().unwrap_or(&self.config.state);
         let set = || match frozen {
@@ -171,15 +171,15 @@ impl<E: Engine> Containers<E> {
                 _ => Ok(()),
             },
         };
-        set().map_err(Cause::io("mark", &flag))
+        set().map_err(ErrorKind::io("mark", &flag))
     }
 
     /// Before a container stands still: its flag says whose packets wait from then on, also after a restart of godwit.
-    fn mark_frozen(&self, deploy: &Deploy) -> Result<(), Cause> {
+    fn mark_frozen(&self, deploy: &Deploy) -> Result<(), ErrorKind> {
         self.set_frozen(deploy.container, true)?;
         let flag = self.frozen_flag(deploy.container);
         // Not synced: a machine that restarts has lost the connections, too.
-        fs::write(&flag, deploy.address.to_string()).map_err(Cause::io("mark", &flag))
+        fs::write(&flag, deploy.address.to_string()).map_err(ErrorKind::io("mark", &flag))
     }
 
     /// The address in a frozen container's flag.
@@ -202,7 +202,7 @@ impl<E: Engine> Containers<E> {
 
     /// Which way packets for an address go that belong there by the ledger. To a container that stands still here they do not: the
     /// kernel would acknowledge what no other copy will ever have. Whoever lets it go on lets them in.
-    fn way(&self, address: Address, way: Way) -> Way {
+    fn way(&self, address: Address, way: NextHop) -> NextHop {
         let enters = |container| {
             let entering = Container::entering(&self.place(container)).ok().flatten();
             let spec = entering.and_then(|found| found.spec().ok());
@@ -213,18 +213,18 @@ impl<E: Engine> Containers<E> {
                 // As `Place` has them.
                 || named_in(&self.config.run.join("containers")).into_iter().any(enters)
         };
-        let waits = way == Way::Here && stands();
+        let waits = way == NextHop::Here && stands();
         let mut waited_for = self.waited_for();
         if waits {
             waited_for.insert(address);
-            return Way::Nowhere;
+            return NextHop::Nowhere;
         }
         waited_for.remove(&address);
         way
     }
 
     /// The engine's container with this id in the mesh, if there is one.
-    async fn find(&self, container: ContainerId) -> Result<Option<Container>, Cause> {
+    async fn find(&self, container: ContainerId) -> Result<Option<Container>, ErrorKind> {
         // The engine would not answer before it has started it.
         if let Some(entering) = Container::entering(&self.place(container))? {
             return Ok(Some(entering));
@@ -232,13 +232,13 @@ impl<E: Engine> Containers<E> {
         let Some((_, id)) = self.engine.ids(Some(container)).await?.into_iter().next() else { return Ok(None) };
         match self.engine.inspect(&id).await {
             Ok(found) => Ok(Some(found)),
-            Err(Cause::Absent) => Ok(None),
+            Err(ErrorKind::Absent) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    async fn expect(&self, container: ContainerId) -> Result<Container, Cause> {
-        self.find(container).await?.ok_or(Cause::Absent)
+    async fn expect(&self, container: ContainerId) -> Result<Container, ErrorKind> {
+        self.find(container).await?.ok_or(ErrorKind::Absent)
     }
 }
 
@@ -253,32 +253,32 @@ async fn within<T>(
     operation: &'static str,
     container: Option<ContainerId>,
     deadline: Duration,
-    work: impl Future<Output = Result<T, Cause>>,
+    work: impl Future<Output = Result<T, ErrorKind>>,
 ) -> Result<T, Error> {
     let deadline = scaled(deadline);
-    let result = tokio::time::timeout(deadline, work).await.unwrap_or(Err(Cause::Deadline(deadline)));
+    let result = tokio::time::timeout(deadline, work).await.unwrap_or(Err(ErrorKind::Deadline(deadline)));
     result.map_err(|cause| Error { operation, container, cause })
 }
 
 /// Files are read and written on threads of their own.
 pub(super) async fn on_thread<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Cause> + Send + 'static,
-) -> Result<T, Cause> {
+    work: impl FnOnce() -> Result<T, ErrorKind> + Send + 'static,
+) -> Result<T, ErrorKind> {
     tokio::task::spawn_blocking(work).await?
 }
 
 /// As JSON, for a later life of this process or another site: whole or not at all, whenever this one ends.
-pub(super) fn write_json(path: &Path, value: &impl serde::Serialize) -> Result<(), Cause> {
+pub(super) fn write_json(path: &Path, value: &impl serde::Serialize) -> Result<(), ErrorKind> {
     let beside = path.with_extension("new");
     let written = serde_json::to_vec(value).map_err(io::Error::from).and_then(|json| fs::write(&beside, json));
-    written.and_then(|()| fs::rename(&beside, path)).map_err(Cause::io("write", path))
+    written.and_then(|()| fs::rename(&beside, path)).map_err(ErrorKind::io("write", path))
 }
 
 /// What an earlier life of this process has written, if it has.
-pub(super) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Cause> {
+pub(super) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, ErrorKind> {
     match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        read => read.and_then(|json| Ok(serde_json::from_slice(&json)?)).map(Some).map_err(Cause::io("read", path)),
+        read => read.and_then(|json| Ok(serde_json::from_slice(&json)?)).map(Some).map_err(ErrorKind::io("read", path)),
     }
 }
 
@@ -295,7 +295,7 @@ impl<E: Engine> Runtime for Containers<E> {
         Box::pin(within("deploy", Some(container), TRANSFER, self.deploy_new(deploy)))
     }
 
-    fn list(&self) -> Answer<'_, Vec<Found>> {
+    fn list(&self) -> Answer<'_, Vec<ListedContainer>> {
         Box::pin(within("list containers", None, QUICK, self.list_found()))
     }
 
@@ -401,7 +401,7 @@ impl<E: Engine> Runtime for Containers<E> {
         Box::pin(within("release", Some(container), SLOW, self.release_ended(container)))
     }
 
-    fn route(&self, address: Address, way: Way) -> Answer<'_, ()> {
+    fn route(&self, address: Address, way: NextHop) -> Answer<'_, ()> {
         Box::pin(within("route", None, QUICK, self.routes.set_by(address, move || self.way(address, way))))
     }
 
@@ -422,12 +422,12 @@ mod tests {
         let containers = containers(dir.path(), State::Running);
         let deploy = spec().deploy;
         let way = |way| containers.way(deploy.address, way);
-        assert_eq!(way(Way::Here), Way::Here);
+        assert_eq!(way(NextHop::Here), NextHop::Here);
         containers.mark_frozen(&deploy).unwrap();
-        assert_eq!((way(Way::Here), way(Way::Tunnel)), (Way::Nowhere, Way::Tunnel));
-        assert_eq!(containers.way(Address([10, 50, 0, 11].into()), Way::Here), Way::Here);
+        assert_eq!((way(NextHop::Here), way(NextHop::Tunnel)), (NextHop::Nowhere, NextHop::Tunnel));
+        assert_eq!(containers.way(Address([10, 50, 0, 11].into()), NextHop::Here), NextHop::Here);
         containers.set_frozen(deploy.container, false).unwrap();
-        assert_eq!(way(Way::Here), Way::Here);
+        assert_eq!(way(NextHop::Here), NextHop::Here);
     }
 
     #[tokio::test]
@@ -438,7 +438,7 @@ mod tests {
         containers.set_frozen(deploy.container, true).unwrap();
         assert_eq!(containers.marked(deploy.container), None);
         containers.complete_flags().await;
-        assert_eq!(containers.way(deploy.address, Way::Here), Way::Nowhere);
+        assert_eq!(containers.way(deploy.address, NextHop::Here), NextHop::Nowhere);
     }
 
     #[tokio::test]
@@ -450,8 +450,8 @@ mod tests {
         place.make().unwrap();
         let awaited = place.root().join(godwit_oci::AWAITED);
         write_json(&awaited, &containers.engine.found).unwrap();
-        assert_eq!(containers.way(deploy.address, Way::Here), Way::Nowhere);
+        assert_eq!(containers.way(deploy.address, NextHop::Here), NextHop::Nowhere);
         fs::remove_file(awaited).unwrap();
-        assert_eq!(containers.way(deploy.address, Way::Here), Way::Here);
+        assert_eq!(containers.way(deploy.address, NextHop::Here), NextHop::Here);
     }
 }

@@ -24,7 +24,7 @@ use crate::runtime::migration::dump::{self, Departure, Init};
 use crate::runtime::migration::file_sync::free_bytes;
 use crate::runtime::migration::work_dir::Place;
 use crate::runtime::network::syn_hold;
-use crate::runtime::{Cause, Frozen, Resumed, Spec, State, Way};
+use crate::runtime::{ErrorKind, Frozen, NextHop, Resumed, Spec, State};
 
 /// A deleted file that is still open travels in the images up to this size.
 const GHOST_MAX: u32 = 256 << 20;
@@ -51,35 +51,35 @@ pub(super) struct Leaving {
 impl Leaving {
     const FILE: &str = "leaving.json";
 
-    pub fn read(place: &Place) -> Result<Option<Self>, Cause> {
+    pub fn read(place: &Place) -> Result<Option<Self>, ErrorKind> {
         read_json(&place.root().join(Self::FILE))
     }
 
-    fn write(&self, place: &Place) -> Result<(), Cause> {
+    fn write(&self, place: &Place) -> Result<(), ErrorKind> {
         write_json(&place.root().join(Self::FILE), self)
     }
 }
 
 impl<E: Engine> Containers<E> {
-    pub(super) async fn freeze_into(&self, container: ContainerId, dir: PathBuf) -> Result<Frozen, Cause> {
+    pub(super) async fn freeze_into(&self, container: ContainerId, dir: PathBuf) -> Result<Frozen, ErrorKind> {
         let found = self.expect(container).await?;
         let spec = found.spec()?;
         if found.state != State::Running || Leaving::read(&self.place(container))?.is_some() {
             // Asked once more for what is done already, for example after a restart of godwit.
-            return Mark::read(&dir, container).map(|mark| mark.frozen).map_err(|_| Cause::NotRunning);
+            return Mark::read(&dir, container).map(|mark| mark.frozen).map_err(|_| ErrorKind::NotRunning);
         }
         match spec.deploy.kind {
             Kind::Stateless => self.freeze_stateless(&found, &spec, dir).await,
             // What was frozen went with the machine, and somebody has had the engine start it from its beginning: a second copy.
             Kind::Stateful if self.is_frozen(container) => {
                 self.engine.stop(&found).await?;
-                Err(Cause::NotRunning)
+                Err(ErrorKind::NotRunning)
             }
             Kind::Stateful => self.freeze_stateful(found, &spec, dir).await,
         }
     }
 
-    async fn freeze_stateless(&self, found: &Container, spec: &Spec, dir: PathBuf) -> Result<Frozen, Cause> {
+    async fn freeze_stateless(&self, found: &Container, spec: &Spec, dir: PathBuf) -> Result<Frozen, ErrorKind> {
         let (container, started) = (spec.deploy.container, Instant::now());
         self.mark_frozen(&spec.deploy)?;
         self.hold(spec.deploy.address).await?;
@@ -95,10 +95,10 @@ impl<E: Engine> Containers<E> {
         Ok(frozen)
     }
 
-    async fn freeze_stateful(&self, found: Container, spec: &Spec, dir: PathBuf) -> Result<Frozen, Cause> {
+    async fn freeze_stateful(&self, found: Container, spec: &Spec, dir: PathBuf) -> Result<Frozen, ErrorKind> {
         let container = spec.deploy.container;
         let place = self.place(container);
-        let pid = found.pid.ok_or(Cause::NotRunning)?;
+        let pid = found.pid.ok_or(ErrorKind::NotRunning)?;
         // Before the last round of its files: what is written meanwhile would travel while it stands.
         let limit = spec.deploy.memory;
         let (init, mut known_files) = on_thread(move || {
@@ -118,7 +118,7 @@ impl<E: Engine> Containers<E> {
             dump::alone(init)?;
             let stdio = engine.stdio(&known)?;
             let output = dump::output(init, &stdio)?;
-            let bundle = Bundle::load(engine.bundle(&known)?).map_err(|error| Cause::Unsupported(chain(&error)))?;
+            let bundle = Bundle::load(engine.bundle(&known)?).map_err(|error| ErrorKind::Unsupported(chain(&error)))?;
             let dump = dump_of(&bundle, init, folder.join(IMAGES), at.work())?;
             let departure = Departure::ready(&at, &criu, &dump)?;
             Leaving { init, started_at: known.started_at }.write(&at)?;
@@ -167,7 +167,7 @@ impl<E: Engine> Containers<E> {
                 let compared = started.elapsed();
                 send_along(init, &folder, told.as_ref().map(|(told, _)| told));
                 let images = folder.join(IMAGES);
-                packed::pack(&images).map_err(Cause::io("pack the images in", &images))?;
+                packed::pack(&images).map_err(ErrorKind::io("pack the images in", &images))?;
                 tracing::debug!(?captured, ?compared, packed = ?started.elapsed(), "containers.captured");
                 Ok(told.map(|(_, tail)| tail))
             });
@@ -197,20 +197,20 @@ impl<E: Engine> Containers<E> {
                 tracing::warn!(%container, %cause, "containers.freeze_undone");
                 match self.thaw_from(container).await {
                     Ok(_) => Err(cause),
-                    Err(lost) => Err(Cause::StateLost { reason: format!("{cause}; and then: {lost}") }),
+                    Err(lost) => Err(ErrorKind::StateLost { reason: format!("{cause}; and then: {lost}") }),
                 }
             }
         }
     }
 
     /// A stream on which the memory of a running container is sent ahead, in place of an earlier one.
-    pub(super) async fn ahead_of(&self, container: ContainerId, mode: Mode) -> Result<UnixStream, Cause> {
+    pub(super) async fn ahead_of(&self, container: ContainerId, mode: Mode) -> Result<UnixStream, ErrorKind> {
         let found = self.expect(container).await?;
         if self.is_frozen(container) {
-            return Err(Cause::Frozen);
+            return Err(ErrorKind::Frozen);
         }
         let earlier = self.departures().remove(&container);
-        let pid = found.pid.ok_or(Cause::NotRunning)?;
+        let pid = found.pid.ok_or(ErrorKind::NotRunning)?;
         let ahead = move || {
             // Its end takes a while.
             drop(earlier);
@@ -232,19 +232,19 @@ impl<E: Engine> Containers<E> {
     }
 
     /// A stream on which one of the trees of a running container is sent, and kept up to date.
-    pub(super) async fn files_of(&self, container: ContainerId) -> Result<UnixStream, Cause> {
+    pub(super) async fn files_of(&self, container: ContainerId) -> Result<UnixStream, ErrorKind> {
         let found = self.expect(container).await?;
         if self.is_frozen(container) {
-            return Err(Cause::Frozen);
+            return Err(ErrorKind::Frozen);
         }
         if found.state != State::Running {
-            return Err(Cause::NotRunning);
+            return Err(ErrorKind::NotRunning);
         }
         self.outgoing().entry(container).or_default().add(found.trees()?, found.log)
     }
 
     /// Nothing of it is sent any more. That takes a while.
-    pub(super) async fn forget_ahead(&self, container: ContainerId) -> Result<(), Cause> {
+    pub(super) async fn forget_ahead(&self, container: ContainerId) -> Result<(), ErrorKind> {
         let (ahead, files) = (self.departures().remove(&container), self.outgoing().remove(&container));
         on_thread(move || {
             drop((ahead, files));
@@ -253,26 +253,26 @@ impl<E: Engine> Containers<E> {
         .await
     }
 
-    pub(super) async fn thaw_from(&self, container: ContainerId) -> Result<Resumed, Cause> {
+    pub(super) async fn thaw_from(&self, container: ContainerId) -> Result<Resumed, ErrorKind> {
         self.forget_ahead(container).await?;
         let place = self.place(container);
         let Some(found) = self.find(container).await? else {
             // Somebody has removed it, to whom it had stopped: `docker system prune` does.
             self.set_frozen(container, false)?;
             place.clear();
-            return Err(Cause::Absent);
+            return Err(ErrorKind::Absent);
         };
         let spec = found.spec()?;
         let started = Instant::now();
         let leaving = Leaving::read(&place);
         let same_run = |leaving: &Leaving| leaving.started_at == found.started_at;
         match (found.state, leaving) {
-            (State::Prepared | State::Absent, _) => return Err(Cause::NotRunning),
+            (State::Prepared | State::Absent, _) => return Err(ErrorKind::NotRunning),
             // Held, or about to be; or it was let go already.
             (_, Ok(Some(leaving))) if same_run(&leaving) => {
                 let at = place.clone();
                 if let Err(cause) = on_thread(move || dump::let_go(&at, leaving.init)).await {
-                    if matches!(cause, Cause::StateLost { .. }) {
+                    if matches!(cause, ErrorKind::StateLost { .. }) {
                         // Nothing is left to go on from: it may be started from its beginning.
                         self.set_frozen(container, false)?;
                         place.clear();
@@ -293,7 +293,7 @@ impl<E: Engine> Containers<E> {
             (State::Ended { code }, _) => {
                 // As after a restart of the machine. It may be started from its beginning.
                 self.set_frozen(container, false)?;
-                return Err(Cause::AlreadyRan { code });
+                return Err(ErrorKind::AlreadyRan { code });
             }
         }
         self.runs_here(&spec).await?;
@@ -301,14 +301,14 @@ impl<E: Engine> Containers<E> {
         Ok(Resumed { copy_ms: Millis(0), start_ms: millis(started) })
     }
 
-    pub(super) async fn release_ended(&self, container: ContainerId) -> Result<(), Cause> {
+    pub(super) async fn release_ended(&self, container: ContainerId) -> Result<(), ErrorKind> {
         let place = self.place(container);
         let found = self.find(container).await?;
         let leaving = Leaving::read(&place)?;
         let runs = found.as_ref().is_some_and(|found| found.state == State::Running);
         // One that is marked as frozen was started by somebody since: a second copy.
         if runs && leaving.is_none() && !self.is_frozen(container) {
-            return Err(Cause::StillRunning);
+            return Err(ErrorKind::StillRunning);
         }
         let deploy = found.and_then(|found| found.spec().ok()).map(|spec| spec.deploy);
         if let Some(deploy) = &deploy {
@@ -328,8 +328,8 @@ impl<E: Engine> Containers<E> {
     }
 
     /// A stream on which the memory of a frozen container is served.
-    pub(super) async fn pages_of(&self, container: ContainerId) -> Result<UnixStream, Cause> {
-        let leaving = Leaving::read(&self.place(container))?.ok_or(Cause::NotRunning)?;
+    pub(super) async fn pages_of(&self, container: ContainerId) -> Result<UnixStream, ErrorKind> {
+        let leaving = Leaving::read(&self.place(container))?.ok_or(ErrorKind::NotRunning)?;
         let sent = match self.departures().get(&container) {
             Some(Ahead::Told(tail)) => tail.sent(),
             _ => Arc::default(),
@@ -338,21 +338,21 @@ impl<E: Engine> Containers<E> {
     }
 
     /// It is frozen no more, and packets reach it again.
-    pub(super) async fn runs_here(&self, spec: &Spec) -> Result<(), Cause> {
+    pub(super) async fn runs_here(&self, spec: &Spec) -> Result<(), ErrorKind> {
         // First: a route that is set by the flag after this one would have them wait again, and nobody would let them in.
         let unmarked = self.set_frozen(spec.deploy.container, false);
-        self.routes.set(spec.deploy.address, Way::Here).await?;
+        self.routes.set(spec.deploy.address, NextHop::Here).await?;
         self.routes.has_ports(&spec.deploy.ports).await;
         unmarked
     }
 
-    pub(super) async fn hold(&self, address: Address) -> Result<(), Cause> {
-        self.routes.set(address, Way::Nowhere).await
+    pub(super) async fn hold(&self, address: Address) -> Result<(), ErrorKind> {
+        self.routes.set(address, NextHop::Nowhere).await
     }
 }
 
 /// Says what of the pages that were sent the frozen container still has; without them the handoff goes on.
-fn tell(sender: precopy::Sender, dir: &Path) -> Result<Option<(precopy::Final, precopy::Tail)>, Cause> {
+fn tell(sender: precopy::Sender, dir: &Path) -> Result<Option<(precopy::Final, precopy::Tail)>, ErrorKind> {
     let progress = sender.progress();
     match sender.finish() {
         Ok((told, tail)) => {
@@ -378,26 +378,26 @@ fn send_along(init: Init, dir: &Path, told: Option<&precopy::Final>) {
 }
 
 /// What CRIU captures of a container, and what it leaves out.
-fn dump_of(bundle: &Bundle, init: Init, images: PathBuf, work: PathBuf) -> Result<Dump, Cause> {
-    let (external, skipped) = left_out(init.pid, bundle).map_err(|error| Cause::Unsupported(chain(&error)))?;
+fn dump_of(bundle: &Bundle, init: Init, images: PathBuf, work: PathBuf) -> Result<Dump, ErrorKind> {
+    let (external, skipped) = left_out(init.pid, bundle).map_err(|error| ErrorKind::Unsupported(chain(&error)))?;
     Ok(Dump { pid: init.pid, images, work, lazy: true, external, skipped, ghost_limit: GHOST_MAX })
 }
 
 /// Refuses a container, which stands, if a file system in memory was left out since it was empty, and is not any more.
-fn still_left_out(bundle: &Bundle, init: Init, external: &[String]) -> Result<(), Cause> {
-    let (now, _) = left_out(init.pid, bundle).map_err(|error| Cause::Unsupported(chain(&error)))?;
+fn still_left_out(bundle: &Bundle, init: Init, external: &[String]) -> Result<(), ErrorKind> {
+    let (now, _) = left_out(init.pid, bundle).map_err(|error| ErrorKind::Unsupported(chain(&error)))?;
     if external.iter().all(|mount| now.contains(mount)) {
         return Ok(());
     }
     let reason = "it made its first file in a file system in memory as it was captured; the next time that travels";
-    Err(Cause::Criu { reason: reason.into() })
+    Err(ErrorKind::Criu { reason: reason.into() })
 }
 
 /// What is captured is written while the container stands: full memory then would cost the move.
-fn check_space(dir: &Path) -> Result<(), Cause> {
+fn check_space(dir: &Path) -> Result<(), ErrorKind> {
     let free = free_bytes(dir)?;
     if free < SPACE {
-        return Err(Cause::DiskFull { path: dir.to_owned(), needed: SPACE, free });
+        return Err(ErrorKind::DiskFull { path: dir.to_owned(), needed: SPACE, free });
     }
     Ok(())
 }
@@ -423,7 +423,7 @@ mod tests {
         let container = spec().deploy.container;
         containers.set_frozen(container, true).unwrap();
         let frozen = containers.freeze_into(container, dir.path().join("f")).await;
-        assert!(matches!(&frozen, Err(Cause::Unsupported(what)) if what == "stop"), "{frozen:?}");
+        assert!(matches!(&frozen, Err(ErrorKind::Unsupported(what)) if what == "stop"), "{frozen:?}");
     }
 
     #[tokio::test]
@@ -432,10 +432,10 @@ mod tests {
         let containers = containers(dir.path(), State::Running);
         let container = spec().deploy.container;
         let released = containers.release_ended(container).await;
-        assert!(matches!(released, Err(Cause::StillRunning)), "{released:?}");
+        assert!(matches!(released, Err(ErrorKind::StillRunning)), "{released:?}");
         containers.set_frozen(container, true).unwrap();
         let released = containers.release_ended(container).await;
-        assert!(matches!(&released, Err(Cause::Unsupported(what)) if what == "remove"), "{released:?}");
+        assert!(matches!(&released, Err(ErrorKind::Unsupported(what)) if what == "remove"), "{released:?}");
     }
 
     /// Written by one version, and read by the next when a site is upgraded meanwhile.
@@ -460,7 +460,7 @@ mod tests {
         place.make().unwrap();
         fs::write(place.root().join(Leaving::FILE), "{}").unwrap();
         let thawed = containers.thaw_from(container).await;
-        assert!(matches!(&thawed, Err(Cause::Io { path, .. }) if path.ends_with(Leaving::FILE)), "{thawed:?}");
+        assert!(matches!(&thawed, Err(ErrorKind::Io { path, .. }) if path.ends_with(Leaving::FILE)), "{thawed:?}");
         assert!(place.root().exists());
     }
 
@@ -487,7 +487,7 @@ mod tests {
         container.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
         says.next().unwrap().unwrap();
         let refused = still_left_out(&bundle, init, &external);
-        assert!(matches!(refused, Err(Cause::Criu { .. })), "{refused:?}");
+        assert!(matches!(refused, Err(ErrorKind::Criu { .. })), "{refused:?}");
         drop(container.stdin.take());
         container.wait().unwrap();
     }
@@ -499,7 +499,7 @@ mod tests {
         let container = spec().deploy.container;
         containers.set_frozen(container, true).unwrap();
         let thawed = containers.thaw_from(container).await;
-        assert!(matches!(thawed, Err(Cause::AlreadyRan { code: 255 })), "{thawed:?}");
+        assert!(matches!(thawed, Err(ErrorKind::AlreadyRan { code: 255 })), "{thawed:?}");
         assert!(!containers.is_frozen(container));
     }
 }

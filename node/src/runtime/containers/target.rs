@@ -31,7 +31,7 @@ use crate::runtime::logs::transfer::{self, Ahead, Replay};
 use crate::runtime::migration::file_sync::{self, Incoming, Syncing, follow_log};
 use crate::runtime::migration::restore::{Arrival, News};
 use crate::runtime::migration::work_dir::Place;
-use crate::runtime::{Cause, Filled, Resumed, Spec, State};
+use crate::runtime::{ErrorKind, Filled, Resumed, Spec, State};
 
 /// For how long memory is received ahead at most: 16 GB at 1 Gbit/s, several times.
 const PRECOPY: Duration = Duration::from_secs(600);
@@ -85,7 +85,7 @@ impl Entrance {
     }
 
     /// Its programs go on where they stood: what they had been told to be on disk is there.
-    fn release(&self, found: &Container) -> Result<(), Cause> {
+    fn release(&self, found: &Container) -> Result<(), ErrorKind> {
         let began = Instant::now();
         match self.syncing().take() {
             Some(syncing) => syncing.wait()?,
@@ -97,7 +97,7 @@ impl Entrance {
     }
 
     /// For what it has written elsewhere; none once it is restored.
-    fn replay(&self, engine: &impl Engine, found: &Container, place: &Place) -> Result<Option<Replay>, Cause> {
+    fn replay(&self, engine: &impl Engine, found: &Container, place: &Place) -> Result<Option<Replay>, ErrorKind> {
         let Some(output) = self.arrival.output()? else { return Ok(None) };
         Replay::new(engine.replay_to(found, output)?, place.root()).map(Some)
     }
@@ -105,12 +105,12 @@ impl Entrance {
 
 impl Container {
     /// What was known of a container before the engine locked it.
-    pub(super) fn entering(place: &Place) -> Result<Option<Self>, Cause> {
+    pub(super) fn entering(place: &Place) -> Result<Option<Self>, ErrorKind> {
         read_json(&place.root().join(AWAITED))
     }
 
     /// Our OCI runtime sees it, too: from here on the container is not started from its beginning.
-    fn enters(&self, place: &Place) -> Result<(), Cause> {
+    fn enters(&self, place: &Place) -> Result<(), ErrorKind> {
         write_json(&place.root().join(AWAITED), self)
     }
 
@@ -121,7 +121,7 @@ impl Container {
 }
 
 /// Writes what a target must know of the streams of a container that runs here.
-pub(super) fn write_stdio(dir: &Path, stdio: &[String; 3]) -> Result<(), Cause> {
+pub(super) fn write_stdio(dir: &Path, stdio: &[String; 3]) -> Result<(), ErrorKind> {
     write_json(&dir.join(STDIO), stdio)
 }
 
@@ -135,16 +135,16 @@ impl<E: Engine> Containers<E> {
         container: ContainerId,
         dir: PathBuf,
         files: PathBuf,
-    ) -> Result<Spec, Cause> {
+    ) -> Result<Spec, ErrorKind> {
         let spec = Spec::read(&dir, container)?;
         // What an earlier life has begun may be given up by this, and its layer unmounted: all below sees it as it is then.
         self.entrance(container).await?;
         let is_new = match self.find(container).await? {
             None => true,
-            Some(Container { state: State::Running, .. }) => return Err(Cause::StillRunning),
-            Some(Container { state: State::Ended { code }, .. }) => return Err(Cause::AlreadyRan { code }),
+            Some(Container { state: State::Running, .. }) => return Err(ErrorKind::StillRunning),
+            Some(Container { state: State::Ended { code }, .. }) => return Err(ErrorKind::AlreadyRan { code }),
             Some(found) if found.spec().is_ok_and(|before| before == spec) => false,
-            Some(_) => return Err(Cause::Occupied),
+            Some(_) => return Err(ErrorKind::Occupied),
         };
         if spec.deploy.kind == Kind::Stateful {
             self.engine.can_enter().await?;
@@ -154,8 +154,8 @@ impl<E: Engine> Containers<E> {
         }
         if spec.deploy.kind == Kind::Stateful {
             let path = dir.join(STDIO);
-            let stdio = read_at_most(&path, JSON_MAX).map_err(Cause::io("read", &path))?;
-            let stdio = serde_json::from_slice(&stdio).map_err(|e| Cause::io("read", &path)(e.into()))?;
+            let stdio = read_at_most(&path, JSON_MAX).map_err(ErrorKind::io("read", &path))?;
+            let stdio = serde_json::from_slice(&stdio).map_err(|e| ErrorKind::io("read", &path)(e.into()))?;
             let found = self.expect(container).await?;
             if found.merged.is_some() && found.upper().is_none() {
                 // Where this layer is can be seen only once it is mounted.
@@ -178,7 +178,7 @@ impl<E: Engine> Containers<E> {
     }
 
     /// Its files come into their places until little changes at the source, and are kept up to date from then on.
-    async fn receive_files(&self, container: ContainerId, source: PathBuf) -> Result<(), Cause> {
+    async fn receive_files(&self, container: ContainerId, source: PathBuf) -> Result<(), ErrorKind> {
         let is_mounted = self.entrance(container).await?.is_some();
         let (found, earlier) = (self.expect(container).await?, self.incoming().remove(&container));
         let mut files = on_thread(move || {
@@ -194,7 +194,12 @@ impl<E: Engine> Containers<E> {
     }
 
     /// What it has written until now is in the engine's log, and what it writes follows.
-    async fn receive_log(&self, container: ContainerId, entrance: Arc<Entrance>, source: PathBuf) -> Result<(), Cause> {
+    async fn receive_log(
+        &self,
+        container: ContainerId,
+        entrance: Arc<Entrance>,
+        source: PathBuf,
+    ) -> Result<(), ErrorKind> {
         let (engine, found, place) = (self.engine.clone(), self.expect(container).await?, self.place(container));
         on_thread(move || {
             // An earlier call has begun with it; after a restart the rest of it comes when the container stands.
@@ -211,7 +216,7 @@ impl<E: Engine> Containers<E> {
     }
 
     /// Has the engine start a container that was created, as far as it goes without images.
-    async fn enter(&self, container: ContainerId, stdio: &[String; 3]) -> Result<Arc<Entrance>, Cause> {
+    async fn enter(&self, container: ContainerId, stdio: &[String; 3]) -> Result<Arc<Entrance>, ErrorKind> {
         let stdio = stdio.clone();
         if let Some(entrance) = self.entrance(container).await? {
             let waits = Arc::clone(&entrance);
@@ -226,7 +231,7 @@ impl<E: Engine> Containers<E> {
         let arrival = on_thread(move || {
             let arrival = Arrival::open(at.clone())?;
             arrival.begin();
-            settings.write(at.root()).map_err(Cause::io("write the runtime's settings in", at.root()))?;
+            settings.write(at.root()).map_err(ErrorKind::io("write the runtime's settings in", at.root()))?;
             // It never ran: what it has logged is from a restore that failed.
             transfer::begin_again(&known.log, at.root())?;
             known.enters(&at)?;
@@ -247,7 +252,7 @@ impl<E: Engine> Containers<E> {
             refused = &mut starting => {
                 Container::entered(&place);
                 return Err(match refused? {
-                    Ok(()) => Cause::Runtime { reason: "the engine started it without asking for images".into() },
+                    Ok(()) => ErrorKind::Runtime { reason: "the engine started it without asking for images".into() },
                     Err(cause) => cause,
                 });
             }
@@ -264,7 +269,12 @@ impl<E: Engine> Containers<E> {
     }
 
     /// It has a network once it is prepared.
-    async fn connect(&self, container: ContainerId, found: &Container, entrance: &Arc<Entrance>) -> Result<(), Cause> {
+    async fn connect(
+        &self,
+        container: ContainerId,
+        found: &Container,
+        entrance: &Arc<Entrance>,
+    ) -> Result<(), ErrorKind> {
         let Some(holder) = entrance.arrival.holder() else { return Ok(()) };
         let connected = self.engine.connect(found, holder).await;
         if connected.is_err() {
@@ -274,7 +284,7 @@ impl<E: Engine> Containers<E> {
     }
 
     /// The container that waits in our OCI runtime, if it does; also since an earlier life of godwit.
-    async fn entrance(&self, container: ContainerId) -> Result<Option<Arc<Entrance>>, Cause> {
+    async fn entrance(&self, container: ContainerId) -> Result<Option<Arc<Entrance>>, ErrorKind> {
         if let Some(entrance) = self.entrances().get(&container) {
             return Ok(Some(Arc::clone(entrance)));
         }
@@ -296,8 +306,8 @@ impl<E: Engine> Containers<E> {
             // An engine that is late has still to call the runtime, which without the note would start the container from its
             // beginning. It answers nothing about the container before that call has ended.
             let answer = timeout(scaled(QUICK), self.engine.inspect(&known.id)).await;
-            match answer.unwrap_or(Err(Cause::Deadline(scaled(QUICK)))) {
-                Ok(_) | Err(Cause::Absent) => Container::entered(&place),
+            match answer.unwrap_or(Err(ErrorKind::Deadline(scaled(QUICK)))) {
+                Ok(_) | Err(ErrorKind::Absent) => Container::entered(&place),
                 Err(cause) => return Err(cause),
             }
             return Ok(None);
@@ -308,14 +318,14 @@ impl<E: Engine> Containers<E> {
     }
 
     /// Receives memory of the container that still runs at the source, until that says that waiting longer would gain nothing.
-    pub(super) async fn receive_from(&self, container: ContainerId, source: PathBuf) -> Result<(), Cause> {
+    pub(super) async fn receive_from(&self, container: ContainerId, source: PathBuf) -> Result<(), ErrorKind> {
         // A stateless container does not wait.
         let Some(entrance) = self.entrance(container).await? else { return Ok(()) };
         let most = self.expect(container).await?.spec()?.deploy.memory.0;
         on_thread(move || {
             let limits = precopy::Limits { bytes: most, patience: LAST_PAGES };
-            let stream = UnixStream::connect(&source).map_err(Cause::io("connect to", &source))?;
-            let connection = Connection::unix(stream).map_err(Cause::io("share", &source))?;
+            let stream = UnixStream::connect(&source).map_err(ErrorKind::io("connect to", &source))?;
+            let connection = Connection::unix(stream).map_err(ErrorKind::io("share", &source))?;
             let receiver = precopy::Receiver::start(connection, limits)?;
             let settled = receiver.wait(scaled(PRECOPY));
             if settled? {
@@ -327,7 +337,12 @@ impl<E: Engine> Containers<E> {
     }
 
     /// Restores what was prepared, and holds it.
-    pub(super) async fn restore_from(&self, container: ContainerId, dir: PathBuf, pages: PathBuf) -> Result<(), Cause> {
+    pub(super) async fn restore_from(
+        &self,
+        container: ContainerId,
+        dir: PathBuf,
+        pages: PathBuf,
+    ) -> Result<(), ErrorKind> {
         self.entrance(container).await?;
         let found = self.expect(container).await?;
         let spec = found.spec()?;
@@ -348,9 +363,9 @@ impl<E: Engine> Containers<E> {
         container: ContainerId,
         dir: PathBuf,
         pages: PathBuf,
-    ) -> Result<Arc<Entrance>, Cause> {
+    ) -> Result<Arc<Entrance>, ErrorKind> {
         let mark = Mark::read(&dir, container)?;
-        let stdio = mark.stdio.clone().ok_or_else(|| Cause::Incomplete(dir.clone()))?;
+        let stdio = mark.stdio.clone().ok_or_else(|| ErrorKind::Incomplete(dir.clone()))?;
         let entrance = self.enter(container, &stdio).await?;
         let (engine, restores, known) = (self.engine.clone(), Arc::clone(&entrance), found.clone());
         let (files, place) = (self.incoming().remove(&container), self.place(container));
@@ -373,7 +388,7 @@ impl<E: Engine> Containers<E> {
             let store = checkpoint_dir::pages_here(&dir, ahead)?;
             let kept = began.elapsed();
             let images = dir.join(IMAGES);
-            packed::unpack(&images).map_err(Cause::io("unpack the images in", &images))?;
+            packed::unpack(&images).map_err(ErrorKind::io("unpack the images in", &images))?;
             restores.arrival.restore(&images, &pages, store)?;
             // The engine had all that time for it.
             replay.map_or(Ok(()), Replay::written)?;
@@ -395,13 +410,13 @@ impl<E: Engine> Containers<E> {
         container: ContainerId,
         dir: PathBuf,
         pages: PathBuf,
-    ) -> Result<Resumed, Cause> {
+    ) -> Result<Resumed, ErrorKind> {
         // What an earlier life has let run is the engine's by now.
         self.entrance(container).await?;
         let Some(found) = self.find(container).await? else {
             // One that ran, and that somebody has removed since, is not to be given back.
             let ran = self.place(container).ran().exists();
-            return Err(if ran { Cause::AlreadyRan { code: KILLED } } else { Cause::Absent });
+            return Err(if ran { ErrorKind::AlreadyRan { code: KILLED } } else { ErrorKind::Absent });
         };
         let spec = found.spec()?;
         match found.state {
@@ -409,7 +424,7 @@ impl<E: Engine> Containers<E> {
                 self.let_packets_in(&spec).await?;
                 return Ok(Resumed::default());
             }
-            State::Ended { code } => return Err(Cause::AlreadyRan { code }),
+            State::Ended { code } => return Err(ErrorKind::AlreadyRan { code }),
             State::Prepared | State::Absent => {}
         }
         let started = Instant::now();
@@ -425,7 +440,7 @@ impl<E: Engine> Containers<E> {
         if let Err(cause) = on_thread(move || releases.release(&known)).await {
             match cause {
                 // It may run. Whoever asks again finds out, as after a restart.
-                Cause::Deadline(_) => drop(self.entrances().remove(&container)),
+                ErrorKind::Deadline(_) => drop(self.entrances().remove(&container)),
                 _ => self.leave_entrance(container, &entrance).await,
             }
             return Err(cause);
@@ -440,12 +455,12 @@ impl<E: Engine> Containers<E> {
         Ok(Resumed { copy_ms, start_ms })
     }
 
-    /// Of a container that runs. If that fails, the restore has not: [`Cause::Deadline`] has whoever resumes it ask again.
-    async fn let_packets_in(&self, spec: &Spec) -> Result<(), Cause> {
+    /// Of a container that runs. If that fails, the restore has not: [`ErrorKind::Deadline`] has whoever resumes it ask again.
+    async fn let_packets_in(&self, spec: &Spec) -> Result<(), ErrorKind> {
         let began = Instant::now();
         self.runs_here(spec).await.map_err(|cause| {
             tracing::warn!(container = %spec.deploy.container, %cause, "containers.not_reached");
-            Cause::Deadline(began.elapsed())
+            ErrorKind::Deadline(began.elapsed())
         })
     }
 
@@ -455,7 +470,7 @@ impl<E: Engine> Containers<E> {
         container: ContainerId,
         dir: PathBuf,
         pages: PathBuf,
-    ) -> Result<Filled, Cause> {
+    ) -> Result<Filled, ErrorKind> {
         let Some(found) = self.find(container).await? else {
             // Somebody has removed it, as `docker rm --force` does. It needs no page any more, unless it was for one that will
             // never come.
@@ -477,15 +492,15 @@ impl<E: Engine> Containers<E> {
         if found.pid.is_some_and(|first| ran_out_of_memory(first, &cgroups)) {
             // Its source has what it lacked, and keeps it, however often this is asked.
             let lost = place.lost();
-            fs::write(&lost, "").map_err(Cause::io("write", &lost))?;
-            return Err(Cause::PagesLost);
+            fs::write(&lost, "").map_err(ErrorKind::io("write", &lost))?;
+            return Err(ErrorKind::PagesLost);
         }
         let filled = match filled {
             Ok(filled) => filled,
             Err(cause) => match self.engine.inspect(&found.id).await?.state {
                 State::Running => return Err(cause),
                 // Its source keeps what it has of it.
-                _ if place.lost().exists() => return Err(Cause::PagesLost),
+                _ if place.lost().exists() => return Err(ErrorKind::PagesLost),
                 // By itself: it needs no page any more.
                 state => {
                     tracing::warn!(%container, ?state, %cause, "containers.ended_before_it_was_whole");
@@ -513,7 +528,7 @@ impl<E: Engine> Containers<E> {
         pages: PathBuf,
         first: Option<u32>,
         news: impl FnMut(News) + Send + 'static,
-    ) -> Result<Filled, Cause> {
+    ) -> Result<Filled, ErrorKind> {
         let (known, place) = (self.entrances().get(&container).cloned(), self.arrives_at(container));
         on_thread(move || {
             let entrance = match known {
@@ -528,13 +543,13 @@ impl<E: Engine> Containers<E> {
     }
 
     /// What is held here is given all that it lacks. What travels for it is counted when it runs.
-    async fn complete(&self, container: ContainerId) -> Result<Filled, Cause> {
-        let entrance = self.entrance(container).await?.ok_or(Cause::NotRunning)?;
+    async fn complete(&self, container: ContainerId) -> Result<Filled, ErrorKind> {
+        let entrance = self.entrance(container).await?.ok_or(ErrorKind::NotRunning)?;
         on_thread(move || entrance.arrival.complete()).await?;
         Ok(Filled::default())
     }
 
-    pub(super) async fn discard_entered(&self, container: ContainerId, elsewhere: bool) -> Result<(), Cause> {
+    pub(super) async fn discard_entered(&self, container: ContainerId, elsewhere: bool) -> Result<(), ErrorKind> {
         let place = self.arrives_at(container);
         let files = self.incoming().remove(&container);
         on_thread(move || {
@@ -546,8 +561,8 @@ impl<E: Engine> Containers<E> {
             self.leave_entrance(container, &entrance).await;
         }
         match self.find(container).await?.map(|found| found.state) {
-            Some(State::Running) if !elsewhere => return Err(Cause::StillRunning),
-            Some(State::Ended { code }) if !elsewhere => return Err(Cause::AlreadyRan { code }),
+            Some(State::Running) if !elsewhere => return Err(ErrorKind::StillRunning),
+            Some(State::Ended { code }) if !elsewhere => return Err(ErrorKind::AlreadyRan { code }),
             _ => self.remove_found(container).await?,
         }
         on_thread(move || {
@@ -731,7 +746,7 @@ mod tests {
         assert_eq!((found.id.as_str(), found.state), ("ab", State::Prepared));
         assert_eq!(found.volumes, [("/data".to_owned(), PathBuf::from("/volume"))]);
         fs::write(place.root().join(AWAITED), "{}").unwrap();
-        assert!(matches!(Container::entering(&place), Err(Cause::Io { .. })));
+        assert!(matches!(Container::entering(&place), Err(ErrorKind::Io { .. })));
     }
 
     /// As root.
@@ -797,9 +812,9 @@ mod tests {
         File::create(place.lost()).unwrap();
         fs::remove_dir_all(place.root()).unwrap();
         let fill = || containers.fill_from(container, PathBuf::new(), PathBuf::new());
-        assert!(matches!(fill().await, Err(Cause::PagesLost)));
+        assert!(matches!(fill().await, Err(ErrorKind::PagesLost)));
         containers.stop_found(container).await.unwrap();
-        assert!(!matches!(fill().await, Err(Cause::PagesLost)));
+        assert!(!matches!(fill().await, Err(ErrorKind::PagesLost)));
     }
 
     #[tokio::test]
@@ -807,6 +822,6 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let containers = containers(dir.path(), State::Running);
         let resumed = containers.resume_from(spec().deploy.container, PathBuf::new(), PathBuf::new()).await;
-        assert!(matches!(resumed, Err(Cause::Deadline(_))), "{resumed:?}");
+        assert!(matches!(resumed, Err(ErrorKind::Deadline(_))), "{resumed:?}");
     }
 }

@@ -12,12 +12,12 @@ use godwit_protocol::{Bytes, ContainerId, ImageId, MeshId};
 
 use super::{Config, Containers};
 use crate::runtime::engine::{Busy, Container, Engine, Starting};
-use crate::runtime::lazy::Choice;
+use crate::runtime::lazy::EngineKind;
 use crate::runtime::logs::transfer::Output;
 use crate::runtime::network::tunnel::Tunnel;
 use crate::runtime::network::{Range, Routes};
 use crate::runtime::spec::tests::spec;
-use crate::runtime::{Cause, Layered, LogLine, Logs, Spec, State};
+use crate::runtime::{ErrorKind, Layered, LogLine, Logs, Spec, State};
 
 #[derive(Clone)]
 pub struct Idle {
@@ -43,7 +43,7 @@ pub fn containers(folder: &Path, state: State) -> Containers<Idle> {
         spec: Some(spec().to_json().unwrap()),
     };
     Containers {
-        choice: Choice::Runc,
+        choice: EngineKind::Runc,
         engine: Idle { found, is_starting: false, is_gone: false },
         config: Config {
             state: folder.join("state"),
@@ -66,41 +66,41 @@ pub fn containers(folder: &Path, state: State) -> Containers<Idle> {
 /// What no test asks for.
 macro_rules! refuse {
     ($($name:ident($($argument:ty),*) -> $answer:ty;)*) => {$(
-        async fn $name(&self, $(_: $argument),*) -> Result<$answer, Cause> {
-            Err(Cause::Unsupported(stringify!($name).into()))
+        async fn $name(&self, $(_: $argument),*) -> Result<$answer, ErrorKind> {
+            Err(ErrorKind::Unsupported(stringify!($name).into()))
         }
     )*};
 }
 
 impl Engine for Idle {
-    async fn ids(&self, _: Option<ContainerId>) -> Result<Vec<(ContainerId, String)>, Cause> {
+    async fn ids(&self, _: Option<ContainerId>) -> Result<Vec<(ContainerId, String)>, ErrorKind> {
         let only = (self.found.spec()?.deploy.container, self.found.id.clone());
         Ok(Some(only).filter(|_| !self.is_gone).into_iter().collect())
     }
 
-    async fn inspect(&self, _: &str) -> Result<Container, Cause> {
+    async fn inspect(&self, _: &str) -> Result<Container, ErrorKind> {
         if self.is_starting {
             pending::<()>().await;
         }
         Ok(self.found.clone())
     }
 
-    async fn enter(&self, _: &Container) -> Result<Starting, Cause> {
+    async fn enter(&self, _: &Container) -> Result<Starting, ErrorKind> {
         Ok(tokio::spawn(pending()))
     }
 
     async fn adopt(&self, _: &str) {}
 
-    fn replay_to(&self, _: &Container, _: [File; 2]) -> Result<Output, Cause> {
-        Err(Cause::Unsupported("replay_to".into()))
+    fn replay_to(&self, _: &Container, _: [File; 2]) -> Result<Output, ErrorKind> {
+        Err(ErrorKind::Unsupported("replay_to".into()))
     }
 
-    fn bundle(&self, _: &Container) -> Result<PathBuf, Cause> {
-        Err(Cause::Unsupported("bundle".into()))
+    fn bundle(&self, _: &Container) -> Result<PathBuf, ErrorKind> {
+        Err(ErrorKind::Unsupported("bundle".into()))
     }
 
-    fn records(&self, _: &Container) -> Result<PathBuf, Cause> {
-        Err(Cause::Unsupported("records".into()))
+    fn records(&self, _: &Container) -> Result<PathBuf, ErrorKind> {
+        Err(ErrorKind::Unsupported("records".into()))
     }
 
     fn drain(_: &[File], _: &Path) -> io::Result<()> {
@@ -124,7 +124,7 @@ impl Engine for Idle {
         can_enter() -> ();
         connect(&Container, u32) -> ();
         settle(&str) -> ();
-        logs(&Container, Logs) -> BoxStream<'static, Result<LogLine, Cause>>;
+        logs(&Container, Logs) -> BoxStream<'static, Result<LogLine, ErrorKind>>;
         usage() -> Vec<Busy>;
         memory_of(&str) -> Bytes;
     }

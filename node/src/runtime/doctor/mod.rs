@@ -11,7 +11,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 pub use self::docker::lacks_live_restore;
-use super::lazy::Choice;
+use super::lazy::EngineKind;
 
 /// One thing that was looked at.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,10 +47,10 @@ impl Check {
 }
 
 /// The engine, CRIU, the kernel, permissions, and the disk that holds `state`.
-pub async fn checks(choice: &Choice, criu: &Path, state: &Path) -> Vec<Check> {
+pub async fn checks(choice: &EngineKind, criu: &Path, state: &Path) -> Vec<Check> {
     let (mut checks, full) = match choice {
-        Choice::Docker(socket) => (docker::checks(socket).await, PRUNE),
-        Choice::Runc => (runc::checks().await, "free space, or use a larger disk"),
+        EngineKind::Docker(socket) => (docker::checks(socket).await, PRUNE),
+        EngineKind::Runc => (runc::checks().await, "free space, or use a larger disk"),
     };
     checks.extend(criu::checks(criu).await);
     checks.push(criu::moves(&checks));
@@ -61,13 +61,13 @@ pub async fn checks(choice: &Choice, criu: &Path, state: &Path) -> Vec<Check> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Cause;
+    use super::super::ErrorKind;
     use super::*;
 
     #[tokio::test]
     async fn a_machine_without_engine_and_criu_is_told_what_to_do() {
         let nowhere = Path::new("/nonexistent");
-        let checks = checks(&Choice::Docker(nowhere.into()), nowhere, Path::new("/")).await;
+        let checks = checks(&EngineKind::Docker(nowhere.into()), nowhere, Path::new("/")).await;
         for name in ["engine", "CRIU"] {
             let check = checks.iter().find(|check| check.name == name).unwrap();
             assert!(!check.ok && !check.remedy.is_empty() && check.found.contains("/nonexistent"), "{check:?}");
@@ -78,7 +78,7 @@ mod tests {
 
     #[test]
     fn whoever_frees_space_as_he_is_told_keeps_the_containers_that_are_stopped() {
-        let full = Cause::DiskFull { path: "/".into(), needed: 1, free: 0 };
+        let full = ErrorKind::DiskFull { path: "/".into(), needed: 1, free: 0 };
         for told in [PRUNE, full.remedy().unwrap()] {
             assert!(told.contains("docker image prune") && !told.contains("docker system prune"), "{told}");
         }

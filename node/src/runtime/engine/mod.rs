@@ -19,103 +19,106 @@ use tokio::task::JoinHandle;
 
 use super::logs::transfer::Output;
 use super::migration::file_sync::Place as Tree;
-use super::{Cause, Layered, LogLine, Logs, Spec, State};
+use super::{ErrorKind, Layered, LogLine, Logs, Spec, State};
 use crate::error::chain;
 
 /// The answer of an engine that was asked to start a container whose images are still to come.
-pub type Starting = JoinHandle<Result<(), Cause>>;
+pub type Starting = JoinHandle<Result<(), ErrorKind>>;
 
 /// An engine. It is cheap to clone.
 pub trait Engine: Clone + Send + Sync + 'static {
     /// The mesh's containers, or this one of them, with the engine's own ids.
-    fn ids(&self, only: Option<ContainerId>) -> impl Future<Output = Result<Vec<(ContainerId, String)>, Cause>> + Send;
+    fn ids(
+        &self,
+        only: Option<ContainerId>,
+    ) -> impl Future<Output = Result<Vec<(ContainerId, String)>, ErrorKind>> + Send;
 
-    /// A container by the engine's id; [`Cause::Absent`] if there is none.
-    fn inspect(&self, id: &str) -> impl Future<Output = Result<Container, Cause>> + Send;
+    /// A container by the engine's id; [`ErrorKind::Absent`] if there is none.
+    fn inspect(&self, id: &str) -> impl Future<Output = Result<Container, ErrorKind>> + Send;
 
     /// Creates a container; the engine's id for it.
-    fn create(&self, spec: &Spec) -> impl Future<Output = Result<String, Cause>> + Send;
+    fn create(&self, spec: &Spec) -> impl Future<Output = Result<String, ErrorKind>> + Send;
 
     /// Runs a container from its beginning.
-    fn start(&self, found: &Container) -> impl Future<Output = Result<(), Cause>> + Send;
+    fn start(&self, found: &Container) -> impl Future<Output = Result<(), ErrorKind>> + Send;
 
     /// Asks a container to end, and ends it after ten seconds.
-    fn stop(&self, found: &Container) -> impl Future<Output = Result<(), Cause>> + Send;
+    fn stop(&self, found: &Container) -> impl Future<Output = Result<(), ErrorKind>> + Send;
 
     /// Has a container stand, or go on.
-    fn pause(&self, id: &str, stands: bool) -> impl Future<Output = Result<(), Cause>> + Send;
+    fn pause(&self, id: &str, stands: bool) -> impl Future<Output = Result<(), ErrorKind>> + Send;
 
     /// Removes a container with its files, running or not.
-    fn remove(&self, id: &str) -> impl Future<Output = Result<(), Cause>> + Send;
+    fn remove(&self, id: &str) -> impl Future<Output = Result<(), ErrorKind>> + Send;
 
     /// Clears away what the engine itself has forgotten of a container that was removed.
-    fn clear(&self, found: &Container) -> impl Future<Output = Result<(), Cause>> + Send;
+    fn clear(&self, found: &Container) -> impl Future<Output = Result<(), ErrorKind>> + Send;
 
     /// The image of that name, which is fetched if it is absent and the engine can.
-    fn obtain_image(&self, reference: &str) -> impl Future<Output = Result<ImageId, Cause>> + Send;
+    fn obtain_image(&self, reference: &str) -> impl Future<Output = Result<ImageId, ErrorKind>> + Send;
 
     /// Whether an image is here.
-    fn has_image(&self, image: ImageId) -> impl Future<Output = Result<bool, Cause>> + Send;
+    fn has_image(&self, image: ImageId) -> impl Future<Output = Result<bool, ErrorKind>> + Send;
 
-    /// How many bytes an image has; [`Cause::ImageAbsent`].
-    fn image_size(&self, image: ImageId) -> impl Future<Output = Result<u64, Cause>> + Send;
+    /// How many bytes an image has; [`ErrorKind::ImageAbsent`].
+    fn image_size(&self, image: ImageId) -> impl Future<Output = Result<u64, ErrorKind>> + Send;
 
     /// See [`Runtime::images`](super::Runtime::images).
-    fn images(&self) -> impl Future<Output = Result<Vec<Layered>, Cause>> + Send;
+    fn images(&self) -> impl Future<Output = Result<Vec<Layered>, ErrorKind>> + Send;
 
     /// See [`Runtime::save_image`](super::Runtime::save_image).
-    fn save_image(&self, image: ImageId, dir: PathBuf) -> impl Future<Output = Result<(), Cause>> + Send;
+    fn save_image(&self, image: ImageId, dir: PathBuf) -> impl Future<Output = Result<(), ErrorKind>> + Send;
 
     /// See [`Runtime::load_image`](super::Runtime::load_image).
-    fn load_image(&self, image: ImageId, dir: PathBuf) -> impl Future<Output = Result<(), Cause>> + Send;
+    fn load_image(&self, image: ImageId, dir: PathBuf) -> impl Future<Output = Result<(), ErrorKind>> + Send;
 
     /// See [`Runtime::add_image`](super::Runtime::add_image).
     fn add_image(
         &self,
         archive: PathBuf,
         name: Option<String>,
-    ) -> impl Future<Output = Result<(ImageId, Vec<String>), Cause>> + Send;
+    ) -> impl Future<Output = Result<(ImageId, Vec<String>), ErrorKind>> + Send;
 
     /// Refuses, with the reason, if it cannot start containers whose images are still to come.
-    fn can_enter(&self) -> impl Future<Output = Result<(), Cause>> + Send;
+    fn can_enter(&self) -> impl Future<Output = Result<(), ErrorKind>> + Send;
 
     /// Starts a container that was created as far as it goes without images: our OCI runtime waits for them.
-    fn enter(&self, found: &Container) -> impl Future<Output = Result<Starting, Cause>> + Send;
+    fn enter(&self, found: &Container) -> impl Future<Output = Result<Starting, ErrorKind>> + Send;
 
     /// Makes the network of a container that waits for its images, by a process in it, unless that is done.
-    fn connect(&self, found: &Container, holder: u32) -> impl Future<Output = Result<(), Cause>> + Send;
+    fn connect(&self, found: &Container, holder: u32) -> impl Future<Output = Result<(), ErrorKind>> + Send;
 
     /// Where it takes what a container has written elsewhere, whose output will go to these two streams.
     ///
     /// # Errors
-    /// [`Cause::Io`].
-    fn replay_to(&self, found: &Container, output: [File; 2]) -> Result<Output, Cause>;
+    /// [`ErrorKind::Io`].
+    fn replay_to(&self, found: &Container, output: [File; 2]) -> Result<Output, ErrorKind>;
 
     /// The container that waited runs: returns when the engine knows it as its own.
     fn adopt(&self, id: &str) -> impl Future<Output = ()> + Send;
 
     /// The container that came has all that it needs: sees to it that the engine still knows it after a restart.
-    fn settle(&self, id: &str) -> impl Future<Output = Result<(), Cause>> + Send;
+    fn settle(&self, id: &str) -> impl Future<Output = Result<(), ErrorKind>> + Send;
 
     /// The `config.json` of a container that runs.
     ///
     /// # Errors
-    /// [`Cause::Unsupported`] if it is not where it should be.
-    fn bundle(&self, found: &Container) -> Result<PathBuf, Cause>;
+    /// [`ErrorKind::Unsupported`] if it is not where it should be.
+    fn bundle(&self, found: &Container) -> Result<PathBuf, ErrorKind>;
 
     /// The folder in which runc keeps its record of a container that runs, and those of others.
     ///
     /// # Errors
-    /// [`Cause::Unsupported`], [`Cause::Io`] if the engine does not say.
-    fn records(&self, found: &Container) -> Result<PathBuf, Cause>;
+    /// [`ErrorKind::Unsupported`], [`ErrorKind::Io`] if the engine does not say.
+    fn records(&self, found: &Container) -> Result<PathBuf, ErrorKind>;
 
     /// The standard streams that it has given a container that runs, as CRIU names them.
     ///
     /// # Errors
-    /// [`Cause::Unsupported`] if runc does not know the container.
-    fn stdio(&self, found: &Container) -> Result<[String; 3], Cause> {
+    /// [`ErrorKind::Unsupported`] if runc does not know the container.
+    fn stdio(&self, found: &Container) -> Result<[String; 3], ErrorKind> {
         godwit_oci::state::stdio(&self.records(found)?, &found.id).map_err(|error| {
-            Cause::Unsupported(format!("{}: run `godwit doctor --fix`, and deploy it anew", chain(&error)))
+            ErrorKind::Unsupported(format!("{}: run `godwit doctor --fix`, and deploy it anew", chain(&error)))
         })
     }
 
@@ -130,13 +133,13 @@ pub trait Engine: Clone + Send + Sync + 'static {
         &self,
         found: &Container,
         logs: Logs,
-    ) -> impl Future<Output = Result<BoxStream<'static, Result<LogLine, Cause>>, Cause>> + Send;
+    ) -> impl Future<Output = Result<BoxStream<'static, Result<LogLine, ErrorKind>>, ErrorKind>> + Send;
 
     /// What the running containers use.
-    fn usage(&self) -> impl Future<Output = Result<Vec<Busy>, Cause>> + Send;
+    fn usage(&self) -> impl Future<Output = Result<Vec<Busy>, ErrorKind>> + Send;
 
     /// The memory of one that runs, without page cache.
-    fn memory_of(&self, id: &str) -> impl Future<Output = Result<Bytes, Cause>> + Send;
+    fn memory_of(&self, id: &str) -> impl Future<Output = Result<Bytes, ErrorKind>> + Send;
 }
 
 /// What one running container has used so far.
@@ -177,16 +180,16 @@ impl Container {
     /// What it was created from.
     ///
     /// # Errors
-    /// [`Cause::Spec`].
-    pub fn spec(&self) -> Result<Spec, Cause> {
+    /// [`ErrorKind::Spec`].
+    pub fn spec(&self) -> Result<Spec, ErrorKind> {
         Ok(Spec::from_json(self.spec.as_deref().unwrap_or_default())?)
     }
 
     /// Where its root file system is mounted.
     ///
     /// # Errors
-    /// [`Cause::Unsupported`] if it is no overlay.
-    pub fn merged(&self) -> Result<&PathBuf, Cause> {
+    /// [`ErrorKind::Unsupported`] if it is no overlay.
+    pub fn merged(&self) -> Result<&PathBuf, ErrorKind> {
         self.merged.as_ref().ok_or_else(not_overlay)
     }
 
@@ -202,8 +205,8 @@ impl Container {
     /// What travels of its files: the layer first, then the volumes.
     ///
     /// # Errors
-    /// [`Cause::Unsupported`] if its root file system is no overlay.
-    pub fn trees(&self) -> Result<Vec<Tree>, Cause> {
+    /// [`ErrorKind::Unsupported`] if its root file system is no overlay.
+    pub fn trees(&self) -> Result<Vec<Tree>, ErrorKind> {
         let upper = self.upper().ok_or_else(not_overlay)?;
         let layer = Tree { path: upper, form: Form::Overlay };
         let volumes = self.volumes.iter().map(|(_, path)| Tree { path: path.clone(), form: Form::Plain });
@@ -224,6 +227,6 @@ pub fn without_mptcp() -> Option<(&'static str, &'static str)> {
     Path::new("/proc/sys/net/mptcp/enabled").exists().then_some(("net.mptcp.enabled", "0"))
 }
 
-fn not_overlay() -> Cause {
-    Cause::Unsupported("the engine keeps layers neither with overlay2 nor with containerd's overlayfs".into())
+fn not_overlay() -> ErrorKind {
+    ErrorKind::Unsupported("the engine keeps layers neither with overlay2 nor with containerd's overlayfs".into())
 }

@@ -23,7 +23,7 @@ use godwit_protocol::{ImageId, LayerId};
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
-use super::{Cause, Layered};
+use super::{ErrorKind, Layered};
 
 /// Configurations are a few kilobytes.
 const CONFIG_MAX: u64 = 4 << 20;
@@ -41,23 +41,23 @@ struct Root {
     diff_ids: Vec<String>,
 }
 
-fn wrong(expected: ImageId, why: impl Into<String>) -> Cause {
-    Cause::WrongImage { expected, why: why.into() }
+fn wrong(expected: ImageId, why: impl Into<String>) -> ErrorKind {
+    ErrorKind::WrongImage { expected, why: why.into() }
 }
 
 /// The layers of an image, the lowest first, by its configuration in the folder.
 ///
 /// # Errors
-/// [`Cause::WrongImage`] if that is not there, or another's.
-pub fn layers(image: ImageId, dir: &Path) -> Result<Vec<LayerId>, Cause> {
+/// [`ErrorKind::WrongImage`] if that is not there, or another's.
+pub fn layers(image: ImageId, dir: &Path) -> Result<Vec<LayerId>, ErrorKind> {
     let path = dir.join(image.to_string());
     let file = match File::open(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(wrong(image, "no configuration")),
-        file => file.map_err(Cause::io("open", &path))?,
+        file => file.map_err(ErrorKind::io("open", &path))?,
     };
     let mut configuration = Vec::new();
     digest(file.take(CONFIG_MAX), &mut configuration)
-        .map_err(Cause::io("read", &path))
+        .map_err(ErrorKind::io("read", &path))
         .and_then(|digest| if digest == image.0 { Ok(()) } else { Err(wrong(image, "another configuration")) })?;
     let configuration: Configuration =
         serde_json::from_slice(&configuration).map_err(|error| wrong(image, format!("its configuration: {error}")))?;
@@ -99,17 +99,17 @@ pub fn lacking(layers: &[LayerId], here: &[Layered]) -> BTreeSet<LayerId> {
 /// Whether these layers are in the folder, and what they are called.
 ///
 /// # Errors
-/// [`Cause::WrongImage`] names the first that is not.
-pub fn check(image: ImageId, layers: &BTreeSet<LayerId>, dir: &Path) -> Result<(), Cause> {
+/// [`ErrorKind::WrongImage`] names the first that is not.
+pub fn check(image: ImageId, layers: &BTreeSet<LayerId>, dir: &Path) -> Result<(), ErrorKind> {
     for layer in layers {
         let path = dir.join(layer.to_string());
         let file = match File::open(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Err(wrong(image, format!("it lacks layer {}", layer.short())));
             }
-            file => file.map_err(Cause::io("open", &path))?,
+            file => file.map_err(ErrorKind::io("open", &path))?,
         };
-        if digest(file, io::sink()).map_err(Cause::io("read", &path))? != layer.0 {
+        if digest(file, io::sink()).map_err(ErrorKind::io("read", &path))? != layer.0 {
             return Err(wrong(image, format!("something else as layer {}", layer.short())));
         }
     }
@@ -121,7 +121,7 @@ pub fn check(image: ImageId, layers: &BTreeSet<LayerId>, dir: &Path) -> Result<(
 ///
 /// # Errors
 /// As [`layers`], or when the folder cannot be read or `out` not be written.
-pub fn pack(image: ImageId, dir: &Path, out: impl Write) -> Result<(), Cause> {
+pub fn pack(image: ImageId, dir: &Path, out: impl Write) -> Result<(), ErrorKind> {
     let layers: Vec<String> = layers(image, dir)?.iter().map(ToString::to_string).collect();
     let name = image.to_string();
     let manifest = serde_json::json!([{ "Config": name, "RepoTags": null, "Layers": layers }]).to_string();
@@ -132,7 +132,7 @@ pub fn pack(image: ImageId, dir: &Path, out: impl Write) -> Result<(), Cause> {
         header.set_mode(0o644);
         archive.append_data(&mut header, name, content)
     };
-    append("manifest.json", manifest.len() as u64, &mut manifest.as_bytes()).map_err(Cause::io("pack", dir))?;
+    append("manifest.json", manifest.len() as u64, &mut manifest.as_bytes()).map_err(ErrorKind::io("pack", dir))?;
     let mut packed = HashSet::new();
     for name in std::iter::once(&name).chain(&layers).filter(|name| packed.insert(name.as_str())) {
         let path = dir.join(name);
@@ -140,16 +140,16 @@ pub fn pack(image: ImageId, dir: &Path, out: impl Write) -> Result<(), Cause> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             file => file.and_then(|mut file| append(name, file.metadata()?.len(), &mut file)),
         };
-        packed.map_err(Cause::io("pack", &path))?;
+        packed.map_err(ErrorKind::io("pack", &path))?;
     }
-    archive.into_inner().and_then(|mut out| out.flush()).map_err(Cause::io("pack", dir))
+    archive.into_inner().and_then(|mut out| out.flush()).map_err(ErrorKind::io("pack", dir))
 }
 
 /// Fills the folder from an archive that Docker saved, of whatever age: what it holds is known by its digest, not by its name.
 ///
 /// # Errors
-/// [`Cause::WrongImage`] if it does not hold the image with all its layers.
-pub fn unpack(archive: impl Read, image: ImageId, dir: &Path) -> Result<(), Cause> {
+/// [`ErrorKind::WrongImage`] if it does not hold the image with all its layers.
+pub fn unpack(archive: impl Read, image: ImageId, dir: &Path) -> Result<(), ErrorKind> {
     let unreadable = |error: io::Error| wrong(image, format!("no archive: {error}"));
     let mut archive = tar::Archive::new(archive);
     let (beside, mut found) = (dir.join("new"), BTreeSet::new());
@@ -160,8 +160,8 @@ pub fn unpack(archive: impl Read, image: ImageId, dir: &Path) -> Result<(), Caus
         }
         if entry.header().entry_type().is_file() {
             let digest = File::create(&beside).and_then(|file| digest(plain(entry)?, file));
-            let name = ImageId(digest.map_err(Cause::io("unpack", &beside))?).to_string();
-            fs::rename(&beside, dir.join(&name)).map_err(Cause::io("rename", &beside))?;
+            let name = ImageId(digest.map_err(ErrorKind::io("unpack", &beside))?).to_string();
+            fs::rename(&beside, dir.join(&name)).map_err(ErrorKind::io("rename", &beside))?;
             found.insert(name);
         }
     }
@@ -175,7 +175,7 @@ pub fn unpack(archive: impl Read, image: ImageId, dir: &Path) -> Result<(), Caus
     // Its own manifest, and what older engines read.
     for other in found.difference(&wanted) {
         let path = dir.join(other);
-        fs::remove_file(&path).map_err(Cause::io("remove", &path))?;
+        fs::remove_file(&path).map_err(ErrorKind::io("remove", &path))?;
     }
     Ok(())
 }
@@ -221,9 +221,9 @@ mod tests {
         fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
     }
 
-    fn why(refused: Result<impl Sized, Cause>) -> String {
+    fn why(refused: Result<impl Sized, ErrorKind>) -> String {
         match refused.map(drop) {
-            Err(Cause::WrongImage { why, .. }) => why,
+            Err(ErrorKind::WrongImage { why, .. }) => why,
             other => panic!("{other:?}"),
         }
     }

@@ -30,7 +30,7 @@ use godwit_deadline::scaled;
 use godwit_layer::SessionError;
 
 use super::{Follower, Logged, flush};
-use crate::runtime::{Cause, logs};
+use crate::runtime::{ErrorKind, logs};
 
 /// Between two looks whether the container has written more.
 const LOOK: Duration = Duration::from_millis(200);
@@ -98,8 +98,8 @@ pub fn send(stream: &UnixStream, mut log: Follower, stop: &mpsc::Receiver<()>) -
 /// Keeps what is left of a log in a file that travels.
 ///
 /// # Errors
-/// [`Cause::Io`].
-pub fn keep(mut log: Follower, into: &Path) -> Result<(), Cause> {
+/// [`ErrorKind::Io`].
+pub fn keep(mut log: Follower, into: &Path) -> Result<(), ErrorKind> {
     let mut write = || {
         let mut file = BufWriter::new(File::create(into)?);
         while let Some(line) = log.line()? {
@@ -107,7 +107,7 @@ pub fn keep(mut log: Follower, into: &Path) -> Result<(), Cause> {
         }
         file.flush()
     };
-    write().map_err(Cause::io("keep the log in", into))
+    write().map_err(ErrorKind::io("keep the log in", into))
 }
 
 fn write_line(to: &mut impl Write, line: &[u8]) -> io::Result<()> {
@@ -261,8 +261,8 @@ impl Said {
     }
 
     /// Whether a log ends there.
-    fn is_all_of(&self, log: &Path) -> Result<bool, Cause> {
-        let last = last_of(&mut Follower::new(log.to_owned())).map_err(Cause::io("read", log))?;
+    fn is_all_of(&self, log: &Path) -> Result<bool, ErrorKind> {
+        let last = last_of(&mut Follower::new(log.to_owned())).map_err(ErrorKind::io("read", log))?;
         Ok(last == self.written)
     }
 
@@ -283,23 +283,23 @@ pub fn is_begun(place: &Path) -> bool {
 /// way, or lost.
 ///
 /// # Errors
-/// [`Cause::Io`].
-pub fn is_settled(log: &Path, place: &Path) -> Result<bool, Cause> {
+/// [`ErrorKind::Io`].
+pub fn is_settled(log: &Path, place: &Path) -> Result<bool, ErrorKind> {
     Ok(!place.join(DUE).exists() && Said::read(place).is_all_of(log)?)
 }
 
 /// An engine that is about to start a container anew has no log of it: what it had written down is kept, for [`Replay::new`].
 ///
 /// # Errors
-/// [`Cause::Io`].
-pub fn begin_again(log: &Path, place: &Path) -> Result<(), Cause> {
+/// [`ErrorKind::Io`].
+pub fn begin_again(log: &Path, place: &Path) -> Result<(), ErrorKind> {
     let (said, again) = (Said::read(place), place.join(AGAIN));
     // Else it began again before, and has not come as far as it was.
     if !said.told.is_empty() && (!again.exists() || said.is_all_of(log)?) {
         let beside = again.with_extension("new");
         keep_until(&said.written, log, &beside)
             .and_then(|()| fs::rename(&beside, &again))
-            .map_err(Cause::io("keep the log in", &again))?;
+            .map_err(ErrorKind::io("keep the log in", &again))?;
     }
     logs::remove(log);
     Ok(())
@@ -335,8 +335,8 @@ impl Replay {
     /// Goes on after what was said before, of which `place` knows.
     ///
     /// # Errors
-    /// [`Cause::Io`].
-    pub fn new(mut output: Output, place: &Path) -> Result<Self, Cause> {
+    /// [`ErrorKind::Io`].
+    pub fn new(mut output: Output, place: &Path) -> Result<Self, ErrorKind> {
         let (said, again) = (Said::read(place), place.join(AGAIN));
         // Else all of it is there.
         if output.last != said.written && again.exists() {
@@ -345,7 +345,7 @@ impl Replay {
                 lines.try_for_each(|line| Logged::parse(&line?).map_or(Ok(()), |logged| output.say(&logged)))?;
                 output.finish()
             };
-            say().map_err(Cause::io("log once more what is in", &again))?;
+            say().map_err(ErrorKind::io("log once more what is in", &again))?;
         }
         Ok(Self { output, last: said.told, place: place.to_owned(), bytes: 0 })
     }
@@ -359,8 +359,8 @@ impl Replay {
     /// Says what a source has kept, but for what was said before. The engine takes its time: see [`written`](Self::written).
     ///
     /// # Errors
-    /// [`Cause::Io`].
-    pub fn rest(&mut self, from: &Path) -> Result<(), Cause> {
+    /// [`ErrorKind::Io`].
+    pub fn rest(&mut self, from: &Path) -> Result<(), ErrorKind> {
         // The container stands meanwhile.
         self.output.turns = 0;
         let open = || File::open(from).map(|file| BufReader::new(file).split(b'\n'));
@@ -376,15 +376,15 @@ impl Replay {
             lines.try_for_each(|line| self.say(line?))?;
             self.output.finish()
         };
-        say().map_err(Cause::io("log once more what is in", from))
+        say().map_err(ErrorKind::io("log once more what is in", from))
     }
 
     /// Waits until the engine has written down what it was told.
     ///
     /// # Errors
-    /// [`Cause::Log`]: it does not.
-    pub fn written(mut self) -> Result<(), Cause> {
-        self.settle().map_err(Cause::Log)
+    /// [`ErrorKind::Log`]: it does not.
+    pub fn written(mut self) -> Result<(), ErrorKind> {
+        self.settle().map_err(ErrorKind::Log)
     }
 
     fn say(&mut self, line: Vec<u8>) -> io::Result<()> {
@@ -448,7 +448,7 @@ impl From<SessionError> for Broken {
 #[derive(Debug)]
 pub struct Ahead {
     stream: UnixStream,
-    ended: mpsc::Receiver<Result<Replay, Cause>>,
+    ended: mpsc::Receiver<Result<Replay, ErrorKind>>,
 }
 
 impl Ahead {
@@ -471,8 +471,8 @@ impl Ahead {
                     tracing::debug!(%why, "log.stream_ended");
                     drop(end.send(Ok(replay)));
                 }
-                (Broken::Engine(why), Some(settle)) => drop(settle.send(Err(Cause::Log(why)))),
-                (Broken::Engine(why), None) => drop(end.send(Err(Cause::Log(why)))),
+                (Broken::Engine(why), Some(settle)) => drop(settle.send(Err(ErrorKind::Log(why)))),
+                (Broken::Engine(why), None) => drop(end.send(Err(ErrorKind::Log(why)))),
             }
         };
         thread::Builder::new().name("log-target".into()).spawn(follow)?;
@@ -482,11 +482,11 @@ impl Ahead {
     /// Follows the source no longer.
     ///
     /// # Errors
-    /// [`Cause::Log`], [`Cause::Deadline`]: the engine does not take what it is told.
-    pub fn stop(self) -> Result<Replay, Cause> {
+    /// [`ErrorKind::Log`], [`ErrorKind::Deadline`]: the engine does not take what it is told.
+    pub fn stop(self) -> Result<Replay, ErrorKind> {
         // The other side may have done so.
         let _ = self.stream.shutdown(Shutdown::Both);
-        self.ended.recv_timeout(scaled(PATIENCE)).map_err(|_| Cause::Deadline(scaled(PATIENCE)))?
+        self.ended.recv_timeout(scaled(PATIENCE)).map_err(|_| ErrorKind::Deadline(scaled(PATIENCE)))?
     }
 }
 
@@ -498,17 +498,17 @@ impl Drop for Ahead {
 
 /// Most of a history is on its way.
 #[derive(Debug)]
-pub struct Settling(mpsc::Receiver<Result<(), Cause>>);
+pub struct Settling(mpsc::Receiver<Result<(), ErrorKind>>);
 
 impl Settling {
     /// Until all was said that there was, or nothing comes any more.
     ///
     /// # Errors
-    /// [`Cause::Deadline`]: it comes too slowly. [`Cause::Log`]: the engine does not take it.
-    pub fn wait(self) -> Result<(), Cause> {
+    /// [`ErrorKind::Deadline`]: it comes too slowly. [`ErrorKind::Log`]: the engine does not take it.
+    pub fn wait(self) -> Result<(), ErrorKind> {
         match self.0.recv_timeout(scaled(SETTLING)) {
             Ok(settled) => settled,
-            Err(RecvTimeoutError::Timeout) => Err(Cause::Deadline(scaled(SETTLING))),
+            Err(RecvTimeoutError::Timeout) => Err(ErrorKind::Deadline(scaled(SETTLING))),
             // There is no more to wait for.
             Err(RecvTimeoutError::Disconnected) => Ok(()),
         }
@@ -516,7 +516,11 @@ impl Settling {
 }
 
 /// Until the source has nothing more to say, or is not to be followed, or the engine does not take it.
-fn follow(replay: &mut Replay, stream: &UnixStream, settle: &mut Option<mpsc::Sender<Result<(), Cause>>>) -> Broken {
+fn follow(
+    replay: &mut Replay,
+    stream: &UnixStream,
+    settle: &mut Option<mpsc::Sender<Result<(), ErrorKind>>>,
+) -> Broken {
     let (mut from, mut count) = (BufReader::new(stream), 0);
     loop {
         let told = replay.batch(&mut from).and_then(|bytes| {
@@ -747,7 +751,7 @@ mod tests {
             let mut replay = sites.replay();
             replay.output.patience = Duration::ZERO;
             replay.rest(&sites.path("kept")).unwrap();
-            assert!(matches!(replay.written(), Err(Cause::Log(_))));
+            assert!(matches!(replay.written(), Err(ErrorKind::Log(_))));
             sites.begin_again();
             assert!(!settled(&sites));
             sites.full.store(false, Relaxed);
@@ -795,7 +799,7 @@ mod tests {
         let mut replay = sites.replay();
         replay.output.patience = Duration::ZERO;
         let (_ahead, settling) = Ahead::start(replay, ours).unwrap();
-        assert!(matches!(settling.wait(), Err(Cause::Log(_))));
+        assert!(matches!(settling.wait(), Err(ErrorKind::Log(_))));
         assert!(source.join().unwrap().is_none(), "the source keeps all of it");
     }
 

@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 
 use super::helpers;
 use super::work_dir::Place;
-use crate::runtime::{Cause, namespace};
+use crate::runtime::{ErrorKind, namespace};
 
 /// A helper listens within milliseconds; on a machine that is busy with everything else, within seconds.
 const STARTING: Duration = Duration::from_secs(10);
@@ -69,9 +69,9 @@ impl Init {
     /// Of a process that runs.
     ///
     /// # Errors
-    /// [`Cause::NotRunning`].
-    pub fn of(pid: u32) -> Result<Self, Cause> {
-        let started = Tree::of(pid).and_then(|tree| tree.started()).map_err(|_| Cause::NotRunning)?;
+    /// [`ErrorKind::NotRunning`].
+    pub fn of(pid: u32) -> Result<Self, ErrorKind> {
+        let started = Tree::of(pid).and_then(|tree| tree.started()).map_err(|_| ErrorKind::NotRunning)?;
         Ok(Self { pid, started })
     }
 
@@ -92,13 +92,13 @@ impl Departure {
     /// Starts both, and has CRIU do what it can while the container runs, right before that is captured.
     ///
     /// # Errors
-    /// [`Cause::Frozen`] if a dump of this container is held already; [`Cause::Checkpoint`] if one of them does not start.
-    pub fn ready(place: &Place, criu: &Path, dump: &Dump) -> Result<Self, Cause> {
+    /// [`ErrorKind::Frozen`] if a dump of this container is held already; [`ErrorKind::Checkpoint`] if one of them does not start.
+    pub fn ready(place: &Place, criu: &Path, dump: &Dump) -> Result<Self, ErrorKind> {
         place.make()?;
         let socket = place.holder();
         if let Ok(mut holder) = Holder::connect(&socket) {
             match holder.status(soon(SETTLING))? {
-                Status::Held { .. } | Status::Killed { .. } => return Err(Cause::Frozen),
+                Status::Held { .. } | Status::Killed { .. } => return Err(ErrorKind::Frozen),
                 Status::Idle | Status::Committed | Status::Aborted => holder.quit(soon(SETTLING))?,
             }
         }
@@ -113,19 +113,19 @@ impl Departure {
     /// Captures the container and holds it: it stands when this returns, and its images are complete but for its memory.
     ///
     /// # Errors
-    /// [`Cause::Criu`] says what cannot be captured; the container runs on.
-    pub fn capture(mut self) -> Result<(), Cause> {
+    /// [`ErrorKind::Criu`] says what cannot be captured; the container runs on.
+    pub fn capture(mut self) -> Result<(), ErrorKind> {
         match self.holder.hold(soon(CAPTURING)) {
             Ok(_) if self.without_objects.map_or(Ok(false), has_objects)? => {
                 self.holder.abort(soon(SETTLING))?;
-                Err(Cause::Criu {
+                Err(ErrorKind::Criu {
                     reason: "it made System V objects as it was captured; the next time they travel".into(),
                 })
             }
             Ok(_) => Ok(()),
             Err(Error::Holder { reason }) => {
                 let _ = self.holder.quit(soon(SETTLING));
-                Err(Cause::Criu { reason })
+                Err(ErrorKind::Criu { reason })
             }
             Err(error) => Err(error.into()),
         }
@@ -138,9 +138,9 @@ pub type Known = BTreeSet<(u64, u64)>;
 /// Refuses a container that would lose something by a move, as far as that shows while it runs. `memory` is its limit.
 ///
 /// # Errors
-/// Those of [`alone`] and [`databases`]; [`Cause::Unsupported`] if it would take more memory than it may, or speaks Multipath
+/// Those of [`alone`] and [`databases`]; [`ErrorKind::Unsupported`] if it would take more memory than it may, or speaks Multipath
 /// TCP.
-pub fn can_leave(init: Init, memory: Bytes) -> Result<Known, Cause> {
+pub fn can_leave(init: Init, memory: Bytes) -> Result<Known, ErrorKind> {
     alone(init)?;
     godwit_checkpoint::criu::watched(init.pid)?;
     fits(init, memory)?;
@@ -154,8 +154,8 @@ pub fn can_leave(init: Init, memory: Bytes) -> Result<Known, Cause> {
 /// no other (`fileHasMoved` in its `os_unix.c`); at the target every file is another.
 ///
 /// # Errors
-/// [`Cause::Database`] names the file.
-pub fn databases(init: Init, known: &mut Known) -> Result<(), Cause> {
+/// [`ErrorKind::Database`] names the file.
+pub fn databases(init: Init, known: &mut Known) -> Result<(), ErrorKind> {
     for descriptor in descriptors(&Tree::of(init.pid)?) {
         // For most, connections above all, this one system call is enough: the container may stand.
         let is_new = |file: fs::Metadata| file.is_file() && !known.contains(&(file.dev(), file.ino()));
@@ -166,7 +166,7 @@ pub fn databases(init: Init, known: &mut Known) -> Result<(), Cause> {
         // If it is too short for a database, it may not stay so.
         let Ok(beginning) = beginning(&found) else { continue };
         if beginning == *SQLITE {
-            return Err(Cause::Database(fs::read_link(by_descriptor(&found)).unwrap_or_default()));
+            return Err(ErrorKind::Database(fs::read_link(by_descriptor(&found)).unwrap_or_default()));
         }
         known.insert(file);
     }
@@ -175,10 +175,12 @@ pub fn databases(init: Init, known: &mut Known) -> Result<(), Cause> {
 
 /// Refuses a container that speaks Multipath TCP, as programs in Go do where they can: CRIU captures none of it. Containers
 /// are created without it; this one is from before.
-fn speaks_plainly(init: Init) -> Result<(), Cause> {
+fn speaks_plainly(init: Init) -> Result<(), ErrorKind> {
     let protocol = |descriptor: DirEntry| xattr::get_deref(descriptor.path(), "system.sockprotoname").ok().flatten();
     if descriptors(&Tree::of(init.pid)?).filter_map(protocol).any(|name| name.starts_with(b"MPTCP")) {
-        return Err(Cause::Unsupported("it speaks Multipath TCP, which CRIU cannot capture: deploy it anew".into()));
+        return Err(ErrorKind::Unsupported(
+            "it speaks Multipath TCP, which CRIU cannot capture: deploy it anew".into(),
+        ));
     }
     Ok(())
 }
@@ -221,7 +223,7 @@ fn by_descriptor(found: &File) -> String {
 
 /// Refuses a container whose processes would outgrow its limit if each had its own copy of what they share since a
 /// fork: after a move it has. Who starts a program shares all memory with it for a moment (vfork(2)); this waits.
-fn fits(init: Init, limit: Bytes) -> Result<(), Cause> {
+fn fits(init: Init, limit: Bytes) -> Result<(), ErrorKind> {
     let until = soon(CHECKING);
     loop {
         let needed = apart(init)?;
@@ -230,7 +232,7 @@ fn fits(init: Init, limit: Bytes) -> Result<(), Cause> {
         }
         if Instant::now() > until {
             let [needed, limit] = [needed, limit].map(|bytes| bytes.0 >> 20);
-            return Err(Cause::Unsupported(format!(
+            return Err(ErrorKind::Unsupported(format!(
                 "after a move each of its processes has its own copy of what they share since a fork, {needed} MiB in \
                  all, and it may take {limit}: deploy it with more `--memory`, or have it start fewer"
             )));
@@ -240,7 +242,7 @@ fn fits(init: Init, limit: Bytes) -> Result<(), Cause> {
 }
 
 /// What the processes of a container take if each has its own copy of what is not shared for good.
-fn apart(init: Init) -> Result<Bytes, Cause> {
+fn apart(init: Init) -> Result<Bytes, ErrorKind> {
     let tree = Tree::of(init.pid)?;
     // Who has ended meanwhile takes nothing.
     let status = |pid: u32| Process::new(pid.cast_signed()).and_then(|process| process.status()).ok();
@@ -257,23 +259,23 @@ fn apart(init: Init) -> Result<Bytes, Cause> {
 /// container goes on elsewhere. A health check takes a moment.
 ///
 /// # Errors
-/// [`Cause::Unsupported`] names who stays.
-pub fn alone(init: Init) -> Result<(), Cause> {
+/// [`ErrorKind::Unsupported`] names who stays.
+pub fn alone(init: Init) -> Result<(), ErrorKind> {
     let until = soon(CHECKING);
     let its_own = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/pid"));
     loop {
-        let inside = Seen::by(init.pid.cast_signed()).map_err(|_| Cause::NotRunning)?.inside();
+        let inside = Seen::by(init.pid.cast_signed()).map_err(|_| ErrorKind::NotRunning)?.inside();
         // Looked at later: who was born meanwhile is in it alone.
         let family: BTreeSet<i32> = Tree::of(init.pid)?.pids().map(u32::cast_signed).collect();
         // What is ours in its cgroups for a moment sees other processes.
-        let space = its_own(init.pid.cast_signed()).map_err(|_| Cause::NotRunning)?;
+        let space = its_own(init.pid.cast_signed()).map_err(|_| ErrorKind::NotRunning)?;
         let stranger = inside.difference(&family).find(|pid| its_own(**pid).is_ok_and(|its| its == space));
         match stranger {
             None => return Ok(()),
             Some(pid) if Instant::now() > until => {
                 let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
                 let name = name.trim_end();
-                return Err(Cause::Unsupported(format!(
+                return Err(ErrorKind::Unsupported(format!(
                     "`{name}` (process {pid}) was begun in it from outside, as `docker exec` does, and would be lost"
                 )));
             }
@@ -283,13 +285,13 @@ pub fn alone(init: Init) -> Result<(), Cause> {
 }
 
 /// Whether a container has shared memory, semaphores or messages of System V, by any process of it.
-fn has_objects(pid: u32) -> Result<bool, Cause> {
+fn has_objects(pid: u32) -> Result<bool, ErrorKind> {
     let looked = namespace::inside(pid, IPC, || {
         // A line each, below one that names the columns.
         let lists = ["shm", "sem", "msg"].map(|kind| fs::read_to_string(format!("/proc/sysvipc/{kind}")));
         lists.into_iter().try_fold(false, |found, list| Ok::<_, io::Error>(found || list?.lines().nth(1).is_some()))
     });
-    looked.map_err(Cause::io("look for System V objects in", Path::new("/proc/sysvipc")))
+    looked.map_err(ErrorKind::io("look for System V objects in", Path::new("/proc/sysvipc")))
 }
 
 /// Whether the container is captured and held.
@@ -302,8 +304,8 @@ pub fn is_held(place: &Place) -> bool {
 /// Lets a container run on that may be held; nothing to do if it is not.
 ///
 /// # Errors
-/// [`Cause::StateLost`] if its processes are gone.
-pub fn let_go(place: &Place, init: Init) -> Result<(), Cause> {
+/// [`ErrorKind::StateLost`] if its processes are gone.
+pub fn let_go(place: &Place, init: Init) -> Result<(), ErrorKind> {
     if let Ok(mut holder) = Holder::connect(&place.holder()) {
         // A holder that is still capturing answers when it has.
         match holder.status(soon(CAPTURING + SETTLING))? {
@@ -333,8 +335,8 @@ fn abort(holder: &mut Holder) {
 /// there is none.
 ///
 /// # Errors
-/// [`Cause::Checkpoint`] if it does not answer.
-pub fn dismiss(place: &Place) -> Result<bool, Cause> {
+/// [`ErrorKind::Checkpoint`] if it does not answer.
+pub fn dismiss(place: &Place) -> Result<bool, ErrorKind> {
     let Ok(mut holder) = Holder::connect(&place.holder()) else { return Ok(false) };
     // One that is still capturing answers when it has.
     if let Status::Held { .. } = holder.status(soon(CAPTURING + SETTLING))? {
@@ -347,8 +349,8 @@ pub fn dismiss(place: &Place) -> Result<bool, Cause> {
 /// Ends a container that goes on elsewhere; nothing to do if it has ended.
 ///
 /// # Errors
-/// [`Cause::Checkpoint`] if it hangs in the kernel: right to ask again.
-pub fn end(place: &Place, init: Init) -> Result<(), Cause> {
+/// [`ErrorKind::Checkpoint`] if it hangs in the kernel: right to ask again.
+pub fn end(place: &Place, init: Init) -> Result<(), ErrorKind> {
     if let Ok(mut holder) = Holder::connect(&place.holder()) {
         if let Status::Held { .. } | Status::Killed { .. } = holder.status(soon(SETTLING))? {
             holder.commit(soon(SETTLING))?;
@@ -366,18 +368,19 @@ pub fn end(place: &Place, init: Init) -> Result<(), Cause> {
 /// it may have had of that before.
 ///
 /// # Errors
-/// [`Cause::NotRunning`] if its processes are gone.
-pub fn pages(init: Init, sent: Arc<precopy::Sent>) -> Result<UnixStream, Cause> {
+/// [`ErrorKind::NotRunning`] if its processes are gone.
+pub fn pages(init: Init, sent: Arc<precopy::Sent>) -> Result<UnixStream, ErrorKind> {
     let tasks = tasks(init)?.into_iter().map(|(image, pid)| (image, Pid::from_raw(pid)));
     let server = Server::new(tasks).after(sent);
-    let (ours, theirs) = UnixStream::pair().map_err(Cause::io("make a socket for pages of", Path::new("/proc")))?;
-    let connection = Connection::unix(theirs).map_err(Cause::io("share a socket for pages of", Path::new("/proc")))?;
+    let (ours, theirs) = UnixStream::pair().map_err(ErrorKind::io("make a socket for pages of", Path::new("/proc")))?;
+    let connection =
+        Connection::unix(theirs).map_err(ErrorKind::io("share a socket for pages of", Path::new("/proc")))?;
     let serve = move || match server.serve(connection) {
         Ok(ending) => tracing::debug!(?ending, "pages.served"),
         Err(error) => tracing::warn!(error = crate::error::chain(&error), "pages cannot be served"),
     };
     let started = std::thread::Builder::new().name("pages-source".into()).spawn(serve);
-    started.map_err(Cause::io("start a thread for pages of", Path::new("/proc")))?;
+    started.map_err(ErrorKind::io("start a thread for pages of", Path::new("/proc")))?;
     Ok(ours)
 }
 
@@ -385,16 +388,16 @@ pub fn pages(init: Init, sent: Arc<precopy::Sent>) -> Result<UnixStream, Cause> 
 /// touched first, packed.
 ///
 /// # Errors
-/// [`Cause::NotRunning`] if its processes are gone, [`Cause::Along`].
-pub fn along(init: Init, images: &Path, told: Option<&precopy::Final>) -> Result<Vec<u8>, Cause> {
+/// [`ErrorKind::NotRunning`] if its processes are gone, [`ErrorKind::Along`].
+pub fn along(init: Init, images: &Path, told: Option<&precopy::Final>) -> Result<Vec<u8>, ErrorKind> {
     let none = precopy::Valid::new();
     Ok(along::pack(images, &tasks(init)?, told.map_or(&none, precopy::Final::valid))?)
 }
 
 /// As the images name them, and as they are named here.
-fn tasks(init: Init) -> Result<Vec<(i32, i32)>, Cause> {
-    let tree = init.tree().ok_or(Cause::NotRunning)?;
-    let number = |pid: u32| i32::try_from(pid).map_err(|_| Cause::NotRunning);
+fn tasks(init: Init) -> Result<Vec<(i32, i32)>, ErrorKind> {
+    let tree = init.tree().ok_or(ErrorKind::NotRunning)?;
+    let number = |pid: u32| i32::try_from(pid).map_err(|_| ErrorKind::NotRunning);
     tree.image_pids()?.into_iter().map(|(image, pid)| Ok((number(image)?, number(pid)?))).collect()
 }
 
@@ -404,12 +407,13 @@ fn tasks(init: Init) -> Result<Vec<(i32, i32)>, Cause> {
 /// times as long as to read it once more. Where it resumes first, reading it is the standstill.
 ///
 /// # Errors
-/// [`Cause::Ahead`].
-pub fn ahead(init: Init, mode: Mode) -> Result<(UnixStream, precopy::Sender), Cause> {
-    let root = i32::try_from(init.pid).map_err(|_| Cause::NotRunning)?;
-    let (ours, theirs) = UnixStream::pair().map_err(Cause::io("make a socket for pages of", Path::new("/proc")))?;
-    let connection = Connection::unix(theirs).map_err(Cause::io("share a socket for pages of", Path::new("/proc")))?;
-    let options = precopy::Options { compares: mode.fills_first(), ..precopy::Options::default() };
+/// [`ErrorKind::Ahead`].
+pub fn ahead(init: Init, mode: Mode) -> Result<(UnixStream, precopy::Sender), ErrorKind> {
+    let root = i32::try_from(init.pid).map_err(|_| ErrorKind::NotRunning)?;
+    let (ours, theirs) = UnixStream::pair().map_err(ErrorKind::io("make a socket for pages of", Path::new("/proc")))?;
+    let connection =
+        Connection::unix(theirs).map_err(ErrorKind::io("share a socket for pages of", Path::new("/proc")))?;
+    let options = precopy::Options { compares: mode.completes_before_resume(), ..precopy::Options::default() };
     Ok((ours, precopy::Sender::start(root, connection, options)?))
 }
 
@@ -417,8 +421,8 @@ pub fn ahead(init: Init, mode: Mode) -> Result<(UnixStream, precopy::Sender), Ca
 /// processes still has them. Writing to them never waits.
 ///
 /// # Errors
-/// [`Cause::Checkpoint`] if its processes are gone.
-pub fn output(init: Init, stdio: &[String; 3]) -> Result<Vec<File>, Cause> {
+/// [`ErrorKind::Checkpoint`] if its processes are gone.
+pub fn output(init: Init, stdio: &[String; 3]) -> Result<Vec<File>, ErrorKind> {
     let tree = Tree::of(init.pid)?;
     let open = |name: &String| {
         descriptors(&tree).find_map(|descriptor| {
@@ -434,8 +438,8 @@ fn soon(within: Duration) -> Instant {
     Instant::now() + scaled(within)
 }
 
-fn lost(reason: &str) -> Cause {
-    Cause::StateLost { reason: reason.into() }
+fn lost(reason: &str) -> ErrorKind {
+    ErrorKind::StateLost { reason: reason.into() }
 }
 
 #[cfg(test)]
@@ -490,7 +494,7 @@ pub(in crate::runtime) mod tests {
             databases(init, &mut Known::new())
         };
         let refused = looked(SQLITE, "<>");
-        assert!(matches!(&refused, Err(Cause::Database(at)) if at.ends_with("app.db")), "{refused:?}");
+        assert!(matches!(&refused, Err(ErrorKind::Database(at)) if at.ends_with("app.db")), "{refused:?}");
         looked(SQLITE, "<").unwrap();
         looked(b"no database, but as long", "<>").unwrap();
         looked(b"", "<>").unwrap();
@@ -535,7 +539,7 @@ pub(in crate::runtime) mod tests {
         container.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
         says.by_ref().take(3).for_each(|line| drop(line.unwrap()));
         let refused = fits(init, limit);
-        assert!(matches!(&refused, Err(Cause::Unsupported(why)) if why.contains("--memory")), "{refused:?}");
+        assert!(matches!(&refused, Err(ErrorKind::Unsupported(why)) if why.contains("--memory")), "{refused:?}");
         drop(container.stdin.take());
         container.wait().unwrap();
     }

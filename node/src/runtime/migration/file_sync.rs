@@ -31,7 +31,7 @@ use godwit_deadline::scaled;
 use godwit_layer::{Base, Form, LayerError, Limits, Moment, Receiver, Scanner, Sender, SessionError, changes};
 
 use crate::error::chain;
-use crate::runtime::Cause;
+use crate::runtime::ErrorKind;
 use crate::runtime::logs::Follower;
 use crate::runtime::logs::transfer::{self, Ahead, Replay};
 
@@ -109,8 +109,8 @@ impl Outgoing {
     /// A stream on which one of the trees is sent or the log, whichever the other side asks for.
     ///
     /// # Errors
-    /// [`Cause::Io`].
-    pub fn add(&mut self, places: Vec<Place>, log: PathBuf) -> Result<UnixStream, Cause> {
+    /// [`ErrorKind::Io`].
+    pub fn add(&mut self, places: Vec<Place>, log: PathBuf) -> Result<UnixStream, ErrorKind> {
         let make = || {
             let (ours, theirs) = UnixStream::pair()?;
             let (stop, stopped) = mpsc::channel();
@@ -125,7 +125,7 @@ impl Outgoing {
             thread::Builder::new().name("files-source".into()).spawn(send)?;
             Ok((ours, Sending { stop, ended, stream }))
         };
-        let (ours, sending) = make().map_err(Cause::io("make a socket for files of", Path::new("/proc")))?;
+        let (ours, sending) = make().map_err(ErrorKind::io("make a socket for files of", Path::new("/proc")))?;
         // Those of earlier attempts have ended.
         self.0.retain(|earlier| matches!(earlier.ended.try_recv(), Err(TryRecvError::Empty)));
         self.0.push(sending);
@@ -135,8 +135,8 @@ impl Outgoing {
     /// Has the targets brought up to date once more, and leaves them as they are then; the log goes on after what they have.
     ///
     /// # Errors
-    /// [`Cause::Files`] if that takes too long, or too much has not come ahead; [`Cause::Layer`] says what cannot travel.
-    pub fn stop(self, places: Vec<Place>, log: PathBuf) -> Result<(Vec<Still>, Follower), Cause> {
+    /// [`ErrorKind::Files`] if that takes too long, or too much has not come ahead; [`ErrorKind::Layer`] says what cannot travel.
+    pub fn stop(self, places: Vec<Place>, log: PathBuf) -> Result<(Vec<Still>, Follower), ErrorKind> {
         let mut trees: Vec<Option<(Scanner, Option<Base>)>> = places.iter().map(|_| None).collect();
         let mut log = Follower::new(log);
         for sending in &self.0 {
@@ -151,14 +151,14 @@ impl Outgoing {
                 Ok(Ok(Kept::Log(sent))) => log = sent,
                 Ok(Err(SessionError::Layer(error))) => return Err(error.into()),
                 Ok(Err(error)) => tracing::info!(error = chain(&error), "files were not sent ahead"),
-                Err(_) => return Err(Cause::Files("they change faster than they travel".into())),
+                Err(_) => return Err(ErrorKind::Files("they change faster than they travel".into())),
             }
         }
         let still = trees.into_iter().zip(places).map(|(kept, place)| match kept {
             Some((scanner, base)) => Ok(Still { place, scanner, base }),
             None => Still::unsent(place),
         });
-        Ok((still.collect::<Result<_, Cause>>()?, log))
+        Ok((still.collect::<Result<_, ErrorKind>>()?, log))
     }
 }
 
@@ -203,11 +203,11 @@ fn send(stream: &UnixStream, places: &[Place], log: PathBuf, stop: &mpsc::Receiv
 
 impl Still {
     /// Nothing of it came ahead.
-    fn unsent(place: Place) -> Result<Self, Cause> {
+    fn unsent(place: Place) -> Result<Self, ErrorKind> {
         let mut scanner = Scanner::open(&place.path, place.form, Limits::default())?;
         let data = scanner.scan(Moment::Running)?.tree.data();
         if data > WHOLE_MAX {
-            return Err(Cause::Files(format!("{data} bytes did not come ahead, and would stop it for long")));
+            return Err(ErrorKind::Files(format!("{data} bytes did not come ahead, and would stop it for long")));
         }
         Ok(Self { place, scanner, base: None })
     }
@@ -215,12 +215,12 @@ impl Still {
     /// Writes what its target lacks, now that the container stands, and says what that took.
     ///
     /// # Errors
-    /// [`Cause::Layer`], [`Cause::Session`].
-    pub fn collect(&mut self, into: &Path) -> Result<(), Cause> {
+    /// [`ErrorKind::Layer`], [`ErrorKind::Session`].
+    pub fn collect(&mut self, into: &Path) -> Result<(), ErrorKind> {
         let began = Instant::now();
         let scanned = self.scanner.scan(Moment::Stopped)?;
         let scan_us = micros(began);
-        let file = File::create(into).map_err(Cause::io("make", into))?;
+        let file = File::create(into).map_err(ErrorKind::io("make", into))?;
         let sent = changes(self.base.as_ref(), &self.scanner, &scanned.tree, BufWriter::with_capacity(1 << 20, file))?;
         let (path, read) = (self.place.path.display(), scanned.bytes_read);
         tracing::info!(%path, scan_us, all_us = micros(began), read, sent.changes, sent.bytes, "files.collected");
@@ -236,7 +236,7 @@ pub struct Incoming(Vec<Coming>);
 struct Coming {
     place: Place,
     line: Arc<Line>,
-    settled: Option<mpsc::Receiver<Result<(), Cause>>>,
+    settled: Option<mpsc::Receiver<Result<(), ErrorKind>>>,
     go_on: mpsc::Sender<Option<PathBuf>>,
     thread: Option<JoinHandle<Receiver>>,
     /// What has come.
@@ -274,14 +274,14 @@ impl Line {
 
 /// Waits for trees that come ahead.
 #[derive(Debug)]
-pub struct Settling(Vec<mpsc::Receiver<Result<(), Cause>>>);
+pub struct Settling(Vec<mpsc::Receiver<Result<(), ErrorKind>>>);
 
 impl Incoming {
     /// Follows the source at the Unix socket `source`, in `places` that nothing else uses; an overlay may be mounted by now.
     ///
     /// # Errors
-    /// [`Cause::Layer`], [`Cause::Io`].
-    pub fn start(places: Vec<Place>, merged: Option<&Path>, source: &Path) -> Result<Self, Cause> {
+    /// [`ErrorKind::Layer`], [`ErrorKind::Io`].
+    pub fn start(places: Vec<Place>, merged: Option<&Path>, source: &Path) -> Result<Self, ErrorKind> {
         let coming = places.into_iter().enumerate().map(|(index, place)| {
             let receiver = open(&place, merged)?;
             Coming::start(index, place, receiver, source)
@@ -336,8 +336,8 @@ impl Settling {
     /// Until little changes at the source from round to round, or nothing comes any more.
     ///
     /// # Errors
-    /// [`Cause::Layer`]: why the files cannot be here.
-    pub fn wait(self) -> Result<(), Cause> {
+    /// [`ErrorKind::Layer`]: why the files cannot be here.
+    pub fn wait(self) -> Result<(), ErrorKind> {
         let until = Instant::now() + scaled(SETTLING);
         for settled in self.0 {
             // It is dropped by who ends without a word.
@@ -348,9 +348,9 @@ impl Settling {
 }
 
 impl Coming {
-    fn start(index: usize, place: Place, mut receiver: Receiver, source: &Path) -> Result<Self, Cause> {
+    fn start(index: usize, place: Place, mut receiver: Receiver, source: &Path) -> Result<Self, ErrorKind> {
         let which = u8::try_from(index).ok().filter(|which| *which != LOG);
-        let which = which.ok_or_else(|| Cause::Unsupported("more than 254 volumes".into()))?;
+        let which = which.ok_or_else(|| ErrorKind::Unsupported("more than 254 volumes".into()))?;
         let (settle, settled) = mpsc::channel();
         let (go_on, mounted) = mpsc::channel();
         let (line, bytes) = (Arc::new(Line::default()), Arc::new(AtomicU64::new(0)));
@@ -379,7 +379,7 @@ impl Coming {
             receiver
         };
         let thread = thread::Builder::new().name("files-target".into()).spawn(follow);
-        let thread = Some(thread.map_err(Cause::io("start a thread for files from", &name))?);
+        let thread = Some(thread.map_err(ErrorKind::io("start a thread for files from", &name))?);
         Ok(Self { place, line, settled: Some(settled), go_on, thread, bytes })
     }
 }
@@ -389,7 +389,7 @@ fn follow(
     stream: &UnixStream,
     receiver: &mut Receiver,
     bytes: &AtomicU64,
-    settle: &mut Option<mpsc::Sender<Result<(), Cause>>>,
+    settle: &mut Option<mpsc::Sender<Result<(), ErrorKind>>>,
     mounted: &mpsc::Receiver<Option<PathBuf>>,
 ) -> Result<(), SessionError> {
     let mut session = receiver.greet(stream, stream)?;
@@ -402,7 +402,7 @@ fn follow(
     }
     if let Some(settle) = settle.take() {
         // The last changes are then soon on disk, too.
-        let _ = settle.send(receiver.sync().map_err(Cause::from));
+        let _ = settle.send(receiver.sync().map_err(ErrorKind::from));
     }
     match mounted.recv() {
         Ok(None) => {}
@@ -424,9 +424,9 @@ impl Syncing {
     /// Until a loss of power takes none of it back.
     ///
     /// # Errors
-    /// [`Cause::Layer`]: nothing of the container may run here.
-    pub fn wait(self) -> Result<(), Cause> {
-        let lost = |_| Cause::Files("they may not be on disk".into());
+    /// [`ErrorKind::Layer`]: nothing of the container may run here.
+    pub fn wait(self) -> Result<(), ErrorKind> {
+        let lost = |_| ErrorKind::Files("they may not be on disk".into());
         self.0.into_iter().try_for_each(|synced| Ok(synced.recv().map_err(lost)??))
     }
 }
@@ -435,13 +435,13 @@ impl Syncing {
 /// What is said to be on disk by the container's programs must be there before they go on.
 ///
 /// # Errors
-/// [`Cause::Session`]: nothing of the container may run here.
+/// [`ErrorKind::Session`]: nothing of the container may run here.
 pub fn apply(
     incoming: Option<Incoming>,
     places: &[Place],
     merged: &Path,
     from: impl Fn(usize) -> PathBuf,
-) -> Result<Syncing, Cause> {
+) -> Result<Syncing, ErrorKind> {
     let mut receivers = incoming.map(Incoming::stop).unwrap_or_default();
     if receivers.len() != places.len() {
         receivers = places.iter().map(|place| open(place, None)).collect::<Result<_, _>>()?;
@@ -454,7 +454,7 @@ pub fn apply(
             // One that follows its source has heard that it is; one that lost it early has not.
             receiver.mount(merged)?;
         }
-        receiver.apply(File::open(&path).map_err(Cause::io("open", &path))?)?;
+        receiver.apply(File::open(&path).map_err(ErrorKind::io("open", &path))?)?;
         let applied_us = micros(began);
         let (tell, synced) = mpsc::channel();
         thread::spawn(move || {
@@ -471,17 +471,17 @@ pub fn apply(
 /// Says to `replay` what the source at the Unix socket `source` has of the container's output.
 ///
 /// # Errors
-/// [`Cause::Io`].
-pub fn follow_log(replay: Replay, source: &Path) -> Result<(Ahead, transfer::Settling), Cause> {
+/// [`ErrorKind::Io`].
+pub fn follow_log(replay: Replay, source: &Path) -> Result<(Ahead, transfer::Settling), ErrorKind> {
     let connect = || {
         let mut stream = UnixStream::connect(source)?;
         stream.write_all(&[LOG])?;
         Ahead::start(replay, stream)
     };
-    connect().map_err(Cause::io("follow the log from", source))
+    connect().map_err(ErrorKind::io("follow the log from", source))
 }
 
-fn open(place: &Place, merged: Option<&Path>) -> Result<Receiver, Cause> {
+fn open(place: &Place, merged: Option<&Path>) -> Result<Receiver, ErrorKind> {
     let room = free_bytes(&place.path)?.saturating_sub(RESERVE).saturating_add(tree_size(&place.path));
     let limits = Limits { data: room, reserve: RESERVE, ..Limits::default() };
     let mut receiver = Receiver::open(&place.path, place.form, limits)?;
@@ -514,8 +514,8 @@ pub(in crate::runtime) fn tree_size(root: &Path) -> u64 {
 /// Brings all that was written to the file systems of these folders to their disks.
 ///
 /// # Errors
-/// [`Cause::Io`]: something that was written there may be lost.
-pub(in crate::runtime) fn sync(folders: &[PathBuf]) -> Result<(), Cause> {
+/// [`ErrorKind::Io`]: something that was written there may be lost.
+pub(in crate::runtime) fn sync(folders: &[PathBuf]) -> Result<(), ErrorKind> {
     let mut synced = BTreeSet::new();
     folders.iter().try_for_each(|path| {
         let mut sync = || {
@@ -525,13 +525,13 @@ pub(in crate::runtime) fn sync(folders: &[PathBuf]) -> Result<(), Cause> {
             }
             Ok(())
         };
-        sync().map_err(Cause::io("sync", path))
+        sync().map_err(ErrorKind::io("sync", path))
     })
 }
 
 /// What a file system has room for.
-pub(crate) fn free_bytes(path: &Path) -> Result<u64, Cause> {
-    let stat = nix::sys::statvfs::statvfs(path).map_err(|e| Cause::io("measure", path)(e.into()))?;
+pub(crate) fn free_bytes(path: &Path) -> Result<u64, ErrorKind> {
+    let stat = nix::sys::statvfs::statvfs(path).map_err(|e| ErrorKind::io("measure", path)(e.into()))?;
     Ok(stat.blocks_available().saturating_mul(stat.fragment_size()))
 }
 
@@ -602,7 +602,7 @@ mod tests {
             }
         }
 
-        fn incoming(&self) -> Result<Incoming, Cause> {
+        fn incoming(&self) -> Result<Incoming, ErrorKind> {
             let mut incoming = Incoming::start(self.target(), None, &self.socket())?;
             incoming.settling().wait()?;
             incoming.go_on(Path::new("/nowhere"));
@@ -610,7 +610,7 @@ mod tests {
         }
 
         /// The container stands: what is lacking arrives, and how much that was.
-        fn arrive(&self, incoming: Option<Incoming>) -> Result<u64, Cause> {
+        fn arrive(&self, incoming: Option<Incoming>) -> Result<u64, ErrorKind> {
             let outgoing = std::mem::take(&mut *self.outgoing.lock().unwrap());
             let (mut still, _) = outgoing.stop(self.source(), self.log())?;
             self.write("last", b"written when no round was left");
@@ -656,7 +656,7 @@ mod tests {
         sites.write("large", &(0..WHOLE_MAX >> 20).flat_map(noise).collect::<Vec<_>>());
         sites.write("more", b"too much");
         let refused = sites.arrive(None);
-        assert!(matches!(refused, Err(Cause::Files(_))), "{refused:?}");
+        assert!(matches!(refused, Err(ErrorKind::Files(_))), "{refused:?}");
     }
 
     #[test]
@@ -666,7 +666,7 @@ mod tests {
         fs::write(&path, "f").unwrap();
         // What lies there is no directory's place any more.
         fs::remove_dir(&sites.target()[0].path).unwrap();
-        assert!(matches!(sites.incoming(), Err(Cause::Io { .. } | Cause::Layer(_))));
+        assert!(matches!(sites.incoming(), Err(ErrorKind::Io { .. } | ErrorKind::Layer(_))));
     }
 
     #[test]
@@ -680,7 +680,7 @@ mod tests {
         incoming.go_on(Path::new("/nowhere"));
         let outgoing = std::mem::take(&mut *sites.outgoing.lock().unwrap());
         let refused = outgoing.stop(sites.source(), sites.log()).map(drop);
-        assert!(matches!(refused, Err(Cause::Layer(LayerError::TooLarge { .. }))), "{refused:?}");
+        assert!(matches!(refused, Err(ErrorKind::Layer(LayerError::TooLarge { .. }))), "{refused:?}");
     }
 
     #[test]

@@ -20,7 +20,7 @@ use godwit_oci::link::{Link, Listener, Order, Said};
 
 use super::helpers;
 use super::work_dir::Place;
-use crate::runtime::Cause;
+use crate::runtime::ErrorKind;
 use crate::runtime::engine::docker::daemon_config;
 
 /// The engine makes namespaces, network and mounts: half a second, on a busy machine many.
@@ -86,11 +86,11 @@ impl Arrival {
     /// Listens for the runtime, which may be waiting since an earlier life of this site.
     ///
     /// # Errors
-    /// [`Cause::Io`].
-    pub fn open(place: Place) -> Result<Self, Cause> {
+    /// [`ErrorKind::Io`].
+    pub fn open(place: Place) -> Result<Self, ErrorKind> {
         place.make()?;
         let path = place.root().join(SOCKET);
-        let listener = Listener::at(&path).map_err(Cause::io("listen at", &path))?;
+        let listener = Listener::at(&path).map_err(ErrorKind::io("listen at", &path))?;
         Ok(Self { place, listener, link: Mutex::default(), service: Mutex::default() })
     }
 
@@ -98,8 +98,8 @@ impl Arrival {
     /// it had at the source.
     ///
     /// # Errors
-    /// [`Cause::Runtime`] with the runtime's words, or without any when the time has passed; [`Cause::Program`] if it is gone.
-    pub fn expect(&self, stdio: &[String; 3]) -> Result<(), Cause> {
+    /// [`ErrorKind::Runtime`] with the runtime's words, or without any when the time has passed; [`ErrorKind::Program`] if it is gone.
+    pub fn expect(&self, stdio: &[String; 3]) -> Result<(), ErrorKind> {
         let mut link = self.link();
         self.meet(&mut link, Instant::now() + scaled(PREPARING))?;
         if let Some((_, Said::Prepared { .. })) = &*link {
@@ -153,12 +153,12 @@ impl Arrival {
     /// restored.
     ///
     /// # Errors
-    /// [`Cause::Io`].
-    pub fn output(&self) -> Result<Option<[File; 2]>, Cause> {
+    /// [`ErrorKind::Io`].
+    pub fn output(&self) -> Result<Option<[File; 2]>, ErrorKind> {
         let Some(holder) = self.holder() else { return Ok(None) };
         let open = |stream: u8| {
             let path = PathBuf::from(format!("/proc/{holder}/fd/{stream}"));
-            OpenOptions::new().write(true).open(&path).map_err(Cause::io("open", &path))
+            OpenOptions::new().write(true).open(&path).map_err(ErrorKind::io("open", &path))
         };
         Ok(Some([open(1)?, open(2)?]))
     }
@@ -167,8 +167,8 @@ impl Arrival {
     /// for at the Unix socket `source`, but for what `store` has.
     ///
     /// # Errors
-    /// [`Cause::Criu`] with CRIU's reason, [`Cause::Runtime`]: nothing of the restore is left.
-    pub fn restore(&self, images: &Path, source: &Path, store: Box<dyn Store>) -> Result<(), Cause> {
+    /// [`ErrorKind::Criu`] with CRIU's reason, [`ErrorKind::Runtime`]: nothing of the restore is left.
+    pub fn restore(&self, images: &Path, source: &Path, store: Box<dyn Store>) -> Result<(), ErrorKind> {
         let mut link = self.link();
         self.meet(&mut link, Instant::now() + scaled(CALLING))?;
         let began = Instant::now();
@@ -178,7 +178,7 @@ impl Arrival {
         if let Some((_, Said::Ready { .. })) = &*link {
             let order = Order::Restore { images: images.to_owned() };
             ask(&mut link, &order, scaled(RESTORING)).map_err(|cause| match cause {
-                Cause::Runtime { reason } | Cause::Program { reason, .. } => Cause::Criu { reason },
+                ErrorKind::Runtime { reason } | ErrorKind::Program { reason, .. } => ErrorKind::Criu { reason },
                 other => other,
             })?;
         }
@@ -192,8 +192,8 @@ impl Arrival {
     /// Lets the restored container run. Whoever calls this has made sure that no other copy does.
     ///
     /// # Errors
-    /// [`Cause::Criu`]: it has failed in its last steps and does not run. [`Cause::Deadline`]: it may run.
-    pub fn release(&self) -> Result<(), Cause> {
+    /// [`ErrorKind::Criu`]: it has failed in its last steps and does not run. [`ErrorKind::Deadline`]: it may run.
+    pub fn release(&self) -> Result<(), ErrorKind> {
         let mut link = self.link();
         match &*link {
             Some((_, Said::Held { .. })) => {}
@@ -208,8 +208,8 @@ impl Arrival {
                 Some((_, Said::Running { .. })) => Ok(()),
                 _ => Err(out_of_step(&link)),
             },
-            Err(Cause::Runtime { reason }) => Err(Cause::Criu { reason }),
-            Err(_) => Err(Cause::Deadline(scaled(RELEASING))),
+            Err(ErrorKind::Runtime { reason }) => Err(ErrorKind::Criu { reason }),
+            Err(_) => Err(ErrorKind::Deadline(scaled(RELEASING))),
         }
     }
 
@@ -217,16 +217,16 @@ impl Arrival {
     /// told of the source.
     ///
     /// # Errors
-    /// [`Cause::Pages`]: why pages are missing still. Right to ask again. [`Cause::PagesLost`]: it was ended for it.
+    /// [`ErrorKind::Pages`]: why pages are missing still. Right to ask again. [`ErrorKind::PagesLost`]: it was ended for it.
     pub fn fill(
         &self,
         images: &Path,
         source: &Path,
         first: Option<u32>,
         mut news: impl FnMut(News),
-    ) -> Result<Progress, Cause> {
+    ) -> Result<Progress, ErrorKind> {
         if self.place.lost().exists() {
-            return Err(Cause::PagesLost);
+            return Err(ErrorKind::PagesLost);
         }
         let stands = self.place.stands();
         let mut news = |what: News| {
@@ -244,7 +244,9 @@ impl Arrival {
         }
         loop {
             let service = self.service();
-            let Some(running) = service.as_ref() else { return Err(Cause::Pages("nobody serves them".into(), None)) };
+            let Some(running) = service.as_ref() else {
+                return Err(ErrorKind::Pages("nobody serves them".into(), None));
+            };
             if running.ended() {
                 break;
             }
@@ -275,7 +277,7 @@ impl Arrival {
         source: &Path,
         first: Option<u32>,
         news: &mut impl FnMut(News),
-    ) -> Result<bool, Cause> {
+    ) -> Result<bool, ErrorKind> {
         if self.service().is_some() {
             return Ok(true);
         }
@@ -299,21 +301,23 @@ impl Arrival {
     /// Gives the restored container, which is held, all that it lacks: from then on it depends on nobody.
     ///
     /// # Errors
-    /// [`Cause::Pages`]: why pages are missing still, or that the source has fallen silent.
-    pub fn complete(&self) -> Result<(), Cause> {
+    /// [`ErrorKind::Pages`]: why pages are missing still, or that the source has fallen silent.
+    pub fn complete(&self) -> Result<(), ErrorKind> {
         loop {
             let mut service = self.service();
-            let Some(running) = service.as_ref() else { return Err(Cause::Pages("nobody serves them".into(), None)) };
+            let Some(running) = service.as_ref() else {
+                return Err(ErrorKind::Pages("nobody serves them".into(), None));
+            };
             running.tasks_are_held();
             if running.progress().whole {
                 return Ok(());
             }
             if running.ended() {
-                return service.take().map_or(Ok(()), |ended| ended.wait().map(drop).map_err(Cause::from));
+                return service.take().map_or(Ok(()), |ended| ended.wait().map(drop).map_err(ErrorKind::from));
             }
             match running.event(Duration::ZERO) {
                 // Its source takes it back.
-                Some(pages::Event::SourceSilent) => return Err(Cause::Pages("the source is silent".into(), None)),
+                Some(pages::Event::SourceSilent) => return Err(ErrorKind::Pages("the source is silent".into(), None)),
                 Some(pages::Event::ConnectionLost(error)) => tracing::debug!(%error, "pages.reconnect"),
                 Some(pages::Event::SourceBack) | None => {}
             }
@@ -351,16 +355,16 @@ impl Arrival {
     }
 
     /// The runtime calls, and says where it stands.
-    fn meet(&self, link: &mut Option<(Link, Said)>, until: Instant) -> Result<(), Cause> {
+    fn meet(&self, link: &mut Option<(Link, Said)>, until: Instant) -> Result<(), ErrorKind> {
         if link.is_some() {
             return Ok(());
         }
         loop {
             let called =
-                self.listener.accept(until).map_err(Cause::io("listen at", &self.place.root().join(SOCKET)))?;
-            let mut met = called.ok_or_else(|| Cause::Runtime { reason: "it does not answer".into() })?;
+                self.listener.accept(until).map_err(ErrorKind::io("listen at", &self.place.root().join(SOCKET)))?;
+            let mut met = called.ok_or_else(|| ErrorKind::Runtime { reason: "it does not answer".into() })?;
             match met.hear::<Said>(Some(scaled(CALLING))) {
-                Ok(Said::Failed { why }) => return Err(Cause::Runtime { reason: why }),
+                Ok(Said::Failed { why }) => return Err(ErrorKind::Runtime { reason: why }),
                 Ok(said) => {
                     *link = Some((met, said));
                     return Ok(());
@@ -372,7 +376,7 @@ impl Arrival {
     }
 
     /// Unless there is one since an earlier life of this site. One that has died has left its socket, at which nobody answers.
-    fn start_guard(&self) -> Result<(), Cause> {
+    fn start_guard(&self) -> Result<(), ErrorKind> {
         let guard = self.guard(Some(self.place.lazy_pages()));
         if pages::guard_at(&guard.control).is_some() {
             return Ok(());
@@ -380,11 +384,11 @@ impl Arrival {
         // Of an earlier try, of which nothing is left.
         match fs::remove_file(&guard.lost) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(Cause::io("remove", &guard.lost)(error));
+                return Err(ErrorKind::io("remove", &guard.lost)(error));
             }
             _ => {}
         }
-        start_guard(&guard).map_err(Cause::io("start a guard at", &guard.control))
+        start_guard(&guard).map_err(ErrorKind::io("start a guard at", &guard.control))
     }
 
     /// One that takes over waits for no CRIU.
@@ -399,7 +403,7 @@ impl Arrival {
     }
 
     /// Serves pages, unless that is under way.
-    fn serve(&self, images: &Path, source: &Path, store: Box<dyn Store>) -> Result<(), Cause> {
+    fn serve(&self, images: &Path, source: &Path, store: Box<dyn Store>) -> Result<(), ErrorKind> {
         let mut service = self.service();
         if service.as_ref().is_some_and(|service| !service.ended()) {
             return Ok(());
@@ -421,7 +425,7 @@ impl Arrival {
     }
 
     /// The container dies rather than read a zero.
-    fn protect(&self, pid: u32) -> Result<(), Cause> {
+    fn protect(&self, pid: u32) -> Result<(), ErrorKind> {
         let root = godwit_checkpoint::criu::Tree::of(pid).and_then(|tree| tree.root())?;
         Ok(self.service().as_ref().map_or(Ok(()), |service| service.protect(root))?)
     }
@@ -456,12 +460,12 @@ fn start_guard(guard: &guard::Config) -> io::Result<()> {
 }
 
 /// Orders something; where the runtime stands then.
-fn ask(link: &mut Option<(Link, Said)>, order: &Order, patience: Duration) -> Result<(), Cause> {
-    let Some((talk, stands)) = link.as_mut() else { return Err(Cause::Runtime { reason: "it is gone".into() }) };
+fn ask(link: &mut Option<(Link, Said)>, order: &Order, patience: Duration) -> Result<(), ErrorKind> {
+    let Some((talk, stands)) = link.as_mut() else { return Err(ErrorKind::Runtime { reason: "it is gone".into() }) };
     match talk.say(order).and_then(|()| talk.hear(Some(patience))) {
         Ok(Said::Failed { why }) => {
             *link = None;
-            Err(Cause::Runtime { reason: why })
+            Err(ErrorKind::Runtime { reason: why })
         }
         Ok(said) => {
             *stands = said;
@@ -470,12 +474,12 @@ fn ask(link: &mut Option<(Link, Said)>, order: &Order, patience: Duration) -> Re
         // What it has done is unknown.
         Err(broken) => {
             *link = None;
-            Err(Cause::Program { program: daemon_config::PROGRAM, reason: crate::error::chain(&broken) })
+            Err(ErrorKind::Program { program: daemon_config::PROGRAM, reason: crate::error::chain(&broken) })
         }
     }
 }
 
-fn out_of_step(link: &Option<(Link, Said)>) -> Cause {
+fn out_of_step(link: &Option<(Link, Said)>) -> ErrorKind {
     let state = match link.as_ref().map(|(_, said)| said) {
         None => "it is not connected",
         Some(Said::Prepared { .. }) => "it has prepared the container",
@@ -484,7 +488,7 @@ fn out_of_step(link: &Option<(Link, Said)>) -> Cause {
         Some(Said::Running { .. }) => "the container runs",
         Some(Said::Failed { why }) => why,
     };
-    Cause::Runtime { reason: format!("it is in an unexpected state: {state}") }
+    ErrorKind::Runtime { reason: format!("it is in an unexpected state: {state}") }
 }
 
 #[cfg(test)]
@@ -558,7 +562,7 @@ mod tests {
         });
         assert!(arrival.is_awaited());
         let released = arrival.release();
-        assert!(matches!(released, Err(Cause::Deadline(_))), "{released:?}");
+        assert!(matches!(released, Err(ErrorKind::Deadline(_))), "{released:?}");
         assert_eq!(runtime.join().unwrap(), Order::Release);
     }
 }

@@ -8,7 +8,7 @@ use std::{fs, io};
 use godwit_protocol::ContainerId;
 use nix::mount::{MntFlags, umount2};
 
-use crate::runtime::Cause;
+use crate::runtime::ErrorKind;
 
 /// The longest path of a Unix socket (`sun_path` in unix(7)), without the zero at its end.
 const SOCKET_PATH_MAX: usize = 107;
@@ -47,12 +47,12 @@ impl Place {
     /// Makes it, for the owner only.
     ///
     /// # Errors
-    /// [`Cause::Io`].
-    pub fn make(&self) -> Result<(), Cause> {
+    /// [`ErrorKind::Io`].
+    pub fn make(&self) -> Result<(), ErrorKind> {
         let mut builder = fs::DirBuilder::new();
-        builder.recursive(true).mode(0o700).create(self.work()).map_err(Cause::io("make", &self.root))?;
+        builder.recursive(true).mode(0o700).create(self.work()).map_err(ErrorKind::io("make", &self.root))?;
         let losses = self.lost.parent().unwrap_or(&self.root);
-        builder.create(losses).map_err(Cause::io("make", losses))
+        builder.create(losses).map_err(ErrorKind::io("make", losses))
     }
 
     /// The folder itself: a prepared container's annotation names it.
@@ -88,10 +88,10 @@ impl Place {
     /// Nobody wants the pages any more that will never come.
     ///
     /// # Errors
-    /// [`Cause::Io`].
-    pub fn forget_loss(&self) -> Result<(), Cause> {
+    /// [`ErrorKind::Io`].
+    pub fn forget_loss(&self) -> Result<(), ErrorKind> {
         match fs::remove_file(&self.lost) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Cause::io("remove", &self.lost)(error)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(ErrorKind::io("remove", &self.lost)(error)),
             _ => Ok(()),
         }
     }

@@ -6,10 +6,10 @@
 //! again.
 
 use super::{BRIDGE, nft};
-use crate::runtime::error::Cause;
+use crate::runtime::error::ErrorKind;
 
 /// Sets the rule, in place of an earlier life's.
-pub(in crate::runtime) async fn keep() -> Result<(), Cause> {
+pub(in crate::runtime) async fn keep() -> Result<(), ErrorKind> {
     // Before connections are tracked: the end of one would be remembered.
     let rules = format!(
         "table inet {BRIDGE} {{ chain farewell {{ type filter hook prerouting priority raw; }}; }}\n\
@@ -30,7 +30,7 @@ mod tests {
     use godwit_protocol::Address;
 
     use super::*;
-    use crate::runtime::network::{Routes, Way};
+    use crate::runtime::network::{NextHop, Routes};
     use crate::runtime::testing::{Namespace, RANGE, connect, inside};
 
     /// A client, a site between, a container on the site's bridge. As root: in network namespaces of its own.
@@ -61,10 +61,10 @@ mod tests {
                 }
                 let address = Address("10.50.0.2".parse().expect("an address"));
                 let ((mut first, ended), (mut second, ends)) = (reach(), reach());
-                routes.set(address, Way::Nowhere).await.expect("held");
+                routes.set(address, NextHop::Nowhere).await.expect("held");
                 drop(ended);
                 assert_eq!(hear(&mut first, 500), Err(ErrorKind::WouldBlock), "its container goes on elsewhere");
-                routes.set(address, Way::Here).await.expect("released");
+                routes.set(address, NextHop::Here).await.expect("released");
                 drop(ends);
                 assert_eq!(hear(&mut second, 10_000), Ok(0), "who runs may end a connection");
                 assert_eq!(hear(&mut first, 10_000), Ok(0), "and says so again");

@@ -9,7 +9,7 @@ use godwit_deadline::scaled;
 use tokio::process::Command;
 
 use super::{BRIDGE, FIREWALL_DEADLINE, Range, packet_buffer};
-use crate::runtime::error::Cause;
+use crate::runtime::error::ErrorKind;
 
 /// Where Docker wants what an operator says of forwarded packets: before all rules of its own.
 pub(in crate::runtime) const DOCKER_CHAIN: &str = "DOCKER-USER";
@@ -51,7 +51,7 @@ impl Rule {
     }
 
     /// Runs `command` on it: `-C`, `-I`, `-A` or `-D`.
-    async fn apply(&self, command: &str) -> Result<(), Cause> {
+    async fn apply(&self, command: &str) -> Result<(), ErrorKind> {
         let arguments: Vec<&str> = ["-t", self.table, command, &self.chain]
             .into_iter()
             .chain(self.matches.iter().map(String::as_str))
@@ -61,11 +61,11 @@ impl Rule {
             return Ok(());
         }
         let said = String::from_utf8_lossy(&output.stderr);
-        Err(Cause::Network(format!("{} {}: {}", self.program, arguments.join(" "), said.trim())))
+        Err(ErrorKind::Network(format!("{} {}: {}", self.program, arguments.join(" "), said.trim())))
     }
 
     /// Inserts (`-I`) or appends (`-A`) it, unless it is there.
-    async fn add(&self, command: &str) -> Result<(), Cause> {
+    async fn add(&self, command: &str) -> Result<(), ErrorKind> {
         if self.apply("-C").await.is_ok() { Ok(()) } else { self.apply(command).await }
     }
 
@@ -77,13 +77,13 @@ impl Rule {
 
 /// Where a site's own rules belong beside Docker's. If that keeps no firewall (`"iptables": false`), or keeps it by
 /// nftables, it has no place for them: then it is the same as without Docker.
-pub(in crate::runtime) async fn chain_beside_docker() -> Result<&'static str, Cause> {
+pub(in crate::runtime) async fn chain_beside_docker() -> Result<&'static str, ErrorKind> {
     let asks = run("iptables", &["-C", "FORWARD", "-j", DOCKER_CHAIN]).await?;
     Ok(if asks.status.success() { DOCKER_CHAIN } else { "FORWARD" })
 }
 
 /// Accepts the mesh's packets in `chain`, and masquerades outgoing connections. Safe to repeat.
-pub(in crate::runtime) async fn open(range: Range, chain: &str) -> Result<(), Cause> {
+pub(in crate::runtime) async fn open(range: Range, chain: &str) -> Result<(), ErrorKind> {
     for rule in forwarding(range, chain, if chain == DOCKER_CHAIN { BESIDE_DOCKER } else { ALL }) {
         match rule.add("-I").await {
             // Engines that keep no firewall for IPv6 have no such chain.
@@ -101,7 +101,7 @@ pub(in crate::runtime) async fn open(range: Range, chain: &str) -> Result<(), Ca
 }
 
 /// What containers begin outside has this site's address.
-pub(in crate::runtime) async fn masquerade(range: Range) -> Result<(), Cause> {
+pub(in crate::runtime) async fn masquerade(range: Range) -> Result<(), ErrorKind> {
     for rule in masquerading(range) {
         rule.add("-A").await?;
     }
@@ -109,7 +109,7 @@ pub(in crate::runtime) async fn masquerade(range: Range) -> Result<(), Cause> {
 }
 
 /// Exempts packets that come out of the hold device from connection tracking.
-pub(in crate::runtime) async fn untrack_held_packets() -> Result<(), Cause> {
+pub(in crate::runtime) async fn untrack_held_packets() -> Result<(), ErrorKind> {
     notrack().add("-I").await
 }
 
@@ -158,9 +158,9 @@ fn notrack() -> Rule {
     Rule::new("iptables", "raw", "PREROUTING", &[&["-i", packet_buffer::DEVICE, "-j", "CT", "--notrack"]])
 }
 
-pub(in crate::runtime) async fn run(program: &str, arguments: &[&str]) -> Result<Output, Cause> {
+pub(in crate::runtime) async fn run(program: &str, arguments: &[&str]) -> Result<Output, ErrorKind> {
     let deadline = scaled(FIREWALL_DEADLINE);
     let run = Command::new(program).arg("-w").args(arguments).kill_on_drop(true).output();
-    let output = tokio::time::timeout(deadline, run).await.map_err(|_| Cause::Deadline(deadline))?;
-    output.map_err(|error| Cause::Network(format!("run {program}: {error}")))
+    let output = tokio::time::timeout(deadline, run).await.map_err(|_| ErrorKind::Deadline(deadline))?;
+    output.map_err(|error| ErrorKind::Network(format!("run {program}: {error}")))
 }

@@ -11,7 +11,7 @@ use rtnetlink::packet_route::route::RouteType;
 use rtnetlink::{Handle, RouteMessageBuilder};
 
 use super::{BRIDGE, LASTING, OURS, PASSING, remove, replace, setting};
-use crate::runtime::error::Cause;
+use crate::runtime::error::ErrorKind;
 
 /// Whether new devices have IPv6: `net.ipv6.conf.all.disable_ipv6` takes it from them, while the kernel still has it.
 pub(in crate::runtime) fn is_here() -> bool {
@@ -19,7 +19,7 @@ pub(in crate::runtime) fn is_here() -> bool {
 }
 
 /// Switches forwarding on, without losing the machine's own routers.
-pub(in crate::runtime) fn forward() -> Result<(), Cause> {
+pub(in crate::runtime) fn forward() -> Result<(), ErrorKind> {
     if !is_here() {
         return Ok(());
     }
@@ -28,7 +28,7 @@ pub(in crate::runtime) fn forward() -> Result<(), Cause> {
 }
 
 /// Has the bridge answer neighbour discovery for containers that run elsewhere.
-pub(in crate::runtime) fn open() -> Result<(), Cause> {
+pub(in crate::runtime) fn open() -> Result<(), ErrorKind> {
     if !is_here() {
         return Ok(());
     }
@@ -39,7 +39,7 @@ pub(in crate::runtime) fn open() -> Result<(), Cause> {
 /// To be called before this machine begins to forward: it would forget the routers that it has heard of, with its own default route,
 /// and hear them no more. Where it hears them now it goes on (`accept_ra` in the kernel's ip-sysctl); on the containers' bridge it
 /// does not, where any of them could say that it is one.
-fn keep_routers() -> Result<(), Cause> {
+fn keep_routers() -> Result<(), ErrorKind> {
     for interface in fs::read_dir("/proc/sys/net/ipv6/conf").into_iter().flatten().flatten() {
         let name = interface.file_name();
         let is = |what: &str, value: &str| {

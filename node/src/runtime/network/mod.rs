@@ -59,10 +59,13 @@ use tokio::process::Command;
 use tokio::sync::Mutex;
 
 use super::Port;
-use super::error::Cause;
+use super::error::ErrorKind;
 use packet_buffer::Hold;
 use port_forward::Doors;
 use tunnel::Tunnel;
+
+#[doc(hidden)]
+pub use crate::compat::network::*;
 
 /// The bridge on every site.
 pub const BRIDGE: &str = "godwit0";
@@ -93,7 +96,7 @@ pub struct Range {
 /// Where packets for an address go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Way {
+pub enum NextHop {
     /// To the bridge: it runs here.
     Here,
     /// To another site, which is on a network of this one's.
@@ -245,10 +248,10 @@ impl Routes {
     /// Talks to the kernel from here on, on the current tokio runtime.
     ///
     /// # Errors
-    /// [`Cause::Network`] if it cannot.
-    pub fn open(range: Range) -> Result<Self, Cause> {
+    /// [`ErrorKind::Network`] if it cannot.
+    pub fn open(range: Range) -> Result<Self, ErrorKind> {
         let (connection, handle, _) =
-            rtnetlink::new_connection().map_err(|e| Cause::Network(format!("open a netlink socket: {e}")))?;
+            rtnetlink::new_connection().map_err(|e| ErrorKind::Network(format!("open a netlink socket: {e}")))?;
         tokio::spawn(connection);
         let waiting = Arc::new(Mutex::new(Waiting::NotYet));
         let announcer = Arc::new(socket(AddressFamily::Packet, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None));
@@ -264,8 +267,8 @@ impl Routes {
         self
     }
 
-    async fn open_tunnel(&self, tunnel: &Tunnel) -> Result<(u32, Doors), Cause> {
-        let device = tunnel.open().map_err(|e| Cause::Network(format!("make {}: {e}", tunnel::DEVICE)))?;
+    async fn open_tunnel(&self, tunnel: &Tunnel) -> Result<(u32, Doors), ErrorKind> {
+        let device = tunnel.open().map_err(|e| ErrorKind::Network(format!("make {}: {e}", tunnel::DEVICE)))?;
         accept_any_source(&self.handle, self.range, tunnel::DEVICE, device).await?;
         reply_routing::open(&self.handle, self.range, device).await?;
         Ok((device, Doors::find().await?))
@@ -301,7 +304,7 @@ impl Routes {
             let mut waiting = self.waiting.lock().await;
             let Some(hold) = waiting.open(&self.handle, self.range).await else { return Ok(()) };
             let device =
-                hold.index().map_err(|error| Cause::Network(format!("find {}: {error}", packet_buffer::DEVICE)))?;
+                hold.index().map_err(|error| ErrorKind::Network(format!("find {}: {error}", packet_buffer::DEVICE)))?;
             hold.hold(address.0);
             syn_hold::wait(&self.handle, device, addresses).await
         };
@@ -313,37 +316,39 @@ impl Routes {
     /// Sends packets for an address that way from now on, first those that have waited for it.
     ///
     /// # Errors
-    /// [`Cause::Route`] for an address outside the range, a site that is not on a network of this one's, or without the
+    /// [`ErrorKind::Route`] for an address outside the range, a site that is not on a network of this one's, or without the
     /// permission.
-    pub async fn set(&self, address: Address, way: Way) -> Result<(), Cause> {
+    pub async fn set(&self, address: Address, way: NextHop) -> Result<(), ErrorKind> {
         self.set_by(address, move || way).await
     }
 
     /// As [`Self::set`]. Which way is asked when all earlier ones are set: what it depends on may change until then.
-    pub(super) async fn set_by(&self, address: Address, way: impl FnOnce() -> Way) -> Result<(), Cause> {
-        let failed = |reason: String| Cause::Route { address, reason };
+    pub(super) async fn set_by(&self, address: Address, way: impl FnOnce() -> NextHop) -> Result<(), ErrorKind> {
+        let failed = |reason: String| ErrorKind::Route { address, reason };
         if !self.range.admits(address.0) {
             return Err(failed(format!("not an address for containers in {}", self.range)));
         }
         let mut waiting = self.waiting.lock().await;
         let way = way();
         let set = match way {
-            Way::Here => self.remove(route(address, LASTING)).await,
-            Way::Via(site) => {
+            NextHop::Here => self.remove(route(address, LASTING)).await,
+            NextHop::Via(site) => {
                 keep_clients(site);
                 self.replace(route(address, LASTING).gateway(site)).await
             }
-            Way::Nowhere | Way::Tunnel => self.replace(route(address, LASTING).kind(RouteType::BlackHole)).await,
+            NextHop::Nowhere | NextHop::Tunnel => {
+                self.replace(route(address, LASTING).kind(RouteType::BlackHole)).await
+            }
         };
         set.map_err(|error| failed(error.to_string()))?;
         let passing = match (way, self.tunnel) {
-            (Way::Nowhere, _) => self.wait(&mut waiting, address).await,
-            (Way::Tunnel, Some(device)) => self.replace(route(address, PASSING).output_interface(device)).await,
+            (NextHop::Nowhere, _) => self.wait(&mut waiting, address).await,
+            (NextHop::Tunnel, Some(device)) => self.replace(route(address, PASSING).output_interface(device)).await,
             _ => self.remove(route(address, PASSING)).await,
         };
         passing.map_err(|error| failed(error.to_string()))?;
         if let Some(device) = self.tunnel {
-            let is_away = matches!(way, Way::Via(_) | Way::Tunnel);
+            let is_away = matches!(way, NextHop::Via(_) | NextHop::Tunnel);
             let led = reply_routing::lead(&self.handle, address, is_away.then_some(device)).await;
             led.map_err(|error| failed(error.to_string()))?;
         }
@@ -351,16 +356,16 @@ impl Routes {
             tracing::warn!(%address, %error, "its IPv6 address leads nowhere");
         }
         if let Waiting::Here(hold) = &*waiting
-            && way != Way::Nowhere
+            && way != NextHop::Nowhere
         {
             let (packets, dropped) = hold.release(address.0).await;
             tracing::debug!(%address, packets, dropped, "network.released");
         }
         tracing::debug!(%address, ?way, "network.route");
-        if way == Way::Here {
+        if way == NextHop::Here {
             tell(address, self.doors.close(address).await);
         }
-        if let Way::Via(_) | Way::Tunnel = way
+        if let NextHop::Via(_) | NextHop::Tunnel = way
             && let Err(error) = announce(&self.announcer, address.0)
         {
             // Without a container on the bridge there is nobody to tell, and the bridge is down.
@@ -371,16 +376,16 @@ impl Routes {
 
     /// Sends packets for its IPv6 address that way. Next hops are known by their IPv4 addresses only: to all other sites they go
     /// through the tunnel.
-    async fn lead_six(&self, address: Address, way: Way, waiting: &Waiting) -> io::Result<()> {
+    async fn lead_six(&self, address: Address, way: NextHop, waiting: &Waiting) -> io::Result<()> {
         if !ipv6::is_here() {
             return Ok(());
         }
         let device = match (way, waiting) {
-            (Way::Nowhere, Waiting::Here(hold)) => Some(hold.index()?),
-            (Way::Via(_) | Way::Tunnel, _) => self.tunnel,
+            (NextHop::Nowhere, Waiting::Here(hold)) => Some(hold.index()?),
+            (NextHop::Via(_) | NextHop::Tunnel, _) => self.tunnel,
             _ => None,
         };
-        let led = ipv6::lead(&self.handle, self.range.six(address.0), way == Way::Here, device).await;
+        let led = ipv6::lead(&self.handle, self.range.six(address.0), way == NextHop::Here, device).await;
         led.map_err(io::Error::other)
     }
 
@@ -408,8 +413,8 @@ impl Routes {
     /// All ways that this site has set, also before a restart.
     ///
     /// # Errors
-    /// [`Cause::Network`].
-    pub async fn all(&self) -> Result<Vec<(Address, Way)>, Cause> {
+    /// [`ErrorKind::Network`].
+    pub async fn all(&self) -> Result<Vec<(Address, NextHop)>, ErrorKind> {
         let mut query = RouteMessage::default();
         query.header.address_family = packet_route::AddressFamily::Inet;
         let routes: Vec<RouteMessage> = self
@@ -419,11 +424,11 @@ impl Routes {
             .execute()
             .try_collect()
             .await
-            .map_err(|e| Cause::Network(format!("list routes: {e}")))?;
-        let mut ways: BTreeMap<Address, Way> = BTreeMap::new();
+            .map_err(|e| ErrorKind::Network(format!("list routes: {e}")))?;
+        let mut ways: BTreeMap<Address, NextHop> = BTreeMap::new();
         for route in routes {
             match ours(&route, self.range, self.tunnel) {
-                Some((address, Way::Tunnel)) => drop(ways.insert(address, Way::Tunnel)),
+                Some((address, NextHop::Tunnel)) => drop(ways.insert(address, NextHop::Tunnel)),
                 // Behind the way into the tunnel lies another.
                 Some((address, way)) => drop(ways.entry(address).or_insert(way)),
                 None => {}
@@ -434,7 +439,7 @@ impl Routes {
 }
 
 /// Ports are worth a word, but no failure of what they are about.
-fn tell(address: Address, done: Result<(), Cause>) {
+fn tell(address: Address, done: Result<(), ErrorKind>) {
     if let Err(error) = done {
         tracing::warn!(%address, %error, "published ports do not lead where the container is");
     }
@@ -489,23 +494,23 @@ async fn open_hold(handle: &Handle, range: Range) -> io::Result<Hold> {
     Ok(hold)
 }
 
-fn ours(route: &RouteMessage, range: Range, tunnel: Option<u32>) -> Option<(Address, Way)> {
+fn ours(route: &RouteMessage, range: Range, tunnel: Option<u32>) -> Option<(Address, NextHop)> {
     let header = &route.header;
     if (header.protocol, header.destination_prefix_length, header.table) != (OURS, 32, RouteHeader::RT_TABLE_MAIN) {
         return None;
     }
-    let (mut to, mut way, mut device, mut passing) = (None, Way::Nowhere, None, false);
+    let (mut to, mut way, mut device, mut passing) = (None, NextHop::Nowhere, None, false);
     for attribute in &route.attributes {
         match attribute {
             RouteAttribute::Destination(RouteAddress::Inet(address)) => to = Some(*address),
-            RouteAttribute::Gateway(RouteAddress::Inet(address)) => way = Way::Via(*address),
+            RouteAttribute::Gateway(RouteAddress::Inet(address)) => way = NextHop::Via(*address),
             RouteAttribute::Oif(index) => device = Some(*index),
             RouteAttribute::Priority(PASSING) => passing = true,
             _ => {}
         }
     }
     if passing {
-        way = Way::Tunnel;
+        way = NextHop::Tunnel;
         tunnel.filter(|tunnel| device == Some(*tunnel))?;
     }
     let to = to.filter(|to| range.admits(*to))?;
@@ -557,8 +562,8 @@ fn own_mac() -> io::Result<[u8; 6]> {
 /// belong.
 ///
 /// # Errors
-/// [`Cause::Network`] says what is refused.
-pub(super) async fn open_ways(range: Range, chain: &str) -> Result<(), Cause> {
+/// [`ErrorKind::Network`] says what is refused.
+pub(super) async fn open_ways(range: Range, chain: &str) -> Result<(), ErrorKind> {
     enable_forwarding()?;
     own_connections()?;
     // Loose: while routes move, packets come and go on different ways.
@@ -590,7 +595,7 @@ pub(super) fn notrack_rules() -> String {
 }
 
 /// Kernels lack one or the other: NVIDIA's for Jetson has no `raw` table for iptables.
-async fn untrack_held_packets() -> Result<(), Cause> {
+async fn untrack_held_packets() -> Result<(), ErrorKind> {
     match nft(&format!("{}\n", notrack_rules())).await {
         Err(_) => iptables::untrack_held_packets().await,
         done => done,
@@ -599,7 +604,7 @@ async fn untrack_held_packets() -> Result<(), Cause> {
 
 /// Switches on forwarding of IPv4 and IPv6. Docker with its nftables backend leaves that to the host, and without it neither
 /// creates the mesh's network nor restores it after a reboot.
-pub(crate) fn enable_forwarding() -> Result<(), Cause> {
+pub(crate) fn enable_forwarding() -> Result<(), ErrorKind> {
     setting("net/ipv4/ip_forward", "1")?;
     ipv6::forward()
 }
@@ -608,17 +613,17 @@ pub(crate) fn enable_forwarding() -> Result<(), Cause> {
 ///
 /// For each new device udev applies systemd's default, the loose reverse path filter. On a device without an address that
 /// acts as the strict one, so the device gets the gateway's address, which this host has anyway.
-async fn accept_any_source(handle: &Handle, range: Range, name: &str, index: u32) -> Result<(), Cause> {
+async fn accept_any_source(handle: &Handle, range: Range, name: &str, index: u32) -> Result<(), ErrorKind> {
     setting(&format!("net/ipv4/conf/{name}/rp_filter"), "0")?;
     let mut address = handle.address().add(index, range.gateway().into(), 32).replace();
     // With this scope it is never chosen as a source address.
     address.message_mut().header.scope = AddressScope::Host;
-    address.execute().await.map_err(|error| Cause::Network(format!("give {name} an address: {error}")))
+    address.execute().await.map_err(|error| ErrorKind::Network(format!("give {name} an address: {error}")))
 }
 
 /// Frames that containers send each other go through this host.
-async fn neighbours(range: Range) -> Result<(), Cause> {
-    let own = own_mac().map_err(|error| Cause::Network(format!("find out the address of {BRIDGE}: {error}")))?;
+async fn neighbours(range: Range) -> Result<(), ErrorKind> {
+    let own = own_mac().map_err(|error| ErrorKind::Network(format!("find out the address of {BRIDGE}: {error}")))?;
     // Nobody wants to be told of a shorter way.
     for interface in ["all", BRIDGE] {
         setting(&format!("net/ipv4/conf/{interface}/send_redirects"), "0")?;
@@ -631,12 +636,12 @@ async fn neighbours(range: Range) -> Result<(), Cause> {
 }
 
 /// Has the firewall take rules, all or none.
-pub(super) async fn nft(rules: &str) -> Result<(), Cause> {
+pub(super) async fn nft(rules: &str) -> Result<(), ErrorKind> {
     nft_says(&["-f", "-"], rules).await.map(drop)
 }
 
 /// What the firewall answers.
-pub(super) async fn nft_says(arguments: &[&str], input: &str) -> Result<String, Cause> {
+pub(super) async fn nft_says(arguments: &[&str], input: &str) -> Result<String, ErrorKind> {
     let mut command = Command::new("nft");
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let run = async {
@@ -648,12 +653,12 @@ pub(super) async fn nft_says(arguments: &[&str], input: &str) -> Result<String, 
     };
     let ran = tokio::time::timeout(scaled(FIREWALL_DEADLINE), run)
         .await
-        .map_err(|_| Cause::Deadline(scaled(FIREWALL_DEADLINE)))?;
-    let output = ran.map_err(|error| Cause::Network(format!("run nft: {error}; install nftables")))?;
+        .map_err(|_| ErrorKind::Deadline(scaled(FIREWALL_DEADLINE)))?;
+    let output = ran.map_err(|error| ErrorKind::Network(format!("run nft: {error}; install nftables")))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    Err(Cause::Network(format!("nft: {}", String::from_utf8_lossy(&output.stderr).trim())))
+    Err(ErrorKind::Network(format!("nft: {}", String::from_utf8_lossy(&output.stderr).trim())))
 }
 
 /// In place of an earlier one: the containers' [addresses](mac) become the bridge's own. Only they themselves can say, over IPv6,
@@ -690,7 +695,7 @@ fn frames(range: Range, own: [u8; 6], elsewhere: &str) -> String {
 /// Containers that are made from now on have a table of connections of their own, as large as a machine with 8 GB has one. What
 /// looks for all connections of a container, as a move does several times, looks into every bucket: with the table of the host,
 /// which is theirs otherwise, 10 ms each on a large one.
-fn own_connections() -> Result<(), Cause> {
+fn own_connections() -> Result<(), ErrorKind> {
     let name = "net/ipv4/tcp_child_ehash_entries";
     let found = std::fs::read_to_string(Path::new("/proc/sys").join(name)).unwrap_or_default();
     // Kernels before 6.1 have no such parameter, and an operator may have chosen.
@@ -698,12 +703,12 @@ fn own_connections() -> Result<(), Cause> {
 }
 
 /// Sets a kernel parameter unless it is set; in a container they may be read-only and yet right.
-pub(super) fn setting(name: &str, value: &str) -> Result<(), Cause> {
+pub(super) fn setting(name: &str, value: &str) -> Result<(), ErrorKind> {
     let path = Path::new("/proc/sys").join(name);
     if std::fs::read_to_string(&path).is_ok_and(|found| found.trim() == value) {
         return Ok(());
     }
-    std::fs::write(&path, value).map_err(|e| Cause::Network(format!("set {name} to {value}: {e}")))
+    std::fs::write(&path, value).map_err(|e| ErrorKind::Network(format!("set {name} to {value}: {e}")))
 }
 
 #[cfg(test)]
@@ -765,8 +770,8 @@ mod tests {
     #[tokio::test]
     async fn an_address_outside_the_range_gets_no_route() {
         let routes = Routes::open(RANGE).unwrap();
-        let refused = routes.set(Address(Ipv4Addr::new(8, 8, 8, 8)), Way::Nowhere).await;
-        assert!(matches!(refused, Err(Cause::Route { .. })), "{refused:?}");
+        let refused = routes.set(Address(Ipv4Addr::new(8, 8, 8, 8)), NextHop::Nowhere).await;
+        assert!(matches!(refused, Err(ErrorKind::Route { .. })), "{refused:?}");
     }
 
     #[test]
@@ -826,7 +831,7 @@ mod tests {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
             runtime.block_on(async {
                 let routes = Routes::open(RANGE).expect("netlink");
-                let way = Way::Via(Ipv4Addr::new(192, 0, 2, 2));
+                let way = NextHop::Via(Ipv4Addr::new(192, 0, 2, 2));
                 routes.set(Address(Ipv4Addr::new(10, 50, 0, 2)), way).await.expect("routed");
             });
             let found = std::fs::read_to_string(Path::new("/proc/sys").join(redirects)).expect("it is there");
@@ -865,8 +870,8 @@ mod tests {
                 let (tunnel, _leaving) = Tunnel::new();
                 let routes = Routes::open(RANGE).expect("netlink").with_tunnel(&tunnel).await;
                 let address = Address(Ipv4Addr::new(10, 50, 0, 2));
-                routes.set(address, Way::Tunnel).await.expect("routed");
-                assert_eq!(routes.all().await.expect("listed"), [(address, Way::Tunnel)]);
+                routes.set(address, NextHop::Tunnel).await.expect("routed");
+                assert_eq!(routes.all().await.expect("listed"), [(address, NextHop::Tunnel)]);
                 routes.keep_new(address).await;
                 nft_says(&["list", "chain", "ip", BRIDGE, "knock"], "").await.expect("they wait");
             });
@@ -911,7 +916,7 @@ mod tests {
             runtime.block_on(async {
                 let (tunnel, _leaving) = Tunnel::new();
                 let routes = Routes::open(RANGE).expect("netlink").with_tunnel(&tunnel).await;
-                routes.set(Address(Ipv4Addr::new(10, 50, 0, 2)), Way::Nowhere).await.expect("held");
+                routes.set(Address(Ipv4Addr::new(10, 50, 0, 2)), NextHop::Nowhere).await.expect("held");
                 for device in [tunnel::DEVICE, packet_buffer::DEVICE] {
                     setting(&format!("net/ipv4/conf/{device}/rp_filter"), "2").expect("it is this namespace's own");
                     ip(&format!("route get 10.50.0.3 from 198.51.100.7 iif {device}"));
@@ -1017,13 +1022,13 @@ mod tests {
                 let address = Address(Ipv4Addr::new(10, 50, 0, 3));
                 neighbour.send(&[1]).expect("sent");
                 assert_eq!(hear().expect("it runs"), 1);
-                routes.set(address, Way::Nowhere).await.expect("held");
+                routes.set(address, NextHop::Nowhere).await.expect("held");
                 neighbour.send(&[2]).expect("sent");
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 container.set_nonblocking(true).expect("set");
                 assert!(hear().is_err(), "it stands still");
                 container.set_nonblocking(false).expect("set");
-                routes.set(address, Way::Here).await.expect("released");
+                routes.set(address, NextHop::Here).await.expect("released");
                 assert_eq!(hear().expect("it was held"), 2);
                 assert_eq!(neighbour.take_error().expect("asked").map(|error| error.to_string()), None);
             });
@@ -1098,15 +1103,15 @@ mod tests {
                 say(1);
                 assert_eq!(hear().expect("it runs"), 0);
                 for round in 0..2 {
-                    routes.set(address, Way::Nowhere).await.expect("held");
+                    routes.set(address, NextHop::Nowhere).await.expect("held");
                     say(100);
                     // The reader and the kernel have their time; more than the ones that came must not be needed.
                     tokio::time::sleep(Duration::from_millis(100)).await;
                     container.set_nonblocking(true).expect("set");
                     assert!(hear().is_err(), "it stands still");
                     container.set_nonblocking(false).expect("set");
-                    assert_eq!(routes.all().await.expect("listed"), [(address, Way::Nowhere)]);
-                    routes.set(address, Way::Here).await.expect("released");
+                    assert_eq!(routes.all().await.expect("listed"), [(address, NextHop::Nowhere)]);
+                    routes.set(address, NextHop::Here).await.expect("released");
                     for number in 0..100 {
                         assert_eq!(hear().expect("it was held"), round * 101 + 1 + number);
                     }
@@ -1115,7 +1120,7 @@ mod tests {
                     assert_eq!(routes.all().await.expect("listed"), []);
                 }
                 // The process dies while packets wait: they vanish, and nobody is told that the container is away.
-                routes.set(address, Way::Nowhere).await.expect("held");
+                routes.set(address, NextHop::Nowhere).await.expect("held");
                 drop(routes);
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 say(10);

@@ -19,7 +19,7 @@ use tokio::sync::Mutex;
 
 use super::conntrack::{self, Connection};
 use super::{nft, nft_says};
-use crate::runtime::error::Cause;
+use crate::runtime::error::ErrorKind;
 use crate::runtime::{Port, Protocol};
 
 /// The table. It goes with its last door.
@@ -45,14 +45,14 @@ struct Door {
 
 impl Doors {
     /// Those of an earlier life.
-    pub async fn find() -> Result<Self, Cause> {
+    pub async fn find() -> Result<Self, ErrorKind> {
         let chains = nft_says(&["list", "chains", "ip"], "").await?;
         let doors = chains.split_whitespace().filter_map(Door::named).collect();
         Ok(Self(Arc::new(Mutex::new(doors))))
     }
 
     /// Keeps a container's ports open, from before its engine forgets them. Repeated, it finds its work done.
-    pub async fn open(&self, address: Address, ports: &[Port]) -> Result<(), Cause> {
+    pub async fn open(&self, address: Address, ports: &[Port]) -> Result<(), ErrorKind> {
         let mut doors = self.0.lock().await;
         let new = |port: &&Port| !doors.contains(&Door::of(address, port));
         let ports: Vec<Port> = ports.iter().filter(new).copied().collect();
@@ -72,7 +72,7 @@ impl Doors {
     }
 
     /// From now on whoever listens on one of these ports comes first. Not before the engine has let go of them: it listens, too.
-    pub async fn give_way(&self, address: Address, ports: &[Port]) -> Result<(), Cause> {
+    pub async fn give_way(&self, address: Address, ports: &[Port]) -> Result<(), ErrorKind> {
         let rule = |port: &Port| {
             let door = Door::of(address, port);
             format!("insert rule ip {TABLE} {door} socket wildcard {{ 0, 1 }} accept\n")
@@ -81,18 +81,18 @@ impl Doors {
     }
 
     /// The container is here again, or has left the mesh.
-    pub async fn close(&self, address: Address) -> Result<(), Cause> {
+    pub async fn close(&self, address: Address) -> Result<(), ErrorKind> {
         close(&mut *self.0.lock().await, |door| door.to == address.0).await
     }
 
     /// Another container here has these ports.
-    pub async fn close_ports(&self, ports: &[Port]) -> Result<(), Cause> {
+    pub async fn close_ports(&self, ports: &[Port]) -> Result<(), ErrorKind> {
         let taken = |door: &Door| ports.iter().any(|port| (port.protocol, port.site) == (door.protocol, door.port));
         close(&mut *self.0.lock().await, taken).await
     }
 }
 
-async fn close(doors: &mut BTreeSet<Door>, which: impl Fn(&Door) -> bool) -> Result<(), Cause> {
+async fn close(doors: &mut BTreeSet<Door>, which: impl Fn(&Door) -> bool) -> Result<(), ErrorKind> {
     let (closing, open): (BTreeSet<Door>, BTreeSet<Door>) = doors.iter().copied().partition(which);
     if closing.is_empty() {
         return Ok(());

@@ -21,7 +21,7 @@ use rtnetlink::packet_route::route::RouteType;
 use super::{
     BRIDGE, LASTING, PASSING, Range, by_mark, everything, ipv6, nft, packet_buffer, remove, replace, route, tunnel,
 };
-use crate::runtime::error::Cause;
+use crate::runtime::error::ErrorKind;
 
 /// The bit of a packet's and a connection's mark. Others that mark packets (Docker, Kubernetes, Tailscale) use lower ones.
 const MARK: u32 = 0x0100_0000;
@@ -30,14 +30,14 @@ const MARK: u32 = 0x0100_0000;
 const TABLE: u32 = 103;
 
 /// Sets all of it, in place of an earlier life's; `device` is the tunnel's index.
-pub(in crate::runtime) async fn open(handle: &Handle, range: Range, device: u32) -> Result<(), Cause> {
+pub(in crate::runtime) async fn open(handle: &Handle, range: Range, device: u32) -> Result<(), ErrorKind> {
     let four = (AddressFamily::Inet, "ip", IpAddr::V4(range.network), range.prefix);
     let six = (AddressFamily::Inet6, "ip6", IpAddr::V6(range.six), 64);
     for (family, name, network, prefix) in [four].into_iter().chain(ipv6::is_here().then_some(six)) {
         nft(&rules(name, &format!("{network}/{prefix}"))).await?;
-        let failed = |error: rtnetlink::Error| Cause::Network(format!("routes into the tunnel: {error}"));
+        let failed = |error: rtnetlink::Error| ErrorKind::Network(format!("routes into the tunnel: {error}"));
         let all = || everything(family, TABLE);
-        let here = all().destination_prefix(network, prefix).map_err(|error| Cause::Network(error.to_string()))?;
+        let here = all().destination_prefix(network, prefix).map_err(|error| ErrorKind::Network(error.to_string()))?;
         // Containers that are here are found as always.
         let routes = [
             here.kind(RouteType::Throw),

@@ -18,7 +18,7 @@ use rtnetlink::sys::protocols::NETLINK_SOCK_DIAG;
 use rtnetlink::sys::{Socket, SocketAddr};
 
 use super::{BRIDGE, PASSING, by_mark, everything, ipv6, netlink, nft, packet_buffer, replace};
-use crate::runtime::error::Cause;
+use crate::runtime::error::ErrorKind;
 use crate::runtime::namespace;
 
 /// The bit of a packet's mark, beside [that of replies](super::reply_routing).
@@ -33,8 +33,8 @@ const LOOK: Duration = Duration::from_millis(1);
 
 /// First packets for the addresses go into the device from now on, for two seconds: by then the container stands, and all of them
 /// do, or it goes on.
-pub(in crate::runtime) async fn wait(handle: &Handle, device: u32, addresses: [IpAddr; 2]) -> Result<(), Cause> {
-    let failed = |error: rtnetlink::Error| Cause::Network(format!("routes for new connections: {error}"));
+pub(in crate::runtime) async fn wait(handle: &Handle, device: u32, addresses: [IpAddr; 2]) -> Result<(), ErrorKind> {
+    let failed = |error: rtnetlink::Error| ErrorKind::Network(format!("routes for new connections: {error}"));
     let (mut all_rules, mut elements) = (String::new(), Vec::new());
     for address in addresses.into_iter().filter(|address| address.is_ipv4() || ipv6::is_here()) {
         let (family, ip, kind) = match address {
@@ -121,7 +121,7 @@ mod tests {
     use godwit_protocol::Address;
 
     use super::*;
-    use crate::runtime::network::{Routes, Way};
+    use crate::runtime::network::{NextHop, Routes};
     use crate::runtime::testing::{Namespace, RANGE, connect, inside};
 
     /// As root: in a network namespace of its own.
@@ -204,9 +204,9 @@ mod tests {
                     tokio::time::sleep(Duration::from_millis(100)).await;
                     assert_eq!(echo(&mut early, round), round, "who has begun goes on");
                     assert!(!late.is_finished(), "who begins waits");
-                    routes.set(address, Way::Nowhere).await.expect("held");
+                    routes.set(address, NextHop::Nowhere).await.expect("held");
                     tokio::time::sleep(Duration::from_millis(50)).await;
-                    routes.set(address, Way::Here).await.expect("released");
+                    routes.set(address, NextHop::Here).await.expect("released");
                     while !late.is_finished() {
                         tokio::time::sleep(Duration::from_millis(1)).await;
                     }

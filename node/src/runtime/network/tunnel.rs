@@ -190,7 +190,7 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::runtime::network::{BRIDGE, Routes, Way, nft_says};
+    use crate::runtime::network::{BRIDGE, NextHop, Routes, nft_says};
     use crate::runtime::testing::{Namespace, RANGE, become_site, in_namespace_of, ip};
     use crate::runtime::{Port, Protocol};
 
@@ -243,7 +243,7 @@ mod tests {
             ip(&format!("link set k0 master {BRIDGE}"));
             runtime().block_on(async {
                 let routes = Routes::open(RANGE).expect("netlink").with_tunnel(&own).await;
-                routes.set(NEIGHBOUR, Way::Tunnel).await.expect("routed");
+                routes.set(NEIGHBOUR, NextHop::Tunnel).await.expect("routed");
                 tokio::spawn(join(leaving, own));
                 tell.send(socket).expect("awaited");
                 // Ends when the sender does.
@@ -284,11 +284,11 @@ mod tests {
                 let routes = Routes::open(RANGE).expect("netlink").with_tunnel(&near).await;
                 tokio::spawn(join(from_far, near.clone()));
                 // It has left from here, and what has come meanwhile follows it.
-                routes.set(CONTAINER, Way::Nowhere).await.expect("held");
+                routes.set(CONTAINER, NextHop::Nowhere).await.expect("held");
                 client.send(&[1]).expect("sent");
                 tokio::time::sleep(Duration::from_millis(100)).await;
-                routes.set(CONTAINER, Way::Tunnel).await.expect("routed");
-                assert_eq!(routes.all().await.expect("listed"), [(CONTAINER, Way::Tunnel)]);
+                routes.set(CONTAINER, NextHop::Tunnel).await.expect("routed");
+                assert_eq!(routes.all().await.expect("listed"), [(CONTAINER, NextHop::Tunnel)]);
                 let seen: SocketAddr = "192.0.2.2:7777".parse().expect("an address");
                 for number in 1..10 {
                     assert_eq!(hear(&container).expect("carried"), (number, seen));
@@ -343,7 +343,7 @@ mod tests {
                 tokio::spawn(join(from_far, near.clone()));
                 let ports = [Port { site: 8080, container: 7777, protocol: Protocol::Udp }];
                 routes.keep_open(CONTAINER, &ports).await;
-                routes.set(CONTAINER, Way::Tunnel).await.expect("routed");
+                routes.set(CONTAINER, NextHop::Tunnel).await.expect("routed");
                 answered(&first);
 
                 let listener = UdpSocket::bind("0.0.0.0:8080").expect("nobody here has it");
@@ -357,7 +357,7 @@ mod tests {
 
                 // As after a restart.
                 let routes = Routes::open(RANGE).expect("netlink").with_tunnel(&near).await;
-                routes.set(CONTAINER, Way::Here).await.expect("routed");
+                routes.set(CONTAINER, NextHop::Here).await.expect("routed");
                 let tables = nft_says(&["list", "chains"], "").await.expect("nftables is there");
                 assert!(!tables.contains("8080"), "{tables}");
             });
@@ -381,11 +381,11 @@ mod tests {
                 let routes = Routes::open(RANGE).expect("netlink").with_tunnel(&near).await;
                 tokio::spawn(join(from_far, near.clone()));
                 // It has left from here, and what has come meanwhile follows it.
-                routes.set(CONTAINER, Way::Nowhere).await.expect("held");
+                routes.set(CONTAINER, NextHop::Nowhere).await.expect("held");
                 asking.connect((there, 7777)).expect("a route");
                 asking.send(&[1]).expect("sent");
                 tokio::time::sleep(Duration::from_millis(100)).await;
-                routes.set(CONTAINER, Way::Tunnel).await.expect("routed");
+                routes.set(CONTAINER, NextHop::Tunnel).await.expect("routed");
                 let mut byte = [0];
                 for number in 1..10 {
                     let (_, from) = container.recv_from(&mut byte).expect("carried");
@@ -411,7 +411,7 @@ mod tests {
                 let (tunnel, mut leaving) = Tunnel::new();
                 let routes = Routes::open(RANGE).expect("netlink").with_tunnel(&tunnel).await;
                 // Its site is a next hop.
-                routes.set(CONTAINER, Way::Via(Ipv4Addr::new(192, 0, 2, 2))).await.expect("routed");
+                routes.set(CONTAINER, NextHop::Via(Ipv4Addr::new(192, 0, 2, 2))).await.expect("routed");
                 let packet = datagram(Ipv4Addr::new(198, 51, 100, 2), CONTAINER.0, 7777);
                 tunnel.entrance().arrive([&packet[..]]).await;
                 let follows = async {

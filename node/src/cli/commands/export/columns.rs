@@ -12,7 +12,7 @@ use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter};
 use parquet::schema::parser::parse_message_type;
 
 use super::rows::{Row, Sink, unwritten};
-use crate::cli::error::Failure;
+use crate::cli::error::CliError;
 use crate::cli::ledger_source::Unreadable;
 
 /// Rows that are held until they are written together: some 50 MB of large ones.
@@ -38,7 +38,7 @@ pub struct Columns<W: Write + Send> {
 }
 
 impl<W: Write + Send> Columns<W> {
-    pub fn new(target: W) -> Result<Self, Failure> {
+    pub fn new(target: W) -> Result<Self, CliError> {
         let begun = parse_message_type(SCHEMA).and_then(|schema| {
             let properties = WriterProperties::builder().set_compression(Compression::SNAPPY).build();
             SerializedFileWriter::new(target, Arc::new(schema), Arc::new(properties))

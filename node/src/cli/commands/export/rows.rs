@@ -9,7 +9,7 @@ use godwit_ledger::record::record_id;
 use godwit_protocol::{ContainerId, Message, OfferId, RecordId, SiteId, Time, decode};
 use serde::Serialize;
 
-use crate::cli::error::Failure;
+use crate::cli::error::CliError;
 use crate::cli::ledger_source::Unreadable;
 
 /// Offers whose container is remembered, the oldest forgotten first: so many later it has ended long ago.
@@ -74,7 +74,7 @@ impl Flat {
         mut self,
         blocks: &mut dyn Iterator<Item = Result<Vec<u8>, Unreadable>>,
         progress: &mut dyn FnMut(u64),
-    ) -> Result<u64, Failure> {
+    ) -> Result<u64, CliError> {
         let mut count = 0;
         for block in blocks {
             let committed: Committed = block.and_then(|bytes| Ok(decode(&bytes)?)).map_err(unreadable)?;
@@ -130,16 +130,16 @@ impl Flat {
     }
 }
 
-fn unreadable(source: Unreadable) -> Failure {
+fn unreadable(source: Unreadable) -> CliError {
     let remedy = Some("`godwit audit` says where it is damaged".to_owned());
-    Failure::Part { what: "read the ledger", source, remedy }
+    CliError::Part { what: "read the ledger", source, remedy }
 }
 
 /// The target's disk is full, or its reader has gone.
-pub fn unwritten(source: Unreadable) -> Failure {
+pub fn unwritten(source: Unreadable) -> CliError {
     match source.downcast::<io::Error>() {
-        Ok(source) => Failure::Io { what: "write the export".to_owned(), source: *source },
-        Err(source) => Failure::Part { what: "write the export", source, remedy: None },
+        Ok(source) => CliError::Io { what: "write the export".to_owned(), source: *source },
+        Err(source) => CliError::Part { what: "write the export", source, remedy: None },
     }
 }
 
@@ -168,7 +168,7 @@ impl<W: Write> Sink for Lines<W> {
 pub struct Sheet<W: Write>(csv::Writer<W>);
 
 impl<W: Write> Sheet<W> {
-    pub fn new(target: W) -> Result<Self, Failure> {
+    pub fn new(target: W) -> Result<Self, CliError> {
         let mut writer = csv::Writer::from_writer(target);
         writer.write_record(COLUMNS).map_err(|error| unwritten(cause(error)))?;
         Ok(Self(writer))

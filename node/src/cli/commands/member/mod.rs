@@ -12,14 +12,14 @@ use crate::api::view::{Appended, MembersView, SiteView, StatusView};
 use crate::cli::approvals::{Petition, bad};
 use crate::cli::args::{ProposeArgs, RotateArgs};
 use crate::cli::client::ApiClient;
-use crate::cli::error::Failure;
+use crate::cli::error::CliError;
 use crate::cli::output::Out;
 use crate::config::Config;
 use crate::storage::key;
 use preview::{Outlook, named};
 
 /// `godwit member list`.
-pub async fn list(api: &ApiClient, out: Out) -> Result<(), Failure> {
+pub async fn list(api: &ApiClient, out: Out) -> Result<(), CliError> {
     let members = members(api).await?;
     out.show(&members, |members| {
         let mut text = members_table(&members.members);
@@ -62,7 +62,7 @@ impl Verb {
 }
 
 /// `godwit member admit`.
-pub async fn admit(api: &ApiClient, source: &str, force: bool, out: Out) -> Result<(), Failure> {
+pub async fn admit(api: &ApiClient, source: &str, force: bool, out: Out) -> Result<(), CliError> {
     let member = match read_members(source)?.as_slice() {
         [member] => member.clone(),
         several => return Err(bad(source, format!("{} members, where one is admitted at a time", several.len()))),
@@ -71,7 +71,7 @@ pub async fn admit(api: &ApiClient, source: &str, force: bool, out: Out) -> Resu
 }
 
 /// `godwit member promote`, `demote`, `remove`, `readmit`.
-pub async fn change(api: &ApiClient, verb: Verb, args: &ProposeArgs, out: Out) -> Result<(), Failure> {
+pub async fn change(api: &ApiClient, verb: Verb, args: &ProposeArgs, out: Out) -> Result<(), CliError> {
     let change = match (verb, args.site.parse::<SiteId>()) {
         // Who has left is not among the members, and may still own containers.
         (Verb::Remove, Ok(site)) => Change::Remove(site),
@@ -86,7 +86,7 @@ pub async fn change(api: &ApiClient, verb: Verb, args: &ProposeArgs, out: Out) -
 }
 
 /// `godwit member rotate`, on the site itself.
-pub async fn rotate(api: &ApiClient, config: Option<&Path>, args: &RotateArgs, out: Out) -> Result<(), Failure> {
+pub async fn rotate(api: &ApiClient, config: Option<&Path>, args: &RotateArgs, out: Out) -> Result<(), CliError> {
     let status: StatusView = api.get(&["v1", "status"], &[]).await?;
     let path = match &args.key {
         Some(path) => path.clone(),
@@ -106,13 +106,13 @@ pub async fn rotate(api: &ApiClient, config: Option<&Path>, args: &RotateArgs, o
         new
     };
     let rotation = Signed::sign(&status.mesh, &new, Rotation { old: status.site })
-        .map_err(|source| Failure::Encode { what: "the rotation", source })?;
+        .map_err(|source| CliError::Encode { what: "the rotation", source })?;
     out.remark("leave both where they are: once the change is in force, the site starts anew with the new one");
     propose(api, Change::Rotate(rotation.into_signed()), args.force, out).await
 }
 
 /// `godwit member rotate --finish`, for a site that was away when its new key came into force.
-pub fn finish_rotation(config: Option<&Path>, args: &RotateArgs, out: Out) -> Result<(), Failure> {
+pub fn finish_rotation(config: Option<&Path>, args: &RotateArgs, out: Out) -> Result<(), CliError> {
     let path = match &args.key {
         Some(path) => path.clone(),
         None => Config::load(config, std::env::vars(), &[])?.key,
@@ -124,7 +124,7 @@ pub fn finish_rotation(config: Option<&Path>, args: &RotateArgs, out: Out) -> Re
 }
 
 /// `godwit member approve`.
-pub async fn approve(api: &ApiClient, sources: &[String], force: bool, out: Out) -> Result<(), Failure> {
+pub async fn approve(api: &ApiClient, sources: &[String], force: bool, out: Out) -> Result<(), CliError> {
     let petition = Petition::<Proposal>::read(sources)?;
     let members = members(api).await?;
     let what = outlook(api, &petition.proposal.change, &members, force, out).await?;
@@ -133,7 +133,7 @@ pub async fn approve(api: &ApiClient, sources: &[String], force: bool, out: Out)
 }
 
 /// `godwit member submit`.
-pub async fn submit(api: &ApiClient, sources: &[String], force: bool, out: Out) -> Result<(), Failure> {
+pub async fn submit(api: &ApiClient, sources: &[String], force: bool, out: Out) -> Result<(), CliError> {
     let petition = Petition::<Proposal>::read(sources)?;
     let members = members(api).await?;
     let (proposal, approvals) = petition.enough(members.approvals_needed)?;
@@ -142,7 +142,7 @@ pub async fn submit(api: &ApiClient, sources: &[String], force: bool, out: Out) 
     out.show(&appended, |appended| format!("appended as {}: {what}\n", appended.record))
 }
 
-async fn propose(api: &ApiClient, change: Change, force: bool, out: Out) -> Result<(), Failure> {
+async fn propose(api: &ApiClient, change: Change, force: bool, out: Out) -> Result<(), CliError> {
     let members = members(api).await?;
     let status: StatusView = api.get(&["v1", "status"], &[]).await?;
     let what = outlook(api, &change, &members, force, out).await?;
@@ -154,7 +154,7 @@ async fn propose(api: &ApiClient, change: Change, force: bool, out: Out) -> Resu
     out.json_line(&Petition { what, mesh: status.mesh, proposal, approvals: Vec::new() })
 }
 
-pub(in crate::cli) async fn members(api: &ApiClient) -> Result<MembersView, Failure> {
+pub(in crate::cli) async fn members(api: &ApiClient) -> Result<MembersView, CliError> {
     Ok(api.get(&["v1", "members"], &[]).await?)
 }
 
@@ -165,7 +165,7 @@ async fn outlook(
     members: &MembersView,
     force: bool,
     out: Out,
-) -> Result<String, Failure> {
+) -> Result<String, CliError> {
     let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
     let outlook = Outlook::of(change, &members.members, &sites);
     for warning in &outlook.warnings {
@@ -175,7 +175,7 @@ async fn outlook(
         Some(reason) if force => out.remark(&format!("warning, overruled by --force: {reason}")),
         Some(reason) => {
             let remedy = "bring the missing sites back first, or say --force if you know better".to_owned();
-            return Err(Failure::Input { what: outlook.what, reason, remedy });
+            return Err(CliError::Input { what: outlook.what, reason, remedy });
         }
         None => {}
     }

@@ -6,7 +6,7 @@ use godwit_protocol::record::membership::{Change, MAX_VALIDATORS, Member, Role};
 
 use crate::api::view::{MembersView, SiteView};
 use crate::cli::approvals::bad;
-use crate::cli::error::Failure;
+use crate::cli::error::CliError;
 
 /// Blocks by which a site may be behind without being told of: what it fetches in one go.
 const BEHIND: u64 = 64;
@@ -123,7 +123,7 @@ fn role(role: Role) -> &'static str {
 }
 
 /// The member of this name, or whose id begins so.
-pub fn named(members: &MembersView, name: &str) -> Result<Member, Failure> {
+pub fn named(members: &MembersView, name: &str) -> Result<Member, CliError> {
     let fits = |site: &SiteId| site.to_string().starts_with(name);
     let by_name: Vec<_> = members.members.iter().filter(|member| member.name.as_str() == name).collect();
     let found =

@@ -16,7 +16,7 @@ use godwit_protocol::container::Kind;
 use super::{DockerRuntime, LABEL_CONTAINER, LABEL_MESH, LABEL_SPEC};
 use crate::runtime::engine::{Container, without_mptcp};
 use crate::runtime::network::{self, BRIDGE, iptables, ipv6};
-use crate::runtime::{Cause, Deploy, Port, Range, Spec};
+use crate::runtime::{Deploy, ErrorKind, Port, Range, Spec};
 
 /// The engine's name for the mesh's network.
 pub(in crate::runtime) const NETWORK: &str = "godwit";
@@ -44,7 +44,7 @@ impl DockerRuntime {
     }
 
     /// The network is there, with the mesh's range, and the firewall lets it through.
-    pub(super) async fn ensure_network(&self) -> Result<(), Cause> {
+    pub(super) async fn ensure_network(&self) -> Result<(), ErrorKind> {
         let range = self.config.range;
         network::enable_forwarding()?;
         let mut found = self.find_network().await;
@@ -63,7 +63,7 @@ impl DockerRuntime {
         match found {
             Ok(found) => {
                 if !has_range(&found, range) {
-                    return Err(Cause::Network(format!(
+                    return Err(ErrorKind::Network(format!(
                         "the engine's network {NETWORK} has range {}, the mesh has {range} and {}/64; \
                          docker network rm {NETWORK}",
                         subnets(&found).collect::<Vec<_>>().join(" and "),
@@ -92,7 +92,7 @@ impl DockerRuntime {
     }
 
     /// Whether no container is on the network. One that has ended would not start on another of that name.
-    async fn is_unused(&self) -> Result<bool, Cause> {
+    async fn is_unused(&self) -> Result<bool, ErrorKind> {
         let filters = HashMap::from([("network", vec![NETWORK])]);
         let options = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
         Ok(self.docker.list_containers(Some(options)).await?.is_empty())
@@ -135,11 +135,11 @@ impl DockerRuntime {
     }
 
     /// Creates a container; the engine's id for it.
-    pub(super) async fn create(&self, spec: &Spec) -> Result<String, Cause> {
+    pub(super) async fn create(&self, spec: &Spec) -> Result<String, ErrorKind> {
         let deploy = &spec.deploy;
         if !self.config.range.admits(deploy.address.0) {
             let reason = format!("not an address for containers in {}", self.config.range);
-            return Err(Cause::Route { address: deploy.address, reason });
+            return Err(ErrorKind::Route { address: deploy.address, reason });
         }
         let network = match self.find_network().await {
             // Somebody has removed it while no container was on it, as `docker network prune` does.
@@ -165,7 +165,7 @@ impl DockerRuntime {
         image: String,
         knows_runtime: bool,
         has_six: bool,
-    ) -> Result<ContainerCreateBody, Cause> {
+    ) -> Result<ContainerCreateBody, ErrorKind> {
         let deploy = &spec.deploy;
         let labels = HashMap::from([
             (LABEL_MESH.to_owned(), self.config.mesh.to_string()),
@@ -233,21 +233,21 @@ impl DockerRuntime {
 
     /// Shows our OCI runtime the handoff directory of a container that has no annotation for it. Docker removes the link with
     /// the container.
-    pub(super) fn link_handoff(&self, found: &Container) -> Result<(), Cause> {
+    pub(super) fn link_handoff(&self, found: &Container) -> Result<(), ErrorKind> {
         let link = self.root.join("containers").join(&found.id).join(godwit_oci::HANDOFF_LINK);
         if self.api() >= ANNOTATIONS || link.is_symlink() {
             return Ok(());
         }
-        symlink(self.place(found.spec()?.deploy.container).root(), &link).map_err(Cause::io("create", &link))
+        symlink(self.place(found.spec()?.deploy.container).root(), &link).map_err(ErrorKind::io("create", &link))
     }
 
     /// Whether the engine was told of our OCI runtime.
-    pub(super) async fn knows_runtime(&self) -> Result<bool, Cause> {
+    pub(super) async fn knows_runtime(&self) -> Result<bool, ErrorKind> {
         Ok(self.docker.info().await?.runtimes.is_some_and(|runtimes| runtimes.contains_key(RUNTIME)))
     }
 
     /// The engine sees a taken address or port only when it starts a container: too late for one that moves.
-    async fn check_conflicts(&self, deploy: &Deploy) -> Result<(), Cause> {
+    async fn check_conflicts(&self, deploy: &Deploy) -> Result<(), ErrorKind> {
         let mine = deploy.address.to_string();
         let listed = self.docker.list_containers(Some(ListContainersOptionsBuilder::new().all(true).build())).await?;
         for other in listed {
@@ -257,7 +257,7 @@ impl DockerRuntime {
                 endpoint.ip_address.as_deref() == Some(&mine) || fixed == Some(&mine)
             });
             if taken {
-                return Err(Cause::AddressTaken(Address(deploy.address.0)));
+                return Err(ErrorKind::AddressTaken(Address(deploy.address.0)));
             }
         }
         deploy.ports.iter().try_for_each(Port::check_free)

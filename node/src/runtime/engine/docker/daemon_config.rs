@@ -9,7 +9,7 @@ use nix::unistd::Pid;
 use serde_json::{Value, json};
 
 use super::RUNTIME;
-use crate::runtime::Cause;
+use crate::runtime::ErrorKind;
 
 /// Docker's configuration, where its packages look for it.
 pub const DAEMON_FILE: &str = "/etc/docker/daemon.json";
@@ -51,17 +51,17 @@ pub enum Registered {
 /// With `live_restore` containers are to outlive the daemon, unless something else is said there.
 ///
 /// # Errors
-/// [`Cause::Io`]; [`Cause::Unsupported`] if the file is not what Docker reads. It is unchanged then.
-pub fn register(daemon: &Path, program: &Path, live_restore: bool) -> Result<Registered, Cause> {
+/// [`ErrorKind::Io`]; [`ErrorKind::Unsupported`] if the file is not what Docker reads. It is unchanged then.
+pub fn register(daemon: &Path, program: &Path, live_restore: bool) -> Result<Registered, ErrorKind> {
     let before = read(daemon)?;
     let after = with(&before, program, live_restore)
-        .ok_or_else(|| Cause::Unsupported(format!("{} is not a map with a map of runtimes", daemon.display())))?;
+        .ok_or_else(|| ErrorKind::Unsupported(format!("{} is not a map with a map of runtimes", daemon.display())))?;
     if after == before {
         return Ok(Registered::Already);
     }
-    write(daemon, &after).map_err(Cause::io("write", daemon))?;
+    write(daemon, &after).map_err(ErrorKind::io("write", daemon))?;
     if after.get(LIVE_RESTORE) != before.get(LIVE_RESTORE) {
-        File::create(marker(daemon)).map_err(Cause::io("create", &marker(daemon)))?;
+        File::create(marker(daemon)).map_err(ErrorKind::io("create", &marker(daemon)))?;
     }
     Ok(if reload() { Registered::Reloaded } else { Registered::AtRestart })
 }
@@ -70,14 +70,14 @@ pub fn register(daemon: &Path, program: &Path, live_restore: bool) -> Result<Reg
 ///
 /// # Errors
 /// As [`register`].
-pub(crate) fn unregister(daemon: &Path) -> Result<(), Cause> {
+pub(crate) fn unregister(daemon: &Path) -> Result<(), ErrorKind> {
     let before = read(daemon)?;
     let after = without(&before, fs::remove_file(marker(daemon)).is_ok());
     if after == before {
         return Ok(());
     }
     let changed = if after == json!({}) { fs::remove_file(daemon) } else { write(daemon, &after) };
-    changed.map_err(Cause::io("write", daemon))?;
+    changed.map_err(ErrorKind::io("write", daemon))?;
     reload();
     Ok(())
 }
@@ -87,13 +87,13 @@ fn marker(daemon: &Path) -> PathBuf {
     daemon.with_file_name("godwit-added-live-restore")
 }
 
-fn read(daemon: &Path) -> Result<Value, Cause> {
+fn read(daemon: &Path) -> Result<Value, ErrorKind> {
     match fs::read(daemon) {
         Ok(text) => serde_json::from_slice(&text).map_err(|error| {
-            Cause::Unsupported(format!("{} is not valid: {error}; correct it first", daemon.display()))
+            ErrorKind::Unsupported(format!("{} is not valid: {error}; correct it first", daemon.display()))
         }),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(json!({})),
-        Err(error) => Err(Cause::io("read", daemon)(error)),
+        Err(error) => Err(ErrorKind::io("read", daemon)(error)),
     }
 }
 
@@ -180,7 +180,7 @@ mod tests {
         let daemon = folder.path().join("daemon.json");
         for text in ["{", "[]", r#"{"runtimes": 7}"#] {
             fs::write(&daemon, text).unwrap();
-            assert!(matches!(register(&daemon, Path::new(OURS), true), Err(Cause::Unsupported(_))));
+            assert!(matches!(register(&daemon, Path::new(OURS), true), Err(ErrorKind::Unsupported(_))));
             assert_eq!(fs::read_to_string(&daemon).unwrap(), text);
         }
     }

@@ -14,7 +14,7 @@ use tokio_util::io::ReaderStream;
 
 use super::{DockerRuntime, Store, free_bytes, on_thread};
 use crate::runtime::migration::file_sync::tree_size;
-use crate::runtime::{Cause, Layered, image};
+use crate::runtime::{ErrorKind, Layered, image};
 
 /// Beside an image's own size, for its configuration and its archives' headers.
 const ROOM: u64 = 16 << 20;
@@ -29,7 +29,7 @@ pub(super) struct Seen {
 
 impl DockerRuntime {
     /// The image of that name; pulled if it is absent.
-    pub(super) async fn obtain_image(&self, reference: &str) -> Result<ImageId, Cause> {
+    pub(super) async fn obtain_image(&self, reference: &str) -> Result<ImageId, ErrorKind> {
         if let Some(seen) = self.inspect_image(reference).await? {
             return Ok(seen.image.image);
         }
@@ -38,23 +38,23 @@ impl DockerRuntime {
         let name = if tagged { reference.to_owned() } else { format!("{reference}:latest") };
         let options = CreateImageOptionsBuilder::new().from_image(&name).build();
         let pulled = self.docker.create_image(Some(options), None, None).try_for_each(|_| async { Ok(()) }).await;
-        pulled.map_err(|error| Cause::Pull { reference: name.clone(), reason: error.to_string() })?;
-        self.inspect_image(&name).await?.map(|seen| seen.image.image).ok_or(Cause::ImageAbsent(name))
+        pulled.map_err(|error| ErrorKind::Pull { reference: name.clone(), reason: error.to_string() })?;
+        self.inspect_image(&name).await?.map(|seen| seen.image.image).ok_or(ErrorKind::ImageAbsent(name))
     }
 
-    pub(super) async fn has_image(&self, image: ImageId) -> Result<bool, Cause> {
+    pub(super) async fn has_image(&self, image: ImageId) -> Result<bool, ErrorKind> {
         Ok(self.find_image(image).await?.is_some())
     }
 
-    pub(super) async fn image_size(&self, image: ImageId) -> Result<u64, Cause> {
+    pub(super) async fn image_size(&self, image: ImageId) -> Result<u64, ErrorKind> {
         Ok(self.expect_image(image).await?.size)
     }
 
-    pub(super) async fn expect_image(&self, image: ImageId) -> Result<Seen, Cause> {
-        self.find_image(image).await?.ok_or_else(|| Cause::ImageAbsent(image.to_string()))
+    pub(super) async fn expect_image(&self, image: ImageId) -> Result<Seen, ErrorKind> {
+        self.find_image(image).await?.ok_or_else(|| ErrorKind::ImageAbsent(image.to_string()))
     }
 
-    async fn find_image(&self, image: ImageId) -> Result<Option<Seen>, Cause> {
+    async fn find_image(&self, image: ImageId) -> Result<Option<Seen>, ErrorKind> {
         if self.store == Store::Engine {
             return self.inspect_image(&format!("sha256:{image}")).await;
         }
@@ -67,26 +67,26 @@ impl DockerRuntime {
         Ok(seen.map(|seen| Seen { size: seen.size.max(summary.size.try_into().unwrap_or(0)), ..seen }))
     }
 
-    async fn list_images(&self) -> Result<Vec<ImageSummary>, Cause> {
+    async fn list_images(&self) -> Result<Vec<ImageSummary>, ErrorKind> {
         Ok(self.docker.list_images(Some(ListImagesOptionsBuilder::new().all(true).build())).await?)
     }
 
     /// Those that other images were made from too.
-    pub(super) async fn all_images(&self) -> Result<Vec<Layered>, Cause> {
+    pub(super) async fn all_images(&self) -> Result<Vec<Layered>, ErrorKind> {
         let mut all = Vec::new();
         for summary in self.list_images().await? {
             match self.inspect_image(&summary.id).await {
                 // Removed meanwhile, if it is not there.
                 Ok(seen) => all.extend(seen.map(|seen| seen.image)),
                 // Pulled for another platform: it has no layers to share with the images that run here.
-                Err(Cause::Unsupported(_)) => {}
+                Err(ErrorKind::Unsupported(_)) => {}
                 Err(cause) => return Err(cause),
             }
         }
         Ok(all)
     }
 
-    async fn inspect_image(&self, name: &str) -> Result<Option<Seen>, Cause> {
+    async fn inspect_image(&self, name: &str) -> Result<Option<Seen>, ErrorKind> {
         let found = match self.docker.inspect_image(name).await {
             Ok(found) => found,
             Err(bollard::errors::Error::DockerResponseServerError { status_code: 404, .. }) => return Ok(None),
@@ -95,7 +95,7 @@ impl DockerRuntime {
         let id = found.id.unwrap_or_default();
         let parsed = self.store.image(&self.store_root, &id);
         let parsed = parsed.ok_or_else(|| {
-            Cause::Unsupported(format!(
+            ErrorKind::Unsupported(format!(
                 "the image {name} has no manifest for this machine's platform in containerd's store"
             ))
         })?;
@@ -105,15 +105,15 @@ impl DockerRuntime {
         Ok(Some(Seen { id, image: Layered { image: parsed, layers }, size }))
     }
 
-    pub(super) async fn save_image_into(&self, image: ImageId, dir: PathBuf) -> Result<(), Cause> {
+    pub(super) async fn save_image_into(&self, image: ImageId, dir: PathBuf) -> Result<(), ErrorKind> {
         let found = self.expect_image(image).await?;
         let needed = found.size.saturating_add(ROOM);
-        fs::create_dir_all(&dir).map_err(Cause::io("make", &dir))?;
+        fs::create_dir_all(&dir).map_err(ErrorKind::io("make", &dir))?;
         let free = free_bytes(&dir)?;
         if free < needed {
-            return Err(Cause::DiskFull { path: dir, needed, free });
+            return Err(ErrorKind::DiskFull { path: dir, needed, free });
         }
-        let (mut near, far) = pipe().map_err(Cause::io("make a pipe to", &dir))?;
+        let (mut near, far) = pipe().map_err(ErrorKind::io("make a pipe to", &dir))?;
         let mut archive = self.docker.export_image(&found.id).boxed();
         let feed = async move {
             while let Some(piece) = archive.try_next().await? {
@@ -121,13 +121,13 @@ impl DockerRuntime {
                     break; // the other end says why
                 }
             }
-            Ok::<_, Cause>(())
+            Ok::<_, ErrorKind>(())
         };
         let (fed, unpacked) = tokio::join!(feed, on_thread(move || image::unpack(far, image, &dir)));
         fed.and(unpacked)
     }
 
-    pub(super) async fn load_image_from(&self, image: ImageId, dir: PathBuf) -> Result<(), Cause> {
+    pub(super) async fn load_image_from(&self, image: ImageId, dir: PathBuf) -> Result<(), ErrorKind> {
         if self.has_image(image).await? {
             return Ok(());
         }
@@ -138,25 +138,25 @@ impl DockerRuntime {
         let needed = 2 * tree_size(&dir) + ROOM;
         let free = free_bytes(&self.root)?;
         if free < needed {
-            return Err(Cause::DiskFull { path: self.root.clone(), needed, free });
+            return Err(ErrorKind::DiskFull { path: self.root.clone(), needed, free });
         }
-        let (near, far) = pipe().map_err(Cause::io("make a pipe from", &dir))?;
+        let (near, far) = pipe().map_err(ErrorKind::io("make a pipe from", &dir))?;
         let pieces = ReaderStream::with_capacity(near, 1 << 20);
         let options = ImportImageOptions { quiet: true, ..ImportImageOptions::default() };
         let load = self.docker.import_image_stream(options, pieces, None).try_for_each(|_| async { Ok(()) });
         let (packed, loaded) = tokio::join!(on_thread(move || image::pack(image, &dir, BufWriter::new(far))), load);
         match packed {
             // The engine has heard enough, and says why.
-            Err(Cause::Io { source, .. }) if source.kind() == std::io::ErrorKind::BrokenPipe => {}
+            Err(ErrorKind::Io { source, .. }) if source.kind() == std::io::ErrorKind::BrokenPipe => {}
             packed => packed?,
         }
-        let refused = |why: String| Cause::WrongImage { expected: image, why };
+        let refused = |why: String| ErrorKind::WrongImage { expected: image, why };
         loaded.map_err(|error| refused(format!("the engine refuses it: {error}")))?;
         if self.has_image(image).await? { Ok(()) } else { Err(refused("loaded, and the image is not there".into())) }
     }
 
     /// Containerd takes an image only with all of its layers: the folder gets those that it lacks from other images here.
-    async fn complete(&self, image: ImageId, dir: &Path) -> Result<(), Cause> {
+    async fn complete(&self, image: ImageId, dir: &Path) -> Result<(), ErrorKind> {
         let layers = image::layers(image, dir)?;
         let beside = dir.join("beside");
         for other in self.all_images().await? {
@@ -167,9 +167,10 @@ impl DockerRuntime {
             }
             self.save_image_into(other.image, beside.clone()).await?;
             for layer in has.into_iter().map(ToString::to_string) {
-                fs::rename(beside.join(&layer), dir.join(&layer)).map_err(Cause::io("take a layer from", &beside))?;
+                fs::rename(beside.join(&layer), dir.join(&layer))
+                    .map_err(ErrorKind::io("take a layer from", &beside))?;
             }
-            fs::remove_dir_all(&beside).map_err(Cause::io("remove", &beside))?;
+            fs::remove_dir_all(&beside).map_err(ErrorKind::io("remove", &beside))?;
         }
         Ok(())
     }

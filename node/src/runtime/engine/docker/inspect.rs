@@ -9,10 +9,10 @@ use godwit_oci::anchor;
 
 use super::{DockerRuntime, LABEL_SPEC, Store};
 use crate::runtime::engine::Container;
-use crate::runtime::{Cause, State};
+use crate::runtime::{ErrorKind, State};
 
 impl DockerRuntime {
-    pub(super) async fn inspect_id(&self, id: &str) -> Result<Container, Cause> {
+    pub(super) async fn inspect_id(&self, id: &str) -> Result<Container, ErrorKind> {
         let said = self.docker.inspect_container(id, None::<InspectContainerOptions>).await?;
         let mut found = container(&self.root, self.store, id, said);
         // Of one that came from another site, the engine knows a process that stands for it.
@@ -102,7 +102,7 @@ mod tests {
         assert_eq!(found.merged().unwrap(), &PathBuf::from("/d/m"));
         assert_eq!(found.volumes.iter().map(|(at, _)| at.as_str()).collect::<Vec<_>>(), ["/a", "/b"]);
         let other = container(json!({"GraphDriver": {"Name": "btrfs", "Data": {}}}));
-        assert!(matches!(other.trees(), Err(Cause::Unsupported(_))));
+        assert!(matches!(other.trees(), Err(ErrorKind::Unsupported(_))));
     }
 
     #[test]

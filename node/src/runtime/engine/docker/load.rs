@@ -8,19 +8,23 @@ use godwit_protocol::ImageId;
 use tokio_util::io::ReaderStream;
 
 use super::DockerRuntime;
-use crate::runtime::Cause;
+use crate::runtime::ErrorKind;
 
 impl DockerRuntime {
     /// As `docker load` does, and names it.
-    pub(super) async fn load(&self, archive: PathBuf, name: Option<String>) -> Result<(ImageId, Vec<String>), Cause> {
-        let file = tokio::fs::File::open(&archive).await.map_err(Cause::io("open", &archive))?;
+    pub(super) async fn load(
+        &self,
+        archive: PathBuf,
+        name: Option<String>,
+    ) -> Result<(ImageId, Vec<String>), ErrorKind> {
+        let file = tokio::fs::File::open(&archive).await.map_err(ErrorKind::io("open", &archive))?;
         let pieces = ReaderStream::with_capacity(file, 1 << 20);
         let options = ImportImageOptions { quiet: true, ..ImportImageOptions::default() };
         let said = self.docker.import_image_stream(options, pieces, None);
         let said: Vec<String> = said.map_ok(|info| info.stream.unwrap_or_default()).try_collect().await?;
         let (id, mut names) = loaded(&said.concat());
         let Some(first) = id.as_ref().or(names.first()) else {
-            return Err(Cause::Archive { path: archive, why: "the engine finds no image in it".into() });
+            return Err(ErrorKind::Archive { path: archive, why: "the engine finds no image in it".into() });
         };
         let image = self.obtain_image(first).await?;
         if let Some(name) = name {

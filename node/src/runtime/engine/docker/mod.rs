@@ -39,7 +39,7 @@ use crate::runtime::logs::flush;
 use crate::runtime::logs::transfer::Output;
 use crate::runtime::migration::file_sync::free_bytes;
 use crate::runtime::migration::work_dir::Place;
-use crate::runtime::{Cause, Layered, LogLine, Logs, Spec};
+use crate::runtime::{ErrorKind, Layered, LogLine, Logs, Spec};
 pub use create::RUNTIME;
 pub(in crate::runtime) use create::{GATEWAY_MODE, NETWORK, routes_directly};
 pub use store::Store;
@@ -70,9 +70,9 @@ impl DockerRuntime {
     /// Finds the engine, and makes the mesh's network on it and in this machine's firewall.
     ///
     /// # Errors
-    /// [`Cause::Unreachable`] without an engine; [`Cause::Network`] if the network cannot be made.
-    pub async fn connect(socket: PathBuf, config: Config) -> Result<Self, Cause> {
-        let unreachable = |error| Cause::Unreachable(socket.clone(), error);
+    /// [`ErrorKind::Unreachable`] without an engine; [`ErrorKind::Network`] if the network cannot be made.
+    pub async fn connect(socket: PathBuf, config: Config) -> Result<Self, ErrorKind> {
+        let unreachable = |error| ErrorKind::Unreachable(socket.clone(), error);
         let docker =
             Docker::connect_with_unix(&socket.to_string_lossy(), scaled(TRANSFER).as_secs(), API_DEFAULT_VERSION)
                 .map_err(unreachable)?
@@ -100,7 +100,7 @@ impl DockerRuntime {
 }
 
 impl Engine for DockerRuntime {
-    async fn ids(&self, only: Option<ContainerId>) -> Result<Vec<(ContainerId, String)>, Cause> {
+    async fn ids(&self, only: Option<ContainerId>) -> Result<Vec<(ContainerId, String)>, ErrorKind> {
         let options = ListContainersOptionsBuilder::new().all(true).filters(&self.labels(only)).build();
         let listed = self.docker.list_containers(Some(options)).await?.into_iter();
         let id = |summary: bollard::models::ContainerSummary| {
@@ -109,34 +109,34 @@ impl Engine for DockerRuntime {
         Ok(listed.filter_map(id).collect())
     }
 
-    async fn inspect(&self, id: &str) -> Result<Container, Cause> {
+    async fn inspect(&self, id: &str) -> Result<Container, ErrorKind> {
         self.inspect_id(id).await
     }
 
-    async fn create(&self, spec: &Spec) -> Result<String, Cause> {
+    async fn create(&self, spec: &Spec) -> Result<String, ErrorKind> {
         // The one of `create.rs`; so with all that have their name from there.
         Self::create(self, spec).await
     }
 
-    async fn start(&self, found: &Container) -> Result<(), Cause> {
+    async fn start(&self, found: &Container) -> Result<(), ErrorKind> {
         Ok(self.docker.start_container(&found.id, None::<StartContainerOptions>).await?)
     }
 
-    async fn stop(&self, found: &Container) -> Result<(), Cause> {
+    async fn stop(&self, found: &Container) -> Result<(), ErrorKind> {
         let options = StopContainerOptionsBuilder::new().t(GRACE_S).build();
         Ok(self.docker.stop_container(&found.id, Some(options)).await?)
     }
 
-    async fn pause(&self, id: &str, stands: bool) -> Result<(), Cause> {
+    async fn pause(&self, id: &str, stands: bool) -> Result<(), ErrorKind> {
         Ok(if stands { self.docker.pause_container(id).await } else { self.docker.unpause_container(id).await }?)
     }
 
-    async fn remove(&self, id: &str) -> Result<(), Cause> {
+    async fn remove(&self, id: &str) -> Result<(), ErrorKind> {
         let options = RemoveContainerOptions { v: true, force: true, link: false };
         Ok(self.docker.remove_container(id, Some(options)).await?)
     }
 
-    async fn clear(&self, found: &Container) -> Result<(), Cause> {
+    async fn clear(&self, found: &Container) -> Result<(), ErrorKind> {
         let found = found.clone();
         on_thread(move || {
             wait::end_shim(&found.id)?;
@@ -145,72 +145,72 @@ impl Engine for DockerRuntime {
         .await
     }
 
-    async fn obtain_image(&self, reference: &str) -> Result<ImageId, Cause> {
+    async fn obtain_image(&self, reference: &str) -> Result<ImageId, ErrorKind> {
         Self::obtain_image(self, reference).await
     }
 
-    async fn has_image(&self, image: ImageId) -> Result<bool, Cause> {
+    async fn has_image(&self, image: ImageId) -> Result<bool, ErrorKind> {
         Self::has_image(self, image).await
     }
 
-    async fn image_size(&self, image: ImageId) -> Result<u64, Cause> {
+    async fn image_size(&self, image: ImageId) -> Result<u64, ErrorKind> {
         Self::image_size(self, image).await
     }
 
-    async fn images(&self) -> Result<Vec<Layered>, Cause> {
+    async fn images(&self) -> Result<Vec<Layered>, ErrorKind> {
         self.all_images().await
     }
 
-    async fn save_image(&self, image: ImageId, dir: PathBuf) -> Result<(), Cause> {
+    async fn save_image(&self, image: ImageId, dir: PathBuf) -> Result<(), ErrorKind> {
         self.save_image_into(image, dir).await
     }
 
-    async fn load_image(&self, image: ImageId, dir: PathBuf) -> Result<(), Cause> {
+    async fn load_image(&self, image: ImageId, dir: PathBuf) -> Result<(), ErrorKind> {
         self.load_image_from(image, dir).await
     }
 
-    async fn add_image(&self, archive: PathBuf, name: Option<String>) -> Result<(ImageId, Vec<String>), Cause> {
+    async fn add_image(&self, archive: PathBuf, name: Option<String>) -> Result<(ImageId, Vec<String>), ErrorKind> {
         self.load(archive, name).await
     }
 
-    async fn can_enter(&self) -> Result<(), Cause> {
+    async fn can_enter(&self) -> Result<(), ErrorKind> {
         if self.knows_runtime().await? {
             return Ok(());
         }
         let why = "this engine was not told of godwit's OCI runtime: godwit doctor --fix registers it";
-        Err(Cause::Unsupported(why.into()))
+        Err(ErrorKind::Unsupported(why.into()))
     }
 
-    async fn enter(&self, found: &Container) -> Result<Starting, Cause> {
+    async fn enter(&self, found: &Container) -> Result<Starting, ErrorKind> {
         self.link_handoff(found)?;
         // Our OCI runtime sees that the container is awaited, and the call lasts until it runs.
         let (engine, found) = (self.clone(), found.clone());
         Ok(tokio::spawn(async move { engine.start(&found).await }))
     }
 
-    async fn connect(&self, _: &Container, _: u32) -> Result<(), Cause> {
+    async fn connect(&self, _: &Container, _: u32) -> Result<(), ErrorKind> {
         // The engine has made it.
         Ok(())
     }
 
-    fn replay_to(&self, found: &Container, output: [File; 2]) -> Result<Output, Cause> {
+    fn replay_to(&self, found: &Container, output: [File; 2]) -> Result<Output, ErrorKind> {
         // It shows only as much of a log as it has written itself, so that the file cannot be put in its place.
-        Output::streams(output, &found.log).map_err(Cause::io("read", &found.log))
+        Output::streams(output, &found.log).map_err(ErrorKind::io("read", &found.log))
     }
 
     async fn adopt(&self, _: &str) {
         // It answers nothing before.
     }
 
-    async fn settle(&self, id: &str) -> Result<(), Cause> {
+    async fn settle(&self, id: &str) -> Result<(), ErrorKind> {
         self.written_down(id).await
     }
 
-    fn bundle(&self, found: &Container) -> Result<PathBuf, Cause> {
+    fn bundle(&self, found: &Container) -> Result<PathBuf, ErrorKind> {
         wait::bundle(&found.id)
     }
 
-    fn records(&self, found: &Container) -> Result<PathBuf, Cause> {
+    fn records(&self, found: &Container) -> Result<PathBuf, ErrorKind> {
         wait::records(&found.id)
     }
 
@@ -218,21 +218,25 @@ impl Engine for DockerRuntime {
         flush::docker(pipes, log, scaled(flush::STANDING))
     }
 
-    async fn logs(&self, found: &Container, logs: Logs) -> Result<BoxStream<'static, Result<LogLine, Cause>>, Cause> {
+    async fn logs(
+        &self,
+        found: &Container,
+        logs: Logs,
+    ) -> Result<BoxStream<'static, Result<LogLine, ErrorKind>>, ErrorKind> {
         let tail = logs.tail.map_or_else(|| "all".to_owned(), |lines| lines.to_string());
         let options = LogsOptionsBuilder::new().stdout(true).stderr(true).follow(logs.follow).tail(&tail).build();
         let lines = self.docker.logs(&found.id, Some(options)).map_ok(|output| {
             let stderr = matches!(output, bollard::container::LogOutput::StdErr { .. });
             LogLine::of_docker(stderr, &output.into_bytes())
         });
-        Ok(lines.map_err(Cause::from).boxed())
+        Ok(lines.map_err(ErrorKind::from).boxed())
     }
 
-    async fn usage(&self) -> Result<Vec<Busy>, Cause> {
+    async fn usage(&self) -> Result<Vec<Busy>, ErrorKind> {
         self.usage_of_all().await
     }
 
-    async fn memory_of(&self, id: &str) -> Result<Bytes, Cause> {
+    async fn memory_of(&self, id: &str) -> Result<Bytes, ErrorKind> {
         Self::memory_of(self, id).await
     }
 }

@@ -11,14 +11,14 @@ use godwit_protocol::{Bytes, ContainerId};
 use tokio::time::timeout;
 
 use super::{DockerRuntime, LABEL_CONTAINER};
-use crate::runtime::Cause;
+use crate::runtime::ErrorKind;
 use crate::runtime::engine::Busy;
 
 /// The engine answers within milliseconds, unless the container's shim hangs: then never.
 const ANSWERING: Duration = Duration::from_secs(3);
 
 impl DockerRuntime {
-    pub(super) async fn usage_of_all(&self) -> Result<Vec<Busy>, Cause> {
+    pub(super) async fn usage_of_all(&self) -> Result<Vec<Busy>, ErrorKind> {
         let options = ListContainersOptionsBuilder::new().filters(&self.labels(None)).build();
         let running = self.docker.list_containers(Some(options)).await?.into_iter().filter_map(|summary| {
             let container: ContainerId = summary.labels?.get(LABEL_CONTAINER)?.parse().ok()?;
@@ -34,15 +34,15 @@ impl DockerRuntime {
         Ok(usages.collect())
     }
 
-    pub(super) async fn memory_of(&self, id: &str) -> Result<Bytes, Cause> {
+    pub(super) async fn memory_of(&self, id: &str) -> Result<Bytes, ErrorKind> {
         Ok(self.stats(id).await?.memory_stats.as_ref().map_or(Bytes(0), working_set))
     }
 
     /// One look, without the second that the engine waits for a difference.
-    async fn stats(&self, id: &str) -> Result<ContainerStatsResponse, Cause> {
+    async fn stats(&self, id: &str) -> Result<ContainerStatsResponse, ErrorKind> {
         let options = StatsOptionsBuilder::new().stream(false).one_shot(true).build();
         let first = self.docker.stats(id, Some(options)).next().await;
-        Ok(first.ok_or(Cause::NotRunning)??)
+        Ok(first.ok_or(ErrorKind::NotRunning)??)
     }
 }
 

@@ -14,7 +14,7 @@ use serde::Deserialize;
 
 use super::DockerRuntime;
 use crate::runtime::containers::read_json;
-use crate::runtime::{Cause, State};
+use crate::runtime::{ErrorKind, State};
 
 /// Where containerd keeps what a container is started from: the engine's own containerd, or the machine's.
 const BUNDLES: [&str; 2] = [
@@ -28,7 +28,7 @@ const RECORDS: &str = "/run/containerd/runc";
 impl DockerRuntime {
     /// An engine whose disk was full when the container began to run lists it as created, and will have forgotten it when it
     /// is restarted itself: has it write down what it knows. Refused while the disk is still full: right to ask again.
-    pub(super) async fn written_down(&self, id: &str) -> Result<(), Cause> {
+    pub(super) async fn written_down(&self, id: &str) -> Result<(), ErrorKind> {
         let filters = HashMap::from([("id", vec![id])]);
         let options = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
         let listed = self.docker.list_containers(Some(options)).await?;
@@ -45,15 +45,15 @@ impl DockerRuntime {
 }
 
 /// What containerd has started a container from.
-pub(super) fn bundle(id: &str) -> Result<PathBuf, Cause> {
+pub(super) fn bundle(id: &str) -> Result<PathBuf, ErrorKind> {
     let bundles = BUNDLES.iter().map(|folder| Path::new(folder).join(id).join("config.json"));
     bundles.into_iter().find(|config| config.exists()).ok_or_else(|| {
-        Cause::Unsupported(format!("containerd has its files elsewhere than in {} and {}", BUNDLES[0], BUNDLES[1]))
+        ErrorKind::Unsupported(format!("containerd has its files elsewhere than in {} and {}", BUNDLES[0], BUNDLES[1]))
     })
 }
 
 /// Where containerd has runc keep the records of the engine's containers.
-pub(super) fn records(id: &str) -> Result<PathBuf, Cause> {
+pub(super) fn records(id: &str) -> Result<PathBuf, ErrorKind> {
     #[derive(Deserialize)]
     struct Options {
         root: Option<PathBuf>,
@@ -64,9 +64,9 @@ pub(super) fn records(id: &str) -> Result<PathBuf, Cause> {
 
 /// Kills the shim of a container that was removed, if there is one still: an engine that died while it started the container
 /// does not know of it any more. Containerd then clears away what was prepared: processes, cgroups, records.
-pub(super) fn end_shim(engine_id: &str) -> Result<(), Cause> {
+pub(super) fn end_shim(engine_id: &str) -> Result<(), ErrorKind> {
     let all = Path::new("/proc");
-    for entry in fs::read_dir(all).map_err(Cause::io("look for a shim in", all))?.flatten() {
+    for entry in fs::read_dir(all).map_err(ErrorKind::io("look for a shim in", all))?.flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
         // What cannot be read has ended.
         let Ok(line) = fs::read(entry.path().join("cmdline")) else { continue };
@@ -82,12 +82,12 @@ pub(super) fn end_shim(engine_id: &str) -> Result<(), Cause> {
 
 /// Unmounts the root of a container that was removed, if it is there still: an engine that died while it started the container
 /// has forgotten that it has mounted it.
-pub(super) fn unmount(root: &Path) -> Result<(), Cause> {
+pub(super) fn unmount(root: &Path) -> Result<(), ErrorKind> {
     match umount2(root, MntFlags::MNT_DETACH) {
         Ok(()) => tracing::warn!(root = %root.display(), "docker.mount_left"),
         // The rule: it is no mount, or not there.
         Err(Errno::EINVAL | Errno::ENOENT) => return Ok(()),
-        Err(errno) => return Err(Cause::io("unmount", root)(errno.into())),
+        Err(errno) => return Err(ErrorKind::io("unmount", root)(errno.into())),
     }
     // What it was mounted on is of no use to anybody, and does no harm.
     let _ = fs::remove_dir(root);

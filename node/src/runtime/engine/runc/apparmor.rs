@@ -7,7 +7,7 @@ use std::process::Stdio;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-use crate::runtime::Cause;
+use crate::runtime::ErrorKind;
 
 /// The profile's name.
 pub const PROFILE: &str = "godwit-default";
@@ -29,11 +29,11 @@ pub fn is_loaded() -> bool {
 }
 
 /// Loads [`PROFILE`], in place of an earlier version of it. Does nothing without AppArmor.
-pub async fn load() -> Result<(), Cause> {
+pub async fn load() -> Result<(), ErrorKind> {
     if !is_enabled() {
         return Ok(());
     }
-    let failed = |reason: String| Cause::Program { program: PARSER, reason };
+    let failed = |reason: String| ErrorKind::Program { program: PARSER, reason };
     let run = async {
         let mut parser = Command::new(PARSER);
         parser.args(["--replace", "--skip-cache"]).stdin(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
@@ -52,7 +52,7 @@ pub async fn load() -> Result<(), Cause> {
 }
 
 /// Removes [`PROFILE`] from the kernel, if it is loaded.
-pub fn unload() -> Result<(), Cause> {
+pub fn unload() -> Result<(), ErrorKind> {
     let remove = Path::new(SECURITYFS).join(".remove");
-    if is_loaded() { fs::write(&remove, PROFILE).map_err(Cause::io("write", &remove)) } else { Ok(()) }
+    if is_loaded() { fs::write(&remove, PROFILE).map_err(ErrorKind::io("write", &remove)) } else { Ok(()) }
 }

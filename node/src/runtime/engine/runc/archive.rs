@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
 
-use crate::runtime::Cause;
+use crate::runtime::ErrorKind;
 use crate::runtime::image::manifest::{self, Blob};
 
 /// An image has at most 127 layers, each with a few entries.
@@ -50,11 +50,11 @@ impl Archive {
     /// Looks through it.
     ///
     /// # Errors
-    /// [`Cause::Archive`] if it is none, or not of one image.
-    pub fn open(path: &Path) -> Result<Self, Cause> {
-        let strange = |why: &str| Cause::Archive { path: path.to_owned(), why: why.into() };
-        let unreadable = |error: std::io::Error| Cause::Archive { path: path.to_owned(), why: error.to_string() };
-        let file = File::open(path).map_err(Cause::io("open", path))?;
+    /// [`ErrorKind::Archive`] if it is none, or not of one image.
+    pub fn open(path: &Path) -> Result<Self, ErrorKind> {
+        let strange = |why: &str| ErrorKind::Archive { path: path.to_owned(), why: why.into() };
+        let unreadable = |error: std::io::Error| ErrorKind::Archive { path: path.to_owned(), why: error.to_string() };
+        let file = File::open(path).map_err(ErrorKind::io("open", path))?;
         let mut archive = tar::Archive::new(BufReader::new(file));
         let mut entries = HashMap::new();
         for entry in archive.entries_with_seek().map_err(unreadable)? {
@@ -84,7 +84,7 @@ impl Archive {
     }
 
     /// From `index.json` to the one image for this machine; the file of its configuration.
-    fn follow_indexes(&mut self) -> Result<String, Cause> {
+    fn follow_indexes(&mut self) -> Result<String, ErrorKind> {
         let mut names = Vec::new();
         let manifest = manifest::follow(self.json("index.json")?, |mut manifests| {
             let (Some(one), true) = (manifests.pop(), manifests.is_empty()) else {
@@ -108,33 +108,33 @@ impl Archive {
     /// One of its files.
     ///
     /// # Errors
-    /// [`Cause::Archive`] if it is not there.
-    pub fn file(&self, name: &str) -> Result<Take<File>, Cause> {
+    /// [`ErrorKind::Archive`] if it is not there.
+    pub fn file(&self, name: &str) -> Result<Take<File>, ErrorKind> {
         let missing = || self.strange(&format!("{name} is not in it"));
         let (at, size) = *self.entries.get(name.trim_start_matches("./")).ok_or_else(missing)?;
-        let mut file = File::open(&self.path).map_err(Cause::io("open", &self.path))?;
-        file.seek(SeekFrom::Start(at)).map_err(Cause::io("read", &self.path))?;
+        let mut file = File::open(&self.path).map_err(ErrorKind::io("open", &self.path))?;
+        file.seek(SeekFrom::Start(at)).map_err(ErrorKind::io("read", &self.path))?;
         Ok(file.take(size))
     }
 
-    fn whole(&self, name: &str) -> Result<Vec<u8>, Cause> {
+    fn whole(&self, name: &str) -> Result<Vec<u8>, ErrorKind> {
         let mut bytes = Vec::new();
         let file = self.file(name)?;
         if file.limit() > manifest::BYTES_MAX {
             return Err(self.strange(&format!("{name} is too long")));
         }
-        { file }.read_to_end(&mut bytes).map_err(Cause::io("read", &self.path))?;
+        { file }.read_to_end(&mut bytes).map_err(ErrorKind::io("read", &self.path))?;
         Ok(bytes)
     }
 
-    fn json<T: DeserializeOwned>(&self, name: &str) -> Result<T, Cause> {
+    fn json<T: DeserializeOwned>(&self, name: &str) -> Result<T, ErrorKind> {
         serde_json::from_slice(&self.whole(name)?).map_err(|error| self.strange(&format!("{name}: {error}")))
     }
 
     /// What is wrong with it.
     #[must_use]
-    pub fn strange(&self, why: &str) -> Cause {
-        Cause::Archive { path: self.path.clone(), why: why.into() }
+    pub fn strange(&self, why: &str) -> ErrorKind {
+        ErrorKind::Archive { path: self.path.clone(), why: why.into() }
     }
 }
 
@@ -204,9 +204,9 @@ pub(super) mod tests {
             vec![("index.json", circle), ("blobs/sha256/i", circle)],
         ] {
             tar(&path, &files);
-            assert!(matches!(Archive::open(&path), Err(Cause::Archive { .. })), "{files:?}");
+            assert!(matches!(Archive::open(&path), Err(ErrorKind::Archive { .. })), "{files:?}");
         }
         std::fs::write(&path, "no archive").unwrap();
-        assert!(matches!(Archive::open(&path), Err(Cause::Archive { .. })));
+        assert!(matches!(Archive::open(&path), Err(ErrorKind::Archive { .. })));
     }
 }

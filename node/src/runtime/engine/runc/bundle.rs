@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::images::Run;
 use crate::runtime::engine::without_mptcp;
-use crate::runtime::{Cause, Deploy};
+use crate::runtime::{Deploy, ErrorKind};
 
 const DEFAULTS: &str = include_str!("defaults.json");
 
@@ -46,18 +46,18 @@ impl Bundle<'_> {
     /// Writes `config.json` and the files that it names.
     ///
     /// # Errors
-    /// [`Cause::Io`]; [`Cause::Unsupported`] if the image says too little, or names a user that it lacks.
-    pub fn write(&self) -> Result<(), Cause> {
+    /// [`ErrorKind::Io`]; [`ErrorKind::Unsupported`] if the image says too little, or names a user that it lacks.
+    pub fn write(&self) -> Result<(), ErrorKind> {
         let (hostname, address) = (self.deploy.hostname(), self.deploy.address);
         let hosts = format!("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n{address}\t{hostname}\n");
         for (name, text) in [("hosts", hosts), ("hostname", format!("{hostname}\n")), ("resolv.conf", resolvers())] {
             let path = self.folder.join(name);
-            fs::write(&path, text).map_err(Cause::io("write", &path))?;
+            fs::write(&path, text).map_err(ErrorKind::io("write", &path))?;
         }
         super::write_json(&self.folder.join("config.json"), &self.config()?)
     }
 
-    fn config(&self) -> Result<Value, Cause> {
+    fn config(&self) -> Result<Value, ErrorKind> {
         let mut config: Value = serde_json::from_str(DEFAULTS).expect("a test reads it");
         let working_dir = self.image.working_dir.as_deref().filter(|dir| !dir.is_empty()).unwrap_or("/");
         config["root"] = json!({ "path": self.root });
@@ -101,12 +101,12 @@ impl Bundle<'_> {
         Ok(config)
     }
 
-    fn arguments(&self) -> Result<Vec<&String>, Cause> {
+    fn arguments(&self) -> Result<Vec<&String>, ErrorKind> {
         let given = Some(&self.deploy.command).filter(|command| !command.is_empty());
         let command = given.or(self.image.cmd.as_ref()).into_iter().flatten();
         let all: Vec<&String> = self.image.entrypoint.iter().flatten().chain(command).collect();
         if all.is_empty() {
-            return Err(Cause::Unsupported("the image names no command, and none was given".into()));
+            return Err(ErrorKind::Unsupported("the image names no command, and none was given".into()));
         }
         Ok(all)
     }
@@ -152,14 +152,14 @@ fn counts_swap() -> bool {
 }
 
 /// Who `USER[:GROUP]` is in this root file system.
-fn user(root: &Path, named: &str) -> Result<Value, Cause> {
+fn user(root: &Path, named: &str) -> Result<Value, ErrorKind> {
     let (user, group) = named.split_once(':').map_or((named, None), |(user, group)| (user, Some(group)));
     let (users, groups) = (entries(root, "etc/passwd")?, entries(root, "etc/group")?);
     let number = |entry: &Vec<String>, field: usize| entry.get(field).and_then(|text| text.parse::<u32>().ok());
     let of = |all: &[Vec<String>], name: &str| {
         all.iter().find(|entry| entry[0] == name || entry.get(2).is_some_and(|id| id == name)).cloned()
     };
-    let unknown = |name: &str| Cause::Unsupported(format!("the image runs as `{name}`, whom it does not know"));
+    let unknown = |name: &str| ErrorKind::Unsupported(format!("the image runs as `{name}`, whom it does not know"));
     let user = if user.is_empty() { "0" } else { user };
     let known = of(&users, user);
     let uid =
@@ -181,11 +181,11 @@ fn user(root: &Path, named: &str) -> Result<Value, Cause> {
 }
 
 /// The lines of a file of users or groups, by their fields; none if there is no such file. Links in it lead nowhere else.
-fn entries(root: &Path, name: &str) -> Result<Vec<Vec<String>>, Cause> {
+fn entries(root: &Path, name: &str) -> Result<Vec<Vec<String>>, ErrorKind> {
     let path = root.join(name);
     let mut text = String::new();
     match open_inside(root, name).and_then(|file| file.take(USERS_MAX).read_to_string(&mut text)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(Cause::io("read", &path)(error)),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(ErrorKind::io("read", &path)(error)),
         _ => {}
     }
     Ok(text.lines().map(|line| line.split(':').map(str::to_owned).collect()).collect())
@@ -206,7 +206,7 @@ mod tests {
 
     use super::*;
 
-    fn config(deploy: &Deploy, image: &Run) -> Result<Config, Cause> {
+    fn config(deploy: &Deploy, image: &Run) -> Result<Config, ErrorKind> {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir(root.path().join("etc")).unwrap();
         fs::write(root.path().join("etc/passwd"), "root:x:0:0::/:\nredis:x:999:1000::/data:\n").unwrap();
@@ -255,9 +255,9 @@ mod tests {
         deploy.command.clear();
         let made = config(&deploy, &image).unwrap();
         assert_eq!(made.process().as_ref().unwrap().args().as_deref().unwrap(), ["/entry", "default"]);
-        assert!(matches!(config(&deploy, &Run::default()), Err(Cause::Unsupported(_))), "nothing to run");
+        assert!(matches!(config(&deploy, &Run::default()), Err(ErrorKind::Unsupported(_))), "nothing to run");
         let stranger = Run { user: Some("nobody-here".into()), ..image };
-        assert!(matches!(config(&deploy, &stranger), Err(Cause::Unsupported(_))));
+        assert!(matches!(config(&deploy, &stranger), Err(ErrorKind::Unsupported(_))));
     }
 
     #[test]

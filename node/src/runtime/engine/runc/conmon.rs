@@ -11,7 +11,7 @@ use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, Command};
 
-use crate::runtime::Cause;
+use crate::runtime::ErrorKind;
 use crate::runtime::engine::docker::daemon_config;
 
 /// The pipe on which it answers is its third descriptor: the first ones it closes.
@@ -50,9 +50,9 @@ impl Conmon {
     /// knows. The container is created, or, if it `waits`, restored when its images are here.
     ///
     /// # Errors
-    /// [`Cause::Program`] if one of the programs is not there.
-    pub fn start(id: &str, folder: &Path, records: &Path, waits: bool) -> Result<Self, Cause> {
-        let missing = |program, reason: String| Cause::Program { program, reason };
+    /// [`ErrorKind::Program`] if one of the programs is not there.
+    pub fn start(id: &str, folder: &Path, records: &Path, waits: bool) -> Result<Self, ErrorKind> {
+        let missing = |program, reason: String| ErrorKind::Program { program, reason };
         let runtime =
             daemon_config::program().ok_or_else(|| missing(daemon_config::PROGRAM, "it is not installed".into()))?;
         let mut command = Command::new("sh");
@@ -75,9 +75,9 @@ impl Conmon {
     /// Waits until the container is created or runs; its first process.
     ///
     /// # Errors
-    /// [`Cause::Runtime`] with runc's reason.
-    pub async fn answer(mut self) -> Result<u32, Cause> {
-        let refused = |reason: String| Cause::Runtime { reason };
+    /// [`ErrorKind::Runtime`] with runc's reason.
+    pub async fn answer(mut self) -> Result<u32, ErrorKind> {
+        let refused = |reason: String| ErrorKind::Runtime { reason };
         let mut line = String::new();
         if let Some(pipe) = self.process.stdout.take() {
             let read = BufReader::new(pipe.take(ANSWER_MAX)).read_line(&mut line).await;

@@ -25,7 +25,7 @@ use super::archive::Archive;
 use super::{CONTAINER, folders, keep_json, layer};
 use crate::runtime::engine::Container;
 use crate::runtime::migration::file_sync::{free_bytes, sync};
-use crate::runtime::{Cause, Layered, image};
+use crate::runtime::{ErrorKind, Layered, image};
 
 /// What an image takes besides its layers.
 const SPACE: u64 = 16 << 20;
@@ -82,11 +82,11 @@ impl Images {
     /// Those below a folder.
     ///
     /// # Errors
-    /// [`Cause::Io`].
-    pub fn open(root: PathBuf) -> Result<Self, Cause> {
+    /// [`ErrorKind::Io`].
+    pub fn open(root: PathBuf) -> Result<Self, ErrorKind> {
         for folder in ["images", "layers"] {
             let folder = root.join(folder);
-            fs::create_dir_all(&folder).map_err(Cause::io("make", &folder))?;
+            fs::create_dir_all(&folder).map_err(ErrorKind::io("make", &folder))?;
         }
         Ok(Self { root, loading: Arc::default() })
     }
@@ -101,29 +101,29 @@ impl Images {
     /// What an image says of itself.
     ///
     /// # Errors
-    /// [`Cause::ImageAbsent`].
-    pub fn get(&self, image: ImageId) -> Result<Image, Cause> {
-        let json = fs::read(self.config(image)).map_err(|_| Cause::ImageAbsent(image.to_string()))?;
-        serde_json::from_slice(&json).map_err(|error| Cause::io("read", &self.config(image))(error.into()))
+    /// [`ErrorKind::ImageAbsent`].
+    pub fn get(&self, image: ImageId) -> Result<Image, ErrorKind> {
+        let json = fs::read(self.config(image)).map_err(|_| ErrorKind::ImageAbsent(image.to_string()))?;
+        serde_json::from_slice(&json).map_err(|error| ErrorKind::io("read", &self.config(image))(error.into()))
     }
 
     /// The image of that name, or whose id it is.
     ///
     /// # Errors
-    /// [`Cause::ImageAbsent`].
-    pub fn named(&self, reference: &str) -> Result<ImageId, Cause> {
+    /// [`ErrorKind::ImageAbsent`].
+    pub fn named(&self, reference: &str) -> Result<ImageId, ErrorKind> {
         let by_id = reference.strip_prefix("sha256:").unwrap_or(reference).parse().ok().filter(|id| self.has(*id));
         let named = || self.names().get(&full_name(reference)).copied().filter(|id| self.has(*id));
-        by_id.or_else(named).ok_or_else(|| Cause::ImageAbsent(reference.to_owned()))
+        by_id.or_else(named).ok_or_else(|| ErrorKind::ImageAbsent(reference.to_owned()))
     }
 
     /// All of them.
     ///
     /// # Errors
-    /// [`Cause::Io`].
-    pub fn all(&self) -> Result<Vec<Layered>, Cause> {
+    /// [`ErrorKind::Io`].
+    pub fn all(&self) -> Result<Vec<Layered>, ErrorKind> {
         let folder = self.root.join("images");
-        let files = fs::read_dir(&folder).map_err(Cause::io("look into", &folder))?.flatten();
+        let files = fs::read_dir(&folder).map_err(ErrorKind::io("look into", &folder))?.flatten();
         let ids = files.filter_map(|file| file.file_name().to_str()?.strip_suffix(".json")?.parse().ok());
         ids.map(|image| Ok(Layered { image, layers: self.get(image)?.digests().collect() })).collect()
     }
@@ -131,9 +131,10 @@ impl Images {
     /// How many bytes it takes here, packed.
     ///
     /// # Errors
-    /// [`Cause::ImageAbsent`], [`Cause::Io`].
-    pub fn size(&self, image: ImageId) -> Result<u64, Cause> {
-        let size = |layer: &PathBuf| fs::metadata(layer).map(|meta| meta.len()).map_err(Cause::io("look at", layer));
+    /// [`ErrorKind::ImageAbsent`], [`ErrorKind::Io`].
+    pub fn size(&self, image: ImageId) -> Result<u64, ErrorKind> {
+        let size =
+            |layer: &PathBuf| fs::metadata(layer).map(|meta| meta.len()).map_err(ErrorKind::io("look at", layer));
         self.get(image)?.digests().map(|layer| size(&self.packed(&short(layer)))).sum()
     }
 
@@ -150,9 +151,9 @@ impl Images {
     /// Writes an image into a folder, as [`image`] says.
     ///
     /// # Errors
-    /// [`Cause::ImageAbsent`], [`Cause::DiskFull`], [`Cause::Io`].
-    pub fn save(&self, image: ImageId, dir: &Path) -> Result<(), Cause> {
-        fs::create_dir_all(dir).map_err(Cause::io("make", dir))?;
+    /// [`ErrorKind::ImageAbsent`], [`ErrorKind::DiskFull`], [`ErrorKind::Io`].
+    pub fn save(&self, image: ImageId, dir: &Path) -> Result<(), ErrorKind> {
+        fs::create_dir_all(dir).map_err(ErrorKind::io("make", dir))?;
         for layer in self.get(image)?.digests() {
             let (packed, path) = (self.packed(&short(layer)), dir.join(layer.to_string()));
             if path.exists() {
@@ -161,21 +162,21 @@ impl Images {
             let unpack = || zstd::stream::copy_decode(File::open(&packed)?, File::create(&path)?);
             unpack().map_err(|error| match error.kind() {
                 io::ErrorKind::StorageFull => {
-                    Cause::DiskFull { path: dir.to_owned(), needed: SPACE, free: free_bytes(dir).unwrap_or(0) }
+                    ErrorKind::DiskFull { path: dir.to_owned(), needed: SPACE, free: free_bytes(dir).unwrap_or(0) }
                 }
-                _ => Cause::io("unpack", &packed)(error),
+                _ => ErrorKind::io("unpack", &packed)(error),
             })?;
         }
         let config = self.config(image);
-        fs::copy(&config, dir.join(image.to_string())).map(drop).map_err(Cause::io("copy", &config))
+        fs::copy(&config, dir.join(image.to_string())).map(drop).map_err(ErrorKind::io("copy", &config))
     }
 
     /// Takes an image in from such a folder; layers that are here already may lack.
     ///
     /// # Errors
-    /// [`Cause::WrongImage`], [`Cause::DiskFull`], [`Cause::Io`].
-    pub fn load(&self, image: ImageId, dir: &Path) -> Result<(), Cause> {
-        let wrong = |why: String| Cause::WrongImage { expected: image, why };
+    /// [`ErrorKind::WrongImage`], [`ErrorKind::DiskFull`], [`ErrorKind::Io`].
+    pub fn load(&self, image: ImageId, dir: &Path) -> Result<(), ErrorKind> {
+        let wrong = |why: String| ErrorKind::WrongImage { expected: image, why };
         let _one = self.loading.lock().unwrap_or_else(PoisonError::into_inner);
         if self.has(image) {
             return Ok(());
@@ -188,20 +189,20 @@ impl Images {
             let path = dir.join(layer.to_string());
             let open = || {
                 let file = File::open(&path).map_err(|error| wrong(format!("layer {}: {error}", layer.short())))?;
-                let size = file.metadata().map_err(Cause::io("look at", &path))?.len();
+                let size = file.metadata().map_err(ErrorKind::io("look at", &path))?.len();
                 Ok(file.take(size))
             };
             self.keep_layer(*layer, &layers, open, wrong)?;
         }
         let config = dir.join(image.to_string());
-        self.keep(image, &fs::read(&config).map_err(Cause::io("read", &config))?)
+        self.keep(image, &fs::read(&config).map_err(ErrorKind::io("read", &config))?)
     }
 
     /// Takes an image in from an archive: nothing of it is believed that its digests do not say.
     ///
     /// # Errors
-    /// [`Cause::Archive`], [`Cause::DiskFull`], [`Cause::Io`].
-    pub fn take(&self, archive: &Archive) -> Result<ImageId, Cause> {
+    /// [`ErrorKind::Archive`], [`ErrorKind::DiskFull`], [`ErrorKind::Io`].
+    pub fn take(&self, archive: &Archive) -> Result<ImageId, ErrorKind> {
         let id = archive.id();
         let _one = self.loading.lock().unwrap_or_else(PoisonError::into_inner);
         if self.has(id) {
@@ -223,12 +224,12 @@ impl Images {
     }
 
     /// Last of all: from now on the image is here.
-    fn keep(&self, image: ImageId, config: &[u8]) -> Result<(), Cause> {
+    fn keep(&self, image: ImageId, config: &[u8]) -> Result<(), ErrorKind> {
         let (path, beside) = (self.config(image), self.config(image).with_extension("new"));
         fs::write(&beside, config)
             .and_then(|()| File::open(&beside)?.sync_all())
             .and_then(|()| fs::rename(&beside, &path))
-            .map_err(Cause::io("write", &path))
+            .map_err(ErrorKind::io("write", &path))
     }
 
     /// Unpacks a layer of an image that has these, unless it is here.
@@ -236,9 +237,9 @@ impl Images {
         &self,
         layer: LayerId,
         all: &[LayerId],
-        open: impl FnOnce() -> Result<io::Take<File>, Cause>,
-        wrong: impl Fn(String) -> Cause,
-    ) -> Result<(), Cause> {
+        open: impl FnOnce() -> Result<io::Take<File>, ErrorKind>,
+        wrong: impl Fn(String) -> ErrorKind,
+    ) -> Result<(), ErrorKind> {
         let layers = self.root.join("layers");
         let name = short(layer);
         let folder = layers.join(&name);
@@ -253,13 +254,13 @@ impl Images {
         }
         let free = free_bytes(&layers)?;
         if free < needed {
-            return Err(Cause::DiskFull { path: layers, needed, free });
+            return Err(ErrorKind::DiskFull { path: layers, needed, free });
         }
         let (new, keep) = (layers.join("new"), layers.join("new.tar.zst"));
         // Of an earlier try.
         let _ = fs::remove_dir_all(&new);
-        fs::create_dir(&new).map_err(Cause::io("make", &new))?;
-        let kept = File::create(&keep).map_err(Cause::io("make", &keep))?;
+        fs::create_dir(&new).map_err(ErrorKind::io("make", &new))?;
+        let kept = File::create(&keep).map_err(ErrorKind::io("make", &keep))?;
         let refused = match layer::unpack(packed, &new, BufWriter::new(kept), (free - SPACE) / 2) {
             Ok(found) if found == layer.0 => None,
             Ok(_) => Some(wrong("it is not the layer that the configuration names".into())),
@@ -273,22 +274,22 @@ impl Images {
         sync(&[layers])?;
         fs::rename(&keep, self.packed(&name))
             .and_then(|()| fs::rename(&new, &folder))
-            .map_err(Cause::io("keep", &folder))
+            .map_err(ErrorKind::io("keep", &folder))
     }
 
     /// Removes images that nobody needs, and all layers that are no image's but for those of one that is `coming`.
-    fn clear(&self, coming: &[LayerId]) -> Result<(), Cause> {
+    fn clear(&self, coming: &[LayerId]) -> Result<(), ErrorKind> {
         let mut needed: BTreeSet<ImageId> = self.names().into_values().collect();
         needed.extend(self.with_container()?);
         let mut kept: BTreeSet<String> = coming.iter().copied().map(short).collect();
         for Layered { image, layers } in self.all()? {
             let config = self.config(image);
             let asked =
-                fs::metadata(&config).and_then(|meta| meta.modified()).map_err(Cause::io("look at", &config))?;
+                fs::metadata(&config).and_then(|meta| meta.modified()).map_err(ErrorKind::io("look at", &config))?;
             if needed.contains(&image) || asked.elapsed().is_ok_and(|since| since < WANTED) {
                 kept.extend(layers.into_iter().map(short));
             } else {
-                fs::remove_file(&config).map_err(Cause::io("remove", &config))?;
+                fs::remove_file(&config).map_err(ErrorKind::io("remove", &config))?;
             }
         }
         let (layers, new) = (self.root.join("layers"), self.root.join("layers/new"));
@@ -306,23 +307,23 @@ impl Images {
                 }
                 fs::remove_file(&packed)
             };
-            remove().map_err(Cause::io("remove", &folder))?;
+            remove().map_err(ErrorKind::io("remove", &folder))?;
         }
         Ok(())
     }
 
     /// The images of all containers here, whatever their mesh.
-    fn with_container(&self) -> Result<BTreeSet<ImageId>, Cause> {
+    fn with_container(&self) -> Result<BTreeSet<ImageId>, ErrorKind> {
         let mut images = BTreeSet::new();
         for mesh in folders(&self.root.join("containers"))? {
             for path in folders(&mesh)?.into_iter().map(|folder| folder.join(CONTAINER)) {
                 let json = match fs::read(&path) {
                     // It is still being made, and has asked for its image just now.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                    json => json.map_err(Cause::io("read", &path))?,
+                    json => json.map_err(ErrorKind::io("read", &path))?,
                 };
                 let container: Container =
-                    serde_json::from_slice(&json).map_err(|error| Cause::io("read", &path)(error.into()))?;
+                    serde_json::from_slice(&json).map_err(|error| ErrorKind::io("read", &path)(error.into()))?;
                 images.insert(container.spec()?.image.id);
             }
         }
@@ -332,8 +333,8 @@ impl Images {
     /// From now on an image is called that.
     ///
     /// # Errors
-    /// [`Cause::Io`].
-    pub fn call(&self, image: ImageId, name: &str) -> Result<(), Cause> {
+    /// [`ErrorKind::Io`].
+    pub fn call(&self, image: ImageId, name: &str) -> Result<(), ErrorKind> {
         let _one = self.loading.lock().unwrap_or_else(PoisonError::into_inner);
         let mut names = self.names();
         names.insert(full_name(name), image);
@@ -419,7 +420,7 @@ mod tests {
         here.call(id, &archive.names[0]).unwrap();
         assert_eq!(here.named("docker.io/library/hello:1").unwrap(), id);
         assert_eq!(here.named(&format!("sha256:{id}")).unwrap(), id);
-        assert!(matches!(here.named("hello"), Err(Cause::ImageAbsent(_))));
+        assert!(matches!(here.named("hello"), Err(ErrorKind::ImageAbsent(_))));
 
         let travels = dir.path().join("travels");
         here.save(id, &travels).unwrap();
@@ -453,7 +454,7 @@ mod tests {
 
             // There is room for the first of its layers.
             let new = || take(&[&b"low"[..], &less[..]]);
-            let stays = |why: &str| assert!(matches!(new(), Err(Cause::DiskFull { .. })), "{why}");
+            let stays = |why: &str| assert!(matches!(new(), Err(ErrorKind::DiskFull { .. })), "{why}");
             stays("somebody has just asked for it");
             let asked = SystemTime::now() - 2 * WANTED;
             File::open(images.config(old)).unwrap().set_modified(asked).unwrap();
@@ -494,12 +495,12 @@ mod tests {
         let (path, manifest) = (dir.path().join("a.tar"), br#"[{"Config":"c","Layers":["l"]}]"#);
         tar(&path, &[("c", config.as_bytes()), ("l", b""), ("manifest.json", manifest)]);
         let refused = images.take(&Archive::open(&path).unwrap());
-        assert!(matches!(refused, Err(Cause::Archive { .. })), "{refused:?}");
+        assert!(matches!(refused, Err(ErrorKind::Archive { .. })), "{refused:?}");
         let (image, travels) = (ImageId(Sha256::digest(&config).into()), dir.path().join("travels"));
         fs::create_dir(&travels).unwrap();
         fs::write(travels.join(image.to_string()), &config).unwrap();
         let refused = images.load(image, &travels);
-        assert!(matches!(refused, Err(Cause::WrongImage { .. })), "it lacks a layer: {refused:?}");
+        assert!(matches!(refused, Err(ErrorKind::WrongImage { .. })), "it lacks a layer: {refused:?}");
         assert_eq!(fs::read_dir(dir.path().join("images/layers")).unwrap().count(), 0);
     }
 }

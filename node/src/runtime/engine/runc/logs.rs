@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::runtime::logs::{Follower, Logged};
-use crate::runtime::{Cause, LogLine, Logs};
+use crate::runtime::{ErrorKind, LogLine, Logs};
 
 /// Lines that wait for a slow reader.
 const WAITING_MAX: usize = 256;
@@ -19,19 +19,19 @@ const WAITING_MAX: usize = 256;
 /// How often it is looked whether there is more.
 const LOOK: Duration = Duration::from_millis(100);
 
-type Lines = mpsc::Sender<Result<LogLine, Cause>>;
+type Lines = mpsc::Sender<Result<LogLine, ErrorKind>>;
 
 /// The lines of a log; with `follow` until `runs` says that no more will come.
 pub fn stream(
     path: PathBuf,
     logs: Logs,
     runs: impl Fn() -> bool + Send + 'static,
-) -> BoxStream<'static, Result<LogLine, Cause>> {
+) -> BoxStream<'static, Result<LogLine, ErrorKind>> {
     let (lines, receiver) = mpsc::channel(WAITING_MAX);
     tokio::task::spawn_blocking(move || {
         if let Err(error) = tell(Follower::new(path.clone()), logs, &runs, &lines) {
             // A reader that is gone misses nothing.
-            let _ = lines.blocking_send(Err(Cause::io("read", &path)(error)));
+            let _ = lines.blocking_send(Err(ErrorKind::io("read", &path)(error)));
         }
     });
     ReceiverStream::new(receiver).boxed()
@@ -94,7 +94,7 @@ mod tests {
 
     use super::*;
 
-    fn text(line: Option<Result<LogLine, Cause>>) -> String {
+    fn text(line: Option<Result<LogLine, ErrorKind>>) -> String {
         String::from_utf8(line.expect("a line").expect("read").bytes).expect("text")
     }
 

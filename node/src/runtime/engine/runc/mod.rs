@@ -49,7 +49,7 @@ use crate::runtime::containers::{Config, on_thread, write_json};
 use crate::runtime::logs::flush;
 use crate::runtime::logs::transfer::Output;
 use crate::runtime::migration::work_dir::Place;
-use crate::runtime::{Cause, Deploy, Layered, LogLine, Logs, Spec, State};
+use crate::runtime::{Deploy, ErrorKind, Layered, LogLine, Logs, Spec, State};
 use archive::Archive;
 use bundle::Bundle;
 use conmon::Conmon;
@@ -109,8 +109,8 @@ impl Runc {
     /// Makes the mesh's network on this site, and clears away what was half made or half removed.
     ///
     /// # Errors
-    /// [`Cause::Network`], [`Cause::Io`].
-    pub async fn connect(config: Config) -> Result<Self, Cause> {
+    /// [`ErrorKind::Network`], [`ErrorKind::Io`].
+    pub async fn connect(config: Config) -> Result<Self, ErrorKind> {
         let root = config.state.join("runc");
         let containers = root.join("containers").join(config.mesh.to_string());
         let records = config.run.join("runc");
@@ -119,7 +119,7 @@ impl Runc {
             .recursive(true)
             .mode(0o700)
             .create(&containers)
-            .map_err(Cause::io("make", &containers))?;
+            .map_err(ErrorKind::io("make", &containers))?;
         let all = containers.clone();
         on_thread(move || tidy(&all)).await?;
         network::open(config.range).await?;
@@ -134,11 +134,11 @@ impl Runc {
     }
 
     /// A container of this engine and what has become of it, as the files say.
-    fn look(&self, id: &str) -> Result<Container, Cause> {
+    fn look(&self, id: &str) -> Result<Container, ErrorKind> {
         let (folder, record) = (self.folder(id), self.records.join(id));
-        let json = fs::read(folder.join(CONTAINER)).map_err(|_| Cause::Absent)?;
+        let json = fs::read(folder.join(CONTAINER)).map_err(|_| ErrorKind::Absent)?;
         let mut found: Container =
-            serde_json::from_slice(&json).map_err(|error| Cause::io("read", &folder)(error.into()))?;
+            serde_json::from_slice(&json).map_err(|error| ErrorKind::io("read", &folder)(error.into()))?;
         // All of the site's state may have moved since.
         found.upper = Some(folder.join("upper"));
         found.merged = Some(folder.join("rootfs"));
@@ -171,7 +171,7 @@ impl Runc {
         Ok(found)
     }
 
-    async fn all(&self) -> Result<Vec<Container>, Cause> {
+    async fn all(&self) -> Result<Vec<Container>, ErrorKind> {
         let engine = self.clone();
         on_thread(move || {
             let ids = folders(&engine.containers)?;
@@ -182,36 +182,36 @@ impl Runc {
     }
 
     /// What is taken would be found out too late: when the container that moves is started.
-    async fn check(&self, deploy: &Deploy) -> Result<(), Cause> {
+    async fn check(&self, deploy: &Deploy) -> Result<(), ErrorKind> {
         if deploy.gpu > 0 {
-            return Err(Cause::Unsupported("GPUs need the engine `docker`".into()));
+            return Err(ErrorKind::Unsupported("GPUs need the engine `docker`".into()));
         }
         if !self.config.range.admits(deploy.address.0) {
             let reason = format!("not an address for containers in {}", self.config.range);
-            return Err(Cause::Route { address: deploy.address, reason });
+            return Err(ErrorKind::Route { address: deploy.address, reason });
         }
         for other in self.all().await?.iter().filter_map(|other| other.spec().ok()) {
             if other.deploy.address == deploy.address {
-                return Err(Cause::AddressTaken(Address(deploy.address.0)));
+                return Err(ErrorKind::AddressTaken(Address(deploy.address.0)));
             }
             let site = |port: &crate::runtime::Port| (port.site, port.protocol);
             if let Some(port) =
                 deploy.ports.iter().find(|port| other.deploy.ports.iter().any(|o| site(o) == site(port)))
             {
-                return Err(Cause::PortTaken(port.site));
+                return Err(ErrorKind::PortTaken(port.site));
             }
         }
         deploy.ports.iter().try_for_each(crate::runtime::Port::check_free)
     }
 
     /// Makes what a container is on disk.
-    fn make(&self, id: &str, spec: &Spec) -> Result<(), Cause> {
+    fn make(&self, id: &str, spec: &Spec) -> Result<(), ErrorKind> {
         let (folder, image) = (self.folder(id), self.images.get(spec.image.id)?);
         // Files of an earlier one would be among its own.
         clear(&folder)?;
         for name in ["upper", "work", "rootfs", "volumes"] {
             let path = folder.join(name);
-            fs::create_dir_all(&path).map_err(Cause::io("make", &path))?;
+            fs::create_dir_all(&path).map_err(ErrorKind::io("make", &path))?;
         }
         let declared = image.run.volumes.iter().flat_map(|volumes| volumes.keys());
         let named: BTreeSet<&String> = declared.chain(&spec.deploy.volumes).collect();
@@ -238,7 +238,7 @@ impl Runc {
     }
 
     /// All that a start takes but the container's processes.
-    async fn ready(&self, found: &Container) -> Result<(), Cause> {
+    async fn ready(&self, found: &Container) -> Result<(), ErrorKind> {
         self.end(&found.id).await?;
         let (engine, found) = (self.clone(), found.clone());
         on_thread(move || {
@@ -246,7 +246,7 @@ impl Runc {
             let (image, place) =
                 (engine.images.get(spec.image.id)?, Place::of(&engine.config.run, spec.deploy.container));
             mount::mount(&folder, &engine.images.folders(&image))?;
-            fs::create_dir_all(&engine.records).map_err(Cause::io("make", &engine.records))?;
+            fs::create_dir_all(&engine.records).map_err(ErrorKind::io("make", &engine.records))?;
             let bundle = Bundle {
                 deploy: &spec.deploy,
                 image: &image.run,
@@ -262,7 +262,7 @@ impl Runc {
         .await
     }
 
-    async fn run(&self, found: &Container) -> Result<(), Cause> {
+    async fn run(&self, found: &Container) -> Result<(), ErrorKind> {
         self.ready(found).await?;
         let conmon = Conmon::start(&found.id, &self.folder(&found.id), &self.records, false)?;
         let pid = conmon.answer().await?;
@@ -271,13 +271,13 @@ impl Runc {
     }
 
     /// Ends what runs of a container, and clears away what its last run has left but for its files and its log.
-    async fn end(&self, id: &str) -> Result<(), Cause> {
+    async fn end(&self, id: &str) -> Result<(), ErrorKind> {
         let folder = self.folder(id);
         if self.records.join(id).exists() {
             self.runc(&["delete", "--force", id]).await?;
         }
         if !conmon::ended(&folder, scaled(GRACE)).await {
-            return Err(Cause::Program {
+            return Err(ErrorKind::Program {
                 program: "conmon",
                 reason: format!("it does not end, at {}", folder.display()),
             });
@@ -286,7 +286,7 @@ impl Runc {
         for name in [conmon::PID, conmon::EXIT] {
             match fs::remove_file(folder.join(name)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(Cause::io("remove", &folder.join(name))(error));
+                    return Err(ErrorKind::io("remove", &folder.join(name))(error));
                 }
                 _ => {}
             }
@@ -294,8 +294,8 @@ impl Runc {
         Ok(())
     }
 
-    async fn runc(&self, arguments: &[&str]) -> Result<(), Cause> {
-        let refused = |reason: String| Cause::Program { program: "runc", reason };
+    async fn runc(&self, arguments: &[&str]) -> Result<(), ErrorKind> {
+        let refused = |reason: String| ErrorKind::Program { program: "runc", reason };
         let mut command = Command::new("runc");
         command.arg("--root").arg(&self.records).args(arguments).stdin(Stdio::null()).kill_on_drop(true);
         let output = command.output().await.map_err(|error| refused(error.to_string()))?;
@@ -304,7 +304,7 @@ impl Runc {
     }
 
     /// Whether a container has ended before the time has passed.
-    async fn has_ended(&self, id: &str, most: Duration) -> Result<bool, Cause> {
+    async fn has_ended(&self, id: &str, most: Duration) -> Result<bool, ErrorKind> {
         let until = Instant::now() + most;
         while self.inspect(id).await?.state == State::Running {
             if Instant::now() > until {
@@ -317,7 +317,7 @@ impl Runc {
 }
 
 impl Engine for Runc {
-    async fn ids(&self, only: Option<ContainerId>) -> Result<Vec<(ContainerId, String)>, Cause> {
+    async fn ids(&self, only: Option<ContainerId>) -> Result<Vec<(ContainerId, String)>, ErrorKind> {
         let found = match only {
             Some(container) => vec![self.folder(&container.to_string())],
             None => folders(&self.containers)?,
@@ -329,14 +329,14 @@ impl Engine for Runc {
         Ok(found.into_iter().filter_map(id).collect())
     }
 
-    async fn inspect(&self, id: &str) -> Result<Container, Cause> {
+    async fn inspect(&self, id: &str) -> Result<Container, ErrorKind> {
         // One that was let go on runs before runc knows of it. Whoever took it for one that never ran would restore it once more.
         adopted(&self.folder(id)).await;
         let (engine, id) = (self.clone(), id.to_owned());
         on_thread(move || engine.look(&id)).await
     }
 
-    async fn create(&self, spec: &Spec) -> Result<String, Cause> {
+    async fn create(&self, spec: &Spec) -> Result<String, ErrorKind> {
         self.check(&spec.deploy).await?;
         let (engine, spec, id) = (self.clone(), spec.clone(), spec.deploy.container.to_string());
         on_thread(move || {
@@ -349,11 +349,11 @@ impl Engine for Runc {
         .await
     }
 
-    async fn start(&self, found: &Container) -> Result<(), Cause> {
+    async fn start(&self, found: &Container) -> Result<(), ErrorKind> {
         if let State::Ended { code } = found.state {
             // It ran before, and that must not be forgotten if this start fails, or ends with this process.
             let ran = self.folder(&found.id).join(RAN);
-            fs::write(&ran, code.to_string()).map_err(Cause::io("write", &ran))?;
+            fs::write(&ran, code.to_string()).map_err(ErrorKind::io("write", &ran))?;
         }
         let started = self.run(found).await;
         if started.is_err() {
@@ -362,7 +362,7 @@ impl Engine for Runc {
         started
     }
 
-    async fn stop(&self, found: &Container) -> Result<(), Cause> {
+    async fn stop(&self, found: &Container) -> Result<(), ErrorKind> {
         let image = self.images.get(found.spec()?.image.id)?;
         let signal = image.run.stop_signal.as_deref().filter(|signal| !signal.is_empty()).unwrap_or("TERM");
         let mut asked = Ok(());
@@ -375,61 +375,62 @@ impl Engine for Runc {
             }
         }
         asked?;
-        Err(Cause::StillRunning)
+        Err(ErrorKind::StillRunning)
     }
 
-    async fn pause(&self, id: &str, stands: bool) -> Result<(), Cause> {
+    async fn pause(&self, id: &str, stands: bool) -> Result<(), ErrorKind> {
         self.runc(&[if stands { "pause" } else { "resume" }, id]).await
     }
 
-    async fn remove(&self, id: &str) -> Result<(), Cause> {
+    async fn remove(&self, id: &str) -> Result<(), ErrorKind> {
         self.end(id).await?;
         let folder = self.folder(id);
         on_thread(move || clear(&folder)).await
     }
 
-    async fn clear(&self, _: &Container) -> Result<(), Cause> {
+    async fn clear(&self, _: &Container) -> Result<(), ErrorKind> {
         // It forgets nothing.
         Ok(())
     }
 
-    async fn obtain_image(&self, reference: &str) -> Result<ImageId, Cause> {
+    async fn obtain_image(&self, reference: &str) -> Result<ImageId, ErrorKind> {
         match self.images.named(reference) {
             // What looks like an image's id is nothing that a registry could find.
-            Err(Cause::ImageAbsent(_)) if !reference.starts_with("sha256:") => {}
+            Err(ErrorKind::ImageAbsent(_)) if !reference.starts_with("sha256:") => {}
             found => return found,
         }
         // What holds no container is cleared away there when the site starts.
-        let folder = tempfile::tempdir_in(&self.containers).map_err(Cause::io("make a folder in", &self.containers))?;
+        let folder =
+            tempfile::tempdir_in(&self.containers).map_err(ErrorKind::io("make a folder in", &self.containers))?;
         let archive = folder.path().join("image.tar");
         pull::pull(reference, folder.path(), &archive).await?;
         Ok(self.add_image(archive, Some(reference.to_owned())).await?.0)
     }
 
-    async fn has_image(&self, image: ImageId) -> Result<bool, Cause> {
+    async fn has_image(&self, image: ImageId) -> Result<bool, ErrorKind> {
         Ok(self.images.has(image))
     }
 
-    async fn image_size(&self, image: ImageId) -> Result<u64, Cause> {
+    async fn image_size(&self, image: ImageId) -> Result<u64, ErrorKind> {
         self.images.size(image)
     }
 
-    async fn images(&self) -> Result<Vec<Layered>, Cause> {
+    async fn images(&self) -> Result<Vec<Layered>, ErrorKind> {
         let images = self.images.clone();
         on_thread(move || images.all()).await
     }
 
-    async fn save_image(&self, image: ImageId, dir: PathBuf) -> Result<(), Cause> {
+    async fn save_image(&self, image: ImageId, dir: PathBuf) -> Result<(), ErrorKind> {
         let images = self.images.clone();
         on_thread(move || images.save(image, &dir)).await
     }
 
-    async fn load_image(&self, image: ImageId, dir: PathBuf) -> Result<(), Cause> {
+    async fn load_image(&self, image: ImageId, dir: PathBuf) -> Result<(), ErrorKind> {
         let images = self.images.clone();
         on_thread(move || images.load(image, &dir)).await
     }
 
-    async fn add_image(&self, archive: PathBuf, name: Option<String>) -> Result<(ImageId, Vec<String>), Cause> {
+    async fn add_image(&self, archive: PathBuf, name: Option<String>) -> Result<(ImageId, Vec<String>), ErrorKind> {
         let images = self.images.clone();
         on_thread(move || {
             let archive = Archive::open(&archive)?;
@@ -441,47 +442,47 @@ impl Engine for Runc {
         .await
     }
 
-    async fn can_enter(&self) -> Result<(), Cause> {
-        let missing = || Cause::Program { program: daemon_config::PROGRAM, reason: "it is not installed".into() };
+    async fn can_enter(&self) -> Result<(), ErrorKind> {
+        let missing = || ErrorKind::Program { program: daemon_config::PROGRAM, reason: "it is not installed".into() };
         daemon_config::program().map(drop).ok_or_else(missing)
     }
 
-    async fn enter(&self, found: &Container) -> Result<Starting, Cause> {
+    async fn enter(&self, found: &Container) -> Result<Starting, ErrorKind> {
         self.ready(found).await?;
         let conmon = Conmon::start(&found.id, &self.folder(&found.id), &self.records, true)?;
         Ok(tokio::spawn(async move { conmon.answer().await.map(drop) }))
     }
 
-    async fn connect(&self, found: &Container, holder: u32) -> Result<(), Cause> {
+    async fn connect(&self, found: &Container, holder: u32) -> Result<(), ErrorKind> {
         let Deploy { container, address, ports, .. } = found.spec()?.deploy;
         network::plug(container, address, &ports, self.config.range, holder).await
     }
 
-    fn replay_to(&self, found: &Container, _: [File; 2]) -> Result<Output, Cause> {
+    fn replay_to(&self, found: &Container, _: [File; 2]) -> Result<Output, ErrorKind> {
         // Conmon reads what the container writes only when it runs. It appends to the same file.
-        Output::conmon(&found.log).map_err(Cause::io("open", &found.log))
+        Output::conmon(&found.log).map_err(ErrorKind::io("open", &found.log))
     }
 
     async fn adopt(&self, id: &str) {
         let folder = self.folder(id);
         adopted(&folder).await;
         // After a loss of power nothing else says that it ran here: its source would go on with what it was.
-        let sync = move || File::open(&folder).and_then(|open| open.sync_all()).map_err(Cause::io("sync", &folder));
+        let sync = move || File::open(&folder).and_then(|open| open.sync_all()).map_err(ErrorKind::io("sync", &folder));
         if let Err(cause) = on_thread(sync).await {
             tracing::warn!(container = id, %cause, "a loss of power may undo what a container has done");
         }
     }
 
-    async fn settle(&self, _: &str) -> Result<(), Cause> {
+    async fn settle(&self, _: &str) -> Result<(), ErrorKind> {
         // What it knows is in files from the beginning.
         Ok(())
     }
 
-    fn bundle(&self, found: &Container) -> Result<PathBuf, Cause> {
+    fn bundle(&self, found: &Container) -> Result<PathBuf, ErrorKind> {
         Ok(self.folder(&found.id).join("config.json"))
     }
 
-    fn records(&self, _: &Container) -> Result<PathBuf, Cause> {
+    fn records(&self, _: &Container) -> Result<PathBuf, ErrorKind> {
         Ok(self.records.clone())
     }
 
@@ -489,13 +490,17 @@ impl Engine for Runc {
         flush::conmon(pipes, log, scaled(flush::STANDING))
     }
 
-    async fn logs(&self, found: &Container, logs: Logs) -> Result<BoxStream<'static, Result<LogLine, Cause>>, Cause> {
+    async fn logs(
+        &self,
+        found: &Container,
+        logs: Logs,
+    ) -> Result<BoxStream<'static, Result<LogLine, ErrorKind>>, ErrorKind> {
         let (engine, id) = (self.clone(), found.id.clone());
         let runs = move || engine.look(&id).is_ok_and(|found| found.state == State::Running);
         Ok(logs::stream(found.log.clone(), logs, runs))
     }
 
-    async fn usage(&self) -> Result<Vec<Busy>, Cause> {
+    async fn usage(&self) -> Result<Vec<Busy>, ErrorKind> {
         let running = self.all().await?.into_iter().filter(|found| found.state == State::Running);
         let busy = running.filter_map(|found| {
             let container = found.id.parse().ok()?;
@@ -506,9 +511,9 @@ impl Engine for Runc {
         Ok(busy.collect())
     }
 
-    async fn memory_of(&self, id: &str) -> Result<Bytes, Cause> {
+    async fn memory_of(&self, id: &str) -> Result<Bytes, ErrorKind> {
         let used = figures(id).and_then(|cgroup| cgroup.memory_used());
-        used.map_err(|error| Cause::Program { program: "cgroup", reason: crate::error::chain(&error) })
+        used.map_err(|error| ErrorKind::Program { program: "cgroup", reason: crate::error::chain(&error) })
     }
 }
 
@@ -531,17 +536,17 @@ fn figures(id: &str) -> Result<Cgroup, crate::monitor::Error> {
     Cgroup::at(&["", "memory", "cpu", "cpuacct"].map(below))
 }
 
-fn number(id: &str) -> Result<ContainerId, Cause> {
-    id.parse().map_err(|_| Cause::Absent)
+fn number(id: &str) -> Result<ContainerId, ErrorKind> {
+    id.parse().map_err(|_| ErrorKind::Absent)
 }
 
-fn folders(containers: &Path) -> Result<Vec<PathBuf>, Cause> {
-    let entries = fs::read_dir(containers).map_err(Cause::io("look into", containers))?;
+fn folders(containers: &Path) -> Result<Vec<PathBuf>, ErrorKind> {
+    let entries = fs::read_dir(containers).map_err(ErrorKind::io("look into", containers))?;
     Ok(entries.flatten().map(|entry| entry.path()).collect())
 }
 
 /// Clears away what was half made or half removed. What stays keeps no site from its work.
-fn tidy(containers: &Path) -> Result<(), Cause> {
+fn tidy(containers: &Path) -> Result<(), ErrorKind> {
     for folder in folders(containers)?.into_iter().filter(|folder| !folder.join(CONTAINER).exists()) {
         if let Err(cause) = clear(&folder) {
             tracing::warn!(%cause, "a container's folder stays");
@@ -551,7 +556,7 @@ fn tidy(containers: &Path) -> Result<(), Cause> {
 }
 
 /// Removes a container's folder, and first of all what says that there is a container.
-fn clear(folder: &Path) -> Result<(), Cause> {
+fn clear(folder: &Path) -> Result<(), ErrorKind> {
     let _ = fs::remove_file(folder.join(CONTAINER));
     mount::unmount(folder)?;
     mount::remove(folder)
@@ -563,10 +568,10 @@ fn volume(folder: &Path, number: usize) -> PathBuf {
 }
 
 /// As JSON, in place of what was there, and on disk when this returns.
-fn keep_json(path: &Path, value: &impl Serialize) -> Result<(), Cause> {
+fn keep_json(path: &Path, value: &impl Serialize) -> Result<(), ErrorKind> {
     let json = serde_json::to_vec(value).map_err(io::Error::from);
     let kept = json.and_then(|json| replace(path, &json).map_err(|error| error.source));
-    kept.map(drop).map_err(Cause::io("write", path))
+    kept.map(drop).map_err(ErrorKind::io("write", path))
 }
 
 /// It knows signals for real-time use, such as `SIGRTMIN+3`, by their numbers alone.

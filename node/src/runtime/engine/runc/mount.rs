@@ -12,7 +12,7 @@ use nix::mount::{MntFlags, MsFlags, umount2};
 use nix::sched::{CloneFlags, unshare};
 
 use super::bundle::open_inside;
-use crate::runtime::Cause;
+use crate::runtime::ErrorKind;
 
 /// Above each image: what runc mounts on, so that none of it is in a container's own layer. The same as with Docker.
 const POINTS: &str = "points";
@@ -21,13 +21,13 @@ const POINT_FILES: [&str; 5] = [".dockerenv", "dev/console", "etc/hosts", "etc/h
 
 /// Mounts the root file system of the container in this folder, unless it is; `layers` is where those of its image are, and
 /// their names, the highest first.
-pub fn mount(folder: &Path, (layers, names): &(PathBuf, Vec<String>)) -> Result<(), Cause> {
+pub fn mount(folder: &Path, (layers, names): &(PathBuf, Vec<String>)) -> Result<(), ErrorKind> {
     let target = folder.join("rootfs");
-    let failed = |error: io::Error| Cause::io("mount", &folder.join("rootfs"))(error);
+    let failed = |error: io::Error| ErrorKind::io("mount", &folder.join("rootfs"))(error);
     if is_mounted(&target).map_err(failed)? {
         return Ok(());
     }
-    make_points(&layers.join(POINTS)).map_err(Cause::io("make", layers))?;
+    make_points(&layers.join(POINTS)).map_err(ErrorKind::io("make", layers))?;
     let lower = [POINTS.to_owned()].iter().chain(names).cloned().collect::<Vec<_>>().join(":");
     let own = |name| folder.join(name).display().to_string();
     // With either feature the writable layer would refer to the image's files, and could not travel. Kernels differ in
@@ -45,26 +45,26 @@ pub fn mount(folder: &Path, (layers, names): &(PathBuf, Vec<String>)) -> Result<
 }
 
 /// Unmounts it, also when something still uses it.
-pub fn unmount(folder: &Path) -> Result<(), Cause> {
+pub fn unmount(folder: &Path) -> Result<(), ErrorKind> {
     let target = folder.join("rootfs");
     while is_mounted(&target).unwrap_or(false) {
-        umount2(&target, MntFlags::MNT_DETACH).map_err(|errno| Cause::io("unmount", &target)(errno.into()))?;
+        umount2(&target, MntFlags::MNT_DETACH).map_err(|errno| ErrorKind::io("unmount", &target)(errno.into()))?;
     }
     Ok(())
 }
 
 /// Makes a volume, with what the image has in its place.
-pub fn fill(folder: &Path, at: &str, volume: &Path) -> Result<(), Cause> {
-    fs::create_dir_all(volume).map_err(Cause::io("make", volume))?;
+pub fn fill(folder: &Path, at: &str, volume: &Path) -> Result<(), ErrorKind> {
+    fs::create_dir_all(volume).map_err(ErrorKind::io("make", volume))?;
     let inside = open_inside(&folder.join("rootfs"), at.trim_start_matches('/'));
     let Some(from) = inside.ok().filter(|file| file.metadata().is_ok_and(|meta| meta.is_dir())) else { return Ok(()) };
-    copy(&from, volume).map_err(Cause::io("fill", volume))
+    copy(&from, volume).map_err(ErrorKind::io("fill", volume))
 }
 
 /// Removes a folder, if it is there. By a program: `remove_dir_all` calls itself for each folder in a folder, and a
 /// container can make more of them than its stack holds.
-pub fn remove(folder: &Path) -> Result<(), Cause> {
-    run(Command::new("rm").args(["-rf", "--"]).arg(folder)).map_err(Cause::io("remove", folder))
+pub fn remove(folder: &Path) -> Result<(), ErrorKind> {
+    run(Command::new("rm").args(["-rf", "--"]).arg(folder)).map_err(ErrorKind::io("remove", folder))
 }
 
 fn copy(from: &File, to: &Path) -> io::Result<()> {

@@ -13,13 +13,13 @@ use nix::net::if_::if_nametoindex;
 use tokio::process::Command;
 
 use crate::runtime::network::{self, BRIDGE, Range, ipv6};
-use crate::runtime::{Cause, Port};
+use crate::runtime::{ErrorKind, Port};
 
 /// Lets packets for containers through where there is no chain for what operators want.
 const CHAIN: &str = "FORWARD";
 
 /// The bridge is there, with the mesh's range, and the firewall lets it through; safe to repeat.
-pub async fn open(range: Range) -> Result<(), Cause> {
+pub async fn open(range: Range) -> Result<(), ErrorKind> {
     let gateway = Address(range.gateway());
     if !interface(BRIDGE).exists() {
         // Without an address of its own it takes those of the containers that come and go, and all would have to ask again.
@@ -40,7 +40,7 @@ pub async fn plug(
     ports: &[Port],
     range: Range,
     pid: u32,
-) -> Result<(), Cause> {
+) -> Result<(), ErrorKind> {
     let cable = cable(container);
     if interface(&cable).join("master").exists() {
         return Ok(());
@@ -65,7 +65,7 @@ pub async fn plug(
 
 /// What is left of a container's network, whose processes are gone; a kernel that still ends its connections keeps it for a
 /// while.
-pub async fn unplug(container: ContainerId) -> Result<(), Cause> {
+pub async fn unplug(container: ContainerId) -> Result<(), ErrorKind> {
     let cable = cable(container);
     // A cable that goes with its network loses its name a moment before its folder in /sys.
     let is_there = || if_nametoindex(cable.as_str()) != Err(Errno::ENODEV);
@@ -79,7 +79,7 @@ pub async fn unplug(container: ContainerId) -> Result<(), Cause> {
 }
 
 /// A table for each container, which is replaced and removed as a whole.
-async fn publish(container: ContainerId, address: Address, ports: &[Port]) -> Result<(), Cause> {
+async fn publish(container: ContainerId, address: Address, ports: &[Port]) -> Result<(), ErrorKind> {
     network::nft(&rules(container, address, ports)).await
 }
 
@@ -112,8 +112,8 @@ fn interface(name: &str) -> PathBuf {
     Path::new("/sys/class/net").join(name)
 }
 
-async fn run(program: &'static str, line: &str) -> Result<(), Cause> {
-    let failed = |said: &str| Cause::Network(format!("{program} {line}: {said}"));
+async fn run(program: &'static str, line: &str) -> Result<(), ErrorKind> {
+    let failed = |said: &str| ErrorKind::Network(format!("{program} {line}: {said}"));
     let mut command = Command::new(program);
     command.args(line.split_whitespace()).stdin(Stdio::null()).kill_on_drop(true);
     let output = command.output().await.map_err(|error| failed(&error.to_string()))?;

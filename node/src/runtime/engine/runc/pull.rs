@@ -1,13 +1,13 @@
 //! Images from registries, by skopeo: it finds an operator's credentials, mirrors and certificates where all tools for
 //! containers do (containers-registries.conf(5), containers-auth.json(5)).
 
-use std::io::ErrorKind;
+use std::io;
 use std::path::Path;
 use std::process::Stdio;
 
 use tokio::process::Command;
 
-use crate::runtime::Cause;
+use crate::runtime::ErrorKind;
 
 /// A registry that is busy is asked again so many times.
 const RETRIES: &str = "3";
@@ -19,15 +19,15 @@ const MISSING: &str =
 /// Writes an image into an archive, as Docker saves them. `beside` is where it keeps what is on its way.
 ///
 /// # Errors
-/// [`Cause::Pull`] with skopeo's reason, [`Cause::Program`] without skopeo.
-pub async fn pull(reference: &str, beside: &Path, archive: &Path) -> Result<(), Cause> {
-    let refused = |reason: String| Cause::Pull { reference: reference.to_owned(), reason };
+/// [`ErrorKind::Pull`] with skopeo's reason, [`ErrorKind::Program`] without skopeo.
+pub async fn pull(reference: &str, beside: &Path, archive: &Path) -> Result<(), ErrorKind> {
+    let refused = |reason: String| ErrorKind::Pull { reference: reference.to_owned(), reason };
     let mut command = Command::new("skopeo");
     command.arg("--tmpdir").arg(beside).args(["copy", "--quiet", "--retry-times", RETRIES]);
     command.arg(format!("docker://{reference}")).arg(format!("docker-archive:{}", archive.display()));
     let output =
         command.stdin(Stdio::null()).kill_on_drop(true).output().await.map_err(|error| match error.kind() {
-            ErrorKind::NotFound => Cause::Program { program: "skopeo", reason: MISSING.into() },
+            io::ErrorKind::NotFound => ErrorKind::Program { program: "skopeo", reason: MISSING.into() },
             _ => refused(format!("skopeo: {error}")),
         })?;
     if output.status.success() { Ok(()) } else { Err(refused(why(&String::from_utf8_lossy(&output.stderr)))) }

@@ -5,7 +5,7 @@ use godwit_protocol::container::{Image, Kind, Mode, Needs, Profile};
 use godwit_protocol::record::abort::{Abort, Then};
 use godwit_protocol::record::bid::{Bid, Decline, Reason};
 use godwit_protocol::record::membership::{Member, Role};
-use godwit_protocol::record::offer::{DEFAULT_WINDOW, Offer, Why};
+use godwit_protocol::record::offer::{DEFAULT_WINDOW, Offer, OfferReason};
 use godwit_protocol::record::register::Register;
 use godwit_protocol::{
     Address, Bytes, ClientId, ContainerId, Epoch, Hash, ImageId, Message, MilliCpu, Millis, OfferId, PerMille, SiteId,
@@ -66,7 +66,7 @@ pub fn offer(n: u32, named: &[SiteId]) -> Message {
         cpu: MilliCpu(0),
         gpu: 0,
         memory: Bytes(0),
-        why: Why::Manual { prefer: None },
+        why: OfferReason::Manual { prefer: None },
         needs: Needs {
             architecture: Text::clipped(std::env::consts::ARCH),
             cpu_features: List::default(),
