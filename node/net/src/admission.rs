@@ -17,8 +17,8 @@ use libp2p::swarm::{
 };
 use libp2p::{Multiaddr, PeerId};
 
-use super::book::{Book, Standing};
 use super::metrics::Metrics;
+use super::peers::{PeerTable, Standing};
 use super::refusal::Refusal;
 
 /// A site has few routers, and changes them rarely.
@@ -34,7 +34,7 @@ pub struct Denied(pub Refusal);
 
 /// Admits members and clients, nobody else, and closes connections of those who are no longer.
 pub struct Admission {
-    book: Book,
+    peers: PeerTable,
     metrics: Metrics,
     /// Incoming connections whose handshake is under way, with the network that each comes from.
     pending: HashMap<ConnectionId, IpAddr>,
@@ -47,11 +47,11 @@ pub struct Admission {
 }
 
 impl Admission {
-    /// Judges by the book.
+    /// Judges by the peer table.
     #[must_use]
-    pub fn new(book: Book, metrics: Metrics) -> Self {
+    pub fn new(peers: PeerTable, metrics: Metrics) -> Self {
         Self {
-            book,
+            peers,
             metrics,
             pending: HashMap::new(),
             open: HashMap::new(),
@@ -62,10 +62,10 @@ impl Admission {
         }
     }
 
-    /// Closes the connections whose peer lost or changed its standing; to be called after the book changed.
+    /// Closes the connections whose peer lost or changed its standing; to be called after the peer table changed.
     pub fn review(&mut self) {
         for (connection, (peer, standing)) in &self.open {
-            if self.book.standing(peer) != Some(*standing) {
+            if self.peers.standing(peer) != Some(*standing) {
                 self.closing.push_back((*peer, *connection));
             }
         }
@@ -87,7 +87,7 @@ impl Admission {
     }
 
     fn judge(&mut self, connection: ConnectionId, peer: PeerId) -> Result<dummy::ConnectionHandler, ConnectionDenied> {
-        let Some(standing) = self.book.standing(&peer) else { return Err(self.refuse(Refusal::Stranger)) };
+        let Some(standing) = self.peers.standing(&peer) else { return Err(self.refuse(Refusal::Stranger)) };
         // What a peer's connections may do must not differ while handlers are chosen by peer, not by connection.
         if self.open.values().any(|(other, held)| *other == peer && *held != standing) {
             return Err(self.refuse(Refusal::RoleChanging));
@@ -150,8 +150,8 @@ impl NetworkBehaviour for Admission {
     ) -> Result<Vec<Multiaddr>, ConnectionDenied> {
         match peer {
             // Not counted: we were the ones to try.
-            Some(peer) if self.book.member(&peer).is_none() => Err(ConnectionDenied::new(Denied(Refusal::Stranger))),
-            Some(peer) => Ok(self.book.addresses(&peer)),
+            Some(peer) if self.peers.member(&peer).is_none() => Err(ConnectionDenied::new(Denied(Refusal::Stranger))),
+            Some(peer) => Ok(self.peers.addresses(&peer)),
             None => Ok(Vec::new()),
         }
     }
@@ -204,14 +204,14 @@ impl NetworkBehaviour for Admission {
 pub struct MembersOnly<B> {
     /// What members get.
     pub inner: B,
-    book: Book,
+    peers: PeerTable,
     outside: HashSet<ConnectionId>,
 }
 
 impl<B> MembersOnly<B> {
-    /// Gates `inner` by the book.
-    pub fn new(inner: B, book: Book) -> Self {
-        Self { inner, book, outside: HashSet::new() }
+    /// Gates `inner` by the peer table.
+    pub fn new(inner: B, peers: PeerTable) -> Self {
+        Self { inner, peers, outside: HashSet::new() }
     }
 }
 
@@ -235,7 +235,7 @@ impl<B: NetworkBehaviour> NetworkBehaviour for MembersOnly<B> {
         local: &Multiaddr,
         remote: &Multiaddr,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        if self.book.member(&peer).is_none() {
+        if self.peers.member(&peer).is_none() {
             self.outside.insert(connection);
             return Ok(Either::Right(dummy::ConnectionHandler));
         }
@@ -260,7 +260,7 @@ impl<B: NetworkBehaviour> NetworkBehaviour for MembersOnly<B> {
         role: Side,
         port_use: PortUse,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        if self.book.member(&peer).is_none() {
+        if self.peers.member(&peer).is_none() {
             self.outside.insert(connection);
             return Ok(Either::Right(dummy::ConnectionHandler));
         }
@@ -313,7 +313,7 @@ mod tests {
     #[test]
     fn a_host_that_ends_no_handshake_shuts_nobody_else_out() {
         let metrics = Metrics::default();
-        let mut admission = Admission::new(Book::default(), metrics.clone());
+        let mut admission = Admission::new(PeerTable::default(), metrics.clone());
         for id in 0..PENDING_MAX {
             assert!(begins(&mut admission, id, &format!("/ip6/2001:db8::{id:x}/tcp/4101")));
         }
@@ -328,7 +328,7 @@ mod tests {
 
     #[test]
     fn a_handshake_that_ended_or_failed_makes_room_for_another() {
-        let mut admission = Admission::new(Book::default(), Metrics::default());
+        let mut admission = Admission::new(PeerTable::default(), Metrics::default());
         let (remote, nowhere) = ("/ip4/192.0.2.7/tcp/4101", Multiaddr::empty());
         assert!((0..PENDING_MAX).all(|id| begins(&mut admission, id, remote)));
         let [ended, failed] = [0, 1].map(ConnectionId::new_unchecked);

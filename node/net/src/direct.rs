@@ -27,8 +27,8 @@ use tokio_util::task::TaskTracker;
 use tracing::debug;
 
 use super::NetEvent;
-use super::book::Book;
 use super::metrics::{Channel, Metrics};
+use super::peers::PeerTable;
 use super::refusal::Refusal;
 use super::stream::{self, OpenError, PeerStream, Protocol};
 
@@ -117,7 +117,7 @@ pub enum SendError {
 pub(super) struct Links {
     control: Control,
     mesh: MeshId,
-    book: Book,
+    peers: PeerTable,
     metrics: Metrics,
     tasks: TaskTracker,
     /// Links start when somebody sends, and whoever sends need not be on the runtime.
@@ -138,12 +138,12 @@ impl Links {
     pub(super) fn new(
         control: Control,
         mesh: MeshId,
-        book: Book,
+        peers: PeerTable,
         metrics: Metrics,
         tasks: TaskTracker,
         cancel: CancellationToken,
     ) -> Self {
-        Self { control, mesh, book, metrics, tasks, runtime: Handle::current(), cancel, links: Mutex::default() }
+        Self { control, mesh, peers, metrics, tasks, runtime: Handle::current(), cancel, links: Mutex::default() }
     }
 
     /// Puts a frame into the peer's queue.
@@ -180,7 +180,7 @@ impl Links {
     /// Ends the links of those who are no longer members.
     pub(super) fn retain_members(&self) {
         self.lock().retain(|site, link| {
-            let keep = self.book.is_member(site);
+            let keep = self.peers.is_member(site);
             if !keep {
                 link.cancel.cancel();
             }
@@ -196,7 +196,7 @@ impl Links {
         if self.cancel.is_cancelled() {
             return Err(SendError::Closed);
         }
-        let peer = self.book.peer(&site).ok_or(SendError::NotMember(site))?;
+        let peer = self.peers.peer(&site).ok_or(SendError::NotMember(site))?;
         Ok(self.lock().entry(site).or_insert_with(|| self.start(site, peer)).clone())
     }
 
@@ -205,7 +205,7 @@ impl Links {
         let outbound = |protocol, limit| Outbound {
             control: self.control.clone(),
             mesh: self.mesh,
-            book: self.book.clone(),
+            peers: self.peers.clone(),
             site,
             peer,
             protocol,
@@ -330,7 +330,7 @@ type Frames = FramedWrite<WriteHalf<PeerStream>, LengthDelimitedCodec>;
 struct Outbound {
     control: Control,
     mesh: MeshId,
-    book: Book,
+    peers: PeerTable,
     site: SiteId,
     peer: PeerId,
     protocol: Protocol,
@@ -355,7 +355,7 @@ impl Outbound {
         if self.stream.is_some() && self.write_open(frames).await.is_ok() {
             return Ok(());
         }
-        if !self.book.is_connected(&self.peer) {
+        if !self.peers.is_connected(&self.peer) {
             return Err(OpenError::NotConnected(self.site).into());
         }
         let stream = stream::open(&mut self.control, &self.mesh, self.site, self.peer, self.protocol).await?;

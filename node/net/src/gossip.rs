@@ -18,8 +18,8 @@ use tokio_util::task::TaskTracker;
 use tracing::debug;
 
 use super::NetEvent;
-use super::book::Book;
 use super::metrics::{Channel, Metrics};
+use super::peers::PeerTable;
 use super::refusal::Refusal;
 
 /// The largest capacity: 256 CPU features of 24 bytes and a few hundred bytes more.
@@ -171,7 +171,7 @@ enum Passed {
 #[derive(Clone)]
 pub(super) struct Verifier {
     pub(super) mesh: MeshId,
-    pub(super) book: Book,
+    pub(super) peers: PeerTable,
     pub(super) metrics: Metrics,
     pub(super) events: mpsc::Sender<NetEvent>,
     pub(super) verdicts: mpsc::Sender<Verdict>,
@@ -206,7 +206,7 @@ impl Verifier {
             for (result, id, from) in judged {
                 let (acceptance, moved) = match &result {
                     Ok(Passed::Capacity(capacity)) => {
-                        let moved = self.book.set_relays(&capacity.author, &capacity.body.relays);
+                        let moved = self.peers.set_relays(&capacity.author, &capacity.body.relays);
                         (MessageAcceptance::Accept, moved)
                     }
                     Ok(Passed::Record(_)) => (MessageAcceptance::Accept, None),
@@ -228,7 +228,7 @@ impl Verifier {
             Err(what) => {
                 self.metrics.refuse(what);
                 debug!(net.peer = %from, net.refusal = %what, "gossip refused");
-                NetEvent::Refused { peer: self.book.member(from), what }
+                NetEvent::Refused { peer: self.peers.member(from), what }
             }
         };
         self.events.send(event).await.is_ok()
@@ -256,7 +256,7 @@ impl Verifier {
     }
 
     fn member(&self, author: &SiteId) -> Result<(), Refusal> {
-        if self.book.is_member(author) { Ok(()) } else { Err(Refusal::NotMember) }
+        if self.peers.is_member(author) { Ok(()) } else { Err(Refusal::NotMember) }
     }
 
     fn newer(&self, capacity: &Verified<Capacity>) -> Result<(), Refusal> {

@@ -15,7 +15,6 @@
 //! Members reach each other directly, or through one other member where routers translate addresses: `reach.rs`.
 
 mod admission;
-mod book;
 mod buffers;
 pub mod client;
 mod direct;
@@ -23,6 +22,7 @@ mod gossip;
 pub mod identity;
 pub mod metrics;
 mod pace;
+mod peers;
 mod reach;
 mod redial;
 mod refusal;
@@ -55,17 +55,17 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-pub use self::book::{MemberInfo, MemberSet, Standing};
 pub use self::direct::{Frame, PACKET_BYTES_MAX, SendError};
+pub use self::peers::{MemberInfo, MemberSet, Standing};
 pub use self::reach::{ALONE_PROBLEM, ALONE_REMEDY, Reach, Settings as ReachSettings};
 pub use self::refusal::Refusal;
 pub use self::stream::{OpenError, PeerStream, Protocol, framing, greet};
 pub use self::transport::BuildError;
 
-use self::book::{Book, ClientChanges, Way};
 use self::direct::{Inbound, Links};
 use self::gossip::{Kind, Topics, Verifier};
 use self::metrics::Metrics;
+use self::peers::{ClientChanges, PeerTable, Way};
 use self::reach::Reaching;
 use self::report::Reports;
 use self::stream::Acceptor;
@@ -198,7 +198,7 @@ pub struct Endpoint(Arc<Inner>);
 struct Inner {
     site: SiteId,
     mesh: MeshId,
-    book: Book,
+    peers: PeerTable,
     metrics: Metrics,
     links: Arc<Links>,
     members: watch::Sender<MemberSet>,
@@ -228,12 +228,12 @@ impl Endpoint {
         let site = SiteId::from(config.key.verifying_key());
         let keys = identity::keypair(&config.key);
         let own = keys.public().to_peer_id();
-        let (book, metrics, topics) = (Book::default(), Metrics::default(), Topics::of(&config.mesh));
+        let (peers, metrics, topics) = (PeerTable::default(), Metrics::default(), Topics::of(&config.mesh));
         let protocol_version = format!("godwit/1/{}", config.mesh);
         let (transport, relayed) = transport::relayed(&keys)?;
         let behaviour = Behaviour::new(Parts {
             own,
-            book: book.clone(),
+            peers: peers.clone(),
             metrics: metrics.clone(),
             identify: identify_config(&protocol_version, &keys),
             gossip: gossip::behaviour(&topics)?,
@@ -262,7 +262,7 @@ impl Endpoint {
         let (reach, reached) = watch::channel(Reach::default());
         let verifier = Verifier {
             mesh: config.mesh,
-            book: book.clone(),
+            peers: peers.clone(),
             metrics: metrics.clone(),
             events: events.clone(),
             verdicts,
@@ -271,16 +271,16 @@ impl Endpoint {
         let links = Arc::new(Links::new(
             control.clone(),
             config.mesh,
-            book.clone(),
+            peers.clone(),
             metrics.clone(),
             tasks.clone(),
             cancel.clone(),
         ));
-        let seeds = known_seeds(&book, config.peers);
+        let seeds = known_seeds(&peers, config.peers);
         let task = Task {
             own,
             swarm,
-            book: book.clone(),
+            peers: peers.clone(),
             metrics: metrics.clone(),
             topics,
             protocol_version,
@@ -301,11 +301,11 @@ impl Endpoint {
         };
         tasks.spawn(task.run());
         let acceptor =
-            Acceptor { book: book.clone(), metrics: metrics.clone(), tasks: tasks.clone(), cancel: cancel.clone() };
+            Acceptor { peers: peers.clone(), metrics: metrics.clone(), tasks: tasks.clone(), cancel: cancel.clone() };
         let endpoint = Self(Arc::new(Inner {
             site,
             mesh: config.mesh,
-            book,
+            peers,
             metrics,
             links,
             members,
@@ -340,7 +340,7 @@ impl Endpoint {
             last: Arc::new(Mutex::new(HashMap::new())),
         };
         let incoming = client_control.accept(Protocol::Report.name(&inner.mesh)).expect("registered once");
-        let client = |book: &Book, peer: &PeerId| match book.standing(peer) {
+        let client = |peers: &PeerTable, peer: &PeerId| match peers.standing(peer) {
             Some(Standing::Client(client)) => Some(client),
             _ => None,
         };
@@ -360,7 +360,7 @@ impl Endpoint {
     {
         let inner = &self.0;
         let incoming = inner.control.clone().accept(protocol.name(&inner.mesh)).expect("each protocol has one server");
-        inner.acceptor.serve(protocol, incoming, |book, peer| book.member(peer), serve);
+        inner.acceptor.serve(protocol, incoming, |peers, peer| peers.member(peer), serve);
     }
 
     /// Replaces the members. Others are disconnected, new ones are dialled.
@@ -399,20 +399,20 @@ impl Endpoint {
     /// Whether a member is connected.
     #[must_use]
     pub fn is_connected(&self, site: &SiteId) -> bool {
-        self.0.book.peer(site).is_some_and(|peer| self.0.book.is_connected(&peer))
+        self.0.peers.peer(site).is_some_and(|peer| self.0.peers.is_connected(&peer))
     }
 
     /// Whether a member's own address is where it is connected from, as far as is known: two sites behind different routers may
     /// both be `192.168.1.2`.
     #[must_use]
     pub fn is_reached_at(&self, site: &SiteId, address: Ipv4Addr) -> bool {
-        self.0.book.peer(site).is_some_and(|peer| self.0.book.is_reached_at(&peer, address))
+        self.0.peers.peer(site).is_some_and(|peer| self.0.peers.is_reached_at(&peer, address))
     }
 
     /// The site that relays the connection to a member; `None` if it is direct, or there is none.
     #[must_use]
     pub fn relay_of(&self, site: &SiteId) -> Option<SiteId> {
-        match self.0.book.way(&self.0.book.peer(site)?)? {
+        match self.0.peers.way(&self.0.peers.peer(site)?)? {
             Way::Direct => None,
             Way::Relayed(relay) => identity::site_of(&relay).ok(),
         }
@@ -490,7 +490,7 @@ impl Endpoint {
     /// # Errors
     /// [`OpenError`], at the latest after 5 s.
     pub async fn open(&self, site: SiteId, protocol: Protocol) -> Result<PeerStream, OpenError> {
-        let peer = self.0.book.peer(&site).filter(|peer| self.0.book.is_connected(peer));
+        let peer = self.0.peers.peer(&site).filter(|peer| self.0.peers.is_connected(peer));
         let peer = peer.ok_or(OpenError::NotConnected(site))?;
         stream::open(&mut self.0.control.clone(), &self.0.mesh, site, peer, protocol).await
     }
@@ -518,12 +518,12 @@ fn identify_config(protocol_version: &str, keys: &keys::Keypair) -> identify::Co
         .with_cache_size(0)
 }
 
-/// Addresses that name their peer go into the book; the others have to be dialled to learn who is there.
-fn known_seeds(book: &Book, peers: Vec<Multiaddr>) -> Vec<Multiaddr> {
+/// Addresses that name their peer go into the peer table; the others have to be dialled to learn who is there.
+fn known_seeds(peers: &PeerTable, addresses: Vec<Multiaddr>) -> Vec<Multiaddr> {
     let mut seeds = Vec::new();
-    for mut address in peers {
+    for mut address in addresses {
         match address.pop() {
-            Some(AddressPart::P2p(peer)) => book.learn(peer, address),
+            Some(AddressPart::P2p(peer)) => peers.learn(peer, address),
             Some(part) => seeds.push(address.with(part)),
             None => {}
         }

@@ -28,8 +28,8 @@ use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::book::Book;
 use super::metrics::Metrics;
+use super::peers::PeerTable;
 use super::refusal::Refusal;
 
 /// A stream to an admitted peer, for tokio.
@@ -175,7 +175,7 @@ pub async fn next_frame(
 /// What accepting needs to know.
 #[derive(Clone)]
 pub struct Acceptor {
-    pub(super) book: Book,
+    pub(super) peers: PeerTable,
     pub(super) metrics: Metrics,
     pub(super) tasks: TaskTracker,
     pub(super) cancel: CancellationToken,
@@ -217,7 +217,7 @@ impl Acceptor {
         &self,
         protocol: Protocol,
         mut incoming: IncomingStreams,
-        allow: impl Fn(&Book, &PeerId) -> Option<A> + Send + 'static,
+        allow: impl Fn(&PeerTable, &PeerId) -> Option<A> + Send + 'static,
         serve: S,
     ) where
         A: Send + 'static,
@@ -228,7 +228,7 @@ impl Acceptor {
         let counted = Counted::default();
         self.tasks.spawn(async move {
             while let Some(Some((peer, stream))) = this.cancel.run_until_cancelled(incoming.next()).await {
-                let Some(author) = allow(&this.book, &peer) else {
+                let Some(author) = allow(&this.peers, &peer) else {
                     this.metrics.refuse(Refusal::Stranger);
                     continue;
                 };

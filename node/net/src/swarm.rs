@@ -24,11 +24,11 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use super::admission::{Admission, Denied, MembersOnly};
-use super::book::{Book, ClientChanges, MemberSet, Way};
 use super::buffers;
 use super::gossip::{Heard, Kind, Topics, Verdict};
 use super::metrics::Metrics;
 use super::pace::Pace;
+use super::peers::{ClientChanges, MemberSet, PeerTable, Way};
 use super::reach::{self, Reaching};
 use super::redial::Redial;
 use super::refusal::Refusal;
@@ -78,7 +78,7 @@ pub(super) struct MeshBehaviour {
 /// The parts of a behaviour that differ from site to site.
 pub(super) struct Parts {
     pub(super) own: PeerId,
-    pub(super) book: Book,
+    pub(super) peers: PeerTable,
     pub(super) metrics: Metrics,
     pub(super) identify: identify::Config,
     pub(super) gossip: gossipsub::Behaviour,
@@ -93,7 +93,7 @@ impl Behaviour {
         Self {
             limits: connection_limits::Behaviour::new(limits()),
             room: room(),
-            admission: Admission::new(parts.book.clone(), parts.metrics),
+            admission: Admission::new(parts.peers.clone(), parts.metrics),
             ping: ping::Behaviour::new(ping::Config::new().with_interval(PING_INTERVAL).with_timeout(scaled(PING_MAX))),
             mdns: parts.mdns.into(),
             reports: libp2p_stream::Behaviour::new(),
@@ -107,7 +107,7 @@ impl Behaviour {
                     relayed: parts.relayed,
                     punch: dcutr::Behaviour::new(parts.own),
                 },
-                parts.book,
+                parts.peers,
             ),
         }
     }
@@ -206,7 +206,7 @@ impl Peer {
 pub(super) struct Task {
     pub(super) own: PeerId,
     pub(super) swarm: Swarm<Behaviour>,
-    pub(super) book: Book,
+    pub(super) peers: PeerTable,
     pub(super) metrics: Metrics,
     pub(super) topics: Topics,
     /// The mesh, as identify says it.
@@ -298,15 +298,15 @@ impl Task {
 
     fn members_changed(&mut self) {
         let members = self.wires.members.borrow_and_update().clone();
-        let before = self.book.members();
-        self.book.set_members(&members, &self.own);
-        let members = self.book.members();
+        let before = self.peers.members();
+        self.peers.set_members(&members, &self.own);
+        let members = self.peers.members();
         make_room(&mut self.swarm.behaviour_mut().room, &before, &members);
         self.reviewed();
         let targets = members.into_iter().flat_map(|peer| [Target::Member(peer), Target::Relayed(peer)]);
-        let book = &self.book;
+        let peers = &self.peers;
         let wanted = |target: &Target| match target {
-            Target::Member(peer) | Target::Relayed(peer) => book.member(peer).is_some(),
+            Target::Member(peer) | Target::Relayed(peer) => peers.member(peer).is_some(),
             Target::Seed(_) => true,
         };
         let now = Instant::now();
@@ -322,12 +322,12 @@ impl Task {
             self.state.redial.hurry(&Target::Seed(seed), now);
         }
         self.links.retain_members();
-        self.state.pace.retain(|peer| self.book.member(peer).is_some());
+        self.state.pace.retain(|peer| self.peers.member(peer).is_some());
     }
 
     fn clients_changed(&mut self) {
         let changes = self.wires.clients.take();
-        self.book.change_clients(&changes);
+        self.peers.change_clients(&changes);
         // Nobody who is admitted has a connection yet.
         if changes.values().any(|admitted| !admitted) {
             self.reviewed();
@@ -365,7 +365,7 @@ impl Task {
                 }
                 Target::Member(peer) => DialOpts::peer_id(peer).condition(PeerCondition::Always).build(),
                 // Apart from its own addresses: one of those may belong to somebody else on this network, and end the dial.
-                Target::Relayed(peer) => match self.book.circuits(&peer) {
+                Target::Relayed(peer) => match self.peers.circuits(&peer) {
                     // Nobody relays for it; if somebody does later, it is dialled at once.
                     circuits if circuits.is_empty() => {
                         self.state.redial.failed(&target, now, jitter());
@@ -485,7 +485,7 @@ impl Task {
         if let Some(Target::Seed(seed)) = self.state.dialling.remove(&id) {
             // From now on the peer is dialled by name.
             self.state.redial.forget(&Target::Seed(seed));
-            self.book.learn(peer, remote.clone());
+            self.peers.learn(peer, remote.clone());
         }
         let relay = self.relay_of(endpoint);
         if relay.is_none() {
@@ -515,7 +515,7 @@ impl Task {
     /// its process was restarted: connections of the old one are dead, whatever the transport believes, and the new one has not
     /// been greeted. All of them end, and the next is the first again.
     fn identified(&mut self, peer: PeerId, connection: ConnectionId, info: &identify::Info) {
-        let Some(site) = self.book.member(&peer) else { return };
+        let Some(site) = self.peers.member(&peer) else { return };
         if info.protocol_version != self.protocol_version {
             warn!(net.peer = %site, net.mesh = %info.protocol_version.escape_debug(), "a peer of another mesh");
             self.refused(Some(peer), Refusal::WrongMesh);
@@ -575,13 +575,13 @@ impl Task {
     /// Tells the others how a member is connected.
     fn note_way(&self, peer: &PeerId) {
         let announced = self.state.peers.get(peer).filter(|state| state.announced.is_some());
-        self.book.set_way(peer, announced.and_then(Peer::way));
+        self.peers.set_way(peer, announced.and_then(Peer::way));
     }
 
     /// Tells the others from where a peer is connected, as long as it is.
     fn note_reached(&self, peer: &PeerId) {
         let connections = self.state.peers.get(peer).into_iter().flat_map(|state| state.connections.values());
-        self.book.set_reached(peer, connections.map(|connection| (&connection.remote, connection.relay.is_some())));
+        self.peers.set_reached(peer, connections.map(|connection| (&connection.remote, connection.relay.is_some())));
     }
 
     fn closed(&mut self, peer: PeerId, id: ConnectionId) {

@@ -1,6 +1,6 @@
 //! Who may connect, in which standing, and where members are reached: shared by the swarm's behaviours and the streams.
 //!
-//! Only the swarm's task changes who may connect, so that one connection is judged by one state of the book.
+//! Only the swarm's task changes who may connect, so that one connection is judged by one state of the table.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::Ipv4Addr;
@@ -83,9 +83,9 @@ pub enum Way {
     Relayed(PeerId),
 }
 
-/// The shared book; clones are the same book.
+/// The table of admitted peers and their addresses. Clones share one table.
 #[derive(Clone, Debug, Default)]
-pub struct Book(Arc<RwLock<Pages>>);
+pub struct PeerTable(Arc<RwLock<Pages>>);
 
 #[derive(Debug, Default)]
 struct Pages {
@@ -101,7 +101,7 @@ struct Pages {
     relays: HashMap<PeerId, Vec<PeerId>>,
 }
 
-impl Book {
+impl PeerTable {
     // Its critical sections cannot panic half way, so a poisoned lock holds no broken state.
     fn read(&self) -> RwLockReadGuard<'_, Pages> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
@@ -278,56 +278,56 @@ mod tests {
 
     #[test]
     fn a_key_that_is_both_member_and_client_is_a_member() {
-        let book = Book::default();
+        let peers = PeerTable::default();
         let info = MemberInfo { role: Role::Member, addresses: Vec::new() };
-        book.set_members(&MemberSet::from([(site(1), info)]), &peer_of(&site(9)).unwrap());
+        peers.set_members(&MemberSet::from([(site(1), info)]), &peer_of(&site(9)).unwrap());
         let changes = ClientChanges::default();
         changes.put(vec![ClientId(site(1).0), ClientId(site(2).0), ClientId(site(4).0)], true);
         changes.put(vec![ClientId(site(4).0)], false);
-        book.change_clients(&changes.take());
-        assert_eq!(book.standing(&peer_of(&site(4)).unwrap()), None, "dismissed again");
-        assert_eq!(book.standing(&peer_of(&site(1)).unwrap()), Some(Standing::Member(site(1))));
-        assert_eq!(book.standing(&peer_of(&site(2)).unwrap()), Some(Standing::Client(ClientId(site(2).0))));
-        assert_eq!(book.standing(&peer_of(&site(3)).unwrap()), None);
+        peers.change_clients(&changes.take());
+        assert_eq!(peers.standing(&peer_of(&site(4)).unwrap()), None, "dismissed again");
+        assert_eq!(peers.standing(&peer_of(&site(1)).unwrap()), Some(Standing::Member(site(1))));
+        assert_eq!(peers.standing(&peer_of(&site(2)).unwrap()), Some(Standing::Client(ClientId(site(2).0))));
+        assert_eq!(peers.standing(&peer_of(&site(3)).unwrap()), None);
     }
 
     #[test]
     fn addresses_are_given_for_members_only_and_bounded() {
-        let book = Book::default();
+        let peers = PeerTable::default();
         let peer = peer_of(&site(1)).unwrap();
         for port in 1..=40_u16 {
-            book.learn(peer, format!("/ip4/127.0.0.1/tcp/{port}").parse().unwrap());
+            peers.learn(peer, format!("/ip4/127.0.0.1/tcp/{port}").parse().unwrap());
         }
-        assert!(book.addresses(&peer).is_empty());
+        assert!(peers.addresses(&peer).is_empty());
         let info = MemberInfo { role: Role::Member, addresses: vec!["/ip4/10.0.0.1/tcp/1".parse().unwrap()] };
-        book.set_members(&MemberSet::from([(site(1), info)]), &peer_of(&site(9)).unwrap());
-        assert_eq!(book.addresses(&peer).len(), 1 + ADDRESSES_MAX / 2);
+        peers.set_members(&MemberSet::from([(site(1), info)]), &peer_of(&site(9)).unwrap());
+        assert_eq!(peers.addresses(&peer).len(), 1 + ADDRESSES_MAX / 2);
     }
 
     #[test]
     fn a_member_is_reached_where_it_is_connected_from_and_through_a_relay_nowhere() {
-        let (book, peer) = (Book::default(), peer_of(&site(1)).unwrap());
+        let (peers, peer) = (PeerTable::default(), peer_of(&site(1)).unwrap());
         let info = MemberInfo { role: Role::Member, addresses: Vec::new() };
-        book.set_members(&MemberSet::from([(site(1), info)]), &peer_of(&site(9)).unwrap());
+        peers.set_members(&MemberSet::from([(site(1), info)]), &peer_of(&site(9)).unwrap());
         let connected = |all: &[(&str, bool)]| {
             let all: Vec<(Multiaddr, bool)> = all.iter().map(|(at, relayed)| (at.parse().unwrap(), *relayed)).collect();
-            book.set_reached(&peer, all.iter().map(|(at, relayed)| (at, *relayed)));
+            peers.set_reached(&peer, all.iter().map(|(at, relayed)| (at, *relayed)));
         };
         let (own, next) = (Ipv4Addr::new(192, 168, 1, 2), Ipv4Addr::new(192, 168, 1, 3));
-        assert!(book.is_reached_at(&peer, own), "nothing speaks against it yet");
+        assert!(peers.is_reached_at(&peer, own), "nothing speaks against it yet");
         let name = format!("/p2p/{peer}");
         connected(&[(name.as_str(), true)]);
-        assert!(!book.is_reached_at(&peer, own), "it has come through a relay");
+        assert!(!peers.is_reached_at(&peer, own), "it has come through a relay");
         connected(&[("/ip4/198.51.100.7/udp/4101/quic-v1", true)]);
-        assert!(!book.is_reached_at(&peer, own) && !book.is_reached_at(&peer, Ipv4Addr::new(198, 51, 100, 7)));
+        assert!(!peers.is_reached_at(&peer, own) && !peers.is_reached_at(&peer, Ipv4Addr::new(198, 51, 100, 7)));
 
         let (before, now) = (("/ip4/192.168.1.2/udp/4101/quic-v1", false), ("/ip4/192.168.1.3/tcp/4101", false));
         connected(&[before, before, now]);
         connected(&[before, now]);
-        assert!(book.is_reached_at(&peer, own) && book.is_reached_at(&peer, next));
+        assert!(peers.is_reached_at(&peer, own) && peers.is_reached_at(&peer, next));
         connected(&[now]);
-        assert!(!book.is_reached_at(&peer, own), "it has another address");
+        assert!(!peers.is_reached_at(&peer, own), "it has another address");
         connected(&[("/ip6/2001:db8::2/tcp/4101", false)]);
-        assert!(book.is_reached_at(&peer, next), "nothing speaks against it");
+        assert!(peers.is_reached_at(&peer, next), "nothing speaks against it");
     }
 }
