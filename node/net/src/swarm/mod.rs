@@ -1,39 +1,41 @@
 //! The task that owns the swarm: behaviours in, events out. It never waits for anybody: what the consumer is slow to
 //! take waits in a bounded outbox, and while that is full the swarm rests.
 
+mod behaviour;
+mod connections;
+
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
-use godwit_deadline::scaled;
 use godwit_protocol::SiteId;
-use libp2p::connection_limits::{self, ConnectionLimits};
-use libp2p::core::ConnectedPoint;
-use libp2p::core::transport::PortUse;
+use libp2p::connection_limits;
 use libp2p::gossipsub::PublishError;
 use libp2p::multiaddr::Protocol;
-use libp2p::swarm::behaviour::toggle::Toggle;
 use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
-use libp2p::swarm::{ConnectionId, DialError, ListenError, NetworkBehaviour, SwarmEvent};
-use libp2p::{Multiaddr, PeerId, Swarm, autonat, dcutr, gossipsub, identify, mdns, ping, relay};
+use libp2p::swarm::{ConnectionId, DialError, ListenError, SwarmEvent};
+use libp2p::{Multiaddr, PeerId, Swarm, dcutr, gossipsub, identify, mdns, ping, relay};
 use rand::RngExt;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use super::admission::{Admission, Denied, MembersOnly};
+use super::admission::Denied;
 use super::buffers;
 use super::gossip::{Heard, Kind, Topics, Verdict};
 use super::metrics::Metrics;
 use super::pace::Pace;
-use super::peers::{ClientChanges, MemberSet, PeerTable, Way};
+use super::peers::{ClientChanges, MemberSet, PeerTable};
 use super::reach::{self, Reaching};
 use super::redial::Redial;
 use super::refusal::Refusal;
-use super::relay::Relay;
 use super::{NetEvent, direct::Links};
+use behaviour::{BehaviourEvent, MeshBehaviourEvent, make_room};
+use connections::Peer;
+
+pub(super) use behaviour::{Behaviour, Parts};
 
 /// Events waiting for the consumer: connections and refusals come in bursts of at most the number of peers.
 const OUTBOX_MAX: usize = 1024;
@@ -41,105 +43,6 @@ const OUTBOX_MAX: usize = 1024;
 const CLOSING_MAX: Duration = Duration::from_millis(500);
 /// The swarm sleeps so long when nobody is to be dialled; any command wakes it.
 const NOTHING_DUE: Duration = Duration::from_secs(3600);
-/// A TCP connection is dead when two pings in a row have no answer. Behind a checkpoint on a slow link one takes seconds.
-const PING_INTERVAL: Duration = Duration::from_secs(5);
-const PING_MAX: Duration = Duration::from_secs(10);
-/// Some hundreds of members and as many clients. A client is taken while there are fewer connections, a member always.
-const CONNECTIONS_MAX: u32 = 2048;
-/// What identify tells us about a peer is compared, never shown; more than this is not kept.
-const AGENT_MAX: usize = 128;
-
-/// Everything a connection carries.
-#[derive(NetworkBehaviour)]
-pub(super) struct Behaviour {
-    // In this order each one judges a new connection.
-    limits: connection_limits::Behaviour,
-    /// For whoever is no member.
-    room: connection_limits::Behaviour,
-    admission: Admission,
-    ping: ping::Behaviour,
-    mdns: Toggle<mdns::tokio::Behaviour>,
-    reports: libp2p_stream::Behaviour,
-    pub(super) mesh: MembersOnly<MeshBehaviour>,
-}
-
-/// What only members get.
-#[derive(NetworkBehaviour)]
-pub(super) struct MeshBehaviour {
-    identify: identify::Behaviour,
-    gossip: gossipsub::Behaviour,
-    streams: libp2p_stream::Behaviour,
-    autonat: autonat::Behaviour,
-    pub(super) relay: Relay,
-    relayed: relay::client::Behaviour,
-    punch: dcutr::Behaviour,
-}
-
-/// The parts of a behaviour that differ from site to site.
-pub(super) struct Parts {
-    pub(super) own: PeerId,
-    pub(super) peers: PeerTable,
-    pub(super) metrics: Metrics,
-    pub(super) identify: identify::Config,
-    pub(super) gossip: gossipsub::Behaviour,
-    pub(super) mdns: Option<mdns::tokio::Behaviour>,
-    pub(super) relayed: relay::client::Behaviour,
-    pub(super) reach: reach::Settings,
-}
-
-impl Behaviour {
-    pub(super) fn new(parts: Parts) -> Self {
-        let relayed = parts.metrics.relayed.clone();
-        Self {
-            limits: connection_limits::Behaviour::new(limits()),
-            room: room(),
-            admission: Admission::new(parts.peers.clone(), parts.metrics),
-            ping: ping::Behaviour::new(ping::Config::new().with_interval(PING_INTERVAL).with_timeout(scaled(PING_MAX))),
-            mdns: parts.mdns.into(),
-            reports: libp2p_stream::Behaviour::new(),
-            mesh: MembersOnly::new(
-                MeshBehaviour {
-                    identify: identify::Behaviour::new(parts.identify),
-                    gossip: parts.gossip,
-                    streams: libp2p_stream::Behaviour::new(),
-                    autonat: autonat::Behaviour::new(parts.own, reach::probing(parts.reach)),
-                    relay: Relay::new(parts.own, parts.reach.relayed_bytes_per_second(), relayed),
-                    relayed: parts.relayed,
-                    punch: dcutr::Behaviour::new(parts.own),
-                },
-                parts.peers,
-            ),
-        }
-    }
-
-    pub(super) fn member_streams(&self) -> libp2p_stream::Control {
-        self.mesh.inner.streams.new_control()
-    }
-
-    pub(super) fn client_streams(&self) -> libp2p_stream::Control {
-        self.reports.new_control()
-    }
-}
-
-fn limits() -> ConnectionLimits {
-    ConnectionLimits::default()
-        // Handshakes under way: who floods us with them does not exhaust our memory. One network has a part of them at most, as
-        // `Admission` sees to.
-        .with_max_pending_incoming(Some(128))
-        .with_max_pending_outgoing(Some(128))
-        // Both sides may dial at once, directly and through relays, and try whether the other one can be dialled.
-        .with_max_established_per_peer(Some(8))
-}
-
-fn room() -> connection_limits::Behaviour {
-    connection_limits::Behaviour::new(ConnectionLimits::default().with_max_established(Some(CONNECTIONS_MAX)))
-}
-
-/// However many clients there are, members find room.
-fn make_room(room: &mut connection_limits::Behaviour, before: &[PeerId], members: &[PeerId]) {
-    before.iter().for_each(|peer| room.remove_peer_id(peer));
-    members.iter().for_each(|peer| room.bypass_peer_id(peer));
-}
 
 /// What the endpoint asks of the task.
 #[derive(Debug)]
@@ -168,38 +71,6 @@ enum Target {
     Relayed(PeerId),
     /// A configured address whose peer is not known yet, by its index.
     Seed(usize),
-}
-
-/// A connected peer, from its first connection to its last.
-#[derive(Default)]
-struct Peer {
-    connections: HashMap<ConnectionId, Connection>,
-    /// The incarnation that was announced as connected.
-    announced: Option<String>,
-    /// Whether it offers to relay for others.
-    relays: bool,
-}
-
-struct Connection {
-    /// Where it leads to.
-    remote: Multiaddr,
-    /// Who relays it; none if it is direct.
-    relay: Option<PeerId>,
-    /// The incarnation that identified itself on it.
-    incarnation: Option<String>,
-    /// Whether it was the peer's only one when it came: on others gossip does not say what this site subscribes to.
-    greeted: bool,
-}
-
-impl Peer {
-    fn direct(&self) -> Option<&Connection> {
-        self.connections.values().find(|connection| connection.relay.is_none())
-    }
-
-    fn way(&self) -> Option<Way> {
-        let relay = self.connections.values().find_map(|connection| connection.relay);
-        if self.direct().is_some() { Some(Way::Direct) } else { relay.map(Way::Relayed) }
-    }
 }
 
 /// The task's state.
@@ -475,144 +346,6 @@ impl Task {
         self.judge(&Verdict { id: message, from, acceptance: gossipsub::MessageAcceptance::Ignore, moved: None });
     }
 
-    fn established(&mut self, peer: PeerId, id: ConnectionId, endpoint: &ConnectedPoint) {
-        if matches!(endpoint, ConnectedPoint::Dialer { port_use: PortUse::New, .. }) {
-            // AutoNAT's: it has shown the peer that it can be dialled, and is of no other use.
-            self.swarm.close_connection(id);
-            return;
-        }
-        let remote = endpoint.get_remote_address().clone();
-        if let Some(Target::Seed(seed)) = self.state.dialling.remove(&id) {
-            // From now on the peer is dialled by name.
-            self.state.redial.forget(&Target::Seed(seed));
-            self.peers.learn(peer, remote.clone());
-        }
-        let relay = self.relay_of(endpoint);
-        if relay.is_none() {
-            self.state.redial.established(&Target::Member(peer));
-        }
-        self.state.redial.established(&Target::Relayed(peer));
-        let connections = &mut self.state.peers.entry(peer).or_default().connections;
-        let greeted = connections.is_empty();
-        connections.insert(id, Connection { remote, relay, incarnation: None, greeted });
-        self.note_reached(&peer);
-    }
-
-    fn relay_of(&self, endpoint: &ConnectedPoint) -> Option<PeerId> {
-        let (ConnectedPoint::Dialer { address, .. } | ConnectedPoint::Listener { local_addr: address, .. }) = endpoint;
-        let parts: Vec<Protocol<'_>> = address.iter().collect();
-        let circuit = parts.iter().position(|part| *part == Protocol::P2pCircuit)?;
-        if let Some(Protocol::P2p(relay)) = parts[..circuit].last() {
-            return Some(*relay);
-        }
-        // A relay that dialled this site is known by its connection. If that is gone, this one ends too.
-        let relay: Multiaddr = parts[..circuit].iter().cloned().collect();
-        let leads = |peer: &Peer| peer.connections.values().any(|connection| connection.remote == relay);
-        Some(self.state.peers.iter().find(|(_, peer)| leads(peer)).map_or(self.own, |(id, _)| *id))
-    }
-
-    /// A peer is announced when it has said which mesh it is of. If it says that it is another incarnation than before,
-    /// its process was restarted: connections of the old one are dead, whatever the transport believes, and the new one has not
-    /// been greeted. All of them end, and the next is the first again.
-    fn identified(&mut self, peer: PeerId, connection: ConnectionId, info: &identify::Info) {
-        let Some(site) = self.peers.member(&peer) else { return };
-        if info.protocol_version != self.protocol_version {
-            warn!(net.peer = %site, net.mesh = %info.protocol_version.escape_debug(), "a peer of another mesh");
-            self.refused(Some(peer), Refusal::WrongMesh);
-            self.metrics.refuse(Refusal::WrongMesh);
-            // An error says that it is gone already.
-            let _ = self.swarm.disconnect_peer_id(peer);
-            return;
-        }
-        self.suppose(&info.observed_addr);
-        let incarnation: String = info.agent_version.chars().take(AGENT_MAX).collect();
-        let Some(state) = self.state.peers.get_mut(&peer) else { return };
-        let Some(slot) = state.connections.get_mut(&connection) else { return };
-        slot.incarnation = Some(incarnation.clone());
-        if slot.relay.is_none() {
-            state.relays = info.protocols.contains(&relay::HOP_PROTOCOL_NAME);
-            self.state.redial.connected(&Target::Member(peer));
-            // Both ends have this one now; what ran through a relay begins anew on it.
-            for (slower, _) in state.connections.iter().filter(|(_, connection)| connection.relay.is_some()) {
-                self.swarm.close_connection(*slower);
-            }
-        }
-        match &state.announced {
-            Some(before) if *before == incarnation => return self.note_way(&peer),
-            Some(_) => {
-                // An error says that it is gone already.
-                let _ = self.swarm.disconnect_peer_id(peer);
-                return;
-            }
-            None => state.announced = Some(incarnation),
-        }
-        self.metrics.peers.inc();
-        self.state.redial.connected(&Target::Relayed(peer));
-        self.note_way(&peer);
-        self.tell(NetEvent::Connected(site));
-    }
-
-    /// A router that keeps ports keeps them for UDP and TCP alike, but a peer sees only the one that its connection uses. Two
-    /// sites pass their routers only if both try the same transport.
-    fn suppose(&mut self, observed: &Multiaddr) {
-        let relayed = |address: &Multiaddr| address.iter().any(|part| part == Protocol::P2pCircuit);
-        if relayed(observed) {
-            return;
-        }
-        let own: Vec<Multiaddr> = self.swarm.listeners().filter(|own| !relayed(own)).cloned().collect();
-        for own in own {
-            let outside = match (own.iter().next(), observed.iter().next()) {
-                (Some(Protocol::Ip4(_)), Some(Protocol::Ip4(ip))) => own.replace(0, |_| Some(Protocol::Ip4(ip))),
-                (Some(Protocol::Ip6(_)), Some(Protocol::Ip6(ip))) => own.replace(0, |_| Some(Protocol::Ip6(ip))),
-                _ => None,
-            };
-            if let Some(outside) = outside {
-                self.swarm.behaviour_mut().admission.suppose(outside);
-            }
-        }
-    }
-
-    /// Tells the others how a member is connected.
-    fn note_way(&self, peer: &PeerId) {
-        let announced = self.state.peers.get(peer).filter(|state| state.announced.is_some());
-        self.peers.set_way(peer, announced.and_then(Peer::way));
-    }
-
-    /// Tells the others from where a peer is connected, as long as it is.
-    fn note_reached(&self, peer: &PeerId) {
-        let connections = self.state.peers.get(peer).into_iter().flat_map(|state| state.connections.values());
-        self.peers.set_reached(peer, connections.map(|connection| (&connection.remote, connection.relay.is_some())));
-    }
-
-    fn closed(&mut self, peer: PeerId, id: ConnectionId) {
-        let Some(state) = self.state.peers.get_mut(&peer) else { return };
-        let Some(connection) = state.connections.remove(&id) else { return };
-        let now = Instant::now();
-        if connection.relay.is_none() && state.direct().is_none() {
-            self.state.redial.failed(&Target::Member(peer), now, jitter());
-        }
-        if !state.connections.is_empty() {
-            let is_same =
-                |other: &Connection| other.incarnation.is_some() && other.incarnation == connection.incarnation;
-            if connection.greeted && !state.connections.values().any(is_same) {
-                // The process that was greeted was another one, or has not lived to hear it.
-                let _ = self.swarm.disconnect_peer_id(peer);
-            }
-            self.note_way(&peer);
-            self.note_reached(&peer);
-            return;
-        }
-        self.state.redial.failed(&Target::Relayed(peer), now, jitter());
-        let announced = self.state.peers.remove(&peer).is_some_and(|state| state.announced.is_some());
-        if announced {
-            self.metrics.peers.dec();
-            self.note_way(&peer);
-            if let Ok(site) = super::identity::site_of(&peer) {
-                self.tell(NetEvent::Disconnected(site));
-            }
-        }
-    }
-
     fn dial_failed(&mut self, connection: ConnectionId, peer: Option<PeerId>, error: &DialError) {
         debug!(peer = ?peer, %error, "dial failed");
         if let DialError::Denied { cause } = error {
@@ -647,36 +380,4 @@ impl Task {
 
 fn jitter() -> u16 {
     rand::rng().random_range(0..=1000)
-}
-
-#[cfg(test)]
-mod tests {
-    use libp2p::swarm::FromSwarm;
-    use libp2p::swarm::behaviour::ConnectionEstablished;
-
-    use super::*;
-
-    #[test]
-    fn a_member_finds_room_at_a_site_that_is_full_of_clients() {
-        let (mut room, member, nowhere) = (room(), PeerId::random(), Multiaddr::empty());
-        make_room(&mut room, &[], &[member]);
-        let endpoint = ConnectedPoint::Listener { local_addr: nowhere.clone(), send_back_addr: nowhere.clone() };
-        let mut connects = |id: u32, peer_id: PeerId| {
-            let connection_id = ConnectionId::new_unchecked(id as usize);
-            let taken = room.handle_established_inbound_connection(connection_id, peer_id, &nowhere, &nowhere).is_ok();
-            if taken {
-                room.on_swarm_event(FromSwarm::ConnectionEstablished(ConnectionEstablished {
-                    peer_id,
-                    connection_id,
-                    endpoint: &endpoint,
-                    failed_addresses: &[],
-                    other_established: 0,
-                }));
-            }
-            taken
-        };
-        assert!((0..CONNECTIONS_MAX).all(|id| connects(id, PeerId::random())));
-        assert!(!connects(CONNECTIONS_MAX, PeerId::random()));
-        assert!(connects(CONNECTIONS_MAX + 1, member));
-    }
 }

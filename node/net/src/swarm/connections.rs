@@ -1,0 +1,191 @@
+//! Tracks each peer's connections, direct and relayed, from establishment through identify to close, and detects restarts.
+
+use std::collections::HashMap;
+use std::time::Instant;
+
+use libp2p::core::ConnectedPoint;
+use libp2p::core::transport::PortUse;
+use libp2p::multiaddr::Protocol;
+use libp2p::swarm::ConnectionId;
+use libp2p::{Multiaddr, PeerId, identify, relay};
+use tracing::warn;
+
+use super::{Target, Task, jitter};
+use crate::NetEvent;
+use crate::peers::Way;
+use crate::refusal::Refusal;
+
+/// What identify tells us about a peer is compared, never shown; more than this is not kept.
+const AGENT_MAX: usize = 128;
+
+/// A connected peer, from its first connection to its last.
+#[derive(Default)]
+pub(super) struct Peer {
+    connections: HashMap<ConnectionId, Connection>,
+    /// The incarnation that was announced as connected.
+    announced: Option<String>,
+    /// Whether it offers to relay for others.
+    pub(super) relays: bool,
+}
+
+pub(super) struct Connection {
+    /// Where it leads to.
+    pub(super) remote: Multiaddr,
+    /// Who relays it; none if it is direct.
+    relay: Option<PeerId>,
+    /// The incarnation that identified itself on it.
+    incarnation: Option<String>,
+    /// Whether it was the peer's only one when it came: on others gossip does not say what this site subscribes to.
+    greeted: bool,
+}
+
+impl Peer {
+    pub(super) fn direct(&self) -> Option<&Connection> {
+        self.connections.values().find(|connection| connection.relay.is_none())
+    }
+
+    fn way(&self) -> Option<Way> {
+        let relay = self.connections.values().find_map(|connection| connection.relay);
+        if self.direct().is_some() { Some(Way::Direct) } else { relay.map(Way::Relayed) }
+    }
+}
+
+impl Task {
+    pub(super) fn established(&mut self, peer: PeerId, id: ConnectionId, endpoint: &ConnectedPoint) {
+        if matches!(endpoint, ConnectedPoint::Dialer { port_use: PortUse::New, .. }) {
+            // AutoNAT's: it has shown the peer that it can be dialled, and is of no other use.
+            self.swarm.close_connection(id);
+            return;
+        }
+        let remote = endpoint.get_remote_address().clone();
+        if let Some(Target::Seed(seed)) = self.state.dialling.remove(&id) {
+            // From now on the peer is dialled by name.
+            self.state.redial.forget(&Target::Seed(seed));
+            self.peers.learn(peer, remote.clone());
+        }
+        let relay = self.relay_of(endpoint);
+        if relay.is_none() {
+            self.state.redial.established(&Target::Member(peer));
+        }
+        self.state.redial.established(&Target::Relayed(peer));
+        let connections = &mut self.state.peers.entry(peer).or_default().connections;
+        let greeted = connections.is_empty();
+        connections.insert(id, Connection { remote, relay, incarnation: None, greeted });
+        self.note_reached(&peer);
+    }
+
+    fn relay_of(&self, endpoint: &ConnectedPoint) -> Option<PeerId> {
+        let (ConnectedPoint::Dialer { address, .. } | ConnectedPoint::Listener { local_addr: address, .. }) = endpoint;
+        let parts: Vec<Protocol<'_>> = address.iter().collect();
+        let circuit = parts.iter().position(|part| *part == Protocol::P2pCircuit)?;
+        if let Some(Protocol::P2p(relay)) = parts[..circuit].last() {
+            return Some(*relay);
+        }
+        // A relay that dialled this site is known by its connection. If that is gone, this one ends too.
+        let relay: Multiaddr = parts[..circuit].iter().cloned().collect();
+        let leads = |peer: &Peer| peer.connections.values().any(|connection| connection.remote == relay);
+        Some(self.state.peers.iter().find(|(_, peer)| leads(peer)).map_or(self.own, |(id, _)| *id))
+    }
+
+    /// A peer is announced when it has said which mesh it is of. If it says that it is another incarnation than before,
+    /// its process was restarted: connections of the old one are dead, whatever the transport believes, and the new one has not
+    /// been greeted. All of them end, and the next is the first again.
+    pub(super) fn identified(&mut self, peer: PeerId, connection: ConnectionId, info: &identify::Info) {
+        let Some(site) = self.peers.member(&peer) else { return };
+        if info.protocol_version != self.protocol_version {
+            warn!(net.peer = %site, net.mesh = %info.protocol_version.escape_debug(), "a peer of another mesh");
+            self.refused(Some(peer), Refusal::WrongMesh);
+            self.metrics.refuse(Refusal::WrongMesh);
+            // An error says that it is gone already.
+            let _ = self.swarm.disconnect_peer_id(peer);
+            return;
+        }
+        self.suppose(&info.observed_addr);
+        let incarnation: String = info.agent_version.chars().take(AGENT_MAX).collect();
+        let Some(state) = self.state.peers.get_mut(&peer) else { return };
+        let Some(slot) = state.connections.get_mut(&connection) else { return };
+        slot.incarnation = Some(incarnation.clone());
+        if slot.relay.is_none() {
+            state.relays = info.protocols.contains(&relay::HOP_PROTOCOL_NAME);
+            self.state.redial.connected(&Target::Member(peer));
+            // Both ends have this one now; what ran through a relay begins anew on it.
+            for (slower, _) in state.connections.iter().filter(|(_, connection)| connection.relay.is_some()) {
+                self.swarm.close_connection(*slower);
+            }
+        }
+        match &state.announced {
+            Some(before) if *before == incarnation => return self.note_way(&peer),
+            Some(_) => {
+                // An error says that it is gone already.
+                let _ = self.swarm.disconnect_peer_id(peer);
+                return;
+            }
+            None => state.announced = Some(incarnation),
+        }
+        self.metrics.peers.inc();
+        self.state.redial.connected(&Target::Relayed(peer));
+        self.note_way(&peer);
+        self.tell(NetEvent::Connected(site));
+    }
+
+    /// A router that keeps ports keeps them for UDP and TCP alike, but a peer sees only the one that its connection uses. Two
+    /// sites pass their routers only if both try the same transport.
+    fn suppose(&mut self, observed: &Multiaddr) {
+        let relayed = |address: &Multiaddr| address.iter().any(|part| part == Protocol::P2pCircuit);
+        if relayed(observed) {
+            return;
+        }
+        let own: Vec<Multiaddr> = self.swarm.listeners().filter(|own| !relayed(own)).cloned().collect();
+        for own in own {
+            let outside = match (own.iter().next(), observed.iter().next()) {
+                (Some(Protocol::Ip4(_)), Some(Protocol::Ip4(ip))) => own.replace(0, |_| Some(Protocol::Ip4(ip))),
+                (Some(Protocol::Ip6(_)), Some(Protocol::Ip6(ip))) => own.replace(0, |_| Some(Protocol::Ip6(ip))),
+                _ => None,
+            };
+            if let Some(outside) = outside {
+                self.swarm.behaviour_mut().admission.suppose(outside);
+            }
+        }
+    }
+
+    /// Tells the others how a member is connected.
+    fn note_way(&self, peer: &PeerId) {
+        let announced = self.state.peers.get(peer).filter(|state| state.announced.is_some());
+        self.peers.set_way(peer, announced.and_then(Peer::way));
+    }
+
+    /// Tells the others from where a peer is connected, as long as it is.
+    fn note_reached(&self, peer: &PeerId) {
+        let connections = self.state.peers.get(peer).into_iter().flat_map(|state| state.connections.values());
+        self.peers.set_reached(peer, connections.map(|connection| (&connection.remote, connection.relay.is_some())));
+    }
+
+    pub(super) fn closed(&mut self, peer: PeerId, id: ConnectionId) {
+        let Some(state) = self.state.peers.get_mut(&peer) else { return };
+        let Some(connection) = state.connections.remove(&id) else { return };
+        let now = Instant::now();
+        if connection.relay.is_none() && state.direct().is_none() {
+            self.state.redial.failed(&Target::Member(peer), now, jitter());
+        }
+        if !state.connections.is_empty() {
+            let is_same =
+                |other: &Connection| other.incarnation.is_some() && other.incarnation == connection.incarnation;
+            if connection.greeted && !state.connections.values().any(is_same) {
+                // The process that was greeted was another one, or has not lived to hear it.
+                let _ = self.swarm.disconnect_peer_id(peer);
+            }
+            self.note_way(&peer);
+            self.note_reached(&peer);
+            return;
+        }
+        self.state.redial.failed(&Target::Relayed(peer), now, jitter());
+        let announced = self.state.peers.remove(&peer).is_some_and(|state| state.announced.is_some());
+        if announced {
+            self.metrics.peers.dec();
+            self.note_way(&peer);
+            if let Ok(site) = crate::identity::site_of(&peer) {
+                self.tell(NetEvent::Disconnected(site));
+            }
+        }
+    }
+}
