@@ -24,8 +24,10 @@ mod assemble;
 mod consensus;
 mod context;
 mod entry;
+mod error;
 mod fetch;
 mod follow;
+mod freshness;
 mod host;
 mod mempool;
 mod message;
@@ -41,20 +43,18 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ed25519_dalek::SigningKey;
-use godwit_protocol::planted::{self, Bug};
 use godwit_protocol::record::evidence::Evidence;
-use godwit_protocol::{Event, Forged, Malformed, Millis, RecordId, SiteId, Time};
+use godwit_protocol::{Event, Millis, RecordId, SiteId, Time};
 use malachitebft_core_consensus::{Params, State as Core};
 use malachitebft_core_types::{Timeout, ValuePayload};
 
-use crate::block::{BadCertificate, Committed, Height, is_quorum, may_decide};
+use crate::block::{Committed, Height};
 use crate::record::{SignedRecord, VerifiedRecord};
-use crate::refusal::Refusal;
-use crate::rules::{Applied, BadBlock};
+use crate::rules::Applied;
 use crate::state::State;
 use crate::sync::CatchUp;
 use crate::sync::serve::{Serving, Wanted};
-use crate::sync::snapshot::{BadOffer, Download, Kept, Offer};
+use crate::sync::snapshot::{Download, Kept, Offer};
 use context::{Committee, Ctx, Level, Voter};
 use entry::Entry;
 use host::Host;
@@ -65,6 +65,7 @@ use timers::{Purpose, Standing};
 #[cfg(any(test, feature = "harness"))]
 pub(crate) use entry::is_logged;
 pub use entry::{BadWal, is_over};
+pub use error::{NotAppended, Offence};
 pub use mempool::Full;
 pub use message::{
     LedgerMessage, MAX_BLOCKS, MAX_RECORDS_SENT, Mention, Polka, Proposal, Proposed, Rounds, SignedVote,
@@ -248,112 +249,6 @@ impl Commit {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TimerToken(pub u64);
 
-/// Why a record of this site will not be committed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotAppended {
-    /// The ledger does not allow it.
-    #[error(transparent)]
-    Refused(#[from] Refusal),
-    /// Too many wait.
-    #[error(transparent)]
-    Full(#[from] Full),
-    /// It has no canonical form.
-    #[error("the record has no canonical form")]
-    Malformed(#[from] Malformed),
-}
-
-impl NotAppended {
-    /// Whether no block will hold the record. One that has expired by its site's clock may still be in a block that is being
-    /// decided: its author tells when it cannot be any more. If only the last block's time is beyond it, none will.
-    #[must_use]
-    pub fn is_final(&self, now: Time) -> bool {
-        !matches!(self, Self::Refused(Refusal::Expired { expires, .. }) if *expires < now)
-    }
-}
-
-/// What a correct site does not do.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs)] // the fields are what the messages say
-pub enum Offence {
-    #[error("a vote whose signature does not hold")]
-    ForgedVote,
-    #[error("a proposal whose signature does not hold")]
-    ForgedProposal,
-    #[error("a proposal by {0}, who is not the round's proposer")]
-    NotTheProposer(SiteId),
-    #[error("a vote or proposal by {0}, who is not a validator of the height")]
-    NotAValidator(SiteId),
-    #[error("a proposal whose block is another than the one it names")]
-    OtherBlock,
-    #[error("a proposal that passes off another's block as new")]
-    OthersBlock,
-    #[error("records for a proposed block that are not in it")]
-    OtherRecords,
-    #[error("a certificate of prevotes that proves nothing: {0}")]
-    BadPolka(String),
-    #[error("a certificate of a round that proves nothing: {0}")]
-    BadRounds(String),
-    #[error("a round beyond any that is reached")]
-    AbsurdRound,
-    #[error("a proposal that breaks the rules")]
-    BadBlock(#[source] BadBlock),
-    #[error("a proposal of time {got} at {now}, further apart than clocks may be")]
-    Clock { got: Time, now: Time },
-    #[error("a block of height {height} whose certificate proves nothing")]
-    BadCertificate {
-        height: Height,
-        #[source]
-        source: BadCertificate,
-    },
-    #[error("a certified block of height {height} that breaks the rules")]
-    BadCommitted {
-        height: Height,
-        #[source]
-        source: BadBlock,
-    },
-    #[error("a record whose signature does not hold")]
-    ForgedRecord(#[source] Forged),
-    #[error("two different votes or proposals for one round of height {0}")]
-    Equivocation(Height),
-    #[error("other blocks than it was asked for")]
-    OtherBlocks,
-    #[error("a snapshot that proves nothing")]
-    BadOffer(#[source] BadOffer),
-    #[error("a snapshot whose content is not the state that its header names")]
-    BadSnapshot,
-    #[error("a chunk of a snapshot that has another hash")]
-    BadChunk,
-}
-
-impl Offence {
-    /// Its name, for metrics.
-    #[must_use]
-    pub const fn name(&self) -> &'static str {
-        match self {
-            Self::ForgedVote => "forged-vote",
-            Self::ForgedProposal => "forged-proposal",
-            Self::NotTheProposer(_) => "not-the-proposer",
-            Self::NotAValidator(_) => "not-a-validator",
-            Self::OtherBlock => "other-block",
-            Self::OthersBlock => "others-block",
-            Self::OtherRecords => "other-records",
-            Self::BadPolka(_) => "bad-polka",
-            Self::BadRounds(_) => "bad-rounds",
-            Self::AbsurdRound => "absurd-round",
-            Self::BadBlock(_) => "bad-block",
-            Self::Clock { .. } => "clock",
-            Self::BadCertificate { .. } => "bad-certificate",
-            Self::BadCommitted { .. } => "bad-committed",
-            Self::ForgedRecord(_) => "forged-record",
-            Self::Equivocation(_) => "equivocation",
-            Self::OtherBlocks => "other-blocks",
-            Self::BadOffer(_) => "bad-offer",
-            Self::BadSnapshot => "bad-snapshot",
-            Self::BadChunk => "bad-chunk",
-        }
-    }
-}
-
 /// What a replica is.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -451,47 +346,6 @@ impl Replica {
         };
         replica.core.params.enabled = !replica.abstains();
         Ok(replica)
-    }
-
-    /// Whether this site, though a validator, does not vote: on the height being decided, or an earlier one that it does not
-    /// know yet, it may have voted and does not remember.
-    ///
-    /// A block is built at its proposer's time, and a correct validator lets that be ahead of its own clock by the mesh's
-    /// bound at most, as its clock may be of ours. So if a block's time is further than twice the bound behind the loss,
-    /// it was not decided before the loss; its height is then the highest that this site can have voted on.
-    #[must_use]
-    pub fn abstains(&self) -> bool {
-        self.has_seat() && !self.is_past_the_loss()
-    }
-
-    /// Whether this site may go on from the ledger as it is known here. That is always so, unless
-    ///
-    /// - its ledger was lost, and it may have acted on more than it knows. Where nothing is decided, no block comes that was
-    ///   built later than the loss; then others that are more than two thirds of the validators must have said that they are
-    ///   no further. Of what this site acted on as many have signed, so one that is asked and is correct has it: this site
-    ///   itself may be among the signers, and does not remember;
-    /// - it has taken a container over and has not said yet that it runs: the others may have given it back since. So many
-    ///   must have said that they are no further that the rest, with as many liars as there can be, decides nothing.
-    #[must_use]
-    pub fn is_current(&self) -> bool {
-        let (validators, height) = (self.state.validators(), self.state.height());
-        let (no_further, unheard): (Vec<&SiteId>, Vec<&SiteId>) = validators
-            .iter()
-            .filter(|site| **site != self.host.me)
-            .partition(|site| self.catch_up.is_no_further(site, height));
-        let remembers = self.is_past_the_loss() || planted::is(Bug::ActOnLostLedger);
-        (remembers || is_quorum(no_further.len(), validators.len()))
-            && (!self.is_taking_over() || !may_decide(unheard.len(), validators.len()))
-    }
-
-    /// Whether a container is this site's by a receipt that can still be taken back.
-    fn is_taking_over(&self) -> bool {
-        self.state.offers().any(|(_, auction)| auction.receiver() == Some(self.host.me))
-    }
-
-    fn is_past_the_loss(&self) -> bool {
-        let bound = Millis(self.state.founding().clock_bound_ms);
-        self.forgot.is_none_or(|forgot| self.state.time() > forgot.after(bound).after(bound))
     }
 
     /// The state after the last committed block.
