@@ -1,4 +1,4 @@
-//! Lists and texts with a greatest length that holds from the moment they are decoded.
+//! Lists and strings with a maximum length that is enforced during decoding.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -11,9 +11,9 @@ use serde::{Deserialize, Deserializer, Serialize, de};
 /// Bytes that are allocated for a list before its elements come.
 const CLAIMED: usize = 1 << 16;
 
-/// More elements or bytes than the type admits.
+/// A list or string exceeds the maximum length of its type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{got} where at most {most} are allowed")]
+#[error("length {got} exceeds the limit of {most}")]
 pub struct TooLong {
     /// What was given.
     pub got: usize,
@@ -140,7 +140,7 @@ impl<'de, const MAX: usize> Deserialize<'de> for Text<MAX> {
         // Most are plain, which is seen many bytes at a time.
         let plain = text.bytes().all(|byte| matches!(byte, b' '..=b'~'));
         if !plain && text.chars().any(char::is_control) {
-            return Err(de::Error::custom("control character in a text"));
+            return Err(de::Error::custom("control character in a string"));
         }
         if text.len() > MAX {
             return Err(de::Error::custom(TooLong { got: text.len(), most: MAX }));

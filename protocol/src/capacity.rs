@@ -1,4 +1,4 @@
-//! What a site has, gossiped by the site itself.
+//! `Capacity`: the resources and platform that each site gossips about itself.
 
 use serde::{Deserialize, Serialize};
 
@@ -39,7 +39,7 @@ pub struct Capacity {
     pub relays: List<SiteId, MAX_RELAYS>,
 }
 
-/// How much there is of something, how much is used and how much is promised to containers that are on their way.
+/// The total, used and reserved amounts of one resource. Reservations are for incoming containers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Share<T> {
     /// All of it.
@@ -50,7 +50,7 @@ pub struct Share<T> {
     pub reserved: T,
 }
 
-/// What decides whether a checkpoint can be restored here.
+/// The host properties that decide whether a checkpoint can be restored on a site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Platform {
     /// As `uname -m` says it.

@@ -30,7 +30,7 @@ const CONFIG: bincode::config::Configuration<
     bincode::config::Limit<COUNTED>,
 > = bincode::config::standard().with_limit::<COUNTED>();
 
-/// Why bytes are not the canonical form of a value.
+/// The reason why bytes are not the canonical encoding of a value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     /// There are no bytes at all.
@@ -49,7 +49,7 @@ pub enum Malformed {
     #[error("{0} bytes after the value")]
     Trailing(usize),
     /// A valid value, but not its canonical form.
-    #[error("not the canonical form of the value")]
+    #[error("the encoding is not canonical")]
     NotCanonical,
 }
 
@@ -93,8 +93,8 @@ fn in_words(error: DecodeError) -> String {
         DecodeError::OtherString(text) => text,
         DecodeError::Other(text) => text.into(),
         DecodeError::UnexpectedEnd { .. } => "it ends early".into(),
-        DecodeError::LimitExceeded => "it claims more bytes than the limit".into(),
-        DecodeError::Utf8 { .. } => "a text is not UTF-8".into(),
+        DecodeError::LimitExceeded => "a length exceeds the size limit".into(),
+        DecodeError::Utf8 { .. } => "a string is not UTF-8".into(),
         DecodeError::UnexpectedVariant { .. } => "a field has an unknown variant".into(),
         _ => "a field has a value outside its range".into(),
     }

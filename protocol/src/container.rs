@@ -1,4 +1,4 @@
-//! What a container is and what it needs.
+//! A container's kind, migration mode, resource profile, image and platform requirements.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +9,7 @@ use crate::units::{Bytes, MilliCpu, Millis};
 /// Layers of an image: engines stack no more, as overlayfs takes 128 folders.
 pub const MAX_LAYERS: usize = 128;
 
-/// Whether a container has state that must move with it.
+/// A container's kind: stateful, if its state must migrate with it, or stateless.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
@@ -19,7 +19,7 @@ pub enum Kind {
     Stateful,
 }
 
-/// How state moves.
+/// The migration mode, which decides when a container's memory is transferred.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Mode {
@@ -74,7 +74,7 @@ impl core::fmt::Display for Mode {
     }
 }
 
-/// What a container takes and tolerates; fixed when it is registered.
+/// A container's resource demands and migration limits, fixed when it is registered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Profile {
     /// Processor time it may use.
@@ -95,7 +95,7 @@ pub struct Profile {
     pub max_dependency_ms: Millis,
 }
 
-/// An image, by content and by the name it was asked for.
+/// An image's digest, and the reference by which it was requested.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Image {
     /// SHA-256 of its configuration.
@@ -104,7 +104,7 @@ pub struct Image {
     pub reference: Text<255>,
 }
 
-/// What a site must have for a checkpoint to be restored on it.
+/// The platform requirements for restoring a container's checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Needs {
     /// The machine architecture, as `uname -m` says it.

@@ -1,4 +1,4 @@
-//! What a site's brain asks of its host, which alone touches the world.
+//! Effects: the requests of the site state machine to its host, which performs all IO.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +11,7 @@ use crate::record::Message;
 use crate::record::bid::Reason;
 use crate::units::Millis;
 
-/// One wish; the order of a list of them is the order in which they must be done.
+/// A request to the host. The effects of one step must be performed in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Effect {
     /// Sync to disk before anything that follows.
@@ -43,7 +43,7 @@ pub enum Effect {
     Tell(Notice),
 }
 
-/// What an operator should know.
+/// A notification to the operator about a handoff.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notice {
     /// About which handoff.
@@ -52,7 +52,7 @@ pub struct Notice {
     pub what: What,
 }
 
-/// The matter of a notice.
+/// The content of a [`Notice`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum What {
@@ -68,7 +68,7 @@ pub enum What {
     Unclear(Reason),
 }
 
-/// The steps that only one side sees; the others are in the ledger.
+/// A handoff step that only one side observes. The other steps are records in the ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[allow(missing_docs)] // they name themselves

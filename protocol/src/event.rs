@@ -1,4 +1,4 @@
-//! What a committed block changed: what the ledger's `apply` tells a site's brain, the API and the log.
+//! Events: the changes that a committed block made, for the site state machine, the API and the log.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,7 @@ use crate::record::register::Register;
 use crate::units::{Epoch, Time};
 use crate::vote::Height;
 
-/// One effect of a block, in the order in which they took place.
+/// One change that a block made. A block's events are in the order in which they occurred.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Event {
@@ -139,7 +139,7 @@ pub enum Event {
     },
 }
 
-/// Why an offer ended with the container where it was.
+/// The reason why an offer ended with the container still at its source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum EndReason {

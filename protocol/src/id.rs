@@ -1,4 +1,4 @@
-//! Identities: 16 or 32 bytes, shown and parsed as lower-case hexadecimal.
+//! Identifiers of 16 or 32 bytes, displayed and parsed as lower-case hexadecimal.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -8,7 +8,7 @@ use core::str::FromStr;
 use ed25519_dalek::VerifyingKey;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// The text is not the hexadecimal form of an identity.
+/// A string is not a hexadecimal identifier of the expected length.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected {expected} hexadecimal digits, got `{got}`")]
 pub struct NotAnId {

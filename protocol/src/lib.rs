@@ -1,10 +1,10 @@
-//! The words that sites exchange and the decisions they take.
+//! The records and messages that sites exchange, and the state machines that decide on offers, bids and handoffs.
 //!
-//! Everything here is pure: no clock, no IO, no random source, no floating point. Time comes in as an argument and
-//! what should happen goes out as values, so that the node and the simulator drive the very same code.
+//! Everything here is pure: no clock, no IO, no random source, no floating point. Time is an argument and effects are
+//! return values, so the node and the simulator run the same code.
 //!
 //! Invariant: this crate is `no_std`; a socket, a file or `Instant::now()` does not compile in it.
-//! Invariant: what is replicated is integers only, so that all replicas compute the same.
+//! Invariant: replicated data holds integers only, so that all replicas compute the same results.
 
 #![no_std]
 #![forbid(unsafe_code)]

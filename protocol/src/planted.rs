@@ -1,8 +1,9 @@
-//! Deliberate bugs, of which one at a time can be planted, to prove that the simulator's checkers see it.
+//! Deliberate bugs, enabled one at a time, which prove that the simulator's checkers detect them.
 //!
-//! Invariant: without the feature `planted`, which a release build of the node refuses, [`is`] is false at compile time.
+//! Invariant: without the feature `planted`, which a release build of the node refuses, [`is`] is false at compile
+//! time.
 
-/// A bug that must be seen.
+/// A deliberate bug that the simulator must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
     /// A vote leaves before the write-ahead log is synced.

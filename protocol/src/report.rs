@@ -1,4 +1,4 @@
-//! What a client says of itself: the signal it receives from the sites around it.
+//! `Report`: a client's measurement of the signal strength of the sites around it.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Signatures that cannot be taken for another kind of word or for another mesh.
+//! Ed25519 signatures with domain separation by message type and by mesh.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use crate::codec::{Malformed, encode};
 use crate::id::{MeshId, SiteId};
 
-/// What may be signed: its domain keeps a signature on one kind of word from serving for another.
+/// A type that can be signed. Its domain prevents a signature on one type from being valid for another.
 pub trait Signable: Serialize {
     /// Unique for the kind of word, for example `godwit/record`.
     const DOMAIN: &'static str;
@@ -25,7 +25,7 @@ pub trait Signable: Serialize {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Signature(pub [u8; 64]);
 
-/// A word with its author and signature, as it comes from outside: not to be trusted before [`Signed::verify`].
+/// A value with its author and an unchecked signature. It must not be trusted before [`Signed::verify`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound(deserialize = "T: Deserialize<'de>"))]
 pub struct Signed<T: Signable> {
@@ -37,12 +37,12 @@ pub struct Signed<T: Signable> {
     pub signature: Signature,
 }
 
-/// A word whose signature was checked. Only [`Signed::verify`] and [`Signed::sign`] make one.
+/// A value whose signature was checked. Only [`Signed::verify`] and [`Signed::sign`] make one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct Verified<T: Signable>(Signed<T>);
 
-/// Why a signature is refused.
+/// The reason why a signature is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Forged {
     /// The author is not a point of the curve.
@@ -52,7 +52,7 @@ pub enum Forged {
     #[error("the signature is not {0}'s over this {1} in this mesh")]
     NoMatch(alloc::string::String, &'static str),
     /// The body has no canonical form.
-    #[error("the signed body has no canonical form")]
+    #[error("cannot encode the signed body")]
     Malformed(#[from] Malformed),
 }
 
@@ -82,8 +82,8 @@ pub fn verify_bytes(key: &[u8; 32], bytes: &[u8], signature: &Signature) -> bool
     scheme::key(key).is_some_and(|key| scheme::verify(&key, bytes, signature))
 }
 
-/// Public keys as they are computed with. To make one from its bytes is a sixth of verifying a signature, and a ledger has few
-/// authors and many signatures.
+/// A cache of decompressed public keys. Decompression is a sixth of the cost of verifying a signature, and a ledger has
+/// few authors and many signatures.
 #[derive(Debug, Default)]
 pub struct Keys(BTreeMap<[u8; 32], Option<scheme::Key>>);
 

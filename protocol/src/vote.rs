@@ -1,4 +1,4 @@
-//! What validators sign in agreeing on a height: votes and proposals.
+//! The consensus messages that validators sign: votes and proposals.
 
 use core::fmt;
 
@@ -41,7 +41,7 @@ pub struct Vote {
     pub validator: SiteId,
 }
 
-/// The two votes of a round.
+/// The kind of a vote: prevote or precommit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum VoteKind {
@@ -56,7 +56,7 @@ impl Signable for Vote {
     type Author = SiteId;
 }
 
-/// What a proposer signs.
+/// A proposer's signed choice of a block for one round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal {
     /// The height.

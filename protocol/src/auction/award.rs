@@ -1,4 +1,4 @@
-//! `Award`: who takes the container. Derived by every replica, never sent.
+//! `Award`: the ranking of an offer's bidders. Every replica derives it; it is never sent.
 
 use alloc::vec::Vec;
 

@@ -1,7 +1,7 @@
-//! The auction: from an offer and its bids to the award, the same on every replica.
+//! The auction: scores an offer's bids and derives the award, identically on every replica.
 //!
-//! The default score is the thesis's algorithm I: for a moving client the bidder's signal first, then an operator's wish,
-//! then the same network, then the least loaded. Each part outweighs all parts after it.
+//! The default score is the thesis's algorithm I. In order of weight: the bidder's signal at a moving client, the
+//! operator's preference, the same network, the lowest load. Each part outweighs all parts after it.
 
 pub mod award;
 

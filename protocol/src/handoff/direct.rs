@@ -1,4 +1,4 @@
-//! What two sites say to each other directly during a handoff, over an authenticated connection.
+//! Messages that the two sites of a handoff exchange directly, over an authenticated connection.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +7,7 @@ use crate::id::OfferId;
 use crate::report::Report;
 use crate::signed::Signed;
 
-/// One direct word.
+/// A message from one site to another that bypasses the ledger.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DirectMessage {

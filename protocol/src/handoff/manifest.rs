@@ -1,4 +1,4 @@
-//! `Manifest`: everything that travels for a container, by content.
+//! `Manifest`: the content-addressed list of the files that are transferred for a container.
 
 use alloc::vec::Vec;
 
@@ -26,7 +26,7 @@ pub struct Manifest {
     pub files: List<File, MAX_FILES>,
 }
 
-/// One file.
+/// One file of a [`Manifest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct File {
     /// Relative, `/`-separated, without `.`, `..` or empty parts: see [`Manifest::check`].
@@ -37,17 +37,17 @@ pub struct File {
     pub chunks: List<Hash, MAX_CHUNKS>,
 }
 
-/// Why a manifest is refused.
+/// The reason why a manifest is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadManifest {
     /// A path that would leave the folder, or is no path.
-    #[error("file {0}: not a relative path inside the folder")]
+    #[error("file {0}: the path is not relative or leaves the directory")]
     Path(usize),
     /// Two files of one name.
     #[error("file {0}: its path occurs twice")]
     Twice(usize),
     /// Chunks that do not add up to the size.
-    #[error("file {0}: {1} chunks do not make its size")]
+    #[error("file {0}: {1} chunks do not match its size")]
     Chunks(usize, usize),
 }
 

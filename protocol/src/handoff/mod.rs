@@ -1,4 +1,4 @@
-//! One handoff, as its two sides drive it.
+//! The handoff protocol: one state machine for the source and one for the target.
 //!
 //! ```text
 //!      source                       ledger                        target
@@ -10,17 +10,18 @@
 //! H5   freezes, journals and sends Yield ─────────────────────►   fetches, verifies
 //! H6   keeps the frozen copy        owner     ◄──────────────────  Receipt; restores meanwhile, and holds
 //! H7                                                              journals the resume, lets it run
-//!      serves what is still lacking ──────────────────────────►   fills
+//!      serves the remaining pages ────────────────────────────►   post-copy
 //! H8   deletes its copy             closed    ◄──────────────────  Done
 //! ```
 //!
-//! Where nothing may depend on the source after the switch ([`Mode::completes_before_resume`](crate::container::Mode::completes_before_resume)), the
-//! target restores and fills what it holds between `Yield` and `Receipt`.
+//! In modes that must not depend on the source after the switch
+//! ([`Mode::completes_before_resume`](crate::container::Mode::completes_before_resume)), the target restores the
+//! container and pulls its remaining memory between `Yield` and `Receipt`.
 //!
 //! Invariant: the target's copy runs its first instruction only after the ledger made the target the owner.
 //! Invariant: the source resumes only from a journal without `Yield`, or on a committed end of the attempt.
-//! Invariant: the source keeps its copy until the target has said that it lacks nothing.
-//! Invariant: what binds a side is a [`JournalEntry`], and the promise is on disk before it is acted on.
+//! Invariant: the source keeps its copy until the target has reported that it has all of the state.
+//! Invariant: every commitment of a side is a [`JournalEntry`], which is on disk before the side acts on it.
 
 pub mod direct;
 pub mod manifest;
@@ -50,7 +51,7 @@ pub use target::Target;
 #[doc(hidden)]
 pub use crate::compat::handoff::*;
 
-/// What a site has promised in a handoff: journaled and synced before it is acted on.
+/// A site's commitment in a handoff. It is journaled and synced before the site acts on it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum JournalEntry {
@@ -113,8 +114,8 @@ impl JournalEntry {
     }
 }
 
-/// What is to be done with a container; the host does it and answers with an [`Outcome`]. Tasks of one container are done
-/// one after the other, in the order in which they were asked for.
+/// An action on a container, which the host performs and answers with an [`Outcome`]. Tasks of one container run
+/// sequentially, in the order of their requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
     /// In which handoff.
@@ -125,8 +126,8 @@ pub struct Task {
     pub action: Action,
 }
 
-/// One action, in the order of the pipeline. Every action may be asked for again after a restart and must then finish
-/// what was begun.
+/// A container operation; the variants are in pipeline order. Any action may be requested again after a restart, and
+/// must then complete the earlier attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
@@ -171,7 +172,7 @@ pub enum Action {
     Release,
 }
 
-/// How a task ended.
+/// The result of a [`Task`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Outcome {
@@ -215,7 +216,7 @@ pub enum Outcome {
     Unclear(Reason),
 }
 
-/// What happens to one side of a handoff.
+/// An input to the source's or the target's state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
     /// Time passed.
@@ -234,7 +235,7 @@ pub enum Input {
     Parted,
 }
 
-/// An open offer as the ledger knows it, to begin with after a restart.
+/// The ledger's view of an open offer, from which a side recovers after a restart.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Open {
     /// The offer.
@@ -253,7 +254,7 @@ pub struct Open {
     pub stage: Stage,
 }
 
-/// How far an open offer has come in the ledger.
+/// The progress of an open offer in the ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs)]
 pub enum Stage {
@@ -263,8 +264,8 @@ pub enum Stage {
     Received,
 }
 
-/// How long a side waits, by its own clock, before it gives an attempt up. All but `prepare` are bounds on silence, not on
-/// work.
+/// The timeouts after which a side abandons an attempt, by its own clock. All but `prepare` bound inactivity, not the
+/// duration of the work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Timeouts {

@@ -1,4 +1,4 @@
-//! The source's side of one handoff.
+//! The source's state machine for one handoff.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -21,7 +21,7 @@ const REPEAT: Millis = Millis(500);
 /// After what an action that must succeed is tried again: the container stands still, or lacks pages, meanwhile.
 const AFTER_FAILURE: Millis = Millis(2_000);
 
-/// The source of one offer, from its opening to its end.
+/// The source's state machine for one offer, from its opening to its end.
 #[derive(Clone, Debug)]
 pub struct Source {
     offer: OfferId,

@@ -1,4 +1,4 @@
-//! The rows of the failure table: a script of inputs, with what must follow from each.
+//! One test for each row of the failure table: a script of inputs, with the effects expected of each.
 
 use alloc::string::String;
 use alloc::vec;

@@ -1,4 +1,5 @@
-//! `Yield`: the source lets go of the container; sent to the target, never to the ledger by itself.
+//! `Yield`: the source's signed release of a container. It is sent to the target, and reaches the ledger only inside a
+//! `Receipt`.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,7 +7,8 @@ use crate::id::{Hash, OfferId, SiteId};
 use crate::signed::Signable;
 use crate::units::{Epoch, Millis};
 
-/// The frozen container, named by the root of its manifest, may be taken over by the target in this attempt.
+/// The source's permission for the target to take over the frozen container in this attempt. It names the checkpoint by
+/// the root of its manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Yield {
     /// The offer.

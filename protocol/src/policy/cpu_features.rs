@@ -1,6 +1,6 @@
-//! Which of a machine's CPU flags a container can depend on.
+//! Selects the CPU flags that a container can depend on.
 //!
-//! On x86, `/proc/cpuinfo` also lists what only the kernel uses and what the kernel makes up (`hypervisor`, `invpcid_single`),
+//! On x86, `/proc/cpuinfo` also lists kernel-only features and synthetic flags (`hypervisor`, `invpcid_single`),
 //! so two equal machines differ by their kernels. Only instruction sets that user programs can execute count. Other
 //! architectures list nothing else.
 //!

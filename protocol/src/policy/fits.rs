@@ -1,4 +1,4 @@
-//! Whether a site can take a container: its own judgement of itself, and its peers' guess from gossip.
+//! Checks whether a site can take a container. A site checks itself; its peers estimate from its gossip.
 
 use super::{Limits, cpu_features};
 use crate::bounded::Text;

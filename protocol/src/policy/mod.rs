@@ -1,4 +1,4 @@
-//! When a container leaves and who can take it: one file per policy, each a pure function of what is known.
+//! Placement policies: when to offer a container and which sites can take it. Each file is one pure policy.
 
 pub mod cpu_features;
 pub mod fits;
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::units::{Dbm, Millis, PerMille};
 
-/// An operator's limits, in force on this site alone.
+/// The operator's policy thresholds, which apply to this site only.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
     /// Processor use above which containers leave, and which a container that comes must not lead to.

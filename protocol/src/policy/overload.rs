@@ -1,4 +1,5 @@
-//! *Insufficient resources*: when use passes its limit for long enough, containers leave until the site is relieved.
+//! *Insufficient resources*: when usage exceeds its limit for long enough, the site offers containers until it is
+//! relieved.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -8,7 +9,7 @@ use crate::capacity::Share;
 use crate::id::ContainerId;
 use crate::units::{Bytes, MilliCpu, Millis, PerMille, Time};
 
-/// Which of the site's resources are over their limits.
+/// Tracks, with hysteresis, whether the site's CPU and memory usage exceed their limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Gauge {
     cpu: Level,
@@ -23,7 +24,7 @@ struct Level {
     is_red: bool,
 }
 
-/// A container that may leave.
+/// A container that the overload policy may offer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Candidate {
     /// Which.

@@ -1,4 +1,4 @@
-//! `Abort` and `Reclaim`: ways out of a handoff.
+//! `Abort` and `Reclaim`: the records that end a handoff attempt without completing it.
 
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +22,7 @@ pub struct Abort {
     pub reason: Reason,
 }
 
-/// What follows an aborted attempt.
+/// The continuation after an aborted attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Then {
@@ -32,8 +32,9 @@ pub enum Then {
     End,
 }
 
-/// An operator's decision, with more than two thirds of the validators, to take a container back from a target that fell
-/// silent for good after its receipt. What clients saw from the target may be lost, and the ledger says so.
+/// An operator's decision, approved by more than two thirds of the validators, to return a container to its source
+/// because the target failed permanently after its receipt. State that clients saw at the target may be lost, and the
+/// ledger records that.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reclaim {
     /// The offer.

@@ -6,7 +6,7 @@ use crate::bounded::Text;
 use crate::id::OfferId;
 use crate::units::{Millis, PerMille};
 
-/// A site that has judged itself able wants the container.
+/// A site's request for an offered container, made after checking that the container fits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bid {
     /// The offer.
@@ -21,7 +21,7 @@ pub struct Bid {
     pub total_ms: Millis,
 }
 
-/// A named site, or a winner that has signed no receipt, will not take the container.
+/// A refusal of the container, by a named site or by a winner that has signed no receipt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decline {
     /// The offer.
@@ -32,7 +32,7 @@ pub struct Decline {
     pub reason: Reason,
 }
 
-/// Why a site does not take a container, or gives it up.
+/// The reason why a site declines a container or aborts its handoff.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Reason {

@@ -1,4 +1,4 @@
-//! `Done`: the container runs at its new owner, with what the handoff measured.
+//! `Done`: reports that the container runs at its new owner, with the handoff's measurements.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +19,8 @@ pub struct Done {
     pub late_root: Hash,
 }
 
-/// Where a handoff's time went: before the standstill, in it, in parts that follow each other, and beside or after it.
+/// The durations of a handoff's phases: before the downtime, its consecutive parts, and those that overlap or follow
+/// it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spans {
     /// Award to `Ready`: while the container runs.

@@ -1,4 +1,4 @@
-//! Proof that a validator contradicted itself.
+//! `Evidence`: proof that a validator equivocated.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,7 +6,7 @@ use crate::id::{MeshId, SiteId};
 use crate::signed::{Forged, Signed};
 use crate::vote::{Height, Proposal, Vote};
 
-/// Two signed words of one validator that a correct one never says both.
+/// Two conflicting votes or proposals, signed by the same validator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Evidence {
@@ -16,7 +16,7 @@ pub enum Evidence {
     Proposals(Signed<Proposal>, Signed<Proposal>),
 }
 
-/// What becomes of a validator that contradicted itself.
+/// The penalty for a validator that equivocated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Penalty {

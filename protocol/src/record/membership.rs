@@ -1,4 +1,4 @@
-//! Who belongs to the mesh, and how that changes.
+//! The mesh's members and roles, and the `Membership` record that changes them.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +9,7 @@ use crate::signed::{Signable, Signed};
 /// A larger committee would be slow: with 100 validators a height takes a hundred times as long as with 4.
 pub const MAX_VALIDATORS: usize = 31;
 
-/// What a member may do.
+/// A member's role, which decides whether it may vote and run containers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
@@ -43,7 +43,7 @@ pub struct Membership {
     pub approvals: List<Signed<Proposal>, MAX_VALIDATORS>,
 }
 
-/// What validators sign to approve a change.
+/// A proposed membership change, which validators sign to approve it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal {
     /// The number of changes so far: an approval serves for one change of one membership.
@@ -64,7 +64,7 @@ pub enum Change {
     Rotate(Signed<Rotation>),
 }
 
-/// What a new key signs, to take the place of an old one.
+/// A key rotation, signed by the new key that replaces the old one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rotation {
     /// The key that the member has had so far.

@@ -1,4 +1,4 @@
-//! All that a member may say in the ledger.
+//! The messages that a member can append to the ledger, one file for each kind or pair.
 
 pub mod abort;
 pub mod bid;
@@ -21,7 +21,7 @@ use offer::Offer;
 use receipt::{Ready, Receipt};
 use register::{Register, Retire};
 
-/// One word to the ledger, in the order of the pipeline.
+/// The payload of a ledger record. The variants are in pipeline order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[allow(missing_docs)] // each is documented at its type

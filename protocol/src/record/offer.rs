@@ -21,7 +21,7 @@ pub const DEFAULT_WINDOW: Millis = Millis(1000);
 /// The longest time for bidding that is accepted.
 pub const MAX_WINDOW: Millis = Millis(60_000);
 
-/// A container is to move.
+/// An owner's request to migrate a container, which opens an auction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offer {
     /// Which.
@@ -48,7 +48,7 @@ pub struct Offer {
     pub window: Millis,
 }
 
-/// The reason of an offer.
+/// The trigger of an offer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OfferReason {

@@ -1,4 +1,4 @@
-//! `Ready` and `Receipt`: the target's two words in a handoff.
+//! `Ready` and `Receipt`: the target's records before and after the source freezes the container.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,7 +6,7 @@ use crate::handoff::yield_::Yield;
 use crate::id::OfferId;
 use crate::signed::Signed;
 
-/// The winner has prepared all that can be prepared: the source may freeze.
+/// The winner's notice that it has finished preparing, so the source may freeze the container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ready {
     /// The offer.
@@ -15,7 +15,7 @@ pub struct Ready {
     pub attempt: u32,
 }
 
-/// The winner has all it needs: from this record's commit on it owns the container.
+/// The winner's claim to the container, once it has the checkpoint. The commit of this record transfers ownership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receipt {
     /// The offer.

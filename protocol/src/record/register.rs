@@ -7,7 +7,7 @@ use crate::container::{Image, Profile};
 use crate::id::{ClientId, ContainerId};
 use crate::units::Address;
 
-/// A member brings a container into the mesh and owns it from epoch 1.
+/// Adds a container to the mesh. The record's author owns it from epoch 1.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Register {
     /// Drawn at random; no other live container has it.
@@ -24,7 +24,7 @@ pub struct Register {
     pub clients: List<ClientId, 16>,
 }
 
-/// The owner ends a container.
+/// Removes a container from the mesh. Only its owner may append it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retire {
     /// The container, with no open offer.

@@ -1,7 +1,7 @@
-//! Answering offers that are on their way into the ledger, so that an offer and its bids can land in one block.
+//! Answers offers before they are committed, so that an offer and its bids can share one block.
 //!
-//! Such an offer may never be committed: its answer is then worth nothing, and what was reserved for it is free again, at the
-//! latest when the offer has expired. If it is committed, the answer that was given stands, and no other is.
+//! Such an offer may never be committed. Its answer is then void, and its reservation is released when the offer
+//! expires at the latest. If the offer is committed, the early answer counts and no second one is sent.
 
 use alloc::vec;
 use alloc::vec::Vec;

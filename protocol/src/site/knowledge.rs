@@ -1,4 +1,4 @@
-//! What a site knows: the ledger's containers and offers, its peers' gossip, its own load.
+//! A site's view of the mesh: the ledger's containers and offers, its peers' gossip, and its own load.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -24,7 +24,7 @@ use crate::vote::Height;
 /// The longest rest of a container that nobody takes. A full mesh would fill its ledger with offers otherwise.
 const LONGEST_REST: Millis = Millis(900_000);
 
-/// A container, as the ledger knows it.
+/// A site's view of one container in the ledger.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Known {
     /// What it is.
@@ -50,7 +50,7 @@ impl Known {
     }
 }
 
-/// An offer in vain.
+/// A container's last failed offer, and the backoff before the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tried {
     /// When it ended.

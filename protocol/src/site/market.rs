@@ -1,4 +1,4 @@
-//! A site as a seller and a buyer: which containers it offers and why, and how it answers the offers of others.
+//! Decides which containers a site offers and why, and whether it bids on the offers of other sites.
 
 use alloc::vec;
 use alloc::vec::Vec;

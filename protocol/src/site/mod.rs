@@ -1,7 +1,8 @@
-//! One site's brain: what it knows, what it wants, and its part in every open handoff.
+//! The site state machine: holds the view of the mesh, applies the policies, and drives this site's side of each
+//! handoff.
 //!
 //! Invariant: driven only through [`Site::step`]; the node and the simulator are two callers of the same code.
-//! Invariant: it decides and never performs; what is to be done goes out as [`Effect`]s, in order.
+//! Invariant: it performs no IO; it returns [`Effect`]s, which the host performs in order.
 
 mod early;
 mod knowledge;
@@ -42,7 +43,7 @@ use crate::units::{Address, Bytes, Epoch, MilliCpu, Millis, Time};
 #[doc(hidden)]
 pub use crate::compat::site::*;
 
-/// The brain of one site.
+/// The state machine of one site.
 #[derive(Clone, Debug)]
 pub struct Site {
     config: Config,
@@ -69,7 +70,7 @@ pub struct Site {
     awake: bool,
 }
 
-/// What an operator sets.
+/// The operator's settings for the site state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// This site.
@@ -109,7 +110,7 @@ pub struct Load {
     pub containers: BTreeMap<ContainerId, Use>,
 }
 
-/// What one container uses.
+/// The resource usage of one container.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Use {
     /// Processors.
@@ -120,7 +121,7 @@ pub struct Use {
     pub layer: Bytes,
 }
 
-/// What happens to a site.
+/// An input to the site state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
     /// Time passed; wanted a few times a second.
@@ -177,7 +178,7 @@ pub enum Input {
     },
 }
 
-/// What an operator asks of a site. Nobody appoints the destination.
+/// An operator's request to a site. The auction, not the operator, chooses a container's destination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OperatorCommand {

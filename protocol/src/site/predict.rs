@@ -1,6 +1,6 @@
-//! What a bidder predicts of a move, and how it learns: from the moves that ended here.
+//! Predicts the downtime and duration of a migration for a bid, learning from earlier migrations to this site.
 //!
-//! A prediction is a rough one. What it is worth shows in the ledger, where the measured spans of `Done` stand beside it.
+//! Predictions are rough. To judge one, compare the bid in the ledger with the measured spans of its `Done`.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;

@@ -1,4 +1,4 @@
-//! The brain of one site: when it offers, how it answers, what it keeps free.
+//! Tests of the site state machine: offers, bids and reservations.
 
 use alloc::vec;
 use alloc::vec::Vec;

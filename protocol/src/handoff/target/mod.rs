@@ -1,4 +1,4 @@
-//! The target's side of one handoff: a bidder from its bid on.
+//! The target's state machine for one handoff. Every bidder runs one from its bid on.
 
 mod effects;
 mod recovery;
@@ -23,7 +23,7 @@ use crate::units::{Bytes, Epoch, Millis, Time};
 /// After what a discard or a fill that failed is tried again.
 const AFTER_FAILURE: Millis = Millis(2_000);
 
-/// The bidder on one offer, from its bid to the offer's end.
+/// A bidder's state machine for one offer, from its bid to the offer's end.
 #[derive(Clone, Debug)]
 pub struct Target {
     me: SiteId,
