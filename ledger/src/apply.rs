@@ -1,7 +1,8 @@
-//! What a block does to the state: first what is due at its time, then its records, then the membership.
+//! Applies a block to the state: first the deadlines that are due at its time, then its records, then the membership
+//! change.
 //!
-//! Each kind of record has two functions: one that checks every precondition and changes nothing, and one that changes and
-//! cannot fail. So a refused record leaves no trace. Proposer, validator and mempool run the same code.
+//! Each kind of record has two functions: one checks every precondition and changes nothing, the other changes the
+//! state and cannot fail. So a refused record leaves no trace. Proposer, validator and mempool run the same code.
 
 mod bidding;
 mod containers;

@@ -1,15 +1,15 @@
-//! Verification of a copy of the ledger from genesis, trusting nobody: what `godwit audit` does, offline.
+//! Verifies a copy of the ledger from genesis, offline. This implements `godwit audit`.
 //!
-//! Each block must follow the one before, carry a certificate of the validators of its height, hold only records whose
-//! signatures and preconditions hold, and lead to the state its header names. The membership follows from the blocks
-//! themselves, so the genesis alone has to be trusted.
+//! Each block must follow its parent, carry a certificate of the validators of its height, hold only records with valid
+//! signatures and preconditions, and lead to the state root in its header. The membership follows from the blocks, so
+//! only the genesis has to be trusted.
 //!
 //! ```text
 //!  blocks ─► batches ─► workers: decode, verify all signatures ─► in order: certificate, rules, state
 //! ```
 //!
-//! With a [`Checkpoint`] the hash of one block is trusted as well. The chain of hashes binds all that came before it, so
-//! the certificates up to there are not verified; records are, since no hash covers their signatures.
+//! With a [`Checkpoint`] the hash of one block is trusted as well. The hash chain covers all earlier blocks, so their
+//! certificates are not verified. Their records are, because no hash covers the records' signatures.
 
 mod pipeline;
 
@@ -26,7 +26,7 @@ use crate::rules::{BadBlock, validate};
 use crate::state::State;
 use pipeline::{Judged, Pipeline};
 
-/// An honest ledger, in figures.
+/// The statistics of a ledger that passed the audit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Report {
     /// The mesh.
@@ -52,7 +52,7 @@ pub struct Report {
     pub signatures: u64,
 }
 
-/// How far an audit is.
+/// The progress of a running audit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     /// The last block that is good.
@@ -61,7 +61,7 @@ pub struct Progress {
     pub signatures: u64,
 }
 
-/// A block that is trusted by its hash: an earlier audit printed it, or somebody who made one tells.
+/// A block that is trusted by its hash, which an earlier audit printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Checkpoint {
     /// Its height.
@@ -70,7 +70,7 @@ pub struct Checkpoint {
     pub hash: Hash,
 }
 
-/// The text is no checkpoint.
+/// A string is not a checkpoint of the form `HEIGHT:HASH`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected HEIGHT:HASH, such as 4711:0f3c..., with 64 hexadecimal digits")]
 pub struct NoCheckpoint;
@@ -85,7 +85,7 @@ impl FromStr for Checkpoint {
     }
 }
 
-/// The first block that is wrong.
+/// The first invalid block of a ledger, and its fault.
 #[derive(Debug, thiserror::Error)]
 #[error("block {height}")]
 pub struct Finding {
@@ -96,33 +96,33 @@ pub struct Finding {
     pub fault: Fault,
 }
 
-/// What is wrong with a block.
+/// The reason why a block fails the audit.
 #[derive(Debug, thiserror::Error)]
 pub enum Fault {
     /// The genesis founds no mesh.
-    #[error("the genesis founds no mesh")]
+    #[error("invalid genesis")]
     Genesis(#[source] BadGenesis),
     /// The copy cannot be read here.
-    #[error("it cannot be read")]
+    #[error("cannot read the block")]
     Unreadable(#[source] Box<dyn Error + Send + Sync>),
     /// Another block lies here: one before it was dropped or put in.
-    #[error("a block of height {0} lies in its place")]
+    #[error("found block {0} in its place")]
     Missing(Height),
     /// Its validators did not decide on it.
-    #[error("its certificate proves nothing")]
+    #[error("invalid certificate")]
     Certificate(#[source] BadCertificate),
     /// It breaks the rules.
-    #[error("it breaks the rules")]
+    #[error("invalid block")]
     Block(#[source] BadBlock),
     /// It is not the one that is trusted: it, or one before it, was exchanged.
-    #[error("its hash is {0}, not the trusted one")]
+    #[error("its hash {0} differs from the checkpoint's")]
     Checkpoint(Hash),
     /// The trusted block is not there.
-    #[error("it is trusted, but the ledger ends before it")]
+    #[error("the ledger ends before this checkpoint")]
     Ends,
 }
 
-/// A block as it comes: what decodes it is the audit, on all cores.
+/// A block as input to the audit, which decodes raw bytes on all cores.
 #[derive(Clone, Debug)]
 pub enum Stored {
     /// Its canonical bytes.
@@ -155,7 +155,7 @@ where
     Auditor::new(genesis)?.run(blocks, &mut |_| {})
 }
 
-/// Somebody who verifies a ledger, with what it trusts.
+/// Verifies a ledger against a trusted genesis and an optional checkpoint.
 #[derive(Clone, Debug)]
 pub struct Auditor {
     state: State,

@@ -1,4 +1,5 @@
-//! This site's own records: their sequence, their lifetime, and what became of them.
+//! Writes this site's records: assigns sequence numbers and expiry times, and tracks each until it is committed or
+//! refused.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +29,7 @@ pub struct Author {
     pending: BTreeMap<RecordId, Pending>,
 }
 
-/// A record under way.
+/// A submitted record that is neither committed nor refused yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pending {
     /// What it says.

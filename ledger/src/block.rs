@@ -1,4 +1,4 @@
-//! Blocks: what validators agree on, one header hash at a time.
+//! Blocks, headers and commit certificates. Consensus decides on one header hash for each height.
 
 use godwit_protocol::bounded::List;
 use godwit_protocol::planted::{self, Bug};
@@ -19,8 +19,8 @@ pub const MAX_BLOCK: usize = 4 * 1024 * 1024;
 /// Version of the rules by which blocks are applied.
 pub const RULES: u16 = 1;
 
-/// What validators sign: its hash is the value that consensus decides on. A certificate covers height, round and this
-/// hash only, so everything that matters is in here.
+/// A block's header, whose hash is the value that consensus decides on. A certificate covers only height, round and
+/// this hash, so the header commits to everything else.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
     /// Version of the rules.
@@ -121,7 +121,7 @@ pub fn validators_hash(validators: &[SiteId]) -> Hash {
     Hash::of_parts("godwit/validators", &parts)
 }
 
-/// Why a certificate proves nothing.
+/// The reason why a commit certificate is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadCertificate {
     /// It is for another height.

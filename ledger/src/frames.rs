@@ -1,20 +1,20 @@
-//! Frames: entries one after the other in a file that is only appended to.
+//! Checksummed framing of the entries of an append-only file.
 //!
-//! A crash may leave an incomplete frame at the end: nobody was told of it, so it is to be cut off. A frame that is damaged
-//! while whole ones lie behind it is no crash but a fault of the disk, and what was said may be lost with it: that is
+//! A crash may leave a torn frame at the end. Nothing was sent that depends on it, so the caller truncates it. A
+//! damaged frame that is followed by intact ones is a disk fault, and may have held something that was sent: that is
 //! [`Unreadable::Damaged`].
 //!
 //! Header: kind and version of the file (8 bytes), salt (16), CRC-32 of both (4).
 //! Frame: mark (4 bytes), length of the entry (4, little endian), CRC-32 of salt, length and entry (4), entry.
 //!
-//! The salt is drawn anew for each file, and the mark is its beginning. An entry holds what others wrote, and others do not
-//! know the salt: whatever they write, no part of an entry that was torn by a crash passes for a whole frame behind it.
+//! The salt is random for each file, and the mark is its prefix. Entries hold data from peers, which do not know the
+//! salt, so they cannot craft an entry whose torn remainder parses as an intact frame.
 
 use std::ops::Range;
 
 use godwit_protocol::codec;
 
-/// The first bytes of a file: what it holds, and in which version.
+/// The magic bytes at the start of a file, which identify its content and version.
 pub type Kind = [u8; 8];
 
 const KIND: usize = size_of::<Kind>();
@@ -28,30 +28,30 @@ pub const HEADER: usize = KIND + SALT + 4;
 /// An entry holds at most a block.
 pub const MAX_ENTRY: usize = codec::LIMIT;
 
-/// Longer than any entry; how long.
+/// An entry exceeds [`MAX_ENTRY`]. Holds the entry's length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("an entry of {0} bytes; the most is {MAX_ENTRY}")]
+#[error("an entry of {0} bytes exceeds the limit of {MAX_ENTRY}")]
 pub struct TooLong(pub usize);
 
-/// Why a file's entries cannot be told.
+/// The reason why a file's frames cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unreadable {
     /// It is of another kind or version.
-    #[error("it does not begin as a file of its kind and version does")]
+    #[error("the file's header has an unexpected kind or version")]
     Kind,
     /// Damaged before its end; where the damaged frame begins, 0 for the header.
-    #[error("damaged at byte {0}, with whole entries behind it")]
+    #[error("damaged at byte {0}, with intact entries after it")]
     Damaged(usize),
 }
 
-/// What one file's frames are made with.
+/// The kind and salt with which one file's frames are encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Framing {
     kind: Kind,
     salt: [u8; SALT],
 }
 
-/// What a file holds.
+/// The parsed content of a file of frames.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frames {
     /// To go on with.

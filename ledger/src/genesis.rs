@@ -13,7 +13,7 @@ pub const MAX_FOUNDERS: usize = 256;
 /// least so long.
 const MIN_WINDOW: Millis = Millis(100);
 
-/// What the founders agreed on, out of band.
+/// A mesh's initial members and parameters, which its founders agree on out of band.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Genesis {
     /// For people.
@@ -30,7 +30,7 @@ pub struct Genesis {
     pub members: List<Member, MAX_FOUNDERS>,
 }
 
-/// Why a genesis founds no mesh.
+/// The reason why a genesis is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadGenesis {
     /// Nobody to agree.
@@ -46,7 +46,7 @@ pub enum BadGenesis {
     #[error("member {0} is not an ed25519 public key, or a weak one")]
     Key(SiteId),
     /// No time for bidding would be long enough and yet admitted.
-    #[error("a clock bound of {0} ms leaves no time for bidding; the most is {most} ms", most = MAX_WINDOW.0 / 2)]
+    #[error("a clock bound of {0} ms leaves no time for bidding; the maximum is {most} ms", most = MAX_WINDOW.0 / 2)]
     ClockBound(u64),
 }
 

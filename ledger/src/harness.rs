@@ -1,7 +1,7 @@
-//! Replicas under a virtual clock: a small network whose delays, losses and crashes are drawn from a seed.
+//! A test network of replicas under a virtual clock, with delays, losses and crashes drawn from a seed.
 //!
-//! It checks at every step what must hold always: nobody contradicts what it signed, what is signed is on disk before it
-//! leaves, and all sites commit the same blocks. A failing run is repeated by its seed.
+//! It checks the safety invariants at every step: no replica equivocates, signed messages are on disk before they are
+//! sent, and all sites commit the same blocks. The seed replays a failing run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +47,7 @@ impl Chance {
     }
 }
 
-/// What the network does to messages.
+/// The delays and faults that the test network applies to messages.
 #[derive(Clone, Copy, Debug)]
 pub struct Weather {
     /// The shortest delay.
@@ -88,7 +88,7 @@ impl Disk {
     }
 }
 
-/// One site.
+/// One site of the test network.
 pub struct Site {
     key: SigningKey,
     id: SiteId,
@@ -115,7 +115,7 @@ enum Happening {
     Restart { site: usize },
 }
 
-/// The network.
+/// A simulated network of replicas.
 pub struct Network {
     /// The sites, in the order of the keys that were given.
     pub sites: Vec<Site>,

@@ -1,7 +1,7 @@
-//! The replicated permissioned ledger: what may be appended, what it does, and how replicas agree on it.
+//! The replicated permissioned ledger: the validity and effects of records, consensus, storage and catch-up.
 //!
-//! Invariant: what a block does to the state depends on nothing but the two, so every replica that applies the same
-//! blocks holds the same state.
+//! Invariant: applying a block depends only on the block and the state, so all replicas that apply the same blocks hold
+//! the same state.
 //! Invariant: only `wal` and `store` do IO; `replica` is driven through `step`.
 
 pub mod audit;

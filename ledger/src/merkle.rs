@@ -1,7 +1,7 @@
 //! Merkle trees over BLAKE3: the root of a block's records, proofs that a record is under it, the root of the state.
 //!
 //! The shape is RFC 6962's: the left subtree holds the largest power of two below the count. Leaves, nodes and tops are
-//! hashed under different domains, and the count goes into the top, so that no tree is taken for another.
+//! hashed under different domains, and the count goes into the top, so that different trees cannot share a root.
 
 use godwit_protocol::bounded::List;
 use godwit_protocol::{Hash, RecordId};
@@ -96,7 +96,7 @@ pub fn records_root(ids: &[RecordId]) -> Hash {
     root(&leaves)
 }
 
-/// Shows that a record is under a header's `records` root.
+/// A Merkle proof that a record is under a header's `records` root.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inclusion {
     /// The record's place in the block.

@@ -1,4 +1,4 @@
-//! What a member appends: a message with what protects it from being replayed.
+//! A ledger record: a message with the sequence number and expiry time that prevent its replay.
 
 use godwit_protocol::{Hash, Malformed, MeshId, Message, RecordId, Signable, Signed, SiteId, Time, Verified, encode};
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ pub const MAX_LIFETIME_MS: u64 = 600_000;
 /// change with 31 approvals some 30 KB.
 pub const MAX_RECORD: usize = 64 * 1024;
 
-/// A message and its place among its author's records.
+/// A message with its author's sequence number and its expiry time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     /// Unique among the author's records; gaps are allowed, within [`SEQUENCE_WINDOW`].
@@ -29,9 +29,9 @@ impl Signable for Record {
     type Author = SiteId;
 }
 
-/// A record as it travels and lies in a block.
+/// A signed record, as it is gossiped and stored in a block.
 pub type SignedRecord = Signed<Record>;
-/// A record whose signature holds.
+/// A record whose signature was verified.
 pub type VerifiedRecord = Verified<Record>;
 
 /// A record with what [`measure`] gave for it, so that nobody encodes and hashes it again.

@@ -1,4 +1,4 @@
-//! Why a record is refused. A refused record has no effect, and a block that holds one is invalid.
+//! The reasons for refusing a record. A refused record has no effect, and a block that holds one is invalid.
 
 use godwit_protocol::container::Mode;
 use godwit_protocol::record::membership::MAX_VALIDATORS;
@@ -8,24 +8,24 @@ use godwit_protocol::{Address, ClientId, ContainerId, Epoch, Millis, OfferId, Si
 
 use crate::record::{MAX_LIFETIME_MS, MAX_RECORD, SEQUENCE_WINDOW};
 
-/// The precondition that a record misses.
+/// The precondition that a record violates.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)] // the fields are what the messages say
 pub enum Refusal {
     // What holds for every record.
-    #[error("the record has {size} bytes; the most is {MAX_RECORD}")]
+    #[error("the record has {size} bytes; the limit is {MAX_RECORD}")]
     TooLarge { size: usize },
-    #[error("it expired at {expires}, it is {at}")]
+    #[error("the record expired at {expires}; the time is {at}")]
     Expired { expires: Time, at: Time },
-    #[error("it expires at {expires}, more than {MAX_LIFETIME_MS} ms after {at}")]
+    #[error("the record expires at {expires}, more than {MAX_LIFETIME_MS} ms after {at}")]
     LifetimeTooLong { expires: Time, at: Time },
     #[error("its author {0} is not a member")]
     NotAMember(SiteId),
     #[error("its author {0} is an observer")]
     Observer(SiteId),
-    #[error("{0} contradicted itself and is suspended")]
+    #[error("{0} is suspended for equivocation")]
     Suspended(SiteId),
-    #[error("sequence {sequence} was used")]
+    #[error("sequence {sequence} was already used")]
     SequenceUsed { sequence: u64 },
     #[error("sequence {sequence} is more than {SEQUENCE_WINDOW} behind {top}")]
     SequenceOld { sequence: u64, top: u64 },
@@ -35,61 +35,61 @@ pub enum Refusal {
     BlockFull,
 
     // Register and retire.
-    #[error("container {0} is registered")]
+    #[error("container {0} is already registered")]
     ContainerKnown(ContainerId),
     #[error("container {0} is not registered")]
     UnknownContainer(ContainerId),
-    #[error("address {0} is not one that the mesh gives to containers")]
+    #[error("address {0} is not a container address of the mesh's range")]
     AddressOutside(Address),
     #[error("address {address} belongs to container {container}")]
     AddressTaken { address: Address, container: ContainerId },
-    #[error("a {} container does not move by {mode}", if *stateful { "stateful" } else { "stateless" })]
+    #[error("a {} container cannot use migration mode {mode}", if *stateful { "stateful" } else { "stateless" })]
     ModeOfKind { stateful: bool, mode: Mode },
-    #[error("a container that moves by {0} never depends on its source: there is nothing to limit")]
+    #[error("a dependency limit does not apply to mode {0}, in which a container never depends on its source")]
     NothingDepends(Mode),
     #[error("client {0} occurs twice")]
     ClientTwice(ClientId),
-    #[error("the mesh holds the most containers, {0}")]
+    #[error("the mesh has reached its limit of {0} containers")]
     MeshFull(usize),
-    #[error("its author owns {0} containers, its share of what the mesh can hold: remove some, or deploy elsewhere")]
+    #[error("its author has reached its quota of {0} containers: remove some, or deploy at another site")]
     TooManyContainers(u32),
     #[error("its author does not own the container: {0} does")]
     NotTheOwner(SiteId),
-    #[error("the container's offer {0} has not ended")]
+    #[error("the container's offer {0} is still open")]
     OfferOpen(OfferId),
 
     // Offer.
     #[error("its author owns the container at epoch {current}, not {got}")]
     WrongEpoch { current: Epoch, got: Epoch },
-    #[error("its author has {0} open offers, the most there may be")]
+    #[error("its author has reached the limit of {0} open offers")]
     TooManyOffers(u32),
-    #[error("it names {0} twice")]
+    #[error("the offer names {0} twice")]
     NamedTwice(SiteId),
-    #[error("it names its own author")]
+    #[error("the offer names its own author")]
     NamedSource,
-    #[error("it names {0}, which may not bid")]
+    #[error("the offer names {0}, which may not bid")]
     NamedNotEligible(SiteId),
-    #[error("it names {got} sites; at least {least}, or none")]
+    #[error("the offer names {got} sites; it must name none or at least {least}")]
     TooFewNamed { got: usize, least: usize },
-    #[error("bidding for {got} is shorter than the {least} that this mesh's clocks allow")]
+    #[error("a bidding window of {got} is shorter than the {least} that the mesh's clock bound requires")]
     WindowTooShort { got: Millis, least: Millis },
-    #[error("bidding for {0} is longer than {MAX_WINDOW}")]
+    #[error("a bidding window of {0} exceeds the limit of {MAX_WINDOW}")]
     WindowTooLong(Millis),
-    #[error("the report is {0}'s, which is no client of the container")]
+    #[error("the report is from {0}, which is not a client of the container")]
     NotItsClient(ClientId),
-    #[error("the report's signature does not hold")]
+    #[error("the report's signature is invalid")]
     ReportForged,
     #[error("the report names {0} twice")]
     ReportTwice(SiteId),
     #[error("the report was made at {made}, more than 30 s before {at}")]
     ReportStale { made: Time, at: Time },
-    #[error("the report was made at {made}, further ahead of {at} than clocks may differ")]
+    #[error("the report was made at {made}, ahead of {at} by more than the clock bound")]
     ReportAhead { made: Time, at: Time },
 
     // Bid, decline and what follows.
     #[error("offer {0} is not open")]
     UnknownOffer(OfferId),
-    #[error("its author made the offer")]
+    #[error("its author cannot answer its own offer")]
     OwnOffer,
     #[error("bidding has ended")]
     BiddingOver,
@@ -99,7 +99,7 @@ pub enum Refusal {
     AlreadyBid,
     #[error("its author has declined already")]
     AlreadyDeclined,
-    #[error("the offer holds the most bids of sites that it does not name, {0}")]
+    #[error("the offer has reached its limit of {0} bids from sites that it does not name")]
     TooManyBids(usize),
     #[error("its author is not named by the offer")]
     NotNamed,
@@ -111,23 +111,23 @@ pub enum Refusal {
     NotAParty,
     #[error("the winner is ready already")]
     AlreadyReady,
-    #[error("the winner's receipt is committed")]
+    #[error("the winner's receipt is already committed")]
     AlreadyReceived,
     #[error("the winner's receipt is not committed")]
     NotReceived,
-    #[error("before its receipt a winner declines")]
+    #[error("a winner cannot abort before its receipt; it must decline")]
     WinnerDeclines,
-    #[error("the yield is not of this offer's source but of {0}")]
+    #[error("the yield is signed by {0}, not by the offer's source")]
     YieldNotBySource(SiteId),
     #[error("the yield is for another offer")]
     YieldOffer,
-    #[error("the yield is for attempt {0}")]
+    #[error("the yield is for another attempt, {0}")]
     YieldAttempt(u32),
-    #[error("the yield is to {0}")]
+    #[error("the yield is for another target, {0}")]
     YieldTarget(SiteId),
-    #[error("the yield is of epoch {0}")]
+    #[error("the yield is for another epoch, {0}")]
     YieldEpoch(Epoch),
-    #[error("the yield's signature does not hold")]
+    #[error("the yield's signature is invalid")]
     YieldForged,
     #[error("its author did not make the offer")]
     NotTheSource,
@@ -135,47 +135,49 @@ pub enum Refusal {
     // Approvals and membership.
     #[error("its author is not a validator")]
     NotAValidator,
-    #[error("{0} approves but is not a validator")]
+    #[error("approver {0} is not a validator")]
     ApproverNotAValidator(SiteId),
     #[error("{0} approves twice")]
     ApprovedTwice(SiteId),
-    #[error("{0} approves something else")]
+    #[error("the approval by {0} is for a different proposal")]
     ApprovedOther(SiteId),
-    #[error("{0}'s approval has a signature that does not hold")]
+    #[error("the approval by {0} has an invalid signature")]
     ApprovalForged(SiteId),
-    #[error("{votes} of {of} validators approve; it takes more than two thirds")]
+    #[error("{votes} of {of} validators approve; more than two thirds are required")]
     TooFewApprovals { votes: usize, of: usize },
-    #[error("the membership is at change {current}, not {got}")]
+    #[error("the membership is at epoch {current}, not {got}")]
     WrongMembership { current: u64, got: u64 },
-    #[error("another change of the membership is in the same block")]
+    #[error("the block already holds another membership change")]
     MembershipPending,
-    #[error("it changes nothing")]
+    #[error("the proposal changes nothing")]
     NoChange,
     #[error("{0} is not a member")]
     UnknownMember(SiteId),
     #[error("{0} is not an ed25519 public key, or a weak one")]
     NotAKey(SiteId),
-    #[error("it leaves {0} validators; there must be 1 to {MAX_VALIDATORS}")]
+    #[error("the change leaves {0} validators; there must be 1 to {MAX_VALIDATORS}")]
     Validators(usize),
-    #[error("the mesh has the most members, {0}")]
+    #[error("the mesh has reached its limit of {0} members")]
     TooManyMembers(usize),
-    #[error("key {0} is or was a member's")]
+    #[error("key {0} belongs to a current or former member")]
     KeyUsed(SiteId),
-    #[error("the new key did not sign that it takes the old one's place in this mesh")]
+    #[error("the rotation lacks a valid signature by the new key for this mesh")]
     RotationForged,
-    #[error("{site} is a party of offer {offer}, which only its present key can finish; an observer begins no other")]
+    #[error(
+        "{site} must first finish offer {offer} with its current key; make it an observer so that it starts no other"
+    )]
     PartyOf { site: SiteId, offer: OfferId },
 
     // Evidence.
-    #[error("the two words do not contradict each other")]
+    #[error("the two messages of the evidence do not conflict")]
     NoContradiction,
-    #[error("a signature of the evidence does not hold")]
+    #[error("a signature in the evidence is invalid")]
     EvidenceForged,
-    #[error("it is about height {height}, the next is {next}")]
+    #[error("the evidence is for height {height}, but the next height is {next}")]
     EvidenceAhead { height: Height, next: Height },
-    #[error("it is about height {height}; nothing before {least} is judged any more")]
+    #[error("the evidence is for height {height}; heights before {least} are too old to judge")]
     EvidenceOld { height: Height, least: Height },
-    #[error("{site} had no vote at height {height}, or what it did there was judged")]
+    #[error("{site} was not a validator at height {height}, or was already penalised for that height")]
     NoVoteThen { site: SiteId, height: Height },
     #[error("{0} is suspended already")]
     AlreadySuspended(SiteId),

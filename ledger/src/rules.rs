@@ -1,8 +1,8 @@
-//! How blocks are built and judged.
+//! Builds and validates blocks.
 //!
-//! Within a block what is due at its time comes first, then its offers, then all other records: so that a bid can follow
-//! its offer into one block, and a late bid loses. A block that holds a record which misses its precondition is invalid as
-//! a whole: its proposer should have left it out.
+//! A block applies the deadlines that are due at its time, then its offers, then all other records. So a bid can share
+//! a block with its offer, and a late bid loses. One record that violates its precondition invalidates the whole block:
+//! the proposer should have left it out.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
@@ -25,7 +25,7 @@ const HEADER_ROOM: usize = 512;
 /// With fewer records a thread costs more than it saves: a signature takes some 40 µs to verify.
 const RECORDS_A_THREAD: usize = 16;
 
-/// What a block led to.
+/// The result of applying a block: the new state, its events and its record ids.
 #[derive(Clone, Debug)]
 pub struct Applied {
     /// The state after it.
@@ -36,7 +36,7 @@ pub struct Applied {
     pub records: Vec<RecordId>,
 }
 
-/// Why a block is not the next one.
+/// The reason why a block is not a valid successor of the state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)] // the fields are what the messages say
 pub enum BadBlock {
@@ -50,13 +50,13 @@ pub enum BadBlock {
     Parent { want: Hash, got: Hash },
     #[error("its time {got} is not after its parent's, {parent}")]
     Time { parent: Time, got: Time },
-    #[error("it names validators {got}, those of its height are {want}")]
+    #[error("it names validator set {got}, expected {want}")]
     Validators { want: Hash, got: Hash },
     #[error("its proposer {0} is not a validator of its height")]
     Proposer(SiteId),
-    #[error("it has {0} bytes; the most is {MAX_BLOCK}")]
+    #[error("it has {0} bytes; the limit is {MAX_BLOCK}")]
     TooLarge(usize),
-    #[error("record {index} has no canonical form")]
+    #[error("cannot encode record {index}")]
     Malformed {
         index: usize,
         #[source]
@@ -70,13 +70,13 @@ pub enum BadBlock {
     },
     #[error("record {0} is not the one whose signature was verified")]
     Unverified(usize),
-    #[error("record {0} is an offer behind a record that is none")]
+    #[error("record {0} is an offer, but offers must precede all other records")]
     Order(usize),
     #[error("record {0} occurs twice")]
     Twice(RecordId),
-    #[error("its header's root of records is {want}, theirs is {got}")]
+    #[error("its header has records root {want}, but its records hash to {got}")]
     Records { want: Hash, got: Hash },
-    #[error("it holds no record and ends no bidding")]
+    #[error("it holds no record and closes no auction")]
     Empty,
     #[error("record {index} ({id}) is refused")]
     Refused {

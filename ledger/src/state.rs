@@ -1,6 +1,6 @@
 //! The replicated state: members, containers with their owners and epochs, open offers.
 //!
-//! Invariant: two states with the same root behave the same. What is not under the root (indexes) is derived from what is.
+//! Invariant: two states with the same root behave the same. The indexes are outside the root and derived from it.
 //! Invariant: a [`State`] is always sealed: its root is that of its content.
 
 mod auction;
@@ -29,7 +29,7 @@ pub use seat::Seat;
 pub use snapshot::BadSnapshot;
 pub(crate) use table::Table;
 
-/// All that the ledger has led to. A clone costs some microseconds: it shares what neither side changes.
+/// The ledger's state after a block. A clone costs microseconds, because it shares unchanged data.
 #[derive(Clone, Debug)]
 pub struct State {
     genesis: Arc<Genesis>,

@@ -1,10 +1,10 @@
-//! Committed blocks, what they lead to, and where each record lies.
+//! Stores committed blocks, the resulting state, and an index of the records.
 //!
-//! A block and all that follows from it are one atomic, synced write. The whole state is written now and then ([`Pace`]);
-//! opening replays the blocks since, and compares the result with what the last commit led to.
+//! A block and all data derived from it are one atomic, synced write. The whole state is written periodically
+//! ([`Pace`]). Opening replays the blocks since then, and compares the result with that of the last commit.
 //!
-//! A store may begin above height 1: after a state that was fetched ([`Disk::adopt`]), or when old blocks are deleted
-//! ([`Disk::prune`]). What showed that the validators changed is kept for ever: it is what others verify snapshots by.
+//! A store may begin above height 1: after adopting a snapshot ([`Disk::adopt`]), or after pruning ([`Disk::prune`]).
+//! Proofs of validator changes are never pruned, because peers need them to verify snapshots.
 
 mod fetched;
 mod prune;
@@ -67,7 +67,7 @@ const SNAPSHOT: &[u8] = b"snapshot";
 const BASE: &[u8] = b"base";
 const FETCHING: &[u8] = b"fetching";
 
-/// Why the store cannot do what is asked.
+/// An error of the block store.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// Another process has it open.
@@ -145,7 +145,7 @@ impl StoreError {
     }
 }
 
-/// What is wrong with a part of a store.
+/// The kind of corruption found in a store.
 #[derive(Debug, thiserror::Error)]
 pub enum Damage {
     /// Not a value of its type.
@@ -171,7 +171,7 @@ impl Damage {
     }
 }
 
-/// Where a record lies.
+/// The position of a record in the ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Place {
     /// The block's height.
@@ -180,7 +180,7 @@ pub struct Place {
     pub index: u32,
 }
 
-/// The ledger's memory.
+/// Storage for committed blocks and the state.
 pub trait Store {
     /// The last committed block.
     fn height(&self) -> Height;
@@ -412,7 +412,7 @@ impl Disk {
         if tip_of(&state) == self.tip {
             Ok((state, pace))
         } else {
-            Err(self.damaged("its blocks do not lead to the state it recorded", None))
+            Err(self.damaged("replaying its blocks does not give the recorded state", None))
         }
     }
 
@@ -479,7 +479,7 @@ impl Disk {
         // They may be larger than their block: much bidding may end with it, and each award ranks all who bid.
         match encode(events) {
             Ok(events) => batch.put_cf(self.column(EVENTS), height.0.to_be_bytes(), events),
-            Err(error) => tracing::warn!(%height, %error, "what a block changed is too much for the history"),
+            Err(error) => tracing::warn!(%height, %error, "a block's events are too large to store"),
         }
         for (id, place) in placed(height, records) {
             batch.put_cf(self.column(RECORDS), id.0, canonical(&place));
@@ -538,7 +538,7 @@ impl Store for Disk {
     }
 }
 
-/// A copy of a ledger, open for reading only: of another site, or of one that is running.
+/// A read-only view of a ledger on disk, which may be a copy or belong to a running site.
 pub struct Archive {
     db: DB,
     path: PathBuf,

@@ -1,12 +1,12 @@
-//! Catching up: whom to ask for what is missing, and when; and how much to serve to whom.
+//! Catch-up: decides which peers to ask for missing blocks and when, and how much to serve to each.
 //!
 //! ```text
 //!  claims ─► gap ─┬─► up to 2,000 blocks: batches from several sites at once (`CatchUp`), verified and applied in order
 //!                 └─► more: the state after a certified block, in chunks (`snapshot::Download`), then blocks
 //! ```
 //!
-//! Pure. What sites claim is only a hint: what they send is verified, whoever serves rubbish is not asked for a while, and
-//! a claim that leads to nothing is dropped.
+//! This module is pure. A peer's claimed height is only a hint: its data is verified, a peer that serves invalid data
+//! is skipped for a while, and a claim that yields no blocks is dropped.
 
 pub(crate) mod serve;
 pub mod snapshot;

@@ -1,6 +1,6 @@
 //! The write-ahead log of a replica: one file of [`frames`].
 //!
-//! What was cut off by a crash is cut off here too: nothing that follows from it was said.
+//! Opening truncates a frame that a crash tore. No message that depends on such a frame was sent.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -11,7 +11,7 @@ use crate::frames::{self, Framing, HEADER, Kind, TooLong, Unreadable};
 /// The first bytes of a log; the last one is the format's version.
 pub const KIND: Kind = *b"GODWITW2";
 
-/// The log, open for appending.
+/// A write-ahead log, open for appending.
 #[derive(Debug)]
 pub struct Wal {
     file: File,
@@ -21,7 +21,7 @@ pub struct Wal {
     failed: bool,
 }
 
-/// A log as it was found.
+/// A newly opened write-ahead log with its existing entries.
 #[derive(Debug)]
 pub struct Opened {
     /// To append to.
@@ -32,7 +32,7 @@ pub struct Opened {
     pub torn: u64,
 }
 
-/// Why the log cannot be used.
+/// An error of the write-ahead log.
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
     /// The operating system says no.
@@ -48,8 +48,8 @@ pub enum WalError {
     },
     /// Damaged before its end.
     #[error(
-        "the write-ahead log {path} is damaged at byte {at}: the disk lost what this validator may have said, so it must \
-         not vote; `godwit rebuild` moves the ledger aside and lets this site fetch it again"
+        "the write-ahead log {path} is damaged at byte {at}: this validator may have lost votes that it sent, so it \
+         must not vote; `godwit rebuild` moves the ledger aside and lets this site fetch it again"
     )]
     Corrupt {
         /// Which file.
@@ -59,8 +59,8 @@ pub enum WalError {
     },
     /// It is not there, although this site has a ledger.
     #[error(
-        "the write-ahead log {0} is missing beside a ledger: what this validator may have said is lost with it, so it \
-         must not vote; put it back, or `godwit rebuild` moves the ledger aside and lets this site fetch it again"
+        "the write-ahead log {0} is missing although a ledger exists: this validator may have lost votes that it sent, \
+         so it must not vote; put it back, or `godwit rebuild` moves the ledger aside and lets this site fetch it again"
     )]
     Lost(PathBuf),
     /// The file is something else, or of another version.
@@ -126,7 +126,7 @@ impl Wal {
         let torn = (bytes.len() - frames.end) as u64;
         if torn > 0 {
             let cut = file.set_len(frames.end as u64).and_then(|()| file.sync_all());
-            cut.map_err(failed("cut the torn end off"))?;
+            cut.map_err(failed("truncate the torn end of"))?;
         }
         let entries = frames.entries.into_iter().map(|entry| bytes[entry].to_vec()).collect();
         Ok(Opened { wal: Self { file, path: path.to_owned(), framing: frames.framing, failed: false }, entries, torn })
@@ -168,7 +168,7 @@ impl Wal {
     }
 }
 
-/// A file was not replaced, or perhaps not for good.
+/// An atomic file replacement failed, or may not be durable.
 #[derive(Debug, thiserror::Error)]
 #[error("replace a file")]
 pub struct Unreplaced {

@@ -1,4 +1,4 @@
-//! `Offer`, `Bid`, `Decline` and the award that follows from them.
+//! Applies `Offer`, `Bid` and `Decline`, and derives the award.
 
 use std::sync::Arc;
 

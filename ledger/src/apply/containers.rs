@@ -1,7 +1,7 @@
-//! `Register` and `Retire`.
+//! Applies `Register` and `Retire`.
 //!
-//! The id of a retired container is free again. Nothing that was said of that one can be replayed: a record's number
-//! serves once, and what the parties of a handoff sign names their offer, whose id is that of its record.
+//! The id of a retired container can be reused. Records about the retired container cannot be replayed: each sequence
+//! number is used once, and the signed messages of a handoff name their offer, whose id is that of its record.
 
 use godwit_protocol::container::{Kind, Mode, Profile};
 use godwit_protocol::record::membership::Role;

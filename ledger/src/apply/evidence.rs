@@ -1,19 +1,18 @@
-//! `Evidence`: a validator that contradicted itself is punished.
+//! Applies `Evidence`: penalises a validator that equivocated.
 //!
-//! Two votes of one kind, or two proposals, by one key in one round for different blocks: no fault of a network, a disk or
-//! a clock makes a correct validator sign both, since it logs each before it says it. So the proof needs no judge, and
-//! whoever is a member may append it.
+//! Evidence is two votes of one kind, or two proposals, signed by one key in one round for different blocks. No
+//! network, disk or clock fault makes a correct validator sign both, because it logs each before sending it. So the
+//! proof is conclusive, and any member may append it.
 //!
-//! The culprit leaves the mesh from the next height on, unless that would leave fewer than four validators. A mesh of four
-//! goes on as long as three of them vote, whichever: with the culprit's seat taken away, three would be left and all of them
-//! needed, so that the loss of one more, by no fault of its own, would end all progress. The seat is no danger that was not
-//! there before: as one of four it can neither fork the ledger nor stop it. So it keeps its vote and loses all the rest:
-//! it proposes no blocks while another can, offers nothing, takes nothing, and appends nothing but what ends a handoff that it
-//! is a party of. Its operators and the others are told, and decide: put another in its place, or put it back.
+//! The culprit is removed from the next height on, unless that would leave fewer than four validators. Four validators
+//! make progress while any three vote. Without the culprit all of the remaining three would be needed, and one more
+//! failure would halt the ledger. Keeping its seat adds no risk: one of four can neither fork nor halt the ledger. So
+//! it is suspended: it keeps its vote, but proposes no block while another validator can, neither offers nor bids, and
+//! appends only records that end its open handoffs. The operators are alerted, and either replace or readmit it.
 //!
-//! Evidence is judged by what the state knows, the seats: who votes or voted lately, and since when. What happened before
-//! a seat was given, or given back, is judged already, or was no vote. What lies further back than [`EVIDENCE_WINDOW`]
-//! is left alone: by then blocks may be pruned, and nobody could look into what happened.
+//! Evidence is checked against the seats in the state, which record who votes or recently voted, and since when. An
+//! equivocation from before a seat was granted or restored was already penalised, or was not a vote. Evidence older
+//! than [`EVIDENCE_WINDOW`] is refused: its blocks may be pruned, so the incident could not be investigated.
 
 use godwit_protocol::SiteId;
 use godwit_protocol::record::evidence::{Evidence, Penalty};

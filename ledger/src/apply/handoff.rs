@@ -1,4 +1,4 @@
-//! From the award to the end of the handoff: `Ready`, `Receipt`, `Abort`, `Done`, `Reclaim`.
+//! Applies the records from the award to the end of a handoff: `Ready`, `Receipt`, `Abort`, `Done`, `Reclaim`.
 
 use godwit_protocol::event::EndReason;
 use godwit_protocol::planted::{self, Bug};

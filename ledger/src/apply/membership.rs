@@ -1,4 +1,4 @@
-//! `Membership`, and the validators' approvals.
+//! Applies `Membership`, and checks the validators' approvals.
 
 use godwit_protocol::record::membership::{Change, MAX_VALIDATORS, Member, Membership, Role, Rotation};
 use godwit_protocol::{Signable, Signed, SiteId};

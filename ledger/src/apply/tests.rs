@@ -1,6 +1,6 @@
-//! The table of records: what each does when its preconditions hold, and every way to break one.
+//! Tests of each kind of record: its effect when its preconditions hold, and every way to violate one.
 //!
-//! `refuses` asks mempool, proposer and validator, which must agree, and makes sure that a refused record leaves no trace.
+//! `refuses` checks that mempool, proposer and validator agree, and that a refused record leaves no trace.
 
 mod bidding;
 mod containers;

@@ -1,7 +1,7 @@
-//! Decoding and signatures on all cores, results in the order of the blocks.
+//! Decodes blocks and verifies their signatures on all cores, and returns the results in block order.
 //!
-//! Batches go round the workers in turn, so that their results are awaited in turn as well: no queue has to sort, and none
-//! grows.
+//! Batches go to the workers round-robin and their results are awaited in the same order, so no queue has to sort or
+//! grow.
 
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::{self, Scope};

@@ -1,12 +1,13 @@
-//! A proof that fits into one small file: one record, with all that shows to somebody who has no copy of the ledger and
-//! asks no site that the mesh agreed on it.
+//! A self-contained proof file, which shows that the mesh committed one record. Verifying it needs neither a copy of
+//! the ledger nor a connection to a site.
 //!
 //! ```text
-//!  magic (8) │ version (1) │ canonical bytes of: genesis, lineage, header, certificate, inclusion, record
+//!  magic (8) │ version (1) │ canonical bytes of: genesis, validator chain, header, certificate, inclusion, record
 //! ```
 //!
-//! `docs/proof-format.md` describes it byte by byte, `tests/golden/` has examples: it is meant to be verified by others'
-//! programs too. What whoever verifies it trusts is said at [`super::validator_chain`]; the mesh's id is what has to be compared.
+//! `docs/proof-format.md` specifies it byte by byte and `tests/golden/` has examples, for independent verifiers.
+//! [`super::validator_chain`] states the trust assumptions. The verifier must compare the mesh id with one that it
+//! trusts.
 
 use godwit_protocol::{Hash, Malformed, MeshId, Message, RecordId, SiteId, Time, decode, encode};
 use serde::{Deserialize, Serialize};
@@ -25,7 +26,7 @@ pub const VERSION: u8 = 1;
 /// The largest proof: what the codec takes, and its head.
 pub const MAX_BUNDLE: usize = MAGIC.len() + 1 + godwit_protocol::codec::LIMIT;
 
-/// A record with everything that it takes to verify it.
+/// A record with everything needed to verify it from the genesis.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bundle {
     /// The mesh's founding document; its hash is the mesh's id.
@@ -36,7 +37,7 @@ pub struct Bundle {
     pub attested: CertifiedRecord,
 }
 
-/// Why a proof proves nothing.
+/// The reason why a proof is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadBundle {
     /// It is something else.
@@ -56,7 +57,7 @@ pub enum BadBundle {
     Record(#[from] BadAttested),
 }
 
-/// What a proof proved.
+/// The facts that a verified proof establishes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Proved {
     /// The mesh: everything below holds in this one, and it is what has to be compared.

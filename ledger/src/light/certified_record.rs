@@ -1,4 +1,4 @@
-//! One record with all that shows that the mesh agreed on it, to whoever knows the validators of its height.
+//! A record with its inclusion proof and commit certificate, verifiable against the validator set of its height.
 
 use godwit_protocol::{Forged, RecordId};
 use serde::{Deserialize, Serialize};
@@ -8,9 +8,9 @@ use crate::block::{Certificate, Committed, Header};
 use crate::merkle::{self, Inclusion};
 use crate::record::{SignedRecord, VerifiedRecord, record_id};
 
-/// A record, its place in a block, and the block's header with what its validators signed. The other records stay away.
+/// A record with its inclusion proof, and its block's header and certificate. The block's other records are omitted.
 ///
-/// The record comes last: author and signature are its last 96 bytes, so that a program which knows none of the messages
+/// The record comes last: author and signature are its last 96 bytes, so that a program which cannot decode the message
 /// still finds what is hashed and signed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertifiedRecord {
@@ -24,7 +24,7 @@ pub struct CertifiedRecord {
     pub record: SignedRecord,
 }
 
-/// Why it shows nothing.
+/// The reason why a [`CertifiedRecord`] is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadAttested {
     /// The block was not decided by these validators.

@@ -1,21 +1,22 @@
-//! The chain of validator sets as a light client follows it: from the genesis, by nothing but the blocks that changed it.
+//! The chain of validator sets, which a light client follows from the genesis through only the blocks that changed the
+//! set.
 //!
 //! ```text
 //!  genesis ──► validators ──(they certify a block with a change)──► validators ──► ... ──► validators
 //!                                                                      they certify any (header, certificate) since
 //! ```
 //!
-//! No change can be skipped: each header carries the hash of the validators that decide its height, and they sign it.
-//! Whoever leaves a link out, or puts in another, holds validators whose hash the next header does not carry.
+//! No change can be skipped: each header carries the hash of the validator set that decides its height, and that set
+//! signs it. A missing or substituted link yields a set whose hash differs from the one in the next header.
 //!
-//! What a light client trusts:
-//! - the genesis, whose hash is the mesh's id: compare that with somebody who has it from elsewhere;
-//! - that no more than a third of any of these sets, also of those that have left, ever signs a false block. Old keys
-//!   still sign: a set whose keys are stolen years later can forge what would have come instead. A validator that leaves
-//!   destroys its key, and who has seen a block since then pins its hash (`godwit audit --checkpoint`);
-//! - that the validators judged the records by the rules. It replays nothing; `audit` does.
+//! A light client trusts:
+//! - the genesis, whose hash is the mesh id. Compare the id with one from an independent source;
+//! - that at most a third of any of these sets, including former ones, ever signs a false block. Keys stolen years
+//!   later can still forge an alternative history (a long-range attack). So a validator destroys its key when it
+//!   leaves, and a verifier pins the hash of a later block (`godwit audit --checkpoint`);
+//! - that the validators checked the records against the rules. A light client replays nothing; `audit` does.
 //!
-//! A change decided at a height acts from the next one on.
+//! A change that is decided at one height takes effect at the next.
 
 use godwit_protocol::bounded::List;
 use godwit_protocol::record::evidence::Penalty;
@@ -92,7 +93,7 @@ pub fn link(committed: &Committed, after: Hash) -> Option<CertifiedRecord> {
     CertifiedRecord::of(committed, index)
 }
 
-/// Who decides the heights after some height, until the next change.
+/// The validator set that decides the heights after a given one, until the next change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Validators {
     mesh: MeshId,
@@ -102,7 +103,7 @@ pub struct Validators {
     sites: Vec<SiteId>,
 }
 
-/// Why a header proves nothing.
+/// The reason why a header and its certificate are rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Undecided {
     /// What its fields mean is not known here.
@@ -112,7 +113,7 @@ pub enum Undecided {
     #[error("it belongs to mesh {0}")]
     Mesh(MeshId),
     /// Others decided its height.
-    #[error("it has height {got}, and the validators known decide those after {since}")]
+    #[error("it has height {got}, but the known validator set decides only heights after {since}")]
     Height {
         /// The height that made the validators.
         since: Height,
@@ -132,7 +133,7 @@ pub enum Undecided {
     Certificate(#[source] BadCertificate),
 }
 
-/// Why a link leads nowhere.
+/// The reason why a link of a [`ValidatorChain`] is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadLink {
     /// Its record was not decided.
@@ -143,7 +144,7 @@ pub enum BadLink {
     Idle,
 }
 
-/// Why a lineage leads nowhere.
+/// The reason why a [`ValidatorChain`] is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadLineage {
     /// It begins with no mesh.

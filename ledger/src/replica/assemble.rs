@@ -1,7 +1,7 @@
-//! Proposed blocks travel without the records that their receivers have already, and are put together again here.
+//! Reassembles proposed blocks, which are sent without the records that their receivers already have.
 //!
-//! Who proposes leaves a record out once it has waited long enough to have gone round ([`SPREAD`]). A validator that lacks one
-//! nevertheless asks for it: that costs a round trip, for which nobody else waits.
+//! The proposer omits a record once gossip has had time to deliver it ([`SPREAD`]). A validator that still lacks it
+//! requests it, which costs that validator one round trip and delays no other.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! Deciding the next height: from reason to begin, over votes and proposals, to the commit.
+//! Runs consensus on the next height: starts it when there is work, handles proposals and votes, and commits the
+//! decision.
 
 use std::collections::BTreeSet;
 
@@ -164,7 +165,7 @@ impl Replica {
             // Decided, but dropped here as one of too many: it comes from those who signed.
             _ => {
                 let height = certificate.height;
-                tracing::warn!(%height, "a block was decided that is not at hand; it is fetched");
+                tracing::warn!(%height, "fetching a decided block that this site does not have");
                 self.barred = Some(height);
                 self.stop_height();
                 for (site, _) in certificate.signatures.iter().filter(|(site, _)| *site != self.host.me) {

@@ -1,6 +1,6 @@
-//! The types by which Malachite's core knows our words: sites, heights, header hashes, votes, validators.
+//! Malachite's `Context` for this ledger: its address, height, value, vote and validator types.
 //!
-//! They are newtypes because the core's traits cannot be given to another crate's types.
+//! They are newtypes because the core's traits cannot be implemented for another crate's types.
 
 use std::fmt;
 use std::sync::Arc;

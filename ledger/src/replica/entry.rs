@@ -1,4 +1,5 @@
-//! What a replica writes ahead: every word that its later votes follow from, so that after a crash it says the same.
+//! Entries of the write-ahead log: every message that later votes depend on, so that a replica votes the same after a
+//! crash.
 
 use godwit_protocol::{Hash, Malformed, Signed, SiteId, decode, encode};
 use malachitebft_core_consensus::{Input, ProposedValue};
@@ -40,11 +41,11 @@ pub(crate) enum Step {
     Precommit,
 }
 
-/// Why a write-ahead log cannot be replayed.
+/// The reason why a write-ahead log cannot be replayed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadWal {
     /// Its framing held, its content does not: written by another version, or by another program.
-    #[error("entry {index} of the write-ahead log is not one of this version's")]
+    #[error("cannot decode entry {index} of the write-ahead log with this version")]
     Malformed {
         /// Counted from 0.
         index: usize,
@@ -55,7 +56,7 @@ pub enum BadWal {
     /// The store is older than the log, for example after a restore from a backup: voting again on heights that this
     /// validator has voted on would be equivocation.
     #[error(
-        "entry {index} of the write-ahead log is of height {found}, but the store ends at {stored}: blocks are missing"
+        "entry {index} of the write-ahead log is for height {found}, but the store ends at {stored}: blocks are missing"
     )]
     StoreBehind {
         /// Counted from 0.

@@ -8,7 +8,7 @@ use crate::refusal::Refusal;
 use crate::rules::BadBlock;
 use crate::sync::snapshot::BadOffer;
 
-/// Why a record of this site will not be committed.
+/// The reason why a record of this site will not be committed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotAppended {
     /// The ledger does not allow it.
@@ -18,7 +18,7 @@ pub enum NotAppended {
     #[error(transparent)]
     Full(#[from] Full),
     /// It has no canonical form.
-    #[error("the record has no canonical form")]
+    #[error("cannot encode the record")]
     Malformed(#[from] Malformed),
 }
 
@@ -31,57 +31,57 @@ impl NotAppended {
     }
 }
 
-/// What a correct site does not do.
+/// A protocol violation by a peer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)] // the fields are what the messages say
 pub enum Offence {
-    #[error("a vote whose signature does not hold")]
+    #[error("a vote with an invalid signature")]
     ForgedVote,
-    #[error("a proposal whose signature does not hold")]
+    #[error("a proposal with an invalid signature")]
     ForgedProposal,
     #[error("a proposal by {0}, who is not the round's proposer")]
     NotTheProposer(SiteId),
     #[error("a vote or proposal by {0}, who is not a validator of the height")]
     NotAValidator(SiteId),
-    #[error("a proposal whose block is another than the one it names")]
+    #[error("a proposal whose block does not match its hash")]
     OtherBlock,
-    #[error("a proposal that passes off another's block as new")]
+    #[error("a proposal that presents another proposer's block as new")]
     OthersBlock,
-    #[error("records for a proposed block that are not in it")]
+    #[error("records that are not in the proposed block")]
     OtherRecords,
-    #[error("a certificate of prevotes that proves nothing: {0}")]
+    #[error("an invalid polka certificate: {0}")]
     BadPolka(String),
-    #[error("a certificate of a round that proves nothing: {0}")]
+    #[error("an invalid round certificate: {0}")]
     BadRounds(String),
-    #[error("a round beyond any that is reached")]
+    #[error("an implausibly high round number")]
     AbsurdRound,
-    #[error("a proposal that breaks the rules")]
+    #[error("a proposal with an invalid block")]
     BadBlock(#[source] BadBlock),
-    #[error("a proposal of time {got} at {now}, further apart than clocks may be")]
+    #[error("a proposal with time {got}, received at {now}: the difference exceeds the clock bound")]
     Clock { got: Time, now: Time },
-    #[error("a block of height {height} whose certificate proves nothing")]
+    #[error("a block of height {height} with an invalid certificate")]
     BadCertificate {
         height: Height,
         #[source]
         source: BadCertificate,
     },
-    #[error("a certified block of height {height} that breaks the rules")]
+    #[error("a certified but invalid block of height {height}")]
     BadCommitted {
         height: Height,
         #[source]
         source: BadBlock,
     },
-    #[error("a record whose signature does not hold")]
+    #[error("a record with an invalid signature")]
     ForgedRecord(#[source] Forged),
     #[error("two different votes or proposals for one round of height {0}")]
     Equivocation(Height),
-    #[error("other blocks than it was asked for")]
+    #[error("blocks that were not requested")]
     OtherBlocks,
-    #[error("a snapshot that proves nothing")]
+    #[error("an invalid snapshot offer")]
     BadOffer(#[source] BadOffer),
-    #[error("a snapshot whose content is not the state that its header names")]
+    #[error("a snapshot that does not match the state root in its header")]
     BadSnapshot,
-    #[error("a chunk of a snapshot that has another hash")]
+    #[error("a snapshot chunk with the wrong hash")]
     BadChunk,
 }
 

@@ -1,4 +1,4 @@
-//! Fetching what others have: blocks from several sites at once, or a state and the blocks after it.
+//! Catch-up: fetches blocks from several peers in parallel, or a snapshot and the blocks after it.
 
 use godwit_protocol::{SiteId, Time};
 
@@ -139,7 +139,7 @@ impl Replica {
             if self.archives && self.catch_up.is_cut_off(self.state.height()) {
                 tracing::warn!(
                     next = %self.next(), site = %from.short(), %base,
-                    "no connected site keeps the next block; this site is to keep all (`retain`) and waits for one that has it"
+                    "no connected site has the next block; this site keeps all blocks (`retain`), so it waits for one that does"
                 );
             }
         } else {
@@ -158,7 +158,7 @@ impl Replica {
 
     fn begin_download(&mut self) {
         let Some(offer) = self.download.begin(self.host.now) else { return };
-        tracing::info!(height = %offer.header.height, chunks = offer.chunks.len(), "a snapshot is fetched");
+        tracing::info!(height = %offer.header.height, chunks = offer.chunks.len(), "fetching a snapshot");
         self.host.outbox.say(Effect::KeepOffer(offer));
         let known: Vec<_> = self.download.known().map(|(index, bytes)| (index, bytes.clone())).collect();
         for (index, bytes) in known {

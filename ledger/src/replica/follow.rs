@@ -1,4 +1,4 @@
-//! Following: who is how far, and what others are told and served.
+//! Tracks the peers' heights, announces this site's, and serves their requests.
 
 use godwit_protocol::SiteId;
 use godwit_protocol::bounded::List;

@@ -1,4 +1,4 @@
-//! What the consensus core asks of its host: signing, verifying, writing ahead, publishing, timers.
+//! Handles the consensus core's effects: signing, verification, the write-ahead log, publishing and timers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -330,7 +330,7 @@ impl Host {
     fn publish_proposal(&mut self, proposal: &SignedProposal<Ctx>) {
         // Held blocks are dropped only rounds after anybody could re-propose them.
         let Some(held) = self.held.get(&proposal.message.value.0) else {
-            tracing::warn!(height = %self.height, "the block of a proposal is no longer held; it is not published");
+            tracing::warn!(height = %self.height, "cannot publish a proposal: its block was dropped");
             return;
         };
         let proposed = Box::new(held.proposed(proposal_out(proposal)));

@@ -1,8 +1,8 @@
-//! Records that wait for a block.
+//! The mempool: records that wait for a block.
 //!
-//! Fair to authors: a block takes the first record of each, then the second of each, and so on, so that whoever says much
-//! waits behind himself and not before others. Bounded by count and bytes, for all and for every author; when all is full,
-//! whoever has least gets in at the expense of whoever has most. A member that floods the mesh slows down itself.
+//! It is fair to authors: a block takes the first record of each author, then the second of each, and so on. It is
+//! bounded by count and bytes, in total and for each author. When it is full, the author with the most records loses
+//! one to the author with the fewest. So a member that floods the mesh delays only itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,9 +27,9 @@ struct Limits {
 const LIMITS: Limits =
     Limits { records: 8192, bytes: 32 * 1024 * 1024, records_of_author: 1024, bytes_of_author: 1024 * 1024 };
 
-/// Why a record that breaks no rule still is not kept.
+/// The mempool has no room for an otherwise valid record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("too many records wait for a block")]
+#[error("the mempool is full: too many records wait for a block")]
 pub struct Full;
 
 /// The waiting records in the order of their arrival.

@@ -1,6 +1,6 @@
-//! What replicas say to each other over authenticated direct streams.
+//! The messages that replicas exchange over authenticated direct streams.
 //!
-//! Everything is bounded by its types and by the codec; signatures are checked before anything is believed.
+//! The types and the codec bound every message. Signatures are verified before a message is acted on.
 
 use godwit_protocol::bounded::List;
 use godwit_protocol::record::membership::MAX_VALIDATORS;
@@ -102,7 +102,7 @@ pub enum LedgerMessage {
 /// A vote with its signature.
 pub type SignedVote = Signed<Vote>;
 
-/// A proposal with its block, but for those records that its receivers have already.
+/// A proposal with its block, in which records that the receivers already have are only referenced.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposed {
     /// What is signed.
@@ -113,7 +113,7 @@ pub struct Proposed {
     pub records: List<Mention, MAX_RECORDS>,
 }
 
-/// A record of a proposed block.
+/// A record of a proposed block, in full or by reference.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(clippy::large_enum_variant)] // boxes would cost an allocation each, for lists that live for milliseconds
 pub enum Mention {

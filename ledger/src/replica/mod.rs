@@ -1,22 +1,23 @@
-//! One site's replica of the ledger: hosts Malachite's consensus core and follows what was decided.
+//! One site's replica of the ledger: hosts Malachite's consensus core and applies the decided blocks.
 //!
-//! Invariant: knows nothing of sockets, disks, clocks, threads or chance. [`Replica::step`] takes the time and one input
-//! and gives the effects, in the order in which they must be performed: what is written ahead comes before the
-//! [`Effect::WalSync`] that comes before what was signed.
+//! Invariant: uses no socket, disk, clock, thread or random source. [`Replica::step`] takes the time and one input, and
+//! returns effects in the order in which they must be performed: write-ahead log entries, then [`Effect::WalSync`],
+//! then the signed messages.
 //!
-//! A validator that lost its write-ahead log may contradict what it said before the loss: it is started with
-//! [`Config::forgot`], follows without a word, and votes again once no height is left on which it may have voted.
+//! A validator that lost its write-ahead log could equivocate. It is started with [`Config::forgot`], follows without
+//! voting, and votes again once it is past every height at which it may have voted.
 //!
-//! Non-goals: blocks are not split: one travels with its proposal, but for the records that went round before.
+//! Non-goal: splitting blocks into parts. A block is sent with its proposal, minus the records that were already
+//! gossiped.
 //!
-//! The core has gotchas; each is dealt with where its number is named:
-//!  1. its proposal-only mode takes every value for valid: blocks are fed with our own verdict (`judge`);
-//!  2. it goes on rebroadcasting after a decision: all timers are cancelled (`advance`), and who votes on a decided height
-//!     is told how far we are (`on_past`);
-//!  3. words of the next height are kept while this one is decided (`on_future`);
-//!  4. the order of recovery (`recover`); values are built after it (`propose`);
-//!  5. its target time reads a clock: it gets none (`begin`);
-//!  6. a bad certificate of its own making would be fatal: whatever comes from outside is verified first (`vet`);
+//! The core has gotchas; each is handled where its number is cited:
+//!  1. its proposal-only mode treats every value as valid, so blocks are fed with our own verdict (`judge`);
+//!  2. it keeps rebroadcasting after a decision, so all timers are cancelled (`advance`), and a peer that votes on a
+//!     decided height is sent our height (`on_past`);
+//!  3. messages for the next height are buffered while this one is decided (`on_future`);
+//!  4. recovery has a fixed order (`recover`), and values are built after it (`propose`);
+//!  5. its target time reads a clock, so it gets none (`begin`);
+//!  6. a bad certificate of its own making would be fatal, so all external input is verified first (`vet`);
 //!  7. certificates are not canonical: a block's identity is its header's hash, and no hash covers a certificate;
 //!  8. a certificate covers height, round and value only: the value is the hash of a header that holds all the rest.
 
@@ -71,7 +72,7 @@ pub use message::{
     LedgerMessage, MAX_BLOCKS, MAX_RECORDS_SENT, Mention, Polka, Proposal, Proposed, Rounds, SignedVote,
 };
 
-/// What happens to a replica.
+/// An input to the replica.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// The first input: replays what was written ahead before the last stop.
@@ -108,7 +109,7 @@ pub enum Input {
     Records(Vec<VerifiedRecord>),
 }
 
-/// What a replica wants done, in order.
+/// A request of the replica to its host. The effects of one step must be performed in order.
 #[derive(Clone, Debug)]
 #[allow(clippy::large_enum_variant)] // a step has a handful of effects, each consumed at once
 pub enum Effect {
@@ -212,7 +213,7 @@ pub enum Effect {
     Adopt(Box<Adopted>),
 }
 
-/// A state that was fetched.
+/// A state that was fetched as a snapshot.
 #[derive(Clone, Debug)]
 pub struct Adopted {
     /// What shows that it is the mesh's.
@@ -223,7 +224,7 @@ pub struct Adopted {
     pub state: State,
 }
 
-/// A decided block and where it leads.
+/// A decided block with the resulting state and events.
 #[derive(Clone, Debug)]
 pub struct Commit {
     /// The block with its certificate.
@@ -249,7 +250,7 @@ impl Commit {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TimerToken(pub u64);
 
-/// What a replica is.
+/// A replica's key and start-up options.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The site's key.

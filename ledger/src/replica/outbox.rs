@@ -1,4 +1,4 @@
-//! The order of effects: written, synced, then said.
+//! Orders a step's effects: append to the write-ahead log, sync, then send.
 
 use godwit_protocol::planted::{self, Bug};
 

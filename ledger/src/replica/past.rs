@@ -1,8 +1,7 @@
-//! What was said about heights that are decided by now: a contradiction may come to light only after the decision.
+//! Remembers the votes and proposals of decided heights, to detect equivocation that surfaces after the decision.
 //!
-//! While a height is being decided the core compares what it hears. Afterwards a word of it is compared here with what its
-//! author said before. Signatures of late words are checked only where they contradict: most late words are precommits
-//! that came after the decision, and tell nothing new.
+//! The core compares the messages of the current height. A later message is compared here with its author's earlier
+//! ones. Its signature is verified only if they conflict, because most late messages are redundant precommits.
 
 use std::collections::BTreeMap;
 

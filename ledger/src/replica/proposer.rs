@@ -1,4 +1,4 @@
-//! Who proposes first at a height, and how long the others wait.
+//! Selects the first proposer of a height, and the timeouts for which the other validators wait.
 
 use std::collections::VecDeque;
 use std::time::Duration;

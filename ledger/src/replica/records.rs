@@ -1,4 +1,4 @@
-//! Records on their way into a block.
+//! Admits records to the mempool, and gossips and resends this site's own.
 
 use godwit_protocol::bounded::List;
 use godwit_protocol::signed::Keys;
@@ -68,7 +68,7 @@ impl Replica {
         let (id, size) = match measure(&self.state.mesh(), &record) {
             Ok(measured) => measured,
             Err(malformed) => {
-                tracing::warn!(%malformed, "a record has no canonical form");
+                tracing::warn!(%malformed, "cannot encode a record");
                 return false;
             }
         };

@@ -1,5 +1,5 @@
-//! Replicas in a network that a seed drives. The network itself checks agreement, that nobody contradicts itself, and that
-//! what is signed is on disk before it leaves; the tests add what must be reached.
+//! Tests of replicas in a seeded network. The network checks safety: agreement, no equivocation, and that signed
+//! messages are on disk before they are sent. The tests add the liveness checks.
 
 mod assembling;
 mod evidence;

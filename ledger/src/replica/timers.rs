@@ -1,4 +1,4 @@
-//! Which timers a replica waits for.
+//! Tracks the timers that a replica has set.
 
 use std::collections::BTreeMap;
 

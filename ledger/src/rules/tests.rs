@@ -1,4 +1,4 @@
-//! Blocks that are not the next one, and the limits of those that are.
+//! Tests of invalid blocks, and of the limits of valid ones.
 
 use godwit_protocol::bounded::Text;
 use godwit_protocol::record::membership::{Change, Member, Role};

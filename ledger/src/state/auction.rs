@@ -1,4 +1,4 @@
-//! An offer that has not ended, and a container.
+//! The state's entries for containers and open offers.
 
 use godwit_protocol::auction::award::Award;
 use godwit_protocol::record::bid::{Bid, Reason};
@@ -22,7 +22,7 @@ pub struct Container {
     pub last_done: Option<OfferId>,
 }
 
-/// How far an offer has come.
+/// The progress of an open offer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Phase {
@@ -36,7 +36,7 @@ pub enum Phase {
     Received,
 }
 
-/// An offer that has not ended. Ended ones leave the state; their events are in the blocks.
+/// An open offer. Ended offers leave the state; their history stays in the blocks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Auction {
     /// Who offers.

@@ -1,4 +1,4 @@
-//! What the state keeps of an author: which of its sequence numbers were used, and how much of the mesh it takes up.
+//! The state's entry for an author: its used sequence numbers and its quota usage.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! What a site's brain needs to know of the ledger after a restart.
+//! Extracts the ledger state from which the site state machine recovers after a restart.
 
 use std::collections::BTreeMap;
 

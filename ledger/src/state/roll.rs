@@ -1,4 +1,4 @@
-//! Who belongs to the mesh and who decides: what a decided change of the membership does to the state.
+//! Applies a committed membership change to the members and the validator set.
 
 use std::collections::BTreeMap;
 

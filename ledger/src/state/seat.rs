@@ -1,10 +1,10 @@
-//! What the state keeps of a vote: since when a member has it, until when it had it, and whether it was abused.
+//! The state's entry for a validator's seat: the heights at which it votes, and whether it equivocated.
 
 use serde::{Deserialize, Serialize};
 
 use crate::block::Height;
 
-/// A member's vote, or the one that it had last.
+/// A member's current or most recent term as a validator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seat {
     /// The first height that it decides. A seat that operators give back begins anew: what was before is judged.

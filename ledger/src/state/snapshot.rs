@@ -1,7 +1,7 @@
-//! The whole state as bytes, and back.
+//! Encodes the whole state as a snapshot, and decodes it.
 //!
-//! A snapshot is the last header and the entries of all tables in key order, in chunks that each fit the codec. Nothing in
-//! it is believed: the root of what was read must be the one in its header, and the header is for its caller to check
+//! A snapshot is the last header and the entries of all tables in key order, in chunks that each fit the codec. Its
+//! content is untrusted: the decoded state must have the root in the header, and the caller must check the header
 //! against a certificate.
 
 use std::sync::Arc;
@@ -34,17 +34,17 @@ enum Entry {
     Seat(SiteId, Seat),
 }
 
-/// Why bytes are not the snapshot of a state.
+/// The reason why bytes are not a valid snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadSnapshot {
     /// It ends within a chunk.
-    #[error("it ends within chunk {chunk}")]
+    #[error("the snapshot is truncated in chunk {chunk}")]
     Cut {
         /// Counted from 0, the head.
         chunk: usize,
     },
     /// A chunk's bytes are not canonical.
-    #[error("chunk {chunk} cannot be read")]
+    #[error("cannot decode chunk {chunk}")]
     Chunk {
         /// Counted from 0, the head.
         chunk: usize,
@@ -53,10 +53,10 @@ pub enum BadSnapshot {
         source: Malformed,
     },
     /// It belongs to another mesh.
-    #[error("it is of mesh {0}")]
+    #[error("the snapshot belongs to mesh {0}")]
     Mesh(MeshId),
     /// What it holds is not what its header says.
-    #[error("its content has root {got}, its header says {want}")]
+    #[error("the snapshot has state root {got}, but its header says {want}")]
     Root {
         /// The header's; the genesis state's without a header.
         want: Hash,
@@ -64,7 +64,7 @@ pub enum BadSnapshot {
         got: Hash,
     },
     /// It says the same in another way.
-    #[error("it is not the canonical snapshot of its state")]
+    #[error("the snapshot is not in canonical form")]
     NotCanonical,
 }
 

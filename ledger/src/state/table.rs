@@ -1,7 +1,7 @@
-//! A map whose clones share what they do not change and whose Merkle root costs what changed.
+//! A copy-on-write map with an incrementally updated Merkle root.
 //!
-//! Keys fall into fixed buckets. A bucket's hash covers its entries' hashes in key order, the table's root covers the
-//! buckets. A bucket is copied when the first of its entries changes after a clone, never as a whole table.
+//! Keys fall into fixed buckets. A bucket's hash covers its entries' hashes in key order, and the table's root covers
+//! the buckets. After a clone, the first change to a bucket copies that bucket only.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::merkle;
 /// Enough that a block touches few entries beside those it changes, few enough that the tree above them is cheap.
 const BUCKETS: usize = 64;
 
-/// What a table is keyed by.
+/// The key type of a [`Table`].
 pub trait Key: Copy + Ord + Serialize {
     /// The byte that picks the bucket.
     fn spread(&self) -> u8;
@@ -55,7 +55,7 @@ struct Leaf<V> {
 
 type Bucket<K, V> = BTreeMap<K, Leaf<V>>;
 
-/// The map.
+/// A copy-on-write map with a Merkle root.
 #[derive(Clone, Debug)]
 pub struct Table<K, V> {
     /// Shared as a whole, too: the mempool judges each record by a clone of the state.

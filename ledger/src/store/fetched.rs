@@ -1,4 +1,4 @@
-//! A snapshot that is being fetched: what is on disk of it outlives a restart.
+//! Persists a partly downloaded snapshot, so that the download survives a restart.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ impl Disk {
     /// # Errors
     /// [`StoreError`] if it cannot be read.
     pub fn fetched(&self) -> Result<Option<Kept>, StoreError> {
-        let Some(offer) = self.read(META, FETCHING, "the description of what was being fetched")? else {
+        let Some(offer) = self.read(META, FETCHING, "the offer of a partly downloaded snapshot")? else {
             return Ok(None);
         };
         let mut chunks = BTreeMap::new();
@@ -34,7 +34,7 @@ impl Disk {
         let mut batch = WriteBatch::default();
         self.clear_download(&mut batch);
         batch.put_cf(self.column(META), FETCHING, canonical(offer));
-        self.write_lazily("begin a snapshot in", batch)
+        self.write_lazily("begin a snapshot download in", batch)
     }
 
     /// A chunk of it is here.
@@ -44,7 +44,7 @@ impl Disk {
     pub fn keep_chunk(&self, index: u32, chunk: &[u8]) -> Result<(), StoreError> {
         let mut batch = WriteBatch::default();
         batch.put_cf(self.column(FETCHED), index.to_be_bytes(), chunk);
-        self.write_lazily("keep a chunk of a snapshot in", batch)
+        self.write_lazily("write a snapshot chunk to", batch)
     }
 
     /// Nothing of it is of use.
@@ -54,7 +54,7 @@ impl Disk {
     pub fn drop_download(&self) -> Result<(), StoreError> {
         let mut batch = WriteBatch::default();
         self.clear_download(&mut batch);
-        self.write_lazily("drop a snapshot in", batch)
+        self.write_lazily("delete a snapshot download from", batch)
     }
 
     pub(super) fn clear_download(&self, batch: &mut WriteBatch) {

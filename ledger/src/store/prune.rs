@@ -1,4 +1,4 @@
-//! Deleting old blocks, for sites that are not to keep them all.
+//! Deletes old blocks, on sites that do not retain all of them.
 
 use rocksdb::WriteBatch;
 

@@ -1,4 +1,4 @@
-//! Snapshots as they are offered to others, and the store that begins with one.
+//! Stores the snapshots that are served to peers, and adopts a fetched snapshot as the store's base.
 
 use godwit_protocol::bounded::List;
 use godwit_protocol::{Hash, encode};
@@ -78,9 +78,9 @@ impl Disk {
         batch.put_cf(self.column(META), BASE, canonical(&base));
         batch.put_cf(self.column(META), TIP, canonical(&tip_of(state)));
         self.clear_download(&mut batch);
-        self.write("put a fetched state into", batch)?;
+        self.write("write a fetched snapshot to", batch)?;
         (self.tip, self.base, self.pace) = (tip_of(state), base, pace);
-        tracing::info!(%height, "the ledger goes on from a fetched state");
+        tracing::info!(%height, "the ledger continues from a fetched snapshot");
         Ok(())
     }
 

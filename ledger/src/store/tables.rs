@@ -1,4 +1,4 @@
-//! What can be read of an open database, whoever has it open.
+//! Read access to the database's column families, shared by [`Disk`](super::Disk) and [`Archive`](super::Archive).
 
 use std::path::Path;
 
@@ -51,7 +51,7 @@ impl<'a> Tables<'a> {
     }
 
     pub fn locate(self, record: &RecordId) -> Result<Option<Place>, StoreError> {
-        self.read(RECORDS, &record.0, &format!("the place of record {record}"))
+        self.read(RECORDS, &record.0, &format!("the index entry of record {record}"))
     }
 
     /// The bytes of the blocks from a height on, in order.

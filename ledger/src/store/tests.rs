@@ -1,4 +1,4 @@
-//! What stores promise.
+//! Tests of the stores' guarantees.
 
 use super::*;
 use crate::audit::audit;

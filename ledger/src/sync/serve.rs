@@ -1,7 +1,7 @@
-//! Serving others: who gets what is on this site's disk, and how fast.
+//! Rate-limits the blocks and snapshots that this site serves to peers.
 //!
-//! Reading and sending a batch takes the loop that also votes some 10 ms. Whoever lags, or pretends to, must not take the
-//! time that consensus needs: requests wait for their turn, one a site.
+//! Reading and sending a batch occupies the loop that also votes for about 10 ms. A peer that lags, or pretends to,
+//! must not starve consensus, so requests are queued, one for each site.
 
 use std::collections::BTreeMap;
 

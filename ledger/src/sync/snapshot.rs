@@ -1,19 +1,19 @@
-//! Snapshots: the state after a certified block, fetched in chunks from several sites.
+//! Downloads a snapshot, the state after a certified block, in chunks from several sites.
 //!
 //! ```text
 //!   lagging site                              others
 //!     |-- SnapshotWanted { trusted } ----------->|
 //!     |<- Snapshot(Offer) -----------------------|   header, certificate, changes of the validators, hashes of the chunks
-//!     |-- ChunkWanted { height, index } -------->|   one at a time of each who offers what most of them do
-//!     |<- Chunk { height, index, bytes } --------|   judged by its hash, kept on disk
+//!     |-- ChunkWanted { height, index } -------->|   one at a time from each peer with the most common offer
+//!     |<- Chunk { height, index, bytes } --------|   verified by its hash, kept on disk
 //!     adopts the state if its root is the header's
 //! ```
 //!
-//! The header is trusted because validators signed it to whom the site's own state leads; the hashes of the chunks are not
-//! signed, but all chunks together must be the canonical form of the state that the header names. Chunks stay on disk until
-//! then, so that a download goes on after a restart, and with another site's help.
+//! The header is trusted because its signers are reached by a validator chain from the site's own state. The chunk
+//! hashes are not signed, but the chunks together must be the canonical encoding of the state that the header names.
+//! Chunks stay on disk until then, so a download can continue after a restart and from another site.
 //!
-//! Invariant: pure, as all of [`crate::sync`].
+//! Invariant: pure, like all of [`crate::sync`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +38,7 @@ const MAX_SOURCES: usize = 4;
 /// How long to do without when nobody has a snapshot.
 const RETRY: godwit_protocol::Millis = godwit_protocol::Millis(30_000);
 
-/// What a site needs to know to fetch a snapshot, and to believe it.
+/// The description of a snapshot, with the proofs and chunk hashes needed to download and verify it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offer {
     /// Of the block after which the state is.
@@ -51,17 +51,17 @@ pub struct Offer {
     pub chunks: List<Hash, MAX_CHUNKS>,
 }
 
-/// Why a snapshot is not worth fetching.
+/// The reason why a snapshot offer is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadOffer {
     /// There is no state without a chunk.
     #[error("it has no chunks")]
     Empty,
     /// It leads back.
-    #[error("it is of height {0}, which is not beyond this site's")]
+    #[error("its height {0} is not beyond this site's")]
     Behind(Height),
     /// A change of the validators was not decided.
-    #[error("a change of the validators at height {height}")]
+    #[error("validator change at height {height}")]
     Link {
         /// Where it is said to be.
         height: Height,
@@ -70,11 +70,11 @@ pub enum BadOffer {
         source: BadLink,
     },
     /// The validators did not decide its block.
-    #[error("its block proves nothing")]
+    #[error("cannot verify the block")]
     Undecided(#[from] Undecided),
 }
 
-/// A download as it is on disk.
+/// The part of a snapshot download that is on disk.
 #[derive(Clone, Debug)]
 pub struct Kept {
     /// What is being fetched.

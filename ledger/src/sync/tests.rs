@@ -1,4 +1,4 @@
-//! Whom to ask for which blocks.
+//! Tests of the choice of peers and block ranges during catch-up.
 
 use proptest::prelude::*;
 

@@ -1,4 +1,4 @@
-//! What holds for every record, whatever it says.
+//! Preconditions that apply to every kind of record.
 
 use godwit_protocol::record::membership::{Change, Role};
 use godwit_protocol::{Event, Message, Time};

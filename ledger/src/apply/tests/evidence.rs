@@ -1,4 +1,4 @@
-//! `Evidence`: what proves a contradiction, and what becomes of who is convicted.
+//! `Evidence`: valid and invalid proofs of equivocation, and the penalties.
 
 use godwit_protocol::record::evidence::{Evidence, Penalty};
 use godwit_protocol::record::membership::{Change, Role};

@@ -1,4 +1,5 @@
-//! Random messages, sensible and not, from everybody: what the events tell is what the state holds, and it makes sense.
+//! Random valid and invalid records from all members: the events must match the state, and the state must stay
+//! consistent.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! What block time does.
+//! The effects of block time.
 
 use godwit_protocol::event::EndReason;
 use godwit_protocol::{Event, Message, Time};

@@ -1,4 +1,4 @@
-//! Who gets in, who has to go, and whose turn it is.
+//! Tests of the mempool's admission, eviction and ordering.
 
 use godwit_protocol::Message;
 use proptest::prelude::*;

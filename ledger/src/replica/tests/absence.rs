@@ -1,9 +1,10 @@
-//! How long a validator that was away takes until it votes again: a measurement, in real time, on a real disk.
+//! Measures, in real time on a real disk, how long a validator takes to vote again after an outage.
 //!
 //! `GODWIT_BLOCKS=100000 cargo test -p godwit-ledger --lib -- --ignored --nocapture voting_again`
 //!
-//! The other three validators share one ledger of so many blocks, each with a record and a certificate of three. All
-//! messages take their form on the wire, and all sites this one thread: what they would do at the same time is added up.
+//! The other three validators share one ledger of that many blocks, each with one record and three signatures. All
+//! messages are encoded as on the wire. All sites run on one thread, so work that they would do in parallel is added
+//! up.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

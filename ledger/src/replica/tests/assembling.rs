@@ -1,4 +1,4 @@
-//! Blocks come in parts, and parts may be bent by whoever passes them on.
+//! Reassembly of proposed blocks, including parts that a peer has tampered with.
 
 use super::*;
 use crate::block::{Block, Header};

@@ -1,4 +1,4 @@
-//! Validators that contradict themselves are noticed, and the mesh goes on without being led by them.
+//! Equivocating validators are detected, and the mesh continues without them as proposers.
 
 use godwit_protocol::record::evidence::Evidence;
 

@@ -1,4 +1,4 @@
-//! A replica that lags, among sites that serve it well or badly.
+//! Catch-up of a lagging replica from correct and faulty peers.
 
 use std::collections::VecDeque;
 
