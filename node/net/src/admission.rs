@@ -1,5 +1,5 @@
-//! Refuses connections by key, as soon as the handshake has proved the key, and before that by the network that they come from;
-//! and keeps clients out of all but reports.
+//! Admission control: refuses connections by source network before the handshake and by key after it, and restricts
+//! clients to the report protocol.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::convert::Infallible;

@@ -1,7 +1,8 @@
-//! Room for datagrams that come while this process has no processor.
+//! Enlarges the UDP receive buffers, which hold datagrams while this process is not scheduled.
 //!
-//! The kernel's default holds some two milliseconds of 1 Gbit/s. What finds no room is lost, and QUIC takes that for a full link
-//! and sends less. libp2p makes its sockets itself and has no setting for this: they are found among the process's descriptors.
+//! The kernel's default holds about two milliseconds at 1 Gbit/s. Overflowing datagrams are dropped, which QUIC takes
+//! for congestion. libp2p creates its sockets itself and has no setting for this, so they are found among the process's
+//! descriptors.
 
 use std::fs;
 use std::io;

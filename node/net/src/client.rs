@@ -1,4 +1,4 @@
-//! A vehicle's side of the network: a connection with its own key that carries reports and nothing else.
+//! A client's side of the network: a connection under the client's own key that carries only reports.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ pub enum ConnectError {
     #[error(transparent)]
     Build(#[from] BuildError),
     /// No site's address was given.
-    #[error("no address of a site was given")]
+    #[error("no site address was given")]
     NoAddress,
     /// An address could not be reached.
     #[error("dial {address}")]
@@ -50,7 +50,7 @@ pub enum ConnectError {
     #[error(transparent)]
     NotASite(#[from] NoIdentity),
     /// The site does not take reports of this key: no container of the mesh names it, or it is of another mesh.
-    #[error("{site} takes no reports of this key in this mesh")]
+    #[error("{site} does not accept reports from this key in this mesh")]
     NotAdmitted {
         /// The site.
         site: SiteId,

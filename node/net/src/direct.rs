@@ -1,8 +1,9 @@
-//! Ledger messages, words and packets: one long-lived outbound stream per peer and protocol, each with a bounded queue.
+//! Sends ledger messages, direct messages and packets: one long-lived outbound stream per peer and protocol, each with
+//! a bounded queue.
 //!
-//! Ledger messages are dropped, oldest first, when a peer does not keep up: consensus repeats what matters and a site
-//! that fell behind catches up. So are containers' packets, as any network does. Words are few and matter: their sender learns
-//! whether they went out.
+//! When a peer does not keep up, ledger messages are dropped, oldest first: consensus retransmits, and a lagging site
+//! catches up. Containers' packets are dropped too, as on any network. Direct messages are few and important, so their
+//! sender learns whether they were sent.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -75,7 +76,7 @@ pub enum SendError {
     #[error("{0} is not another member of this mesh")]
     NotMember(SiteId),
     /// Above the protocol's limit.
-    #[error("{bytes} bytes for {site}, more than {most}")]
+    #[error("a message of {bytes} bytes for {site} exceeds the limit of {most}")]
     TooLarge {
         /// To whom.
         site: SiteId,
@@ -85,7 +86,7 @@ pub enum SendError {
         most: usize,
     },
     /// The word has no canonical form.
-    #[error("encode a word for {site}")]
+    #[error("encode a message for {site}")]
     Encode {
         /// To whom.
         site: SiteId,
@@ -94,7 +95,7 @@ pub enum SendError {
         source: Malformed,
     },
     /// The peer does not keep up.
-    #[error("too many words wait for {0}")]
+    #[error("the send queue for {0} is full")]
     Full(SiteId),
     /// No stream.
     #[error(transparent)]
@@ -239,7 +240,7 @@ async fn pump_frames(mut outbound: Outbound, queue: Arc<Queue>, channel: Channel
             Ok(()) => metrics.send(channel, frames.iter().map(Bytes::len).sum()),
             Err(error) => {
                 frames.iter().for_each(|_| metrics.drop_frame(channel));
-                debug!(net.peer = %outbound.site, ?channel, frames = frames.len(), %error, "not sent");
+                debug!(net.peer = %outbound.site, ?channel, frames = frames.len(), %error, "cannot send frames");
             }
         }
     }

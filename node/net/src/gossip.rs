@@ -1,4 +1,4 @@
-//! Gossip: records and capacities flood the mesh; a site passes on only what it has verified itself.
+//! Gossips records and capacities through the mesh. A site forwards only messages that it has verified.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,4 +1,4 @@
-//! One ed25519 key is a site's ledger identity and its libp2p peer id: the two names are translated here.
+//! Converts between site ids and libp2p peer ids, which are two encodings of one ed25519 key.
 
 use ed25519_dalek::SigningKey;
 use godwit_protocol::{ClientId, SiteId};

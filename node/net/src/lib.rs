@@ -1,4 +1,4 @@
-//! The mesh's network: connections between members and nobody else, over QUIC and TCP.
+//! The mesh's network: authenticated connections between members, over QUIC and TCP.
 //!
 //! ```text
 //!              Endpoint (clones everywhere)                      NetEvent (one consumer)
@@ -9,10 +9,10 @@
 //!   admits, gossips         per peer and protocol           verifier: signatures of gossip
 //! ```
 //!
-//! Invariant: what arrives here is decoded by [`godwit_protocol::codec`] and, if it is gossip or a report, carries its
-//! proof in its type (`Verified<..>`) before anybody else sees it.
-//! Invariant: every queue has a bound; who overruns it loses his own messages, not others'.
-//! Members reach each other directly, or through one other member where routers translate addresses: `reach.rs`.
+//! Invariant: incoming data is decoded by [`godwit_protocol::codec`], and gossip and reports are `Verified<..>` before
+//! they leave this crate.
+//! Invariant: every queue is bounded, and a peer that overruns one loses only its own messages.
+//! Members connect directly or, behind NAT, through one other member as a relay: see `reach.rs`.
 
 mod admission;
 mod buffers;
@@ -159,7 +159,7 @@ pub enum PublishError {
     #[error("encode the gossip")]
     Encode(#[from] Malformed),
     /// Nobody is connected who listens.
-    #[error("nobody is connected to hear it")]
+    #[error("no peer is connected to receive the gossip")]
     Alone,
     /// The library refused it.
     #[error("publish")]

@@ -1,4 +1,4 @@
-//! What the network counts.
+//! The network's metrics.
 
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::counter::Counter;

@@ -1,7 +1,7 @@
-//! How much gossip is taken of one neighbour, before any of it is looked at: verifying costs processor time, and whoever floods
-//! must not take that of the others.
+//! Rate-limits the gossip of each neighbour before it is verified, so that a flooding peer cannot use up the CPU.
 //!
-//! By the neighbour that the connection proves, not by the author that a message claims: a forger could use up another's share.
+//! The limit applies to the authenticated neighbour, not to the claimed author: a forger could exhaust another site's
+//! quota.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

@@ -1,6 +1,8 @@
-//! Who may connect, in which standing, and where members are reached: shared by the swarm's behaviours and the streams.
+//! The peer table: the admitted members and clients, and the members' addresses. The swarm's behaviours and the streams
+//! share it.
 //!
-//! Only the swarm's task changes who may connect, so that one connection is judged by one state of the table.
+//! Only the swarm's task changes the admitted set, so each connection is checked against one consistent state of the
+//! table.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::Ipv4Addr;

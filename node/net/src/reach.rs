@@ -1,11 +1,11 @@
-//! How other sites reach this one: at its own addresses, or through members that relay for it.
+//! Reachability: other sites connect to this one at its own addresses, or through members that relay for it.
 //!
 //! ```text
 //!  hidden site ──reservation──► relay ◄──circuit── other member      then both try to reach each other directly (DCUtR)
 //! ```
 //!
-//! AutoNAT finds out whether others can dial this site, unless its operator has said so. If they can, it relays for members
-//! that are hidden behind a router; if they cannot, it keeps reservations at two members that do, and gossips who they are.
+//! AutoNAT determines whether this site can be dialled, unless its operator has configured the answer. If it can, it
+//! relays for members behind NAT. If it cannot, it keeps reservations at two relaying members and gossips their ids.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -187,7 +187,7 @@ impl Task {
         let Ok(address) = address.with_p2p(relay) else { return };
         match self.swarm.listen_on(address.with(Protocol::P2pCircuit)) {
             Ok(listener) => self.reach.reservations.asked(listener, relay),
-            Err(error) => debug!(net.relay = %relay, %error, "no reservation is asked for"),
+            Err(error) => debug!(net.relay = %relay, %error, "cannot request a relay reservation"),
         }
     }
 
@@ -203,7 +203,7 @@ impl Task {
             let news = *told != reach;
             if news {
                 let relays: Vec<String> = reach.relays.iter().map(SiteId::short).collect();
-                info!(net.directly = ?reach.directly, net.relays = ?relays, "how other sites reach this one");
+                info!(net.directly = ?reach.directly, net.relays = ?relays, "this site's reachability changed");
                 *told = reach;
             }
             news

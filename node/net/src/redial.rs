@@ -1,7 +1,7 @@
-//! Whom to dial when: every member that is not connected, again and again, ever more slowly, so that a site that was
-//! down is back in seconds and a site that is gone costs nothing.
+//! Schedules dials to disconnected members with backoff, so that a restarted site reconnects in seconds and a dead one
+//! costs little.
 //!
-//! Invariant: knows nothing of sockets or clocks; the time and the jitter come in as arguments.
+//! Invariant: uses no socket or clock; the time and the jitter are arguments.
 
 use std::collections::HashMap;
 use std::hash::Hash;

@@ -1,4 +1,4 @@
-//! Everything the network refuses, by name: what an operator reads in the log is what the metric counts.
+//! The reasons for which the network refuses input. The log and the metric use the same names.
 
 /// Why something from outside was refused. Its [`name`](Refusal::name) is the label of the metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -1,8 +1,8 @@
-//! What this site gives as a relay: how many reservations and circuits, and how many bytes a second of all circuits together.
+//! Limits this site's service as a relay: reservations, circuits, and the total bandwidth of all circuits.
 //!
-//! libp2p's relay has no bound for the last. It copies from stream to stream inside of its handler's `poll`; so the handler is
-//! polled with an allowance, which lies with the thread that polls it, and the streams of a connection ([`Metered`]) give no more
-//! than that. Everything else that runs on the same connections has no allowance to keep to.
+//! libp2p's relay has no bandwidth limit. It copies between streams inside its handler's `poll`, so the handler is
+//! polled with a thread-local byte allowance, which the connection's streams ([`Metered`]) enforce. Other protocols on
+//! the same connections are not limited.
 
 use std::cell::Cell;
 use std::io;

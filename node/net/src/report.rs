@@ -1,4 +1,4 @@
-//! Reports of clients: the one protocol that a vehicle's key opens, and the vehicle's side of it.
+//! The report protocol, the only one that a client's key may open: both the site's and the client's side.
 
 use std::collections::HashMap;
 use std::io;
@@ -38,19 +38,19 @@ pub enum Answer {
 #[serde(rename_all = "kebab-case")]
 pub enum Why {
     /// Not a report.
-    #[error("the bytes are not a report")]
+    #[error("the report is malformed")]
     Malformed,
     /// The signature does not hold in this mesh.
-    #[error("the signature does not hold in this mesh")]
+    #[error("the report's signature is invalid for this mesh")]
     Forged,
     /// About another client than the one that is connected.
-    #[error("it is about another client than the one that is connected")]
+    #[error("the report is not from the connected client")]
     NotItsOwn,
     /// The sequence does not rise.
-    #[error("its sequence is not above the last one's")]
+    #[error("the report's sequence number is not above the previous one")]
     Replayed,
     /// Too fast after the last one.
-    #[error("it follows the last one too fast")]
+    #[error("the report follows the previous one too soon")]
     TooOften,
 }
 
@@ -147,7 +147,7 @@ pub enum ReportError {
     #[error("the site closed the stream")]
     Closed,
     /// The answer is none.
-    #[error("the site's answer is not understood")]
+    #[error("cannot decode the site's answer")]
     BadAnswer(#[source] Malformed),
 }
 

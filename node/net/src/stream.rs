@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! opener                                 acceptor
-//!   |-- negotiates /godwit/MESH/WORD/1 ->|   another mesh: no such protocol
+//!   |-- negotiates /godwit/MESH/NAME/1 ->|   another mesh: no such protocol
 //!   |<- READY ---------------------------|   or the stream is closed: too many, not allowed
 //!   |-- frames: u32 length, bytes ------>|
 //! ```
@@ -149,7 +149,7 @@ pub async fn open(
         let mut stream = stream.compat();
         match stream.read_u8().await {
             Ok(READY) => Ok(stream),
-            Ok(other) => Err(failed(io::Error::other(format!("greeted by {other} instead of {READY}")))),
+            Ok(other) => Err(failed(io::Error::other(format!("expected greeting {READY}, got {other}")))),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(OpenError::Refused { site, protocol }),
             Err(error) => Err(failed(error)),
         }

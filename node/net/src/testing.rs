@@ -1,4 +1,4 @@
-//! What tests of the network share: endpoints over loopback.
+//! Test helpers: endpoints on loopback.
 
 #![allow(missing_docs)]
 

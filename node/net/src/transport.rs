@@ -1,4 +1,4 @@
-//! What connections run over: QUIC, TCP with noise and yamux, and for sites also the relays of other sites.
+//! The transports: QUIC, TCP with Noise and yamux and, for sites, circuits through relaying members.
 
 use std::future::Future;
 use std::pin::Pin;

@@ -93,7 +93,7 @@ impl Task {
     pub(super) fn identified(&mut self, peer: PeerId, connection: ConnectionId, info: &identify::Info) {
         let Some(site) = self.peers.member(&peer) else { return };
         if info.protocol_version != self.protocol_version {
-            warn!(net.peer = %site, net.mesh = %info.protocol_version.escape_debug(), "a peer of another mesh");
+            warn!(net.peer = %site, net.mesh = %info.protocol_version.escape_debug(), "disconnecting a peer of another mesh");
             self.refused(Some(peer), Refusal::WrongMesh);
             self.metrics.refuse(Refusal::WrongMesh);
             // An error says that it is gone already.

@@ -1,5 +1,5 @@
-//! The task that owns the swarm: behaviours in, events out. It never waits for anybody: what the consumer is slow to
-//! take waits in a bounded outbox, and while that is full the swarm rests.
+//! The task that owns the libp2p swarm: dials members, and turns swarm events into `NetEvent`s. It never blocks on its
+//! consumer: events wait in a bounded outbox, and the swarm is not polled while that is full.
 
 mod behaviour;
 mod connections;
@@ -249,7 +249,7 @@ impl Task {
             let connection = options.connection_id();
             self.state.dialling.insert(connection, target);
             if let Err(error) = self.swarm.dial(options) {
-                debug!(?target, %error, "not dialled");
+                debug!(?target, %error, "cannot dial");
                 self.state.dialling.remove(&connection);
                 self.state.redial.failed(&target, now, jitter());
             }
@@ -265,7 +265,7 @@ impl Task {
                 }
             }
             SwarmEvent::Behaviour(BehaviourEvent::Ping(ping::Event { peer, connection, result: Err(error) })) => {
-                debug!(net.peer = %peer, %error, "a connection does not answer");
+                debug!(net.peer = %peer, %error, "closing a connection after a failed ping");
                 self.swarm.close_connection(connection);
             }
             SwarmEvent::ConnectionEstablished { peer_id, connection_id, endpoint, .. } => {
@@ -290,7 +290,7 @@ impl Task {
                 let udp =
                     address.iter().find_map(|part| if let Protocol::Udp(port) = part { Some(port) } else { None });
                 if let Some(Err(error)) = udp.map(buffers::widen) {
-                    warn!(%error, "datagrams have no more room than the system gives them: transfers may be slow");
+                    warn!(%error, "cannot enlarge the UDP receive buffer: transfers may be slow");
                 }
                 self.listens(&address);
                 self.wires.listening.send_modify(|all| all.push(address));
@@ -299,7 +299,7 @@ impl Task {
                 self.wires.listening.send_modify(|all| all.retain(|other| *other != address));
             }
             SwarmEvent::ListenerClosed { addresses, reason: Err(error), .. } => {
-                warn!(?addresses, %error, "a listener ended");
+                warn!(?addresses, %error, "a listener closed");
             }
             SwarmEvent::ListenerError { error, .. } => warn!(%error, "a listener failed"),
             _ => {}
@@ -330,8 +330,10 @@ impl Task {
                 self.reserved(&relay_peer_id);
             }
             MeshBehaviourEvent::Punch(dcutr::Event { remote_peer_id, result }) => match result {
-                Ok(_) => debug!(net.peer = %remote_peer_id, "reached directly in spite of routers between"),
-                Err(error) => debug!(net.peer = %remote_peer_id, %error, "not reached directly: the relay stays"),
+                Ok(_) => debug!(net.peer = %remote_peer_id, "hole punching succeeded"),
+                Err(error) => {
+                    debug!(net.peer = %remote_peer_id, %error, "hole punching failed: keeping the relayed connection")
+                }
             },
             _ => {}
         }
