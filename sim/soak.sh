@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# Runs the simulator on new seeds for a time, and remembers how far it came:
+# Runs the simulator on new seeds for a given time, and records the last seed:
 #
-#   sim/soak.sh MINUTES              goes on where the last soak ended
+#   sim/soak.sh MINUTES              continues where the last soak ended
 #   sim/soak.sh MINUTES --from SEED  from a seed
-#   sim/soak.sh MINUTES --threads N  on so many cores, instead of all
+#   sim/soak.sh MINUTES --threads N  on N cores instead of all
 #
 # Signatures are a keyed hash in these runs, which costs a hundredth; the seeds in the tests use real keys. Each soak adds a
-# line of JSON to sim/soaks.jsonl, with a hash of the code that ran: what a mend has changed is to be shown anew. Exit code 1
-# if a promise was broken; the plans that broke it are printed. Exit code 2 if the simulator came to no end: nothing is
+# line of JSON to sim/soaks.jsonl, with a hash of the code that ran: changed code needs a new soak. Exit code 1
+# if an invariant was violated; the failing plans are printed. Exit code 2 if the simulator did not finish: nothing is
 # recorded then.
 set -euo pipefail
 cd "$(dirname "$0")/.."

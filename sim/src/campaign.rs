@@ -1,4 +1,4 @@
-//! Many runs: on all cores, one seed after the other, with what they came to added up.
+//! Runs consecutive seeds on all cores and sums up their results.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,7 +1,7 @@
-//! What must hold after every event, and what must hold when all is whole again.
+//! The checkers: safety invariants after every event, and liveness once the faults have ended.
 //!
-//! Promises are those of honest sites. What a lying site runs, keeps or forgets on its own machine is its own affair, as
-//! long as no honest site follows it.
+//! The invariants apply to honest sites. A Byzantine site may run, keep or lose anything on its own machine, as long as
+//! no honest site follows it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -88,7 +88,7 @@ impl Checker {
         let last = self.owners.range((container, Epoch(0))..=(container, Epoch(u64::MAX))).next_back();
         let expected = last.map_or(Epoch(1), |((_, epoch), _)| epoch.next());
         if epoch != expected {
-            return refuse(format!("{container:?} has epoch {epoch} where {expected} was due"));
+            return refuse(format!("{container:?} has epoch {epoch} instead of {expected}"));
         }
         self.owners.insert((container, epoch), owner);
         Ok(())
@@ -131,7 +131,7 @@ impl Checker {
         if before == block {
             return Ok(());
         }
-        refuse(format!("site {at} says {block:?} after {before:?} at height {height}, round {round}"))
+        refuse(format!("site {at} equivocates with {block:?} after {before:?} at height {height}, round {round}"))
     }
 
     /// A record is submitted that retires this container: it must be committed in the end. True if it is already.
@@ -181,7 +181,9 @@ impl Checker {
         let Some(Copy::Frozen { root, .. }) = before else { return Ok(()) };
         let lacks = |host: &&Host| host.engine.copies.get(&container).and_then(Copy::lacks) == Some(root);
         if !is_frozen && hosts.iter().filter(|host| host.is_sound()).any(|host| lacks(&host)) {
-            return refuse(format!("{action:?} drops what the running copy of {container:?} lacks, at site {at}"));
+            return refuse(format!(
+                "{action:?} drops pages that the running copy of {container:?} still needs, at site {at}"
+            ));
         }
         Ok(())
     }
@@ -279,7 +281,7 @@ impl Checker {
                 return refuse(format!("the engine of site {at} is still busy"));
             }
             if let Some(promise) = host.binding().iter().find(|promise| !theirs(&promise.offer())) {
-                return refuse(format!("site {at} is still bound by {promise:?}"));
+                return refuse(format!("site {at} still has the journal entry {promise:?}"));
             }
             if let Some(Capacity { memory, .. }) = host.capacity(now).filter(|has| has.memory.reserved > Bytes(0)) {
                 return refuse(format!("site {at} still reserves {}", memory.reserved));

@@ -1,4 +1,4 @@
-//! A site's disk: what is synced survives a crash, the rest of the write-ahead log as far as chance has it.
+//! A simulated disk: synced data survives a crash, and a random part of the unsynced write-ahead log does.
 
 use godwit_ledger::block::Height;
 use godwit_ledger::frames::{self, Framing, Unreadable};

@@ -1,5 +1,5 @@
-//! A modelled container engine: it does one task of a container after the other, takes its time, may fail, and outlives
-//! the process that asked it, as a container engine does.
+//! A simulated container engine. It runs each container's tasks in order, with delays and failures, and outlives the
+//! site's process as a real engine does.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

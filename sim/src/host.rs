@@ -1,4 +1,5 @@
-//! One site's host: what outlives its process (disk, engine) and what does not (brain, replica).
+//! One simulated host: its disk and engine, which survive a crash, and its site state machine and replica, which do
+//! not.
 
 use std::collections::{BTreeMap, BTreeSet};
 

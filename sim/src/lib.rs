@@ -1,9 +1,10 @@
-//! A mesh under a virtual clock: the same [`godwit_protocol::site::Site`] and the same [`godwit_ledger::replica::Replica`]
-//! as in production, on disks, engines and a network that fail as a seed has drawn, beside sites that lie.
+//! A deterministic simulator: runs the production [`godwit_protocol::site::Site`] and
+//! [`godwit_ledger::replica::Replica`] under a virtual clock, with seeded disk, engine and network faults and Byzantine
+//! sites.
 //!
-//! A run is decided by its [`Plan`] alone: the same plan gives the same events in the same order, which a running hash
-//! over them proves. After each event a checker looks whether a promise was broken; when the faults are over and time has
-//! passed, whether everything has settled. [`marks`] count the rare paths that runs have reached.
+//! A [`Plan`] determines a run: the same plan gives the same events in the same order, which a running hash over them
+//! proves. Safety is checked after each event, and liveness some time after the faults end. [`marks`] count the rare
+//! paths that runs have reached.
 
 pub mod byzantine;
 pub mod campaign;

@@ -1,4 +1,4 @@
-//! The network's links: which site can reach which, and which believes that it is connected to which.
+//! The simulated links: which sites can reach each other, and which consider themselves connected.
 
 use std::collections::BTreeMap;
 

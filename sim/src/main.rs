@@ -1,4 +1,4 @@
-//! Replays a seed of the simulator, looks for one that breaks a promise, and makes it smaller.
+//! The `godwit-sim` command: replays a seed, searches for seeds that violate an invariant, and shrinks a failing run.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -17,22 +17,22 @@ use godwit_sim::{Faults, Plan, World};
 /// A rare path that is reached less often is named in the report.
 const RARELY: u64 = 100;
 
-/// Runs a mesh under a virtual clock, with faults and lies drawn from a seed.
+/// Runs a mesh under a virtual clock, with faults and Byzantine sites drawn from a seed.
 #[derive(Debug, Parser)]
 #[command(
     name = "godwit-sim",
     version,
     after_help = "\
 Examples:
-  godwit-sim --seed 7                                   one run, as the seed draws it
-  godwit-sim --seed 7 --trace run.txt                   with every event
-  godwit-sim --seed 1 --runs 1000                       a thousand, on all cores
-  godwit-sim --seed 1 --minutes 60                      as many as fit
+  godwit-sim --seed 7                                   run one seed
+  godwit-sim --seed 7 --trace run.txt                   also write every event to a file
+  godwit-sim --seed 1 --runs 1000                       run a thousand seeds on all cores
+  godwit-sim --seed 1 --minutes 60                      run seeds for an hour
   godwit-sim --seed 9 --sites 4 --validators 4 --faults crash=40,loss=300 --liars flooder@0
-  godwit-sim --sites 4 --validators 4 --faults none --liars none --delay 20   what a far mesh does
-  godwit-sim --seed 9 --shrink                          the smallest plan that fails like it
+  godwit-sim --sites 4 --validators 4 --faults none --liars none --delay 20   a mesh with 20 ms of latency
+  godwit-sim --seed 9 --shrink                          find a smaller plan that also fails
 
-Exit code 1 if a promise was broken; the plan is then printed as arguments to run it again."
+Exit code 1 if an invariant was violated; the arguments that replay the run are then printed."
 )]
 struct Arguments {
     /// The seed, or the first of several
@@ -41,43 +41,43 @@ struct Arguments {
     /// How many seeds to run
     #[arg(long, conflicts_with = "minutes")]
     runs: Option<u64>,
-    /// Run seeds for so many minutes
+    /// Run seeds for this many minutes
     #[arg(long)]
     minutes: Option<u64>,
-    /// Runs at once [default: one a core]
+    /// Number of parallel runs [default: one per core]
     #[arg(long)]
     threads: Option<usize>,
     /// Number of sites [default: drawn, 4 to 7]
     #[arg(long, value_parser = clap::value_parser!(u16).range(4..=2000))]
     sites: Option<u16>,
-    /// How many of them are validators at first [default: drawn]
+    /// Number of initial validators [default: drawn]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=31))]
     validators: Option<u16>,
     /// Number of containers [default: drawn, 3 to 6]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=10_000))]
     containers: Option<u16>,
-    /// Which faults: drawn, none, all, or a list with chances in ten thousand: crash=15,loss=300
+    /// Faults to inject: drawn, none, all, or a list with probabilities per 10,000: crash=15,loss=300
     #[arg(long, default_value = "drawn", value_parser = Choice::<Faults>::from_str)]
     faults: Choice<Faults>,
-    /// How many ms everything is on its way, one way, where nothing goes wrong [default: drawn for each, 1 to 19]
+    /// One-way network latency in ms, without faults [default: drawn for each message, 1 to 19]
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u16).range(1..=1000))]
     delay: Option<u16>,
-    /// Which sites lie: drawn, none, or a list: flooder@0,idle-bidder@5
+    /// Byzantine sites: drawn, none, or a list: flooder@0,idle-bidder@5
     #[arg(long, default_value = "drawn", value_parser = Choice::<Liars>::from_str)]
     liars: Choice<Liars>,
-    /// For how many seconds faults, operators and clients are at it
+    /// Simulated seconds during which faults, operators and clients are active
     #[arg(long, conflicts_with = "hours")]
     seconds: Option<u64>,
-    /// The same in hours
+    /// Like --seconds, in hours
     #[arg(long)]
     hours: Option<u64>,
-    /// Go on for up to twelve times as long until so many containers were handed over [default: 5; 0 with --seconds or --hours]
+    /// Extend the run, up to twelvefold, until this many handoffs are complete [default: 5; 0 with --seconds or --hours]
     #[arg(long)]
     handoffs: Option<u64>,
     /// Write every event of a single run to this file
     #[arg(long, conflicts_with_all = ["runs", "minutes"])]
     trace: Option<PathBuf>,
-    /// Make the run of the seed smaller, if it fails
+    /// Shrink the seed's plan, if its run fails
     #[arg(long, conflicts_with_all = ["runs", "minutes", "trace"])]
     shrink: bool,
     /// Print one line of JSON
@@ -118,7 +118,7 @@ impl FromStr for Liars {
     fn from_str(text: &str) -> Result<Self, String> {
         let liar = |part: &str| {
             let (name, site) = part.split_once('@').ok_or_else(|| format!("`{part}` is not BEHAVIOUR@SITE"))?;
-            let site = site.parse().map_err(|_| format!("`{site}` is not a site's number from 0"))?;
+            let site = site.parse().map_err(|_| format!("`{site}` is not a site index (counted from 0)"))?;
             Ok((site, name.parse()?))
         };
         text.split(',').filter(|part| !part.is_empty() && *part != "none").map(liar).collect::<Result<_, _>>().map(Self)
@@ -207,7 +207,7 @@ fn many(arguments: &Arguments, until: Until) -> anyhow::Result<bool> {
             *last = Instant::now();
             let rate = (total.clean * 1_000).checked_div(began.elapsed().as_millis().try_into().unwrap_or(1));
             eprintln!(
-                "{run} runs, {} clean, {} with {HANDOFFS} handoffs or more, {} broken; {} a second",
+                "{run} runs, {} clean, {} with {HANDOFFS} handoffs or more, {} failed; {} per second",
                 total.clean,
                 total.full,
                 total.broken.len(),
@@ -226,7 +226,7 @@ fn many(arguments: &Arguments, until: Until) -> anyhow::Result<bool> {
 
 fn print_total(total: &Total, next: u64, took: Duration) {
     println!(
-        "{} clean runs, {} of them with {HANDOFFS} handoffs or more; {} handoffs, {} deaths, {} events in {} s",
+        "{} clean runs, {} of them with {HANDOFFS} handoffs or more; {} handoffs, {} crashes, {} events in {} s",
         total.clean,
         total.full,
         total.received,
@@ -253,7 +253,7 @@ fn smallest(arguments: &Arguments) -> bool {
             false
         }
         None => {
-            println!("no promise is broken by {plan}");
+            println!("no invariant is violated by {plan}");
             true
         }
     }

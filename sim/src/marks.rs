@@ -1,4 +1,4 @@
-//! Coverage marks: the rare paths that a run has reached. A path that no run reaches is a path that nobody has checked.
+//! Coverage marks: count the rare paths that a run reaches. A path that no run reaches is untested.
 
 use std::collections::BTreeMap;
 

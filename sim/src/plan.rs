@@ -1,4 +1,4 @@
-//! What a run is made of: everything that is drawn comes from its seed.
+//! The plan of a run: its sites, containers, faults and Byzantine behaviours, all drawn from its seed.
 
 use std::fmt;
 use std::ops::Range;
@@ -203,7 +203,9 @@ impl FromStr for Faults {
     fn from_str(text: &str) -> Result<Self, String> {
         let mut faults = Self::NONE;
         for part in text.split(',').filter(|part| !part.is_empty() && *part != "none") {
-            let bad = || format!("`{part}` is not one of crash, loss, ... with its chance in ten thousand: crash=15");
+            let bad = || {
+                format!("`{part}` is not a fault (crash, loss, ...) with a probability per 10,000, such as crash=15")
+            };
             let (name, chance) = part.split_once('=').ok_or_else(bad)?;
             let chance = chance.parse().ok().filter(|chance| *chance <= 10_000).ok_or_else(bad)?;
             let field = faults.named().into_iter().find(|(known, _)| *known == name);

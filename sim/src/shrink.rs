@@ -1,6 +1,6 @@
-//! Makes a failing run smaller: fewer sites, liars, containers, faults and seconds, as long as a promise is still broken.
+//! Shrinks a failing plan: fewer sites, Byzantine sites, containers, faults and seconds, as long as a run still fails.
 //!
-//! A plan draws everything from its seed, so a smaller plan is another run: each is tried with some seeds.
+//! A plan draws everything from its seed, so a smaller plan is a different run. Each is tried with several seeds.
 
 use godwit_protocol::Millis;
 

@@ -1,4 +1,4 @@
-//! What an observer of all disks knows: the one sequence of blocks that the sites agree on.
+//! A global observer that checks that all sites commit the same sequence of blocks.
 
 use std::collections::BTreeSet;
 
@@ -95,7 +95,9 @@ impl Witness {
         let (committed, height) = (&commit.committed, commit.committed.certificate.height);
         let before = height.0.checked_sub(1).filter(|before| *before <= self.height().0);
         let Some(validators) = before.map(|before| self.state_at(Height(before)).validators().to_vec()) else {
-            return Err(Violation(format!("{site:?} commits a block at height {height} that nobody could yet decide")));
+            return Err(Violation(format!(
+                "{site:?} commits a block at height {height} before that height can be decided"
+            )));
         };
         let same = index(height).and_then(|at| self.blocks.get(at)).is_some_and(|known| {
             known.committed.certificate == committed.certificate
@@ -103,7 +105,7 @@ impl Witness {
         });
         // In a large mesh most sites commit a block by the very certificate that the first did.
         if !same && !self.proves(&committed.certificate, &committed.block.header, &validators) {
-            return Err(Violation(format!("{site:?} commits a block at height {height} by a bad certificate")));
+            return Err(Violation(format!("{site:?} commits a block at height {height} with an invalid certificate")));
         }
         let Some(known) = index(height).and_then(|at| self.blocks.get(at)) else {
             self.blocks.push(Sealed { committed: committed.clone(), state: commit.state.clone() });

@@ -1,4 +1,4 @@
-//! The world: a virtual clock, a queue of what happens next, and everything the sites cannot do for themselves.
+//! The simulated world: a virtual clock, the event queue, and the environment of all sites.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! Deliberate bugs, of which each must be caught: what a checker does not see in code that is wrong, it does not prove of
-//! code that is right.
+//! Checks that the simulator catches each deliberate bug. A checker that misses a bug in wrong code proves nothing about
+//! correct code.
 //!
-//! `cargo test --workspace --features godwit-sim/planted --test planted -- --nocapture` prints by which seeds.
+//! `cargo test --workspace --features godwit-sim/planted --test planted -- --nocapture` prints the seeds that catch them.
 
 use godwit_protocol::planted::{Bug, plant};
 use godwit_sim::campaign::run;

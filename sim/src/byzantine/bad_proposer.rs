@@ -1,5 +1,5 @@
-//! Proposes blocks that break the rules: a state root that is none, a time before its parent's, a record twice, a record
-//! whose precondition is missed, a good block with signatures that are none.
+//! Proposes invalid blocks: a wrong state root, a time before the parent's, a duplicate record, a record that violates
+//! its precondition, or a valid block with forged signatures.
 
 use godwit_ledger::block::Block;
 use godwit_ledger::replica::{LedgerMessage, Proposed};

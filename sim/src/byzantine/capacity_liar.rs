@@ -1,4 +1,4 @@
-//! Says that it has everything or nothing, and bids as if it were idle.
+//! Gossips unlimited or zero capacity, and bids as if it were idle.
 
 use godwit_protocol::capacity::Share;
 use godwit_protocol::effect::Effect;

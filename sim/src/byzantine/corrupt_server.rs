@@ -1,4 +1,4 @@
-//! Yields properly and then serves other bytes than those it yielded.
+//! Sends a valid yield, then serves a checkpoint that does not match its root.
 
 use super::Byzantine;
 

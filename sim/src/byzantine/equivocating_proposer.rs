@@ -1,4 +1,4 @@
-//! Proposes one block to one half of the mesh and another, just as valid, to the other half; now and then both to all.
+//! Proposes different valid blocks to the two halves of the mesh, and occasionally both to all.
 
 use godwit_ledger::replica::LedgerMessage;
 use godwit_ledger::rules;

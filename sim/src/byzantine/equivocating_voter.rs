@@ -1,5 +1,5 @@
-//! Votes for a block before one half of the mesh and for nothing, or for another block, before the other half; now and then
-//! says both to all.
+//! Sends a vote for a block to one half of the mesh and a vote for nil or another block to the other half, and
+//! occasionally both to all.
 
 use godwit_ledger::block::Vote;
 use godwit_ledger::replica::LedgerMessage;

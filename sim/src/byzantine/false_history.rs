@@ -1,5 +1,5 @@
-//! Says that it is further than anybody, and serves blocks that were never decided: with a certificate of too few, of
-//! another block, or of itself alone; out of order, or none at all.
+//! Claims a height beyond the mesh's, and serves blocks that were never decided: certified by too few validators, for
+//! another block or by itself alone. It also serves blocks out of order, or none.
 
 use godwit_ledger::block::{Committed, precommit_bytes};
 use godwit_ledger::replica::LedgerMessage;

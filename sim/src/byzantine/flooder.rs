@@ -1,4 +1,4 @@
-//! Writes records as fast as it can: bids on offers that nobody made, which wait for their offer until they expire.
+//! Floods the mempool with bids on nonexistent offers, which wait there until they expire.
 
 use godwit_protocol::record::bid::Bid;
 use godwit_protocol::{Message, Millis, OfferId, PerMille};

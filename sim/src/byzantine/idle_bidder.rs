@@ -1,5 +1,5 @@
-//! Wins every auction it can and then does nothing: never prepares but says that it does, or is ready and never fetches, or
-//! takes the container over and never lets it run.
+//! Wins every auction that it can and then stalls: it claims to be preparing for ever, never fetches after `Ready`, or
+//! takes ownership and never resumes the container.
 
 use std::collections::BTreeMap;
 

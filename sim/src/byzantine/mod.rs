@@ -1,7 +1,7 @@
-//! Sites that lie: one behaviour a file. Each is an honest site's brain and replica whose words are bent on their way out,
-//! so that it stays in step with the mesh and does harm where it counts.
+//! Byzantine behaviours, one per file. Each runs an honest site state machine and replica and tampers with their
+//! outgoing messages, so it stays in step with the mesh while it attacks.
 //!
-//! A behaviour knows its own key only: what it cannot sign, it can only forge.
+//! A behaviour knows only its own key, so its forgeries of other sites' signatures are invalid.
 
 mod bad_proposer;
 mod capacity_liar;
@@ -163,7 +163,7 @@ impl FromStr for Behaviour {
         let found = Self::ALL.iter().copied().find(|behaviour| behaviour.name() == name);
         found.ok_or_else(|| {
             let names: Vec<_> = Self::ALL.iter().map(|behaviour| behaviour.name()).collect();
-            format!("`{name}` is none of {}", names.join(", "))
+            format!("unknown behaviour `{name}`; expected one of {}", names.join(", "))
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Takes containers over that were never yielded to it: receipts with a yield that it signed itself, in its own name or in
+//! Claims containers that were never yielded to it, by receipts with a yield that it signed itself, in its own name or
 //! the source's.
 
 use godwit_ledger::state::Phase;

@@ -1,4 +1,4 @@
-//! Says again what others said, to whom it was not said, and says what was signed for another mesh.
+//! Replays other sites' messages to different recipients, and sends messages that were signed for another mesh.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! Keeps its votes from half of the mesh, and most of its proposals from everybody.
+//! Withholds its votes from half of the mesh, and most of its proposals from all of it.
 
 use godwit_ledger::replica::LedgerMessage;
 use godwit_protocol::SiteId;

@@ -1,4 +1,4 @@
-//! The sites' engines: their tasks begin, take their time and end.
+//! Schedules the start and completion of the engines' tasks.
 
 use godwit_ledger::state::Phase;
 use godwit_protocol::container::Kind;

@@ -1,4 +1,4 @@
-//! What clients and fate do, once a second.
+//! Generates client activity and random faults, once per simulated second.
 
 use godwit_protocol::bounded::List;
 use godwit_protocol::report::{Report, Signal};

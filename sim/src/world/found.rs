@@ -1,4 +1,4 @@
-//! What a run begins and ends with: a mesh before its first block, and the calm after the faults.
+//! The start and end of a run: creates the mesh, and lets it settle after the faults.
 
 use ed25519_dalek::SigningKey;
 use godwit_ledger::genesis::{Genesis, MAX_FOUNDERS};

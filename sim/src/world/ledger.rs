@@ -40,7 +40,7 @@ impl World {
         let clock = self.hosts[at].clock(self.now);
         let Some(process) = &mut self.hosts[at].process else { return Ok(()) };
         let written = process.author.write(clock, message);
-        let (id, record) = written.map_err(|bad| Violation(format!("site {at} says what is malformed: {bad}")))?;
+        let (id, record) = written.map_err(|bad| Violation(format!("site {at} appends a malformed record: {bad}")))?;
         if matches!(record.body.message, Message::Offer(_)) {
             self.offered.insert(id.into(), self.now);
         }
@@ -182,7 +182,7 @@ impl World {
                     self.append(at, Message::Evidence(*evidence), queue)?;
                 }
             }
-            Effect::Halt { why } => return Err(Violation(format!("the ledger of site {at} stops: {why}"))),
+            Effect::Halt { why } => return Err(Violation(format!("the ledger of site {at} halts: {why}"))),
             Effect::ServeSnapshot { to, trusted } => {
                 let offer = self.witness.offer(trusted, self.hosts[at].disk.offered());
                 self.post(at, &[to], &LedgerMessage::Snapshot(offer.map(Box::new)))?;
@@ -209,7 +209,7 @@ impl World {
         match what {
             Offence::Clock { .. } | Offence::AbsurdRound if !lies => self.summary.suspicions += 1,
             _ if !lies => {
-                return Err(Violation(format!("site {at} holds against {site:?}, which is honest: {what}")));
+                return Err(Violation(format!("site {at} accuses the honest site {site:?}: {what}")));
             }
             Offence::Equivocation(_) => self.mark(Mark::Equivocation),
             Offence::ForgedVote | Offence::ForgedProposal | Offence::ForgedRecord(_) => self.mark(Mark::Forgery),
@@ -298,7 +298,7 @@ impl World {
         }
         let signs = matches!(message, LedgerMessage::Vote { .. } | LedgerMessage::Proposal(_));
         if signs && !self.hosts[at].disk.unsynced.is_empty() {
-            return Err(Violation(format!("site {at} says a {} before its log is synced", message.name())));
+            return Err(Violation(format!("site {at} sends a {} before its log is synced", message.name())));
         }
         self.checker.said(at, message)?;
         if let LedgerMessage::Proposal(proposed) = message
@@ -311,7 +311,7 @@ impl World {
     }
 
     pub(super) fn post_as_is(&mut self, at: usize, to: &[SiteId], message: &LedgerMessage) -> Result<(), Violation> {
-        let malformed = |bad| Violation(format!("site {at} sends what is malformed: {bad}"));
+        let malformed = |bad| Violation(format!("site {at} sends a malformed message: {bad}"));
         let bytes = encode(message).map_err(malformed)?;
         let message = decode(&bytes).map_err(malformed)?;
         let sent = Arc::new(Sent { message, bytes: bytes.len(), hash: Hash::of(&bytes) });

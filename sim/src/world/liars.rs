@@ -1,4 +1,4 @@
-//! Lets the sites that lie do so.
+//! Applies the Byzantine behaviours to their sites.
 
 use godwit_ledger::replica::{self, LedgerMessage};
 use godwit_protocol::effect::Effect;

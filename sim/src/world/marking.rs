@@ -1,4 +1,4 @@
-//! Sees which rare paths a death, a return or a block takes.
+//! Sets the coverage marks for crashes, restarts and blocks.
 
 use godwit_ledger::refusal::Refusal;
 use godwit_ledger::replica::{Commit, NotAppended};

@@ -1,4 +1,4 @@
-//! The network between the sites: what is said arrives late, twice or not at all.
+//! The simulated network, which delays, duplicates and drops messages.
 
 use godwit_ledger::replica::Input;
 use godwit_protocol::handoff::direct::DirectMessage;

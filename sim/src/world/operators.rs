@@ -1,4 +1,4 @@
-//! What operators decide together: changes of the membership, and taking a container back.
+//! Simulates the operators' joint decisions: membership changes and reclaims.
 
 use ed25519_dalek::SigningKey;
 use godwit_ledger::block::is_quorum;

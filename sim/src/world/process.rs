@@ -1,4 +1,4 @@
-//! The sites' processes: they start, do what their two machines want, and die.
+//! The sites' simulated processes: start, the effects of their two state machines, and crashes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -116,7 +116,7 @@ impl World {
             self.notice_later(other, at);
         }
         let life = self.hosts[at].life;
-        self.say(|| format!("         site {at} dies, life {life}"));
+        self.say(|| format!("         site {at} crashes, incarnation {life}"));
         let copies: Vec<_> = self.hosts[at].engine.copies.keys().copied().collect();
         copies.into_iter().try_for_each(|container| one_copy(&self.hosts, container))
     }
@@ -244,7 +244,7 @@ impl World {
             },
             DirectMessage::Report(signed) => match signed.verify(&self.mesh) {
                 Ok(report) => self.brain(at, site::Input::Report(report)),
-                Err(forged) => Err(Violation(format!("a report told by site {from}: {forged}"))),
+                Err(forged) => Err(Violation(format!("a report forwarded by site {from}: {forged}"))),
             },
             DirectMessage::Preparing { offer, attempt } => {
                 let from = self.hosts[from].id;
