@@ -1,6 +1,6 @@
-//! Everything of a site that touches the world: network, container engine, disk, operator.
+//! The part of a site that performs IO: the daemon, the container runtime, storage, the API and the command line.
 //!
-//! Invariant: whoever performs never decides; decisions are `godwit_protocol::site`'s and `godwit_ledger::replica`'s.
+//! Invariant: this crate performs effects; `godwit_protocol::site` and `godwit_ledger::replica` make the decisions.
 //! Invariant: the CLI reaches a site only through [`api`].
 
 pub mod api;

@@ -1,5 +1,5 @@
-//! A party of a handoff is cut off from everybody: the awarded target before and after the source's `Yield`, the source while the
-//! target lacks memory, and both of them from a quorum.
+//! Network partitions during a handoff: of the target before and after the source's `Yield`, of the source during
+//! post-copy, and of both from the quorum.
 
 use anyhow::{Result, ensure};
 use godwit_tests::events::Moment;
@@ -38,7 +38,7 @@ fn a_container_stands_while_the_source_is_silent_that_has_part_of_its_memory() -
         ensure!(!paused.trim().is_empty(), "it runs");
         Ok(())
     })?;
-    mesh.until("its site says why", LONG, |_| target.complains("halved may stand still"))?;
+    mesh.until("its site says why", LONG, |_| target.complains("halved may stall"))?;
     mesh.until("the connection is given up", LONG, |_| {
         let connected = target.sites()?.iter().any(|site| site.name == source.name && site.connected);
         ensure!(!connected, "it counts as connected");
@@ -91,7 +91,7 @@ fn without_a_quorum_after_the_yield_a_container_stands_until_there_is_one() -> R
     others.iter().try_for_each(|other| other.kill())?;
 
     for site in [source, target] {
-        mesh.until("it says so", LONG, |_| site.complains("the ledger stands still"))?;
+        mesh.until("it says so", LONG, |_| site.complains("the ledger has no quorum"))?;
     }
     events.until(Moment::Step("undecided"), LONG).map_err(|why| mesh.explained(why))?;
     ensure!(workload.count().is_err(), "it runs");

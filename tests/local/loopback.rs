@@ -1,4 +1,4 @@
-//! A mesh of processes on this machine, without engines or privileges: the ledger goes on whoever is killed.
+//! A mesh of processes on loopback, without engines or privileges: the ledger survives the kill of any process.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -135,7 +135,7 @@ fn a_follower_has_no_vote_and_ends_when_it_is_told() -> Result<()> {
     let follow = ["--config", &node.config(), "follow", "--until", "1"];
     let refused = artifacts::output(node.godwit()?.args(follow))?;
     let said = String::from_utf8_lossy(&refused.stderr).into_owned();
-    ensure!(!refused.status.success() && said.contains("it must vote"), "{said}");
+    ensure!(!refused.status.success() && said.contains("must vote"), "{said}");
 
     // A site that is no member: it waits to be admitted.
     let guest = Node::here("guest", &folder.join("guest"))?;
@@ -146,7 +146,7 @@ fn a_follower_has_no_vote_and_ends_when_it_is_told() -> Result<()> {
     follow.args(["--config", &guest.config(), "follow", "--set", "mdns=false", "--listen", listen]);
     let mut follow = follow.stderr(Stdio::piped()).spawn().context("start the follower")?;
     let mut log = BufReader::new(follow.stderr.take().context("its log")?).lines().map_while(std::io::Result::ok);
-    let waits = log.any(|line| line.contains("it waits to be admitted"));
+    let waits = log.any(|line| line.contains("waiting to be admitted"));
     ensure!(waits, "it does not say that it waits");
     kill(Pid::from_raw(i32::try_from(follow.id()).context("pid")?), Signal::SIGINT).context("SIGINT")?;
     ensure!(follow.wait().context("wait")?.success(), "it did not end well");

@@ -1,4 +1,4 @@
-//! Room in memory for checkpoints.
+//! Mounts a tmpfs for checkpoints.
 //!
 //! A checkpoint holds shared memory and deleted files, and is written while its container is frozen. Distributions limit `/run`
 //! to a tenth of the memory: too little on a small machine, and a full `/run` would harm the whole host. So `run_dir` gets a

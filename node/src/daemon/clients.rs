@@ -1,4 +1,4 @@
-//! Which clients the live containers name: one may be named by several, and may report as long as one of them lives.
+//! Counts the live containers that name each client. A client may report as long as at least one of them exists.
 
 use std::collections::{BTreeMap, HashMap};
 

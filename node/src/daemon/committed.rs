@@ -88,14 +88,14 @@ impl Host {
             }
             Change::Punished { site, height, sentence } => {
                 let name = self.history.site(site);
-                let problem = format!("{name} contradicted itself at height {height}");
+                let problem = format!("{name} equivocated at height {height}");
                 match sentence {
                     Penalty::Removed => self.alert(
                         format!("{problem}: it is removed from the mesh"),
-                        "its operator should find out why; `godwit member admit` takes it back".to_owned(),
+                        "its operator should find out why; `godwit member admit` admits it again".to_owned(),
                     ),
                     Penalty::Suspended => {
-                        self.alert(format!("{problem}: it is suspended, and only votes"), suspended_remedy(&name));
+                        self.alert(format!("{problem}: it is suspended and may only vote"), suspended_remedy(&name));
                     }
                 }
             }
@@ -107,7 +107,7 @@ impl Host {
     fn rotated(&mut self, old: SiteId, new: SiteId) {
         self.ledger.give_up(now(), old);
         if old == self.me {
-            info!(site = %new, "this site's key has changed: it starts anew with the new one");
+            info!(site = %new, "this site's key was rotated: restarting with the new key");
             self.restart_requested = true;
             return;
         }

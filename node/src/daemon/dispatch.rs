@@ -103,7 +103,7 @@ impl Host {
 
     fn ticked(&mut self) -> Result<(), Fatal> {
         if self.is_set_back() {
-            warn!("the clock was set back: this site starts anew, or handoffs would wait too long; containers run on");
+            warn!("the clock was set back: restarting so that handoff timeouts stay correct; containers keep running");
             self.restart_requested = true;
             return Ok(());
         }

@@ -32,7 +32,7 @@ impl Host {
             }
             Some(Left::Adopted) => self.restart_requested = true,
             Some(Left::Refused { id, why }) => {
-                debug!(record = %id.short(), %why, "not appended");
+                debug!(record = %id.short(), %why, "a record was refused");
                 self.refused(&id, chain(&why));
             }
             Some(Left::Gossip(record)) => {
@@ -42,7 +42,7 @@ impl Host {
                 let net = self.net.clone();
                 tokio::spawn(async move {
                     if let Err(error) = net.publish_record(&record).await {
-                        debug!(%error, "a record is not heard");
+                        debug!(%error, "cannot gossip a record");
                     }
                 });
             }
@@ -84,8 +84,8 @@ impl Host {
                 Effect::Renew => {
                     if self.may_restart() {
                         self.alert(
-                            "a receipt came late, or this machine's clock is ahead: this site starts anew".to_owned(),
-                            "if it does so whenever a container comes, it is the clock: `godwit doctor`".to_owned(),
+                            "a receipt came late, or this machine's clock is ahead: restarting this site".to_owned(),
+                            "if every incoming container causes this, check the clock: `godwit doctor`".to_owned(),
                         );
                         self.restart_requested = true;
                     }
@@ -97,7 +97,7 @@ impl Host {
                     let net = self.net.clone();
                     tokio::spawn(async move {
                         if let Err(error) = net.publish_capacity(&capacity).await {
-                            debug!(%error, "capacity is not heard");
+                            debug!(%error, "cannot gossip this site's capacity");
                         }
                     });
                 }
@@ -144,7 +144,7 @@ impl Host {
         tokio::spawn(async move {
             // What matters is repeated by the brain.
             if let Err(error) = net.send_word(to, &word).await {
-                debug!(to = %to.short(), %error, "a word did not go out");
+                debug!(to = %to.short(), %error, "cannot send a direct message");
             }
         });
     }
@@ -160,19 +160,23 @@ impl Host {
                 return;
             }
             What::Undecided => (
-                format!("handoff {}: the ledger does not decide", told.offer.short()),
-                "look whether more than two thirds of the validators are up and connected: godwit sites",
+                format!("handoff {}: the ledger has not committed an outcome", told.offer.short()),
+                "check that more than two thirds of the validators are up and connected: godwit sites",
             ),
             What::Dependent(limit) => (
                 format!(
                     "handoff {}: the container has depended on its source for longer than {limit}",
                     told.offer.short()
                 ),
-                "if its source is lost now, so is what is missing of its memory: look at the source, and at the link to it",
+                "check the source and the link to it: if the source fails, the memory that is still there is lost",
             ),
             What::Unclear(reason) => (
-                format!("handoff {}: nobody knows whether the copy here ran: {}", told.offer.short(), say(reason)),
-                "look at the engine (docker ps -a); if it runs here, all is well once the engine answers again",
+                format!(
+                    "handoff {}: cannot tell whether the container resumed here: {}",
+                    told.offer.short(),
+                    say(reason)
+                ),
+                "check the engine (docker ps -a); if the container runs here, the handoff continues once it answers",
             ),
         };
         self.alert(alert.0, alert.1.to_owned());

@@ -112,7 +112,7 @@ impl Host {
                     Some(image) if auction.source == self.me && auction.winner() == Some(from) => {
                         self.tasks.serve_image(auction.body.container, offer, image, from);
                     }
-                    _ => debug!(from = %from.short(), offer = %offer.short(), "not to be served"),
+                    _ => debug!(from = %from.short(), offer = %offer.short(), "ignoring an unexpected image request"),
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! The site's load as its brain takes it: the monitor's figures with each container's use.
+//! Combines the monitor's measurements with each container's usage into the load input of the site state machine.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What the site counts of itself, beside what the network counts.
+//! The daemon's metrics. The network registers its own.
 
 use godwit_protocol::Event;
 use prometheus_client::encoding::EncodeLabelSet;

@@ -1,5 +1,5 @@
-//! `godwit run`: the one loop in which everything that happens to a site becomes a step of its brain or its replica, and
-//! their effects become deeds.
+//! `godwit run`: the event loop, which turns every event into a step of the site state machine or the replica, and
+//! performs their effects.
 //!
 //! ```text
 //!  network ─┐                                   ┌─► journal, write-ahead log, store (synced before what follows)
@@ -8,7 +8,7 @@
 //!  monitor, timers
 //! ```
 //!
-//! Invariant: effects are performed in their order, and what must be on disk is, before the next one is performed.
+//! Invariant: effects are performed in order, and a write that must be durable is synced before the next effect.
 
 pub(crate) mod checkpoint_space;
 mod clients;
@@ -175,13 +175,13 @@ enum Step {
 #[derive(Debug, thiserror::Error)]
 enum Fatal {
     /// A promise that cannot be kept must not be made.
-    #[error("a promise cannot be written down")]
+    #[error("cannot write the handoff journal")]
     Journal(#[from] journal::Error),
     /// A vote that may be forgotten must not be cast.
     #[error(transparent)]
     Ledger(#[from] replica::Error),
     /// Our own words fit their limits.
-    #[error("this site's own word is malformed")]
+    #[error("cannot encode this site's own message")]
     Malformed(#[from] Malformed),
 }
 
@@ -237,7 +237,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         }
     }
     let restart_requested = host.restart_requested;
-    info!("stopping; containers go on running");
+    info!("stopping; containers keep running");
     let runtime = Arc::clone(&host.context.runtime);
     host.stop().await;
     if restart_requested {
@@ -269,7 +269,7 @@ pub fn is_loss(error: &anyhow::Error) -> bool {
 fn reexec() -> anyhow::Result<()> {
     use std::os::unix::process::CommandExt;
     let failed = std::process::Command::new("/proc/self/exe").args(std::env::args_os().skip(1)).exec();
-    Err(failed).context("start anew; start this site again")
+    Err(failed).context("re-execute godwit; start this site again by hand")
 }
 
 /// Waits for the children that this process had before it [started anew](start_anew), which would stay zombies: a call of

@@ -1,8 +1,8 @@
 //! `godwit follow`: keeps a verified copy of the ledger, as a member without a vote, an engine or an API.
 //!
-//! Every block is verified like on any other site before it is stored: by the certificate of its height's validators, the
-//! rules, and the state that it leads to.
-//! Invariant: it says nothing that others count: no vote, no record, no capacity.
+//! As on any site, each block is verified before it is stored: its certificate, the rules, and the resulting state
+//! root.
+//! Invariant: it sends no vote, record or capacity.
 
 use anyhow::{Context, ensure};
 use godwit_ledger::replica::{Input, LedgerMessage};
@@ -63,7 +63,7 @@ pub async fn follow(
     let mut follower = Follower { me: SiteId::from(key.verifying_key()), ledger, net, epoch };
     follower.check_voteless()?;
     if follower.ledger.state().member(&follower.me).is_none() {
-        warn!(site = %follower.me, "this site is no member of mesh {} (yet): it waits to be admitted", founding.name);
+        warn!(site = %follower.me, "this site is not a member of mesh {}: waiting to be admitted", founding.name);
     }
     follower.admit();
     follower.step(Input::Start)?;
@@ -131,7 +131,7 @@ impl Follower {
 
     fn check_voteless(&self) -> anyhow::Result<()> {
         let votes = self.ledger.state().validators().contains(&self.me);
-        ensure!(!votes, "this site is a validator of the mesh: it must vote, by `godwit run`");
+        ensure!(!votes, "this site is a validator of the mesh and must vote: start it with `godwit run`");
         Ok(())
     }
 

@@ -44,8 +44,8 @@ pub const ABSTAINS: &str = "this site follows the ledger and does not vote: its 
      the height that is being decided. It votes again by itself after the next block that is built and committed without it";
 
 /// Told to the operator of a site that takes no part in handoffs.
-pub const UNAWARE: &str = "this site may have missed what the others decided: containers run on here, and it takes no part \
-     in handoffs before they have said how far the ledger is, and it has followed";
+pub const UNAWARE: &str = "this site may have missed what the others decided: its containers keep running, but it \
+     takes no part in handoffs until the others have reported their height and it has caught up";
 
 /// Why the replica must not go on.
 #[derive(Debug, thiserror::Error)]
@@ -55,7 +55,7 @@ pub enum Error {
     Wal(#[from] WalError),
     #[error("the ledger's store")]
     Store(#[from] StoreError),
-    #[error("the ledger stops: {0}")]
+    #[error("the ledger halted: {0}")]
     Halted(String),
     #[error("encode a ledger message")]
     Encode(#[from] Malformed),
@@ -96,7 +96,7 @@ impl Ledger {
     /// Opens what a data folder holds, or founds the ledger there; with the key that the ledger knows the site by.
     pub fn open(config: &Config, founding: &Genesis) -> anyhow::Result<(Self, SigningKey)> {
         let data = &config.data_dir;
-        std::fs::create_dir_all(data).with_context(|| format!("make the data folder {}", data.display()))?;
+        std::fs::create_dir_all(data).with_context(|| format!("create the data directory {}", data.display()))?;
         let (ledger, wal) = (data.join(crate::storage::layout::LEDGER), data.join(crate::storage::layout::WAL));
         // The log is made before the ledger: a ledger without one has lost it.
         if !ledger.exists() {
@@ -106,7 +106,7 @@ impl Ledger {
         let key = current_key(&config.key, &state)?;
         let log = Wal::open(&wal, |entry| replica::is_over(entry, state.height()))?;
         if log.torn > 0 {
-            info!(bytes = log.torn, "cut off what a crash left incomplete at the end of the write-ahead log");
+            info!(bytes = log.torn, "truncated an entry that a crash tore at the end of the write-ahead log");
         }
         let archives = config.retain.is_none();
         let kept = if archives { None } else { store.fetched()? };
@@ -224,7 +224,7 @@ impl Ledger {
             let addresses = member.addresses.iter().filter_map(|text| match text.as_str().parse() {
                 Ok(address) => Some(address),
                 Err(error) => {
-                    warn!(member = %member.name, address = %text, %error, "a member's address is none");
+                    warn!(member = %member.name, address = %text, %error, "ignoring a member's invalid address");
                     None
                 }
             });
@@ -326,7 +326,7 @@ impl Ledger {
             }
             Effect::Accuse(evidence) => return Ok(Some(Left::Accuse(evidence))),
             Effect::Halt { why } => {
-                error!(%why, "the ledger stops");
+                error!(%why, "the ledger halted");
                 return Err(Error::Halted(why));
             }
         }
@@ -341,7 +341,7 @@ fn current_key(path: &Path, state: &State) -> anyhow::Result<SigningKey> {
     if is_member(&key) || !next.exists() || !is_member(&key::read(&next)?) {
         return Ok(key);
     }
-    info!(key = %path.display(), "the new key takes the place of the old one, which is kept beside it");
+    info!(key = %path.display(), "installed the new key; the old one is kept beside it");
     Ok(key::succeed(path)?)
 }
 
@@ -351,7 +351,7 @@ fn post(net: &Endpoint, to: &[SiteId], message: &LedgerMessage) -> Result<(), Er
     debug!(message = message.name(), sites = to.len(), "ledger.publish");
     for site in to {
         if let Err(error) = net.send_ledger(*site, &bytes) {
-            debug!(to = %site.short(), message = message.name(), %error, "not sent");
+            debug!(to = %site.short(), message = message.name(), %error, "cannot send a ledger message");
         }
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Starts a site: opens what is on disk, recovers both machines, then opens the doors.
+//! Starts a site: opens its files, recovers both state machines, then starts to accept connections.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, DirBuilder, Permissions};
@@ -58,19 +58,20 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
     let founding = genesis::read(&config.genesis)?;
     let mesh = founding.mesh();
     if let Err(error) = autostart::notice(&config.data_dir, &config.run_dir) {
-        warn!(%error, "containers that ended with the machine stay stopped");
+        warn!(%error, "cannot record the reboot: containers that it stopped stay stopped");
     }
     if let Err(error) = checkpoint_space::mount_if_needed(&config.run_dir) {
         warn!(%error, "cannot mount a tmpfs for checkpoints; they share {} with the host", config.run_dir.display());
     }
     for (folder, own) in [(&config.data_dir, &[ENGINE, IMAGES, HANDOFFS][..]), (&config.run_dir, &[HANDOFFS][..])] {
-        make_private(folder, own).with_context(|| format!("make {} for its owner only", folder.display()))?;
+        make_private(folder, own)
+            .with_context(|| format!("create {} with owner-only permissions", folder.display()))?;
     }
     let (mut ledger, key) = Ledger::open(&config, &founding)?;
     let me = SiteId::from(key.verifying_key());
     let (journal, promises) = Journal::<JournalEntry>::open(config.data_dir.join(JOURNAL))?;
     if ledger.state().member(&me).is_none() {
-        warn!(site = %me, "this site is no member of mesh {} (yet): it waits to be admitted", founding.name);
+        warn!(site = %me, "this site is not a member of mesh {}: waiting to be admitted", founding.name);
     }
 
     let (tunnel, leaving) = Tunnel::new();
@@ -78,7 +79,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
     let range = engine.range;
     let gives_gpus = matches!(config.engine, EngineKind::Docker(_));
     let runtime: Arc<dyn Runtime> = Arc::new(LazyRuntime::new(config.engine.clone(), engine));
-    let measured = monitor::watch(monitor::Scope::Auto).await.context("watch this site's load")?;
+    let measured = monitor::watch(monitor::Scope::Auto).await.context("start the load monitor")?;
     let platform = monitor::platform(&config.criu).await;
     let gpu_state = gives_gpus && monitor::gpu::state(&config.criu).await.is_ok();
 
@@ -126,7 +127,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
     let (commands, received_commands) = mpsc::unbounded_channel();
     let (verified, records) = mpsc::unbounded_channel();
     let dirs = HandoffDirs { disk: config.data_dir.join(HANDOFFS), memory: config.run_dir.join(HANDOFFS) };
-    let images = Images::open(Arc::clone(&runtime), config.data_dir.join(IMAGES)).context("keep images")?;
+    let images = Images::open(Arc::clone(&runtime), config.data_dir.join(IMAGES)).context("open the image store")?;
     let tasks = Tasks::new(Arc::clone(&runtime), server, images, net.clone(), dirs, finished, advances);
     let author = Author::new(ledger.state(), key.clone());
     let (handle, end) = api::request::channel();
@@ -209,7 +210,10 @@ fn first_sequence(data: &Path, now: Time) -> u64 {
     let before: Option<u64> = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok());
     let begun = before.map_or(now.0, |before| now.0.max(before.saturating_add(1)));
     if let Err(error) = replace(&path, format!("{begun}\n").as_bytes()) {
-        warn!(error = chain(&error), "if the clock is set back, others may ignore this site after its next start");
+        warn!(
+            error = chain(&error),
+            "cannot save the gossip sequence: a clock set back may make peers ignore this site"
+        );
     }
     begun.saturating_mul(GOSSIP_MAX)
 }

@@ -1,4 +1,4 @@
-//! A cgroup's limits and use, version 1 (one folder per controller) or 2 (one folder).
+//! Reads a cgroup's limits and usage, in version 1 (one directory per controller) or version 2 (one directory).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -135,7 +135,7 @@ fn whole(path: &Path) -> Result<u64, Error> {
 fn entry(path: &Path, key: &str) -> Result<u64, Error> {
     let text = read(path)?;
     let value = text.lines().filter_map(|line| line.split_once(' ')).find(|(name, _)| *name == key);
-    let missing = || Error::Cgroup { path: path.to_owned(), source: io::Error::other(format!("no `{key}` in it")) };
+    let missing = || Error::Cgroup { path: path.to_owned(), source: io::Error::other(format!("`{key}` is missing")) };
     figure(path, value.ok_or_else(missing)?.1.trim())
 }
 

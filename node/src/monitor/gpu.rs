@@ -1,4 +1,4 @@
-//! GPUs by NVIDIA's management library, or none.
+//! Reads GPU usage through NVML, if it is installed, and checks whether GPU state can be checkpointed.
 
 use std::path::{Path, PathBuf};
 
@@ -23,13 +23,13 @@ pub enum Lacking {
     #[error("no GPUs")]
     Gpus,
     /// The driver is too old, or does not say its version.
-    #[error("driver {0}, {MIN_DRIVER} is the first that can")]
+    #[error("driver {0} is too old: GPU checkpoints need {MIN_DRIVER} or later")]
     Driver(String),
     /// The driver's tool is not in the search path.
-    #[error("{TOOL} does not run")]
+    #[error("cannot run {TOOL}")]
     Tool,
     /// CRIU was built or installed without its plugin.
-    #[error("{} is not there", .0.display())]
+    #[error("{} is missing", .0.display())]
     Plugin(PathBuf),
 }
 

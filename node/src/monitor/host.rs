@@ -1,4 +1,4 @@
-//! The whole machine, by procfs.
+//! Reads the whole machine's CPU and memory usage from procfs.
 
 use std::time::Duration;
 

@@ -1,11 +1,10 @@
-//! What the site has and how much of it is in use, sampled once a second.
+//! Samples the site's capacity and usage once a second.
 //!
-//! Where the site's cgroup is limited, that is the site: its limits are what there is, its use is what is used. Otherwise
-//! the whole machine is. How much of a use belongs to which container is the engine's to say: see
+//! If the site's cgroup has limits, they are the site's capacity and the cgroup's usage is the site's. Otherwise the
+//! whole machine counts. The engine reports the usage of each container: see
 //! [`Runtime::usage`](crate::runtime::Runtime::usage).
 //!
-//! Memory that the kernel would give back without being asked twice (page cache) does not count as used: otherwise every
-//! site would be full after some hours.
+//! Reclaimable memory (page cache) does not count as used; otherwise every site would be full after a few hours.
 
 pub(crate) mod cgroup;
 pub mod gpu;
@@ -72,7 +71,7 @@ pub enum Error {
         source: std::io::Error,
     },
     /// A file of a cgroup says something else than expected.
-    #[error("{} says `{said}`, which is no figure", path.display())]
+    #[error("{} holds `{said}`, which is not a number", path.display())]
     Figure {
         /// The file.
         path: PathBuf,
@@ -80,7 +79,7 @@ pub enum Error {
         said: String,
     },
     /// The configured cgroup is none, or lacks a controller.
-    #[error("no cgroup with {0} among the configured ones")]
+    #[error("no configured cgroup has {0}")]
     Missing(&'static str),
     /// The sampling thread is gone.
     #[error("sample the site's load")]

@@ -1,4 +1,4 @@
-//! What decides whether a checkpoint can be restored on this machine.
+//! Detects the host properties that a restore depends on: architecture, CPU features, kernel and CRIU.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -38,7 +38,7 @@ pub(crate) const MIN_CRIU: u32 = MIN_VERSION.major * 10_000 + MIN_VERSION.minor 
 
 /// The version of CRIU, or why it cannot move containers on this machine.
 async fn usable_criu(criu: &Path) -> Result<u32, String> {
-    let version = criu_version(criu).await.ok_or_else(|| format!("{} does not run", criu.display()))?;
+    let version = criu_version(criu).await.ok_or_else(|| format!("cannot run {}", criu.display()))?;
     if version < MIN_CRIU {
         return Err(format!("{} is older than {MIN_VERSION}", criu.display()));
     }

@@ -1,5 +1,5 @@
-//! The genesis file: a mesh's founding document as TOML or JSON. The mesh's id is the hash of its content, not of the
-//! file, so both forms found the same mesh.
+//! Reads and writes the genesis file, as TOML or JSON. The mesh id is the hash of the content, not of the file, so both
+//! forms give the same mesh.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -32,7 +32,7 @@ pub enum BadGenesisFile {
         source: io::Error,
     },
     /// It is no genesis.
-    #[error("{path} is no genesis: {reason}")]
+    #[error("cannot parse the genesis {path}: {reason}")]
     Content {
         /// The file.
         path: PathBuf,
@@ -40,7 +40,7 @@ pub enum BadGenesisFile {
         reason: String,
     },
     /// It founds no mesh.
-    #[error("{path} founds no mesh: {source}")]
+    #[error("the genesis {path} is invalid: {source}")]
     Founds {
         /// The file.
         path: PathBuf,
@@ -61,7 +61,7 @@ impl BadGenesisFile {
             Self::Write { source, .. } if source.kind() == io::ErrorKind::AlreadyExists => {
                 "it exists and is never overwritten: name another with `--out`".to_owned()
             }
-            Self::Write { .. } => "make its folder writable, or name another with `--out`".to_owned(),
+            Self::Write { .. } => "make its directory writable, or name another with `--out`".to_owned(),
             Self::Content { .. } | Self::Founds { .. } => {
                 "copy it from a site of the mesh again, and compare `godwit genesis show` on both".to_owned()
             }

@@ -1,9 +1,8 @@
-//! The journal: what this site has promised in handoffs that are still open, on disk before anybody hears of it.
+//! The handoff journal: this site's commitments in open handoffs, each on disk before the site acts on it.
 //!
-//! One file that is only appended to, of [`frames`] with the canonical bytes of an entry each. What a crash in
-//! the middle of [`Journal::append`] left is cut off when the file is opened. Anything else that does not add up is damage
-//! to a promise that others may rely on, and is refused: a site that forgot a `Yield` would run a second copy of the
-//! container.
+//! It is one append-only file of [`frames`], each with the canonical bytes of one entry. Opening truncates a frame that
+//! a crash tore during [`Journal::append`]. Any other damage is an error, because other sites may rely on the lost
+//! entry: a site that forgot a `Yield` would run a second copy of the container.
 //!
 //! Invariant: when [`Journal::append`] or [`Journal::rewrite`] has returned, the entries survive a crash of the host.
 
@@ -37,7 +36,7 @@ pub enum Error {
     NotAJournal { path: PathBuf },
     /// An entry that was once complete is damaged.
     #[error(
-        "the journal {path} is damaged at byte {offset}, with whole entries behind it: its promises cannot be trusted; \
+        "the journal {path} is damaged at byte {offset}, with intact entries after it, so it cannot be trusted; \
          restore the file, or end this site's open handoffs by hand before moving it away"
     )]
     Damaged { path: PathBuf, offset: u64 },
@@ -45,10 +44,10 @@ pub enum Error {
     #[error("the journal {path} holds an unknown entry at byte {offset}; was it written by another version?")]
     Unknown { path: PathBuf, offset: u64, source: Malformed },
     /// The entry itself cannot be written.
-    #[error("an entry for the journal {path}")]
+    #[error("encode an entry for the journal {path}")]
     Entry { path: PathBuf, source: Malformed },
     /// An earlier write failed in a way that leaves the file's content unknown.
-    #[error("the journal {path} failed before and takes nothing more until the site restarts")]
+    #[error("the journal {path} failed earlier and accepts no entries until the site restarts")]
     Failed { path: PathBuf },
 }
 
@@ -94,7 +93,9 @@ impl<T: Serialize + DeserializeOwned> Journal<T> {
         let (entries, framing, length) = read_frames(&path, &bytes)?;
         if length < size {
             tracing::warn!(path = %path.display(), cut = size - length, "journal.torn_end");
-            file.set_len(length).and_then(|()| file.sync_all()).map_err(|e| failed("cut the torn end of")(&path, e))?;
+            file.set_len(length)
+                .and_then(|()| file.sync_all())
+                .map_err(|e| failed("truncate the torn end of")(&path, e))?;
         }
         file.seek(SeekFrom::Start(length)).map_err(|e| failed("read")(&path, e))?;
         Ok((Self { path, file, framing, length, failed: false, entries: PhantomData }, entries))

@@ -38,7 +38,7 @@ pub enum BadKey {
         mode: u32,
     },
     /// It holds something else.
-    #[error("{0} is no key: a key file is one line of 64 hexadecimal digits")]
+    #[error("{0} is not a key: a key file is one line of 64 hexadecimal digits")]
     Content(PathBuf),
 }
 
@@ -52,11 +52,12 @@ impl BadKey {
             }
             Self::Read { .. } => "run as the user that owns the key".to_owned(),
             Self::Write { source, .. } if source.kind() == io::ErrorKind::AlreadyExists => {
-                "it exists and is never overwritten: a site without its key is another site. Move it away if you mean it"
-                    .to_owned()
+                "the key is the site's identity and is never overwritten: move it away to create a new one".to_owned()
             }
-            Self::Write { .. } => "make its folder writable, or name another with `--key`".to_owned(),
-            Self::Open { path, .. } => format!("`chmod 600 {}`, and ask yourself who has read it", path.display()),
+            Self::Write { .. } => "make its directory writable, or name another with `--key`".to_owned(),
+            Self::Open { path, .. } => {
+                format!("`chmod 600 {}`, and replace the key if others may have read it", path.display())
+            }
             Self::Content(_) => "restore the file from a copy, or make a new key under another name".to_owned(),
         }
     }

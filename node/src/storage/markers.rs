@@ -1,4 +1,4 @@
-//! Containers of which something must be known after a restart: a folder on disk, with an empty file for each.
+//! A set of containers that survives a restart: a directory with one empty marker file for each.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

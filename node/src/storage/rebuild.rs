@@ -1,9 +1,9 @@
-//! A ledger that is damaged: moved aside, so that the site fetches it again, and what a validator must not do after that.
+//! Moves a damaged ledger aside so that the site fetches it again, and records the time of the loss.
 //!
-//! A validator that lost its ledger or its write-ahead log does not remember what it said in consensus. When it lost them is
-//! kept in a file of its own, [`FORGOT`]: the replica does not vote before it has followed a block that was built later.
+//! A validator that lost its ledger or its write-ahead log does not know its earlier votes. The file [`FORGOT`] holds
+//! the time of the loss, and the replica does not vote until it has followed a block that was built later.
 //!
-//! Invariant: the file is on disk before anything is moved, and nothing is ever deleted.
+//! Invariant: that file is on disk before anything is moved, and nothing is ever deleted.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -48,7 +48,7 @@ pub enum Error {
         source: io::Error,
     },
     /// Not a time.
-    #[error("{0} does not say when this site lost its ledger")]
+    #[error("{0} does not hold the time at which this site lost its ledger")]
     NoTime(PathBuf),
 }
 
@@ -76,7 +76,7 @@ pub fn rebuild(data: &Path, now: Time) -> Result<Rebuilt, Error> {
     };
     std::fs::create_dir_all(data).map_err(failed("make", data))?;
     let ledger = data.join(LEDGER);
-    if is_locked(&ledger.join("LOCK")).map_err(failed("look at the lock of", &ledger))? {
+    if is_locked(&ledger.join("LOCK")).map_err(failed("check the lock of", &ledger))? {
         return Err(Error::Running(ledger));
     }
     let since = forgot(data)?.map_or(now, |before| before.max(now));

@@ -125,14 +125,16 @@ impl Host {
         }
         let has_source = source.is_some_and(|source| !self.is_away(&source));
         if let Err(error) = self.stopped().set(&container) {
-            warn!(%container, %error, "a restart of the machine will start it again");
+            warn!(%container, %error, "cannot mark the container as stopped: a reboot will start it again");
         }
         let (runtime, marks) = (Arc::clone(&self.context.runtime), self.stopped());
         let stop = async move {
             if has_source && matches!(runtime.state(container).await, Ok(State::Ended { .. })) {
-                let fault =
-                    ApiProblem::new(Kind::Conflict, "it has ended, and its source has it as it was when it left");
-                return reply.send(Err(fault.remedy("`godwit health` says how to have it run there again")));
+                let fault = ApiProblem::new(
+                    Kind::Conflict,
+                    "the container exited here during its handoff; its source has a copy",
+                );
+                return reply.send(Err(fault.remedy("`godwit health` shows how to resume it at the source")));
             }
             let stopped = runtime.stop(container).await;
             if stopped.as_ref().is_err_and(|error| !error.cause.is_unclear()) {

@@ -1,4 +1,4 @@
-//! What is wrong with a site, and what its operator can do about it.
+//! Diagnoses a site's problems for `godwit health`, each with a remedy.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -52,7 +52,7 @@ impl Host {
             .members()
             .filter(|member| state.is_suspended(&member.site))
             .map(|member| Problem {
-                problem: format!("{} contradicted itself and is suspended", member.name),
+                problem: format!("{} is suspended for equivocation", member.name),
                 remedy: Some(suspended_remedy(member.name.as_str())),
             })
             .collect();
@@ -60,7 +60,7 @@ impl Host {
         problems.extend(state.offers().filter_map(|(_, auction)| {
             stranded(auction, &self.me, has_ended(auction), |site| self.is_away(site), &self.history)
         }));
-        let remedy = "look at the container engine's log, and at the machine's load";
+        let remedy = "check the container engine's log and the machine's load";
         let checks = checks.unwrap_or_else(|| vec![Check::new("engine", false, "no answer", remedy)]);
         problems.extend(checks.into_iter().filter(|check| !check.ok).map(|check| {
             let problem = format!("{}: {}", check.name, check.found);
@@ -71,12 +71,12 @@ impl Host {
             so.map(|(id, _)| self.history.container(id)).collect()
         };
         let absent = names(|state| *state == State::Absent);
-        problems.extend(common("the engine no longer has", &absent, "to deploy them anew, first: godwit rm"));
+        problems.extend(common("the engine no longer has", &absent, "to deploy them again, first run: godwit rm"));
         let (present, total) = self.present();
         if !is_quorum(present, total) {
             problems.push(Problem {
-                problem: format!("{present} of {total} validators are connected: the ledger stands still"),
-                remedy: Some("look at the other sites and the network between them".to_owned()),
+                problem: format!("{present} of {total} validators are connected: the ledger has no quorum"),
+                remedy: Some("check the other sites and the network between them".to_owned()),
             });
         }
         if self.net.reach().is_alone() {
@@ -89,7 +89,7 @@ impl Host {
             problems.push(Problem {
                 problem: ABSTAINS.to_owned(),
                 remedy: Some(
-                    "if no block comes although records wait, too few others vote: bring them back, or have this \
+                    "if records wait and no block is committed, too few validators vote: bring them back, or have this \
                      site's key replaced by the key of a new member"
                         .to_owned(),
                 ),
@@ -97,7 +97,7 @@ impl Host {
         }
         // Their operator may want that.
         let stopped = names(|state| matches!(state, State::Ended { .. }));
-        let stopped = common("stopped", &stopped, "to run them from their beginning: godwit start");
+        let stopped = common("stopped", &stopped, "to start them with fresh processes: godwit start");
         HealthView { healthy: problems.is_empty(), problems, notes: stopped.into_iter().chain(filling).collect() }
     }
 
@@ -133,17 +133,17 @@ fn stranded(
         )
     } else if target == *me && is_away(&auction.source) {
         (
-            format!("{container} may stand still: part of its memory is at {source}, which does not answer"),
+            format!("{container} may stall: part of its memory is at {source}, which does not answer"),
             format!(
                 "bring {source} back; if it is gone for good, so is that memory: godwit stop {container}, then \
-                 remove it and deploy it anew"
+                 remove it and deploy it again"
             ),
         )
     } else if target == *me && has_ended {
         (
-            format!("{container} has ended here before all of it had come; {source} has it as it was when it left"),
+            format!("{container} exited here before post-copy finished; {source} still has the frozen copy"),
             format!(
-                "if this stays so, have it run there again: godwit reclaim propose {container} --force; what it did \
+                "if this persists, resume it there: godwit reclaim propose {container} --force; what it did \
                  here is lost"
             ),
         )
@@ -162,7 +162,7 @@ fn room(ledger: &Path) -> Option<(u64, u64)> {
 /// A ledger of which all is kept fills every disk one day, and those of all sites at about the same time.
 fn filling(ledger: u64, free: u64) -> Option<Problem> {
     (free < ledger).then(|| Problem {
-        problem: format!("the ledger takes {} MB of its disk, and {} MB are free", ledger >> 20, free >> 20),
+        problem: format!("the ledger uses {} MB of its disk, and {} MB are free", ledger >> 20, free >> 20),
         remedy: Some("keep fewer blocks (`retain`, docs/catching-up.md), or use a larger disk".to_owned()),
     })
 }

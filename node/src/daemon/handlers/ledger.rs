@@ -32,7 +32,7 @@ impl Host {
         let bundle = self.ledger.prove(record).map_err(|error| ApiProblem::failed(&error))?;
         let bundle = bundle.ok_or_else(|| {
             ApiProblem::new(Kind::NotFound, format!("record {record} is not in the ledger"))
-                .remedy("`godwit log` lists them")
+                .remedy("`godwit log` lists the records")
         })?;
         bundle.to_bytes().map_err(|error| ApiProblem::failed(&error))
     }

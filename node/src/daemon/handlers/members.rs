@@ -28,9 +28,9 @@ impl Host {
             return Err(ApiProblem::new(Kind::Conflict, format!("the membership is at epoch {epoch}"))
                 .remedy("make the proposal for that epoch"));
         }
-        state
-            .check_change(&proposal.change)
-            .map_err(|refusal| ApiProblem::new(Kind::Conflict, format!("the ledger would refuse it: {refusal}")))?;
+        state.check_change(&proposal.change).map_err(|refusal| {
+            ApiProblem::new(Kind::Conflict, format!("the ledger would refuse the change: {refusal}"))
+        })?;
         self.sign_as_validator(proposal)
     }
 
@@ -41,9 +41,9 @@ impl Host {
         if epoch != Some(consent.epoch) {
             return Err(ApiProblem::new(
                 Kind::Conflict,
-                "this offer leaves no container with a site that has yet to say that it runs",
+                "nothing to reclaim: the offer is not between its receipt and `Done` at this epoch",
             )
-            .remedy("`godwit offers` shows where it stands"));
+            .remedy("`godwit offers` shows the offer's state"));
         }
         self.sign_as_validator(consent)
     }
@@ -51,10 +51,7 @@ impl Host {
     fn sign_as_validator<T: Signable<Author = SiteId>>(&self, word: T) -> Result<Signed<T>, ApiProblem> {
         let state = self.ledger.state();
         if !state.validators().contains(&self.me) {
-            return Err(ApiProblem::new(
-                Kind::Conflict,
-                "this site is not a validator: its approval counts for nothing",
-            ));
+            return Err(ApiProblem::new(Kind::Conflict, "this site is not a validator, so it cannot approve"));
         }
         Signed::sign(&state.mesh(), &self.key, word)
             .map(Verified::into_signed)

@@ -1,4 +1,4 @@
-//! Answers what the API asks. What takes long is done in a task of its own, which comes back to the loop by an [`LoopCommand`].
+//! Handles API requests. A slow request runs in its own task, which returns to the loop with a [`LoopCommand`].
 
 mod containers;
 mod health;
@@ -33,7 +33,7 @@ pub struct HandlerContext {
 const ENGINE_WAIT: Duration = Duration::from_secs(7);
 
 pub(in crate::daemon) const UNAWARE_REMEDY: &str =
-    "wait a moment; if this stays, look at the other sites and the network between them";
+    "wait a moment; if this persists, check the other sites and the network between them";
 
 impl Host {
     pub(in crate::daemon) fn answer_request(&mut self, ask: ApiRequest) -> Result<(), Fatal> {
@@ -73,11 +73,13 @@ impl Host {
             return Err(self.elsewhere(container));
         }
         match self.ledger.state().container(container).and_then(|known| known.open) {
-            Some(offer) => Err(ApiProblem::new(Kind::Conflict, format!("it is on its way: offer {}", offer.short()))
-                .remedy(format!("wait for it: `godwit timeline {}`, or see `godwit health`", offer.short()))),
+            Some(offer) => {
+                Err(ApiProblem::new(Kind::Conflict, format!("the container is migrating: offer {}", offer.short()))
+                    .remedy(format!("wait for it: `godwit timeline {}`, or see `godwit health`", offer.short())))
+            }
             None if self.site.is_frozen(container) => {
-                Err(ApiProblem::new(Kind::Conflict, "it is frozen: a handoff of it has just come to nothing")
-                    .remedy("ask again when it runs: `godwit ps`"))
+                Err(ApiProblem::new(Kind::Conflict, "the container is still frozen after a failed handoff")
+                    .remedy("try again when it runs: `godwit ps`"))
             }
             None => Ok(()),
         }
@@ -95,7 +97,8 @@ impl Host {
         match self.ledger.state().container(container) {
             Some(known) => {
                 let owner = self.history.site(&known.owner);
-                ApiProblem::new(Kind::Conflict, format!("the container is at {owner}")).remedy("ask that site")
+                ApiProblem::new(Kind::Conflict, format!("the container is at {owner}"))
+                    .remedy("run the command at that site")
             }
             None => unknown(container),
         }
@@ -110,7 +113,8 @@ pub(in crate::daemon) async fn in_time<T: Send + 'static>(
 }
 
 fn unknown(container: &ContainerId) -> ApiProblem {
-    ApiProblem::new(Kind::NotFound, format!("the mesh knows no container {container}")).remedy("`godwit ps` lists them")
+    ApiProblem::new(Kind::NotFound, format!("container {container} is not in the mesh"))
+        .remedy("`godwit ps` lists the containers")
 }
 
 pub(super) fn engine(error: runtime::Error) -> ApiProblem {
@@ -119,7 +123,9 @@ pub(super) fn engine(error: runtime::Error) -> ApiProblem {
         fault.kind = Kind::Conflict;
     }
     let remedy = match error.cause {
-        ErrorKind::NotRunning => Some("it may be on its way here: ask again in a moment, or see `godwit health`"),
+        ErrorKind::NotRunning => {
+            Some("the container may be migrating here: try again in a moment, or see `godwit health`")
+        }
         ref cause => cause.remedy(),
     };
     match remedy {
@@ -131,8 +137,8 @@ pub(super) fn engine(error: runtime::Error) -> ApiProblem {
 pub(super) fn settled(fate: Result<Fate, oneshot::error::RecvError>) -> Result<(), ApiProblem> {
     match fate {
         Ok(Fate::Committed) => Ok(()),
-        Ok(Fate::Refused(why)) => Err(ApiProblem::new(Kind::Conflict, format!("the ledger refuses it: {why}"))),
-        Ok(Fate::Expired) => Err(ApiProblem::new(Kind::Unavailable, "the ledger did not commit it in time")
+        Ok(Fate::Refused(why)) => Err(ApiProblem::new(Kind::Conflict, format!("the ledger refused the record: {why}"))),
+        Ok(Fate::Expired) => Err(ApiProblem::new(Kind::Unavailable, "the ledger did not commit the record in time")
             .remedy("more than two thirds of the validators must be up and connected: `godwit sites`")),
         Err(_) => Err(ApiProblem::new(Kind::Unavailable, "the site is stopping")),
     }
@@ -146,6 +152,6 @@ mod tests {
     fn whoever_stops_a_container_that_does_not_run_yet_is_told_to_ask_again() {
         let fault = engine(runtime::Error { operation: "stop", container: None, cause: ErrorKind::NotRunning });
         assert_eq!(fault.kind, Kind::Conflict);
-        assert!(fault.remedy.is_some_and(|remedy| remedy.contains("ask again")));
+        assert!(fault.remedy.is_some_and(|remedy| remedy.contains("try again")));
     }
 }

@@ -29,13 +29,13 @@ impl Host {
         if !self.ledger.state().is_eligible(&self.me) {
             reply.send(Err(ApiProblem::new(
                 Kind::Conflict,
-                "this site may offer nothing: see its role in `godwit status`",
+                "this site may not offer containers: see its role in `godwit status`",
             )));
             return Ok(());
         }
         if !self.site.is_movable(&container) {
             let why = if self.site.has_criu() {
-                "what it keeps in its GPUs cannot be taken from them on this machine"
+                "this site cannot checkpoint the container's GPU state"
             } else {
                 "this site cannot checkpoint a stateful container: its CRIU is missing, too old, or fails on this kernel"
             };
@@ -52,7 +52,7 @@ impl Host {
                 tokio::spawn(async move { reply.send(settled(told.await).map(|()| offer)) });
             }
             None => {
-                let fault = ApiProblem::new(Kind::Conflict, "an offer for it is about to be committed already");
+                let fault = ApiProblem::new(Kind::Conflict, "an offer for the container is already pending");
                 reply.send(Err(fault.remedy("watch it with `godwit offers`")));
             }
         }
@@ -61,9 +61,8 @@ impl Host {
 
     pub(super) fn drained(&mut self, on: bool, reply: Reply<Vec<ContainerId>>) -> Result<(), Fatal> {
         if let Err(error) = self.remember_drain(on) {
-            reply.send(Err(
-                ApiProblem::failed(&error).remedy("free or mend the disk of the data folder, and ask again")
-            ));
+            reply.send(Err(ApiProblem::failed(&error)
+                .remedy("free space on the data directory's disk or repair it, then try again")));
             return Ok(());
         }
         let effects = self.site.step(now(), site::Input::Operator(OperatorCommand::Drain(on)));
@@ -86,8 +85,8 @@ impl Host {
 
     pub(super) fn timeline(&self, offer: &OfferId) -> Result<crate::api::view::TimelineView, ApiProblem> {
         self.history.timeline(offer).ok_or_else(|| {
-            ApiProblem::new(Kind::NotFound, format!("offer {offer} is not among those remembered"))
-                .remedy("`godwit offers` lists them; older ones are in `godwit log`")
+            ApiProblem::new(Kind::NotFound, format!("offer {offer} is not in this site's recent history"))
+                .remedy("`godwit offers` lists recent offers; older ones are in `godwit log`")
         })
     }
 }

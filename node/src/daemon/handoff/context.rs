@@ -62,11 +62,11 @@ pub(super) enum Failure {
     Hash(#[from] ManifestError),
     #[error(transparent)]
     Publish(#[from] PublishError),
-    #[error("by its source's specification it has another {0} than in the ledger")]
+    #[error("the {0} in the source's container spec differs from the ledger's")]
     Other(&'static str),
-    #[error("to send what is left of its memory takes {left}, and it may stand still for {max_downtime}")]
+    #[error("sending the remaining memory would take {left}, more than the maximum downtime of {max_downtime}")]
     TooMuchLeft { left: Millis, max_downtime: Millis },
-    #[error("the attempt has ended meanwhile")]
+    #[error("the handoff attempt has already ended")]
     Ended,
     #[error("{what} {path}")]
     Io { what: &'static str, path: PathBuf, source: std::io::Error },
@@ -95,7 +95,7 @@ impl Context {
         lock(&self.bridges).remove(&offer);
         for folder in [&self.dirs.disk, &self.dirs.memory] {
             if let Err(failure) = remove(&folder.join(offer.to_string())).await {
-                warn!(offer = %offer.short(), failure = chain(&failure), "the handoff's folder stays");
+                warn!(offer = %offer.short(), failure = chain(&failure), "cannot remove the handoff's directory");
             }
         }
     }
@@ -147,7 +147,7 @@ impl Context {
         let (path, end) = (self.dirs.socket(offer, which), self.end(offer));
         match streams::Bridge::open(&self.net, offer, source, which, &path, end) {
             Ok(bridge) => Ok((path, bridge)),
-            Err(source) => Err(Failure::Io { what: "listen at", path, source }),
+            Err(source) => Err(Failure::Io { what: "listen on", path, source }),
         }
     }
 
@@ -200,7 +200,7 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 pub(super) async fn make(path: &Path) -> Result<(), Failure> {
     let made = tokio::fs::create_dir_all(path).await;
-    made.map_err(|source| Failure::Io { what: "make the folder", path: path.to_owned(), source })
+    made.map_err(|source| Failure::Io { what: "create the directory", path: path.to_owned(), source })
 }
 
 pub(super) async fn remove(path: &Path) -> Result<(), Failure> {

@@ -1,4 +1,4 @@
-//! Where handoffs have their folders and sockets.
+//! The paths of each handoff's directories and sockets.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -54,7 +54,7 @@ impl HandoffDirs {
             if offer.is_some_and(|offer| !open.contains(&offer))
                 && let Err(error) = fs::remove_dir_all(entry.path())
             {
-                warn!(folder = %entry.path().display(), %error, "a handoff's folder stays");
+                warn!(folder = %entry.path().display(), %error, "cannot remove a handoff's directory");
             }
         }
     }

@@ -50,7 +50,7 @@ impl Images {
         }
         let (saved, manifest) = self.save(image, turn).await?;
         remove(dir).await?;
-        let failed = |source| Failure::Io { what: "lay out", path: dir.to_owned(), source };
+        let failed = |source| Failure::Io { what: "stage an image in", path: dir.to_owned(), source };
         std::fs::rename(saved.path(), dir).map_err(failed)?;
         Ok(manifest)
     }
@@ -59,7 +59,7 @@ impl Images {
     pub(super) async fn take(&self, image: ImageId, dir: &Path) -> Result<Option<Manifest>, Failure> {
         remove(dir).await?;
         make(dir).await?;
-        let failed = |source| Failure::Io { what: "lay out", path: dir.to_owned(), source };
+        let failed = |source| Failure::Io { what: "stage an image in", path: dir.to_owned(), source };
         let mut names = vec![image.to_string()];
         if !self.cache.take(&names, dir).map_err(failed)? {
             return Ok(None);
@@ -70,7 +70,7 @@ impl Images {
             return Ok(None);
         }
         if let Err(failure) = check(image, layers.into_iter().collect(), dir).await {
-            warn!(failure = chain(&failure), "what was kept of an image is damaged: it is taken from the engine again");
+            warn!(failure = chain(&failure), "a cached image is damaged: exporting it from the engine again");
             self.cache.forget(Some(&names)).map_err(failed)?;
             return Ok(None);
         }
@@ -97,7 +97,7 @@ impl Images {
     /// For whoever lacks it next.
     pub(super) fn keep(&self, image: ImageId, dir: &Path, manifest: &Manifest) {
         if let Err(error) = self.cache.keep(image, dir, manifest) {
-            warn!(%error, "an image is not kept for others: it will be taken from the engine again");
+            warn!(%error, "cannot cache an image: it will be exported from the engine again");
         }
     }
 
@@ -111,7 +111,7 @@ impl Images {
             && let Ok(turn) = Arc::clone(&self.saving).try_lock_owned()
             && let Err(failure) = self.fill_cache(&asked, turn).await
         {
-            debug!(failure = chain(&failure), "an image is not taken from the engine for another site");
+            debug!(failure = chain(&failure), "cannot export an image from the engine for another site");
         }
         (self.cache.dir().to_owned(), self.cache.layers(&names))
     }
@@ -167,5 +167,5 @@ pub(super) async fn check(image: ImageId, layers: BTreeSet<LayerId>, dir: &Path)
 }
 
 pub(super) fn refused(cause: ErrorKind) -> Failure {
-    runtime::Error { operation: "take an image", container: None, cause }.into()
+    runtime::Error { operation: "transfer an image", container: None, cause }.into()
 }

@@ -1,16 +1,16 @@
-//! Images between sites: layer by layer, only what is missing, from all who have it.
+//! Transfers images between sites: only the missing layers, from all members that have them.
 //!
 //! ```text
 //! target                                             source                      other members
-//! ImageWanted, until something comes --------------> saves the image once
+//! ImageWanted, repeated until answered ------------> saves the image once
 //! <- its configuration: its digest is in the ledger
 //! <- layers that no image here has, from ----------- all that is missing, and -- what they have of the image
 //! each layer is checked against the configuration, and the engine loads what it lacks
 //! ```
 //!
-//! What came of a transfer that broke stays, in `images/coming`, for the next one of the same image.
+//! The data of an interrupted transfer stays in `images/coming`, for the next transfer of the same image.
 //!
-//! Invariant: the ledger's word covers every byte that the engine gets to see, whoever sent it.
+//! Invariant: the image digest in the ledger covers every byte that reaches the engine, whichever site sent it.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -48,7 +48,7 @@ impl Context {
     pub(super) async fn want_image(&self, offer: OfferId, source: SiteId) -> ! {
         loop {
             if let Err(failure) = self.net.send_word(source, &DirectMessage::ImageWanted { offer }).await {
-                warn!(offer = %offer.short(), %failure, "cannot ask for the image");
+                warn!(offer = %offer.short(), %failure, "cannot request the image");
             }
             tokio::time::sleep(SAY_AGAIN).await;
         }

@@ -1,8 +1,9 @@
-//! Files of images that went through here, kept for whoever lacks them next: a bounded cache on disk.
+//! A bounded disk cache of image layers and configurations, from which this site serves other sites.
 //!
-//! Whoever uses a file has a name of his own for it, in his own folder, and loses nothing when the shelf drops it.
+//! Each user of a file hard-links it into its own directory, so eviction does not affect a running transfer.
 //!
-//! Invariant: what an earlier life left is not believed; a file is named by its SHA-256 digest, and known by its chunks.
+//! Invariant: files that a previous process left are not trusted. A file is named by its SHA-256 digest and identified
+//! by its chunks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

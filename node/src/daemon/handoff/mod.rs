@@ -1,11 +1,11 @@
-//! Does what a site's brain asks for: serving, preparing, freezing, pulling, resuming.
+//! Performs the handoff tasks that the site state machine requests: serve, prepare, freeze, fetch, resume.
 //!
-//! Tasks of one container run one after the other, in the order in which they were asked for; those of different
-//! containers side by side. Every task may be asked for again, after a restart, and then finishes what was begun.
+//! Tasks of one container run sequentially, in the order of their requests; tasks of different containers run
+//! concurrently. Any task may be requested again after a restart, and then completes the earlier attempt.
 //!
-//! A handoff has two folders on either side, `handoffs/OFFER/` on disk, with `spec/` (what the container is made from) and
-//! `image/` (see [`Images`]), and one of the same name in memory, with `frozen/` (its state). Its memory has no folder: see
-//! [`pages`].
+//! A handoff has two directories on each side. `handoffs/OFFER/` on disk holds `spec/` (the container's specification)
+//! and `image/` (see [`Images`]). One of the same name on a tmpfs holds `frozen/` (the checkpoint). Memory pages are
+//! streamed and have no directory: see [`streams`].
 
 mod context;
 mod dirs;
@@ -112,8 +112,8 @@ impl Known {
         let same = [
             ("image", spec.image.id == self.image),
             ("address", deploy.address == self.address),
-            ("share of the processors", deploy.cpu == profile.cpu),
-            ("limit of memory", deploy.memory == profile.memory),
+            ("CPU share", deploy.cpu == profile.cpu),
+            ("memory limit", deploy.memory == profile.memory),
             ("number of GPUs", deploy.gpu == profile.gpu),
             ("kind", deploy.kind == profile.kind),
         ];
@@ -248,7 +248,7 @@ async fn work(context: Arc<Context>, mut queue: mpsc::UnboundedReceiver<(Job, Ar
                 // An engine writes for minutes. Once nobody will pull the image, what comes next does not wait for it.
                 let published = context.unless_ended(offer, context.publish_image(offer, image, target)).await;
                 if let Ok(Err(failure)) = published {
-                    warn!(offer = %offer.short(), %failure, "the image cannot be served");
+                    warn!(offer = %offer.short(), %failure, "cannot serve the image");
                 }
             }
             Job::Clean(offer) => context.clean(offer).await,
@@ -263,7 +263,7 @@ impl Context {
         if let (Action::Restore | Action::Resume, Some(source)) = (task.action, known.source)
             && let Err(failure) = self.bridge(offer, source)
         {
-            warn!(offer = %offer.short(), failure = chain(&failure), "no page can be asked for");
+            warn!(offer = %offer.short(), failure = chain(&failure), "cannot open the page stream to the source");
         }
         let result = match task.action {
             Action::Serve { target } => self.serve(offer, container, known.profile.mode, target).await,
@@ -274,7 +274,9 @@ impl Context {
             Action::Fill { source } => self.fill(offer, container, source).await,
             // This site was away, and hears of its receipt and of the reclaim at once.
             Action::Resume if known.elsewhere => {
-                return Outcome::Failed(Reason::Failed(Text::clipped("the container was given back meanwhile")));
+                return Outcome::Failed(Reason::Failed(Text::clipped(
+                    "the container was already returned to its source",
+                )));
             }
             Action::Resume => return self.resume(offer, container).await,
             Action::Discard => self.discard(offer, container, known.elsewhere).await,

@@ -1,12 +1,12 @@
-//! Memory and files of containers that move, between two sites: streams from the target to the source, and at either end a Unix
-//! socket to whoever reads or fills memory, or files.
+//! Streams a migrating container's memory and files between two sites. The target opens each stream to the source, and
+//! a Unix socket at either end connects it to the process that reads or writes the data.
 //!
 //! ```text
 //! target                                                     source
 //! page service ─► socket ─► Bridge ══ offer, which, bytes ══► serve ─► socket ─► processes
 //! ```
 //!
-//! A stream begins with the offer that it is about and [what](Which) of it; what follows is of those at its ends.
+//! A stream begins with its offer and its [kind](Which). The remaining bytes are passed through unchanged.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -184,7 +184,7 @@ impl Bridge {
                         drop(tokio::spawn(end.clone().run_until_cancelled_owned(crossing)));
                     }
                     Err(error) => {
-                        warn!(%error, "what a container that arrives lacks cannot be asked for");
+                        warn!(%error, "cannot accept a connection for an incoming container's memory or files");
                         tokio::time::sleep(Duration::from_secs(1)).await;
                     }
                 }

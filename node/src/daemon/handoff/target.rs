@@ -68,7 +68,7 @@ impl Context {
     async fn receive_ahead(&self, offer: OfferId, container: ContainerId, source: SiteId) -> Result<(), Failure> {
         let (ahead, bridge) = self.open(offer, source, Which::Ahead)?;
         if let Err(error) = self.unless_ended(offer, self.runtime.receive(container, ahead)).await? {
-            info!(offer = %offer.short(), error = chain(&error), "memory does not come ahead");
+            info!(offer = %offer.short(), error = chain(&error), "pre-copy failed: the memory is transferred later");
         }
         drop(bridge);
         Ok(())
@@ -106,7 +106,9 @@ impl Context {
             match self.try_resume(offer, container).await {
                 Ok(outcome) => return outcome,
                 // It may have begun. Asked again, it finds out.
-                Err(error) => warn!(offer = %offer.short(), %error, "resume: unclear, asking again"),
+                Err(error) => {
+                    warn!(offer = %offer.short(), %error, "cannot tell whether the container resumed: retrying")
+                }
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
         }

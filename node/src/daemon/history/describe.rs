@@ -35,7 +35,7 @@ pub fn summary(message: &Message, names: &History) -> String {
         Message::Abort(abort) => format!("{}, attempt {}: {}", about(&abort.offer), abort.attempt, say(&abort.reason)),
         Message::Done(done) => {
             let still = done.spans.standstill();
-            format!("{}, {} travelled, stood still for {still}", about(&done.offer), done.bytes)
+            format!("{}, {} transferred, downtime {still}", about(&done.offer), done.bytes)
         }
         Message::Reclaim(reclaim) => about(&reclaim.offer),
         Message::Membership(membership) => match &membership.proposal.change {
@@ -46,7 +46,7 @@ pub fn summary(message: &Message, names: &History) -> String {
             }
         },
         Message::Evidence(evidence) => {
-            format!("{} contradicted itself at height {}", names.site(&evidence.culprit()), evidence.height())
+            format!("{} equivocated at height {}", names.site(&evidence.culprit()), evidence.height())
         }
     }
 }
@@ -66,20 +66,20 @@ pub fn why(why: &OfferReason) -> &'static str {
 #[must_use]
 pub fn say(reason: &Reason) -> String {
     match reason {
-        Reason::Cpu => "it would pass its processor threshold".to_owned(),
-        Reason::Memory => "it would pass its memory threshold".to_owned(),
+        Reason::Cpu => "it would exceed its CPU threshold".to_owned(),
+        Reason::Memory => "it would exceed its memory threshold".to_owned(),
         Reason::Gpu => "not enough GPUs".to_owned(),
         Reason::Draining => "it is being drained".to_owned(),
-        Reason::Architecture => "another machine architecture".to_owned(),
-        Reason::CpuFeature(name) => format!("its processor lacks {name}"),
+        Reason::Architecture => "its CPU architecture differs".to_owned(),
+        Reason::CpuFeature(name) => format!("its CPU lacks {name}"),
         Reason::Kernel => "its kernel is too old".to_owned(),
         Reason::Criu => "its CRIU is missing or too old".to_owned(),
-        Reason::Image(cause) => format!("the image cannot be had: {cause}"),
+        Reason::Image(cause) => format!("cannot get the image: {cause}"),
         Reason::Failed(cause) => cause.to_string(),
-        Reason::Silent => "no word in time".to_owned(),
-        Reason::Downtime(predicted) => format!("it would stand still for {predicted}, longer than it may"),
-        Reason::GpuState => "what it keeps in its GPUs cannot be restored there".to_owned(),
-        Reason::Operator => "an operator said so".to_owned(),
+        Reason::Silent => "no response in time".to_owned(),
+        Reason::Downtime(predicted) => format!("the predicted downtime of {predicted} exceeds the container's limit"),
+        Reason::GpuState => "it cannot restore the container's GPU state".to_owned(),
+        Reason::Operator => "requested by an operator".to_owned(),
     }
 }
 

@@ -1,6 +1,6 @@
-//! What became of the mesh's offers, for people: lists of offers and the timeline of each handoff.
+//! The history of the mesh's offers, for display: the list of offers and the timeline of each handoff.
 //!
-//! Invariant: nothing here is decided upon; it is only told.
+//! Invariant: no decision depends on this history.
 
 pub(crate) mod describe;
 
@@ -148,7 +148,7 @@ impl History {
                 entry.state = OfferState::Done;
                 entry.done = Some(*done);
                 let (restore, fill) = (done.spans.restore_ms, done.spans.fill_ms);
-                let detail = format!("{} travelled, restored in {restore}, filled in {fill}", done.bytes);
+                let detail = format!("{} transferred, restore {restore}, post-copy {fill}", done.bytes);
                 entry.push("done", time, entry.winner(entry.attempt), detail);
             }),
             Event::Ended { offer, reason } => self.at(*offer, |entry| {
@@ -160,7 +160,7 @@ impl History {
                 entry.end(time, why);
             }),
             Event::Returned { offer, possible_loss, .. } => self.at(*offer, |entry| {
-                let loss = if *possible_loss { "reclaimed, possible loss" } else { "the target never let it run" };
+                let loss = if *possible_loss { "reclaimed, possible loss" } else { "the target never resumed it" };
                 entry.end(time, format!("back at its source: {loss}"));
             }),
             // Whoever asks from where a container came wants to reach that site.
@@ -178,7 +178,9 @@ impl History {
             What::Step(step) => (step_name(*step), String::new()),
             What::Failed(action, reason) => ("failed", format!("{}: {}", action_name(action), say(reason))),
             What::Undecided => ("undecided", "the ledger has not decided yet; is there a quorum?".to_owned()),
-            What::Dependent(limit) => ("dependent", format!("it depends on its source for longer than {limit}")),
+            What::Dependent(limit) => {
+                ("dependent", format!("the container has depended on its source for longer than {limit}"))
+            }
             What::Unclear(reason) => ("unclear", format!("the copy may have run: {}", say(reason))),
         };
         let site = self.site(&me);

@@ -1,4 +1,4 @@
-//! A container's own address: the first free one of the mesh's range, from a place that its id draws.
+//! Allocates a container's address: the first free one in the mesh's range, from an offset derived from its id.
 
 use std::collections::BTreeSet;
 

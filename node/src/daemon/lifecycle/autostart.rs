@@ -1,8 +1,8 @@
-//! After a restart of its machine a site starts its containers again, each once and from its beginning: it may stand
-//! where nobody is. What an operator has stopped stays so.
+//! Starts a site's containers after a reboot, once each and with fresh processes, because a site may be unattended.
+//! Containers that an operator stopped stay stopped.
 //!
-//! Invariant: nothing is started that may run elsewhere. Whose a container is must be certain, and no handoff of it
-//! open; one that begins later waits for the start, as it does for all that an operator wants done.
+//! Invariant: a container that may run elsewhere is never started. Its ownership must be certain and it must have no
+//! open handoff. A later handoff waits for the start, as it waits for any operator command.
 
 use std::fs::{self, File};
 use std::io;
@@ -45,7 +45,7 @@ impl Revival {
         if self.restarted.exists()
             && let Err(error) = self.note(&ended(runtime.as_ref()).await)
         {
-            warn!(%error, "some containers that ended with the machine may stay stopped");
+            warn!(%error, "cannot record the containers to start after the reboot: some may stay stopped");
         }
         self.settle_all().await;
     }
@@ -111,14 +111,14 @@ impl Host {
         self.tasks.start_other(container, async move {
             let is_settled = match runtime.start(container).await {
                 Ok(()) => {
-                    info!(%container, %name, "started again after a restart of the machine");
+                    info!(%container, %name, "started a container after the reboot");
                     true
                 }
                 // An operator was faster, or the engine did not answer when it was started.
                 Err(error) if matches!(error.cause, ErrorKind::StillRunning) => true,
                 Err(error) if error.cause.is_unclear() => false,
                 Err(error) => {
-                    warn!(%container, %name, %error, "it stays stopped after a restart of the machine");
+                    warn!(%container, %name, %error, "cannot start a container after the reboot");
                     true
                 }
             };

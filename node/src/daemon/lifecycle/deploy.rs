@@ -121,7 +121,7 @@ async fn bring_up(
     let Some(deployed) = deployed else {
         // At once: whoever asks again wants its ports.
         runtime.remove(container).await.map_err(engine)?;
-        return Err(ApiProblem::new(Kind::Unavailable, "whoever asked for it has gone"));
+        return Err(ApiProblem::new(Kind::Unavailable, "the deployment was cancelled: the client disconnected"));
     };
     let deployed = deployed.map_err(engine)?;
     let register = Register {
@@ -158,13 +158,15 @@ async fn take_down(
 ) -> Result<(), ApiProblem> {
     let state = runtime.state(container).await.map_err(engine)?;
     if state == State::Running && !force {
-        return Err(ApiProblem::new(Kind::Conflict, "it runs").remedy("`godwit stop` it first, or `godwit rm --force`"));
+        return Err(ApiProblem::new(Kind::Conflict, "the container is running")
+            .remedy("`godwit stop` it first, or `godwit rm --force`"));
     }
     let taken = async {
         // First out of the mesh: a container that nobody may offer any more can be removed in peace.
         append(commands, Message::Retire(Retire { container })).await?;
         runtime.remove(container).await.map_err(|error| {
-            engine(error).remedy("it has left the mesh; this site removes what is left of it as soon as it can")
+            engine(error)
+                .remedy("the container has left the mesh; this site removes it from the engine as soon as it can")
         })
     };
     unsettled.carry_out(container, taken).await

@@ -1,4 +1,4 @@
-//! A container's life at its owner, outside handoffs: deployment, removal, and the start after a reboot.
+//! A container's lifecycle at its owner, outside handoffs: deployment, removal, and the start after a reboot.
 
 mod deploy;
 

@@ -1,8 +1,8 @@
-//! Containers that are being deployed or removed. Ledger and engine are told one after the other; either may fail, or godwit die,
-//! in between. In the end the engine follows the ledger.
+//! Reconciles the engine with the ledger after an interrupted deployment or removal. The two are updated one after the
+//! other, and either may fail, or godwit crash, in between. The ledger is authoritative.
 //!
-//! Invariant: only what was written down here first is removed. What else the ledger does not name may be of a ledger that was
-//! lost, and is all that is left of it.
+//! Invariant: only containers that were marked here beforehand are removed. Any other container that the ledger does
+//! not name may belong to a lost ledger, and may be the only copy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,7 +42,7 @@ impl Unsettled {
         work: impl Future<Output = Result<(), ApiProblem>>,
     ) -> Result<(), ApiProblem> {
         self.marks.set(&container).map_err(|error| {
-            ApiProblem::failed(&error).remedy("free or mend the disk of the data folder, and ask again")
+            ApiProblem::failed(&error).remedy("free space on the data directory's disk or repair it, then try again")
         })?;
         let done = work.await;
         if done.is_ok() {
@@ -64,7 +64,7 @@ impl Unsettled {
             for found in self.runtime.list().await.unwrap_or_default() {
                 let (container, name) = (found.spec.deploy.container, found.spec.deploy.name);
                 if self.is_named(container).await == Some(false) && !self.marks.has(&container) {
-                    warn!(%container, %name, "the engine has a container of this mesh that the ledger does not know; it stays");
+                    warn!(%container, %name, "the engine has a container of this mesh that is not in the ledger; leaving it alone");
                 }
             }
         });
@@ -82,7 +82,7 @@ impl Unsettled {
                 Some(false) => match self.runtime.discard(container, true).await {
                     Ok(()) => break,
                     Err(error) => {
-                        warn!(%container, %error, "the engine may still have a container that the ledger does not know");
+                        warn!(%container, %error, "the engine may still have a container that is not in the ledger");
                         wait = SELDOM.min(wait * 2);
                     }
                 },

@@ -1,5 +1,5 @@
-//! Packets follow containers: each container's address is routed to the site that owns it, by the kernel if that site can be
-//! its next hop, else through the [tunnel](overlay).
+//! Routes each container's address to the site that owns it: by a kernel route if that site can be a next hop, and
+//! otherwise through the [tunnel](overlay).
 
 pub(in crate::daemon) mod overlay;
 
@@ -57,7 +57,7 @@ impl Routes {
                         unset.remove(&address);
                     }
                     // Once: it is tried again and again.
-                    Err(error) if unset.insert(address) => warn!(%address, %error, "a route is not set"),
+                    Err(error) if unset.insert(address) => warn!(%address, %error, "cannot set a route"),
                     Err(_) => {}
                 }
             }
@@ -82,7 +82,7 @@ impl Routes {
         if self.sites.insert(site, way) == Some(way) {
             return;
         }
-        info!(site = %site.short(), ?way, "the way to its containers");
+        info!(site = %site.short(), ?way, "next hop for a site's containers");
         let there: Vec<ContainerId> =
             self.containers.iter().filter(|(_, (_, owner))| *owner == site).map(|(id, _)| *id).collect();
         for container in there {
@@ -164,7 +164,7 @@ impl Routes {
         let lines: String = self.origins.iter().map(|(container, site)| format!("{container} {site}\n")).collect();
         let beside = self.kept.with_extension("new");
         if let Err(error) = fs::write(&beside, lines).and_then(|()| fs::rename(&beside, &self.kept)) {
-            warn!(%error, "after a restart of this site, connections that containers brought with them may be lost");
+            warn!(%error, "cannot save the containers' origins: their migrated connections may be lost if this site restarts");
         }
     }
 
@@ -195,7 +195,7 @@ impl Routes {
     fn wish(&self, address: Address, way: NextHop) {
         // The worker goes only when the site stops.
         if self.wishes.send((address, way)).is_err() {
-            warn!(%address, "routes are no longer set");
+            warn!(%address, "cannot set a route: the routing task has stopped");
         }
     }
 }

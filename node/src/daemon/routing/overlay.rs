@@ -1,19 +1,20 @@
-//! Packets that the kernel cannot route to another site, carried there and back inside the mesh's connections.
+//! The overlay: tunnels packets that the kernel cannot route to another site through the mesh's connections.
 //!
 //! ```text
 //! kernel ─► tunnel ─► carry ══ a member's stream ══► serve ─► tunnel ─► kernel ─► container
 //! ```
 //!
-//! A packet for a container goes to the site that owns it. Any other that the kernel hands over is a container's reply to
-//! somebody who reached it through another site. He sees what he would see without a tunnel, and so does the container: the
-//! addresses stay as they are. The reply goes to that site, which knows the way to him. Where nobody has spoken since the container
-//! came, it goes to the site that it came from, which has seen all of its connections.
+//! A packet for a container goes to the site that owns it. Any other packet from the kernel is a container's reply to a
+//! client that reached it through another site, the client's gateway. The reply goes to that gateway, which has a route
+//! to the client. Addresses are not translated, so client and container see the same packets as without a tunnel. If
+//! the client has sent nothing since the container arrived, the reply goes to the container's previous site, which has
+//! seen all of its connections.
 //!
-//! Invariant: a member can send nothing through this site but what is for a container of the mesh, or from one; and nothing to this
-//! site's own address among theirs.
+//! Invariant: through this site a member can send only packets to or from a container of the mesh, and none to this
+//! site's own address in the containers' range.
 //!
-//! Not promised: that nobody but a client's gateway gets the replies to him. He may change it at any time, and a member
-//! that forges his packets looks the same, until he speaks again.
+//! Non-goal: guaranteeing that only a client's gateway receives the replies to it. A client may change its gateway at
+//! any time, and a member that spoofs its packets looks the same until the client sends again.
 
 use std::collections::HashMap;
 use std::io;
@@ -85,7 +86,7 @@ impl Packets {
                 Onward::Nowhere => Ok(()),
             };
             if let Err(error) = sent {
-                debug!(%error, "a packet is lost");
+                debug!(%error, "dropped a packet");
             }
         }
     }
