@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures Godwit in the lab, beside other ways to move a container, and its ledger on loopback, beside what limits it. As
+# Benchmarks handoffs in the lab against other migration tools, and the ledger on loopback against the machine's limits. As
 # root on Debian or Ubuntu:
 #
 #   tests/bench.sh [handoff|ledger] [--quick] [--no-lab] [--only CELL]... [--runs N] [--json FILE [--fresh]]
@@ -9,15 +9,15 @@
 #          factor at a time around it; beside it docker checkpoint + scp, runc + rsync, docker + post-copy, podman, and CRIU
 #          alone. Under two hours; --quick under 15 minutes
 # ledger:  records per second and time to commit with 4, 7 and 16 validators, from an offer to its award, catching up,
-#          audit, memory and disk; in the lab from an operator's wish to the award. Some five minutes
-# Without a name: both. What is measured is the release build, as sites run it: a cold one takes a quarter of an hour more.
+#          audit, memory and disk; in the lab from an operator's command to the award. About five minutes
+# The default is both. It measures the release build, which takes another 15 minutes to compile from scratch.
 #
-# --json FILE      keeps every handoff, one JSON object a line, as soon as it is measured; with a FILE that exists only what it
-#                  lacks is measured, whatever ended the earlier run; --fresh: as if it were empty
-# --only CELL      that cell alone, may be given again; a wrong name lists them
-# --runs N         of each cell, in place of its own number
-# --markdown FILE  puts the tables of the handoffs between the markers of a document, or begins one
-# --report         measures nothing: tables of what the file of --json holds
+# --json FILE      appends each handoff as one line of JSON as soon as it is measured; if FILE exists, only the missing
+#                  runs are measured; --fresh ignores its content
+# --only CELL      measures only this cell; repeatable; an unknown name lists the cells
+# --runs N         runs each cell N times instead of its default
+# --markdown FILE  writes the handoff tables between the markers of a document, or creates one
+# --report         measures nothing; prints the tables from the --json file
 # --quick          fewer cells and runs, to see that it works; --no-lab: on loopback only, without privileges
 # Prints tables; asserts nothing.
 set -euo pipefail

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Kills validators at random moments, again and again, and checks that the ledger is none the worse:
+# Repeatedly kills validators at random moments, and checks that the ledger stays consistent:
 #
 #   tests/campaign.sh [--rounds N] [--seed N] [--json FILE]
 #

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Moves a real container between real sites again and again, and has something go wrong in each move:
+# Repeatedly migrates a real container between real sites, and injects one fault into each migration:
 #
 #   tests/faults.sh [--rounds N] [--seed N] [--only FAULT,FAULT...] [--mode MODE] [--engine docker|runc] [--json FILE]
 #   tests/faults.sh --list

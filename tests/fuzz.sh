@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Looks for bytes that break a promise of what reads them, and remembers for how long it looked:
+# Fuzzes the decoders of untrusted input, and records the time spent:
 #
-#   tests/fuzz.sh MINUTES [TARGET...]   so long at each target, all of them by default, one after the other
-#   tests/fuzz.sh --as-built MINUTES [TARGET...]   the same, with the programs of the last time
-#   tests/fuzz.sh --totals              for how long each was fuzzed so far, in seconds of a processor
+#   tests/fuzz.sh MINUTES [TARGET...]   fuzzes each target in turn for MINUTES; the default is all targets
+#   tests/fuzz.sh --as-built MINUTES [TARGET...]   the same, without rebuilding
+#   tests/fuzz.sh --totals              prints the CPU seconds spent on each target so far
 #
-# Needs `cargo install cargo-fuzz` and a nightly toolchain. Begins with the samples of tests/decoders and what was found
-# earlier. What it learns stays in target/fuzz/corpus/TARGET. Each run adds a line of JSON to tests/fuzz/runs.jsonl.
-# Bytes that break a promise are printed with the command that shows it: mend it, and keep them in
-# tests/decoders/corpus/TARGET, which the tests read ever after. Exit code 1 if there are any.
+# Needs `cargo install cargo-fuzz` and a nightly toolchain. Starts from the samples of tests/decoders and earlier
+# findings. The corpus stays in target/fuzz/corpus/TARGET. Each run adds a line of JSON to tests/fuzz/runs.jsonl.
+# A failing input is printed with the command that reproduces it. Fix the bug and add the input to
+# tests/decoders/corpus/TARGET, which the tests replay. Exit code 1 if any input fails.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Makes a root file system per application out of Debian's packages, with the application's configuration, for
-# `docker import`, and its clients in it:
+# Builds a root file system for `docker import` for each application, from Debian's packages, with the application's
+# configuration and clients:
 #
-#     tests/applications/images.sh FOLDER
+#     tests/applications/images.sh DIR
 #
-# As root; needs debootstrap and Debian's mirror. Prints where they are: FOLDER/KEY/{redis,postgresql,nginx,python}. The key
-# is by the content of this script's folder, so that a second run does nothing.
+# As root; needs debootstrap and Debian's mirror. Prints their location: DIR/KEY/{redis,postgresql,nginx,python}. The key
+# is a hash of this script's directory, so that a second run does nothing.
 set -euo pipefail
 export LC_ALL=C
 umask 022
@@ -23,7 +23,7 @@ here=$(dirname -- "$(readlink -f -- "${BASH_SOURCE[0]}")")
 # shellcheck source=deploy/lab/lib/base.sh
 . "$here/../../deploy/lab/lib/base.sh"
 
-[ $# -eq 1 ] || { echo "usage: $0 FOLDER" >&2; exit 2; }
+[ $# -eq 1 ] || { echo "usage: $0 DIR" >&2; exit 2; }
 check_root
 mkdir -p "$1"
 folder=$(realpath -- "$1")

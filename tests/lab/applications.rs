@@ -1,5 +1,5 @@
-//! Applications that nobody wrote for this move under load: no request fails, no connection ends, no acknowledged write is
-//! lost. What it costs them is printed.
+//! Unmodified applications migrate under load: no request fails, no connection closes, no acknowledged write is lost.
+//! The tests print the cost of each migration.
 
 use std::collections::BTreeMap;
 

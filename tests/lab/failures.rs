@@ -1,4 +1,4 @@
-//! What cannot be done on one of the sites: the container stays, running, or goes to a site that can.
+//! A handoff step fails at one site: the container keeps running at its source, or goes to another site.
 
 use anyhow::{Context, Result, ensure};
 use godwit_tests::Mesh;

@@ -1,4 +1,4 @@
-//! One round of the fault campaign for each fault; `tests/faults.sh` runs as many as one likes.
+//! One round of the fault campaign for each fault; `tests/faults.sh` runs any number.
 
 use std::process::Command;
 

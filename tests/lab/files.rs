@@ -1,4 +1,4 @@
-//! What a container has written moves with it: its layer and its volumes, while all are written to.
+//! A container's writable layer and volumes migrate with it, while it writes to them.
 
 use std::path::PathBuf;
 

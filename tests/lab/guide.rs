@@ -1,4 +1,4 @@
-//! What `docs/auditing.md` tells to type can be typed, in its order, and does not fail.
+//! Runs the commands of `docs/auditing.md` in order, and checks that they succeed.
 
 use std::fs;
 use std::path::PathBuf;

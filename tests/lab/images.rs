@@ -1,4 +1,4 @@
-//! A container's image travels by layer, from all who have it, and only what its new site lacks.
+//! A target pulls only the image layers that it lacks, from all sites that have them.
 
 use std::process::Stdio;
 

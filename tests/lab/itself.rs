@@ -1,4 +1,4 @@
-//! What the other tests stand on: sites with engines that run the workload, and a lab that goes with its user.
+//! Tests of the lab itself: its sites' engines run the workload, and it is torn down when its user exits.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! `kill -9` of any party at any step of a handoff: exactly one copy goes on, with its state, where the ledger says.
+//! `kill -9` of any party at any step of a handoff: exactly one copy continues, with its state, at the ledger's owner.
 
 use anyhow::{Context, Result, ensure};
 use godwit_tests::events::Moment;

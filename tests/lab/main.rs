@@ -1,4 +1,5 @@
-//! Real sites with container engines, in labs that each test makes itself. One program: each links all of a site.
+//! Tests with real sites and container engines, in labs that they create. They are one binary, because each would link
+//! the whole node.
 
 mod applications;
 mod failures;

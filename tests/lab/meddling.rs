@@ -1,5 +1,4 @@
-//! What others do to a site's containers, engine and routes behind Godwit's back, and what operators ask for while a
-//! container is about to move.
+//! External changes to a site's containers, engine and routes, and operator commands that race with a migration.
 
 use std::thread;
 

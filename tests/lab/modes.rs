@@ -1,4 +1,4 @@
-//! Every way in which memory moves, with real engines.
+//! Every migration mode, with real engines.
 
 use anyhow::{Context, Result, ensure};
 use godwit_tests::Mesh;

@@ -1,4 +1,4 @@
-//! Every reason for which a container moves, with real engines, from the offer to `Done`.
+//! Every trigger of a migration, with real engines, from the offer to `Done`.
 
 use std::process::{Child, Stdio};
 

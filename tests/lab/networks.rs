@@ -1,5 +1,4 @@
-//! What the network between sites knows nothing of: containers behind a router, published ports that were left, translated
-//! addresses.
+//! Networks that have no routes to containers: sites behind a router, published ports at a former site, and NAT.
 
 use std::process::{Child, Stdio};
 use std::thread;

@@ -1,4 +1,4 @@
-//! What a container writes to its output is in its log, once and in order, wherever it is when it moves.
+//! A container's output appears in its log once and in order, across migrations.
 
 use anyhow::{Result, ensure};
 use godwit_tests::genesis::Settings;

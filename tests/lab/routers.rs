@@ -1,5 +1,4 @@
-//! A container moves between two sites that no packet reaches from outside, and whose ports nobody can guess: all that they say to
-//! each other goes through a third one.
+//! A container migrates between two sites behind NAT with random ports, so a third site relays all of their traffic.
 
 use anyhow::{Context, Result, ensure};
 use godwit_tests::genesis::Settings;

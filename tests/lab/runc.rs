@@ -1,4 +1,4 @@
-//! Sites without Docker: the same commands, the same moves.
+//! Sites with runc instead of Docker: the same commands and migrations.
 
 use anyhow::{Context, Result, ensure};
 use godwit_tests::artifacts::run;

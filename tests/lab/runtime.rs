@@ -1,4 +1,5 @@
-//! Our OCI runtime under a real engine: what runs in one container goes on in another that was prepared before.
+//! Godwit's OCI runtime under a real engine: one container's processes are restored into another that was prepared
+//! beforehand.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Scenarios that break nothing share one lab: to start four sites costs more than most of them do.
+//! Non-destructive scenarios share one lab, because starting four sites takes longer than most of them.
 
 use anyhow::{Context, Result};
 use godwit_tests::genesis::Settings;

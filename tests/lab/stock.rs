@@ -1,4 +1,5 @@
-//! What real hosts do and the plain lab does not. `tests/vm.sh` covers what takes a real systemd or another kernel.
+//! Conditions of stock hosts that the plain lab lacks. `tests/vm.sh` covers those that need a real systemd or another
+//! kernel.
 
 use anyhow::{Context, Result, ensure};
 use godwit_tests::genesis::Settings;

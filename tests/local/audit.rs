@@ -1,7 +1,7 @@
 //! `godwit audit` accepts an honest ledger and names the first bad block of any other.
 //!
-//! The ledger is made by four real validators; the copies are tampered with below `godwit`, in the database, by whoever
-//! has the disk. That is the one place where the tests look inside.
+//! The ledger is made by four real validators; the copies are tampered with directly in the database, as by an attacker
+//! with disk access. That is the one place where the tests bypass the public interfaces.
 
 use std::path::{Path, PathBuf};
 

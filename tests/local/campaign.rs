@@ -1,4 +1,4 @@
-//! A few rounds of the kill -9 campaign; `tests/campaign.sh` runs as many as one likes.
+//! A few rounds of the kill -9 campaign; `tests/campaign.sh` runs any number.
 
 use std::process::Command;
 

@@ -1,4 +1,5 @@
-//! Real sites as processes on this machine, without engines. One program: each links all of a site.
+//! Tests with real sites as local processes, without engines. They are one binary, because each would link the whole
+//! node.
 
 mod audit;
 mod campaign;

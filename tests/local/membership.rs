@@ -1,4 +1,4 @@
-//! A mesh of processes on this machine whose validators come and go while members write.
+//! A mesh of local processes whose validator set changes while members append records.
 
 use std::path::Path;
 use std::sync::Arc;

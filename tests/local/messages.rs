@@ -1,4 +1,4 @@
-//! Messages for users are written in words.
+//! Checks that messages for users are not formatted with `Debug`.
 
 use std::fs;
 use std::path::{Path, PathBuf};

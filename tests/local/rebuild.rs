@@ -1,5 +1,5 @@
-//! A validator whose ledger or write-ahead log is damaged does not start, says what is wrong, and is rebuilt from the
-//! others; it votes again once it cannot contradict itself any more.
+//! A validator with a damaged ledger or write-ahead log refuses to start, names the damage, and is rebuilt from its
+//! peers. It votes again once it cannot equivocate.
 
 use std::fs;
 use std::path::Path;

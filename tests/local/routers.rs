@@ -1,5 +1,4 @@
-//! Sites behind routers that translate addresses take part in the mesh like all others. For root only: the network that they
-//! share with nobody is made of namespaces.
+//! Sites behind NAT take part in the mesh like any other. Needs root, because the test's network is made of namespaces.
 
 use std::path::Path;
 

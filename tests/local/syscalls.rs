@@ -1,8 +1,8 @@
-//! Persist, then speak: what `kill -9` alone cannot show, the order of system calls does.
+//! Checks the order of system calls for what `kill -9` cannot show: a vote is durable before it is sent.
 //!
-//! A validator runs under strace. Whatever it says in consensus is announced in its log, by one `write` to standard error,
-//! right before it is handed to the network (`ledger.publish`). The check, over the whole trace: at every such `write` of a
-//! vote or a proposal, everything that was written to the write-ahead log has been followed by a completed `fdatasync`.
+//! A validator runs under strace. It logs each consensus message with one `write` to standard error, right before
+//! passing it to the network (`ledger.publish`). At every such `write` of a vote or a proposal, all earlier writes to
+//! the write-ahead log must have been followed by a completed `fdatasync`.
 
 use std::collections::BTreeSet;
 use std::fs;

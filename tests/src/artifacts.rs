@@ -1,4 +1,4 @@
-//! Where the built programs are, and where a run leaves its logs.
+//! Paths of the built programs and of a run's logs.
 
 use std::fs;
 use std::path::{Path, PathBuf};

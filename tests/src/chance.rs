@@ -1,5 +1,5 @@
-//! What the seed of a campaign draws: who dies, and when. The processes' own timing is not drawn, so a seed repeats the
-//! faults, not the run.
+//! A campaign's seeded random choices: which process is killed, and when. The processes' own timing is not seeded, so a
+//! seed repeats the faults but not the run.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What happens at a site, as its API streams it.
+//! Reads a site's event stream from its API.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Stdio};

@@ -1,4 +1,4 @@
-//! What is on a site's machine, whatever Godwit says about it.
+//! Inspects a site's machine directly, independently of Godwit's own reports.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! The lab as tests use it: sites of their own, taken down whatever becomes of the test.
+//! Creates a lab for a test, and tears it down however the test ends.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};

@@ -1,8 +1,8 @@
-//! What the end-to-end tests and benchmarks share: the lab, the sites in it, the `godwit` processes, the workload.
+//! The harness of the end-to-end tests and benchmarks: the lab, its sites, the `godwit` processes and the workload.
 //!
-//! Everything goes through what a user has: the `godwit` command with `--json`, the site's API, the lab's command and the
-//! workload's own answers. Invariant: no crate of the workspace is used here; the benchmark of the ledger uses them, to write
-//! more than a command line can.
+//! It uses only a user's interfaces: the `godwit` command with `--json`, the site's API, the lab's command and the
+//! workload's responses. Invariant: this library uses no crate of the workspace. Only the ledger benchmark does, to
+//! submit records faster than the command line can.
 
 pub mod application;
 pub mod artifacts;

@@ -1,4 +1,4 @@
-//! A mesh of nodes: founded, started, agreeing; and the questions that concern all of its sites.
+//! A mesh of nodes: creates and starts it, waits for agreement, and queries all of its sites.
 
 use std::time::Duration;
 

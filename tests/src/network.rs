@@ -1,11 +1,11 @@
-//! A network for sites without engines: each in a network namespace of its own, some behind routers that translate addresses.
+//! A network for sites without engines: each has its own network namespace, and some are behind NAT routers.
 //!
 //! ```text
-//!  192.0.2.0/24 ──┬── host 192.0.2.1                       whoever may, connects to it
-//!                 └── router 192.0.2.2 ── host 192.168.1.10     only what the host itself has begun passes
+//!  192.0.2.0/24 ──┬── host 192.0.2.1                       accepts inbound connections
+//!                 └── router 192.0.2.2 ── host 192.168.1.10     only outbound connections pass
 //! ```
 //!
-//! As at home, all networks behind routers have the same addresses.
+//! As in home networks, all subnets behind routers use the same addresses.
 
 use std::net::Ipv4Addr;
 use std::process::{Child, Command, Stdio};

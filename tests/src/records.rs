@@ -1,4 +1,4 @@
-//! A steady load of records: one observer is given another name again and again, each time approved by three validators.
+//! A steady load of records: repeatedly renames one observer, each time with the approval of three validators.
 
 use std::path::Path;
 use std::sync::Arc;

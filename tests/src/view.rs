@@ -1,5 +1,5 @@
-//! What the tests read of the JSON that `godwit --json` prints and the workload answers. Unknown fields are nobody's
-//! concern here; a missing one is a failure.
+//! Types for the JSON that `godwit --json` and the workload return. Unknown fields are ignored; a missing field is a
+//! failure.
 
 use serde::Deserialize;
 

@@ -1,4 +1,4 @@
-//! Waiting for a condition. Tests never sleep to let something happen: they ask until it has.
+//! Polls for a condition. Tests never sleep for a fixed time to let something happen.
 
 use std::thread;
 use std::time::{Duration, Instant};

@@ -1,8 +1,8 @@
-//! Looks at a lab's sites all the time: no container runs at two of them at once, however shortly.
+//! Continuously checks that no container runs at two of a lab's sites at once, however briefly.
 //!
-//! [`Mesh::one_copy`](crate::Mesh::one_copy) sees what is left when all is quiet. Two copies that ran side by side for
-//! seconds have left nothing by then, and may have told their clients different things. The clock of the test workload
-//! wakes every millisecond wherever a copy of it runs, and the kernel counts that: no site, engine or client is asked.
+//! [`Mesh::one_copy`](crate::Mesh::one_copy) checks only the final state, and misses two copies that ran side by side
+//! for seconds and may have given their clients different answers. The test workload's clock thread wakes every
+//! millisecond wherever a copy runs, and the kernel counts the wake-ups, so the check asks no site, engine or client.
 
 use std::collections::BTreeMap;
 use std::fs;

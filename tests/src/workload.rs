@@ -1,4 +1,4 @@
-//! The test workload: its image, and the questions that clients ask it.
+//! The test workload's image, and the requests that clients send to it.
 
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Debian packages beyond the base, for who compares or debugs. They come from the sources that the base was built from.
+# Debian packages beyond the base, for benchmarks and debugging. They come from the sources that the base was built from.
 
 add_command() {
   [ $# -ge 1 ] || die "add: PACKAGE..."

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# A site's life: power on, power off, its engine.
+# Powers a site on and off, and controls its container engine.
 
 # site_pid SITE: the pid of the site's first process, if that process still lives. The start time tells it from a
 # stranger who was given the same pid later.

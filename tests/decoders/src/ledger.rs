@@ -1,4 +1,4 @@
-//! What is read of the ledger.
+//! Entry points for the ledger's decoders.
 
 use godwit_ledger::block::{Committed, Height};
 use godwit_ledger::light::bundle::Bundle;

@@ -1,7 +1,7 @@
-//! Everything of Godwit that reads bytes from outside, each as one function of bytes, and what all of them promise of any
-//! bytes: they take them or refuse them, never panic, and what they take has one form only.
+//! Every decoder of untrusted input, each wrapped as one function of bytes. For any input a decoder must accept or
+//! reject without panicking, and an accepted value must have only one encoding.
 //!
-//! `tests/fuzz.sh` looks for bytes that break a promise; those found are kept in `corpus/` and read by the tests ever after.
+//! `tests/fuzz.sh` searches for inputs that violate this. Its findings belong in `corpus/`, which the tests replay.
 
 pub mod mesh;
 

@@ -1,4 +1,4 @@
-//! A mesh whose keys are known, with a short history: what comes from outside is read in its midst.
+//! A mesh with known keys and a short history, against which the decoders check their input.
 
 use std::sync::LazyLock;
 

@@ -1,4 +1,4 @@
-//! Bytes that are taken: what sites of the mesh say, sign, keep and send.
+//! Valid sample inputs: the messages, records and files that the mesh's sites sign, store and send.
 
 use std::collections::VecDeque;
 use std::path::Path;

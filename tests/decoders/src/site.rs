@@ -1,4 +1,4 @@
-//! What is read by the rest of a site.
+//! Entry points for the decoders outside the ledger.
 
 use std::fs;
 use std::path::Path;

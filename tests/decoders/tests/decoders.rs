@@ -1,4 +1,4 @@
-//! What is valid is taken; what is nearly valid, or was found by fuzzing, breaks no promise.
+//! The decoders accept valid samples, and keep their invariants on mutated samples and on the fuzzer's findings.
 
 use std::fs;
 use std::path::{Path, PathBuf};

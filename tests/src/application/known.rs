@@ -1,4 +1,4 @@
-//! The applications, and how each is used.
+//! The tested applications, and the client commands for each.
 
 use std::process::Command;
 

@@ -1,4 +1,5 @@
-//! Real applications out of Debian's packages, and their clients: on the network between the sites, in the same roots.
+//! Runs real applications from Debian's packages. Their clients run on the backbone network, from the same root file
+//! systems.
 
 pub mod known;
 

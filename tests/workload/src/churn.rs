@@ -1,4 +1,4 @@
-//! Processes that come and go, and mappings with them: a process tree that is in no state for longer than some milliseconds.
+//! Continuously creates and ends child processes and mappings, so that the process tree changes every few milliseconds.
 
 use std::process::{Command, Stdio, exit};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

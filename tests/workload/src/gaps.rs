@@ -1,4 +1,4 @@
-//! How long a process, or a peer it listens to, stood still.
+//! Measures the gaps during which a process, or a peer that it reads from, was frozen.
 //!
 //! Wall-clock time throughout: CLOCK_MONOTONIC inside a restored process hides part of a gap. Between two hosts a gap is
 //! therefore as exact as their clocks agree; a clock set back hides it.

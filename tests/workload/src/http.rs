@@ -1,4 +1,4 @@
-//! As much of HTTP/1.1 as a test needs: keep-alive on the serving side, one request at a time on the asking side.
+//! A minimal HTTP/1.1: a server with keep-alive, and a client that sends one request at a time.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};

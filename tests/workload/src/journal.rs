@@ -5,8 +5,8 @@
 //! 1 tick 1763780400123 8d1c2f00             wall clock, ms
 //! 2 acknowledge 17 4e0a91b7                 on disk before the client heard of it
 //! ```
-//! The last field is the CRC-32 of what stands before it. A file that exists is read, its acknowledged values taken
-//! over, and continued: a process that starts anew remembers what it acknowledged, and its `start` line tells.
+//! The last field is the CRC-32 of the rest of the line. An existing file is read and continued, so a restarted process
+//! keeps its acknowledged values, and its `start` line reveals the restart.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read, Write};

@@ -1,4 +1,4 @@
-//! What lies in the writable layer from the start: files that do not compress, of which no two blocks are alike.
+//! Fills the writable layer at the start with incompressible files, in which no two blocks are alike.
 
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};

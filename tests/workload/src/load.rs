@@ -1,5 +1,5 @@
-//! A client that asks one request after the other, and counts what was answered when: over one kept connection, or over
-//! a new one for each.
+//! A client that sends requests sequentially and records when they are answered, over one persistent connection or a
+//! new one for each.
 
 use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

@@ -1,8 +1,8 @@
 //! The payload of a test container: counts, holds and dirties memory, writes a file, serves HTTP and TCP, and records
-//! the gaps it lived through, so that state, downtime and client stalls are measured by something real.
+//! its own gaps. Tests use it to measure state, downtime and client stalls.
 //!
-//! Plain threads, blocking sockets and one regular file: nothing that CRIU cannot checkpoint. It runs as PID 1 of an
-//! image that holds nothing else, therefore it also is the client that asks another one of its kind.
+//! It uses only plain threads, blocking sockets and one regular file, all of which CRIU can checkpoint. It runs as PID
+//! 1 of an otherwise empty image, so it is also its own client.
 
 mod accept;
 mod arguments;

@@ -1,7 +1,7 @@
-//! Memory that proves itself: what a page must hold follows from its index and from how often it was rewritten.
+//! Self-verifying memory: a page's expected content follows from its index and from how often it was rewritten.
 //!
-//! The pages of a stripe are rewritten in turn, so one counter per stripe says which generation each page must have:
-//! a page that a migration brought in an *older* version is as wrong as one full of zeros.
+//! The pages of a stripe are rewritten in turn, so one counter per stripe gives each page's generation. A page that a
+//! migration delivered in an *older* version is detected like one full of zeros.
 
 use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

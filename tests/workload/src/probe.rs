@@ -1,4 +1,4 @@
-//! The kept TCP connection, asking side: one connection, and what its user sees of a migration.
+//! The client side of the persistent TCP connection, which measures what its user sees of a migration.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -1,4 +1,4 @@
-//! The kept TCP connection, serving side: numbered lines, so that a client sees what a migration did to it.
+//! The server side of the persistent TCP connection: numbered lines, so that a client sees what a migration did to it.
 //!
 //! ```text
 //! server: SEQ REALTIME_NS\n     every 10 ms; SEQ counts from 1 on each connection

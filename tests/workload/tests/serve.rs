@@ -1,4 +1,4 @@
-//! The program as its users see it: over loopback, by its own client, through a crash and a signal.
+//! Tests the workload through its interfaces: over loopback, with its own client, across a crash and a signal.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;

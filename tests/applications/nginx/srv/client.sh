@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Over one connection, which it never makes anew: client.sh HOST. Each number on a line of its input is sent to nginx, which
-# sends it back; that is a line of its output.
+# Usage: client.sh HOST. Sends each number on its input to nginx and prints the echo, one per line. It uses a single
+# connection and never reconnects.
 set -euo pipefail
 
 exec 3<>"/dev/tcp/$1/80"

@@ -1,4 +1,4 @@
-//! From an operator's wish to the award: an offer, the bids of three sites, two or more blocks.
+//! Measures the time from an operator's command to the award: an offer, the bids of three sites, two or more blocks.
 
 use std::time::Instant;
 

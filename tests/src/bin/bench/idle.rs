@@ -1,4 +1,4 @@
-//! What a site costs while nothing happens.
+//! Measures the resource usage of an idle site.
 
 use std::time::{Duration, Instant};
 

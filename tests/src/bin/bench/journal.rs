@@ -1,5 +1,5 @@
-//! What was measured, one JSON object a line, written at once: whatever ends a run, what it has measured is kept, and the
-//! next run with the same file goes on from there. Keys are added, never renamed.
+//! The results, one JSON object per line, each written immediately. An interrupted run keeps its results, and the next
+//! run with the same file continues from them. Keys are added, never renamed.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -1,7 +1,7 @@
 //! Benchmarks, as `tests/bench.sh` runs them: in the lab (real sites, real engines, real links), and of the ledger alone on
 //! loopback.
 //!
-//! What is measured is kept line by line ([`journal`]); tables are made from that. Nothing here asserts a time.
+//! Results are appended to the [`journal`], and the tables are made from it. Nothing here asserts a time.
 
 mod award;
 mod handoff;

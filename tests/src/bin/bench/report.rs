@@ -1,4 +1,4 @@
-//! What figures are made of. Keys are added, never renamed.
+//! The data types of the report's figures. Keys are added, never renamed.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! What must hold after every round.
+//! The invariants that are checked after every round.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -2,7 +2,7 @@
 //! at random moments, one or several or all of them, and started again.
 //!
 //! After each round: the sites agree, no two of them hold different blocks at a height, every record that was acknowledged
-//! as committed is in the ledger, and nobody has seen a validator contradict itself. At the end each ledger is audited.
+//! as committed is in the ledger, and no site has seen a validator equivocate. At the end each ledger is audited.
 
 mod check;
 

@@ -1,4 +1,4 @@
-//! What may go wrong in a move: each fault, and the moments at which it may happen.
+//! The faults of the campaign, and the handoff steps at which each can occur.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Does a fault, and undoes it.
+//! Injects a fault, and reverts it.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,8 @@
-//! The fault campaign, as `tests/faults.sh` runs it: a real container moves again and again between real sites, and in each
-//! move something goes wrong: a process dies, a link is cut, a disk is full.
+//! The fault campaign, as `tests/faults.sh` runs it: a real container migrates repeatedly between real sites, with one
+//! fault in each migration, such as a killed process, a cut link or a full disk.
 //!
-//! After each: the offer has ended, one copy runs where the ledger says, with all its state and every write that was
-//! acknowledged; its client's connection was kept; and nothing is left at any site of what the handoff needed.
+//! After each round the offer has ended, one copy runs at the ledger's owner with all its state and every acknowledged
+//! write, the client's connection has survived, and no site holds leftovers of the handoff.
 
 mod fault;
 mod inject;

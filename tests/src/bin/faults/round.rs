@@ -1,4 +1,4 @@
-//! One move with one fault in it, and what must hold afterwards.
+//! One migration with one fault, and the checks after it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,8 +1,8 @@
-//! A cable with a length, for `lab up --delay`: two Ethernet devices, and what is sent into one comes out of the other so
-//! much later. The kernels that the lab runs on need no netem for it.
+//! A link with a fixed latency, for `lab up --delay`: forwards frames between two Ethernet devices after a delay. It
+//! works on kernels without netem.
 //!
 //! ```text
-//! godwit-link NEAR FAR 5ms       makes both devices here; whoever calls moves one elsewhere; ends when one is deleted
+//! godwit-link NEAR FAR 5ms       creates both devices; the caller moves one away; exits when one is deleted
 //! ```
 
 use std::sync::Arc;

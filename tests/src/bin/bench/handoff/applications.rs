@@ -1,4 +1,4 @@
-//! Handoffs of applications that nobody wrote for this, back and forth between two sites, under load.
+//! Measures handoffs of unmodified applications, back and forth between two sites, under load.
 
 use std::thread;
 

@@ -1,4 +1,5 @@
-//! What is measured, as data: a base, and one factor at a time around it; beside it, other ways to do the same.
+//! The benchmark's cells: a base configuration, variations of one factor at a time, and other migration tools for
+//! comparison.
 
 use godwit_tests::application::Recipe;
 use godwit_tests::application::known::{NGINX, POSTGRESQL, PYTHON, REDIS};

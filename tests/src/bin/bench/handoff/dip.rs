@@ -1,4 +1,4 @@
-//! How much less a service answered shortly before it stood still and after it went on.
+//! Computes the drop in a service's throughput just before and after its downtime.
 
 use godwit_tests::view::{Answers, Gap};
 

@@ -1,8 +1,8 @@
-//! How long a container stands still when it moves, and what its clients notice; beside other ways to move it.
+//! Measures the downtime of a migration and its effect on clients, for Godwit and for other tools.
 //!
-//! Cells are data ([`cells`]); one function measures Godwit with a workload that counts ([`godwit`]), one with applications
-//! ([`applications`]), one everything else ([`others`]); what came of it is in the [`Journal`](crate::journal::Journal), and
-//! [`table`] is made of nothing else.
+//! Cells are data ([`cells`]). One function measures Godwit with the test workload ([`godwit`]), one with real
+//! applications ([`applications`]), and one the other tools ([`others`]). The results go to the
+//! [`Journal`](crate::journal::Journal), the only input of [`table`].
 
 mod applications;
 mod cells;

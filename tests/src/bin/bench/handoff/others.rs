@@ -1,5 +1,5 @@
-//! Other ways to do it, by scripts, with the same workload over the same link: what they are compared by is what the workload
-//! itself counts. Each is data: what is run where.
+//! Scripted migrations with other tools, using the same workload and link, and compared by the workload's own
+//! measurements. Each tool is described as data: which commands run on which host.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! The journal as Markdown, and its place in a document.
+//! Renders the journal as Markdown tables, and inserts them into a document.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

@@ -1,4 +1,4 @@
-//! What blocks cost: to be caught up with, to be audited, to be kept.
+//! Measures the cost of blocks in catch-up, audit and storage.
 
 use std::convert::Infallible;
 use std::path::Path;

@@ -1,7 +1,7 @@
-//! From an offer to its award: a member offers, all validators and another member are asked, each answers on its own, and every
-//! replica derives the award from the last answer.
+//! Measures the time from an offer to its award. A member makes an offer that names all validators and one other
+//! member, each answers independently, and every replica derives the award from the last answer.
 //!
-//! The validators have no engine and decline: an answer takes the same way whatever it says. The other member bids at once.
+//! The validators have no engine and decline, which takes the same path as a bid. The other member bids at once.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
-//! The replicas alone: all validators in one thread, a message goes from one to the other as it is, nothing is written.
+//! Measures the replicas alone: all validators in one thread, without message encoding or disk writes.
 //!
-//! What they take is what any mesh of these validators takes at least, wherever it runs.
+//! The result is a lower bound on the cost of any mesh with as many validators.
 
 use std::collections::VecDeque;
 use std::time::Instant;

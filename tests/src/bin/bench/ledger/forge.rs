@@ -1,7 +1,7 @@
-//! A ledger made in one process with the keys of all its validators: as many blocks as are wanted, in seconds.
+//! Generates a ledger of any length in seconds, in one process that holds the keys of all validators.
 //!
-//! Containers are offered, declined by all who were asked, and offered again: so the state stays small, and what grows is
-//! the chain alone.
+//! Containers are offered, declined by all named sites and offered again, so the state stays small and only the chain
+//! grows.
 
 use anyhow::{Context, Result, ensure};
 use ed25519_dalek::SigningKey;

@@ -1,4 +1,4 @@
-//! Meshes on loopback for the load: `godwit run` processes, and members that are keys alone.
+//! Creates meshes on loopback for the load: `godwit run` processes, and members that exist only as keys.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! What this machine can do at most, measured in the same run: disk, loopback, signatures.
+//! Measures this machine's limits in the same run: disk, loopback and signature verification.
 
 use std::fs::{File, OpenOptions};
 use std::hint::black_box;

@@ -1,4 +1,4 @@
-//! Records under way, so many at a time: when one is committed the next is said.
+//! A closed-loop load: keeps a fixed number of records in flight, and submits the next when one is committed.
 
 use std::collections::HashMap;
 use std::time::Duration;

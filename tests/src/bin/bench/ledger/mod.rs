@@ -1,6 +1,7 @@
-//! The ledger as members see it: real validators on loopback, every vote and block on disk before it is answered.
+//! Benchmarks the ledger from a member's side: real validators on loopback, which sync every vote and block before
+//! answering.
 //!
-//! Beside each figure stands what limits it, measured in the same run: the replicas alone ([`core`]), disk, loopback and
+//! Each figure is shown with its limit, measured in the same run: the replicas alone ([`core`]), and disk, loopback and
 //! signatures ([`limits`]).
 
 mod absence;

@@ -1,4 +1,4 @@
-//! What the load says: records that every mesh takes, of the size that is measured with.
+//! Generates the load's records, which have the measured size and are valid in any mesh.
 
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::{Image, Kind, Mode, Needs, Profile};

@@ -1,8 +1,9 @@
-//! Members that write: one connection to all validators, the keys of several members, and the blocks as they are committed.
+//! The load's writer: connects to all validators, signs with the keys of several members, and follows the committed
+//! blocks.
 //!
-//! It is a plain member of the mesh to the validators. It sends records as members do whose gossip did not get through, to all
-//! validators directly in messages of at most [`MAX_RECORDS_SENT`], and it follows as members do: by the blocks that validators
-//! announce, and by asking for what is missing.
+//! To the validators it is an ordinary member. It sends records directly to all of them, as members do when gossip
+//! fails, in messages of at most [`MAX_RECORDS_SENT`]. It follows the blocks that validators announce, and requests
+//! those that it misses.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
