@@ -26,6 +26,16 @@ pub mod api {
 
 pub mod cli {
     pub use crate::cli::CliError as Failure;
+
+    pub mod seam {
+        pub use crate::cli::commands::audit::{Audited, Verified, judge, per_second};
+        pub use crate::cli::commands::doctor::check::{Check, Verdict};
+        pub use crate::cli::commands::doctor::engine::{engine_checks, register_runtime};
+        pub use crate::cli::commands::follow::follow_ledger as follow;
+        pub use crate::cli::commands::proof::summary;
+        pub use crate::cli::commands::run::run_daemon as run;
+        pub use crate::cli::ledger_source::archive;
+    }
 }
 
 pub mod runtime {

@@ -15,6 +15,7 @@ pub mod runtime;
 pub mod storage;
 
 mod compat;
+mod volume;
 
 #[doc(hidden)]
 pub use compat::root::*;

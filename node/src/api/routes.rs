@@ -30,7 +30,7 @@ use super::view::{
     MembersView, Migrate, OfferView, Offered, SiteView, StatusView, TimelineView,
 };
 use super::{raw, stream};
-use crate::runtime::is_volume;
+use crate::volume::is_volume;
 
 /// The site's loop answers from memory; this long means that it hangs.
 const ANSWER_WAIT: Duration = Duration::from_secs(10);

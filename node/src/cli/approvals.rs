@@ -9,8 +9,8 @@ use godwit_protocol::{MeshId, Signed, SiteId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::commands::found::read_text;
 use super::error::CliError;
+use super::input::read_text;
 use super::output::Out;
 
 /// What operators hand to each other.

@@ -1,7 +1,6 @@
 //! The API's client: over the site's UNIX socket, or over loopback HTTP with a token.
 
-use std::path::{Path, PathBuf};
-use std::str::FromStr;
+use std::path::Path;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt, TryStreamExt};
@@ -10,7 +9,8 @@ use reqwest::{Method, Response, Url};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::error::CliError;
+use super::endpoint::Endpoint;
+use super::error::{ApiError, CliError};
 use crate::api::error::ApiProblem;
 use crate::api::request::Notice;
 use crate::api::view::HealthView;
@@ -21,96 +21,6 @@ const CONNECT_WAIT: Duration = Duration::from_secs(5);
 
 /// A line of a stream is one event or one log line.
 const LINE_MAX: usize = 4 * 1024 * 1024;
-
-/// Where an API is.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Endpoint {
-    /// A UNIX socket.
-    Socket(PathBuf),
-    /// Loopback HTTP.
-    Http(Url),
-}
-
-/// Why a request failed.
-#[derive(Debug, thiserror::Error)]
-pub enum ApiError {
-    /// Nobody answers there.
-    #[error("cannot reach the site at {endpoint}")]
-    Unreachable {
-        /// Where.
-        endpoint: Endpoint,
-        /// Why.
-        #[source]
-        source: reqwest::Error,
-        /// The socket's own error, which the layers above wrap out of sight.
-        io: Option<std::io::ErrorKind>,
-    },
-    /// The site refused it.
-    #[error("{0}")]
-    Refused(ApiProblem),
-    /// The answer broke off or makes no sense.
-    #[error("read the site's answer to {what}")]
-    Answer {
-        /// To which request.
-        what: String,
-        /// Why.
-        #[source]
-        source: reqwest::Error,
-    },
-    /// A line of a stream makes no sense.
-    #[error("the site's {what} are not understood: {reason}")]
-    Stream {
-        /// Of which stream.
-        what: &'static str,
-        /// Why.
-        reason: String,
-    },
-}
-
-impl ApiError {
-    /// What to do about it.
-    #[must_use]
-    pub fn remedy(&self) -> Option<String> {
-        match self {
-            Self::Unreachable { io: Some(std::io::ErrorKind::PermissionDenied), .. } => {
-                Some("only the socket's owner may use it: try as that user, with sudo for root".to_owned())
-            }
-            Self::Unreachable { endpoint: Endpoint::Socket(_), .. } => {
-                Some("is `godwit run` running? `--api` or GODWIT_API names another socket".to_owned())
-            }
-            Self::Unreachable { .. } => {
-                Some("is `godwit run` running, with `api_listen` set to this address?".to_owned())
-            }
-            Self::Refused(fault) => fault.remedy.clone(),
-            Self::Answer { .. } | Self::Stream { .. } => {
-                Some("look at the site's log; do `godwit --version` and the site's version agree?".to_owned())
-            }
-        }
-    }
-}
-
-impl FromStr for Endpoint {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        if text.starts_with("http://") {
-            return text.parse().map(Self::Http).map_err(|error| format!("not a URL: {error}"));
-        }
-        if text.contains("://") && !text.starts_with("unix://") {
-            return Err("expected the path of a socket or http://127.0.0.1:PORT".to_owned());
-        }
-        Ok(Self::Socket(text.trim_start_matches("unix://").into()))
-    }
-}
-
-impl std::fmt::Display for Endpoint {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Socket(path) => write!(f, "{}", path.display()),
-            Self::Http(url) => write!(f, "{url}"),
-        }
-    }
-}
 
 /// A site's API.
 pub struct ApiClient {
@@ -294,15 +204,6 @@ fn lines(response: Response, what: &'static str) -> impl Stream<Item = Result<St
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_endpoint_is_a_path_or_a_loopback_url() {
-        assert_eq!("/run/a.sock".parse(), Ok(Endpoint::Socket("/run/a.sock".into())));
-        assert_eq!("unix:///run/a.sock".parse(), Ok(Endpoint::Socket("/run/a.sock".into())));
-        assert!(matches!("http://127.0.0.1:4180".parse(), Ok(Endpoint::Http(_))));
-        assert!("https://example.org".parse::<Endpoint>().is_err());
-        assert!("http://".parse::<Endpoint>().is_err());
-    }
 
     #[test]
     fn a_configuration_that_cannot_be_read_leads_to_no_other_site() {

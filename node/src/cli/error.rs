@@ -5,7 +5,8 @@ use std::path::PathBuf;
 
 use godwit_protocol::Malformed;
 
-use super::client::ApiError;
+use super::endpoint::Endpoint;
+use crate::api::error::ApiProblem;
 use crate::config::BadConfig;
 use crate::error::chain;
 use crate::storage::genesis::BadGenesisFile;
@@ -117,5 +118,63 @@ impl CliError {
     #[must_use]
     pub fn is_broken_pipe(&self) -> bool {
         matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::BrokenPipe)
+    }
+}
+
+/// Why a request failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ApiError {
+    /// Nobody answers there.
+    #[error("cannot reach the site at {endpoint}")]
+    Unreachable {
+        /// Where.
+        endpoint: Endpoint,
+        /// Why.
+        #[source]
+        source: reqwest::Error,
+        /// The socket's own error, which the layers above wrap out of sight.
+        io: Option<io::ErrorKind>,
+    },
+    /// The site refused it.
+    #[error("{0}")]
+    Refused(ApiProblem),
+    /// The answer broke off or makes no sense.
+    #[error("read the site's answer to {what}")]
+    Answer {
+        /// To which request.
+        what: String,
+        /// Why.
+        #[source]
+        source: reqwest::Error,
+    },
+    /// A line of a stream makes no sense.
+    #[error("the site's {what} are not understood: {reason}")]
+    Stream {
+        /// Of which stream.
+        what: &'static str,
+        /// Why.
+        reason: String,
+    },
+}
+
+impl ApiError {
+    /// What to do about it.
+    #[must_use]
+    pub fn remedy(&self) -> Option<String> {
+        match self {
+            Self::Unreachable { io: Some(io::ErrorKind::PermissionDenied), .. } => {
+                Some("only the socket's owner may use it: try as that user, with sudo for root".to_owned())
+            }
+            Self::Unreachable { endpoint: Endpoint::Socket(_), .. } => {
+                Some("is `godwit run` running? `--api` or GODWIT_API names another socket".to_owned())
+            }
+            Self::Unreachable { .. } => {
+                Some("is `godwit run` running, with `api_listen` set to this address?".to_owned())
+            }
+            Self::Refused(fault) => fault.remedy.clone(),
+            Self::Answer { .. } | Self::Stream { .. } => {
+                Some("look at the site's log; do `godwit --version` and the site's version agree?".to_owned())
+            }
+        }
     }
 }

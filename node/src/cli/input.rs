@@ -1,11 +1,17 @@
 //! How people write quantities. A refusal says what would have been right.
 
+use std::fs::File;
+use std::io::Read;
 use std::net::Ipv4Addr;
 
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::{Bytes, Dbm, MilliCpu, Millis};
 
+use super::error::CliError;
 use crate::api::view::{Port, Transport};
+
+/// Member lines in one file: as many founders as a genesis takes, each with 8 addresses.
+const TEXT_MAX: u64 = 2 * 1024 * 1024;
 
 /// A decimal number as so many thousandths: `1.5` is 1500. No floating point, so that `0.1` is 100.
 fn thousandths(text: &str) -> Option<u64> {
@@ -108,6 +114,17 @@ pub fn signal(text: &str) -> Result<(String, Dbm), String> {
         Some((site, dbm)) if !site.is_empty() && (-200..=0).contains(&dbm) => Ok((site.to_owned(), Dbm(dbm))),
         _ => Err("expected SITE=DBM with -200 to 0 dBm, such as porto=-72".to_owned()),
     }
+}
+
+/// A bounded file, or standard input for `-`.
+pub fn read_text(source: &str) -> Result<String, CliError> {
+    let mut text = String::new();
+    let read = if source == "-" {
+        std::io::stdin().take(TEXT_MAX).read_to_string(&mut text)
+    } else {
+        File::open(source).and_then(|file| file.take(TEXT_MAX).read_to_string(&mut text))
+    };
+    read.map_err(CliError::file("read", source)).map(|_| text)
 }
 
 #[cfg(test)]

@@ -1,5 +1,8 @@
 //! Where a command takes the ledger from: a copy on disk, or a live site.
 
+use std::path::{Path, PathBuf};
+
+use clap::Args;
 use godwit_ledger::block::{Committed, Height};
 use godwit_ledger::store::Archive;
 use godwit_protocol::decode;
@@ -7,10 +10,8 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::block_in_place;
 
-use super::args::SourceArgs;
-use super::client::{ApiClient, ApiError};
-use super::error::CliError;
-use super::seam;
+use super::client::ApiClient;
+use super::error::{ApiError, CliError};
 use crate::api::raw;
 use crate::api::routes::BLOCKS_MAX;
 use crate::api::view::StatusView;
@@ -20,6 +21,19 @@ const PAGES_MAX: usize = 2;
 
 /// Why a block cannot be had.
 pub type Unreadable = Box<dyn std::error::Error + Send + Sync>;
+
+/// Where a ledger is.
+#[derive(Args, Debug)]
+#[group(required = true, multiple = false)]
+#[allow(missing_docs)]
+pub struct SourceArgs {
+    /// A site's data folder, or a copy of it
+    #[arg(value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+    /// The running site's
+    #[arg(long)]
+    pub live: bool,
+}
 
 /// A ledger's blocks.
 pub enum Source {
@@ -42,7 +56,7 @@ impl Source {
         api: impl FnOnce() -> Result<ApiClient, CliError>,
     ) -> Result<Self, CliError> {
         match &args.dir {
-            Some(dir) => seam::archive(dir).map(Self::Kept),
+            Some(dir) => archive(dir).map(Self::Kept),
             None => {
                 let api = api()?;
                 // The command has nothing else to do yet.
@@ -95,6 +109,21 @@ impl Source {
     }
 }
 
+/// Opens a site's data folder, a copy of it, or the ledger in it by itself. Nothing in it is believed.
+///
+/// # Errors
+/// If there is no ledger.
+pub fn archive(dir: &Path) -> Result<Archive, CliError> {
+    let ledger = Some(dir.join(crate::storage::layout::LEDGER))
+        .filter(|ledger| ledger.is_dir())
+        .unwrap_or_else(|| dir.to_owned());
+    Archive::open(&ledger).map_err(|error| CliError::Part {
+        what: "open the ledger",
+        source: error.into(),
+        remedy: Some("name a site's data folder, or a copy of its folder `ledger`".to_owned()),
+    })
+}
+
 /// Asks a site for all its blocks from a height on.
 fn pages(api: ApiClient, from: u64) -> mpsc::Receiver<Result<Vec<Vec<u8>>, ApiError>> {
     let (pages, read) = mpsc::channel(PAGES_MAX);
@@ -141,7 +170,7 @@ mod tests {
     use crate::api::fake;
     use crate::api::routes::Api;
     use crate::api::serve::Listeners;
-    use crate::cli::client::Endpoint;
+    use crate::cli::endpoint::Endpoint;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_running_site_gives_each_of_its_blocks_once() {

@@ -9,13 +9,14 @@
 mod approvals;
 mod args;
 mod client;
-mod commands;
+pub(crate) mod commands;
+mod endpoint;
 mod error;
 mod input;
-mod ledger_source;
+pub(crate) mod ledger_source;
 mod logging;
 mod output;
-pub mod seam;
+mod settings;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -30,10 +31,12 @@ pub use crate::compat::cli::*;
 pub use args::Cli;
 pub use error::CliError;
 
-use args::{ClientCommand, Command, GenesisCommand, MemberCommand, ReclaimCommand};
+use args::Command;
 use client::ApiClient;
-use commands::member::Verb;
-use commands::{audit, containers, export, follow, found, host, log, member, migrate, proof, rebuild, reclaim, site};
+use commands::{
+    audit, containers, deploy, doctor, export, follow, genesis, host, init, log, member, migrate, proof, rebuild,
+    reclaim, status,
+};
 use output::Out;
 
 /// For how long a site that has ended waits for what its threads are at. A handoff may wait for its other side for minutes; it
@@ -101,63 +104,42 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
     let config = cli.config.as_deref();
     let api = || ApiClient::new(cli.api.clone(), config, cli.token_file.as_deref());
     match cli.command {
-        Command::Init(args) => found::init(&args, config, out),
-        Command::Genesis(GenesisCommand::Create(args)) => found::create(&args, out),
-        Command::Genesis(GenesisCommand::Show { file }) => found::show(&file, out),
-        Command::Config { example, settings } => site::config(example, config, &settings, out),
-        Command::Run(settings) => site::run(config, &settings).await,
-        Command::Doctor { fix, settings } => site::doctor(config, fix, &settings, out).await,
+        Command::Init(args) => init::init(&args, config, out),
+        Command::Genesis(command) => genesis::run(command, out),
+        Command::Config(args) => commands::config::config(&args, config, out),
+        Command::Run(settings) => commands::run::run(config, &settings).await,
+        Command::Doctor(args) => doctor::doctor(&args, config, out).await,
         Command::Teardown(settings) => host::teardown(config, &settings, out).await,
         Command::EnableForwarding => host::enable_forwarding(),
-        Command::Man { directory } => host::man(&directory),
-        // They are run before there is a runtime.
+        Command::Man(args) => host::man(&args, Cli::command()),
+        Command::Completions(args) => host::completions(&args, Cli::command(), out),
+        // `main` runs these before it starts the async runtime.
         Command::HoldDump { .. } | Command::GuardPages { .. } => Ok(()),
-        Command::Status => site::status(&api()?, out).await,
-        Command::Health => site::health(&api()?, out).await,
-        Command::Sites => site::sites(&api()?, out).await,
-        Command::Load { archive, name } => containers::load(&api()?, &archive, name.as_deref(), out).await,
-        Command::Deploy(args) => containers::deploy(&api()?, args, out).await,
-        Command::Ps { local } => containers::ps(&api()?, local, out).await,
-        Command::Start { containers } => containers::start(&api()?, &containers, out).await,
-        Command::Stop { containers } => containers::stop(&api()?, &containers, out).await,
-        Command::Rm { containers, force } => containers::remove(&api()?, &containers, force, out).await,
-        Command::Logs { container, tail, follow } => containers::logs(&api()?, &container, tail, follow, out).await,
+        Command::Status => status::status(&api()?, out).await,
+        Command::Health => status::health(&api()?, out).await,
+        Command::Sites => status::sites(&api()?, out).await,
+        Command::Load(args) => deploy::load(&api()?, &args, out).await,
+        Command::Deploy(args) => deploy::deploy(&api()?, args, out).await,
+        Command::Ps(args) => containers::ps(&api()?, &args, out).await,
+        Command::Start(args) => containers::start(&api()?, &args, out).await,
+        Command::Stop(args) => containers::stop(&api()?, &args, out).await,
+        Command::Rm(args) => containers::remove(&api()?, &args, out).await,
+        Command::Logs(args) => containers::logs(&api()?, &args, out).await,
         Command::Offers => migrate::offers(&api()?, out).await,
-        Command::Migrate { container, prefer, wait } => migrate::migrate(&api()?, &container, prefer, wait, out).await,
-        Command::Drain { off } => migrate::drain(&api()?, !off, out).await,
-        Command::Timeline { offer } => migrate::timeline(&api()?, &offer, out).await,
-        Command::Log { from, most, follow } => log::log(&api()?, from, most, follow, out).await,
+        Command::Migrate(args) => migrate::migrate(&api()?, args, out).await,
+        Command::Drain(args) => migrate::drain(&api()?, &args, out).await,
+        Command::Timeline(args) => migrate::timeline(&api()?, &args.offer, out).await,
+        Command::Log(args) => log::log(&api()?, &args, out).await,
         Command::Events => log::events(&api()?, out).await,
         Command::Audit(args) => audit::audit(args, config, api, out).await,
         Command::Prove(args) => proof::prove(&args, config, api).await,
         Command::Verify(args) => proof::verify(&args, out),
         Command::Export(args) => export::export(args, api, out).await,
-        Command::Follow { until, settings } => follow::follow(config, &settings, until, out).await,
-        Command::Rebuild { yes } => rebuild::rebuild(yes, config, out).await,
-        Command::Member(MemberCommand::List) => member::list(&api()?, out).await,
-        Command::Member(MemberCommand::Admit { member, force }) => member::admit(&api()?, &member, force, out).await,
-        Command::Member(MemberCommand::Promote(args)) => member::change(&api()?, Verb::Promote, &args, out).await,
-        Command::Member(MemberCommand::Demote(args)) => member::change(&api()?, Verb::Demote, &args, out).await,
-        Command::Member(MemberCommand::Remove(args)) => member::change(&api()?, Verb::Remove, &args, out).await,
-        Command::Member(MemberCommand::Readmit(args)) => member::change(&api()?, Verb::Readmit, &args, out).await,
-        Command::Member(MemberCommand::Rotate(args)) if args.finish => member::finish_rotation(config, &args, out),
-        Command::Member(MemberCommand::Rotate(args)) => member::rotate(&api()?, config, &args, out).await,
-        Command::Member(MemberCommand::Approve(args)) => member::approve(&api()?, &args.files, args.force, out).await,
-        Command::Member(MemberCommand::Submit(args)) => member::submit(&api()?, &args.files, args.force, out).await,
-        Command::Reclaim(ReclaimCommand::Propose { container, force }) => {
-            reclaim::propose(&api()?, &container, force, out).await
-        }
-        Command::Reclaim(ReclaimCommand::Approve(args)) => {
-            reclaim::approve(&api()?, &args.files, args.force, out).await
-        }
-        Command::Reclaim(ReclaimCommand::Submit(args)) => reclaim::submit(&api()?, &args.files, args.force, out).await,
-        Command::Client(ClientCommand::Init { key }) => commands::client::init(&key, out),
-        Command::Client(ClientCommand::Report(args)) => commands::client::report(&args, out).await,
-        Command::Completions { shell } => {
-            let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Cli::command(), "godwit", &mut script);
-            out.text(&String::from_utf8_lossy(&script))
-        }
+        Command::Follow(args) => follow::follow(&args, config, out).await,
+        Command::Rebuild(args) => rebuild::rebuild(&args, config, out).await,
+        Command::Member(command) => member::run(command, config, api, out).await,
+        Command::Reclaim(command) => reclaim::run(&api()?, command, out).await,
+        Command::Client(command) => commands::client::run(command, out).await,
     }
 }
 

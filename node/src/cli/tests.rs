@@ -12,7 +12,7 @@ use prometheus_client::registry::Registry;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
-use super::args::MoveMode;
+use super::commands::deploy::MoveMode;
 use super::*;
 use crate::api::fake;
 use crate::api::routes::Api;
@@ -181,7 +181,9 @@ fn flags_of_run_become_settings() {
 #[test]
 fn completions_know_the_commands() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
-        let Command::Completions { shell } = parse(&format!("godwit completions {shell}")).unwrap().command else {
+        let Command::Completions(host::CompletionsArgs { shell }) =
+            parse(&format!("godwit completions {shell}")).unwrap().command
+        else {
             panic!("not completions");
         };
         let mut script = Vec::new();
@@ -209,7 +211,7 @@ NAME   SITE          ROLE       STATE  ADDRESS    NETWORK  ROUTE       CPU      
 porto  a1a1a1a1a1a1  validator  here   192.0.2.7  quay     -       0.5 / 4  3 GiB / 8 GiB  50.0 %    0           2  1.200 s
 faro   a2a2a2a2a2a2  validator  away   -          -        tunnel        -              -       -    -           1        -
 ";
-    assert_eq!(site::sites_table(&fake::sites()), expected);
+    assert_eq!(status::sites_table(&fake::sites()), expected);
 
     let expected = "\
 OFFER         OPENED        CONTAINER  SOURCE  WHY       STATE    WINNER  BIDS  DECLINES  ATTEMPT  ENDED
@@ -238,13 +240,13 @@ block 2 111111111111  2026-11-22 04:15:07.123 UTC  by porto, 3 signers, round 0
 ";
     assert_eq!(log::block_text(&fake::block(2)), expected);
 
-    let status = site::status_table(&fake::status());
+    let status = status::status_table(&fake::status());
     assert!(status.contains("role         validator\n"), "{status}");
     assert!(status.contains("peers        1 of 2 members, 2 validators\n"), "{status}");
     assert!(status.contains("reached      through faro, lagos\n"), "{status}");
     let mut sites = fake::sites();
     (sites[1].connected, sites[1].relay) = (true, Some("porto".to_owned()));
-    assert!(site::sites_table(&sites).contains("unheard via porto"));
+    assert!(status::sites_table(&sites).contains("unheard via porto"));
 }
 
 /// A fake site behind a real socket.
@@ -357,10 +359,10 @@ fn a_site_that_is_drained_tells_what_is_still_there_and_how_far_that_is() {
 #[test]
 fn a_container_that_no_other_site_would_take_is_known_by_its_processors() {
     let mut sites = fake::sites();
-    assert!(!containers::is_too_large(MilliCpu(9000), &sites), "no other site is heard");
+    assert!(!deploy::is_too_large(MilliCpu(9000), &sites), "no other site is heard");
     sites[1].capacity = sites[0].capacity.clone();
-    assert!(containers::is_too_large(MilliCpu(2000), &sites), "of 4");
-    assert!(!containers::is_too_large(MilliCpu(1900), &sites), "of 4");
+    assert!(deploy::is_too_large(MilliCpu(2000), &sites), "of 4");
+    assert!(!deploy::is_too_large(MilliCpu(1900), &sites), "of 4");
 }
 
 #[tokio::test]
@@ -370,10 +372,10 @@ async fn health_is_told_in_words_and_a_problem_is_a_failure() {
     let ill = typed(&site, "health").await.unwrap_err();
     assert!(ill.text(false).contains("the site has a problem"), "{}", ill.text(false));
     let mut health = fake::health();
-    assert_eq!(site::health_text(&health), "FAIL  the clock is not disciplined\n      start chrony\n");
+    assert_eq!(status::health_text(&health), "FAIL  the clock is not disciplined\n      start chrony\n");
     health.notes = std::mem::take(&mut health.problems);
     let well = "ok    the site is well\nwarn  the clock is not disciplined\n      start chrony\n";
-    assert_eq!(site::health_text(&health), well);
+    assert_eq!(status::health_text(&health), well);
 }
 
 #[tokio::test]
@@ -430,13 +432,13 @@ fn an_audit_tells_an_honest_ledger_from_a_bad_one() {
         members: List::first([founder]),
     };
     let none: [io::Result<Vec<u8>>; 0] = [];
-    let honest = seam::judge(&genesis, None, none, &mut |_, _| ());
+    let honest = audit::judge(&genesis, None, none, &mut |_, _| ());
     console::set_colors_enabled(false);
     assert!(audit::audited_text(&honest).ends_with("audit: OK\n"));
     let json = serde_json::to_value(&honest).unwrap();
     assert_eq!((json["verdict"].as_str(), json["signatures"].as_u64()), (Some("ok"), Some(0)));
     let torn: [io::Result<Vec<u8>>; 1] = [Err(io::Error::other("a torn page"))];
-    let torn = seam::judge(&genesis, None, torn, &mut |_, _| ());
+    let torn = audit::judge(&genesis, None, torn, &mut |_, _| ());
     let json = serde_json::to_value(&torn).unwrap();
     assert_eq!((json["verdict"].as_str(), json["height"].as_u64()), (Some("bad"), Some(1)));
     assert!(json["reason"].as_str().unwrap().contains("a torn page"), "{json}");

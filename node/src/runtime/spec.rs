@@ -10,6 +10,7 @@ use godwit_protocol::{Address, Bytes, ContainerId, MilliCpu};
 use serde::{Deserialize, Serialize};
 
 use super::error::ErrorKind;
+pub use crate::volume::is_volume;
 
 /// The file in the folder that travels.
 pub const FILE: &str = "spec.json";
@@ -135,13 +136,6 @@ pub enum BadSpec {
     /// Not JSON, or not of this version.
     #[error("not a specification: {0}")]
     Json(#[from] serde_json::Error),
-}
-
-/// Whether a volume can be there in a container.
-#[must_use]
-pub fn is_volume(at: &str) -> bool {
-    let is_name = |name: &str| !matches!(name, "" | "." | "..") && !name.contains('\0');
-    at.strip_prefix('/').is_some_and(|inside| inside.split('/').all(is_name))
 }
 
 impl Port {

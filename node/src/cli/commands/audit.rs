@@ -1,20 +1,73 @@
 //! `audit`.
 
-use std::path::Path;
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
-use godwit_ledger::audit::Progress;
+use clap::Args;
+use godwit_ledger::audit::{Auditor, Checkpoint, Progress, Report, Stored};
 use godwit_ledger::genesis::Genesis;
+use serde::Serialize;
 
-use crate::cli::args::AuditArgs;
 use crate::cli::client::ApiClient;
 use crate::cli::error::CliError;
-use crate::cli::ledger_source::Source;
+use crate::cli::ledger_source::{Source, SourceArgs};
 use crate::cli::output::Out;
 use crate::cli::output::table::{fields, moment, or_dash, span};
-use crate::cli::seam::{self, Audited, per_second};
 use crate::config::Config;
+use crate::error::chain;
 use crate::storage::genesis;
+
+/// Arguments of `godwit audit`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  godwit audit /var/lib/godwit
+  godwit audit --genesis genesis.toml ./copy-of-faro
+  godwit audit --live
+  godwit audit --checkpoint 4711:0f3c...9a /var/lib/godwit
+
+Names the first bad block, with exit code 1, if there is one. An audit prints the tip: the last block's hash, by which a
+later one can be told what was verified before. Up to such a checkpoint certificates are not verified again.")]
+#[allow(missing_docs)] // flattened fields have no help
+pub struct AuditArgs {
+    #[command(flatten)]
+    pub source: SourceArgs,
+    /// The genesis that you trust [default: the configured one]
+    #[arg(long, value_name = "FILE")]
+    pub genesis: Option<PathBuf>,
+    /// A block that you trust, by its height and hash
+    #[arg(long, value_name = "HEIGHT:HASH")]
+    pub checkpoint: Option<Checkpoint>,
+}
+
+/// What `godwit audit` found.
+#[derive(Debug, Serialize)]
+#[serde(tag = "verdict", rename_all = "kebab-case")]
+pub enum Audited {
+    /// Every block verifies.
+    Ok(Verified),
+    /// A block does not.
+    Bad {
+        /// The height that was due; 0 for the genesis.
+        height: u64,
+        /// What is wrong there, with all its causes.
+        reason: String,
+    },
+}
+
+/// An honest ledger, and what it took to see that.
+#[derive(Debug, Serialize)]
+pub struct Verified {
+    /// The ledger in figures.
+    #[serde(flatten)]
+    pub report: Report,
+    /// What was trusted besides the genesis.
+    pub checkpoint: Option<Checkpoint>,
+    /// How long it took.
+    pub took_ms: u64,
+    /// Signatures verified in a second.
+    pub signatures_per_s: u64,
+}
 
 /// The genesis that is trusted: the one that is named, or the configured one.
 pub(in crate::cli) fn trusted_genesis(file: Option<&Path>, config: Option<&Path>) -> Result<Genesis, CliError> {
@@ -39,7 +92,7 @@ pub async fn audit(
     let judged = tokio::task::spawn_blocking(move || {
         // A block below the first one does not belong there, and is found.
         source.blocks(0, |blocks| {
-            seam::judge(&genesis, args.checkpoint, blocks, &mut |at, took| shown.set_message(progress_text(at, took)))
+            judge(&genesis, args.checkpoint, blocks, &mut |at, took| shown.set_message(progress_text(at, took)))
         })
     });
     let audited = judged.await.map_err(|error| CliError::Part { what: "audit", source: error.into(), remedy: None })?;
@@ -49,6 +102,39 @@ pub async fn audit(
         Audited::Ok(_) => Ok(()),
         Audited::Bad { height, reason } => Err(CliError::Verdict(format!("audit: block {height} is bad: {reason}"))),
     }
+}
+
+/// Verifies blocks from height 1 on; tells `progress` how far it is, and since when.
+pub fn judge<B, E>(
+    genesis: &Genesis,
+    checkpoint: Option<Checkpoint>,
+    blocks: impl IntoIterator<Item = Result<B, E>>,
+    progress: &mut dyn FnMut(Progress, Duration),
+) -> Audited
+where
+    B: Into<Stored>,
+    E: Into<Box<dyn std::error::Error + Send + Sync>>,
+{
+    let begun = Instant::now();
+    let audited = Auditor::new(genesis)
+        .and_then(|auditor| auditor.trusting(checkpoint).run(blocks, &mut |at| progress(at, begun.elapsed())));
+    match audited {
+        Ok(report) => {
+            let took = begun.elapsed();
+            let (took_ms, signatures_per_s) = (millis(took), per_second(report.signatures, took));
+            Audited::Ok(Verified { report, checkpoint, took_ms, signatures_per_s })
+        }
+        Err(finding) => Audited::Bad { height: finding.height.0, reason: chain(&finding.fault) },
+    }
+}
+
+fn millis(span: Duration) -> u64 {
+    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// So many in a second.
+pub fn per_second(count: u64, span: Duration) -> u64 {
+    count.saturating_mul(1000) / millis(span).max(1)
 }
 
 fn progress_text(at: Progress, took: Duration) -> String {

@@ -1,9 +1,10 @@
 //! `client`: a vehicle's or device's side.
 
 use std::cmp::Reverse;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use clap::{Args, Subcommand};
 use ed25519_dalek::SigningKey;
 use godwit_ledger::genesis::Genesis;
 use godwit_net::client::Client;
@@ -14,8 +15,6 @@ use godwit_protocol::{ClientId, Dbm, MeshId, Millis, Signed, SiteId, Time, Verif
 use libp2p::Multiaddr;
 use serde::Serialize;
 
-use super::found::read_text;
-use crate::cli::args::ReportArgs;
 use crate::cli::error::CliError;
 use crate::cli::input;
 use crate::cli::output::Out;
@@ -26,8 +25,66 @@ use crate::storage::{genesis, key};
 /// Sites that a client hears; a report holds no more.
 const HEARD_MAX: usize = 16;
 
+/// `godwit client`.
+#[derive(Debug, Subcommand)]
+#[allow(missing_docs)]
+pub enum ClientCommand {
+    /// Make a client's key and print its id, for `godwit deploy --client`
+    #[command(after_help = "Examples:\n  godwit client init --key car-7.key")]
+    Init {
+        /// The key file to make
+        #[arg(long, value_name = "FILE", default_value = "client.key")]
+        key: PathBuf,
+    },
+    /// Report the signal that the client receives from sites
+    #[command(after_help = "\
+Examples:
+  godwit client report --key car-7.key --genesis genesis.toml --signal porto=-101 --signal faro=-72
+  godwit client report --key car-7.key --genesis genesis.toml --trace drive.txt
+
+A trace has one report a line: milliseconds since its start, then SITE=DBM for each site heard:
+  0    porto=-60 faro=-110
+  1000 porto=-75 faro=-95
+  2000 porto=-99 faro=-71
+
+A site that joined the mesh after its founding is named by its whole id: `godwit member list --json` at any site.")]
+    Report(ReportArgs),
+}
+
+/// `godwit client report`.
+#[derive(Args, Debug)]
+#[allow(missing_docs)]
+pub struct ReportArgs {
+    /// The client's key
+    #[arg(long, value_name = "FILE", default_value = "client.key")]
+    pub key: PathBuf,
+    /// The mesh's genesis: its id, and its sites' names and addresses
+    #[arg(long, value_name = "FILE", default_value = "/etc/godwit/genesis.toml")]
+    pub genesis: PathBuf,
+    /// The mesh's id, to be compared with the genesis
+    #[arg(long, value_name = "ID")]
+    pub mesh: Option<MeshId>,
+    /// A site to report to instead of the genesis' ones; repeat it for several
+    #[arg(long = "to", value_name = "MULTIADDR")]
+    pub to: Vec<Multiaddr>,
+    /// A site and its signal at the client in dBm; repeat it for several
+    #[arg(long = "signal", value_name = "SITE=DBM", value_parser = input::signal, allow_hyphen_values = true)]
+    pub signals: Vec<(String, Dbm)>,
+    /// A trace to report in its own time: a file, or - for standard input, which is read to its end first
+    #[arg(long, value_name = "FILE", conflicts_with = "signals", required_unless_present = "signals")]
+    pub trace: Option<PathBuf>,
+}
+
+/// Runs a subcommand of `godwit client`.
+pub async fn run(command: ClientCommand, out: Out) -> Result<(), CliError> {
+    match command {
+        ClientCommand::Init { key } => init(&key, out),
+        ClientCommand::Report(args) => report(&args, out).await,
+    }
+}
+
 /// `godwit client init`.
-pub fn init(file: &Path, out: Out) -> Result<(), CliError> {
+fn init(file: &Path, out: Out) -> Result<(), CliError> {
     let client = ClientId::from(key::write_new(file)?.verifying_key());
     out.remark(&format!("made the key {}; the client's id, for `godwit deploy --client`:", file.display()));
     if out.json { out.json_line(&serde_json::json!({ "client": client })) } else { out.text(&format!("{client}\n")) }
@@ -41,12 +98,12 @@ struct Heard {
 }
 
 /// `godwit client report`.
-pub async fn report(args: &ReportArgs, out: Out) -> Result<(), CliError> {
+async fn report(args: &ReportArgs, out: Out) -> Result<(), CliError> {
     let key = key::read(&args.key)?;
     let genesis = genesis::read(&args.genesis)?;
     let mesh = mesh(args, &genesis)?;
     let trace = match &args.trace {
-        Some(file) => trace(&read_text(&file.display().to_string())?, &genesis)?,
+        Some(file) => trace(&input::read_text(&file.display().to_string())?, &genesis)?,
         None => vec![Heard { after: Millis(0), signals: signals(&args.signals, &genesis)? }],
     };
     let sites = |heard: &[Signal]| if args.to.is_empty() { addresses(&genesis, heard) } else { args.to.clone() };

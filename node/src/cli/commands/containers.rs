@@ -1,114 +1,27 @@
-//! `load`, `deploy`, `ps`, `start`, `stop`, `rm`, `logs`.
+//! `godwit ps`, `start`, `stop`, `rm` and `logs`: list and manage deployed containers.
 
-use std::path::Path;
-
+use clap::Args;
 use futures::StreamExt;
-use godwit_protocol::MilliCpu;
-use godwit_protocol::bounded::{List, Text, TooLong};
-use godwit_protocol::container::Kind;
 use reqwest::Method;
 
-use crate::api::request::Notice;
-use crate::api::view::{ContainerState, ContainerView, Deploy, ImageView, LoadImage, LogItem, SiteView, Stream};
-use crate::cli::args::DeployArgs;
-use crate::cli::client::{ApiClient, ApiError};
-use crate::cli::error::CliError;
+use crate::api::view::{ContainerState, ContainerView, LogItem, Stream};
+use crate::cli::client::ApiClient;
+use crate::cli::error::{ApiError, CliError};
+use crate::cli::output::Out;
 use crate::cli::output::table::{bytes, cores, or_dash, short, span, table};
-use crate::cli::output::{Out, measure_bytes};
 
-/// `godwit load`.
-pub async fn load(api: &ApiClient, archive: &Path, name: Option<&str>, out: Out) -> Result<(), CliError> {
-    let archive = archive.canonicalize().map_err(CliError::file("find", archive))?;
-    let name = name.map(|name| plain(name, "--name")).transpose()?;
-    let image: ImageView = api.post(&["v1", "images"], &LoadImage { archive, name }).await?;
-    out.show(&image, |image| format!("{}  {}\n", image.image, image.names.join(" ")))
-}
-
-/// `godwit deploy`.
-pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), CliError> {
-    let deploy = request(args)?;
-    let bar = out.progress(&format!("deploy {}", deploy.image));
-    // Listening first: the pull may begin at once.
-    let mut notices = api.notices().await?;
-    let answered = api.post::<_, ContainerView>(&["v1", "containers"], &deploy);
-    tokio::pin!(answered);
-    let container = loop {
-        tokio::select! {
-            answer = &mut answered => break answer?,
-            Some(Ok(Notice::Progress { subject, task, done, total })) = notices.next() => {
-                if subject == deploy.image.as_str() {
-                    measure_bytes(&bar, &task, done, total);
-                }
-            }
-            else => break answered.await?,
-        }
-    };
-    bar.finish_and_clear();
-    out.show(&container, |container| {
-        format!("{}  {}  at {}\n", container.container, container.name, container.address)
-    })?;
-    // Else it would be found out when it has to go.
-    let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await.unwrap_or_default();
-    if is_too_large(container.cpu_m, &sites) {
-        out.remark(
-            "warning: it may have to stay here. It asks for half of any other site's processors or more, and a site \
-             takes nothing that could bring it above its `cpu_threshold`, half if not set: deploy it with fewer \
-             `--cpus`, or raise that setting there",
-        );
-    }
-    Ok(())
-}
-
-/// Whether no other site that is heard would take a container of so many processors, unless its threshold was raised.
-pub(in crate::cli) fn is_too_large(cpu: MilliCpu, sites: &[SiteView]) -> bool {
-    let mut others = sites.iter().filter(|site| !site.local).filter_map(|site| site.capacity.as_ref()).peekable();
-    // Each does something besides.
-    others.peek().is_some() && others.all(|has| u64::from(cpu.0) * 2 >= has.cpu_m.total)
-}
-
-fn request(args: DeployArgs) -> Result<Deploy, CliError> {
-    let texts = |items: Vec<String>, what: &str| {
-        items.iter().map(|item| plain(item, what)).collect::<Result<Vec<Text<4096>>, CliError>>()
-    };
-    Ok(Deploy {
-        image: plain(&args.image, "IMAGE")?,
-        name: args.name.as_deref().map(|name| plain(name, "--name")).transpose()?,
-        cpu_m: args.cpus,
-        memory_bytes: args.memory,
-        gpu: args.gpu,
-        ports: List::new(args.ports).map_err(|long| too_long("--publish", long))?,
-        volumes: List::new(texts(args.volumes, "--volume")?).map_err(|long| too_long("--volume", long))?,
-        env: List::new(texts(args.env, "--env")?).map_err(|long| too_long("--env", long))?,
-        command: List::new(texts(args.command, "CMD")?).map_err(|long| too_long("CMD", long))?,
-        kind: if args.stateless { Kind::Stateless } else { Kind::Stateful },
-        mode: (!args.stateless).then_some(args.mode.into()),
-        max_delay_ms: args.max_delay,
-        max_downtime_ms: args.max_downtime,
-        max_dependency_ms: args.max_dependency,
-        clients: List::new(args.clients).map_err(|long| too_long("--client", long))?,
-    })
-}
-
-/// A text of the wire, which has no control characters.
-fn plain<const MAX: usize>(text: &str, what: &str) -> Result<Text<MAX>, CliError> {
-    if text.chars().any(char::is_control) {
-        let reason = "it has a control character, such as a line break".to_owned();
-        return Err(CliError::Input {
-            what: what.to_owned(),
-            reason,
-            remedy: "put it into the image, or a file".to_owned(),
-        });
-    }
-    Text::new(text).map_err(|long| too_long(what, long))
-}
-
-fn too_long(what: &str, long: TooLong) -> CliError {
-    CliError::Input { what: what.to_owned(), reason: long.to_string(), remedy: "make it shorter".to_owned() }
+/// Arguments of `godwit ps`.
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:\n  godwit ps\n  godwit ps --local --json")]
+pub struct PsArgs {
+    /// Only those of this site
+    #[arg(long)]
+    pub local: bool,
 }
 
 /// `godwit ps`.
-pub async fn ps(api: &ApiClient, local: bool, out: Out) -> Result<(), CliError> {
-    let containers: Vec<ContainerView> = api.get(&["v1", "containers"], &[("local", local.to_string())]).await?;
+pub async fn ps(api: &ApiClient, args: &PsArgs, out: Out) -> Result<(), CliError> {
+    let containers: Vec<ContainerView> = api.get(&["v1", "containers"], &[("local", args.local.to_string())]).await?;
     out.show(&containers, |containers| containers_table(containers))?;
     if containers.iter().any(|container| !container.local && container.state == ContainerState::Running) {
         out.remark("a container at another site shows as running while that site answers; `godwit ps` there shows if it has stopped");
@@ -170,28 +83,62 @@ pub(in crate::cli) fn state(state: ContainerState) -> &'static str {
     }
 }
 
+/// Arguments of `godwit start`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  godwit start cam
+
+They run from their beginning, with the files that they had.")]
+pub struct StartArgs {
+    /// Name, id or a unique beginning of it
+    #[arg(required = true, value_name = "CONTAINER")]
+    pub containers: Vec<String>,
+}
+
 /// `godwit start`.
-pub async fn start(api: &ApiClient, containers: &[String], out: Out) -> Result<(), CliError> {
-    for container in containers {
+pub async fn start(api: &ApiClient, args: &StartArgs, out: Out) -> Result<(), CliError> {
+    for container in &args.containers {
         api.act(Method::POST, &["v1", "containers", container, "start"], &[]).await?;
         done(out, container, "started")?;
     }
     Ok(())
 }
 
+/// Arguments of `godwit stop`.
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:\n  godwit stop cam")]
+pub struct StopArgs {
+    /// Name, id or a unique beginning of it
+    #[arg(required = true, value_name = "CONTAINER")]
+    pub containers: Vec<String>,
+}
+
 /// `godwit stop`.
-pub async fn stop(api: &ApiClient, containers: &[String], out: Out) -> Result<(), CliError> {
-    for container in containers {
+pub async fn stop(api: &ApiClient, args: &StopArgs, out: Out) -> Result<(), CliError> {
+    for container in &args.containers {
         api.act(Method::POST, &["v1", "containers", container, "stop"], &[]).await?;
         done(out, container, "stopped")?;
     }
     Ok(())
 }
 
+/// Arguments of `godwit rm`.
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:\n  godwit rm cam\n  godwit rm --force 3fa9 77c1")]
+pub struct RmArgs {
+    /// Name, id or a unique beginning of it
+    #[arg(required = true, value_name = "CONTAINER")]
+    pub containers: Vec<String>,
+    /// Even while it runs
+    #[arg(long, short)]
+    pub force: bool,
+}
+
 /// `godwit rm`.
-pub async fn remove(api: &ApiClient, containers: &[String], force: bool, out: Out) -> Result<(), CliError> {
-    for container in containers {
-        api.act(Method::DELETE, &["v1", "containers", container], &[("force", force.to_string())]).await?;
+pub async fn remove(api: &ApiClient, args: &RmArgs, out: Out) -> Result<(), CliError> {
+    for container in &args.containers {
+        api.act(Method::DELETE, &["v1", "containers", container], &[("force", args.force.to_string())]).await?;
         done(out, container, "removed")?;
     }
     Ok(())
@@ -204,8 +151,23 @@ fn done(out: Out, container: &str, what: &str) -> Result<(), CliError> {
     out.text(&format!("{container} {what}\n"))
 }
 
+/// Arguments of `godwit logs`.
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:\n  godwit logs --tail 20 cam\n  godwit logs --follow cam")]
+pub struct LogsArgs {
+    /// Name, id or a unique beginning of it
+    pub container: String,
+    /// Only so many of the last lines
+    #[arg(long, short = 'n', value_name = "LINES")]
+    pub tail: Option<u32>,
+    /// Go on with what it writes from now on
+    #[arg(long, short)]
+    pub follow: bool,
+}
+
 /// `godwit logs`: what the container wrote to standard output and error goes to ours.
-pub async fn logs(api: &ApiClient, container: &str, tail: Option<u32>, follow: bool, out: Out) -> Result<(), CliError> {
+pub async fn logs(api: &ApiClient, args: &LogsArgs, out: Out) -> Result<(), CliError> {
+    let LogsArgs { container, tail, follow } = args;
     let mut query = vec![("follow", follow.to_string())];
     query.extend(tail.map(|tail| ("tail", tail.to_string())));
     let mut lines = api.json_lines::<LogItem>(&["v1", "containers", container, "logs"], &query, "log lines").await?;

@@ -7,16 +7,42 @@ mod rows;
 
 use std::fs::File;
 use std::io::{BufWriter, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use clap::ValueEnum;
+use clap::{Args, ValueEnum};
 
-use crate::cli::args::ExportArgs;
 use crate::cli::client::ApiClient;
 use crate::cli::error::CliError;
-use crate::cli::ledger_source::Source;
+use crate::cli::ledger_source::{Source, SourceArgs};
 use crate::cli::output::Out;
 use rows::{Flat, Lines, Sheet, Sink};
+
+/// Arguments of `godwit export`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  godwit export --live > records.jsonl
+  godwit export --from 1000 --to 2000 --out records.csv /var/lib/godwit
+  godwit export --format parquet --out records.parquet ./copy-of-faro
+
+It verifies nothing: see `godwit audit`.")]
+#[allow(missing_docs)] // flattened fields have no help
+pub struct ExportArgs {
+    #[command(flatten)]
+    pub source: SourceArgs,
+    /// What to write [default: by the file's name, else jsonl]
+    #[arg(long, value_name = "FORMAT")]
+    pub format: Option<Format>,
+    /// The first height
+    #[arg(long, value_name = "HEIGHT", default_value_t = 1)]
+    pub from: u64,
+    /// The last height [default: the last there is]
+    #[arg(long, value_name = "HEIGHT")]
+    pub to: Option<u64>,
+    /// The file to write; one that exists is replaced [default: standard output]
+    #[arg(long, short, value_name = "FILE")]
+    pub out: Option<PathBuf>,
+}
 
 /// What is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -2,28 +2,58 @@
 
 use std::path::Path;
 
-use super::site;
-use crate::cli::args::SettingArgs;
+use clap::Args;
+
 use crate::cli::error::CliError;
+use crate::cli::logging;
 use crate::cli::output::Out;
 use crate::cli::output::table::{fields, moment};
-use crate::cli::{logging, seam};
+use crate::cli::settings::{SettingArgs, load};
+use crate::config::Config;
 use crate::daemon::observer::Followed;
 
+/// Arguments of `godwit follow`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  godwit init -c ./auditor/godwit.toml --name auditor --role observer --address 192.0.2.9
+  godwit follow -c ./auditor/godwit.toml
+  godwit follow -c ./auditor/godwit.toml --until 4711
+  godwit audit ./auditor/data
+
+The validators must admit its member line first: `godwit member --help`. It needs no container engine. Ctrl-C ends it.")]
+#[allow(missing_docs)] // flattened fields have no help
+pub struct FollowArgs {
+    /// End once the block of this height is there
+    #[arg(long, value_name = "HEIGHT")]
+    pub until: Option<u64>,
+    #[command(flatten)]
+    pub settings: SettingArgs,
+}
+
 /// `godwit follow`.
-pub async fn follow(
-    config: Option<&Path>,
-    settings: &SettingArgs,
-    until: Option<u64>,
-    out: Out,
-) -> Result<(), CliError> {
-    let config = site::load(config, settings)?;
+pub async fn follow(args: &FollowArgs, config: Option<&Path>, out: Out) -> Result<(), CliError> {
+    let config = load(config, &args.settings)?;
     logging::start(&config.log);
     let bar = out.progress("follow");
     let shown = bar.clone();
-    let followed = seam::follow(config, until, &mut |at| shown.set_message(progress_text(at))).await;
+    let followed = follow_ledger(config, args.until, &mut |at| shown.set_message(progress_text(at))).await;
     bar.finish_and_clear();
     out.show(&followed?, followed_text)
+}
+
+/// Follows the ledger until it is told to stop by a signal, or has the block of this height.
+///
+/// # Errors
+/// What kept it from starting, or ended it.
+pub async fn follow_ledger(
+    config: Config,
+    until: Option<u64>,
+    told: &mut (dyn FnMut(&Followed) + Send),
+) -> Result<Followed, CliError> {
+    let failed =
+        |error: anyhow::Error| CliError::Part { what: "follow the ledger", source: error.into(), remedy: None };
+    crate::daemon::observer::follow(config, until, told).await.map_err(failed)
 }
 
 fn progress_text(at: &Followed) -> String {

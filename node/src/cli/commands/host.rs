@@ -1,15 +1,15 @@
 //! Commands that set up and clear the host, mostly for the package: `man`, `enable-forwarding`, `teardown`.
 
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use clap::CommandFactory;
+use clap::Args;
+use clap_complete::Shell;
 use serde_json::json;
 
-use super::site::load;
-use crate::cli::args::{Cli, SettingArgs};
 use crate::cli::error::CliError;
 use crate::cli::output::Out;
+use crate::cli::settings::{SettingArgs, load};
 use crate::config::Config;
 use crate::runtime::engine::docker::daemon_config;
 use crate::runtime::lazy::{EngineKind, LazyRuntime};
@@ -17,16 +17,51 @@ use crate::runtime::network::tunnel::Tunnel;
 use crate::runtime::{network, teardown};
 use crate::storage::genesis;
 
+/// Arguments of `godwit man`.
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:\n  godwit man /usr/local/share/man/man1")]
+pub struct ManArgs {
+    /// Where to write them
+    pub directory: PathBuf,
+}
+
 /// `godwit man`.
-pub fn man(directory: &Path) -> Result<(), CliError> {
-    let written = std::fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(Cli::command(), directory));
+pub fn man(args: &ManArgs, command: clap::Command) -> Result<(), CliError> {
+    let directory = &args.directory;
+    let written = std::fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(command, directory));
     written.map_err(CliError::file("write man pages to", directory))
+}
+
+/// Arguments of `godwit completions`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  godwit completions bash > /etc/bash_completion.d/godwit
+  godwit completions zsh > ~/.zfunc/_godwit")]
+pub struct CompletionsArgs {
+    /// Which shell
+    pub shell: Shell,
+}
+
+/// `godwit completions`.
+pub fn completions(args: &CompletionsArgs, mut command: clap::Command, out: Out) -> Result<(), CliError> {
+    let mut script = Vec::new();
+    clap_complete::generate(args.shell, &mut command, "godwit", &mut script);
+    out.text(&String::from_utf8_lossy(&script))
 }
 
 /// `godwit enable-forwarding`.
 pub fn enable_forwarding() -> Result<(), CliError> {
     network::enable_forwarding().map_err(failed("switch forwarding on"))
 }
+
+/// The end of `godwit teardown --help`.
+pub const TEARDOWN_EXAMPLES: &str = "\
+Examples:
+  godwit teardown
+
+Stop godwit first. This removes the site's firewall rules and routes, and what `godwit doctor --fix` added to Docker's
+configuration. The containers lose their memory; their files, the ledger and the key stay.";
 
 /// `godwit teardown`.
 pub async fn teardown(config: Option<&Path>, settings: &SettingArgs, out: Out) -> Result<(), CliError> {

@@ -1,5 +1,6 @@
 //! `log`, `events`.
 
+use clap::Args;
 use futures::StreamExt;
 
 use crate::api::request::Notice;
@@ -9,8 +10,29 @@ use crate::cli::error::CliError;
 use crate::cli::output::Out;
 use crate::cli::output::table::{moment, short};
 
+/// Arguments of `godwit log`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  godwit log
+  godwit log --from 1 --most 100
+  godwit log --follow
+  godwit log --json | jq -c '.[].records[]'")]
+pub struct LogArgs {
+    /// The first height [default: so that the last blocks are shown]
+    #[arg(long, value_name = "HEIGHT")]
+    pub from: Option<u64>,
+    /// How many blocks
+    #[arg(long, short = 'n', value_name = "BLOCKS", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=256))]
+    pub most: u16,
+    /// Go on with blocks as they are committed
+    #[arg(long, short)]
+    pub follow: bool,
+}
+
 /// `godwit log`.
-pub async fn log(api: &ApiClient, from: Option<u64>, most: u16, follow: bool, out: Out) -> Result<(), CliError> {
+pub async fn log(api: &ApiClient, args: &LogArgs, out: Out) -> Result<(), CliError> {
+    let &LogArgs { from, most, follow } = args;
     // Listening first: no block falls between what is printed and what is followed.
     let notices = if follow { Some(api.notices().await?) } else { None };
     let mut query = vec![("most", most.to_string())];
@@ -66,6 +88,9 @@ pub(in crate::cli) fn block_text(block: &BlockView) -> String {
     }
     text
 }
+
+/// The end of `godwit events --help`.
+pub const EVENTS_EXAMPLES: &str = "Examples:\n  godwit events | jq -c 'select(.kind == \"step\")'";
 
 /// `godwit events`.
 pub async fn events(api: &ApiClient, out: Out) -> Result<(), CliError> {

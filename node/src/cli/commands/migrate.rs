@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use clap::Args;
 use futures::{Stream, StreamExt};
 use godwit_protocol::event::EndReason;
 use godwit_protocol::record::bid::Reason;
@@ -13,11 +14,14 @@ use crate::api::request::Notice;
 use crate::api::view::{
     ContainerState, ContainerView, Drain, Draining, Migrate, OfferState, OfferView, Offered, TimelineView,
 };
-use crate::cli::client::{ApiClient, ApiError};
-use crate::cli::error::CliError;
+use crate::cli::client::ApiClient;
+use crate::cli::error::{ApiError, CliError};
 use crate::cli::output::table::{bytes, moment, or_dash, short, span, table, time_of_day};
 use crate::cli::output::{Out, measure_bytes};
 use crate::daemon::say;
+
+/// The end of `godwit offers --help`.
+pub const OFFERS_EXAMPLES: &str = "Examples:\n  godwit offers";
 
 /// `godwit offers`.
 pub async fn offers(api: &ApiClient, out: Out) -> Result<(), CliError> {
@@ -97,17 +101,31 @@ fn state(state: OfferState) -> &'static str {
     }
 }
 
+/// Arguments of `godwit migrate`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  godwit migrate cam
+  godwit migrate cam --prefer faro --wait
+
+Nobody names the destination: a preference weighs in the score, after a moving client's signal.")]
+pub struct MigrateArgs {
+    /// Name, id or a unique beginning of it
+    pub container: String,
+    /// A site that you would like: name, id or a unique beginning of it
+    #[arg(long, value_name = "SITE")]
+    pub prefer: Option<String>,
+    /// Follow the handoff to its end and print its timeline
+    #[arg(long, short)]
+    pub wait: bool,
+}
+
 /// `godwit migrate`.
-pub async fn migrate(
-    api: &ApiClient,
-    container: &str,
-    prefer: Option<String>,
-    wait: bool,
-    out: Out,
-) -> Result<(), CliError> {
+pub async fn migrate(api: &ApiClient, args: MigrateArgs, out: Out) -> Result<(), CliError> {
+    let MigrateArgs { container, prefer, wait } = args;
     // Listening first: the handoff may be over before the answer is read.
     let mut notices = api.notices().await?;
-    let offered: Offered = api.post(&["v1", "containers", container, "migrate"], &Migrate { prefer }).await?;
+    let offered: Offered = api.post(&["v1", "containers", &container, "migrate"], &Migrate { prefer }).await?;
     if !wait {
         return out.show(&offered, |offered| {
             format!("offered as {}; `godwit timeline {}` shows how it goes\n", offered.offer, short(&offered.offer))
@@ -182,8 +200,23 @@ fn why(reason: &EndReason) -> String {
     }
 }
 
+/// Arguments of `godwit drain`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  godwit drain
+  godwit drain --off
+
+Repeat it until it says that nothing runs there any more: what does loses its memory if the machine is restarted.")]
+pub struct DrainArgs {
+    /// End it
+    #[arg(long)]
+    pub off: bool,
+}
+
 /// `godwit drain`.
-pub async fn drain(api: &ApiClient, on: bool, out: Out) -> Result<(), CliError> {
+pub async fn drain(api: &ApiClient, args: &DrainArgs, out: Out) -> Result<(), CliError> {
+    let on = !args.off;
     let draining: Draining = api.post(&["v1", "drain"], &Drain { on }).await?;
     if draining.containers.is_empty() {
         let told = if on {
@@ -230,6 +263,14 @@ pub(in crate::cli) fn left_text(left: &[ContainerView], offers: &[OfferView]) ->
     }
     let text = format!("draining: not done yet: {}\n", names(going));
     if offers.is_empty() { text } else { format!("{text}\n{}", offers_table(offers)) }
+}
+
+/// Arguments of `godwit timeline`.
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:\n  godwit offers\n  godwit timeline 9c1f")]
+pub struct TimelineArgs {
+    /// The offer's id or a unique beginning of it
+    pub offer: String,
 }
 
 /// `godwit timeline`.

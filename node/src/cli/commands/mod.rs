@@ -1,17 +1,21 @@
 //! One module for each command or group of commands.
 
-pub(super) mod audit;
-pub(super) mod client;
-pub(super) mod containers;
-pub(super) mod doctor;
-pub(super) mod export;
-pub(super) mod follow;
-pub(super) mod found;
-pub(super) mod host;
-pub(super) mod log;
-pub(super) mod member;
-pub(super) mod migrate;
-pub(super) mod proof;
-pub(super) mod rebuild;
-pub(super) mod reclaim;
-pub(super) mod site;
+pub mod audit;
+pub mod client;
+pub mod config;
+pub mod containers;
+pub mod deploy;
+pub mod doctor;
+pub mod export;
+pub mod follow;
+pub mod genesis;
+pub mod host;
+pub mod init;
+pub mod log;
+pub mod member;
+pub mod migrate;
+pub mod proof;
+pub mod rebuild;
+pub mod reclaim;
+pub mod run;
+pub mod status;

@@ -2,24 +2,46 @@
 
 use std::fs::File;
 use std::io::{IsTerminal, Read, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use clap::Args;
 use godwit_ledger::genesis::Genesis;
 use godwit_ledger::light::bundle::{Bundle, MAX_BUNDLE, Proved};
-use godwit_protocol::{MeshId, RecordId, SiteId};
+use godwit_protocol::{MeshId, Message, RecordId, SiteId};
 use serde::Serialize;
 
 use super::audit::trusted_genesis;
 use crate::api::request::FOUND_MAX;
 use crate::api::resolve::{Candidate, one};
-use crate::cli::args::{ProveArgs, VerifyArgs};
 use crate::cli::client::ApiClient;
-use crate::cli::error::CliError;
+use crate::cli::error::{ApiError, CliError};
+use crate::cli::ledger_source::archive;
 use crate::cli::output::Out;
 use crate::cli::output::table::{fields, moment};
-use crate::cli::seam;
+use crate::daemon::History;
 use crate::error::chain;
 use crate::storage::genesis;
+
+/// Arguments of `godwit prove`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  godwit log
+  godwit prove 9c1f > receipt.proof
+  godwit prove --dir ./copy-of-faro --genesis genesis.toml --out receipt.proof 9c1f")]
+pub struct ProveArgs {
+    /// The record's id or a unique beginning of it
+    pub record: String,
+    /// Take it from a site's data folder, or a copy of it, instead of the running site
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+    /// The mesh's genesis, for --dir [default: the configured one]
+    #[arg(long, value_name = "FILE", requires = "dir")]
+    pub genesis: Option<PathBuf>,
+    /// The file to write [default: standard output]
+    #[arg(long, short, value_name = "FILE")]
+    pub out: Option<PathBuf>,
+}
 
 /// `godwit prove`.
 pub async fn prove(
@@ -57,13 +79,13 @@ fn from_copy(dir: &Path, record: &str, genesis: &Genesis) -> Result<Vec<u8>, Cli
         source,
         remedy: Some("`godwit audit` says whether the copy is sound".to_owned()),
     };
-    let archive = seam::archive(dir)?;
+    let archive = archive(dir)?;
     let id: RecordId = match record.parse() {
         Ok(id) => id,
         Err(_) => {
             let found = archive.find(record, FOUND_MAX).map_err(|error| failed(error.into()))?;
             let candidates: Vec<_> = found.into_iter().map(|id| Candidate { id, name: String::new() }).collect();
-            one("record", record, &candidates).map_err(crate::cli::client::ApiError::Refused)?
+            one("record", record, &candidates).map_err(ApiError::Refused)?
         }
     };
     let bundle = archive.prove(genesis, &id).map_err(|error| failed(error.into()))?;
@@ -73,6 +95,26 @@ fn from_copy(dir: &Path, record: &str, genesis: &Genesis) -> Result<Vec<u8>, Cli
         remedy: "`godwit export` lists the records of a copy".to_owned(),
     })?;
     bundle.to_bytes().map_err(|error| failed(error.into()))
+}
+
+/// Arguments of `godwit verify`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  godwit verify --genesis genesis.toml receipt.proof
+  godwit verify --mesh 5f0c...e1 receipt.proof
+  godwit verify receipt.proof
+
+Exit code 1 if it proves nothing. Without a genesis or the mesh's id, compare the id that it prints.")]
+pub struct VerifyArgs {
+    /// The proof, or - for standard input
+    pub file: PathBuf,
+    /// The genesis that you trust
+    #[arg(long, value_name = "FILE", conflicts_with = "mesh")]
+    pub genesis: Option<PathBuf>,
+    /// The id of the mesh that you trust
+    #[arg(long, value_name = "ID")]
+    pub mesh: Option<MeshId>,
 }
 
 /// What a proof shows, and to whom.
@@ -127,7 +169,7 @@ pub(in crate::cli) fn shown(genesis: &Genesis, proved: Proved, wanted: Option<Me
         trusted: wanted.is_some(),
         mesh_name: genesis.name.to_string(),
         author_name: name(&proved.author),
-        summary: seam::summary(genesis, &proved.message),
+        summary: summary(genesis, &proved.message),
         signer_names,
         proved,
     }
@@ -163,4 +205,13 @@ pub(in crate::cli) fn shown_text(shown: &Shown) -> String {
         )
     });
     text
+}
+
+/// One line about what a record says, with the names that a genesis gives.
+pub fn summary(genesis: &Genesis, message: &Message) -> String {
+    let mut names = History::default();
+    for member in genesis.members.iter() {
+        names.name_site(member.site, member.name.as_str());
+    }
+    crate::daemon::summary(message, &names)
 }

@@ -3,18 +3,37 @@
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
+use clap::Args;
 use godwit_protocol::Time;
 use serde::Serialize;
 
 use super::doctor;
+use super::doctor::check::Verdict;
 use crate::cli::error::CliError;
 use crate::cli::output::Out;
 use crate::cli::output::table::{fields, moment};
-use crate::cli::seam::Verdict;
 use crate::clock::now;
 use crate::config::Config;
 use crate::storage::genesis;
 use crate::storage::rebuild::Rebuilt;
+
+/// Arguments of `godwit rebuild`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  godwit rebuild
+  godwit rebuild --yes --json
+
+For a site that does not start because its ledger or write-ahead log is damaged or lost, and for one whose data folder was
+lost as a whole: before its next `godwit run`. The site must not be running. Nothing is deleted: what is damaged goes to
+the folder `aside`. A validator then follows without voting until a block is committed that was built after this moment:
+on the blocks before it, it may have voted and does not remember. If too few others vote meanwhile, the ledger stands
+still: bring them back first.")]
+pub struct RebuildArgs {
+    /// Do not ask
+    #[arg(long, short)]
+    pub yes: bool,
+}
 
 /// What was done, for machines.
 #[derive(Debug, Serialize)]
@@ -26,11 +45,11 @@ struct Done {
 }
 
 /// `godwit rebuild`.
-pub async fn rebuild(yes: bool, config: Option<&Path>, out: Out) -> Result<(), CliError> {
+pub async fn rebuild(args: &RebuildArgs, config: Option<&Path>, out: Out) -> Result<(), CliError> {
     let config = Config::load(config, std::env::vars(), &[])?;
     let founded = genesis::read(&config.genesis)?.founded;
     // The clock decides on which blocks this site does not vote.
-    let clock = doctor::clock().await;
+    let clock = doctor::site::clock().await;
     let wrong = if now() < founded { "it is before the mesh was founded".to_owned() } else { clock.found };
     if clock.verdict == Verdict::Fail || now() < founded {
         return Err(CliError::Input {
@@ -40,7 +59,7 @@ pub async fn rebuild(yes: bool, config: Option<&Path>, out: Out) -> Result<(), C
         });
     }
     let data = config.data_dir.display();
-    if !yes && !confirmed(&format!("Move the ledger in {data} aside and fetch it again from the other sites?"))? {
+    if !args.yes && !confirmed(&format!("Move the ledger in {data} aside and fetch it again from the other sites?"))? {
         return Err(CliError::Verdict("nothing was done".to_owned()));
     }
     let done = crate::storage::rebuild::rebuild(&config.data_dir, now()).map_err(|error| CliError::Part {

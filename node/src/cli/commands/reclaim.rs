@@ -1,5 +1,6 @@
 //! `reclaim`: a container comes back from a site that took it over and is gone for good, if enough validators consent.
 
+use clap::{Args, Subcommand};
 use godwit_protocol::record::abort::{Reclaim, ReclaimApproval};
 
 use super::member::members;
@@ -9,8 +10,63 @@ use crate::cli::client::ApiClient;
 use crate::cli::error::CliError;
 use crate::cli::output::Out;
 
+/// `godwit reclaim`.
+#[derive(Debug, Subcommand)]
+#[allow(missing_docs)] // fields are documented as the help that they become
+pub enum ReclaimCommand {
+    /// Propose that a container come back to the site that it left
+    #[command(after_help = "\
+Examples:
+  godwit reclaim propose redis > proposal.json
+
+For a container whose new site was lost before it said that all of it had arrived. If that site may come back, wait for it:
+it goes on where it stood. Prints a proposal for the operators of the validators: each runs `godwit reclaim approve` on it.")]
+    Propose {
+        /// Name, id or a unique beginning of it
+        container: String,
+        /// Even if the site that has it answers
+        #[arg(long)]
+        force: bool,
+    },
+    /// Sign a proposal as this site, which must be a validator
+    #[command(after_help = "\
+Examples:
+  godwit reclaim approve proposal.json > porto.json
+  godwit reclaim approve porto.json > porto-faro.json")]
+    Approve(ReclaimArgs),
+    /// Have it done, at the site that the container left
+    #[command(after_help = "\
+Examples:
+  godwit reclaim submit porto.json faro.json sines.json
+  godwit reclaim submit porto-faro-sines.json
+
+The container runs there again, as it was when it left. The ledger keeps that something may have been lost.")]
+    Submit(ReclaimArgs),
+}
+
+/// `godwit reclaim approve`, `submit`.
+#[derive(Args, Debug)]
+#[allow(missing_docs)]
+pub struct ReclaimArgs {
+    /// Files with one and the same proposal, or - for standard input
+    #[arg(required = true, value_name = "FILE")]
+    pub files: Vec<String>,
+    /// Even if the site that has it answers
+    #[arg(long)]
+    pub force: bool,
+}
+
+/// Runs a subcommand of `godwit reclaim`.
+pub async fn run(api: &ApiClient, command: ReclaimCommand, out: Out) -> Result<(), CliError> {
+    match command {
+        ReclaimCommand::Propose { container, force } => propose(api, &container, force, out).await,
+        ReclaimCommand::Approve(args) => approve(api, &args.files, args.force, out).await,
+        ReclaimCommand::Submit(args) => submit(api, &args.files, args.force, out).await,
+    }
+}
+
 /// `godwit reclaim propose`.
-pub async fn propose(api: &ApiClient, container: &str, force: bool, out: Out) -> Result<(), CliError> {
+async fn propose(api: &ApiClient, container: &str, force: bool, out: Out) -> Result<(), CliError> {
     let found: ContainerView = api.get(&["v1", "containers", container], &[]).await?;
     let offer = found.offer.ok_or_else(|| bad(container, "it is not on its way anywhere".to_owned()))?;
     let proposal = ReclaimApproval { offer, epoch: found.epoch };
@@ -24,7 +80,7 @@ pub async fn propose(api: &ApiClient, container: &str, force: bool, out: Out) ->
 }
 
 /// `godwit reclaim approve`.
-pub async fn approve(api: &ApiClient, sources: &[String], force: bool, out: Out) -> Result<(), CliError> {
+async fn approve(api: &ApiClient, sources: &[String], force: bool, out: Out) -> Result<(), CliError> {
     let petition = Petition::<ReclaimApproval>::read(sources)?;
     let (what, _) = outlook(api, &petition.proposal, force, out).await?;
     let approval = api.post(&["v1", "reclaims", "approvals"], &petition.proposal).await?;
@@ -32,7 +88,7 @@ pub async fn approve(api: &ApiClient, sources: &[String], force: bool, out: Out)
 }
 
 /// `godwit reclaim submit`, at the site that the container comes back to.
-pub async fn submit(api: &ApiClient, sources: &[String], force: bool, out: Out) -> Result<(), CliError> {
+async fn submit(api: &ApiClient, sources: &[String], force: bool, out: Out) -> Result<(), CliError> {
     let petition = Petition::<ReclaimApproval>::read(sources)?;
     let (proposal, approvals) = petition.enough(members(api).await?.approvals_needed)?;
     let (what, _) = outlook(api, &proposal, force, out).await?;

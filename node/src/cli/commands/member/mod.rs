@@ -1,25 +1,49 @@
 //! `member`: how the membership changes, by the signatures of its validators.
 
-pub(in crate::cli) mod preview;
+mod args;
+mod preview;
 
 use std::path::Path;
 
 use godwit_protocol::record::membership::{Change, Member, Membership, Proposal, Role, Rotation};
 use godwit_protocol::{Signed, SiteId};
 
-use super::found::{members_table, read_members};
+use super::genesis::{members_table, read_members};
 use crate::api::view::{Appended, MembersView, SiteView, StatusView};
 use crate::cli::approvals::{Petition, bad};
-use crate::cli::args::{ProposeArgs, RotateArgs};
 use crate::cli::client::ApiClient;
 use crate::cli::error::CliError;
 use crate::cli::output::Out;
 use crate::config::Config;
 use crate::storage::key;
+use args::{ProposeArgs, RotateArgs};
 use preview::{Outlook, named};
 
+pub use args::MemberCommand;
+
+/// Runs a subcommand of `godwit member`.
+pub async fn run(
+    command: MemberCommand,
+    config: Option<&Path>,
+    api: impl FnOnce() -> Result<ApiClient, CliError>,
+    out: Out,
+) -> Result<(), CliError> {
+    match command {
+        MemberCommand::List => list(&api()?, out).await,
+        MemberCommand::Admit { member, force } => admit(&api()?, &member, force, out).await,
+        MemberCommand::Promote(args) => change(&api()?, Verb::Promote, &args, out).await,
+        MemberCommand::Demote(args) => change(&api()?, Verb::Demote, &args, out).await,
+        MemberCommand::Remove(args) => change(&api()?, Verb::Remove, &args, out).await,
+        MemberCommand::Readmit(args) => change(&api()?, Verb::Readmit, &args, out).await,
+        MemberCommand::Rotate(args) if args.finish => finish_rotation(config, &args, out),
+        MemberCommand::Rotate(args) => rotate(&api()?, config, &args, out).await,
+        MemberCommand::Approve(args) => approve(&api()?, &args.files, args.force, out).await,
+        MemberCommand::Submit(args) => submit(&api()?, &args.files, args.force, out).await,
+    }
+}
+
 /// `godwit member list`.
-pub async fn list(api: &ApiClient, out: Out) -> Result<(), CliError> {
+async fn list(api: &ApiClient, out: Out) -> Result<(), CliError> {
     let members = members(api).await?;
     out.show(&members, |members| {
         let mut text = members_table(&members.members);
@@ -33,7 +57,7 @@ pub async fn list(api: &ApiClient, out: Out) -> Result<(), CliError> {
 
 /// What a verb wants of the member that it names.
 #[derive(Clone, Copy, Debug)]
-pub enum Verb {
+enum Verb {
     /// Become a member, or from that a validator.
     Promote,
     /// Vote no longer, or offer and bid no longer.
@@ -62,7 +86,7 @@ impl Verb {
 }
 
 /// `godwit member admit`.
-pub async fn admit(api: &ApiClient, source: &str, force: bool, out: Out) -> Result<(), CliError> {
+async fn admit(api: &ApiClient, source: &str, force: bool, out: Out) -> Result<(), CliError> {
     let member = match read_members(source)?.as_slice() {
         [member] => member.clone(),
         several => return Err(bad(source, format!("{} members, where one is admitted at a time", several.len()))),
@@ -71,7 +95,7 @@ pub async fn admit(api: &ApiClient, source: &str, force: bool, out: Out) -> Resu
 }
 
 /// `godwit member promote`, `demote`, `remove`, `readmit`.
-pub async fn change(api: &ApiClient, verb: Verb, args: &ProposeArgs, out: Out) -> Result<(), CliError> {
+async fn change(api: &ApiClient, verb: Verb, args: &ProposeArgs, out: Out) -> Result<(), CliError> {
     let change = match (verb, args.site.parse::<SiteId>()) {
         // Who has left is not among the members, and may still own containers.
         (Verb::Remove, Ok(site)) => Change::Remove(site),
@@ -86,7 +110,7 @@ pub async fn change(api: &ApiClient, verb: Verb, args: &ProposeArgs, out: Out) -
 }
 
 /// `godwit member rotate`, on the site itself.
-pub async fn rotate(api: &ApiClient, config: Option<&Path>, args: &RotateArgs, out: Out) -> Result<(), CliError> {
+async fn rotate(api: &ApiClient, config: Option<&Path>, args: &RotateArgs, out: Out) -> Result<(), CliError> {
     let status: StatusView = api.get(&["v1", "status"], &[]).await?;
     let path = match &args.key {
         Some(path) => path.clone(),
@@ -112,7 +136,7 @@ pub async fn rotate(api: &ApiClient, config: Option<&Path>, args: &RotateArgs, o
 }
 
 /// `godwit member rotate --finish`, for a site that was away when its new key came into force.
-pub fn finish_rotation(config: Option<&Path>, args: &RotateArgs, out: Out) -> Result<(), CliError> {
+fn finish_rotation(config: Option<&Path>, args: &RotateArgs, out: Out) -> Result<(), CliError> {
     let path = match &args.key {
         Some(path) => path.clone(),
         None => Config::load(config, std::env::vars(), &[])?.key,
@@ -124,7 +148,7 @@ pub fn finish_rotation(config: Option<&Path>, args: &RotateArgs, out: Out) -> Re
 }
 
 /// `godwit member approve`.
-pub async fn approve(api: &ApiClient, sources: &[String], force: bool, out: Out) -> Result<(), CliError> {
+async fn approve(api: &ApiClient, sources: &[String], force: bool, out: Out) -> Result<(), CliError> {
     let petition = Petition::<Proposal>::read(sources)?;
     let members = members(api).await?;
     let what = outlook(api, &petition.proposal.change, &members, force, out).await?;
@@ -133,7 +157,7 @@ pub async fn approve(api: &ApiClient, sources: &[String], force: bool, out: Out)
 }
 
 /// `godwit member submit`.
-pub async fn submit(api: &ApiClient, sources: &[String], force: bool, out: Out) -> Result<(), CliError> {
+async fn submit(api: &ApiClient, sources: &[String], force: bool, out: Out) -> Result<(), CliError> {
     let petition = Petition::<Proposal>::read(sources)?;
     let members = members(api).await?;
     let (proposal, approvals) = petition.enough(members.approvals_needed)?;

@@ -1,30 +1,63 @@
-//! `init` and `genesis`: from nothing to a mesh.
+//! `godwit init`: writes a site's configuration, key and member line.
 
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
 
-use godwit_ledger::block::tolerated;
-use godwit_ledger::genesis::{Genesis, MAX_FOUNDERS};
+use clap::Args;
+use godwit_protocol::SiteId;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::record::membership::{Member, Role};
-use godwit_protocol::{Address, SiteId, Time};
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
-use serde::Serialize;
 
+use super::genesis::read_members;
 use crate::api::auth::Token;
-use crate::cli::args::{CreateArgs, InitArgs};
 use crate::cli::error::CliError;
+use crate::cli::input;
 use crate::cli::output::Out;
-use crate::cli::output::table::{fields, moment, short, table};
 use crate::config::{Config, DEFAULT_FILE, example};
-use crate::storage::{genesis, key};
+use crate::storage::key;
 
-/// Member lines in one file: as many founders as a genesis takes, each with 8 addresses.
-const MEMBERS_MAX: u64 = 2 * 1024 * 1024;
+/// Arguments of `godwit init`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  godwit init --name porto
+  godwit init --name porto --address 192.0.2.7 --network harbour-lan > porto.json
+  godwit -c ./site/godwit.toml init --key ./site/site.key --data-dir ./site/data
+
+Keeps what exists and is safe to run twice. Give the printed line to whoever runs `godwit genesis create`.")]
+pub struct InitArgs {
+    /// The site's name in the mesh [default: the host's name]
+    #[arg(long)]
+    pub name: Option<String>,
+    /// What the site is to do in the mesh: validator, member or observer [default: validator]
+    #[arg(long, value_parser = input::role)]
+    pub role: Option<Role>,
+    /// The IPv4 address at which other sites reach this one [default: that of the default route]
+    #[arg(long, value_name = "IPV4")]
+    pub address: Option<Ipv4Addr>,
+    /// Where to listen; repeat it for several
+    #[arg(long, value_name = "MULTIADDR")]
+    pub listen: Vec<Multiaddr>,
+    /// Your name for the network that the site is on
+    #[arg(long, value_name = "LABEL")]
+    pub network: Option<String>,
+    /// The key file to make
+    #[arg(long, value_name = "FILE")]
+    pub key: Option<PathBuf>,
+    /// The data folder
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// Where the mesh's genesis will be
+    #[arg(long, value_name = "FILE")]
+    pub genesis: Option<PathBuf>,
+    /// Let the API listen on loopback too, and make a token for it beside the key
+    #[arg(long, value_name = "127.0.0.1:PORT")]
+    pub api_listen: Option<std::net::SocketAddr>,
+}
 
 /// `godwit init`.
 pub fn init(args: &InitArgs, config: Option<&Path>, out: Out) -> Result<(), CliError> {
@@ -181,113 +214,4 @@ fn reachable_at(listen: &Multiaddr, address: Ipv4Addr) -> Multiaddr {
         other => other,
     };
     listen.iter().map(seen).collect()
-}
-
-/// A mesh as `genesis create` and `genesis show` print it.
-#[derive(Serialize)]
-struct Founded<'a> {
-    mesh: godwit_protocol::MeshId,
-    file: Option<&'a Path>,
-    genesis: &'a Genesis,
-}
-
-/// `godwit genesis create`.
-pub fn create(args: &CreateArgs, out: Out) -> Result<(), CliError> {
-    let mut members = Vec::new();
-    for source in &args.members {
-        members.extend(read_members(source)?);
-    }
-    members.sort_by_key(|member| member.site);
-    let founded = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
-    let refused = |what: &str, reason: String| CliError::Input {
-        what: what.to_owned(),
-        reason,
-        remedy: "`godwit genesis create --help` shows how".to_owned(),
-    };
-    let genesis = Genesis {
-        name: Text::new(&args.name).map_err(|long| refused("--name", long.to_string()))?,
-        founded: Time(u64::try_from(founded).unwrap_or(u64::MAX)),
-        network: Address(args.network.0),
-        prefix: args.network.1,
-        clock_bound_ms: args.clock_bound_ms,
-        members: List::new(members).map_err(|long| refused("MEMBER", long.to_string()))?,
-    };
-    genesis.check().map_err(|bad| refused("the genesis", bad.to_string()))?;
-    if let few @ (2 | 3) = validators(&genesis) {
-        out.remark(&format!(
-            "warning: {few} validators decide only while all of them are up, and if one is lost for good, so is the \
-             mesh. Found it with four: one can be any small Linux machine without Docker"
-        ));
-    }
-    match &args.out {
-        Some(file) => {
-            genesis::write_new(file, &genesis)?;
-            let founded = Founded { mesh: genesis.mesh(), file: Some(file), genesis: &genesis };
-            out.show(&founded, founded_text)
-        }
-        None if out.json => out.json(&genesis),
-        None => out.text(&genesis::to_toml(&genesis)),
-    }
-}
-
-/// `godwit genesis show`.
-pub fn show(file: &Path, out: Out) -> Result<(), CliError> {
-    let genesis = genesis::read(file)?;
-    out.show(&Founded { mesh: genesis.mesh(), file: Some(file), genesis: &genesis }, founded_text)
-}
-
-fn validators(genesis: &Genesis) -> usize {
-    genesis.members.iter().filter(|member| member.role == Role::Validator).count()
-}
-
-fn founded_text(founded: &Founded<'_>) -> String {
-    let genesis = founded.genesis;
-    let validators = validators(genesis);
-    let mut text = fields(&[
-        ("mesh", founded.mesh.to_string()),
-        ("name", genesis.name.to_string()),
-        ("founded", format!("{} UTC", moment(genesis.founded))),
-        ("containers", format!("{}/{}", genesis.network, genesis.prefix)),
-        ("members", format!("{}, {validators} of them validators", genesis.members.len())),
-        ("may fail", format!("{} of {validators} validators, in any way", tolerated(validators))),
-    ]);
-    text.push('\n');
-    text.push_str(&members_table(&genesis.members));
-    text
-}
-
-pub(in crate::cli) fn members_table(members: &[Member]) -> String {
-    let row = |member: &Member| {
-        let addresses: Vec<_> = member.addresses.iter().map(ToString::to_string).collect();
-        let role = format!("{:?}", member.role).to_lowercase();
-        vec![member.name.to_string(), short(&member.site), role, addresses.join(" ")]
-    };
-    table(&["NAME", "SITE", "ROLE", "ADDRESSES"], &members.iter().map(row).collect::<Vec<_>>())
-}
-
-/// Members from a file, from `-` for standard input, or from the line itself.
-pub(in crate::cli) fn read_members(source: &str) -> Result<Vec<Member>, CliError> {
-    let text = if source.trim_start().starts_with('{') { source.to_owned() } else { read_text(source)? };
-    let bad = |reason: String| CliError::Input {
-        what: format!("member lines of {}", source.chars().take(80).collect::<String>()),
-        reason,
-        remedy: "a member line is the JSON that `godwit init` prints".to_owned(),
-    };
-    let members: Vec<Member> = serde_json::Deserializer::from_str(&text)
-        .into_iter()
-        .take(MAX_FOUNDERS + 1)
-        .collect::<Result<_, _>>()
-        .map_err(|error| bad(error.to_string()))?;
-    if members.is_empty() { Err(bad("there is none".to_owned())) } else { Ok(members) }
-}
-
-/// A bounded file, or standard input for `-`.
-pub(in crate::cli) fn read_text(source: &str) -> Result<String, CliError> {
-    let mut text = String::new();
-    let read = if source == "-" {
-        std::io::stdin().take(MEMBERS_MAX).read_to_string(&mut text)
-    } else {
-        File::open(source).and_then(|file| file.take(MEMBERS_MAX).read_to_string(&mut text))
-    };
-    read.map_err(CliError::file("read", source)).map(|_| text)
 }

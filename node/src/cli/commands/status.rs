@@ -1,81 +1,17 @@
-//! `run`, `doctor`, `config`, `status`, `health`, `sites`.
-
-use std::path::Path;
+//! `godwit status`, `health` and `sites`: the state of this site and its view of the others.
 
 use godwit_net::ALONE_REMEDY;
 use godwit_protocol::{Bytes, MilliCpu, PerMille};
 
-use super::doctor;
+use super::doctor::check::{Verdict, finding};
 use crate::api::view::{CapacityView, HealthView, SiteView, StatusView};
-use crate::cli::args::SettingArgs;
 use crate::cli::client::ApiClient;
 use crate::cli::error::CliError;
-use crate::cli::logging;
 use crate::cli::output::Out;
 use crate::cli::output::table::{bytes, cores, fields, moment, or_dash, percent, short, span, table};
-use crate::cli::seam::{self, Check, Verdict};
-use crate::config::{Config, example};
 
-/// Reads the configuration, and applies its `deadline_scale` to this process.
-pub(in crate::cli) fn load(config: Option<&Path>, settings: &SettingArgs) -> Result<Config, CliError> {
-    let config = Config::load(config, std::env::vars(), &settings.settings())?;
-    godwit_deadline::set_scale(config.deadline_scale);
-    Ok(config)
-}
-
-/// `godwit run`.
-pub async fn run(config: Option<&Path>, settings: &SettingArgs) -> Result<(), CliError> {
-    let config = load(config, settings)?;
-    logging::start(&config.log);
-    for warning in &config.warnings {
-        tracing::warn!("{warning}");
-    }
-    seam::run(config).await
-}
-
-/// `godwit config`.
-pub fn config(print: bool, file: Option<&Path>, settings: &SettingArgs, out: Out) -> Result<(), CliError> {
-    if print {
-        return out.text(&example(&[]));
-    }
-    let config = load(file, settings)?;
-    for warning in &config.warnings {
-        out.remark(&format!("warning: {warning}"));
-    }
-    out.show(&serde_json::json!({ "valid": true, "warnings": config.warnings }), |_| "valid\n".to_owned())
-}
-
-/// `godwit doctor`.
-pub async fn doctor(config: Option<&Path>, fix: bool, settings: &SettingArgs, out: Out) -> Result<(), CliError> {
-    let config = load(config, settings)?;
-    if fix {
-        out.remark(seam::register_runtime(&config).await?);
-    }
-    let mut found = doctor::checks(&config).await;
-    found.extend(seam::engine_checks(&config).await);
-    out.show(&found, |found| checks_table(found))?;
-    match found.iter().filter(|check| check.verdict == Verdict::Fail).count() {
-        0 => Ok(()),
-        failed => Err(CliError::Verdict(format!("{failed} of {} checks failed", found.len()))),
-    }
-}
-
-fn checks_table(checks: &[Check]) -> String {
-    let line =
-        |check: &Check| finding(check.verdict, &format!("{}: {}", check.name, check.found), check.remedy.as_deref());
-    checks.iter().map(line).collect()
-}
-
-/// What was found, and below it what to do.
-fn finding(verdict: Verdict, found: &str, remedy: Option<&str>) -> String {
-    let mark = match verdict {
-        Verdict::Pass => console::style("ok  ").green(),
-        Verdict::Warn => console::style("warn").yellow(),
-        Verdict::Fail => console::style("FAIL").red().bold(),
-    };
-    let remedy = remedy.map(|remedy| format!("      {remedy}\n"));
-    format!("{mark}  {found}\n{}", remedy.unwrap_or_default())
-}
+/// The end of `godwit status --help`.
+pub const STATUS_EXAMPLES: &str = "Examples:\n  godwit status\n  godwit status --json | jq -r .state_root";
 
 /// `godwit status`.
 pub async fn status(api: &ApiClient, out: Out) -> Result<(), CliError> {
@@ -118,6 +54,14 @@ fn reached(status: &StatusView) -> String {
     }
 }
 
+/// The end of `godwit health --help`.
+pub const HEALTH_EXAMPLES: &str = "\
+Examples:
+  godwit health
+  godwit health --json | jq -r '.problems[].problem'
+
+Exit code 1 if something is wrong.";
+
 /// `godwit health`.
 pub async fn health(api: &ApiClient, out: Out) -> Result<(), CliError> {
     let health = api.health().await?;
@@ -136,6 +80,9 @@ pub(in crate::cli) fn health_text(health: &HealthView) -> String {
         problems.chain(notes).map(|(verdict, it)| finding(verdict, &it.problem, it.remedy.as_deref())).collect();
     if health.problems.is_empty() { finding(Verdict::Pass, "the site is well", None) + &told } else { told }
 }
+
+/// The end of `godwit sites --help`.
+pub const SITES_EXAMPLES: &str = "Examples:\n  godwit sites";
 
 /// `godwit sites`.
 pub async fn sites(api: &ApiClient, out: Out) -> Result<(), CliError> {

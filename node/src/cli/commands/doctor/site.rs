@@ -12,10 +12,11 @@ use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 use tokio::process::Command;
 
+use super::check::{Check, Verdict};
 use crate::api::view::StatusView;
-use crate::cli::client::{ApiClient, Endpoint};
+use crate::cli::client::ApiClient;
+use crate::cli::endpoint::Endpoint;
 use crate::cli::error::CliError;
-use crate::cli::seam::{Check, Verdict};
 use crate::config::Config;
 use crate::daemon::checkpoint_space;
 use crate::error::chain;

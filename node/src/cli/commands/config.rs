@@ -1,0 +1,37 @@
+//! `godwit config`: validates the configuration, or prints an example file.
+
+use std::path::Path;
+
+use clap::Args;
+
+use crate::cli::error::CliError;
+use crate::cli::output::Out;
+use crate::cli::settings::{SettingArgs, load};
+use crate::config::example;
+
+/// Arguments of `godwit config`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  godwit config
+  godwit config --example > /etc/godwit/godwit.toml")]
+#[allow(missing_docs)] // flattened fields have no help
+pub struct ConfigArgs {
+    /// Print a file with every setting, commented out at its default
+    #[arg(long)]
+    pub example: bool,
+    #[command(flatten)]
+    pub settings: SettingArgs,
+}
+
+/// `godwit config`.
+pub fn config(args: &ConfigArgs, file: Option<&Path>, out: Out) -> Result<(), CliError> {
+    if args.example {
+        return out.text(&example(&[]));
+    }
+    let config = load(file, &args.settings)?;
+    for warning in &config.warnings {
+        out.remark(&format!("warning: {warning}"));
+    }
+    out.show(&serde_json::json!({ "valid": true, "warnings": config.warnings }), |_| "valid\n".to_owned())
+}

@@ -1,0 +1,53 @@
+//! `godwit doctor`: checks that this machine can run a site, and gives a remedy for each failure.
+
+pub mod check;
+pub mod engine;
+pub mod site;
+
+use std::path::Path;
+
+use clap::Args;
+
+use crate::cli::error::CliError;
+use crate::cli::output::Out;
+use crate::cli::settings::{SettingArgs, load};
+use check::{Check, Verdict, finding};
+
+/// Arguments of `godwit doctor`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  godwit doctor
+  godwit doctor --fix
+  godwit doctor --json | jq '.[] | select(.verdict == \"fail\")'
+
+Says for each failure what to do. Exit code 1 if something failed.")]
+#[allow(missing_docs)] // flattened fields have no help
+pub struct DoctorArgs {
+    /// First tell Docker of godwit's OCI runtime, and to let containers outlive it, in /etc/docker/daemon.json; for the runc engine, install its systemd drop-in
+    #[arg(long)]
+    pub fix: bool,
+    #[command(flatten)]
+    pub settings: SettingArgs,
+}
+
+/// `godwit doctor`.
+pub async fn doctor(args: &DoctorArgs, config: Option<&Path>, out: Out) -> Result<(), CliError> {
+    let config = load(config, &args.settings)?;
+    if args.fix {
+        out.remark(engine::register_runtime(&config).await?);
+    }
+    let mut found = site::checks(&config).await;
+    found.extend(engine::engine_checks(&config).await);
+    out.show(&found, |found| checks_table(found))?;
+    match found.iter().filter(|check| check.verdict == Verdict::Fail).count() {
+        0 => Ok(()),
+        failed => Err(CliError::Verdict(format!("{failed} of {} checks failed", found.len()))),
+    }
+}
+
+fn checks_table(checks: &[Check]) -> String {
+    let line =
+        |check: &Check| finding(check.verdict, &format!("{}: {}", check.name, check.found), check.remedy.as_deref());
+    checks.iter().map(line).collect()
+}

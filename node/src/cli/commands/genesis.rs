@@ -1,0 +1,166 @@
+//! `godwit genesis`: creates and shows the document that founds a mesh.
+
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use clap::{Args, Subcommand};
+use godwit_ledger::block::tolerated;
+use godwit_ledger::genesis::{Genesis, MAX_FOUNDERS};
+use godwit_protocol::bounded::{List, Text};
+use godwit_protocol::record::membership::{Member, Role};
+use godwit_protocol::{Address, Time};
+use serde::Serialize;
+
+use crate::cli::error::CliError;
+use crate::cli::input::{self, read_text};
+use crate::cli::output::Out;
+use crate::cli::output::table::{fields, moment, short, table};
+use crate::storage::genesis;
+
+/// `godwit genesis`.
+#[derive(Debug, Subcommand)]
+pub enum GenesisCommand {
+    /// Found a mesh from its sites' member lines
+    #[command(after_help = "\
+Examples:
+  godwit genesis create --name harbour --out genesis.toml porto.json faro.json lagos.json sines.json
+  cat *.json | godwit genesis create --name harbour --network 10.90.0.0/16 --out genesis.toml -
+
+A member is a file with the line that `godwit init` printed, such a line itself, or - for standard input.
+Four validators tolerate one that fails or lies; n tolerate fewer than n/3. At most 31 validate.")]
+    Create(CreateArgs),
+    /// Check a founding document and print its mesh and members
+    #[command(after_help = "Examples:\n  godwit genesis show /etc/godwit/genesis.toml")]
+    Show {
+        /// The document
+        #[arg(default_value = "/etc/godwit/genesis.toml")]
+        file: PathBuf,
+    },
+}
+
+/// `godwit genesis create`.
+#[derive(Args, Debug)]
+#[allow(missing_docs)]
+pub struct CreateArgs {
+    /// Files with member lines, member lines, or - for standard input
+    #[arg(required = true, value_name = "MEMBER")]
+    pub members: Vec<String>,
+    /// The mesh's name
+    #[arg(long)]
+    pub name: String,
+    /// The range of the containers' addresses; no site's own network may overlap it
+    #[arg(long, value_name = "IPV4/PREFIX", default_value = "10.77.0.0/16", value_parser = input::range)]
+    pub network: (std::net::Ipv4Addr, u8),
+    /// How far the validators' clocks may differ, in ms
+    #[arg(long, value_name = "MS", default_value_t = 500, value_parser = clap::value_parser!(u64).range(1..=60_000))]
+    pub clock_bound_ms: u64,
+    /// The file to write, as JSON if it ends in .json [default: print it]
+    #[arg(long, short, value_name = "FILE")]
+    pub out: Option<PathBuf>,
+}
+
+/// Runs a subcommand of `godwit genesis`.
+pub fn run(command: GenesisCommand, out: Out) -> Result<(), CliError> {
+    match command {
+        GenesisCommand::Create(args) => create(&args, out),
+        GenesisCommand::Show { file } => show(&file, out),
+    }
+}
+
+/// A mesh as `genesis create` and `genesis show` print it.
+#[derive(Serialize)]
+struct Founded<'a> {
+    mesh: godwit_protocol::MeshId,
+    file: Option<&'a Path>,
+    genesis: &'a Genesis,
+}
+
+/// `godwit genesis create`.
+fn create(args: &CreateArgs, out: Out) -> Result<(), CliError> {
+    let mut members = Vec::new();
+    for source in &args.members {
+        members.extend(read_members(source)?);
+    }
+    members.sort_by_key(|member| member.site);
+    let founded = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
+    let refused = |what: &str, reason: String| CliError::Input {
+        what: what.to_owned(),
+        reason,
+        remedy: "`godwit genesis create --help` shows how".to_owned(),
+    };
+    let genesis = Genesis {
+        name: Text::new(&args.name).map_err(|long| refused("--name", long.to_string()))?,
+        founded: Time(u64::try_from(founded).unwrap_or(u64::MAX)),
+        network: Address(args.network.0),
+        prefix: args.network.1,
+        clock_bound_ms: args.clock_bound_ms,
+        members: List::new(members).map_err(|long| refused("MEMBER", long.to_string()))?,
+    };
+    genesis.check().map_err(|bad| refused("the genesis", bad.to_string()))?;
+    if let few @ (2 | 3) = validators(&genesis) {
+        out.remark(&format!(
+            "warning: {few} validators decide only while all of them are up, and if one is lost for good, so is the \
+             mesh. Found it with four: one can be any small Linux machine without Docker"
+        ));
+    }
+    match &args.out {
+        Some(file) => {
+            genesis::write_new(file, &genesis)?;
+            let founded = Founded { mesh: genesis.mesh(), file: Some(file), genesis: &genesis };
+            out.show(&founded, founded_text)
+        }
+        None if out.json => out.json(&genesis),
+        None => out.text(&genesis::to_toml(&genesis)),
+    }
+}
+
+/// `godwit genesis show`.
+fn show(file: &Path, out: Out) -> Result<(), CliError> {
+    let genesis = genesis::read(file)?;
+    out.show(&Founded { mesh: genesis.mesh(), file: Some(file), genesis: &genesis }, founded_text)
+}
+
+fn validators(genesis: &Genesis) -> usize {
+    genesis.members.iter().filter(|member| member.role == Role::Validator).count()
+}
+
+fn founded_text(founded: &Founded<'_>) -> String {
+    let genesis = founded.genesis;
+    let validators = validators(genesis);
+    let mut text = fields(&[
+        ("mesh", founded.mesh.to_string()),
+        ("name", genesis.name.to_string()),
+        ("founded", format!("{} UTC", moment(genesis.founded))),
+        ("containers", format!("{}/{}", genesis.network, genesis.prefix)),
+        ("members", format!("{}, {validators} of them validators", genesis.members.len())),
+        ("may fail", format!("{} of {validators} validators, in any way", tolerated(validators))),
+    ]);
+    text.push('\n');
+    text.push_str(&members_table(&genesis.members));
+    text
+}
+
+pub(in crate::cli) fn members_table(members: &[Member]) -> String {
+    let row = |member: &Member| {
+        let addresses: Vec<_> = member.addresses.iter().map(ToString::to_string).collect();
+        let role = format!("{:?}", member.role).to_lowercase();
+        vec![member.name.to_string(), short(&member.site), role, addresses.join(" ")]
+    };
+    table(&["NAME", "SITE", "ROLE", "ADDRESSES"], &members.iter().map(row).collect::<Vec<_>>())
+}
+
+/// Members from a file, from `-` for standard input, or from the line itself.
+pub(in crate::cli) fn read_members(source: &str) -> Result<Vec<Member>, CliError> {
+    let text = if source.trim_start().starts_with('{') { source.to_owned() } else { read_text(source)? };
+    let bad = |reason: String| CliError::Input {
+        what: format!("member lines of {}", source.chars().take(80).collect::<String>()),
+        reason,
+        remedy: "a member line is the JSON that `godwit init` prints".to_owned(),
+    };
+    let members: Vec<Member> = serde_json::Deserializer::from_str(&text)
+        .into_iter()
+        .take(MAX_FOUNDERS + 1)
+        .collect::<Result<_, _>>()
+        .map_err(|error| bad(error.to_string()))?;
+    if members.is_empty() { Err(bad("there is none".to_owned())) } else { Ok(members) }
+}

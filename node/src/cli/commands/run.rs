@@ -1,0 +1,41 @@
+//! `godwit run`: runs the site's daemon in the foreground.
+
+use std::path::Path;
+
+use crate::cli::error::CliError;
+use crate::cli::logging;
+use crate::cli::settings::{SettingArgs, load};
+use crate::config::Config;
+
+/// The end of `godwit run --help`.
+pub const EXAMPLES: &str = "\
+Examples:
+  godwit run
+  godwit run --listen /ip4/0.0.0.0/udp/4101/quic-v1 --peer /dns4/faro.example/udp/4101/quic-v1
+  godwit run --set cpu_threshold=700 --set log=debug";
+
+/// `godwit run`.
+pub async fn run(config: Option<&Path>, settings: &SettingArgs) -> Result<(), CliError> {
+    let config = load(config, settings)?;
+    logging::start(&config.log);
+    for warning in &config.warnings {
+        tracing::warn!("{warning}");
+    }
+    run_daemon(config).await
+}
+
+/// Runs the site until it is told to stop by a signal.
+///
+/// # Errors
+/// What kept it from starting, or ended it.
+pub async fn run_daemon(config: Config) -> Result<(), CliError> {
+    let failed = |error: anyhow::Error| CliError::Part {
+        what: "run the site",
+        remedy: crate::daemon::is_loss(&error).then(|| {
+            "`godwit rebuild` moves the damaged ledger aside and lets this site fetch it again from the others"
+                .to_owned()
+        }),
+        source: error.into(),
+    };
+    crate::daemon::run(config).await.map_err(failed)
+}
