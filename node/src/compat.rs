@@ -28,8 +28,8 @@ pub mod cli {
     pub use crate::cli::CliError as Failure;
 
     pub mod seam {
-        pub use crate::cli::commands::audit::{Audited, Verified, judge, per_second};
-        pub use crate::cli::commands::doctor::check::{Check, Verdict};
+        pub use crate::cli::commands::audit::{AuditSummary as Verified, Audited, audit_blocks as judge, per_second};
+        pub use crate::cli::commands::doctor::check::{CheckResult as Check, Verdict};
         pub use crate::cli::commands::doctor::engine::{engine_checks, register_runtime};
         pub use crate::cli::commands::follow::follow_ledger as follow;
         pub use crate::cli::commands::proof::summary;

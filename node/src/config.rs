@@ -128,17 +128,17 @@ impl Config {
     }
 
     fn check(layers: &Layers) -> Result<Self, BadConfig> {
-        let deadline_scale = layers.get("deadline_scale", parse::whole(1, godwit_deadline::SCALE_MAX))?;
-        let offer_window: u64 = layers.get("offer_window_ms", parse::whole(50, MAX_WINDOW.0))?;
+        let deadline_scale = layers.get("deadline_scale", parse::integer(1, godwit_deadline::SCALE_MAX))?;
+        let offer_window: u64 = layers.get("offer_window_ms", parse::integer(50, MAX_WINDOW.0))?;
         Ok(Self {
             data_dir: layers.get("data_dir", parse::path)?,
-            run_dir: layers.get("run_dir", parse::socket_folder)?,
+            run_dir: layers.get("run_dir", parse::socket_dir)?,
             genesis: layers.get("genesis", parse::path)?,
             key: layers.get("key", parse::path)?,
             net: Net::check(layers)?,
             api: Api::check(layers)?,
             limits: limits(layers)?,
-            patience: patience(layers, deadline_scale)?,
+            patience: timeouts(layers, deadline_scale)?,
             offer_window: Millis(offer_window * u64::from(deadline_scale)).min(MAX_WINDOW),
             retain: layers.get("retain", parse::retain)?,
             engine: match layers.get("engine", parse::engine)? {
@@ -147,7 +147,7 @@ impl Config {
             },
             criu: layers.get("criu", parse::auto_or_path)?.unwrap_or_else(default_criu),
             deadline_scale,
-            revive: layers.get("revive", parse::switch)?,
+            revive: layers.get("revive", parse::boolean)?,
             log: Log {
                 format: layers.get("log_format", parse::log_format)?,
                 filter: layers.get("log", parse::log_filter)?,
@@ -162,17 +162,17 @@ impl Net {
         Ok(Self {
             listen: layers.get("listen", parse::listen)?,
             peers: layers.get("peers", parse::peers)?,
-            mdns: layers.get("mdns", parse::switch)?,
+            mdns: layers.get("mdns", parse::boolean)?,
             reach: ReachSettings {
-                reachable: layers.get("reachable", parse::auto_or_switch)?,
-                relay_mbit: layers.get("relay_mbit", parse::whole(0, 100_000))?,
+                reachable: layers.get("reachable", parse::auto_or_boolean)?,
+                relay_mbit: layers.get("relay_mbit", parse::integer(0, 100_000))?,
             },
             address: match layers.get("address", parse::address)? {
                 Some(address) => Address(address),
                 None => Address(guess_address().ok_or(BadConfig::NoAddress)?),
             },
             network: layers.get("network", parse::label)?,
-            gossip: Duration::from_millis(layers.get("gossip_ms", parse::whole(100, 10_000))?),
+            gossip: Duration::from_millis(layers.get("gossip_ms", parse::integer(100, 10_000))?),
         })
     }
 }
@@ -196,14 +196,14 @@ impl Api {
 
 fn limits(layers: &Layers) -> Result<Limits, BadConfig> {
     let limits = Limits {
-        cpu: PerMille(layers.get("cpu_threshold", parse::whole(1, 1000))?),
-        memory: PerMille(layers.get("memory_threshold", parse::whole(1, 1000))?),
-        hysteresis: PerMille(layers.get("hysteresis", parse::whole(0, 999))?),
-        patience: Millis(layers.get("overload_ms", parse::whole(0, 3_600_000))?),
-        dwell: Millis(layers.get("dwell_ms", parse::whole(0, 86_400_000))?),
-        retry: Millis(layers.get("retry_ms", parse::whole(0, 86_400_000))?),
-        signal: Dbm(layers.get("client_threshold_dbm", parse::whole(-140, 0))?),
-        margin: Dbm(layers.get("client_margin_db", parse::whole(0, 60))?),
+        cpu: PerMille(layers.get("cpu_threshold", parse::integer(1, 1000))?),
+        memory: PerMille(layers.get("memory_threshold", parse::integer(1, 1000))?),
+        hysteresis: PerMille(layers.get("hysteresis", parse::integer(0, 999))?),
+        patience: Millis(layers.get("overload_ms", parse::integer(0, 3_600_000))?),
+        dwell: Millis(layers.get("dwell_ms", parse::integer(0, 86_400_000))?),
+        retry: Millis(layers.get("retry_ms", parse::integer(0, 86_400_000))?),
+        signal: Dbm(layers.get("client_threshold_dbm", parse::integer(-140, 0))?),
+        margin: Dbm(layers.get("client_margin_db", parse::integer(0, 60))?),
     };
     if limits.hysteresis >= limits.cpu.min(limits.memory) {
         let expected = "less than `cpu_threshold` and `memory_threshold`, or the site is never relieved";
@@ -218,17 +218,17 @@ fn default_criu() -> PathBuf {
     packaged.filter(|criu| criu.is_file()).unwrap_or_else(|| "criu".into())
 }
 
-fn patience(layers: &Layers, scale: u32) -> Result<Timeouts, BadConfig> {
+fn timeouts(layers: &Layers, scale: u32) -> Result<Timeouts, BadConfig> {
     let deadline =
-        |key, least: u64, most| layers.get(key, parse::whole(least, most)).map(|ms| Millis(ms * u64::from(scale)));
+        |key, least: u64, most| layers.get(key, parse::integer(least, most)).map(|ms| Millis(ms * u64::from(scale)));
     Ok(Timeouts {
         ready: deadline("ready_timeout_ms", 100, 3_600_000)?,
         prepare: deadline("prepare_timeout_ms", 1_000, 86_400_000)?,
         fresh: deadline("ready_fresh_ms", 100, 60_000)?,
         receipt: deadline("receipt_timeout_ms", 100, 3_600_000)?,
-        bytes_per_ms: layers.get("slowest_link_mbit", parse::whole(1_u64, 100_000))? * BYTES_PER_MS_IN_MBIT,
+        bytes_per_ms: layers.get("slowest_link_mbit", parse::integer(1_u64, 100_000))? * BYTES_PER_MS_IN_MBIT,
         yield_: deadline("yield_timeout_ms", 100, 3_600_000)?,
-        again: Millis(layers.get("again_ms", parse::whole(100, 600_000))?),
+        again: Millis(layers.get("again_ms", parse::integer(100, 600_000))?),
     })
 }
 

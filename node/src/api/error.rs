@@ -103,9 +103,9 @@ mod tests {
 
     #[test]
     fn a_failure_keeps_its_causes() {
-        let fault = ApiProblem::failed(&Outer(std::io::Error::other("no space left")));
-        assert_eq!(fault.error, "restore container: no space left");
-        assert_eq!(fault.kind.status(), StatusCode::INTERNAL_SERVER_ERROR);
+        let problem = ApiProblem::failed(&Outer(std::io::Error::other("no space left")));
+        assert_eq!(problem.error, "restore container: no space left");
+        assert_eq!(problem.kind.status(), StatusCode::INTERNAL_SERVER_ERROR);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use super::error::{ApiProblem, Kind};
 const LISTED: usize = 5;
 
 /// Digits of an id that people are shown.
-pub const SHOWN: usize = 12;
+pub const SHORT_ID_LEN: usize = 12;
 
 /// A thing that can be named.
 pub struct Candidate<I> {
@@ -58,7 +58,7 @@ fn listing(what: &str) -> &'static str {
 }
 
 fn short(id: &impl Display) -> String {
-    id.to_string().chars().take(SHOWN).collect()
+    id.to_string().chars().take(SHORT_ID_LEN).collect()
 }
 
 #[cfg(test)]
@@ -85,8 +85,8 @@ mod tests {
         for (text, kind) in
             [("zz", Kind::NotFound), ("", Kind::NotFound), ("db", Kind::Conflict), ("aa", Kind::Conflict)]
         {
-            let fault = one("container", text, &all).unwrap_err();
-            assert_eq!(fault.kind, kind, "{text}: {fault}");
+            let problem = one("container", text, &all).unwrap_err();
+            assert_eq!(problem.kind, kind, "{text}: {problem}");
         }
         assert!(one("container", "db", &all).unwrap_err().error.contains("aa22, bb33"));
     }

@@ -21,10 +21,10 @@ use utoipa::{IntoParams, OpenApi};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::body::{BODY_MAX, Body, Named, Params};
+use super::body::{BODY_MAX, Body, Params, PathParam};
 use super::error::{ApiProblem, Kind};
 use super::request::{ApiRequest, Notice, SiteHandle};
-use super::resolve::{Candidate, SHOWN, one};
+use super::resolve::{Candidate, SHORT_ID_LEN, one};
 use super::view::{
     Appended, BlockView, ContainerView, Deploy, Drain, Draining, HealthView, ImageView, LoadImage, LogItem,
     MembersView, Migrate, OfferView, Offered, SiteView, StatusView, TimelineView,
@@ -250,7 +250,7 @@ fn check(deploy: &Deploy) -> Result<(), ApiProblem> {
 /// One container, by name, id or a unique beginning of it.
 #[utoipa::path(get, path = "/v1/containers/{container}", params(("container" = String, Path)),
     responses((status = OK, body = ContainerView), (status = "default", body = ApiProblem)))]
-async fn container(State(api): State<Api>, Named(name): Named) -> Answer<ContainerView> {
+async fn container(State(api): State<Api>, PathParam(name): PathParam) -> Answer<ContainerView> {
     let containers = api.site.ask(ANSWER_WAIT, ApiRequest::Containers).await?;
     let id = container_named(&name, &containers)?;
     let found = containers.into_iter().find(|container| container.container == id);
@@ -271,7 +271,7 @@ struct Removal {
     responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
 async fn remove(
     State(api): State<Api>,
-    Named(name): Named,
+    PathParam(name): PathParam,
     Params(Removal { force }): Params<Removal>,
 ) -> Result<StatusCode, ApiProblem> {
     let container = api.container(&name).await?;
@@ -282,7 +282,7 @@ async fn remove(
 /// Run a container of this site that has ended once more, from its beginning and with its files.
 #[utoipa::path(post, path = "/v1/containers/{container}/start", params(("container" = String, Path)),
     responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
-async fn start(State(api): State<Api>, Named(name): Named) -> Result<StatusCode, ApiProblem> {
+async fn start(State(api): State<Api>, PathParam(name): PathParam) -> Result<StatusCode, ApiProblem> {
     let container = api.container(&name).await?;
     api.site.ask(STOP_WAIT, |reply| ApiRequest::Start(container, reply)).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -291,7 +291,7 @@ async fn start(State(api): State<Api>, Named(name): Named) -> Result<StatusCode,
 /// Stop a container of this site.
 #[utoipa::path(post, path = "/v1/containers/{container}/stop", params(("container" = String, Path)),
     responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
-async fn stop(State(api): State<Api>, Named(name): Named) -> Result<StatusCode, ApiProblem> {
+async fn stop(State(api): State<Api>, PathParam(name): PathParam) -> Result<StatusCode, ApiProblem> {
     let container = api.container(&name).await?;
     api.site.ask(STOP_WAIT, |reply| ApiRequest::Stop(container, reply)).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -313,7 +313,7 @@ struct LogParams {
     responses((status = OK, body = LogItem, content_type = "application/x-ndjson"), (status = "default", body = ApiProblem)))]
 async fn logs(
     State(api): State<Api>,
-    Named(name): Named,
+    PathParam(name): PathParam,
     Params(LogParams { tail, follow }): Params<LogParams>,
 ) -> Result<Response, ApiProblem> {
     let container = api.container(&name).await?;
@@ -326,7 +326,7 @@ async fn logs(
     responses((status = ACCEPTED, body = Offered), (status = "default", body = ApiProblem)))]
 async fn migrate(
     State(api): State<Api>,
-    Named(name): Named,
+    PathParam(name): PathParam,
     Body(Migrate { prefer }): Body<Migrate>,
 ) -> Result<(StatusCode, Json<Offered>), ApiProblem> {
     let container = api.container(&name).await?;
@@ -355,7 +355,7 @@ async fn offers(State(api): State<Api>) -> Answer<Vec<OfferView>> {
 /// One offer, by id or a unique beginning of it.
 #[utoipa::path(get, path = "/v1/offers/{offer}", params(("offer" = String, Path)),
     responses((status = OK, body = OfferView), (status = "default", body = ApiProblem)))]
-async fn offer(State(api): State<Api>, Named(name): Named) -> Answer<OfferView> {
+async fn offer(State(api): State<Api>, PathParam(name): PathParam) -> Answer<OfferView> {
     let offers = api.site.ask(ANSWER_WAIT, ApiRequest::Offers).await?;
     let id = one("offer", &name, &offer_candidates(&offers))?;
     let found = offers.into_iter().find(|offer| offer.offer == id);
@@ -365,7 +365,7 @@ async fn offer(State(api): State<Api>, Named(name): Named) -> Answer<OfferView> 
 /// One handoff, step by step.
 #[utoipa::path(get, path = "/v1/offers/{offer}/timeline", params(("offer" = String, Path)),
     responses((status = OK, body = TimelineView), (status = "default", body = ApiProblem)))]
-async fn timeline(State(api): State<Api>, Named(name): Named) -> Answer<TimelineView> {
+async fn timeline(State(api): State<Api>, PathParam(name): PathParam) -> Answer<TimelineView> {
     let offer = api.offer(&name).await?;
     api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Timeline(offer, reply)).await.map(Json)
 }
@@ -377,11 +377,11 @@ struct Range {
     /// The first height; the most recent blocks if absent.
     from: Option<u64>,
     /// How many at most, 1 to 256.
-    #[serde(default = "twenty")]
+    #[serde(default = "default_most")]
     most: u16,
 }
 
-fn twenty() -> u16 {
+fn default_most() -> u16 {
     20
 }
 
@@ -402,7 +402,7 @@ async fn raw_blocks(
 /// The proof of one record, by id or a unique beginning of it, as a file for `godwit verify`.
 #[utoipa::path(get, path = "/v1/records/{record}/proof", params(("record" = String, Path)),
     responses((status = OK, body = Vec<u8>, content_type = "application/octet-stream"), (status = "default", body = ApiProblem)))]
-async fn proof(State(api): State<Api>, Named(name): Named) -> Result<Response, ApiProblem> {
+async fn proof(State(api): State<Api>, PathParam(name): PathParam) -> Result<Response, ApiProblem> {
     let record = api.record(&name).await?;
     api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Prove(record, reply)).await.map(octets)
 }
@@ -496,10 +496,10 @@ fn container_named(name: &str, containers: &[ContainerView]) -> Result<Container
         return Ok(id);
     }
     let candidate = |c: &ContainerView| Candidate { id: c.container, name: c.name.clone() };
-    let is_meant = |c: &&ContainerView| c.local && (c.name == name || name.len() >= SHOWN);
+    let is_meant = |c: &&ContainerView| c.local && (c.name == name || name.len() >= SHORT_ID_LEN);
     let here: Vec<_> = containers.iter().filter(is_meant).map(candidate).collect();
     match one("container", name, &here) {
-        Err(fault) if fault.kind == Kind::NotFound => {
+        Err(problem) if problem.kind == Kind::NotFound => {
             one("container", name, &containers.iter().map(candidate).collect::<Vec<_>>())
         }
         found => found,

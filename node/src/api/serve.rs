@@ -137,8 +137,8 @@ async fn bind_loopback(address: SocketAddr, token: &Path) -> Result<(TcpListener
 /// killed site is replaced.
 async fn bind_socket(path: &Path) -> Result<UnixListener, ServeError> {
     let failed = |source| ServeError::Socket { path: path.to_owned(), source };
-    if let Some(folder) = path.parent() {
-        std::fs::create_dir_all(folder).map_err(|source| ServeError::Folder { path: path.to_owned(), source })?;
+    if let Some(dir) = path.parent() {
+        std::fs::create_dir_all(dir).map_err(|source| ServeError::Folder { path: path.to_owned(), source })?;
     }
     match std::fs::symlink_metadata(path) {
         Ok(there) if !there.file_type().is_socket() => return Err(ServeError::NoSocket(path.to_owned())),

@@ -27,7 +27,7 @@ use super::view::{ContainerView, LogLine, StatusView};
 
 /// An API that serves until it is stopped.
 struct Served {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     socket: PathBuf,
     loopback: SocketAddr,
     token: String,
@@ -37,8 +37,8 @@ struct Served {
 }
 
 async fn serve(site: SiteHandle) -> Served {
-    let folder = tempfile::tempdir().unwrap();
-    let (socket, token) = (folder.path().join("run/api.sock"), folder.path().join("token"));
+    let dir = tempfile::tempdir().unwrap();
+    let (socket, token) = (dir.path().join("run/api.sock"), dir.path().join("token"));
     Token::write_new(&token).unwrap();
     let listeners = Listeners::bind(&socket, Some(((Ipv4Addr::LOCALHOST, 0).into(), &token))).await.unwrap();
     let loopback = listeners.loopback_address().unwrap();
@@ -52,7 +52,7 @@ async fn serve(site: SiteHandle) -> Served {
         http: Client::builder().unix_socket(socket.as_path()).build().unwrap(),
         token: std::fs::read_to_string(&token).unwrap().trim().to_owned(),
         serving: tokio::spawn(listeners.serve(api)),
-        folder,
+        dir,
         socket,
         loopback,
         stopping,
@@ -144,9 +144,9 @@ async fn each_request_has_its_status_and_each_refusal_its_reason() {
         let answer = request.send().await.unwrap();
         assert_eq!(answer.status().as_u16(), status, "{method} {path} {body:?}");
         if status >= 400 && path != "/v1/health" {
-            let fault: ApiProblem = answer.json().await.unwrap();
-            assert_eq!(fault.kind.status().as_u16(), status, "{method} {path}: {fault}");
-            assert!(!fault.error.is_empty());
+            let problem: ApiProblem = answer.json().await.unwrap();
+            assert_eq!(problem.kind.status().as_u16(), status, "{method} {path}: {problem}");
+            assert!(!problem.error.is_empty());
         }
     }
 }
@@ -216,8 +216,8 @@ async fn a_bad_deployment_is_refused_by_what_is_wrong_with_it() {
         body[key] = value.clone();
         let answer = served.request(Method::POST, "/v1/containers").json(&body).send().await.unwrap();
         assert_eq!(answer.status(), StatusCode::BAD_REQUEST, "{key} = {value}");
-        let fault: ApiProblem = answer.json().await.unwrap();
-        assert!(fault.error.contains(named), "{key} = {value}: {fault}");
+        let problem: ApiProblem = answer.json().await.unwrap();
+        assert!(problem.error.contains(named), "{key} = {value}: {problem}");
     }
 }
 
@@ -284,8 +284,8 @@ async fn loopback_admits_the_bearer_of_the_token_only() {
 #[tokio::test]
 async fn the_api_never_listens_where_another_machine_can_reach_it() {
     let served = serve(fake::site()).await;
-    let token = served.folder.path().join("token");
-    let socket = served.folder.path().join("other.sock");
+    let token = served.dir.path().join("token");
+    let socket = served.dir.path().join("other.sock");
     let refused = Listeners::bind(&socket, Some((([0, 0, 0, 0], 0).into(), &token))).await.unwrap_err();
     assert!(matches!(refused, ServeError::NotLoopback(_)));
     assert!(!socket.exists());
@@ -295,11 +295,11 @@ async fn the_api_never_listens_where_another_machine_can_reach_it() {
 async fn a_stale_socket_is_replaced_and_one_in_use_or_another_file_is_not() {
     let served = serve(fake::site()).await;
     assert!(matches!(Listeners::bind(&served.socket, None).await.unwrap_err(), ServeError::InUse(_)));
-    let stale = served.folder.path().join("stale.sock");
+    let stale = served.dir.path().join("stale.sock");
     drop(std::os::unix::net::UnixListener::bind(&stale).unwrap());
     assert!(stale.exists());
     Listeners::bind(&stale, None).await.unwrap();
-    let file = served.folder.path().join("file");
+    let file = served.dir.path().join("file");
     std::fs::write(&file, "precious").unwrap();
     assert!(matches!(Listeners::bind(&file, None).await.unwrap_err(), ServeError::NoSocket(_)));
     assert_eq!(std::fs::read_to_string(&file).unwrap(), "precious");

@@ -16,7 +16,7 @@ use super::output::Out;
 /// What operators hand to each other.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, bound(deserialize = "T: Deserialize<'de>"))]
-pub struct Petition<T: Signable> {
+pub struct PendingApproval<T: Signable> {
     /// For people. What counts is the proposal, and whoever approves it is told in words what that says.
     pub what: String,
     /// The mesh.
@@ -27,28 +27,28 @@ pub struct Petition<T: Signable> {
     pub approvals: Vec<Signed<T>>,
 }
 
-impl<T: Signable<Author = SiteId> + DeserializeOwned + PartialEq> Petition<T> {
+impl<T: Signable<Author = SiteId> + DeserializeOwned + PartialEq> PendingApproval<T> {
     /// Reads files, or `-` for standard input, that all hold the same proposal; its approvals together.
     pub fn read(sources: &[String]) -> Result<Self, CliError> {
         let mut found: Option<Self> = None;
         for source in sources {
-            for petition in serde_json::Deserializer::from_str(&read_text(source)?).into_iter() {
-                let petition: Self = petition.map_err(|error| bad(source, error.to_string()))?;
+            for pending in serde_json::Deserializer::from_str(&read_text(source)?).into_iter() {
+                let pending: Self = pending.map_err(|error| bad(source, error.to_string()))?;
                 match &mut found {
-                    None => found = Some(petition),
-                    Some(known) if (known.mesh, &known.proposal) == (petition.mesh, &petition.proposal) => {
-                        known.approvals.extend(petition.approvals);
+                    None => found = Some(pending),
+                    Some(known) if (known.mesh, &known.proposal) == (pending.mesh, &pending.proposal) => {
+                        known.approvals.extend(pending.approvals);
                     }
                     Some(_) => return Err(bad(source, "it is about something else, or of another epoch".to_owned())),
                 }
             }
         }
-        let mut petition = found.ok_or_else(|| bad("FILE", "there is no proposal in it".to_owned()))?;
+        let mut pending = found.ok_or_else(|| bad("FILE", "there is no proposal in it".to_owned()))?;
         // A copy that went round twice brings an approval twice, which the ledger would refuse.
         let approvals: BTreeMap<SiteId, Signed<T>> =
-            petition.approvals.into_iter().map(|approval| (approval.author, approval)).collect();
-        petition.approvals = approvals.into_values().collect();
-        Ok(petition)
+            pending.approvals.into_iter().map(|approval| (approval.author, approval)).collect();
+        pending.approvals = approvals.into_values().collect();
+        Ok(pending)
     }
 
     /// Prints it with what a validator has signed, for the next one or for the record.
@@ -88,21 +88,21 @@ mod tests {
     }
 
     #[test]
-    fn copies_of_a_petition_come_together_with_each_approval_once() {
-        let folder = tempfile::tempdir().unwrap();
+    fn copies_of_a_proposal_merge_with_each_approval_once() {
+        let dir = tempfile::tempdir().unwrap();
         let mesh = MeshId([1; 32]);
         let proposal = Proposal { epoch: 3, change: Change::Remove(key(4).verifying_key().into()) };
         let approve = |n: u8| Signed::sign(&mesh, &key(n), proposal.clone()).unwrap().into_signed();
         let write = |name: &str, epoch: u64, approvals: Vec<Signed<Proposal>>| {
             let proposal = Proposal { epoch, ..proposal.clone() };
-            let petition = Petition { what: "anything".to_owned(), mesh, proposal, approvals };
-            let file = folder.path().join(name);
-            std::fs::write(&file, serde_json::to_string(&petition).unwrap()).unwrap();
+            let pending = PendingApproval { what: "anything".to_owned(), mesh, proposal, approvals };
+            let file = dir.path().join(name);
+            std::fs::write(&file, serde_json::to_string(&pending).unwrap()).unwrap();
             file.display().to_string()
         };
         let (one, other) = (write("a", 3, vec![approve(1), approve(2)]), write("b", 3, vec![approve(2), approve(3)]));
-        assert_eq!(Petition::<Proposal>::read(&[one.clone(), other]).unwrap().approvals.len(), 3);
+        assert_eq!(PendingApproval::<Proposal>::read(&[one.clone(), other]).unwrap().approvals.len(), 3);
         let stale = write("c", 2, vec![]);
-        assert!(Petition::<Proposal>::read(&[one, stale]).unwrap_err().to_string().contains("another epoch"));
+        assert!(PendingApproval::<Proposal>::read(&[one, stale]).unwrap_err().to_string().contains("another epoch"));
     }
 }

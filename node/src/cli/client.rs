@@ -67,15 +67,15 @@ impl ApiClient {
     pub async fn health(&self) -> Result<HealthView, ApiError> {
         #[derive(Deserialize)]
         #[serde(untagged)]
-        enum Told {
+        enum HealthReply {
             Health(HealthView),
             ApiProblem(ApiProblem),
         }
         let path = ["v1", "health"];
-        let told: Told = read(self.request(Method::GET, &path, &[], None::<&()>).await?, &path).await?;
+        let told: HealthReply = read(self.request(Method::GET, &path, &[], None::<&()>).await?, &path).await?;
         match told {
-            Told::Health(health) => Ok(health),
-            Told::ApiProblem(fault) => Err(ApiError::Refused(fault)),
+            HealthReply::Health(health) => Ok(health),
+            HealthReply::ApiProblem(problem) => Err(ApiError::Refused(problem)),
         }
     }
 
@@ -134,8 +134,8 @@ impl ApiClient {
             return Ok(response);
         }
         let what = format!("/{} (status {status})", path.join("/"));
-        let fault = response.json().await.map_err(|source| ApiError::Answer { what, source })?;
-        Err(ApiError::Refused(fault))
+        let problem = response.json().await.map_err(|source| ApiError::Answer { what, source })?;
+        Err(ApiError::Refused(problem))
     }
 
     /// The answer, whatever its status.

@@ -171,7 +171,7 @@ impl ApiError {
             Self::Unreachable { .. } => {
                 Some("is `godwit run` running, with `api_listen` set to this address?".to_owned())
             }
-            Self::Refused(fault) => fault.remedy.clone(),
+            Self::Refused(problem) => problem.remedy.clone(),
             Self::Answer { .. } | Self::Stream { .. } => {
                 Some("look at the site's log; do `godwit --version` and the site's version agree?".to_owned())
             }

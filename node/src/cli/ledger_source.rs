@@ -20,7 +20,7 @@ use crate::api::view::StatusView;
 const PAGES_MAX: usize = 2;
 
 /// Why a block cannot be had.
-pub type Unreadable = Box<dyn std::error::Error + Send + Sync>;
+pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Where a ledger is.
 #[derive(Args, Debug)]
@@ -36,9 +36,9 @@ pub struct SourceArgs {
 }
 
 /// A ledger's blocks.
-pub enum Source {
+pub enum LedgerSource {
     /// On disk.
-    Kept(Archive),
+    Disk(Archive),
     /// From a site, as they arrive.
     Live {
         /// The first block that it keeps.
@@ -48,7 +48,7 @@ pub enum Source {
     },
 }
 
-impl Source {
+impl LedgerSource {
     /// Opens what the arguments name; from a live site, blocks are asked for from a height on.
     pub fn open(
         args: &SourceArgs,
@@ -56,7 +56,7 @@ impl Source {
         api: impl FnOnce() -> Result<ApiClient, CliError>,
     ) -> Result<Self, CliError> {
         match &args.dir {
-            Some(dir) => archive(dir).map(Self::Kept),
+            Some(dir) => archive(dir).map(Self::Disk),
             None => {
                 let api = api()?;
                 // The command has nothing else to do yet.
@@ -70,7 +70,7 @@ impl Source {
     /// The first block that it holds: 1 unless older ones were pruned, or it began with a state that was fetched.
     pub fn base(&self) -> Result<Height, CliError> {
         match self {
-            Self::Kept(archive) => {
+            Self::Disk(archive) => {
                 archive.base().map_err(|error| CliError::Part { what: "read", source: error.into(), remedy: None })
             }
             Self::Live { base, .. } => Ok(*base),
@@ -78,7 +78,7 @@ impl Source {
     }
 
     /// That it begins with block 1: what it does not hold cannot be verified.
-    pub fn check_whole(&self) -> Result<(), CliError> {
+    pub fn require_genesis_base(&self) -> Result<(), CliError> {
         let base = self.base()?;
         if base <= Height(1) {
             return Ok(());
@@ -94,13 +94,13 @@ impl Source {
     pub fn blocks<T>(
         self,
         from: u64,
-        look: impl FnOnce(&mut dyn Iterator<Item = Result<Vec<u8>, Unreadable>>) -> T,
+        consume: impl FnOnce(&mut dyn Iterator<Item = Result<Vec<u8>, BoxError>>) -> T,
     ) -> T {
         match self {
-            Self::Kept(archive) => look(&mut archive.raw(Height(from)).map(|block| block.map_err(Into::into))),
+            Self::Disk(archive) => consume(&mut archive.raw(Height(from)).map(|block| block.map_err(Into::into))),
             Self::Live { mut pages, .. } => {
                 let pages = std::iter::from_fn(move || pages.blocking_recv());
-                look(&mut pages.flat_map(|page| match page {
+                consume(&mut pages.flat_map(|page| match page {
                     Ok(blocks) => blocks.into_iter().map(Ok).collect(),
                     Err(error) => vec![Err(error.into())],
                 }))
@@ -145,9 +145,9 @@ fn pages(api: ApiClient, from: u64) -> mpsc::Receiver<Result<Vec<Vec<u8>>, ApiEr
 /// The height after a page that was asked for from `next` on. It begins later if the site has dropped old blocks meanwhile.
 fn after(next: u64, page: &[Vec<u8>]) -> u64 {
     let last = page.last().and_then(|block| decode::<Committed>(block).ok());
-    let told = last.map_or(0, |last| last.block.header.height.0.saturating_add(1));
+    let claimed = last.map_or(0, |last| last.block.header.height.0.saturating_add(1));
     // What is no block, or lies about its height, is for whoever looks at it.
-    told.max(next.saturating_add(page.len() as u64))
+    claimed.max(next.saturating_add(page.len() as u64))
 }
 
 async fn page(api: &ApiClient, from: u64) -> Result<Vec<Vec<u8>>, ApiError> {
@@ -174,23 +174,23 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_running_site_gives_each_of_its_blocks_once() {
-        let folder = tempfile::tempdir().unwrap();
-        let socket = folder.path().join("api.sock");
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("api.sock");
         let listeners = Listeners::bind(&socket, None).await.unwrap();
         let api = Api { site: fake::site(), metrics: Arc::default(), stopping: CancellationToken::new() };
         tokio::spawn(listeners.serve(api));
         let client = || ApiClient::new(Some(Endpoint::Socket(socket)), None, None);
-        let source = Source::open(&SourceArgs { dir: None, live: true }, 1, client).unwrap();
-        source.check_whole().unwrap();
+        let source = LedgerSource::open(&SourceArgs { dir: None, live: true }, 1, client).unwrap();
+        source.require_genesis_base().unwrap();
         let count = tokio::task::spawn_blocking(|| source.blocks(1, |blocks| blocks.filter(Result::is_ok).count()));
         assert_eq!(count.await.unwrap() as u64, fake::status().height);
     }
 
     #[test]
     fn a_site_that_lacks_the_first_blocks_is_not_audited() {
-        let live = |base| Source::Live { base: Height(base), pages: mpsc::channel(1).1 };
-        assert!(live(1).check_whole().is_ok());
-        let refused = live(4097).check_whole().unwrap_err().to_string();
+        let live = |base| LedgerSource::Live { base: Height(base), pages: mpsc::channel(1).1 };
+        assert!(live(1).require_genesis_base().is_ok());
+        let refused = live(4097).require_genesis_base().unwrap_err().to_string();
         assert!(refused.contains("it begins at block 4097"), "{refused}");
     }
 

@@ -41,7 +41,7 @@ use output::Out;
 
 /// For how long a site that has ended waits for what its threads are at. A handoff may wait for its other side for minutes; it
 /// goes on from what is written down.
-const ENDING: Duration = Duration::from_secs(1);
+const SHUTDOWN_WAIT: Duration = Duration::from_secs(1);
 
 /// Parses the arguments, runs the command, prints what failed. Exit codes: 0, 1 for a failure, 2 for wrong usage.
 #[must_use]
@@ -61,7 +61,7 @@ pub fn main() -> ExitCode {
         Err(failure) if failure.is_broken_pipe() => ExitCode::SUCCESS,
         Err(failure) => failed(&failure, json),
     };
-    runtime.shutdown_timeout(ENDING);
+    runtime.shutdown_timeout(SHUTDOWN_WAIT);
     ended
 }
 

@@ -250,27 +250,27 @@ block 2 111111111111  2026-11-22 04:15:07.123 UTC  by porto, 3 signers, round 0
 }
 
 /// A fake site behind a real socket.
-struct Answering {
-    _folder: tempfile::TempDir,
+struct FakeSite {
+    _dir: tempfile::TempDir,
     socket: PathBuf,
 }
 
-async fn answering() -> Answering {
-    let folder = tempfile::tempdir().unwrap();
-    let socket = folder.path().join("api.sock");
+async fn fake_site() -> FakeSite {
+    let dir = tempfile::tempdir().unwrap();
+    let socket = dir.path().join("api.sock");
     let listeners = Listeners::bind(&socket, None).await.unwrap();
     let api = Api { site: fake::site(), metrics: Arc::new(Registry::default()), stopping: CancellationToken::new() };
     tokio::spawn(listeners.serve(api));
-    Answering { _folder: folder, socket }
+    FakeSite { _dir: dir, socket }
 }
 
-async fn typed(site: &Answering, line: &str) -> Result<(), CliError> {
+async fn typed(site: &FakeSite, line: &str) -> Result<(), CliError> {
     run(parse(&format!("godwit --api {} {line}", site.socket.display())).unwrap()).await
 }
 
 #[tokio::test]
 async fn commands_reach_the_site() {
-    let site = answering().await;
+    let site = fake_site().await;
     for line in [
         "status",
         "sites --json",
@@ -299,7 +299,7 @@ async fn commands_reach_the_site() {
 #[tokio::test]
 async fn a_refusal_comes_with_its_remedy_and_a_handoff_that_fails_is_a_failure() {
     console::set_colors_enabled_stderr(false);
-    let site = answering().await;
+    let site = fake_site().await;
     let refused = typed(&site, "stop cam2").await.unwrap_err();
     assert_eq!(refused.text(false), "error: cam2 is at faro\n       stop it at faro");
     assert_eq!(refused.text(true), r#"{"error":"cam2 is at faro","remedy":"stop it at faro"}"#);
@@ -310,7 +310,7 @@ async fn a_refusal_comes_with_its_remedy_and_a_handoff_that_fails_is_a_failure()
 
 #[tokio::test]
 async fn a_log_that_was_cut_short_is_a_failure() {
-    let cut = typed(&answering().await, "logs cam --follow").await.unwrap_err();
+    let cut = typed(&fake_site().await, "logs cam --follow").await.unwrap_err();
     assert_eq!(cut.text(true), r#"{"error":"the engine is gone","remedy":null}"#);
 }
 
@@ -345,14 +345,14 @@ fn a_site_that_is_drained_tells_what_is_still_there_and_how_far_that_is() {
     let earlier = OfferView { state: OfferState::Ended, ..fake::offers().remove(0) };
     let offers = migrate::last_offers(&left, [fake::offers(), vec![arrival, earlier]].concat());
     assert_eq!(offers, fake::offers());
-    let text = migrate::left_text(&left, &offers);
+    let text = migrate::drain_text(&left, &offers);
     assert!(text.contains("not done yet: cam (running), redis (running)\n"), "{text}");
     assert!(text.ends_with(&migrate::offers_table(&offers)), "{text}");
     left.iter_mut().for_each(|left| left.state = ContainerState::Stopped);
-    let text = migrate::left_text(&left, &offers);
+    let text = migrate::drain_text(&left, &offers);
     assert!(text.contains("nothing runs here any more") && text.contains("cam (stopped), redis (stopped)"), "{text}");
     let taken = OfferView { state: OfferState::Received, ..fake::offers().remove(0) };
-    let text = migrate::left_text(&left, &[taken]);
+    let text = migrate::drain_text(&left, &[taken]);
     assert!(text.contains("not done yet: cam (stopped)\n"), "it lacks memory, which its source has: {text}");
 }
 
@@ -368,7 +368,7 @@ fn a_container_that_no_other_site_would_take_is_known_by_its_processors() {
 #[tokio::test]
 async fn health_is_told_in_words_and_a_problem_is_a_failure() {
     console::set_colors_enabled(false);
-    let site = answering().await;
+    let site = fake_site().await;
     let ill = typed(&site, "health").await.unwrap_err();
     assert!(ill.text(false).contains("the site has a problem"), "{}", ill.text(false));
     let mut health = fake::health();
@@ -380,8 +380,8 @@ async fn health_is_told_in_words_and_a_problem_is_a_failure() {
 
 #[tokio::test]
 async fn an_absent_site_is_told_from_a_forbidden_one() {
-    let folder = tempfile::tempdir().unwrap();
-    let socket = folder.path().join("none.sock");
+    let dir = tempfile::tempdir().unwrap();
+    let socket = dir.path().join("none.sock");
     let absent = run(parse(&format!("godwit --api {} ps", socket.display())).unwrap()).await.unwrap_err();
     let text = absent.text(false);
     assert!(text.contains(&format!("cannot reach the site at {}", socket.display())), "{text}");
@@ -390,8 +390,8 @@ async fn an_absent_site_is_told_from_a_forbidden_one() {
 
 #[tokio::test]
 async fn sites_are_made_and_found_a_mesh() {
-    let folder = tempfile::tempdir().unwrap();
-    let place = folder.path().display().to_string();
+    let dir = tempfile::tempdir().unwrap();
+    let place = dir.path().display().to_string();
     for (name, address) in [("porto", "192.0.2.7"), ("faro", "192.0.2.8")] {
         let init = format!("godwit -c {place}/{name}/godwit.toml init --name {name} --address {address}");
         run(parse(&init).unwrap()).await.unwrap();
@@ -409,7 +409,7 @@ async fn sites_are_made_and_found_a_mesh() {
         "godwit genesis create --name harbour {place}/porto/member.json {place}/faro/member.json --out {place}/genesis.toml"
     );
     run(parse(&create).unwrap()).await.unwrap();
-    let genesis = crate::storage::genesis::read(&folder.path().join("genesis.toml")).unwrap();
+    let genesis = crate::storage::genesis::read(&dir.path().join("genesis.toml")).unwrap();
     assert_eq!((genesis.members.len(), genesis.name.as_str()), (2, "harbour"));
     run(parse(&format!("godwit genesis show {place}/genesis.toml --json")).unwrap()).await.unwrap();
     let twice = format!("godwit genesis create --name b {place}/faro/member.json {place}/faro/member.json");
@@ -432,13 +432,13 @@ fn an_audit_tells_an_honest_ledger_from_a_bad_one() {
         members: List::first([founder]),
     };
     let none: [io::Result<Vec<u8>>; 0] = [];
-    let honest = audit::judge(&genesis, None, none, &mut |_, _| ());
+    let honest = audit::audit_blocks(&genesis, None, none, &mut |_, _| ());
     console::set_colors_enabled(false);
     assert!(audit::audited_text(&honest).ends_with("audit: OK\n"));
     let json = serde_json::to_value(&honest).unwrap();
     assert_eq!((json["verdict"].as_str(), json["signatures"].as_u64()), (Some("ok"), Some(0)));
     let torn: [io::Result<Vec<u8>>; 1] = [Err(io::Error::other("a torn page"))];
-    let torn = audit::judge(&genesis, None, torn, &mut |_, _| ());
+    let torn = audit::audit_blocks(&genesis, None, torn, &mut |_, _| ());
     let json = serde_json::to_value(&torn).unwrap();
     assert_eq!((json["verdict"].as_str(), json["height"].as_u64()), (Some("bad"), Some(1)));
     assert!(json["reason"].as_str().unwrap().contains("a torn page"), "{json}");
@@ -451,16 +451,16 @@ fn golden(name: &str) -> PathBuf {
 
 #[tokio::test]
 async fn a_proof_is_written_by_a_site_and_verified_without_it() {
-    let site = answering().await;
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("a.proof");
+    let site = fake_site().await;
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("a.proof");
     typed(&site, &format!("prove 88 --out {}", file.display())).await.unwrap();
     assert_eq!(std::fs::read(&file).unwrap(), std::fs::read(golden("valid.proof")).unwrap());
     let absent = typed(&site, &format!("prove 71 --out {}", file.display())).await.unwrap_err();
     assert!(absent.text(false).contains("no record"), "{}", absent.text(false));
 
     let bundle = godwit_ledger::light::bundle::Bundle::from_bytes(&std::fs::read(&file).unwrap()).unwrap();
-    let genesis = folder.path().join("genesis.toml");
+    let genesis = dir.path().join("genesis.toml");
     crate::storage::genesis::write_new(&genesis, &bundle.genesis).unwrap();
     for trust in
         [String::new(), format!("--mesh {}", bundle.genesis.mesh()), format!("--genesis {}", genesis.display())]
@@ -478,8 +478,8 @@ async fn a_bad_proof_is_refused_by_what_is_wrong_with_it() {
     let index = std::fs::read_to_string(golden("proofs.txt")).unwrap();
     for line in index.lines() {
         let (name, verdict) = line.split_once('\t').unwrap();
-        let judged = run(parse(&format!("godwit verify {}", golden(name).display())).unwrap()).await;
-        match judged {
+        let verified = run(parse(&format!("godwit verify {}", golden(name).display())).unwrap()).await;
+        match verified {
             Ok(()) => assert!(verdict.starts_with("ok "), "{line}"),
             Err(failure) => assert!(failure.text(false).contains(verdict), "{line}: {}", failure.text(false)),
         }
@@ -492,13 +492,13 @@ fn what_was_proved_is_told_in_words_and_what_is_to_be_compared_is_said() {
     let bytes = std::fs::read(golden("valid.proof")).unwrap();
     let bundle = godwit_ledger::light::bundle::Bundle::from_bytes(&bytes).unwrap();
     let proved = bundle.check().unwrap();
-    let text = proof::shown_text(&proof::shown(&bundle.genesis, proved.clone(), None));
+    let text = proof::proof_text(&proof::describe(&bundle.genesis, proved.clone(), None));
     for told in
         ["block       12, its record 3 of 5\n", "signed by   3 of 4 validators: ", "says        register: counter"]
     {
         assert!(text.contains(told), "{told}: {text}");
     }
     assert!(text.contains("Compare the mesh's id above"), "{text}");
-    let text = proof::shown_text(&proof::shown(&bundle.genesis, proved.clone(), Some(proved.mesh)));
+    let text = proof::proof_text(&proof::describe(&bundle.genesis, proved.clone(), Some(proved.mesh)));
     assert!(text.ends_with("verify: OK\n"), "{text}");
 }

@@ -23,7 +23,7 @@ fn text(value: &Value) -> Option<&str> {
     value.as_str()
 }
 
-pub(super) fn whole<T>(least: T, most: T) -> impl FnOnce(&Value) -> Result<T, String>
+pub(super) fn integer<T>(least: T, most: T) -> impl FnOnce(&Value) -> Result<T, String>
 where
     T: TryFrom<i64> + PartialOrd + Display + Copy,
 {
@@ -39,21 +39,21 @@ pub(super) fn retain(value: &Value) -> Result<Option<u64>, String> {
     if text(value) == Some("all") {
         return Ok(None);
     }
-    whole(MIN_RETAINED, u64::MAX)(value)
+    integer(MIN_RETAINED, u64::MAX)(value)
         .map(Some)
         .map_err(|_| format!("\"all\", or a number of blocks of at least {MIN_RETAINED}"))
 }
 
-pub(super) fn switch(value: &Value) -> Result<bool, String> {
+pub(super) fn boolean(value: &Value) -> Result<bool, String> {
     value.as_bool().or_else(|| text(value)?.parse().ok()).ok_or_else(|| "true or false".to_owned())
 }
 
 /// "auto", or whether.
-pub(super) fn auto_or_switch(value: &Value) -> Result<Option<bool>, String> {
+pub(super) fn auto_or_boolean(value: &Value) -> Result<Option<bool>, String> {
     if text(value) == Some("auto") {
         return Ok(None);
     }
-    switch(value).map(Some).map_err(|expected| format!("\"auto\", {expected}"))
+    boolean(value).map(Some).map_err(|expected| format!("\"auto\", {expected}"))
 }
 
 pub(super) fn path(value: &Value) -> Result<PathBuf, String> {
@@ -69,7 +69,7 @@ pub(super) fn auto_or_path(value: &Value) -> Result<Option<PathBuf>, String> {
 }
 
 /// A folder whose sockets have names that the system takes.
-pub(super) fn socket_folder(value: &Value) -> Result<PathBuf, String> {
+pub(super) fn socket_dir(value: &Value) -> Result<PathBuf, String> {
     let expected = || "an absolute path of at most 40 bytes: the names of sockets in it are limited".to_owned();
     path(value).ok().filter(|path| Place::fits(path)).ok_or_else(expected)
 }

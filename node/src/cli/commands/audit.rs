@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use crate::cli::client::ApiClient;
 use crate::cli::error::CliError;
-use crate::cli::ledger_source::{Source, SourceArgs};
+use crate::cli::ledger_source::{LedgerSource, SourceArgs};
 use crate::cli::output::Out;
 use crate::cli::output::table::{fields, moment, or_dash, span};
 use crate::config::Config;
@@ -45,7 +45,7 @@ pub struct AuditArgs {
 #[serde(tag = "verdict", rename_all = "kebab-case")]
 pub enum Audited {
     /// Every block verifies.
-    Ok(Verified),
+    Ok(AuditSummary),
     /// A block does not.
     Bad {
         /// The height that was due; 0 for the genesis.
@@ -57,7 +57,7 @@ pub enum Audited {
 
 /// An honest ledger, and what it took to see that.
 #[derive(Debug, Serialize)]
-pub struct Verified {
+pub struct AuditSummary {
     /// The ledger in figures.
     #[serde(flatten)]
     pub report: Report,
@@ -85,17 +85,18 @@ pub async fn audit(
     out: Out,
 ) -> Result<(), CliError> {
     let genesis = trusted_genesis(args.genesis.as_deref(), config)?;
-    let source = Source::open(&args.source, 1, api)?;
-    source.check_whole()?;
+    let source = LedgerSource::open(&args.source, 1, api)?;
+    source.require_genesis_base()?;
     let bar = out.progress("audit");
     let shown = bar.clone();
-    let judged = tokio::task::spawn_blocking(move || {
+    let verified = tokio::task::spawn_blocking(move || {
         // A block below the first one does not belong there, and is found.
         source.blocks(0, |blocks| {
-            judge(&genesis, args.checkpoint, blocks, &mut |at, took| shown.set_message(progress_text(at, took)))
+            audit_blocks(&genesis, args.checkpoint, blocks, &mut |at, took| shown.set_message(progress_text(at, took)))
         })
     });
-    let audited = judged.await.map_err(|error| CliError::Part { what: "audit", source: error.into(), remedy: None })?;
+    let audited =
+        verified.await.map_err(|error| CliError::Part { what: "audit", source: error.into(), remedy: None })?;
     bar.finish_and_clear();
     out.show(&audited, audited_text)?;
     match audited {
@@ -105,7 +106,7 @@ pub async fn audit(
 }
 
 /// Verifies blocks from height 1 on; tells `progress` how far it is, and since when.
-pub fn judge<B, E>(
+pub fn audit_blocks<B, E>(
     genesis: &Genesis,
     checkpoint: Option<Checkpoint>,
     blocks: impl IntoIterator<Item = Result<B, E>>,
@@ -122,7 +123,7 @@ where
         Ok(report) => {
             let took = begun.elapsed();
             let (took_ms, signatures_per_s) = (millis(took), per_second(report.signatures, took));
-            Audited::Ok(Verified { report, checkpoint, took_ms, signatures_per_s })
+            Audited::Ok(AuditSummary { report, checkpoint, took_ms, signatures_per_s })
         }
         Err(finding) => Audited::Bad { height: finding.height.0, reason: chain(&finding.fault) },
     }

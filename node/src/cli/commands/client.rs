@@ -23,7 +23,7 @@ use crate::error::chain;
 use crate::storage::{genesis, key};
 
 /// Sites that a client hears; a report holds no more.
-const HEARD_MAX: usize = 16;
+const SIGNALS_MAX: usize = 16;
 
 /// `godwit client`.
 #[derive(Debug, Subcommand)]
@@ -92,7 +92,7 @@ fn init(file: &Path, out: Out) -> Result<(), CliError> {
 
 /// One line of a trace.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Heard {
+struct TraceEntry {
     after: Millis,
     signals: Vec<Signal>,
 }
@@ -104,7 +104,7 @@ async fn report(args: &ReportArgs, out: Out) -> Result<(), CliError> {
     let mesh = mesh(args, &genesis)?;
     let trace = match &args.trace {
         Some(file) => trace(&input::read_text(&file.display().to_string())?, &genesis)?,
-        None => vec![Heard { after: Millis(0), signals: signals(&args.signals, &genesis)? }],
+        None => vec![TraceEntry { after: Millis(0), signals: signals(&args.signals, &genesis)? }],
     };
     let sites = |heard: &[Signal]| if args.to.is_empty() { addresses(&genesis, heard) } else { args.to.clone() };
     // The signals were measured before there is a connection, which may take seconds.
@@ -182,8 +182,8 @@ fn addresses(genesis: &Genesis, heard: &[Signal]) -> Vec<Multiaddr> {
 }
 
 /// One line is one report: milliseconds, then SITE=DBM for each site heard. Empty lines and `#` comments are skipped.
-fn trace(text: &str, genesis: &Genesis) -> Result<Vec<Heard>, CliError> {
-    let mut trace: Vec<Heard> = Vec::new();
+fn trace(text: &str, genesis: &Genesis) -> Result<Vec<TraceEntry>, CliError> {
+    let mut trace: Vec<TraceEntry> = Vec::new();
     for (number, line) in text.lines().enumerate() {
         let line = line.split('#').next().unwrap_or_default().trim();
         if line.is_empty() {
@@ -197,7 +197,7 @@ fn trace(text: &str, genesis: &Genesis) -> Result<Vec<Heard>, CliError> {
             return Err(at("its time is before the line's above".to_owned()));
         }
         let named: Vec<_> = words.map(input::signal).collect::<Result<_, _>>().map_err(at)?;
-        trace.push(Heard { after, signals: signals(&named, genesis)? });
+        trace.push(TraceEntry { after, signals: signals(&named, genesis)? });
     }
     if trace.is_empty() { Err(bad("the trace", "it is empty".to_owned())) } else { Ok(trace) }
 }
@@ -211,8 +211,8 @@ fn signals(named: &[(String, Dbm)], genesis: &Genesis) -> Result<Vec<Signal>, Cl
         }
         signals.push(Signal { site, dbm: *dbm });
     }
-    if signals.is_empty() || signals.len() > HEARD_MAX {
-        return Err(bad("the report", format!("{} sites are heard, where 1 to {HEARD_MAX} fit", signals.len())));
+    if signals.is_empty() || signals.len() > SIGNALS_MAX {
+        return Err(bad("the report", format!("{} sites are heard, where 1 to {SIGNALS_MAX} fit", signals.len())));
     }
     Ok(signals)
 }
@@ -273,7 +273,7 @@ mod tests {
     fn a_trace_is_read_line_by_line() {
         let read = trace("# a drive\n0 porto=-60\n\n1000 porto=-99 a2=-70 # turning\n", &genesis()).unwrap();
         let signal = |n: u8, dbm: i16| Signal { site: SiteId([n; 32]), dbm: Dbm(dbm) };
-        let heard = |ms, signals: &[Signal]| Heard { after: Millis(ms), signals: signals.to_vec() };
+        let heard = |ms, signals: &[Signal]| TraceEntry { after: Millis(ms), signals: signals.to_vec() };
         assert_eq!(read, [heard(0, &[signal(0xa1, -60)]), heard(1000, &[signal(0xa1, -99), signal(0xa2, -70)])]);
     }
 

@@ -174,7 +174,7 @@ pub async fn logs(api: &ApiClient, args: &LogsArgs, out: Out) -> Result<(), CliE
     while let Some(line) = lines.next().await {
         let line = match line? {
             LogItem::Line(line) => line,
-            LogItem::Cut(fault) => return Err(ApiError::Refused(fault).into()),
+            LogItem::Cut(problem) => return Err(ApiError::Refused(problem).into()),
         };
         match line.stream {
             _ if out.json => out.json_line(&line)?,

@@ -13,9 +13,9 @@ use clap::{Args, ValueEnum};
 
 use crate::cli::client::ApiClient;
 use crate::cli::error::CliError;
-use crate::cli::ledger_source::{Source, SourceArgs};
+use crate::cli::ledger_source::{LedgerSource, SourceArgs};
 use crate::cli::output::Out;
-use rows::{Flat, Lines, Sheet, Sink};
+use rows::{CsvSink, JsonLinesSink, RowExporter, Sink};
 
 /// Arguments of `godwit export`.
 #[derive(Args, Debug)]
@@ -85,7 +85,7 @@ pub async fn export(
         None => Box::new(BufWriter::new(std::io::stdout())),
     };
     // From the beginning: what an offer is about is known from where it was made.
-    let source = Source::open(&args.source, 1, api)?;
+    let source = LedgerSource::open(&args.source, 1, api)?;
     let base = source.base()?.0;
     if base > args.from.max(1) {
         out.remark(&format!("from block {base} on: older ones are not kept there"));
@@ -95,12 +95,13 @@ pub async fn export(
     let wanted = args.from.max(1)..=args.to.unwrap_or(u64::MAX);
     let written = tokio::task::spawn_blocking(move || {
         let sink: Box<dyn Sink> = match format {
-            Format::Jsonl => Box::new(Lines::new(target)),
-            Format::Csv => Box::new(Sheet::new(target)?),
-            Format::Parquet => Box::new(columns::Columns::new(target)?),
+            Format::Jsonl => Box::new(JsonLinesSink::new(target)),
+            Format::Csv => Box::new(CsvSink::new(target)?),
+            Format::Parquet => Box::new(columns::ParquetSink::new(target)?),
         };
         source.blocks(1, |blocks| {
-            Flat::new(wanted, sink).write(blocks, &mut |height| shown.set_message(format!("export: block {height}")))
+            RowExporter::new(wanted, sink)
+                .write(blocks, &mut |height| shown.set_message(format!("export: block {height}")))
         })
     });
     let written =

@@ -69,7 +69,7 @@ pub fn run(command: GenesisCommand, out: Out) -> Result<(), CliError> {
 
 /// A mesh as `genesis create` and `genesis show` print it.
 #[derive(Serialize)]
-struct Founded<'a> {
+struct GenesisSummary<'a> {
     mesh: godwit_protocol::MeshId,
     file: Option<&'a Path>,
     genesis: &'a Genesis,
@@ -106,8 +106,8 @@ fn create(args: &CreateArgs, out: Out) -> Result<(), CliError> {
     match &args.out {
         Some(file) => {
             genesis::write_new(file, &genesis)?;
-            let founded = Founded { mesh: genesis.mesh(), file: Some(file), genesis: &genesis };
-            out.show(&founded, founded_text)
+            let founded = GenesisSummary { mesh: genesis.mesh(), file: Some(file), genesis: &genesis };
+            out.show(&founded, summary_text)
         }
         None if out.json => out.json(&genesis),
         None => out.text(&genesis::to_toml(&genesis)),
@@ -117,14 +117,14 @@ fn create(args: &CreateArgs, out: Out) -> Result<(), CliError> {
 /// `godwit genesis show`.
 fn show(file: &Path, out: Out) -> Result<(), CliError> {
     let genesis = genesis::read(file)?;
-    out.show(&Founded { mesh: genesis.mesh(), file: Some(file), genesis: &genesis }, founded_text)
+    out.show(&GenesisSummary { mesh: genesis.mesh(), file: Some(file), genesis: &genesis }, summary_text)
 }
 
 fn validators(genesis: &Genesis) -> usize {
     genesis.members.iter().filter(|member| member.role == Role::Validator).count()
 }
 
-fn founded_text(founded: &Founded<'_>) -> String {
+fn summary_text(founded: &GenesisSummary<'_>) -> String {
     let genesis = founded.genesis;
     let validators = validators(genesis);
     let mut text = fields(&[

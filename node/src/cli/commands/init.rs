@@ -97,11 +97,11 @@ pub fn init(args: &InitArgs, config: Option<&Path>, out: Out) -> Result<(), CliE
 
 /// What the flags set, as TOML. Paths that are not given lie beside a configuration file that is not the default one.
 fn given(args: &InitArgs, file: &Path) -> Result<Vec<(&'static str, String)>, CliError> {
-    let folder = file.parent().filter(|_| file != Path::new(DEFAULT_FILE));
+    let dir = file.parent().filter(|_| file != Path::new(DEFAULT_FILE));
     let place = |given: &Option<PathBuf>, name: &str| -> Result<Option<String>, CliError> {
-        let path = match (given, folder) {
+        let path = match (given, dir) {
             (Some(path), _) => Some(absolute(path)?),
-            (None, Some(folder)) => Some(folder.join(name)),
+            (None, Some(dir)) => Some(dir.join(name)),
             (None, None) => None,
         };
         Ok(path.map(|path| quoted(&path.display().to_string())))
@@ -122,8 +122,8 @@ fn given(args: &InitArgs, file: &Path) -> Result<Vec<(&'static str, String)>, Cl
         set.push(("api_listen", Some(quoted(&listen.to_string()))));
         set.push(("api_token_file", Some(quoted(&token.display().to_string()))));
     }
-    if let Some(folder) = folder {
-        set.push(("api_socket", Some(quoted(&folder.join("api.sock").display().to_string()))));
+    if let Some(dir) = dir {
+        set.push(("api_socket", Some(quoted(&dir.join("api.sock").display().to_string()))));
     }
     Ok(set.into_iter().filter_map(|(key, value)| Some((key, value?))).collect())
 }
@@ -138,17 +138,17 @@ fn absolute(path: &Path) -> Result<PathBuf, CliError> {
 
 /// Refuses what the configuration would refuse before it is written.
 fn check(given: &[(&'static str, String)]) -> Result<(), CliError> {
-    let folder =
+    let dir =
         tempfile::tempdir().map_err(|source| CliError::Io { what: "make a scratch folder".to_owned(), source })?;
-    let scratch = folder.path().join("godwit.toml");
+    let scratch = dir.path().join("godwit.toml");
     std::fs::write(&scratch, example(given)).map_err(CliError::file("write", &scratch))?;
     Config::load(Some(&scratch), [], &[])?;
     Ok(())
 }
 
 fn write_config(file: &Path, given: &[(&'static str, String)]) -> Result<(), CliError> {
-    if let Some(folder) = file.parent() {
-        std::fs::create_dir_all(folder).map_err(CliError::file("create", folder))?;
+    if let Some(dir) = file.parent() {
+        std::fs::create_dir_all(dir).map_err(CliError::file("create", dir))?;
     }
     let written =
         File::create_new(file).and_then(|mut f| f.write_all(example(given).as_bytes()).and_then(|()| f.sync_all()));

@@ -33,23 +33,23 @@ pub async fn offers(api: &ApiClient, out: Out) -> Result<(), CliError> {
 
 /// The containers that stayed when they were last offered, by what would let them go.
 pub(in crate::cli) fn stayed(offers: &[OfferView]) -> Vec<String> {
-    let (mut seen, mut ways) = (BTreeSet::new(), BTreeMap::<String, Vec<&str>>::new());
+    let (mut seen, mut by_remedy) = (BTreeSet::new(), BTreeMap::<String, Vec<&str>>::new());
     // The newest come first.
     for last in offers.iter().filter(|offer| seen.insert(offer.container)) {
-        if let Some(way) = way_out(last).filter(|_| last.state == OfferState::Ended) {
-            ways.entry(way).or_default().push(&last.container_name);
+        if let Some(advice) = remedies(last).filter(|_| last.state == OfferState::Ended) {
+            by_remedy.entry(advice).or_default().push(&last.container_name);
         }
     }
-    ways.into_iter().map(|(way, names)| format!("{} stayed: {way}", names.join(", "))).collect()
+    by_remedy.into_iter().map(|(advice, names)| format!("{} stayed: {advice}", names.join(", "))).collect()
 }
 
 /// What would let a container go that stayed, as far as those tell that declined it.
-fn way_out(offer: &OfferView) -> Option<String> {
+fn remedies(offer: &OfferView) -> Option<String> {
     if offer.bids.is_empty() && offer.declines.is_empty() {
         return Some("no other site answered: `godwit sites` shows which are up".to_owned());
     }
-    let ways: BTreeSet<&str> = offer.declines.iter().filter_map(|decline| remedy(&decline.reason)).collect();
-    (!ways.is_empty()).then(|| ways.into_iter().collect::<Vec<_>>().join("; "))
+    let all: BTreeSet<&str> = offer.declines.iter().filter_map(|decline| remedy(&decline.reason)).collect();
+    (!all.is_empty()).then(|| all.into_iter().collect::<Vec<_>>().join("; "))
 }
 
 /// What an operator can do about a decline.
@@ -140,7 +140,7 @@ pub async fn migrate(api: &ApiClient, args: MigrateArgs, out: Out) -> Result<(),
         None => Ok(()),
         Some(why) => {
             let offer = api.get::<OfferView>(&["v1", "offers", &offered.offer.to_string()], &[]).await;
-            Err(CliError::Stayed { why, remedy: offer.ok().as_ref().and_then(way_out) })
+            Err(CliError::Stayed { why, remedy: offer.ok().as_ref().and_then(remedies) })
         }
     }
 }
@@ -219,17 +219,17 @@ pub async fn drain(api: &ApiClient, args: &DrainArgs, out: Out) -> Result<(), Cl
     let on = !args.off;
     let draining: Draining = api.post(&["v1", "drain"], &Drain { on }).await?;
     if draining.containers.is_empty() {
-        let told = if on {
+        let text = if on {
             "draining: nothing runs here any more, and the site accepts nothing\n"
         } else {
             "the site accepts containers again\n"
         };
-        return out.show(&draining, |_| told.to_owned());
+        return out.show(&draining, |_| text.to_owned());
     }
     let mut left: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await?;
     left.retain(|container| draining.containers.contains(&container.container));
     let offers = last_offers(&left, api.get(&["v1", "offers"], &[]).await?);
-    out.show(&draining, |_| left_text(&left, &offers))?;
+    out.show(&draining, |_| drain_text(&left, &offers))?;
     stayed(&offers).iter().for_each(|stayed| out.remark(stayed));
     Ok(())
 }
@@ -244,7 +244,7 @@ pub(in crate::cli) fn last_offers(left: &[ContainerView], mut offers: Vec<OfferV
 
 /// What is still at a site that is drained, and how far it is on its way. What does not run has nothing to lose, and
 /// stays; but one that ended before all of its memory had come is whole at its source alone.
-pub(in crate::cli) fn left_text(left: &[ContainerView], offers: &[OfferView]) -> String {
+pub(in crate::cli) fn drain_text(left: &[ContainerView], offers: &[OfferView]) -> String {
     let lacks = |left: &ContainerView| {
         offers.iter().any(|offer| offer.container == left.container && offer.state == OfferState::Received)
     };
@@ -301,8 +301,8 @@ pub(in crate::cli) fn timeline_table(timeline: &TimelineView) -> String {
     text.push_str(&table(&[">AT", ">SINCE LAST", "STEP", "SITE", "DETAIL"], &rows));
     if let Some(downtime) = &timeline.downtime_ms {
         let parts: Vec<_> = downtime.iter().map(|(name, ms)| format!("{name} {ms} ms")).collect();
-        let still = span(Millis(downtime.values().sum()));
-        text.push_str(&format!("\nmeasured by the target: stood still for {still} ({})\n", parts.join(", ")));
+        let total = span(Millis(downtime.values().sum()));
+        text.push_str(&format!("\nmeasured by the target: stood still for {total} ({})\n", parts.join(", ")));
     }
     if let Some(total) = timeline.total_ms {
         text.push_str(&format!("from the award until it lacked nothing: {}\n", span(total)));

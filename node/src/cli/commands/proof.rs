@@ -119,7 +119,7 @@ pub struct VerifyArgs {
 
 /// What a proof shows, and to whom.
 #[derive(Serialize)]
-pub(in crate::cli) struct Shown {
+pub(in crate::cli) struct VerifiedProof {
     verdict: &'static str,
     /// Whether the mesh is the one that was asked for; else its id is only what the file says.
     trusted: bool,
@@ -145,7 +145,7 @@ pub fn verify(args: &VerifyArgs, out: Out) -> Result<(), CliError> {
     if let Some(wanted) = wanted.filter(|wanted| *wanted != proved.mesh) {
         return Err(bad(format!("it is of mesh {}, not of {wanted}", proved.mesh)));
     }
-    out.show(&shown(&bundle.genesis, proved, wanted), shown_text)
+    out.show(&describe(&bundle.genesis, proved, wanted), proof_text)
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, CliError> {
@@ -160,11 +160,11 @@ fn read(file: &Path) -> Result<Vec<u8>, CliError> {
     read.map_err(CliError::file("read the proof", file)).map(|_| bytes)
 }
 
-pub(in crate::cli) fn shown(genesis: &Genesis, proved: Proved, wanted: Option<MeshId>) -> Shown {
+pub(in crate::cli) fn describe(genesis: &Genesis, proved: Proved, wanted: Option<MeshId>) -> VerifiedProof {
     let founder = |site: &SiteId| genesis.members.iter().find(|member| member.site == *site);
     let name = |site: &SiteId| founder(site).map(|member| member.name.to_string());
     let signer_names = proved.signers.iter().map(|site| name(site).unwrap_or_else(|| site.short())).collect();
-    Shown {
+    VerifiedProof {
         verdict: "ok",
         trusted: wanted.is_some(),
         mesh_name: genesis.name.to_string(),
@@ -175,20 +175,20 @@ pub(in crate::cli) fn shown(genesis: &Genesis, proved: Proved, wanted: Option<Me
     }
 }
 
-pub(in crate::cli) fn shown_text(shown: &Shown) -> String {
-    let proved = &shown.proved;
-    let author = shown.author_name.as_ref().map_or_else(String::new, |name| format!(" ({name})"));
+pub(in crate::cli) fn proof_text(proof: &VerifiedProof) -> String {
+    let proved = &proof.proved;
+    let author = proof.author_name.as_ref().map_or_else(String::new, |name| format!(" ({name})"));
     let changed = match proved.changes {
         0 => "as founded".to_owned(),
         1 => "changed once since the founding".to_owned(),
         times => format!("changed {times} times since the founding"),
     };
-    let (signed, of, signers) = (proved.signers.len(), proved.validators, shown.signer_names.join(", "));
+    let (signed, of, signers) = (proved.signers.len(), proved.validators, proof.signer_names.join(", "));
     let mut text = fields(&[
-        ("mesh", format!("{} ({})", proved.mesh, shown.mesh_name)),
+        ("mesh", format!("{} ({})", proved.mesh, proof.mesh_name)),
         ("record", proved.record.to_string()),
         ("author", format!("{}{author}", proved.author)),
-        ("says", format!("{}: {}", proved.message.name(), shown.summary)),
+        ("says", format!("{}: {}", proved.message.name(), proof.summary)),
         ("block", format!("{}, its record {} of {}", proved.height, u64::from(proved.index) + 1, proved.count)),
         ("time", format!("{} UTC", moment(proved.time))),
         ("hash", proved.block.to_string()),
@@ -196,7 +196,7 @@ pub(in crate::cli) fn shown_text(shown: &Shown) -> String {
         ("validators", changed),
     ]);
     let verdict = console::style("verify: OK").green().bold();
-    text.push_str(&if shown.trusted {
+    text.push_str(&if proof.trusted {
         format!("{verdict}\n")
     } else {
         format!(

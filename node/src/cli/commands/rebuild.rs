@@ -37,7 +37,7 @@ pub struct RebuildArgs {
 
 /// What was done, for machines.
 #[derive(Debug, Serialize)]
-struct Done {
+struct RebuildSummary {
     /// Where the damaged files are; absent if there were none.
     aside: Option<PathBuf>,
     /// The site does not vote before it has followed a block that was built after this, in ms since 1970.
@@ -76,10 +76,10 @@ pub async fn rebuild(args: &RebuildArgs, config: Option<&Path>, out: Out) -> Res
         source: error.into(),
     })?;
     let Rebuilt { aside, since } = done;
-    out.show(&Done { aside, votes_after_ms: since }, text)
+    out.show(&RebuildSummary { aside, votes_after_ms: since }, text)
 }
 
-fn text(done: &Done) -> String {
+fn text(done: &RebuildSummary) -> String {
     let aside = done.aside.as_ref().map_or_else(|| "there was none".to_owned(), |aside| aside.display().to_string());
     let mut text = fields(&[
         ("old ledger", aside),

@@ -5,7 +5,7 @@ use godwit_protocol::record::abort::{Reclaim, ReclaimApproval};
 
 use super::member::members;
 use crate::api::view::{Appended, ContainerView, OfferState, OfferView, SiteView, StatusView};
-use crate::cli::approvals::{Petition, bad};
+use crate::cli::approvals::{PendingApproval, bad};
 use crate::cli::client::ApiClient;
 use crate::cli::error::CliError;
 use crate::cli::output::Out;
@@ -70,34 +70,34 @@ async fn propose(api: &ApiClient, container: &str, force: bool, out: Out) -> Res
     let found: ContainerView = api.get(&["v1", "containers", container], &[]).await?;
     let offer = found.offer.ok_or_else(|| bad(container, "it is not on its way anywhere".to_owned()))?;
     let proposal = ReclaimApproval { offer, epoch: found.epoch };
-    let (what, source) = outlook(api, &proposal, force, out).await?;
+    let (what, source) = review(api, &proposal, force, out).await?;
     let status: StatusView = api.get(&["v1", "status"], &[]).await?;
     out.remark(&format!(
         "proposed: {what}\nhave {} validators approve it: `godwit reclaim approve FILE`, then `submit` at {source} what they print",
         members(api).await?.approvals_needed
     ));
-    out.json_line(&Petition { what, mesh: status.mesh, proposal, approvals: Vec::new() })
+    out.json_line(&PendingApproval { what, mesh: status.mesh, proposal, approvals: Vec::new() })
 }
 
 /// `godwit reclaim approve`.
 async fn approve(api: &ApiClient, sources: &[String], force: bool, out: Out) -> Result<(), CliError> {
-    let petition = Petition::<ReclaimApproval>::read(sources)?;
-    let (what, _) = outlook(api, &petition.proposal, force, out).await?;
-    let approval = api.post(&["v1", "reclaims", "approvals"], &petition.proposal).await?;
-    petition.approved(what, approval, members(api).await?.approvals_needed, out)
+    let pending = PendingApproval::<ReclaimApproval>::read(sources)?;
+    let (what, _) = review(api, &pending.proposal, force, out).await?;
+    let approval = api.post(&["v1", "reclaims", "approvals"], &pending.proposal).await?;
+    pending.approved(what, approval, members(api).await?.approvals_needed, out)
 }
 
 /// `godwit reclaim submit`, at the site that the container comes back to.
 async fn submit(api: &ApiClient, sources: &[String], force: bool, out: Out) -> Result<(), CliError> {
-    let petition = Petition::<ReclaimApproval>::read(sources)?;
-    let (proposal, approvals) = petition.enough(members(api).await?.approvals_needed)?;
-    let (what, _) = outlook(api, &proposal, force, out).await?;
+    let pending = PendingApproval::<ReclaimApproval>::read(sources)?;
+    let (proposal, approvals) = pending.enough(members(api).await?.approvals_needed)?;
+    let (what, _) = review(api, &proposal, force, out).await?;
     let appended: Appended = api.post(&["v1", "reclaims"], &Reclaim { offer: proposal.offer, approvals }).await?;
     out.show(&appended, |appended| format!("appended as {}: {what}\n", appended.record))
 }
 
 /// What it does, in words, and the site that the container comes back to; refused while the other one answers.
-async fn outlook(
+async fn review(
     api: &ApiClient,
     proposal: &ReclaimApproval,
     force: bool,

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 /// The outcome of one check of `godwit doctor`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Check {
+pub struct CheckResult {
     /// What was checked, for example `criu version`.
     pub name: String,
     /// The outcome.
@@ -15,7 +15,7 @@ pub struct Check {
     pub remedy: Option<String>,
 }
 
-impl Check {
+impl CheckResult {
     /// A check that passes or fails; its remedy is kept only if it fails.
     pub fn new(name: impl Into<String>, passes: bool, found: impl Into<String>, remedy: impl Into<String>) -> Self {
         let verdict = if passes { Verdict::Pass } else { Verdict::Fail };

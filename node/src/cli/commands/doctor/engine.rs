@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::check::{Check, Verdict};
+use super::check::{CheckResult, Verdict};
 use crate::cli::error::CliError;
 use crate::config::Config;
 use crate::error::chain;
@@ -11,9 +11,9 @@ use crate::runtime::engine::docker::daemon_config;
 use crate::runtime::lazy::EngineKind;
 
 /// Checks of the container engine, CRIU and the kernel.
-pub async fn engine_checks(config: &Config) -> Vec<Check> {
+pub async fn engine_checks(config: &Config) -> Vec<CheckResult> {
     let found = runtime::doctor::checks(&config.engine, &config.criu, &config.data_dir).await;
-    let told = |check: runtime::Check| Check {
+    let told = |check: runtime::Check| CheckResult {
         name: check.name,
         verdict: match (check.ok, check.remedy.is_empty()) {
             (true, true) => Verdict::Pass,

@@ -11,7 +11,7 @@ use clap::Args;
 use crate::cli::error::CliError;
 use crate::cli::output::Out;
 use crate::cli::settings::{SettingArgs, load};
-use check::{Check, Verdict, finding};
+use check::{CheckResult, Verdict, finding};
 
 /// Arguments of `godwit doctor`.
 #[derive(Args, Debug)]
@@ -46,8 +46,9 @@ pub async fn doctor(args: &DoctorArgs, config: Option<&Path>, out: Out) -> Resul
     }
 }
 
-fn checks_table(checks: &[Check]) -> String {
-    let line =
-        |check: &Check| finding(check.verdict, &format!("{}: {}", check.name, check.found), check.remedy.as_deref());
+fn checks_table(checks: &[CheckResult]) -> String {
+    let line = |check: &CheckResult| {
+        finding(check.verdict, &format!("{}: {}", check.name, check.found), check.remedy.as_deref())
+    };
     checks.iter().map(line).collect()
 }

@@ -12,7 +12,7 @@ use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 use tokio::process::Command;
 
-use super::check::{Check, Verdict};
+use super::check::{CheckResult, Verdict};
 use crate::api::view::StatusView;
 use crate::cli::client::ApiClient;
 use crate::cli::endpoint::Endpoint;
@@ -27,14 +27,14 @@ use crate::storage::{genesis, key};
 const PROGRAM_WAIT: Duration = Duration::from_secs(5);
 
 /// Key and genesis, the data folder, the ports, the clock.
-pub async fn checks(config: &Config) -> Vec<Check> {
+pub async fn checks(config: &Config) -> Vec<CheckResult> {
     let site = key::read(&config.key).map(|key| SiteId::from(key.verifying_key()));
     let mut checks = vec![
         match &site {
-            Ok(site) => Check::new("key", true, format!("site {site}"), ""),
-            Err(bad) => Check::new("key", false, chain(bad), bad.remedy()),
+            Ok(site) => CheckResult::new("key", true, format!("site {site}"), ""),
+            Err(bad) => CheckResult::new("key", false, chain(bad), bad.remedy()),
         },
-        founding(config, site.ok()),
+        check_genesis(config, site.ok()),
         writable("data folder", &config.data_dir),
         checkpoints(&config.run_dir),
     ];
@@ -44,13 +44,13 @@ pub async fn checks(config: &Config) -> Vec<Check> {
     checks
 }
 
-fn founding(config: &Config, site: Option<SiteId>) -> Check {
+fn check_genesis(config: &Config, site: Option<SiteId>) -> CheckResult {
     match genesis::read(&config.genesis) {
-        Err(bad) => Check::new("genesis", false, chain(&bad), bad.remedy()),
+        Err(bad) => CheckResult::new("genesis", false, chain(&bad), bad.remedy()),
         Ok(genesis) => {
             let mesh = format!("mesh {} ({})", genesis.mesh().short(), genesis.name);
             let founder = site.is_some_and(|site| genesis.members.iter().any(|member| member.site == site));
-            let mut check = Check::new("genesis", true, mesh.clone(), "");
+            let mut check = CheckResult::new("genesis", true, mesh.clone(), "");
             if !founder {
                 check.verdict = Verdict::Warn;
                 check.found = format!("{mesh}; this site is not among the founders");
@@ -64,26 +64,26 @@ fn founding(config: &Config, site: Option<SiteId>) -> Check {
 }
 
 /// Whether this user can write there, or where it will be made.
-fn writable(name: &str, folder: &Path) -> Check {
-    let Some(there) = folder.ancestors().find(|path| path.exists()) else {
-        return Check::new(name, false, format!("{} has no parent", folder.display()), "set another `data_dir`");
+fn writable(name: &str, dir: &Path) -> CheckResult {
+    let Some(there) = dir.ancestors().find(|path| path.exists()) else {
+        return CheckResult::new(name, false, format!("{} has no parent", dir.display()), "set another `data_dir`");
     };
     let probe = tempfile::tempfile_in(there);
     let owner = std::fs::metadata(there).map_or(0, |metadata| metadata.uid());
     let remedy = format!("run as the owner of {} (user id {owner}), or set another `data_dir`", there.display());
     match probe {
-        Ok(_) if there == folder => Check::new(name, true, folder.display().to_string(), ""),
-        Ok(_) => Check::new(name, true, format!("{} will be made", folder.display()), ""),
-        Err(error) => Check::new(name, false, format!("{}: {error}", there.display()), remedy),
+        Ok(_) if there == dir => CheckResult::new(name, true, dir.display().to_string(), ""),
+        Ok(_) => CheckResult::new(name, true, format!("{} will be made", dir.display()), ""),
+        Err(error) => CheckResult::new(name, false, format!("{}: {error}", there.display()), remedy),
     }
 }
 
 /// A source refuses to freeze a container without this much room.
-fn checkpoints(run_dir: &Path) -> Check {
+fn checkpoints(run_dir: &Path) -> CheckResult {
     let available = checkpoint_space::available(run_dir).unwrap_or(0);
     let found = format!("{} MB in {}", available >> 20, run_dir.display());
     let remedy = format!("set `run_dir` to a tmpfs with at least {} MB free", CHECKPOINT_SPACE >> 20);
-    Check::new("memory for checkpoints", available >= CHECKPOINT_SPACE, found, remedy)
+    CheckResult::new("memory for checkpoints", available >= CHECKPOINT_SPACE, found, remedy)
 }
 
 /// Where this machine's site listens, if it runs and this user may ask it.
@@ -97,7 +97,7 @@ async fn held(socket: &Path) -> Vec<Multiaddr> {
 }
 
 /// Whether the port is free, or held by the site itself, which listens on each interface of its own.
-fn port(listen: &Multiaddr, held: &[Multiaddr]) -> Check {
+fn port(listen: &Multiaddr, held: &[Multiaddr]) -> CheckResult {
     let name = format!("port {listen}");
     let parts: Vec<_> = listen.iter().collect();
     let ip = parts.iter().find_map(|part| match part {
@@ -112,32 +112,32 @@ fn port(listen: &Multiaddr, held: &[Multiaddr]) -> Check {
     };
     let remedy = "stop what holds it (`ss -tulpn` shows it; a running godwit does), or set another `listen`";
     match bound {
-        Ok(()) => Check::new(name, true, "free", ""),
+        Ok(()) => CheckResult::new(name, true, "free", ""),
         Err(_) if held.iter().any(|other| other.iter().skip(1).eq(listen.iter().skip(1))) => {
-            Check::new(name, true, "held by the running site", "")
+            CheckResult::new(name, true, "held by the running site", "")
         }
-        Err(error) => Check::new(name, false, error.to_string(), remedy),
+        Err(error) => CheckResult::new(name, false, error.to_string(), remedy),
     }
 }
 
 /// Validators whose clocks differ refuse each other's blocks.
-pub async fn clock() -> Check {
+pub async fn clock() -> CheckResult {
     let name = "clock";
     let remedy = "start a time service, for example chrony or systemd-timesyncd";
-    if let Some(text) = answer("chronyc", &["-n", "tracking"]).await {
+    if let Some(text) = stdout_of("chronyc", &["-n", "tracking"]).await {
         let disciplined =
             text.lines().any(|line| line.starts_with("Leap status") && line.trim_end().ends_with("Normal"));
-        return Check::new(
+        return CheckResult::new(
             name,
             disciplined,
             if disciplined { "disciplined by chrony" } else { "chrony is not in step" },
             remedy,
         );
     }
-    match answer("timedatectl", &["show", "--property=NTPSynchronized", "--value"]).await.as_deref().map(str::trim) {
-        Some("yes") => Check::new(name, true, "synchronised", ""),
-        Some(_) => Check::new(name, false, "not synchronised", remedy),
-        None => Check {
+    match stdout_of("timedatectl", &["show", "--property=NTPSynchronized", "--value"]).await.as_deref().map(str::trim) {
+        Some("yes") => CheckResult::new(name, true, "synchronised", ""),
+        Some(_) => CheckResult::new(name, false, "not synchronised", remedy),
+        None => CheckResult {
             name: name.to_owned(),
             verdict: Verdict::Warn,
             found: "neither chronyc nor timedatectl answers, so nothing is known of it".to_owned(),
@@ -150,7 +150,7 @@ pub async fn clock() -> Check {
 }
 
 /// What a program prints, if it is there and succeeds.
-async fn answer(program: &str, arguments: &[&str]) -> Option<String> {
+async fn stdout_of(program: &str, arguments: &[&str]) -> Option<String> {
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
     let output = tokio::time::timeout(scaled(PROGRAM_WAIT), command.output()).await.ok()?.ok()?;
@@ -175,10 +175,10 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_is_writable_or_will_be_made_or_neither() {
-        let folder = tempfile::tempdir().unwrap();
-        assert_eq!(writable("data", folder.path()).verdict, Verdict::Pass);
-        let below = writable("data", &folder.path().join("a/b"));
+    fn a_directory_is_writable_or_will_be_created_or_neither() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(writable("data", dir.path()).verdict, Verdict::Pass);
+        let below = writable("data", &dir.path().join("a/b"));
         assert!(below.verdict == Verdict::Pass && below.found.contains("will be made"), "{below:?}");
         assert_eq!(writable("data", Path::new("/proc/1/none")).verdict, Verdict::Fail);
     }

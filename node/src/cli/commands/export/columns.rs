@@ -11,9 +11,9 @@ use parquet::file::properties::WriterProperties;
 use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter};
 use parquet::schema::parser::parse_message_type;
 
-use super::rows::{Row, Sink, unwritten};
+use super::rows::{Row, Sink, write_error};
 use crate::cli::error::CliError;
-use crate::cli::ledger_source::Unreadable;
+use crate::cli::ledger_source::BoxError;
 
 /// Rows that are held until they are written together: some 50 MB of large ones.
 const GROUP: usize = 16_384;
@@ -32,22 +32,22 @@ message record {
 }";
 
 /// A file in the making.
-pub struct Columns<W: Write + Send> {
+pub struct ParquetSink<W: Write + Send> {
     writer: SerializedFileWriter<W>,
     rows: Vec<Row>,
 }
 
-impl<W: Write + Send> Columns<W> {
+impl<W: Write + Send> ParquetSink<W> {
     pub fn new(target: W) -> Result<Self, CliError> {
         let begun = parse_message_type(SCHEMA).and_then(|schema| {
             let properties = WriterProperties::builder().set_compression(Compression::SNAPPY).build();
             SerializedFileWriter::new(target, Arc::new(schema), Arc::new(properties))
         });
-        let writer = begun.map_err(|error| unwritten(error.into()))?;
+        let writer = begun.map_err(|error| write_error(error.into()))?;
         Ok(Self { writer, rows: Vec::with_capacity(GROUP) })
     }
 
-    fn write_group(&mut self) -> Result<(), Unreadable> {
+    fn write_group(&mut self) -> Result<(), BoxError> {
         if self.rows.is_empty() {
             return Ok(());
         }
@@ -114,13 +114,13 @@ fn texts<W: Write + Send>(
     })
 }
 
-impl<W: Write + Send> Sink for Columns<W> {
-    fn row(&mut self, row: Row) -> Result<(), Unreadable> {
+impl<W: Write + Send> Sink for ParquetSink<W> {
+    fn row(&mut self, row: Row) -> Result<(), BoxError> {
         self.rows.push(row);
         if self.rows.len() == GROUP { self.write_group() } else { Ok(()) }
     }
 
-    fn finish(mut self: Box<Self>) -> Result<(), Unreadable> {
+    fn finish(mut self: Box<Self>) -> Result<(), BoxError> {
         self.write_group()?;
         self.writer.close()?;
         Ok(())

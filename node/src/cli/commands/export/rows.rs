@@ -10,7 +10,7 @@ use godwit_protocol::{ContainerId, Message, OfferId, RecordId, SiteId, Time, dec
 use serde::Serialize;
 
 use crate::cli::error::CliError;
-use crate::cli::ledger_source::Unreadable;
+use crate::cli::ledger_source::BoxError;
 
 /// Offers whose container is remembered, the oldest forgotten first: so many later it has ended long ago.
 const OFFERS_MAX: usize = 65_536;
@@ -40,7 +40,7 @@ pub struct Row {
 
 impl Row {
     /// The message as JSON.
-    pub fn json(&self) -> Result<String, Unreadable> {
+    pub fn json(&self) -> Result<String, BoxError> {
         Ok(serde_json::to_string(&self.message)?)
     }
 }
@@ -51,20 +51,20 @@ pub const COLUMNS: [&str; 9] = ["height", "time", "index", "record", "author", "
 /// Where rows go.
 pub trait Sink {
     /// One more row.
-    fn row(&mut self, row: Row) -> Result<(), Unreadable>;
+    fn row(&mut self, row: Row) -> Result<(), BoxError>;
     /// No more.
-    fn finish(self: Box<Self>) -> Result<(), Unreadable>;
+    fn finish(self: Box<Self>) -> Result<(), BoxError>;
 }
 
 /// Flattens blocks.
-pub struct Flat {
+pub struct RowExporter {
     wanted: RangeInclusive<u64>,
     sink: Box<dyn Sink>,
     containers: BTreeMap<OfferId, ContainerId>,
     order: VecDeque<OfferId>,
 }
 
-impl Flat {
+impl RowExporter {
     pub fn new(wanted: RangeInclusive<u64>, sink: Box<dyn Sink>) -> Self {
         Self { wanted, sink, containers: BTreeMap::new(), order: VecDeque::new() }
     }
@@ -72,29 +72,29 @@ impl Flat {
     /// Writes the records of the wanted blocks; how many there were.
     pub fn write(
         mut self,
-        blocks: &mut dyn Iterator<Item = Result<Vec<u8>, Unreadable>>,
+        blocks: &mut dyn Iterator<Item = Result<Vec<u8>, BoxError>>,
         progress: &mut dyn FnMut(u64),
     ) -> Result<u64, CliError> {
         let mut count = 0;
         for block in blocks {
-            let committed: Committed = block.and_then(|bytes| Ok(decode(&bytes)?)).map_err(unreadable)?;
+            let committed: Committed = block.and_then(|bytes| Ok(decode(&bytes)?)).map_err(read_error)?;
             let height = committed.block.header.height.0;
             if height > *self.wanted.end() {
                 break;
             }
             progress(height);
-            for row in self.rows(&committed).map_err(unreadable)? {
+            for row in self.rows(&committed).map_err(read_error)? {
                 if self.wanted.contains(&height) {
-                    self.sink.row(row).map_err(unwritten)?;
+                    self.sink.row(row).map_err(write_error)?;
                     count += 1;
                 }
             }
         }
-        self.sink.finish().map_err(unwritten)?;
+        self.sink.finish().map_err(write_error)?;
         Ok(count)
     }
 
-    fn rows(&mut self, committed: &Committed) -> Result<Vec<Row>, Unreadable> {
+    fn rows(&mut self, committed: &Committed) -> Result<Vec<Row>, BoxError> {
         let header = &committed.block.header;
         let mut rows = Vec::with_capacity(committed.block.records.len());
         for (index, record) in (0..).zip(committed.block.records.iter()) {
@@ -130,13 +130,13 @@ impl Flat {
     }
 }
 
-fn unreadable(source: Unreadable) -> CliError {
+fn read_error(source: BoxError) -> CliError {
     let remedy = Some("`godwit audit` says where it is damaged".to_owned());
     CliError::Part { what: "read the ledger", source, remedy }
 }
 
 /// The target's disk is full, or its reader has gone.
-pub fn unwritten(source: Unreadable) -> CliError {
+pub fn write_error(source: BoxError) -> CliError {
     match source.downcast::<io::Error>() {
         Ok(source) => CliError::Io { what: "write the export".to_owned(), source: *source },
         Err(source) => CliError::Part { what: "write the export", source, remedy: None },
@@ -144,39 +144,39 @@ pub fn unwritten(source: Unreadable) -> CliError {
 }
 
 /// JSON Lines.
-pub struct Lines<W>(W);
+pub struct JsonLinesSink<W>(W);
 
-impl<W: Write> Lines<W> {
+impl<W: Write> JsonLinesSink<W> {
     pub fn new(target: W) -> Self {
         Self(target)
     }
 }
 
-impl<W: Write> Sink for Lines<W> {
-    fn row(&mut self, row: Row) -> Result<(), Unreadable> {
+impl<W: Write> Sink for JsonLinesSink<W> {
+    fn row(&mut self, row: Row) -> Result<(), BoxError> {
         let mut line = serde_json::to_vec(&row)?;
         line.push(b'\n');
         Ok(self.0.write_all(&line)?)
     }
 
-    fn finish(mut self: Box<Self>) -> Result<(), Unreadable> {
+    fn finish(mut self: Box<Self>) -> Result<(), BoxError> {
         Ok(self.0.flush()?)
     }
 }
 
 /// CSV as RFC 4180 has it, but for the ends of its lines.
-pub struct Sheet<W: Write>(csv::Writer<W>);
+pub struct CsvSink<W: Write>(csv::Writer<W>);
 
-impl<W: Write> Sheet<W> {
+impl<W: Write> CsvSink<W> {
     pub fn new(target: W) -> Result<Self, CliError> {
         let mut writer = csv::Writer::from_writer(target);
-        writer.write_record(COLUMNS).map_err(|error| unwritten(cause(error)))?;
+        writer.write_record(COLUMNS).map_err(|error| write_error(cause(error)))?;
         Ok(Self(writer))
     }
 }
 
-impl<W: Write> Sink for Sheet<W> {
-    fn row(&mut self, row: Row) -> Result<(), Unreadable> {
+impl<W: Write> Sink for CsvSink<W> {
+    fn row(&mut self, row: Row) -> Result<(), BoxError> {
         let message = row.json()?;
         let optional = |id: Option<String>| id.unwrap_or_default();
         let written = self.0.write_record([
@@ -193,13 +193,13 @@ impl<W: Write> Sink for Sheet<W> {
         written.map_err(cause)
     }
 
-    fn finish(mut self: Box<Self>) -> Result<(), Unreadable> {
+    fn finish(mut self: Box<Self>) -> Result<(), BoxError> {
         Ok(self.0.flush()?)
     }
 }
 
 /// A reader that has gone is told by the kind of the error, which `csv` drops when it makes one of `io` of its own.
-fn cause(error: csv::Error) -> Unreadable {
+fn cause(error: csv::Error) -> BoxError {
     match error.kind() {
         csv::ErrorKind::Io(source) => io::Error::new(source.kind(), error).into(),
         _ => error.into(),

@@ -9,8 +9,8 @@ use godwit_protocol::bounded::List;
 use godwit_protocol::encode;
 use parquet::file::reader::{FileReader, SerializedFileReader};
 
-use super::columns::Columns;
-use super::rows::{COLUMNS, Flat, Lines, Sheet, Sink};
+use super::columns::ParquetSink;
+use super::rows::{COLUMNS, CsvSink, JsonLinesSink, RowExporter, Sink};
 
 /// What was written, after the sink has gone.
 #[derive(Clone, Default)]
@@ -39,15 +39,15 @@ fn blocks() -> Vec<Vec<u8>> {
 
 fn exported(make: impl FnOnce(Kept) -> Box<dyn Sink>, from: u64, to: u64) -> (u64, Vec<u8>) {
     let kept = Kept::default();
-    let flat = Flat::new(from..=to, make(kept.clone()));
-    let count = flat.write(&mut blocks().into_iter().map(Ok), &mut |_| ()).unwrap();
+    let exporter = RowExporter::new(from..=to, make(kept.clone()));
+    let count = exporter.write(&mut blocks().into_iter().map(Ok), &mut |_| ()).unwrap();
     let bytes = kept.0.lock().unwrap().clone();
     (count, bytes)
 }
 
 #[test]
 fn all_forms_hold_the_same_rows() {
-    let (count, bytes) = exported(|kept| Box::new(Lines::new(kept)), 1, u64::MAX);
+    let (count, bytes) = exported(|kept| Box::new(JsonLinesSink::new(kept)), 1, u64::MAX);
     let lines: Vec<serde_json::Value> =
         std::str::from_utf8(&bytes).unwrap().lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!((count, lines.len()), (4, 4));
@@ -55,13 +55,13 @@ fn all_forms_hold_the_same_rows() {
     assert_eq!(kinds, ["membership", "membership", "evidence", "register"]);
     assert!(lines[0]["message"].is_object() && lines[0]["container"].is_null() && lines[3]["container"].is_string());
 
-    let (count, bytes) = exported(|kept| Box::new(Sheet::new(kept).unwrap()), 1, u64::MAX);
+    let (count, bytes) = exported(|kept| Box::new(CsvSink::new(kept).unwrap()), 1, u64::MAX);
     let mut sheet = csv::Reader::from_reader(&bytes[..]);
     assert_eq!(sheet.headers().unwrap().iter().collect::<Vec<_>>(), COLUMNS);
     let rows: Vec<_> = sheet.records().map(|row| row.unwrap()).collect();
     assert_eq!((count, rows.len()), (4, 4));
 
-    let (count, bytes) = exported(|kept| Box::new(Columns::new(kept).unwrap()), 1, u64::MAX);
+    let (count, bytes) = exported(|kept| Box::new(ParquetSink::new(kept).unwrap()), 1, u64::MAX);
     let mut file = tempfile::tempfile().unwrap();
     file.write_all(&bytes).unwrap();
     let reader = SerializedFileReader::new(file).unwrap();
@@ -85,7 +85,7 @@ fn all_forms_hold_the_same_rows() {
 #[test]
 fn only_the_wanted_heights_are_written() {
     for (from, to, count) in [(1, 1, 1), (2, 9, 1), (3, 9, 0), (2, 10, 2), (13, u64::MAX, 0)] {
-        let (written, bytes) = exported(|kept| Box::new(Lines::new(kept)), from, to);
+        let (written, bytes) = exported(|kept| Box::new(JsonLinesSink::new(kept)), from, to);
         assert_eq!(written, count);
         assert_eq!(bytes.iter().filter(|byte| **byte == b'\n').count() as u64, count);
     }

@@ -69,7 +69,7 @@ Examples:
   godwit member approve porto.json > porto-faro.json
 
 Says in words what the proposal does, and prints it with this site's approval added to those that it has.")]
-    Approve(PetitionArgs),
+    Approve(ApprovalArgs),
     /// Append a change that enough validators have approved
     #[command(after_help = "\
 Examples:
@@ -77,7 +77,7 @@ Examples:
   godwit member submit porto-faro-sines.json
 
 Takes copies that were approved one by one, or one that went round.")]
-    Submit(PetitionArgs),
+    Submit(ApprovalArgs),
 }
 
 /// `godwit member promote`, `demote`, `remove`, `readmit`.
@@ -110,7 +110,7 @@ pub struct RotateArgs {
 /// `godwit member approve`, `submit`.
 #[derive(Args, Debug)]
 #[allow(missing_docs)]
-pub struct PetitionArgs {
+pub struct ApprovalArgs {
     /// Files with one and the same proposal, or - for standard input
     #[arg(required = true, value_name = "FILE")]
     pub files: Vec<String>,

@@ -10,14 +10,14 @@ use godwit_protocol::{Signed, SiteId};
 
 use super::genesis::{members_table, read_members};
 use crate::api::view::{Appended, MembersView, SiteView, StatusView};
-use crate::cli::approvals::{Petition, bad};
+use crate::cli::approvals::{PendingApproval, bad};
 use crate::cli::client::ApiClient;
 use crate::cli::error::CliError;
 use crate::cli::output::Out;
 use crate::config::Config;
 use crate::storage::key;
 use args::{ProposeArgs, RotateArgs};
-use preview::{Outlook, named};
+use preview::{ChangePreview, find_member};
 
 pub use args::MemberCommand;
 
@@ -31,10 +31,10 @@ pub async fn run(
     match command {
         MemberCommand::List => list(&api()?, out).await,
         MemberCommand::Admit { member, force } => admit(&api()?, &member, force, out).await,
-        MemberCommand::Promote(args) => change(&api()?, Verb::Promote, &args, out).await,
-        MemberCommand::Demote(args) => change(&api()?, Verb::Demote, &args, out).await,
-        MemberCommand::Remove(args) => change(&api()?, Verb::Remove, &args, out).await,
-        MemberCommand::Readmit(args) => change(&api()?, Verb::Readmit, &args, out).await,
+        MemberCommand::Promote(args) => change(&api()?, MemberAction::Promote, &args, out).await,
+        MemberCommand::Demote(args) => change(&api()?, MemberAction::Demote, &args, out).await,
+        MemberCommand::Remove(args) => change(&api()?, MemberAction::Remove, &args, out).await,
+        MemberCommand::Readmit(args) => change(&api()?, MemberAction::Readmit, &args, out).await,
         MemberCommand::Rotate(args) if args.finish => finish_rotation(config, &args, out),
         MemberCommand::Rotate(args) => rotate(&api()?, config, &args, out).await,
         MemberCommand::Approve(args) => approve(&api()?, &args.files, args.force, out).await,
@@ -57,7 +57,7 @@ async fn list(api: &ApiClient, out: Out) -> Result<(), CliError> {
 
 /// What a verb wants of the member that it names.
 #[derive(Clone, Copy, Debug)]
-enum Verb {
+enum MemberAction {
     /// Become a member, or from that a validator.
     Promote,
     /// Vote no longer, or offer and bid no longer.
@@ -68,7 +68,7 @@ enum Verb {
     Readmit,
 }
 
-impl Verb {
+impl MemberAction {
     /// The change that it takes, or why there is none.
     fn change(self, member: &Member, is_suspended: bool) -> Result<Change, &'static str> {
         let role = match (self, member.role) {
@@ -95,14 +95,14 @@ async fn admit(api: &ApiClient, source: &str, force: bool, out: Out) -> Result<(
 }
 
 /// `godwit member promote`, `demote`, `remove`, `readmit`.
-async fn change(api: &ApiClient, verb: Verb, args: &ProposeArgs, out: Out) -> Result<(), CliError> {
-    let change = match (verb, args.site.parse::<SiteId>()) {
+async fn change(api: &ApiClient, action: MemberAction, args: &ProposeArgs, out: Out) -> Result<(), CliError> {
+    let change = match (action, args.site.parse::<SiteId>()) {
         // Who has left is not among the members, and may still own containers.
-        (Verb::Remove, Ok(site)) => Change::Remove(site),
+        (MemberAction::Remove, Ok(site)) => Change::Remove(site),
         _ => {
             let members = members(api).await?;
-            let member = named(&members, &args.site)?;
-            let change = verb.change(&member, members.suspended.contains(&member.site));
+            let member = find_member(&members, &args.site)?;
+            let change = action.change(&member, members.suspended.contains(&member.site));
             change.map_err(|reason| bad(&args.site, reason.to_owned()))?
         }
     };
@@ -149,19 +149,19 @@ fn finish_rotation(config: Option<&Path>, args: &RotateArgs, out: Out) -> Result
 
 /// `godwit member approve`.
 async fn approve(api: &ApiClient, sources: &[String], force: bool, out: Out) -> Result<(), CliError> {
-    let petition = Petition::<Proposal>::read(sources)?;
+    let pending = PendingApproval::<Proposal>::read(sources)?;
     let members = members(api).await?;
-    let what = outlook(api, &petition.proposal.change, &members, force, out).await?;
-    let approval = api.post(&["v1", "approvals"], &petition.proposal).await?;
-    petition.approved(what, approval, members.approvals_needed, out)
+    let what = review(api, &pending.proposal.change, &members, force, out).await?;
+    let approval = api.post(&["v1", "approvals"], &pending.proposal).await?;
+    pending.approved(what, approval, members.approvals_needed, out)
 }
 
 /// `godwit member submit`.
 async fn submit(api: &ApiClient, sources: &[String], force: bool, out: Out) -> Result<(), CliError> {
-    let petition = Petition::<Proposal>::read(sources)?;
+    let pending = PendingApproval::<Proposal>::read(sources)?;
     let members = members(api).await?;
-    let (proposal, approvals) = petition.enough(members.approvals_needed)?;
-    let what = outlook(api, &proposal.change, &members, force, out).await?;
+    let (proposal, approvals) = pending.enough(members.approvals_needed)?;
+    let what = review(api, &proposal.change, &members, force, out).await?;
     let appended: Appended = api.post(&["v1", "members"], &Membership { proposal, approvals }).await?;
     out.show(&appended, |appended| format!("appended as {}: {what}\n", appended.record))
 }
@@ -169,13 +169,13 @@ async fn submit(api: &ApiClient, sources: &[String], force: bool, out: Out) -> R
 async fn propose(api: &ApiClient, change: Change, force: bool, out: Out) -> Result<(), CliError> {
     let members = members(api).await?;
     let status: StatusView = api.get(&["v1", "status"], &[]).await?;
-    let what = outlook(api, &change, &members, force, out).await?;
+    let what = review(api, &change, &members, force, out).await?;
     out.remark(&format!(
         "proposed: {what}\nhave {} validators approve it: `godwit member approve FILE`, then `submit` what they print",
         members.approvals_needed
     ));
     let proposal = Proposal { epoch: members.epoch, change };
-    out.json_line(&Petition { what, mesh: status.mesh, proposal, approvals: Vec::new() })
+    out.json_line(&PendingApproval { what, mesh: status.mesh, proposal, approvals: Vec::new() })
 }
 
 pub(in crate::cli) async fn members(api: &ApiClient) -> Result<MembersView, CliError> {
@@ -183,7 +183,7 @@ pub(in crate::cli) async fn members(api: &ApiClient) -> Result<MembersView, CliE
 }
 
 /// What a change does, in words; refused if the mesh could not go on after it, as far as the asked site sees.
-async fn outlook(
+async fn review(
     api: &ApiClient,
     change: &Change,
     members: &MembersView,
@@ -191,19 +191,19 @@ async fn outlook(
     out: Out,
 ) -> Result<String, CliError> {
     let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
-    let outlook = Outlook::of(change, &members.members, &sites);
-    for warning in &outlook.warnings {
+    let preview = ChangePreview::of(change, &members.members, &sites);
+    for warning in &preview.warnings {
         out.remark(&format!("warning: {warning}"));
     }
-    match outlook.fatal {
+    match preview.fatal {
         Some(reason) if force => out.remark(&format!("warning, overruled by --force: {reason}")),
         Some(reason) => {
             let remedy = "bring the missing sites back first, or say --force if you know better".to_owned();
-            return Err(CliError::Input { what: outlook.what, reason, remedy });
+            return Err(CliError::Input { what: preview.what, reason, remedy });
         }
         None => {}
     }
-    Ok(outlook.what)
+    Ok(preview.what)
 }
 
 #[cfg(test)]
@@ -215,12 +215,15 @@ mod tests {
     #[test]
     fn a_role_changes_by_one_step_down_to_an_observer_and_back() {
         let with = |role| Member { site: SiteId([1; 32]), role, name: Text::default(), addresses: List::default() };
-        let after = |verb: Verb, role| verb.change(&with(role), false);
+        let after = |action: MemberAction, role| action.change(&with(role), false);
         let steps = [(Role::Validator, Role::Member), (Role::Member, Role::Observer)];
         for (higher, lower) in steps {
-            assert_eq!(after(Verb::Demote, higher), Ok(Change::Put(with(lower))));
-            assert_eq!(after(Verb::Promote, lower), Ok(Change::Put(with(higher))));
+            assert_eq!(after(MemberAction::Demote, higher), Ok(Change::Put(with(lower))));
+            assert_eq!(after(MemberAction::Promote, lower), Ok(Change::Put(with(higher))));
         }
-        assert!(after(Verb::Promote, Role::Validator).is_err() && after(Verb::Demote, Role::Observer).is_err());
+        assert!(
+            after(MemberAction::Promote, Role::Validator).is_err()
+                && after(MemberAction::Demote, Role::Observer).is_err()
+        );
     }
 }

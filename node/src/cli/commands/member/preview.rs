@@ -9,11 +9,11 @@ use crate::cli::approvals::bad;
 use crate::cli::error::CliError;
 
 /// Blocks by which a site may be behind without being told of: what it fetches in one go.
-const BEHIND: u64 = 64;
+const LAG_MAX: u64 = 64;
 
 /// What a change leads to, as the asked site sees the mesh.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Outlook {
+pub struct ChangePreview {
     /// The change in words.
     pub what: String,
     /// Why the mesh could not go on after it.
@@ -22,7 +22,7 @@ pub struct Outlook {
     pub warnings: Vec<String>,
 }
 
-impl Outlook {
+impl ChangePreview {
     /// Of a change to these members, whose sites are seen like this.
     pub fn of(change: &Change, members: &[Member], sites: &[SiteView]) -> Self {
         let name = |site: &SiteId| {
@@ -33,7 +33,7 @@ impl Outlook {
         let mut after: Vec<SiteId> =
             members.iter().filter(|member| member.role == Role::Validator).map(|member| member.site).collect();
         let (before, mut warnings) = (after.len(), Vec::new());
-        let said = match change {
+        let description = match change {
             Change::Put(member) => {
                 after.retain(|site| *site != member.site);
                 if member.role == Role::Validator {
@@ -64,14 +64,14 @@ impl Outlook {
             }
         };
         // A new key connects once it is in force, as the site that has it does now.
-        let is_there = |site: &SiteId| {
+        let is_connected = |site: &SiteId| {
             let seen = match change {
                 Change::Rotate(rotation) if rotation.author == *site => rotation.body.old,
                 _ => *site,
             };
             sites.iter().any(|view| view.site == seen && (view.local || view.connected))
         };
-        let present = after.iter().filter(|site| is_there(site)).count();
+        let present = after.iter().filter(|site| is_connected(site)).count();
         let validators = match after.len() {
             now if now == before => String::new(),
             now => format!("; then {now} validate, of which {} must agree", now * 2 / 3 + 1),
@@ -79,7 +79,7 @@ impl Outlook {
         if matches!(after.len(), 2 | 3) && after.len() < before {
             warnings.push(format!("{} validators go on only while all of them are up", after.len()));
         }
-        Self { what: said + &validators, fatal: fatal(after.len(), present), warnings }
+        Self { what: description + &validators, fatal: fatal(after.len(), present), warnings }
     }
 }
 
@@ -106,7 +106,7 @@ fn not_caught_up(member: &Member, sites: &[SiteView]) -> Option<String> {
         Some(SiteView { height: None, .. }) => {
             Some(format!("{name} has not said yet how far its copy of the ledger is"))
         }
-        Some(SiteView { height: Some(height), .. }) if height + BEHIND < here => {
+        Some(SiteView { height: Some(height), .. }) if height + LAG_MAX < here => {
             Some(format!("{name} has not caught up: it is at block {height}, this site at {here}"))
         }
         Some(_) => None,
@@ -123,7 +123,7 @@ fn role(role: Role) -> &'static str {
 }
 
 /// The member of this name, or whose id begins so.
-pub fn named(members: &MembersView, name: &str) -> Result<Member, CliError> {
+pub fn find_member(members: &MembersView, name: &str) -> Result<Member, CliError> {
     let fits = |site: &SiteId| site.to_string().starts_with(name);
     let by_name: Vec<_> = members.members.iter().filter(|member| member.name.as_str() == name).collect();
     let found =
@@ -174,10 +174,10 @@ mod tests {
         (members.collect(), (1..=5).map(|n| seen(n, true, Some(1_000))).collect())
     }
 
-    fn outlook(change: Change, bend: impl FnOnce(&mut Vec<SiteView>)) -> Outlook {
+    fn preview(change: Change, adjust: impl FnOnce(&mut Vec<SiteView>)) -> ChangePreview {
         let (members, mut sites) = mesh();
-        bend(&mut sites);
-        Outlook::of(&change, &members, &sites)
+        adjust(&mut sites);
+        ChangePreview::of(&change, &members, &sites)
     }
 
     #[test]
@@ -204,25 +204,25 @@ mod tests {
             ),
             (Change::Rotate(rotation), format!("let site-2 ({}) go on under the new key {}", site(2), site(9))),
         ] {
-            let outlook = outlook(change, |_| {});
-            assert_eq!((outlook.what.as_str(), outlook.fatal), (words.as_str(), None));
+            let preview = preview(change, |_| {});
+            assert_eq!((preview.what.as_str(), preview.fatal), (words.as_str(), None));
         }
     }
 
     #[test]
     fn a_change_after_which_too_few_are_there_is_fatal() {
         let promote = Change::Put(member(5, Role::Validator));
-        assert_eq!(outlook(promote.clone(), |sites| sites[3].connected = false).fatal, None);
+        assert_eq!(preview(promote.clone(), |sites| sites[3].connected = false).fatal, None);
         let two_away = |sites: &mut Vec<SiteView>| (sites[2].connected, sites[3].connected) = (false, false);
         assert!(
-            outlook(promote, two_away)
+            preview(promote, two_away)
                 .fatal
                 .expect("3 of 5")
                 .contains("of the 5 that would validate, this site sees 3")
         );
         let gone = Change::Remove(member(2, Role::Validator).site);
-        assert!(outlook(gone.clone(), |sites| sites[3].connected = false).fatal.is_some(), "2 of 3");
-        let calm = outlook(gone, |_| {});
+        assert!(preview(gone.clone(), |sites| sites[3].connected = false).fatal.is_some(), "2 of 3");
+        let calm = preview(gone, |_| {});
         assert!(calm.fatal.is_none() && calm.warnings[0].contains("only while all of them are up"));
         assert_eq!(fatal(0, 0).as_deref(), Some("it leaves nobody to decide"));
         assert!(fatal(32, 32).is_some() && fatal(31, 21).is_none());
@@ -231,7 +231,7 @@ mod tests {
     #[test]
     fn a_promotion_of_who_has_not_caught_up_is_warned_of() {
         let promote = || Change::Put(member(5, Role::Validator));
-        let warning = |bend: fn(&mut Vec<SiteView>)| outlook(promote(), bend).warnings.concat();
+        let warning = |adjust: fn(&mut Vec<SiteView>)| preview(promote(), adjust).warnings.concat();
         assert_eq!(warning(|_| {}), "");
         assert_eq!(warning(|sites| sites[4].height = Some(936)), "");
         assert!(warning(|sites| sites[4].height = Some(935)).contains("at block 935, this site at 1000"));
