@@ -12,7 +12,7 @@ use prometheus_client::registry::Registry;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
-use super::args::MoveMode;
+use super::commands::deploy::MoveMode;
 use super::*;
 use crate::api::fake;
 use crate::api::routes::Api;
@@ -181,7 +181,9 @@ fn flags_of_run_become_settings() {
 #[test]
 fn completions_know_the_commands() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
-        let Command::Completions { shell } = parse(&format!("godwit completions {shell}")).unwrap().command else {
+        let Command::Completions(host::CompletionsArgs { shell }) =
+            parse(&format!("godwit completions {shell}")).unwrap().command
+        else {
             panic!("not completions");
         };
         let mut script = Vec::new();
@@ -209,7 +211,7 @@ NAME   SITE          ROLE       STATE  ADDRESS    NETWORK  ROUTE       CPU      
 porto  a1a1a1a1a1a1  validator  here   192.0.2.7  quay     -       0.5 / 4  3 GiB / 8 GiB  50.0 %    0           2  1.200 s
 faro   a2a2a2a2a2a2  validator  away   -          -        tunnel        -              -       -    -           1        -
 ";
-    assert_eq!(site::sites_table(&fake::sites()), expected);
+    assert_eq!(status::sites_table(&fake::sites()), expected);
 
     let expected = "\
 OFFER         OPENED        CONTAINER  SOURCE  WHY       STATE    WINNER  BIDS  DECLINES  ATTEMPT  ENDED
@@ -238,37 +240,37 @@ block 2 111111111111  2026-11-22 04:15:07.123 UTC  by porto, 3 signers, round 0
 ";
     assert_eq!(log::block_text(&fake::block(2)), expected);
 
-    let status = site::status_table(&fake::status());
+    let status = status::status_table(&fake::status());
     assert!(status.contains("role         validator\n"), "{status}");
     assert!(status.contains("peers        1 of 2 members, 2 validators\n"), "{status}");
     assert!(status.contains("reached      through faro, lagos\n"), "{status}");
     let mut sites = fake::sites();
     (sites[1].connected, sites[1].relay) = (true, Some("porto".to_owned()));
-    assert!(site::sites_table(&sites).contains("unheard via porto"));
+    assert!(status::sites_table(&sites).contains("unheard via porto"));
 }
 
 /// A fake site behind a real socket.
-struct Answering {
-    _folder: tempfile::TempDir,
+struct FakeSite {
+    _dir: tempfile::TempDir,
     socket: PathBuf,
 }
 
-async fn answering() -> Answering {
-    let folder = tempfile::tempdir().unwrap();
-    let socket = folder.path().join("api.sock");
+async fn fake_site() -> FakeSite {
+    let dir = tempfile::tempdir().unwrap();
+    let socket = dir.path().join("api.sock");
     let listeners = Listeners::bind(&socket, None).await.unwrap();
     let api = Api { site: fake::site(), metrics: Arc::new(Registry::default()), stopping: CancellationToken::new() };
     tokio::spawn(listeners.serve(api));
-    Answering { _folder: folder, socket }
+    FakeSite { _dir: dir, socket }
 }
 
-async fn typed(site: &Answering, line: &str) -> Result<(), CliError> {
+async fn typed(site: &FakeSite, line: &str) -> Result<(), CliError> {
     run(parse(&format!("godwit --api {} {line}", site.socket.display())).unwrap()).await
 }
 
 #[tokio::test]
 async fn commands_reach_the_site() {
-    let site = answering().await;
+    let site = fake_site().await;
     for line in [
         "status",
         "sites --json",
@@ -297,7 +299,7 @@ async fn commands_reach_the_site() {
 #[tokio::test]
 async fn a_refusal_comes_with_its_remedy_and_a_handoff_that_fails_is_a_failure() {
     console::set_colors_enabled_stderr(false);
-    let site = answering().await;
+    let site = fake_site().await;
     let refused = typed(&site, "stop cam2").await.unwrap_err();
     assert_eq!(refused.text(false), "error: cam2 is at faro\n       stop it at faro");
     assert_eq!(refused.text(true), r#"{"error":"cam2 is at faro","remedy":"stop it at faro"}"#);
@@ -308,7 +310,7 @@ async fn a_refusal_comes_with_its_remedy_and_a_handoff_that_fails_is_a_failure()
 
 #[tokio::test]
 async fn a_log_that_was_cut_short_is_a_failure() {
-    let cut = typed(&answering().await, "logs cam --follow").await.unwrap_err();
+    let cut = typed(&fake_site().await, "logs cam --follow").await.unwrap_err();
     assert_eq!(cut.text(true), r#"{"error":"the engine is gone","remedy":null}"#);
 }
 
@@ -343,43 +345,43 @@ fn a_site_that_is_drained_tells_what_is_still_there_and_how_far_that_is() {
     let earlier = OfferView { state: OfferState::Ended, ..fake::offers().remove(0) };
     let offers = migrate::last_offers(&left, [fake::offers(), vec![arrival, earlier]].concat());
     assert_eq!(offers, fake::offers());
-    let text = migrate::left_text(&left, &offers);
+    let text = migrate::drain_text(&left, &offers);
     assert!(text.contains("not done yet: cam (running), redis (running)\n"), "{text}");
     assert!(text.ends_with(&migrate::offers_table(&offers)), "{text}");
     left.iter_mut().for_each(|left| left.state = ContainerState::Stopped);
-    let text = migrate::left_text(&left, &offers);
+    let text = migrate::drain_text(&left, &offers);
     assert!(text.contains("nothing runs here any more") && text.contains("cam (stopped), redis (stopped)"), "{text}");
     let taken = OfferView { state: OfferState::Received, ..fake::offers().remove(0) };
-    let text = migrate::left_text(&left, &[taken]);
+    let text = migrate::drain_text(&left, &[taken]);
     assert!(text.contains("not done yet: cam (stopped)\n"), "it lacks memory, which its source has: {text}");
 }
 
 #[test]
 fn a_container_that_no_other_site_would_take_is_known_by_its_processors() {
     let mut sites = fake::sites();
-    assert!(!containers::is_too_large(MilliCpu(9000), &sites), "no other site is heard");
+    assert!(!deploy::is_too_large(MilliCpu(9000), &sites), "no other site is heard");
     sites[1].capacity = sites[0].capacity.clone();
-    assert!(containers::is_too_large(MilliCpu(2000), &sites), "of 4");
-    assert!(!containers::is_too_large(MilliCpu(1900), &sites), "of 4");
+    assert!(deploy::is_too_large(MilliCpu(2000), &sites), "of 4");
+    assert!(!deploy::is_too_large(MilliCpu(1900), &sites), "of 4");
 }
 
 #[tokio::test]
 async fn health_is_told_in_words_and_a_problem_is_a_failure() {
     console::set_colors_enabled(false);
-    let site = answering().await;
+    let site = fake_site().await;
     let ill = typed(&site, "health").await.unwrap_err();
     assert!(ill.text(false).contains("the site has a problem"), "{}", ill.text(false));
     let mut health = fake::health();
-    assert_eq!(site::health_text(&health), "FAIL  the clock is not disciplined\n      start chrony\n");
+    assert_eq!(status::health_text(&health), "FAIL  the clock is not disciplined\n      start chrony\n");
     health.notes = std::mem::take(&mut health.problems);
     let well = "ok    the site is well\nwarn  the clock is not disciplined\n      start chrony\n";
-    assert_eq!(site::health_text(&health), well);
+    assert_eq!(status::health_text(&health), well);
 }
 
 #[tokio::test]
 async fn an_absent_site_is_told_from_a_forbidden_one() {
-    let folder = tempfile::tempdir().unwrap();
-    let socket = folder.path().join("none.sock");
+    let dir = tempfile::tempdir().unwrap();
+    let socket = dir.path().join("none.sock");
     let absent = run(parse(&format!("godwit --api {} ps", socket.display())).unwrap()).await.unwrap_err();
     let text = absent.text(false);
     assert!(text.contains(&format!("cannot reach the site at {}", socket.display())), "{text}");
@@ -388,8 +390,8 @@ async fn an_absent_site_is_told_from_a_forbidden_one() {
 
 #[tokio::test]
 async fn sites_are_made_and_found_a_mesh() {
-    let folder = tempfile::tempdir().unwrap();
-    let place = folder.path().display().to_string();
+    let dir = tempfile::tempdir().unwrap();
+    let place = dir.path().display().to_string();
     for (name, address) in [("porto", "192.0.2.7"), ("faro", "192.0.2.8")] {
         let init = format!("godwit -c {place}/{name}/godwit.toml init --name {name} --address {address}");
         run(parse(&init).unwrap()).await.unwrap();
@@ -407,7 +409,7 @@ async fn sites_are_made_and_found_a_mesh() {
         "godwit genesis create --name harbour {place}/porto/member.json {place}/faro/member.json --out {place}/genesis.toml"
     );
     run(parse(&create).unwrap()).await.unwrap();
-    let genesis = crate::storage::genesis::read(&folder.path().join("genesis.toml")).unwrap();
+    let genesis = crate::storage::genesis::read(&dir.path().join("genesis.toml")).unwrap();
     assert_eq!((genesis.members.len(), genesis.name.as_str()), (2, "harbour"));
     run(parse(&format!("godwit genesis show {place}/genesis.toml --json")).unwrap()).await.unwrap();
     let twice = format!("godwit genesis create --name b {place}/faro/member.json {place}/faro/member.json");
@@ -430,13 +432,13 @@ fn an_audit_tells_an_honest_ledger_from_a_bad_one() {
         members: List::first([founder]),
     };
     let none: [io::Result<Vec<u8>>; 0] = [];
-    let honest = seam::judge(&genesis, None, none, &mut |_, _| ());
+    let honest = audit::audit_blocks(&genesis, None, none, &mut |_, _| ());
     console::set_colors_enabled(false);
     assert!(audit::audited_text(&honest).ends_with("audit: OK\n"));
     let json = serde_json::to_value(&honest).unwrap();
     assert_eq!((json["verdict"].as_str(), json["signatures"].as_u64()), (Some("ok"), Some(0)));
     let torn: [io::Result<Vec<u8>>; 1] = [Err(io::Error::other("a torn page"))];
-    let torn = seam::judge(&genesis, None, torn, &mut |_, _| ());
+    let torn = audit::audit_blocks(&genesis, None, torn, &mut |_, _| ());
     let json = serde_json::to_value(&torn).unwrap();
     assert_eq!((json["verdict"].as_str(), json["height"].as_u64()), (Some("bad"), Some(1)));
     assert!(json["reason"].as_str().unwrap().contains("a torn page"), "{json}");
@@ -449,16 +451,16 @@ fn golden(name: &str) -> PathBuf {
 
 #[tokio::test]
 async fn a_proof_is_written_by_a_site_and_verified_without_it() {
-    let site = answering().await;
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("a.proof");
+    let site = fake_site().await;
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("a.proof");
     typed(&site, &format!("prove 88 --out {}", file.display())).await.unwrap();
     assert_eq!(std::fs::read(&file).unwrap(), std::fs::read(golden("valid.proof")).unwrap());
     let absent = typed(&site, &format!("prove 71 --out {}", file.display())).await.unwrap_err();
     assert!(absent.text(false).contains("no record"), "{}", absent.text(false));
 
     let bundle = godwit_ledger::light::bundle::Bundle::from_bytes(&std::fs::read(&file).unwrap()).unwrap();
-    let genesis = folder.path().join("genesis.toml");
+    let genesis = dir.path().join("genesis.toml");
     crate::storage::genesis::write_new(&genesis, &bundle.genesis).unwrap();
     for trust in
         [String::new(), format!("--mesh {}", bundle.genesis.mesh()), format!("--genesis {}", genesis.display())]
@@ -476,8 +478,8 @@ async fn a_bad_proof_is_refused_by_what_is_wrong_with_it() {
     let index = std::fs::read_to_string(golden("proofs.txt")).unwrap();
     for line in index.lines() {
         let (name, verdict) = line.split_once('\t').unwrap();
-        let judged = run(parse(&format!("godwit verify {}", golden(name).display())).unwrap()).await;
-        match judged {
+        let verified = run(parse(&format!("godwit verify {}", golden(name).display())).unwrap()).await;
+        match verified {
             Ok(()) => assert!(verdict.starts_with("ok "), "{line}"),
             Err(failure) => assert!(failure.text(false).contains(verdict), "{line}: {}", failure.text(false)),
         }
@@ -490,13 +492,13 @@ fn what_was_proved_is_told_in_words_and_what_is_to_be_compared_is_said() {
     let bytes = std::fs::read(golden("valid.proof")).unwrap();
     let bundle = godwit_ledger::light::bundle::Bundle::from_bytes(&bytes).unwrap();
     let proved = bundle.check().unwrap();
-    let text = proof::shown_text(&proof::shown(&bundle.genesis, proved.clone(), None));
+    let text = proof::proof_text(&proof::describe(&bundle.genesis, proved.clone(), None));
     for told in
         ["block       12, its record 3 of 5\n", "signed by   3 of 4 validators: ", "says        register: counter"]
     {
         assert!(text.contains(told), "{told}: {text}");
     }
     assert!(text.contains("Compare the mesh's id above"), "{text}");
-    let text = proof::shown_text(&proof::shown(&bundle.genesis, proved.clone(), Some(proved.mesh)));
+    let text = proof::proof_text(&proof::describe(&bundle.genesis, proved.clone(), Some(proved.mesh)));
     assert!(text.ends_with("verify: OK\n"), "{text}");
 }

@@ -7,16 +7,42 @@ mod rows;
 
 use std::fs::File;
 use std::io::{BufWriter, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use clap::ValueEnum;
+use clap::{Args, ValueEnum};
 
-use crate::cli::args::ExportArgs;
 use crate::cli::client::ApiClient;
 use crate::cli::error::CliError;
-use crate::cli::ledger_source::Source;
+use crate::cli::ledger_source::{LedgerSource, SourceArgs};
 use crate::cli::output::Out;
-use rows::{Flat, Lines, Sheet, Sink};
+use rows::{CsvSink, JsonLinesSink, RowExporter, Sink};
+
+/// Arguments of `godwit export`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  godwit export --live > records.jsonl
+  godwit export --from 1000 --to 2000 --out records.csv /var/lib/godwit
+  godwit export --format parquet --out records.parquet ./copy-of-faro
+
+It verifies nothing: see `godwit audit`.")]
+#[allow(missing_docs)] // flattened fields have no help
+pub struct ExportArgs {
+    #[command(flatten)]
+    pub source: SourceArgs,
+    /// What to write [default: by the file's name, else jsonl]
+    #[arg(long, value_name = "FORMAT")]
+    pub format: Option<Format>,
+    /// The first height
+    #[arg(long, value_name = "HEIGHT", default_value_t = 1)]
+    pub from: u64,
+    /// The last height [default: the last there is]
+    #[arg(long, value_name = "HEIGHT")]
+    pub to: Option<u64>,
+    /// The file to write; one that exists is replaced [default: standard output]
+    #[arg(long, short, value_name = "FILE")]
+    pub out: Option<PathBuf>,
+}
 
 /// What is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -59,7 +85,7 @@ pub async fn export(
         None => Box::new(BufWriter::new(std::io::stdout())),
     };
     // From the beginning: what an offer is about is known from where it was made.
-    let source = Source::open(&args.source, 1, api)?;
+    let source = LedgerSource::open(&args.source, 1, api)?;
     let base = source.base()?.0;
     if base > args.from.max(1) {
         out.remark(&format!("from block {base} on: older ones are not kept there"));
@@ -69,12 +95,13 @@ pub async fn export(
     let wanted = args.from.max(1)..=args.to.unwrap_or(u64::MAX);
     let written = tokio::task::spawn_blocking(move || {
         let sink: Box<dyn Sink> = match format {
-            Format::Jsonl => Box::new(Lines::new(target)),
-            Format::Csv => Box::new(Sheet::new(target)?),
-            Format::Parquet => Box::new(columns::Columns::new(target)?),
+            Format::Jsonl => Box::new(JsonLinesSink::new(target)),
+            Format::Csv => Box::new(CsvSink::new(target)?),
+            Format::Parquet => Box::new(columns::ParquetSink::new(target)?),
         };
         source.blocks(1, |blocks| {
-            Flat::new(wanted, sink).write(blocks, &mut |height| shown.set_message(format!("export: block {height}")))
+            RowExporter::new(wanted, sink)
+                .write(blocks, &mut |height| shown.set_message(format!("export: block {height}")))
         })
     });
     let written =
