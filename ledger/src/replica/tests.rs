@@ -15,7 +15,8 @@ mod forgetting;
 use super::*;
 use crate::block::{Vote, VoteKind};
 use crate::harness::{Network, Weather};
-use crate::rules;
+use crate::refusal::Refusal;
+use crate::rules::{self, BadBlock};
 use crate::testing::{Mesh, container, key, member, offer, register, site};
 
 /// A mesh of 4 validators, a member (4) and an observer (5), and the network of its first sites.
