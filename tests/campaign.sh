@@ -5,7 +5,7 @@
 #
 # Four real `godwit` processes on loopback, without engines or privileges, under a steady load of records. A round kills one
 # of them, or several, or all, by SIGKILL, starts them again, and checks: no fork, no lost record, no equivocation. At the
-# end each ledger is audited. A round takes some 5 s; the last line says how it went. See docs/crash-campaign.md.
+# end each ledger is audited. A round takes some 5 s; the last line says how it went. See docs/testing/crash-campaign.md.
 set -euo pipefail
 case ${1:-} in
   -h | --help)

@@ -6,7 +6,7 @@
 #
 # As root, in the lab (deploy/lab/lab). Without --rounds each fault happens once. After each: one copy runs where the ledger
 # says, with its state, its acknowledged writes and its client's connection, and nothing is left of the handoff at any site.
-# A round takes some 15 s; the last line says how it went. See docs/fault-campaign.md.
+# A round takes some 15 s; the last line says how it went. See docs/testing/fault-campaign.md.
 set -euo pipefail
 case ${1:-} in
   -h | --help)

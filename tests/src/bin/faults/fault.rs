@@ -117,7 +117,7 @@ const WHILE_HELD: &[At] = &[FREEZING, FROZEN, FETCHED, RECEIVED, RESUMED];
 const WHILE_CAPTURED: &[At] = &[FREEZING, FREEZING, at_once(FROZEN)];
 const WHILE_ENTERING: &[At] = &[PREPARED, FREEZING, FROZEN, FETCHED, RESTORED, RESUMING];
 /// Not later: once the container may run and until the engine knows it, for some milliseconds, the death of the runtime or of the
-/// engine makes it one that runs and that its engine does not know. See the limits in `docs/fault-campaign.md`.
+/// engine makes it one that runs and that its engine does not know. See `docs/testing/fault-campaign.md`.
 const WHILE_WAITING: &[At] = &[PREPARED, FREEZING, at_once(FETCHED)];
 const BEFORE_IT_RUNS: &[At] = &[OPENED, AWARDED, PREPARED, FREEZING, at_once(FETCHED)];
 const WHILE_GUARDED: &[At] =
