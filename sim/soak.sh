@@ -6,7 +6,7 @@
 #   sim/soak.sh MINUTES --threads N  on N cores instead of all
 #
 # Signatures are a keyed hash in these runs, which costs a hundredth; the seeds in the tests use real keys. Each soak adds a
-# line of JSON to sim/soaks.jsonl, with a hash of the code that ran: changed code needs a new soak. Exit code 1
+# line of JSON to soaks.jsonl in the target directory, with a hash of the code that ran: changed code needs a new soak. Exit code 1
 # if an invariant was violated; the failing plans are printed. Exit code 2 if the simulator did not finish: nothing is
 # recorded then.
 set -euo pipefail
@@ -46,19 +46,21 @@ if [[ -z $minutes ]]; then
   exit 2
 fi
 
-record=sim/soaks.jsonl
+target=${CARGO_TARGET_DIR:-target}
+record=$target/soaks.jsonl
 if [[ -z $from ]]; then
   if [[ -s $record ]]; then
     from=$(tail -n 1 "$record" | sed -n 's/.*"next":\([0-9]*\).*/\1/p')
   fi
-  from=${from:-1000000}
+  # The totals in docs/testing/simulator.md cover the seeds before this one.
+  from=${from:-1112423}
 fi
 
 cargo build --quiet --workspace --features godwit-sim/keyed-hash --bin godwit-sim
 code=$(git ls-tree HEAD protocol ledger sim/src Cargo.lock | sha256sum | cut -c1-12)
 git diff --quiet HEAD -- protocol ledger sim/src Cargo.lock || code=$code-changed
 status=0
-line=$(target/debug/godwit-sim --seed "$from" --minutes "$minutes" "${threads[@]}" --json) || status=$?
+line=$("$target/debug/godwit-sim" --seed "$from" --minutes "$minutes" "${threads[@]}" --json) || status=$?
 if [[ $line != *'"next":'* ]]; then
   echo "soak.sh: the simulator came to no end (exit code $status); nothing is recorded" >&2
   exit 2
@@ -69,6 +71,6 @@ printf '%s\n' "$line"
 runs() {
   sed -n 's/.*"full":\([0-9]*\).*/\1/p' | awk '{ sum += $1 } END { print sum + 0 }'
 }
-echo "clean runs with 5 handoffs or more: $(grep -F "\"code\":\"$code\"" "$record" | runs) of this code, $(runs <"$record") in all"
+echo "clean runs with 5 handoffs or more: $(grep -F "\"code\":\"$code\"" "$record" | runs) of this code, $(runs <"$record") in $record"
 echo "go on with: sim/soak.sh $minutes"
 exit "$status"

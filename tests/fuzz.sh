@@ -6,13 +6,14 @@
 #   tests/fuzz.sh --totals              prints the CPU seconds spent on each target so far
 #
 # Needs `cargo install cargo-fuzz` and a nightly toolchain. Starts from the samples of tests/decoders and earlier
-# findings. The corpus stays in target/fuzz/corpus/TARGET. Each run adds a line of JSON to tests/fuzz/runs.jsonl.
+# findings. The corpus stays in target/fuzz/corpus/TARGET. Each run adds a line of JSON to target/fuzz/runs.jsonl.
 # A failing input is printed with the command that reproduces it. Fix the bug and add the input to
 # tests/decoders/corpus/TARGET, which the tests replay. Exit code 1 if any input fails.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-record=tests/fuzz/runs.jsonl
+work=$PWD/target/fuzz
+record=$work/runs.jsonl
 # Longer inputs are slower and hardly reach other code; a time-out is a promise broken, too: reading is bounded.
 limits=(-max_len=16384 -timeout=25 -rss_limit_mb=4096 -print_final_stats=1)
 
@@ -79,7 +80,6 @@ for target in "${chosen[@]}"; do
     exit 2
   fi
 done
-work=$PWD/target/fuzz
 mkdir -p "$work/bin" "$work/tmp"
 if [[ $build == true ]]; then
   if ! cargo +nightly fuzz --version >/dev/null 2>&1; then
