@@ -3,6 +3,7 @@
 
 mod audit;
 mod campaign;
+mod docs;
 mod loopback;
 mod membership;
 mod messages;

@@ -1,0 +1,179 @@
+//! Checks the manual: its links, anchors and repository paths exist, the README leads to every page, and the README is short.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+
+const README: &str = "README.md";
+
+/// The README is an entry point; the rest belongs in `docs/`.
+const README_LINES_MAX: usize = 120;
+
+/// A word in code that begins with one of these directories names a path in the repository.
+const TOP_DIRECTORIES: [&str; 10] =
+    [".cargo/", ".ci/", ".config/", "deploy/", "docs/", "ledger/", "node/", "protocol/", "sim/", "tests/"];
+
+/// The texts of the pages, by their paths from the repository's root.
+type Pages = BTreeMap<String, String>;
+
+/// What a Markdown page defines and refers to. References carry their line numbers.
+#[derive(Default)]
+struct Page {
+    anchors: BTreeSet<String>,
+    links: Vec<(usize, String)>,
+    paths: Vec<(usize, String)>,
+}
+
+impl Page {
+    fn parse(text: &str) -> Self {
+        let (mut page, mut is_fenced, mut is_code) = (Self::default(), false, false);
+        for (number, line) in (1..).zip(text.lines()) {
+            if line.trim_start().starts_with("```") {
+                is_fenced = !is_fenced;
+            } else if is_fenced {
+                page.code(number, line);
+            } else {
+                page.heading(line);
+                // A code span may continue on the next line, but not in the next paragraph.
+                is_code &= !line.is_empty();
+                for (index, part) in line.split('`').enumerate() {
+                    is_code ^= index > 0;
+                    if is_code { page.code(number, part) } else { page.prose(number, part) }
+                }
+            }
+        }
+        page
+    }
+
+    /// Adds a heading's anchor as GitHub derives it. Repeated headings are numbered from 1.
+    fn heading(&mut self, line: &str) {
+        let Some(title) = line.strip_prefix('#').and_then(|rest| rest.trim_start_matches('#').strip_prefix(' ')) else {
+            return;
+        };
+        let kept = title.trim().chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
+        let slug = kept.collect::<String>().to_lowercase().replace(' ', "-");
+        let (mut anchor, mut repeats) = (slug.clone(), 0);
+        while !self.anchors.insert(anchor) {
+            repeats += 1;
+            anchor = format!("{slug}-{repeats}");
+        }
+    }
+
+    /// Collects the relative targets of inline links and of link definitions.
+    fn prose(&mut self, number: usize, text: &str) {
+        let inline = text.split("](").skip(1).filter_map(|rest| rest.split([')', ' ']).next());
+        let defined = text.strip_prefix('[').and_then(|rest| rest.split_once("]: ")).map(|(_, target)| target.trim());
+        let relative = inline.chain(defined).filter(|target| !target.contains(':'));
+        self.links.extend(relative.map(|target| (number, target.to_owned())));
+    }
+
+    /// Collects repository paths, except for patterns.
+    fn code(&mut self, number: usize, text: &str) {
+        let is_path = |word: &&str| TOP_DIRECTORIES.iter().any(|top| word.starts_with(top));
+        let paths = text.split_whitespace().filter(is_path).filter(|word| !word.contains(['*', '{', '<']));
+        self.paths.extend(paths.map(|path| (number, path.trim_end_matches([',', ';', ':', ')', '.']).to_owned())));
+    }
+}
+
+/// The path from the root that a link on `page` leads to; none if it leaves the repository.
+fn resolve(page: &str, target: &str) -> Option<String> {
+    if target.is_empty() {
+        return Some(page.to_owned());
+    }
+    let mut parts: Vec<&str> = page.split('/').collect();
+    parts.pop();
+    for part in target.split('/') {
+        match part {
+            "" | "." => {}
+            ".." => drop(parts.pop()?),
+            name => parts.push(name),
+        }
+    }
+    Some(parts.join("/"))
+}
+
+/// Everything that is wrong with the pages. `exists` tells whether the repository has a path.
+fn problems(texts: &Pages, exists: impl Fn(&str) -> bool) -> Vec<String> {
+    let pages: BTreeMap<&str, Page> = texts.iter().map(|(name, text)| (name.as_str(), Page::parse(text))).collect();
+    let (mut problems, mut linked) = (Vec::new(), BTreeMap::<&str, Vec<&str>>::new());
+    for (name, page) in &pages {
+        for (line, link) in &page.links {
+            let (file, anchor) = link.split_once('#').map_or((link.as_str(), None), |(file, at)| (file, Some(at)));
+            let Some(file) = resolve(name, file).filter(|file| exists(file)) else {
+                problems.push(format!("{name}:{line}: no file for the link {link}"));
+                continue;
+            };
+            let Some((file, target)) = pages.get_key_value(file.as_str()) else { continue };
+            linked.entry(name).or_default().push(file);
+            if anchor.is_some_and(|anchor| !target.anchors.contains(anchor)) {
+                problems.push(format!("{name}:{line}: no heading for the link {link}"));
+            }
+        }
+        let missing = page.paths.iter().filter(|(_, path)| !exists(path));
+        problems.extend(missing.map(|(line, path)| format!("{name}:{line}: no path {path}")));
+    }
+
+    let (mut reached, mut next) = (BTreeSet::new(), vec![README]);
+    while let Some(name) = next.pop() {
+        if reached.insert(name) {
+            next.extend(linked.remove(name).unwrap_or_default());
+        }
+    }
+    let orphans = pages.keys().filter(|name| !reached.contains(*name));
+    problems.extend(orphans.map(|name| format!("{name}: no links lead here from {README}")));
+
+    let lines = texts[README].lines().count();
+    if lines > README_LINES_MAX {
+        problems.push(format!("{README}: {lines} lines, more than {README_LINES_MAX}"));
+    }
+    problems
+}
+
+/// Reads the Markdown file at `path`, or all of them below it.
+fn read(root: &Path, path: &str, pages: &mut Pages) {
+    if root.join(path).is_dir() {
+        for entry in fs::read_dir(root.join(path)).unwrap() {
+            read(root, &format!("{path}/{}", entry.unwrap().file_name().to_string_lossy()), pages);
+        }
+    } else if path.ends_with(".md") {
+        pages.insert(path.to_owned(), fs::read_to_string(root.join(path)).unwrap());
+    }
+}
+
+#[test]
+fn links_and_paths_exist_and_the_readme_leads_to_every_page() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let mut pages = Pages::new();
+    [README, "CHANGELOG.md", "docs"].iter().for_each(|path| read(root, path, &mut pages));
+    assert!(pages.len() > 15, "only {} pages were found", pages.len());
+    let problems = problems(&pages, |path| root.join(path).exists());
+    assert!(problems.is_empty(), "{}", problems.join("\n"));
+}
+
+#[test]
+fn each_kind_of_mistake_is_reported() {
+    let readme = "# Top\n\
+        [good](docs/a.md#run-godwit-init-1), [self](#top), [web](https://example.org/x), `[code](nowhere.md)`\n\
+        [`gone`](docs/gone.md), [heading](docs/a.md#comment), [outside](../README.md)\n\
+        [defined]: docs/undefined.md\n";
+    let a = "## Run `godwit init`\n## Run `godwit init`\n\
+        [up](../README.md#top), `tests/run.sh --full`, `tests/*.sh`, `sh\ntests/gone.sh`\n\
+        ```sh\n# comment\ndeploy/gone.sh [fenced](nowhere.md)\n```\n";
+    let readme = readme.to_owned() + &"\n".repeat(README_LINES_MAX - 3);
+    let pages = [(README, readme.as_str()), ("docs/a.md", a), ("docs/b.md", "[c](c.md)"), ("docs/c.md", "[b](b.md)")];
+    let pages: Pages = pages.map(|(name, text)| (name.to_owned(), text.to_owned())).into();
+    assert_eq!(
+        problems(&pages, |path| pages.contains_key(path) || path == "tests/run.sh"),
+        [
+            "README.md:3: no file for the link docs/gone.md",
+            "README.md:3: no heading for the link docs/a.md#comment",
+            "README.md:3: no file for the link ../README.md",
+            "README.md:4: no file for the link docs/undefined.md",
+            "docs/a.md:4: no path tests/gone.sh",
+            "docs/a.md:7: no path deploy/gone.sh",
+            "docs/b.md: no links lead here from README.md",
+            "docs/c.md: no links lead here from README.md",
+            "README.md: 121 lines, more than 120",
+        ]
+    );
+}
