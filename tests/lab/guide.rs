@@ -1,47 +1,66 @@
-//! Runs the commands of `docs/auditing.md` in order, and checks that they succeed.
+//! Runs the commands of `docs/getting-started.md` and `docs/auditing.md`. The first page creates the mesh that the second
+//! audits, so both share one lab.
 
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use godwit_tests::application::known::REDIS;
 use godwit_tests::genesis::{Change, Settings};
 use godwit_tests::records::Load;
 use godwit_tests::wait::LONG;
-use godwit_tests::{Lab, Mesh, Node, Site, artifacts};
+use godwit_tests::{Lab, Mesh, Node, Site, application, artifacts};
 
-/// The sites of the guide's mesh.
+/// The sites of the guides' mesh, in the order of their addresses.
 const SITES: [&str; 4] = ["porto", "faro", "lagos", "sines"];
 
-/// The place that is no site.
+/// The place that stands for each site in turn.
+const ALL: &str = "all";
+
+/// The machine that is no site.
 const AUDITOR: &str = "auditor";
 
-/// Where commands are typed, on each machine.
+/// The working directory on each machine.
 const WORK: &str = "/root/guide";
 
-/// Blocks that sines misses: more than a site fetches one by one.
+/// The network of the guides' addresses, and the lab's.
+const NETWORKS: (&str, &str) = ("192.0.2.", "10.99.0.");
+
+/// The lab has no systemd: the test starts the sites in place of this command.
+const START: &str = "systemctl enable --now godwit";
+
+/// The image that the guide deploys. The lab has no registry, so Debian's Redis gets this name.
+const IMAGE: &str = "redis:7";
+
+/// The height at which sines returns: it has missed more blocks than a site fetches one by one.
 const MISSED: u64 = 2_100;
 
-/// They take half a minute on an idle machine.
+/// Those blocks take half a minute on an idle machine.
 const AWAY: Duration = Duration::from_secs(480);
 
 /// Commands and where they are typed.
 struct Block {
-    line: usize,
+    /// Page and line.
+    source: String,
     place: String,
     script: String,
 }
 
-/// The fenced blocks of the language `sh`; what stands behind it is the place.
-fn blocks(guide: &str) -> Vec<Block> {
+/// A page's fenced blocks of the language `sh`. The word after the language is the place.
+fn blocks(page: &str) -> Result<Vec<Block>> {
+    let guide = fs::read_to_string(artifacts::root().join(page)).with_context(|| format!("read {page}"))?;
     let mut blocks = Vec::new();
     let mut lines = (1..).zip(guide.lines());
     while let Some((line, text)) = lines.next() {
         let Some(place) = text.strip_prefix("```sh") else { continue };
         let script: Vec<&str> = lines.by_ref().map(|(_, text)| text).take_while(|text| *text != "```").collect();
-        blocks.push(Block { line, place: place.trim().to_owned(), script: script.join("\n") });
+        ensure!(!place.trim().is_empty(), "{page}:{line}: the block does not say where it is typed");
+        let script = script.join("\n").replace(NETWORKS.0, NETWORKS.1);
+        blocks.push(Block { source: format!("{page}:{line}"), place: place.trim().to_owned(), script });
     }
-    blocks
+    ensure!(blocks.len() > 10, "{page} has only {} blocks of commands", blocks.len());
+    Ok(blocks)
 }
 
 /// A block as a script, with the variables that were exported at its place in `earlier` ones.
@@ -49,7 +68,8 @@ fn script(earlier: &[Block], block: &Block) -> String {
     let there = earlier.iter().filter(|earlier| earlier.place == block.place);
     let exports = there.flat_map(|earlier| earlier.script.lines()).filter(|line| line.starts_with("export "));
     // A command that fails ends the block, also one in the middle of a pipe.
-    let lines: Vec<_> = exports.map(str::to_owned).chain(block.script.lines().map(must_fail)).collect();
+    let commands = block.script.lines().filter(|line| *line != START).map(must_fail);
+    let lines: Vec<_> = exports.map(str::to_owned).chain(commands).collect();
     format!("set -euo pipefail\ncd {WORK}\n{}", lines.join("\n"))
 }
 
@@ -67,14 +87,68 @@ fn carry(from: &Site, to: &Site) -> Result<()> {
     Ok(())
 }
 
-/// The guide's mesh: sines keeps few blocks, and has been away for long.
-fn mesh(lab: &Lab) -> Result<Mesh> {
-    let node = |(number, name): (usize, &str)| {
-        let mut node = Node::in_lab(&lab.site(number));
-        name.clone_into(&mut node.name);
-        node
-    };
-    let mesh = Mesh::found((1..).zip(SITES).map(node).collect(), &Settings::for_tests())?;
+/// Types the guides' commands, and carries their files from machine to machine.
+struct Reader<'a> {
+    mesh: &'a Mesh,
+    auditor: &'a Site,
+    /// The machine that has the newest files.
+    last: &'a Site,
+}
+
+impl Reader<'_> {
+    fn run(&mut self, earlier: &[Block], block: &Block) -> Result<()> {
+        let mesh = self.mesh;
+        let sites = match block.place.as_str() {
+            ALL => mesh.nodes.iter().map(Node::site).collect(),
+            AUDITOR => vec![self.auditor],
+            name => vec![mesh.named(name)?.site()],
+        };
+        for site in sites {
+            carry(std::mem::replace(&mut self.last, site), site).context("carry files along")?;
+            let output = artifacts::run(site.command("bash").args(["-c", &script(earlier, block)]))
+                .with_context(|| format!("{}, at {} ({})", block.source, block.place, site.name))
+                .map_err(|why| mesh.explained(why))?;
+            println!("--- {}, at {}\n{output}", block.source, block.place);
+        }
+        Ok(())
+    }
+}
+
+/// Leaves a running mesh without containers.
+fn getting_started(reader: &mut Reader<'_>) -> Result<()> {
+    let (mesh, blocks) = (reader.mesh, blocks("docs/getting-started.md")?);
+    // Any other image would be pulled from a registry.
+    let mut deploys =
+        blocks.iter().flat_map(|block| block.script.lines()).filter(|line| line.contains("godwit deploy"));
+    ensure!(deploys.all(|line| line.ends_with(IMAGE)), "the guide deploys another image than {IMAGE}");
+    let mut is_running = false;
+    for (index, block) in blocks.iter().enumerate() {
+        reader.run(&blocks[..index], block)?;
+        if block.script.lines().any(|line| line == START) {
+            start(mesh)?;
+            is_running = true;
+        }
+        // A person reaches the next machine later than the last block does.
+        if is_running {
+            mesh.until("all sites agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
+        }
+    }
+    ensure!(is_running, "the guide does not start the sites with `{START}`");
+    Ok(())
+}
+
+/// Starts all sites, and gives the first one the guide's image.
+fn start(mesh: &Mesh) -> Result<()> {
+    for node in &mesh.nodes {
+        node.run_with(Settings::for_tests().flags());
+        node.start()?;
+    }
+    application::import(mesh.node(1), &REDIS)?;
+    mesh.node(1).site().shell(&format!("docker tag {} {IMAGE}", REDIS.name)).map(drop)
+}
+
+/// Has sines miss so many blocks that it catches up by a snapshot, and keep few from then on.
+fn prune_sines(lab: &Lab, mesh: &Mesh) -> Result<()> {
     let sines = mesh.named("sines")?;
     sines.stop()?;
     let mut load = Load::new(lab.logs())?;
@@ -87,8 +161,7 @@ fn mesh(lab: &Lab) -> Result<Mesh> {
     working.end()?;
     sines.run_with(vec!["--set".to_owned(), "retain=4096".to_owned()]);
     sines.start()?;
-    mesh.until("sines has caught up", LONG, |mesh| mesh.agree(&mesh.nodes))?;
-    Ok(mesh)
+    mesh.until("sines has caught up", LONG, |mesh| mesh.agree(&mesh.nodes)).map(drop)
 }
 
 /// `set -e` passes over a command behind `!`, whatever becomes of it.
@@ -100,25 +173,22 @@ fn must_fail(line: &str) -> String {
 }
 
 #[test]
-fn the_guide_to_auditing_works() -> Result<()> {
-    let file = artifacts::root().join("docs/auditing.md");
-    let guide = fs::read_to_string(&file).with_context(|| format!("read {}", file.display()))?;
-    let blocks = blocks(&guide);
-    ensure!(blocks.len() > 10, "only {} blocks of commands", blocks.len());
+fn the_guides_to_getting_started_and_auditing_work() -> Result<()> {
+    let lab = Lab::up(SITES.len() + 1, &[])?;
+    let node = |(number, name): (usize, &str)| {
+        let mut node = Node::in_lab(&lab.site(number));
+        name.clone_into(&mut node.name);
+        node
+    };
+    let (mesh, auditor) = (Mesh { nodes: (1..).zip(SITES).map(node).collect() }, lab.site(SITES.len() + 1));
+    let mut reader = Reader { mesh: &mesh, auditor: &auditor, last: mesh.node(1).site() };
+    reader.last.shell(&format!("mkdir {WORK}"))?;
 
-    let lab = Lab::up(SITES.len() + 1, &["--no-engine"])?;
-    let (mesh, auditor) = (mesh(&lab)?, lab.site(SITES.len() + 1));
-    let mut last = mesh.node(1).site();
-    last.shell(&format!("mkdir {WORK}; cp {} {WORK}", mesh.node(1).genesis()))?;
-
-    for (index, block) in blocks.iter().enumerate() {
-        ensure!(!block.place.is_empty(), "line {}: it does not say where it is typed", block.line);
-        let site = if block.place == AUDITOR { &auditor } else { mesh.named(&block.place)?.site() };
-        carry(std::mem::replace(&mut last, site), site).context("carry files along")?;
-        let said = artifacts::run(site.command("bash").args(["-c", &script(&blocks[..index], block)]))
-            .with_context(|| format!("{}:{}, at {}", file.display(), block.line, block.place))
-            .map_err(|why| mesh.explained(why))?;
-        println!("--- line {}, at {}\n{said}", block.line, block.place);
+    getting_started(&mut reader)?;
+    prune_sines(&lab, &mesh)?;
+    let auditing = blocks("docs/auditing.md")?;
+    for (index, block) in auditing.iter().enumerate() {
+        reader.run(&auditing[..index], block)?;
     }
     mesh.until("all sites agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
     // Without porto it takes the votes of sines, from its snapshot, and of lagos, by its new key.

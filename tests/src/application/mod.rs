@@ -4,7 +4,7 @@
 pub mod known;
 
 use std::io::{BufRead, BufReader, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -85,7 +85,7 @@ impl Application {
     /// When it is not deployed, or does not answer.
     pub fn deploy(mesh: &Mesh, node: &Node, gateway: &Node, recipe: &'static Recipe) -> Result<Self> {
         let root = roots()?.join(recipe.name);
-        import(node, &root, recipe)?;
+        import(node, recipe)?;
         let arguments = ["deploy", recipe.name, "--name", recipe.name, "--cpus", "1", "--memory", recipe.memory];
         node.say(&arguments).map_err(|why| mesh.explained(why))?;
         let container = mesh.until("the application is in the ledger", LONG, |_| node.container(recipe.name))?;
@@ -151,10 +151,14 @@ impl Application {
     }
 }
 
-/// An image of one layer, straight from its root.
-fn import(node: &Node, root: &Path, recipe: &Recipe) -> Result<()> {
+/// Imports the application's root file system into the site's Docker, as an image with the recipe's name.
+///
+/// # Errors
+/// When the root cannot be built, or Docker refuses it.
+pub fn import(node: &Node, recipe: &Recipe) -> Result<()> {
+    let root = roots()?.join(recipe.name);
     let mut pack = Command::new("tar");
-    pack.args(["--create", "--numeric-owner", "--one-file-system", "--directory"]).arg(root).arg(".");
+    pack.args(["--create", "--numeric-owner", "--one-file-system", "--directory"]).arg(&root).arg(".");
     let mut pack = pack.stdout(Stdio::piped()).spawn().context("start tar")?;
     let archive = pack.stdout.take().context("no stdout")?;
     let command = serde_json::to_string(recipe.command).context("a command in JSON")?;
