@@ -7,7 +7,20 @@ mod native;
 
 use nix::errno::Errno;
 
-pub(super) use native::{ALIGNMENT, NOT_RESTARTED, Registers, SYSCALL};
+pub(super) use native::{ALIGNMENT, Registers, SYSCALL};
+
+/// System calls that return `EINTR` after any stop (signal(7)). Programs must expect that, but injection prefers a thread that is
+/// in none of them.
+pub(super) const NOT_RESTARTED: &[libc::c_long] = &[
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_epoll_wait,
+    libc::SYS_epoll_pwait,
+    libc::SYS_epoll_pwait2,
+    libc::SYS_rt_sigtimedwait,
+    libc::SYS_semop,
+    libc::SYS_semtimedop,
+    libc::SYS_io_getevents,
+];
 
 /// Decodes the register that holds a call's result: the 4,095 highest values are errors.
 fn result(register: u64) -> Result<i64, Errno> {

@@ -17,16 +17,6 @@ pub(in crate::dirty) const SYSCALL: &[u8] = &0xd400_0001_u32.to_le_bytes();
 /// Instructions start at multiples of this.
 pub(in crate::dirty) const ALIGNMENT: usize = 4;
 
-/// Calls that end with `EINTR` after any stop (signal(7)).
-pub(in crate::dirty) const NOT_RESTARTED: &[libc::c_long] = &[
-    libc::SYS_epoll_pwait,
-    libc::SYS_epoll_pwait2,
-    libc::SYS_rt_sigtimedwait,
-    libc::SYS_semop,
-    libc::SYS_semtimedop,
-    libc::SYS_io_getevents,
-];
-
 /// `PSR_BTYPE_MASK`: set between an indirect branch and its target, where branch target identification faults on `svc`.
 const BRANCH_TYPE: u64 = 0b11 << 10;
 
