@@ -25,6 +25,8 @@ pub mod along;
 mod attach;
 mod connection;
 mod desk;
+mod error;
+mod fetch;
 mod fill;
 pub(crate) mod frame;
 pub mod guard;
@@ -36,6 +38,7 @@ mod service;
 pub mod shared;
 mod source;
 mod space;
+mod state;
 mod store;
 mod takeover;
 #[cfg(feature = "harness")]
@@ -48,10 +51,12 @@ use std::sync::LazyLock;
 
 pub use attach::{dismiss, guard_at};
 pub use connection::{Close, Connect, Connection};
-pub use service::{Event, Options, Progress, Regard, Service, ServiceError};
+pub use error::{ServiceError, WireError};
+pub use service::{Options, Service};
 pub use source::{Ending, ServeError, Server};
+pub use state::{Event, Progress};
 pub use store::{MemoryStore, Store};
-pub use wire::WireError;
+pub use takeover::Regard;
 
 /// The smallest page size, in bytes.
 #[deprecated(note = "kernels have other page sizes too: call `page_size`")]

@@ -21,7 +21,7 @@ use std::fs::{self, File};
 use std::io::{self, IoSlice, Read, Write};
 use std::path::Path;
 
-use crate::pages::wire::array;
+use crate::pages::frame::array;
 
 /// What this format calls a page. A larger page of the kernel's is several of them.
 pub(super) const BLOCK: usize = 4096;

@@ -31,6 +31,21 @@ sockopt_impl!(
     u32
 );
 
+impl Tree {
+    /// Resumes what stands stopped without a tracer, after whoever held it has died, with its connections mended: CRIU may
+    /// have left them in repair mode, and a copy may have spoken for them.
+    ///
+    /// # Errors
+    /// That a connection could not be mended; the tasks run even then.
+    pub fn recover(&self) -> Result<(), Error> {
+        // Tasks that were let go before would fail at a connection that is in repair mode for a moment.
+        let caught_up = if self.is_stopped() { catch_up(self) } else { Ok(()) };
+        let mended = mend(self);
+        self.resume();
+        caught_up.and(mended)
+    }
+}
+
 /// Takes all connections of the tasks, which stand still, out of repair mode.
 pub(super) fn mend(tree: &Tree) -> Result<(), Error> {
     for_each(tree, "take a connection out of repair mode", |socket, is_in_repair| match is_in_repair {

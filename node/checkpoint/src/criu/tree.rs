@@ -7,11 +7,10 @@ use std::time::Instant;
 use procfs::process::{Process, StatFlags};
 use procfs::{ProcError, ProcResult};
 use rustix::io::Errno;
-use rustix::process::{Signal, pidfd_send_signal};
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
+use super::Error;
 use super::conversation::readable;
-use super::worker::pidfd;
-use super::{Error, tcp};
 use crate::dirty::target::status_line;
 
 /// More processes are no container of ours; each costs a descriptor.
@@ -137,21 +136,8 @@ impl Tree {
         self.signal(Signal::CONT);
     }
 
-    /// Resumes what stands stopped without a tracer, after whoever held it has died, with its connections mended: CRIU may
-    /// have left them in repair mode, and a copy may have spoken for them.
-    ///
-    /// # Errors
-    /// That a connection could not be mended; the tasks run even then.
-    pub fn recover(&self) -> Result<(), Error> {
-        // Tasks that were let go before would fail at a connection that is in repair mode for a moment.
-        let caught_up = if self.is_stopped() { tcp::catch_up(self) } else { Ok(()) };
-        let mended = tcp::mend(self);
-        self.resume();
-        caught_up.and(mended)
-    }
-
     /// Whether all processes are stopped, or have ended.
-    fn is_stopped(&self) -> bool {
+    pub(super) fn is_stopped(&self) -> bool {
         let state = |pid| number(pid).and_then(|pid| Process::new(pid)?.stat()).map(|stat| stat.state);
         self.pids().all(|pid| matches!(state(pid), Ok('T' | 't' | 'Z') | Err(_)))
     }
@@ -202,6 +188,12 @@ fn number(pid: u32) -> ProcResult<i32> {
 
 fn problem(root: u32, reason: impl ToString) -> Error {
     Error::Tree { pid: i32::try_from(root).unwrap_or(0), reason: reason.to_string() }
+}
+
+/// A descriptor that names a process for good, whoever is given its number later.
+pub(super) fn pidfd(pid: u32) -> io::Result<OwnedFd> {
+    let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).ok_or(io::ErrorKind::InvalidInput)?;
+    Ok(pidfd_open(pid, PidfdFlags::empty())?)
 }
 
 #[cfg(test)]

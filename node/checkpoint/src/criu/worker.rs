@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 
 use godwit_deadline::scaled;
 use nix::sys::socket::{Shutdown, shutdown};
-use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
+use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::conversation::{Answer, any_readable, hear, pair, readable, say};
 use super::rpc::{CGROUPS_IGNORE, InheritFd, Kind, NETWORK_LOCK_SKIP, Options, Request, Response};
-use super::tree::Tree;
+use super::tree::{Tree, pidfd};
 use super::{Criu, Error, log};
 
 /// Without its socket, CRIU notices at its next notification and then ends in order. A healthy one needs some tens of
@@ -317,12 +317,6 @@ impl Drop for Worker {
 
 fn says(other: BorrowedFd<'_>) -> bool {
     readable(other, Some(Instant::now())).unwrap_or(true)
-}
-
-/// A descriptor that names a process for good, whoever is given its number later.
-pub(super) fn pidfd(pid: u32) -> io::Result<OwnedFd> {
-    let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).ok_or(io::ErrorKind::InvalidInput)?;
-    Ok(pidfd_open(pid, PidfdFlags::empty())?)
 }
 
 fn enter(namespace: RawFd) -> io::Result<()> {

@@ -9,8 +9,8 @@ use nix::errno::Errno;
 use nix::sys::socket::sockopt::PeerCredentials;
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, UnixAddr, connect, getsockopt, socket};
 
+use super::error::ServiceError;
 use super::notes::{Note, VERSION, receive, send};
-use super::service::ServiceError;
 
 /// A guard notices within milliseconds that its service is gone; on a machine that is busy with everything else, within seconds.
 const NOTICING: Duration = Duration::from_secs(10);

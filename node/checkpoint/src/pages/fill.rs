@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::service::{Origin, Progress, ServiceError};
+use super::error::ServiceError;
 use super::space::Space;
+use super::state::{Origin, Progress};
 use super::uffd::{Filled, Uffd};
 use super::work::Work;
 use super::{bytes, page_size};

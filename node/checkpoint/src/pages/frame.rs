@@ -10,7 +10,7 @@
 
 use std::io::{self, Read};
 
-use super::wire::{WireError, array, narrow};
+use super::error::WireError;
 
 /// Bytes before the body.
 pub(crate) const HEAD: usize = 41;
@@ -104,4 +104,15 @@ impl Frame {
     pub fn proved_by(&self, proof: &blake3::Hash) -> bool {
         *proof == <[u8; 32]>::try_from(&self.head[9..]).unwrap_or_default()
     }
+}
+
+pub(crate) fn array<const N: usize>(stream: &mut impl Read) -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    stream.read_exact(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// A number that its bounds keep far below what the wire holds; one that they did not would be refused there.
+pub(crate) fn narrow(number: u64) -> u32 {
+    u32::try_from(number).unwrap_or(u32::MAX)
 }

@@ -449,8 +449,8 @@ impl<'a> Records<'a> {
     }
 }
 
-#[cfg(test)]
 #[expect(clippy::single_range_in_vec_init, reason = "a list of one range is meant")]
+#[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 

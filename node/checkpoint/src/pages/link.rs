@@ -11,7 +11,8 @@ use std::time::Duration;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
 use super::connection::{Close, Connect, Connection};
-use super::wire::{Batch, Request, Unbatcher, WireError, greet, greeted};
+use super::error::WireError;
+use super::wire::{Batch, Request, Unbatcher, greet, greeted};
 
 /// Between two attempts to connect: at first, and at most.
 const RETRY_MIN: Duration = Duration::from_millis(20);

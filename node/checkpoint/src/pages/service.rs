@@ -2,12 +2,11 @@
 //!
 //! This is what the caller sees of it; the thread that works is in `work`.
 
-use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, channel, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{Receiver, channel, sync_channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -16,12 +15,12 @@ use nix::errno::Errno;
 use super::attach::attach;
 use super::connection::Connect;
 use super::desk::Desk;
-use super::image::ImageError;
+use super::error::ServiceError;
 use super::link::{Breaker, Heard, Outbox, inbox};
-use super::notes::{Note, VERSION, send};
+use super::notes::{Note, send};
+use super::state::{Event, Progress, Shared};
 use super::store::Store;
-use super::takeover::Takeover;
-use super::wire::WireError;
+use super::takeover::{Regard, Takeover};
 use super::work::{State, Work};
 
 /// Batches from the source that wait for the service: 17 MiB at most.
@@ -29,9 +28,6 @@ const HEARD_MAX: usize = 64;
 
 /// How often a caller who waits looks whether the service has ended.
 const LOOK: Duration = Duration::from_millis(50);
-
-/// Starts a guard, which listens when this returns.
-pub type Regard = Box<dyn FnMut() -> io::Result<()> + Send>;
 
 /// What a service needs.
 pub struct Options {
@@ -53,142 +49,6 @@ pub struct Options {
     pub silence: Duration,
 }
 
-/// How far a service is. Pages are of 4,096 bytes; forked children count their own.
-#[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Progress {
-    /// Pages that were not there when the tasks arrived.
-    pub lazy: u64,
-    /// Pages still missing, in all tasks.
-    pub missing: u64,
-    /// Pages filled from the local store.
-    pub by_store: u64,
-    /// Pages filled because a thread waited, from the source.
-    pub by_fault: u64,
-    /// Pages filled ahead of need, from the source.
-    pub by_push: u64,
-    /// Pages that were there already when they were to be filled.
-    pub there: u64,
-    /// Bytes received from the source, as they came over the wire.
-    pub wire_bytes: u64,
-    /// Over the batches of pages that came since the tasks may run: the BLAKE3 of the one before and of the next batch's own; zeros
-    /// if none came.
-    pub late_root: [u8; 32],
-    /// Threads' waits that ended: for how many pages, how long in all, and the longest.
-    pub stalls: u64,
-    /// See `stalls`.
-    pub stalled: Duration,
-    /// See `stalls`.
-    pub longest_stall: Duration,
-    /// Times that a task forked, or moved, unmapped or gave up memory while pages were missing.
-    pub changes: u64,
-    /// Guards that took over from one that had died.
-    pub guards: u64,
-    /// Restored tasks that were zombies.
-    pub zombies: u64,
-    /// CRIU has handed over all tasks.
-    pub restored: bool,
-    /// No page is missing, though the tasks are held still: see [`Service::tasks_are_held`].
-    pub whole: bool,
-    /// No page is missing, and the tasks run on by themselves.
-    pub finished: bool,
-}
-
-/// Where a page came from.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Origin {
-    Store,
-    Fault,
-    Push,
-}
-
-impl Progress {
-    pub(super) fn count(&mut self, origin: Origin, pages: u64) {
-        match origin {
-            Origin::Store => self.by_store += pages,
-            Origin::Fault => self.by_fault += pages,
-            Origin::Push => self.by_push += pages,
-        }
-    }
-
-    pub(super) fn waited(&mut self, stalled: Duration) {
-        self.stalls += 1;
-        self.stalled += stalled;
-        self.longest_stall = self.longest_stall.max(stalled);
-    }
-}
-
-/// What the caller should know at once.
-#[derive(Debug)]
-pub enum Event {
-    /// Nothing came from the source for `Options::silence` while pages are missing: freeze the tasks until it is back.
-    SourceSilent,
-    /// The source is back after a silence.
-    SourceBack,
-    /// A connection ended; another is made.
-    ConnectionLost(WireError),
-}
-
-/// Why a service ended with pages missing. The guard still holds the tasks: a new service may go on, or they are killed.
-#[derive(Debug, thiserror::Error)]
-pub enum ServiceError {
-    /// The guard does not answer.
-    #[error("attach to the guard at {path}; does its process run?")]
-    Attach {
-        /// Its control socket.
-        path: PathBuf,
-        /// What the system said.
-        #[source]
-        source: Errno,
-    },
-    /// The guard is of another version.
-    #[error(
-        "the guard speaks version {0}, this service {VERSION}: let the service of its own version end this handoff"
-    )]
-    Version(u64),
-    /// The guard has died and no other could take over, or it took a child's descriptor along: the tasks were killed.
-    #[error("the guard has died: the tasks that lack pages were killed")]
-    GuardDied,
-    /// Restore ended or was too slow before it handed over all tasks.
-    #[error("restore ended before it had handed over all tasks: CRIU's log says why")]
-    RestoreBroke,
-    /// The images cannot be used.
-    #[error("find out which pages are missing")]
-    Image(#[from] ImageError),
-    /// The source does not have a page any more.
-    #[error("the source has lost {pages} pages at {address:#x} of the task {pid}: the frozen task there has died")]
-    Lost {
-        /// The task's pid in the images.
-        pid: i32,
-        /// Where the pages begin.
-        address: u64,
-        /// How many they are.
-        pages: u32,
-    },
-    /// The kernel refuses to fill a page.
-    #[error("fill the page at {address:#x} of the task {pid}")]
-    Fill {
-        /// The task's pid in the images.
-        pid: i32,
-        /// Where the page lies now.
-        address: u64,
-        /// What the system said.
-        #[source]
-        source: Errno,
-    },
-    /// A call that does not fail otherwise.
-    #[error("{what}")]
-    System {
-        /// The operation.
-        what: &'static str,
-        /// What the system said.
-        #[source]
-        source: Errno,
-    },
-    /// The caller stopped the service.
-    #[error("the page service was stopped while pages were missing")]
-    Stopped,
-}
-
 /// A running service.
 pub struct Service {
     shared: Arc<Shared>,
@@ -196,68 +56,6 @@ pub struct Service {
     bell: Outbox<Heard>,
     events: Receiver<Event>,
     thread: Option<JoinHandle<Result<(), ServiceError>>>,
-}
-
-/// What the caller and the thread both look at.
-pub(super) struct Shared {
-    progress: Mutex<Progress>,
-    ward: Mutex<Ward>,
-    held: AtomicBool,
-    released: AtomicBool,
-    stopped: AtomicBool,
-    /// Waits until the tasks wait for shared memory.
-    caller: Mutex<Option<SyncSender<()>>>,
-}
-
-/// The guard that has the tasks now, and what it was told of them.
-pub(super) struct Ward {
-    pub guard: Arc<OwnedFd>,
-    /// The pidfds of the tasks to kill when pages are missing for good.
-    pub tasks: Vec<OwnedFd>,
-}
-
-impl Shared {
-    fn new(guard: OwnedFd) -> Self {
-        Self {
-            progress: Mutex::default(),
-            ward: Mutex::new(Ward { guard: Arc::new(guard), tasks: Vec::new() }),
-            held: AtomicBool::default(),
-            released: AtomicBool::default(),
-            stopped: AtomicBool::default(),
-            caller: Mutex::default(),
-        }
-    }
-
-    pub fn publish(&self, progress: &Progress) {
-        lock(&self.progress).clone_from(progress);
-    }
-
-    pub fn stopped(&self) -> bool {
-        self.stopped.load(Ordering::Acquire)
-    }
-
-    pub fn held(&self) -> bool {
-        self.held.load(Ordering::Acquire)
-    }
-
-    pub fn released(&self) -> bool {
-        self.released.load(Ordering::Acquire)
-    }
-
-    /// Who waits until the tasks wait for shared memory; whoever asks answers him.
-    pub fn caller(&self) -> MutexGuard<'_, Option<SyncSender<()>>> {
-        lock(&self.caller)
-    }
-
-    /// While it is borrowed, no other guard takes over.
-    pub fn ward(&self) -> MutexGuard<'_, Ward> {
-        lock(&self.ward)
-    }
-
-    /// The guard's socket.
-    pub fn guard(&self) -> Arc<OwnedFd> {
-        self.ward().guard.clone()
-    }
 }
 
 impl Service {
@@ -315,7 +113,7 @@ impl Service {
     pub fn watch_shared(&self) -> Result<(), ServiceError> {
         let (tell, watched) = sync_channel(1);
         // Not through the link's queue: it may be long, and the tasks stand.
-        *lock(&self.shared.caller) = Some(tell);
+        *self.shared.caller() = Some(tell);
         self.bell.ring();
         while watched.recv_timeout(LOOK).is_err() {
             if self.ended() {
@@ -340,7 +138,7 @@ impl Service {
 
     /// How far it is.
     pub fn progress(&self) -> Progress {
-        lock(&self.shared.progress).clone()
+        self.shared.progress()
     }
 
     /// The next event, if one comes within `wait`.
@@ -388,10 +186,6 @@ impl Drop for Service {
     fn drop(&mut self) {
         self.stop();
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn spawn<T: Send + 'static>(

@@ -11,7 +11,8 @@ use std::time::Duration;
 use nix::unistd::Pid;
 
 use super::connection::Connection;
-use super::wire::{Batcher, Request, WireError, greet, greeted};
+use super::error::WireError;
+use super::wire::{Batcher, Request, greet, greeted};
 use super::{bytes, page_size};
 use crate::dirty;
 use crate::precopy::Sent;

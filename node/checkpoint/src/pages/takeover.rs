@@ -4,6 +4,7 @@
 //! asked to take; that lies on the desk. So it hands both to another guard, and goes on.
 
 use std::fs::File;
+use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,15 +15,18 @@ use nix::sys::socket::MsgFlags;
 
 use super::attach::attach;
 use super::desk::Desk;
+use super::error::ServiceError;
 use super::guard::kill_task;
 use super::notes::{Note, receive, send};
-use super::service::{Regard, ServiceError};
 use super::shared::SharedSpace;
 use super::uffd::{Event, Told};
 use super::work::{TICK_MS, Work};
 
 /// A guard that takes over may be killed meanwhile, as the one before was.
 const TRIES: u32 = 3;
+
+/// Starts a guard, which listens when this returns.
+pub type Regard = Box<dyn FnMut() -> io::Result<()> + Send>;
 
 /// What is needed for it.
 pub(super) struct Takeover {

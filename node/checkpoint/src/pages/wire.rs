@@ -41,7 +41,8 @@ use std::collections::{HashMap, VecDeque};
 use std::io::{self, Read, Write};
 use std::ops::Range;
 
-use super::frame::{Frame, HEAD as FRAME_HEAD, Packer};
+use super::error::WireError;
+use super::frame::{Frame, HEAD as FRAME_HEAD, Packer, array, narrow};
 use super::{page_bytes, page_size, zero_page};
 
 const GREETING: [u8; 9] = *b"gwpages\0\x02";
@@ -59,23 +60,6 @@ const HAD: u8 = 16;
 const ENTRIES_BYTES_MAX: usize = 8192;
 /// User addresses end below.
 pub(crate) const ADDRESS_END: u64 = 1 << 56;
-
-/// What went wrong between target and source.
-#[derive(Debug, thiserror::Error)]
-pub enum WireError {
-    /// The stream ended or failed: connect again.
-    #[error("the connection for pages is lost")]
-    Lost(#[from] io::Error),
-    /// The other side is none that speaks of pages, or one of another version.
-    #[error("the other side greets with `{}`, which is not spoken here: both sites need the same version", .0.escape_ascii())]
-    Greeting([u8; 9]),
-    /// The other side breaks the protocol.
-    #[error("the other side breaks the page protocol: {0}")]
-    Broken(&'static str),
-    /// The content is not what its hash says.
-    #[error("a batch of pages was damaged on its way: its BLAKE3 differs")]
-    Damaged,
-}
 
 /// What the target asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -154,12 +138,6 @@ impl Request {
     }
 }
 
-pub(crate) fn array<const N: usize>(stream: &mut impl Read) -> io::Result<[u8; N]> {
-    let mut bytes = [0; N];
-    stream.read_exact(&mut bytes)?;
-    Ok(bytes)
-}
-
 /// Whether these are pages that a task could have, and no more than one entry may tell.
 pub(crate) fn checked(address: u64, pages: u32) -> Result<(), WireError> {
     let end = address.saturating_add(u64::from(pages) * page_size());
@@ -167,11 +145,6 @@ pub(crate) fn checked(address: u64, pages: u32) -> Result<(), WireError> {
         return Err(WireError::Broken("pages that cannot be"));
     }
     Ok(())
-}
-
-/// A number that its bounds keep far below what the wire holds; one that they did not would be refused there.
-pub(crate) fn narrow(number: u64) -> u32 {
-    u32::try_from(number).unwrap_or(u32::MAX)
 }
 
 /// Puts pages into batches; one for each connection.

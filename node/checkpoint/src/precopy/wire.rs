@@ -32,8 +32,8 @@ use std::io::{self, Read};
 use std::ops::Range;
 
 use super::known::{Known, Place};
-use crate::pages::frame::{Frame, HEAD, Packer};
-use crate::pages::wire::{self, BATCH_PAGES_MAX, RUN_MAX, array, checked, narrow};
+use crate::pages::frame::{Frame, HEAD, Packer, array, narrow};
+use crate::pages::wire::{self, BATCH_PAGES_MAX, RUN_MAX, checked};
 use crate::pages::{WireError, bytes, page_bytes, page_size, zero_page};
 
 const GREETING: [u8; 9] = *b"gwcopy\0\0\x01";

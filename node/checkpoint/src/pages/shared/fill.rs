@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use super::super::fill::{AGAIN, NO_MEMORY, Place, Served, Try};
 use super::super::image::LazyRun;
 use super::super::pace::PUSH;
-use super::super::service::{Origin, ServiceError};
 use super::super::space::{Fault, Run, Space};
 use super::super::store::Store;
 use super::super::uffd::Filled;
@@ -17,6 +16,8 @@ use super::super::wire::Request;
 use super::super::work::Work;
 use super::super::{bytes, page_size};
 use super::SharedMemory;
+use crate::pages::error::ServiceError;
+use crate::pages::state::Origin;
 
 /// While CRIU restores.
 const UNWATCHED: Duration = Duration::from_millis(50);

@@ -1,0 +1,156 @@
+//! The page service's traffic with the source: sends faults and pushes, applies the batches that answer them, and detects silence.
+
+use std::time::Instant;
+
+use super::error::{ServiceError, WireError};
+use super::link::Heard;
+use super::pace::{PUSH, Pace, WINDOW_MAX};
+use super::page_size;
+use super::space::Run;
+use super::state::{Event, Origin};
+use super::wire::{Batch, Content, Request};
+use super::work::Work;
+
+/// Pages that could not be filled yet, at most: all that is asked for ahead, and as much again that threads wait for. A source that
+/// sends more could take all memory.
+const LATER_MAX: u64 = 2 * WINDOW_MAX;
+
+impl Work {
+    /// Without a connection nothing is asked: when there is one, all threads that wait are woken, and fault again.
+    pub(super) fn ask(&mut self, request: Request) {
+        if let Some(requests) = &self.state.requests {
+            // When the link has just ended, it says so next.
+            let _ = requests.send(request);
+        }
+    }
+
+    /// Takes what the link brought: one batch, so that events come first again.
+    pub(super) fn hear(&mut self) -> Result<bool, ServiceError> {
+        let Some(heard) = self.inbox.take() else { return Ok(false) };
+        if !matches!(heard, Heard::Lost(_)) {
+            self.state.heard = Instant::now();
+            if std::mem::take(&mut self.state.silent) {
+                let _ = self.tell.send(Event::SourceBack);
+            }
+        }
+        match heard {
+            Heard::Connected(requests) => {
+                self.state.requests = Some(requests);
+                for served in self.state.spaces.values_mut() {
+                    // Faults before there was a connection were not asked for either.
+                    served.space.reconnected();
+                    let woken = served.uffd.wake_all();
+                    woken.map_err(|source| ServiceError::System { what: "wake waiting threads", source })?;
+                }
+                for shared in &mut self.state.shared {
+                    shared.space.reconnected();
+                    shared.woken();
+                }
+            }
+            Heard::Batch(batch) if self.state.requests.is_some() => self.take_batch(&batch)?,
+            // Of a connection that was refused: it is asked for anew.
+            Heard::Batch(_) => {}
+            Heard::Lost(error) => {
+                if self.state.requests.take().is_some() || !matches!(error, WireError::Lost(_)) {
+                    let _ = self.tell.send(Event::ConnectionLost(error));
+                }
+                self.state.pace = Pace::new();
+            }
+        }
+        Ok(true)
+    }
+
+    /// Ends the connection to a source that breaks the protocol. The link makes another.
+    fn refuse(&mut self, why: &'static str) {
+        self.state.requests = None;
+        let _ = self.tell.send(Event::ConnectionLost(WireError::Broken(why)));
+        self.breaker.cut();
+    }
+
+    fn take_batch(&mut self, batch: &Batch) -> Result<(), ServiceError> {
+        if self.state.kept() > LATER_MAX * page_size() {
+            self.refuse("more pages than were asked for");
+            return Ok(());
+        }
+        let progress = &mut self.state.progress;
+        progress.wire_bytes += batch.wire_bytes;
+        // A service that began anew was told only that they are restored.
+        if self.shared.released() || progress.restored {
+            progress.late_root =
+                blake3::Hasher::new().update(&progress.late_root).update(batch.hash.as_bytes()).finalize().into();
+        }
+        let now = Instant::now();
+        for entry in &batch.entries {
+            let (pid, image, pages) = (entry.pid, entry.address, u64::from(entry.pages));
+            let pushed = self.state.pace.arrived(pid, image, pages, now);
+            let origin = if pushed > 0 && pages > 1 { Origin::Push } else { self.origin(pid, image, pushed) };
+            let content = match &entry.content {
+                Content::Bytes(range) => Some(&batch.bytes[range.clone()]),
+                Content::Zero => None,
+                Content::Same => {
+                    self.is_the_same(pid, image, pages)?;
+                    continue;
+                }
+                Content::Unreadable => {
+                    return Err(ServiceError::Lost { pid, address: image, pages: entry.pages });
+                }
+            };
+            self.fill_all(0, pid, image, pages, content, origin)?;
+        }
+        Ok(())
+    }
+
+    /// A single page may be a hurried one: a thread waits for it then.
+    fn origin(&self, pid: i32, image: u64, pushed: u64) -> Origin {
+        let mut spaces = self.state.spaces.values().filter(|served| served.pid == pid);
+        let awaited = spaces
+            .any(|served| served.space.locate(image, 1).iter().any(|run| served.waiting.contains_key(&run.current)));
+        let awaited =
+            awaited || self.shared_at(pid, image).is_some_and(|index| self.state.shared[index].is_awaited(image));
+        if awaited || pushed == 0 { Origin::Fault } else { Origin::Push }
+    }
+
+    /// Asks for pages that nobody waits for yet, as many as the link carries. Until all is mapped, what comes might have no place yet:
+    /// then only whether shared memory that came ahead holds still.
+    pub(super) fn ask_ahead(&mut self) {
+        if self.state.requests.is_none() {
+            return;
+        }
+        let kept = self.state.kept() / page_size();
+        let ids: Vec<u64> = if self.state.mapped { self.state.spaces.keys().copied().collect() } else { Vec::new() };
+        for id in ids {
+            while self.state.pace.allows(kept)
+                && let Some(served) = self.state.spaces.get_mut(&id)
+                && let Some(run) = served.space.next_push(PUSH)
+            {
+                let pid = served.pid;
+                self.push(pid, run, false);
+            }
+        }
+        let watched = self.shared_is_watched();
+        for index in 0..self.state.shared.len() {
+            while self.state.pace.allows(kept)
+                && let Some(run) = self.state.shared[index].next_push(watched)
+            {
+                let pid = self.state.shared[index].mapped.home;
+                self.push(pid, run, self.store.had(pid, run.image, run.pages));
+            }
+        }
+    }
+
+    fn push(&mut self, pid: i32, run: Run, had: bool) {
+        self.state.pace.asked(pid, run.image, run.pages, Instant::now());
+        self.ask(Request::Push { pid, address: run.image, pages: run.pages, had });
+    }
+
+    pub(super) fn check_source(&mut self) {
+        let quiet = self.state.heard.elapsed();
+        if quiet > self.stale && self.state.requests.is_some() {
+            self.breaker.cut();
+        }
+        if quiet > self.silence && !self.state.silent && self.state.progress.missing > 0 {
+            self.state.silent = true;
+            let _ = self.tell.send(Event::SourceSilent);
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! State that the page service's thread shares with its caller: progress, events, flags and the connection to the guard.
+
+use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::SyncSender;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use super::error::WireError;
+
+/// How far a service is. Pages are of 4,096 bytes; forked children count their own.
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub struct Progress {
+    /// Pages that were not there when the tasks arrived.
+    pub lazy: u64,
+    /// Pages still missing, in all tasks.
+    pub missing: u64,
+    /// Pages filled from the local store.
+    pub by_store: u64,
+    /// Pages filled because a thread waited, from the source.
+    pub by_fault: u64,
+    /// Pages filled ahead of need, from the source.
+    pub by_push: u64,
+    /// Pages that were there already when they were to be filled.
+    pub there: u64,
+    /// Bytes received from the source, as they came over the wire.
+    pub wire_bytes: u64,
+    /// Over the batches of pages that came since the tasks may run: the BLAKE3 of the one before and of the next batch's own; zeros
+    /// if none came.
+    pub late_root: [u8; 32],
+    /// Threads' waits that ended: for how many pages, how long in all, and the longest.
+    pub stalls: u64,
+    /// See `stalls`.
+    pub stalled: Duration,
+    /// See `stalls`.
+    pub longest_stall: Duration,
+    /// Times that a task forked, or moved, unmapped or gave up memory while pages were missing.
+    pub changes: u64,
+    /// Guards that took over from one that had died.
+    pub guards: u64,
+    /// Restored tasks that were zombies.
+    pub zombies: u64,
+    /// CRIU has handed over all tasks.
+    pub restored: bool,
+    /// No page is missing, though the tasks are held still: see [`Service::tasks_are_held`].
+    pub whole: bool,
+    /// No page is missing, and the tasks run on by themselves.
+    pub finished: bool,
+}
+
+/// Where a page came from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    Store,
+    Fault,
+    Push,
+}
+
+impl Progress {
+    pub(super) fn count(&mut self, origin: Origin, pages: u64) {
+        match origin {
+            Origin::Store => self.by_store += pages,
+            Origin::Fault => self.by_fault += pages,
+            Origin::Push => self.by_push += pages,
+        }
+    }
+
+    pub(super) fn waited(&mut self, stalled: Duration) {
+        self.stalls += 1;
+        self.stalled += stalled;
+        self.longest_stall = self.longest_stall.max(stalled);
+    }
+}
+
+/// What the caller should know at once.
+#[derive(Debug)]
+pub enum Event {
+    /// Nothing came from the source for `Options::silence` while pages are missing: freeze the tasks until it is back.
+    SourceSilent,
+    /// The source is back after a silence.
+    SourceBack,
+    /// A connection ended; another is made.
+    ConnectionLost(WireError),
+}
+
+/// What the caller and the thread both look at.
+pub(super) struct Shared {
+    progress: Mutex<Progress>,
+    ward: Mutex<Ward>,
+    pub held: AtomicBool,
+    pub released: AtomicBool,
+    pub stopped: AtomicBool,
+    /// Waits until the tasks wait for shared memory.
+    caller: Mutex<Option<SyncSender<()>>>,
+}
+
+/// The guard that has the tasks now, and what it was told of them.
+pub(super) struct Ward {
+    pub guard: Arc<OwnedFd>,
+    /// The pidfds of the tasks to kill when pages are missing for good.
+    pub tasks: Vec<OwnedFd>,
+}
+
+impl Shared {
+    pub fn new(guard: OwnedFd) -> Self {
+        Self {
+            progress: Mutex::default(),
+            ward: Mutex::new(Ward { guard: Arc::new(guard), tasks: Vec::new() }),
+            held: AtomicBool::default(),
+            released: AtomicBool::default(),
+            stopped: AtomicBool::default(),
+            caller: Mutex::default(),
+        }
+    }
+
+    pub fn publish(&self, progress: &Progress) {
+        lock(&self.progress).clone_from(progress);
+    }
+
+    pub fn progress(&self) -> Progress {
+        lock(&self.progress).clone()
+    }
+
+    pub fn stopped(&self) -> bool {
+        self.stopped.load(Ordering::Acquire)
+    }
+
+    pub fn held(&self) -> bool {
+        self.held.load(Ordering::Acquire)
+    }
+
+    pub fn released(&self) -> bool {
+        self.released.load(Ordering::Acquire)
+    }
+
+    /// Who waits until the tasks wait for shared memory; whoever asks answers him.
+    pub fn caller(&self) -> MutexGuard<'_, Option<SyncSender<()>>> {
+        lock(&self.caller)
+    }
+
+    /// While it is borrowed, no other guard takes over.
+    pub fn ward(&self) -> MutexGuard<'_, Ward> {
+        lock(&self.ward)
+    }
+
+    /// The guard's socket.
+    pub fn guard(&self) -> Arc<OwnedFd> {
+        self.ward().guard.clone()
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

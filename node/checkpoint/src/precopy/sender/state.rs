@@ -1,0 +1,228 @@
+//! The pre-copy sender's state under its lock: runs tracking rounds, fills frames and counts the target's acknowledgements.
+
+use std::io::Read;
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use super::Progress;
+use crate::criu::inner_pid;
+use crate::dirty::ranges::{bytes as bytes_of, push};
+use crate::dirty::{self, Phase, Tree, TreeRound};
+use crate::pages::{Close, WireError, bytes, page_bytes, page_size};
+use crate::precopy::Error;
+use crate::precopy::common::Sent;
+use crate::precopy::copies::{Copies, Queue};
+use crate::precopy::outcome::Final;
+use crate::precopy::wire::{Encoder, greeted, received};
+
+/// Pages that are read for one frame, at most: those that are zero or known already take hardly any room in it.
+const FRAME_READS: u64 = 1024;
+
+/// Pages read at a time.
+pub(super) const READ_PAGES: u64 = 64;
+
+/// Ascending: there is no way back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Stage {
+    Running,
+    /// The tree is about to be frozen.
+    Paused,
+    Finished,
+    Ended,
+}
+
+pub(super) struct Shared {
+    pub state: Mutex<State>,
+    pub changed: Condvar,
+    pub close: Close,
+}
+
+pub(super) struct State {
+    /// None once it is not looked at any more.
+    pub tree: Option<Tree>,
+    pub copies: Copies,
+    pub queue: Queue,
+    pub void: Queue,
+    /// Of memory that tasks share.
+    pub common: Queue,
+    pub sent: Sent,
+    pub encoder: Encoder,
+    pub stage: Stage,
+    pub greeted: bool,
+    /// The frame that ends it, until it is sent.
+    pub last: Option<Vec<u8>>,
+    pub failure: Option<Error>,
+    pub progress: Progress,
+}
+
+impl Shared {
+    pub fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits until something holds, at most so long.
+    pub fn wait(&self, limit: Duration, holds: impl Fn(&State) -> bool) -> MutexGuard<'_, State> {
+        let waited = self.changed.wait_timeout_while(self.lock(), limit, |state| !holds(state));
+        waited.unwrap_or_else(PoisonError::into_inner).0
+    }
+
+    /// Waits until something holds, or the stage is no longer `Running`, or it has failed.
+    pub fn wait_running(&self, holds: impl Fn(&State) -> bool) -> MutexGuard<'_, State> {
+        let waits = |state: &mut State| state.runs() && !holds(state);
+        self.changed.wait_while(self.lock(), waits).unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn fail(&self, error: Error) {
+        let mut state = self.lock();
+        if state.stage < Stage::Ended && !state.progress.failed {
+            tracing::info!(error = &error as &dyn std::error::Error, "a pre-copy has failed");
+            state.progress.failed = true;
+            state.failure = Some(error);
+        }
+        drop(state);
+        self.changed.notify_all();
+        (self.close)();
+    }
+
+    /// Hears what the target received, until the connection ends.
+    pub fn hear(&self, read: &mut impl Read) {
+        if let Err(error) = self.listen(read) {
+            self.fail(Error::Wire(error));
+        }
+    }
+
+    fn listen(&self, read: &mut impl Read) -> Result<(), WireError> {
+        greeted(read)?;
+        self.lock().greeted = true;
+        self.changed.notify_all();
+        loop {
+            let received = match received(read) {
+                Ok(received) => received,
+                Err(_) if self.lock().has_arrived() => return Ok(()),
+                Err(error) => return Err(error.into()),
+            };
+            let progress = &mut self.lock().progress;
+            if received < progress.received || received > progress.wire_bytes {
+                return Err(WireError::Broken("it received what was not sent"));
+            }
+            progress.received = received;
+            self.changed.notify_all();
+        }
+    }
+}
+
+impl State {
+    pub fn runs(&self) -> bool {
+        self.stage == Stage::Running && !self.progress.failed
+    }
+
+    pub fn has_arrived(&self) -> bool {
+        self.stage >= Stage::Finished && self.progress.received == self.progress.wire_bytes
+    }
+
+    pub fn look(&mut self, phase: Phase) -> Result<TreeRound, Error> {
+        let tree = self.tree.as_mut().ok_or(Error::Ended)?;
+        let begun = Instant::now();
+        let round = tree.round(phase)?;
+        self.progress.look = begun.elapsed();
+        let image = |pid| inner_pid(u32::try_from(pid).ok()?).ok().and_then(|image| i32::try_from(image).ok());
+        let void = self.copies.follow(&round, image);
+        self.void.extend(void);
+        self.progress.rounds += 1;
+        self.progress.remaining = self.copies.lacking();
+        Ok(round)
+    }
+
+    pub fn finish(&mut self) -> Result<Final, Error> {
+        if self.progress.failed {
+            return Err(self.failure.take().unwrap_or(Error::Ended));
+        }
+        let round = self.look(Phase::Stopped)?;
+        let valid = std::mem::take(&mut self.copies).valid(&round);
+        self.encoder.end();
+        let mut frame = Vec::new();
+        self.encoder.finish(&mut frame, false).map_err(WireError::Lost)?;
+        self.progress.wire_bytes += frame.len() as u64;
+        self.last = Some(frame);
+        self.stage = Stage::Finished;
+        Ok(Final::new(self.encoder.transcript(), valid))
+    }
+
+    /// Adds what waits to the frame, until it is full.
+    pub fn fill(&mut self, buffer: &mut [u8]) {
+        while let Some((pid, range)) = self.void.front_mut() {
+            let pages = self.encoder.void(*pid, range);
+            range.start += pages * page_size();
+            if range.is_empty() {
+                self.void.pop_front();
+            } else if pages == 0 {
+                return;
+            }
+        }
+        let mut reads = FRAME_READS;
+        while let Some(room) = Some(self.encoder.room().min(READ_PAGES).min(reads)).filter(|room| *room > 0) {
+            if let Some((pid, wanted)) = next(&mut self.queue, room) {
+                let bytes = bytes_of(&wanted);
+                reads -= bytes / page_size();
+                self.progress.remaining = self.progress.remaining.saturating_sub(bytes);
+                self.add(pid, &wanted, buffer);
+            } else if let Some((pid, wanted)) = next(&mut self.common, room) {
+                reads -= bytes_of(&wanted) / page_size();
+                self.add_common(pid, &wanted, buffer);
+            } else {
+                return;
+            }
+        }
+    }
+
+    /// Of memory that tasks share, adds what the target does not have.
+    fn add_common(&mut self, pid: i32, wanted: &[std::ops::Range<u64>], buffer: &mut [u8]) {
+        let Some(image) = self.copies.image(pid) else { return };
+        // What is not mapped any more is not sent.
+        let read = dirty::read_pages(pid, wanted, buffer).unwrap_or_default();
+        let addresses = read.into_iter().flat_map(|range| range.step_by(page_bytes()));
+        for (address, content) in addresses.zip(buffer.chunks_exact(page_bytes())) {
+            if self.sent.put((image, address), content) {
+                self.encoder.pages(image, address, content);
+                self.progress.copied += page_size();
+            }
+        }
+    }
+
+    /// Reads pages and adds them to the frame. Those that cannot be read are not sent.
+    fn add(&mut self, pid: i32, wanted: &[std::ops::Range<u64>], buffer: &mut [u8]) {
+        let (Some(image), Some(tree)) = (self.copies.image(pid), &mut self.tree) else { return };
+        let read = match tree.read(pid, wanted, buffer) {
+            Ok(read) => read,
+            Err(error) => {
+                tracing::debug!(error = &error as &dyn std::error::Error, pid, "memory was not copied ahead");
+                return;
+            }
+        };
+        let mut rest = &*buffer;
+        for range in &read {
+            let (content, after) = rest.split_at(bytes((range.end - range.start) / page_size()));
+            self.encoder.pages(image, range.start, content);
+            // Memory that tasks share may have been there, and may be there again.
+            self.sent.forget(image, range);
+            rest = after;
+        }
+        self.progress.copied += bytes_of(&read);
+        self.copies.sent(pid, read);
+    }
+}
+
+/// Takes the next pages of one task.
+fn next(queue: &mut Queue, most: u64) -> Option<(i32, Vec<std::ops::Range<u64>>)> {
+    let (pid, mut room, mut taken) = (queue.front()?.0, most * page_size(), Vec::new());
+    while let Some((_, range)) = queue.front_mut().filter(|(next, _)| *next == pid && room > 0) {
+        let end = range.end.min(range.start + room);
+        room -= end - range.start;
+        push(&mut taken, range.start..end);
+        range.start = end;
+        if range.is_empty() {
+            queue.pop_front();
+        }
+    }
+    Some((pid, taken))
+}

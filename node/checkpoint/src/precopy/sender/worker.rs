@@ -1,0 +1,200 @@
+//! The pre-copy sender's thread: repeats rounds until they converge, then keeps the target up to date until the freeze.
+
+use std::io::Write;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, PoisonError};
+use std::time::Instant;
+
+use super::Options;
+use super::state::{Shared, Stage, State};
+use crate::dirty::{Phase, Rounds, Sample, Tracker, Tree, Verdict};
+use crate::pages::{WireError, page_size};
+use crate::precopy::Error;
+use crate::precopy::common;
+use crate::precopy::thrift::Thrift;
+use crate::precopy::wire::greet;
+
+/// Bytes that are sent and not received yet, at most: 10 Gbit/s over 7 ms, and what lies in sockets counts.
+const WINDOW: u64 = 8 << 20;
+
+/// A shorter copy says more of the delay than of the link.
+const MEASURABLE: u64 = 1 << 20;
+
+/// While it keeps up: of the time, one part in so many goes to looking, and of what the link carries to sending.
+const LOOKING: u32 = 50;
+
+const SENDING: u64 = 4;
+
+/// The thread that looks and sends.
+pub(super) struct Work {
+    pub shared: Arc<Shared>,
+    pub write: Box<dyn Write + Send>,
+    pub options: Options,
+    pub thrift: Thrift,
+    pub frame: Vec<u8>,
+    pub buffer: Vec<u8>,
+    pub looked: Instant,
+}
+
+impl Work {
+    pub fn run(mut self) {
+        // The target would wait for one that panicked. What it left half done is not used: a pre-copy that has failed vouches for
+        // nothing.
+        let ended = catch_unwind(AssertUnwindSafe(|| self.copy().and_then(|()| self.end())));
+        if let Err(error) = ended.unwrap_or(Err(Error::Ended)) {
+            self.shared.fail(error);
+        }
+        // Takes the protection away, which takes a while: not under the lock, nor while the tasks stand and others read their
+        // memory, which waits for it.
+        let told = |state: &mut State| state.stage == Stage::Finished;
+        let state = self.shared.changed.wait_while(self.shared.lock(), told);
+        let tree = state.unwrap_or_else(PoisonError::into_inner).tree.take();
+        drop(tree);
+    }
+
+    fn copy(&mut self) -> Result<(), Error> {
+        greet(&mut self.write).map_err(WireError::Lost)?;
+        drop(self.shared.wait_running(|state| state.greeted));
+        self.rounds()?;
+        self.keep_up()
+    }
+
+    /// Copies everything, then what was written meanwhile, as long as that gets less.
+    fn rounds(&mut self) -> Result<(), Error> {
+        let mut rounds = Rounds::new(self.options.limits);
+        let mut first = true;
+        while let Some(sample) = self.look()? {
+            match rounds.next(sample) {
+                Verdict::Again => {
+                    self.send(true, u64::MAX)?;
+                    if std::mem::take(&mut first) {
+                        self.send_common()?;
+                    }
+                }
+                verdict => {
+                    // What has changed since. Once is enough: none of it is vouched for.
+                    self.send_common()?;
+                    let mut state = self.shared.lock();
+                    state.progress.verdict = Some(verdict);
+                    if state.runs() {
+                        state.encoder.settled();
+                    }
+                    drop(state);
+                    self.shared.changed.notify_all();
+                    // Nothing is queued now: it goes alone.
+                    return self.send_frame().map(drop);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends what was written and has been left alone for a whole interval. What is written in every interval is as good as not
+    /// sent, so that it waits for the end, however the rate is.
+    fn keep_up(&mut self) -> Result<(), Error> {
+        let (mut extra, mut pause) = (self.options.extra_bytes, self.options.interval);
+        loop {
+            let state = self.shared.wait(pause, |state| !state.runs());
+            if !state.runs() {
+                return Ok(());
+            }
+            drop(state);
+            let begun = Instant::now();
+            let Some(sample) = self.look()? else { return Ok(()) };
+            pause = self.options.interval.max(begun.elapsed() * LOOKING);
+            let millis = u64::try_from(pause.as_millis()).unwrap_or(u64::MAX);
+            let share = (sample.link / SENDING).saturating_mul(millis) / 1000;
+            let before = self.copied();
+            self.send(false, share.min(extra) / page_size() * page_size())?;
+            extra = extra.saturating_sub(self.copied() - before);
+        }
+    }
+
+    fn copied(&self) -> u64 {
+        self.shared.lock().progress.copied
+    }
+
+    /// A round of the running tree; none any more when it is about to be frozen.
+    fn look(&mut self) -> Result<Option<Sample>, Error> {
+        let mut state = self.shared.lock();
+        if !state.runs() {
+            return Ok(None);
+        }
+        let now = Instant::now();
+        let elapsed = now.saturating_duration_since(std::mem::replace(&mut self.looked, now));
+        let elapsed_us = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX).max(1);
+        let written = state.look(Phase::Running)?.written_bytes();
+        if state.progress.rounds > 1 {
+            state.progress.dirty_rate = written.saturating_mul(1_000_000) / elapsed_us;
+        }
+        Ok(Some(Sample { written, elapsed_us, link: state.progress.link }))
+    }
+
+    /// Sends what the target lacks of memory that tasks share.
+    fn send_common(&mut self) -> Result<(), Error> {
+        let mut state = self.shared.lock();
+        let tasks: Vec<i32> = state.tree.iter().flat_map(Tree::trackers).map(Tracker::pid).collect();
+        state.common = common::look(tasks.into_iter());
+        drop(state);
+        while self.send_frame()? {}
+        Ok(())
+    }
+
+    /// Sends what is to be sent, and waits until it is received.
+    fn send(&mut self, all: bool, most: u64) -> Result<(), Error> {
+        let begun = Instant::now();
+        let mut state = self.shared.lock();
+        state.queue = state.copies.take(all, most);
+        let copied = state.progress.copied;
+        drop(state);
+        while self.send_frame()? {}
+        let mut state = self.shared.wait_running(|state| state.progress.received == state.progress.wire_bytes);
+        let state = &mut *state;
+        state.copies.put_back(&mut state.queue);
+        state.progress.remaining = state.copies.lacking();
+        let copied = state.progress.copied - copied;
+        if state.runs() && copied > 0 && (copied >= MEASURABLE || state.progress.link == 0) {
+            let took = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX).max(1);
+            state.progress.link = copied.saturating_mul(1_000_000) / took;
+        }
+        Ok(())
+    }
+
+    /// Sends one frame, if there is anything to send.
+    fn send_frame(&mut self) -> Result<bool, Error> {
+        let begun = Instant::now();
+        let room = |state: &State| state.progress.received + WINDOW >= state.progress.wire_bytes;
+        let mut state = self.shared.wait_running(room);
+        let waited = begun.elapsed();
+        if !state.runs() {
+            return Ok(false);
+        }
+        state.fill(&mut self.buffer);
+        if state.encoder.is_empty() {
+            return Ok(!state.queue.is_empty() || !state.common.is_empty());
+        }
+        let begun = Instant::now();
+        let tried = state.encoder.finish(&mut self.frame, self.thrift.pays()).map_err(WireError::Lost)?;
+        if let Some(plain) = tried {
+            self.thrift.packed(plain, self.frame.len() as u64, begun.elapsed());
+        }
+        state.progress.wire_bytes += self.frame.len() as u64;
+        drop(state);
+        let begun = Instant::now();
+        self.write.write_all(&self.frame).and_then(|()| self.write.flush()).map_err(WireError::Lost)?;
+        self.thrift.wrote(self.frame.len() as u64, waited + begun.elapsed());
+        Ok(true)
+    }
+
+    /// Waits for the end, and sends it.
+    fn end(&mut self) -> Result<(), Error> {
+        let over = |state: &State| state.stage >= Stage::Finished || state.progress.failed;
+        let state = self.shared.lock();
+        let mut state =
+            self.shared.changed.wait_while(state, |state| !over(state)).unwrap_or_else(PoisonError::into_inner);
+        let Some(last) = state.last.take() else { return Ok(()) };
+        drop(state);
+        self.write.write_all(&last).and_then(|()| self.write.flush()).map_err(WireError::Lost)?;
+        Ok(())
+    }
+}
