@@ -7,8 +7,8 @@ use godwit_protocol::Hash;
 
 use crate::scan::Scanner;
 use crate::sender::{Base, Sent, tell};
-use crate::tree::{Content, Entry, Tree};
-use crate::wire::{FromSource, GREETING, Place, SessionError};
+use crate::tree::{Content, Entry, Place, Tree};
+use crate::wire::{FromSource, GREETING, SessionError};
 
 /// Writes everything that a target with `base` lacks of a tree that `scanner` found when all tasks were stopped; all of it for a
 /// target with nothing, or with something else. [`Receiver::apply`](crate::Receiver::apply) reads it.

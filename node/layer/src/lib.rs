@@ -31,8 +31,10 @@
 //! Invariant: what comes from another site is bounded before it is believed; every path leads through directories only,
 //! never through a symbolic link.
 
+mod bounded;
 mod changes;
 mod files;
+mod parallel;
 mod path;
 mod receiver;
 mod scan;

@@ -9,8 +9,8 @@ use godwit_protocol::Hash;
 
 use crate::path::LayerPath;
 use crate::stage::{Lack, Stage};
-use crate::tree::{Entry, Tree, merge};
-use crate::wire::{FromSource, FromTarget, Place, SessionError, SourceFrame, WANT_MAX, greet, greeted};
+use crate::tree::{Entry, Place, Tree, merge};
+use crate::wire::{FromSource, FromTarget, SessionError, SourceFrame, WANT_MAX, greet, greeted};
 use crate::{Form, LayerError, Limits, files};
 
 /// What one round may tell of a tree, in bytes as [`Entry::weight`] counts them: a million names are 300 MiB, 256 GiB of content

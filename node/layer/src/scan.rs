@@ -16,12 +16,11 @@ use rustix::io::Errno;
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::files::{self, Node, is};
+use crate::parallel::parallel;
 use crate::path::LayerPath;
 use crate::tree::{Attributes, CELL, Content, Device, Entry, Kind, Tree};
 use crate::{Form, LayerError, Limits, is_overlays};
 
-/// Threads that read. BLAKE3 keeps up with memory on a few; the rest are for who lives here.
-const READERS_MAX: usize = 4;
 /// Chunks that one thread reads at a time: large files are shared out in pieces of 4 MiB.
 const SLICE: usize = 16;
 /// Room for a few hundred names.
@@ -551,32 +550,4 @@ fn looks(meta: &Statx) -> Looks {
 
 fn nanoseconds(nanoseconds: i64) -> u32 {
     u32::try_from(nanoseconds).unwrap_or(0)
-}
-
-/// Does the same for every item, by a few threads, each with a buffer of its own. The results are in the order of the items.
-fn parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&mut Vec<u8>, &T) -> R + Sync) -> Vec<R> {
-    let threads = std::thread::available_parallelism().map_or(1, |n| n.get().min(READERS_MAX)).min(items.len());
-    if threads <= 1 {
-        let mut buffer = Vec::new();
-        return items.iter().map(|item| work(&mut buffer, item)).collect();
-    }
-    let next = AtomicUsize::new(0);
-    let run = || {
-        let (mut buffer, mut done) = (Vec::new(), Vec::new());
-        loop {
-            let index = next.fetch_add(1, Ordering::Relaxed);
-            let Some(item) = items.get(index) else { return done };
-            done.push((index, work(&mut buffer, item)));
-        }
-    };
-    let mut done: Vec<(usize, R)> = std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..threads).map(|_| scope.spawn(run)).collect();
-        let join = |thread: std::thread::ScopedJoinHandle<'_, _>| match thread.join() {
-            Ok(done) => done,
-            Err(panic) => std::panic::resume_unwind(panic),
-        };
-        threads.into_iter().flat_map(join).collect()
-    });
-    done.sort_unstable_by_key(|(index, _)| *index);
-    done.into_iter().map(|(_, result)| result).collect()
 }

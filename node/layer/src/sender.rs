@@ -7,8 +7,8 @@ use godwit_protocol::Hash;
 
 use crate::path::LayerPath;
 use crate::scan::Scanner;
-use crate::tree::Tree;
-use crate::wire::{CHANGES, FromSource, FromTarget, Place, SessionError, WANT_MAX, greet};
+use crate::tree::{Place, Tree};
+use crate::wire::{CHANGES, FromSource, FromTarget, SessionError, WANT_MAX, greet};
 
 /// Room for a few chunks on their way.
 const BUFFER: usize = 1 << 20;

@@ -9,7 +9,12 @@
 //! Invariant: what is recorded of a file's content is what lies on the disk. A chunk is recorded as unknown before it is written
 //! over.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+mod attributes;
+mod finder;
+mod missing;
+mod plan;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
@@ -22,14 +27,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use godwit_protocol::Hash;
-use rustix::fs::{AtFlags, FallocateFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, UTIME_OMIT, Uid};
+use rustix::fs::{AtFlags, FallocateFlags, FileType, Mode, OFlags};
 use rustix::io::Errno;
 
-use crate::files::{self, Node};
+use self::attributes::{set_attributes, times};
+use self::finder::{Finder, Trash};
+pub use self::missing::Lack;
+use self::missing::{Lacks, Spot};
+use self::plan::Plan;
+use crate::files;
 use crate::path::LayerPath;
 use crate::scan::scan;
-use crate::tree::{Attributes, CELL, CHUNK, Content, Entry, Extent, Kind, Tree, merge};
-use crate::{Form, LayerError, Limits, OPAQUE, is_overlays};
+use crate::tree::{CHUNK, Content, Entry, Extent, Kind, Tree, merge};
+use crate::{Form, LayerError, Limits};
 
 /// A chunk whose content is not known: no content has this hash.
 const UNKNOWN: Hash = Hash::ZERO;
@@ -74,60 +84,6 @@ pub struct Stage {
     /// The directory and the file that were used last.
     folder: Option<(LayerPath, Arc<OwnedFd>)>,
     file: Option<(LayerPath, Arc<File>)>,
-}
-
-/// A directory in the tree's root, there while names are laid out.
-struct Trash {
-    name: String,
-    fd: OwnedFd,
-    /// The next name in it.
-    serial: u64,
-}
-
-/// A chunk that is nowhere in the tree.
-#[derive(Debug)]
-pub struct Lack {
-    pub hash: Hash,
-    /// Where it belongs; never empty.
-    pub spots: Vec<Spot>,
-}
-
-/// A chunk of a file.
-#[derive(Clone, Debug)]
-pub struct Spot {
-    pub path: LayerPath,
-    pub cell: u64,
-    /// Its index among the file's chunks with data.
-    at: usize,
-}
-
-/// What must be done to the names of a tree.
-#[derive(Default)]
-struct Plan {
-    gone: BTreeSet<LayerPath>,
-    new: BTreeMap<LayerPath, Arc<Entry>>,
-    changed: Vec<Arc<Entry>>,
-}
-
-/// Finds chunks that lie in the tree already.
-struct Finder {
-    /// The tree as it was.
-    had: Vec<Arc<Entry>>,
-    /// Files that will be written over.
-    changed: HashSet<LayerPath>,
-    index: Option<HashMap<Hash, (usize, u64)>>,
-    /// Files that lie elsewhere by now.
-    moved: HashMap<LayerPath, Moved>,
-    /// Files in the trash, by a part of their content.
-    donors: HashMap<(u64, Option<Hash>), Vec<Arc<Entry>>>,
-    open: Option<(usize, File)>,
-    buffer: Vec<u8>,
-}
-
-#[derive(Clone)]
-enum Moved {
-    Trash(String),
-    Tree(LayerPath),
 }
 
 impl Stage {
@@ -575,147 +531,6 @@ impl Stage {
     }
 }
 
-impl Plan {
-    fn from(had: &[Arc<Entry>], target: &Tree) -> Self {
-        let mut plan = Self::default();
-        let mut changed = Vec::new();
-        // Content that is left, and content that is needed.
-        let (mut left, mut needed) = (HashSet::new(), HashSet::new());
-        merge(had, &target.entries, |pair| match pair {
-            (Some(old), Some(new)) if Arc::ptr_eq(old, new) || old == new => {}
-            (old, new) => {
-                let is_same = old.and_then(|old| old.kind.content()) == new.and_then(|new| new.kind.content());
-                if !is_same {
-                    left.extend(old.and_then(|old| whole_file(old)));
-                    needed.extend(new.and_then(|new| whole_file(new)));
-                }
-                match (old, new) {
-                    (Some(old), Some(new)) if can_become(&old.kind, &new.kind) => changed.push((old, new)),
-                    _ => plan.replace(old, new),
-                }
-            }
-        });
-        for (old, new) in changed {
-            // A file that took another's place, or left its own to a new one, was renamed: no byte of it need be copied.
-            let is_same = old.kind.content() == new.kind.content();
-            let was_renamed = whole_file(old).is_some_and(|old| needed.contains(old))
-                || whole_file(new).is_some_and(|new| left.contains(new));
-            if was_renamed && !is_same {
-                plan.replace(Some(old), Some(new));
-            } else {
-                plan.changed.push(new.clone());
-            }
-        }
-        // A link to what is made anew is made anew, too.
-        for entry in had {
-            if let Kind::Link(first) = &entry.kind
-                && plan.gone.contains(first)
-                && plan.gone.insert(entry.path.clone())
-            {
-                plan.new.extend(target.at(&entry.path).map(|new| (new.path.clone(), new.clone())));
-            }
-        }
-        plan
-    }
-
-    fn replace(&mut self, old: Option<&Arc<Entry>>, new: Option<&Arc<Entry>>) {
-        self.gone.extend(old.map(|old| old.path.clone()));
-        self.new.extend(new.map(|new| (new.path.clone(), new.clone())));
-    }
-}
-
-/// The content of a file, if there is any.
-fn whole_file(entry: &Entry) -> Option<&Content> {
-    entry.kind.content().filter(|content| !content.chunks.is_empty())
-}
-
-/// Whether one can be made of the other in place.
-fn can_become(old: &Kind, new: &Kind) -> bool {
-    match (old, new) {
-        (Kind::File(_), Kind::File(_)) | (Kind::Directory { .. }, Kind::Directory { .. }) => true,
-        _ => old == new,
-    }
-}
-
-/// The same chunk is lacked once, wherever it belongs.
-#[derive(Default)]
-struct Lacks {
-    list: Vec<Lack>,
-    index: HashMap<Hash, usize>,
-}
-
-impl Lacks {
-    fn add(&mut self, hash: Hash, spot: Spot) {
-        let index = *self.index.entry(hash).or_insert(self.list.len());
-        match self.list.get_mut(index) {
-            Some(lack) => lack.spots.push(spot),
-            None => self.list.push(Lack { hash, spots: vec![spot] }),
-        }
-    }
-}
-
-impl Finder {
-    fn new(had: Vec<Arc<Entry>>, plan: &Plan) -> Self {
-        let changed = plan.changed.iter().map(|entry| entry.path.clone()).collect();
-        let (moved, donors) = (HashMap::new(), HashMap::new());
-        Self { had, changed, index: None, moved, donors, open: None, buffer: Vec::new() }
-    }
-
-    fn trashed(&mut self, entry: &Arc<Entry>, name: String) {
-        if let Some(content) = entry.kind.content() {
-            self.donors.entry(key(content)).or_default().push(entry.clone());
-        }
-        self.moved.insert(entry.path.clone(), Moved::Trash(name));
-    }
-
-    /// The name in the trash of a file with this content, which is about to be moved to `path`.
-    fn donor(&mut self, content: &Content, path: &LayerPath) -> Option<String> {
-        let donors = self.donors.get_mut(&key(content))?;
-        let index = donors.iter().position(|donor| donor.kind.content() == Some(content))?;
-        let donor = donors.swap_remove(index);
-        match self.moved.insert(donor.path.clone(), Moved::Tree(path.clone())) {
-            Some(Moved::Trash(name)) => Some(name),
-            _ => None,
-        }
-    }
-
-    /// Reads a chunk into the buffer; whether there is one and it is what it should be.
-    fn read(&mut self, hash: Hash, tree: &OwnedFd, trash: Option<&Trash>) -> bool {
-        let (had, changed) = (&self.had, &self.changed);
-        let index = self.index.get_or_insert_with(|| {
-            let files = had.iter().enumerate().filter_map(|(at, entry)| Some((at, &entry.path, entry.kind.content()?)));
-            // The last one counts: one that is not written over, if there is one.
-            let (first, last): (Vec<_>, Vec<_>) = files.partition(|(_, path, _)| changed.contains(*path));
-            let files = first.into_iter().chain(last);
-            files.flat_map(|(at, _, c)| c.cells().zip(&c.chunks).map(move |(cell, &hash)| (hash, (at, cell)))).collect()
-        });
-        let Some(&(at, cell)) = index.get(&hash) else { return false };
-        let Some(content) = had[at].kind.content() else { return false };
-        if self.open.as_ref().is_none_or(|(open, _)| *open != at) {
-            let path = &had[at].path;
-            let opened = match (self.moved.get(path), trash) {
-                (Some(Moved::Trash(name)), Some(trash)) => {
-                    files::open_beneath(&trash.fd, Path::new(name), OFlags::RDONLY).map(File::from)
-                }
-                (Some(Moved::Tree(path)), _) => files::open_regular(tree, path),
-                _ => files::open_regular(tree, path),
-            };
-            let Ok(opened) = opened else { return false };
-            self.open = Some((at, opened));
-        }
-        let Some((_, file)) = &self.open else { return false };
-        self.buffer.resize(CELL, 0);
-        // The file may have been written over by now: then the chunk is fetched.
-        let length = files::read_cell(file, content, cell, &mut self.buffer).map_or(0, <[u8]>::len);
-        self.buffer.truncate(length);
-        files::hash(&self.buffer) == hash
-    }
-}
-
-fn key(content: &Content) -> (u64, Option<Hash>) {
-    (content.size, content.chunks.first().copied())
-}
-
 fn holes(content: &Content) -> Vec<Extent> {
     let mut holes = Vec::with_capacity(content.extents.len() + 1);
     let mut at = 0;
@@ -731,50 +546,6 @@ fn holes(content: &Content) -> Vec<Extent> {
         last.length += CHUNK;
     }
     holes
-}
-
-/// Owner first: changing it clears set-user-id bits and capabilities. What an overlay has marked here stays its own; through a
-/// mount its marks can be neither seen nor set.
-fn set_attributes(
-    folder: &OwnedFd,
-    name: &OsStr,
-    kind: &Kind,
-    attributes: &Attributes,
-    form: Form,
-    is_mounted: bool,
-) -> io::Result<()> {
-    let (uid, gid) = (Uid::from_raw(attributes.uid), Gid::from_raw(attributes.gid));
-    rustix::fs::chownat(folder, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
-    if !matches!(kind, Kind::Symlink(_)) {
-        rustix::fs::chmodat(folder, name, Mode::from_raw_mode(attributes.mode.into()), AtFlags::empty())?;
-    }
-    let path = files::by_proc(folder, name);
-    let is_opaque = matches!(kind, Kind::Directory { opaque: true });
-    for old in Node::Name(&path).xattr_names()? {
-        let stays = attributes.xattrs.iter().any(|xattr| xattr.name == old)
-            || (is_opaque && old == OPAQUE.as_bytes())
-            || (form == Form::Overlay && is_overlays(&old) && old != OPAQUE.as_bytes())
-            // Policy gives it to every file, and takes it from none.
-            || old == b"security.selinux";
-        if !stays {
-            rustix::fs::lremovexattr(&path, OsStr::from_bytes(&old))?;
-        }
-    }
-    for xattr in &attributes.xattrs {
-        let name = OsStr::from_bytes(&xattr.name);
-        rustix::fs::lsetxattr(&path, name, &xattr.value, rustix::fs::XattrFlags::empty())?;
-    }
-    if is_opaque && !is_mounted {
-        rustix::fs::lsetxattr(&path, OPAQUE, b"y", rustix::fs::XattrFlags::empty())?;
-    }
-    Ok(rustix::fs::utimensat(folder, name, &times(attributes), AtFlags::SYMLINK_NOFOLLOW)?)
-}
-
-fn times(attributes: &Attributes) -> Timestamps {
-    Timestamps {
-        last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
-        last_modification: Timespec { tv_sec: attributes.mtime, tv_nsec: attributes.mtime_ns.into() },
-    }
 }
 
 fn open_root(path: &Path) -> Result<OwnedFd, LayerError> {

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use godwit_protocol::Hash;
 use serde::{Deserialize, Serialize};
 
+use crate::bounded::at_most;
 use crate::path::LayerPath;
-use crate::wire::{Place, at_most};
 use crate::{Form, LayerError, Limits, is_overlays};
 
 /// The size of all chunks but a file's last: the one that other parts of a checkpoint have, so that hashing and framing cost
@@ -37,6 +37,14 @@ const MINOR_MAX: u32 = 0xf_ffff;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tree {
     pub(crate) entries: Vec<Arc<Entry>>,
+}
+
+/// A chunk's place in the tree of the round.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[allow(missing_docs)] // named by themselves
+pub struct Place {
+    pub entry: u32,
+    pub chunk: u32,
 }
 
 /// One name in a layer.

@@ -20,17 +20,16 @@
 //!
 //! Invariant: what the other side sends is bounded before it is believed.
 
-use std::fmt;
 use std::io::{self, Read, Write};
-use std::marker::PhantomData;
 
 use godwit_protocol::Hash;
-use serde::de::{DeserializeOwned, Error, SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use crate::LayerError;
+use crate::bounded::at_most;
 use crate::path::LayerPath;
-use crate::tree::{CELL, Entry};
+use crate::tree::{CELL, Entry, Place};
 
 pub const GREETING: [u8; 9] = *b"gwlayer\0\x01";
 
@@ -119,14 +118,6 @@ pub enum FromTarget {
     Want(#[serde(deserialize_with = "at_most::<_, _, WANT_MAX>")] Vec<Place>),
     /// All is laid out but for so many chunks.
     Staged { lacking: u64 },
-}
-
-/// A chunk's place in the tree of the round.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[allow(missing_docs)] // named by themselves
-pub struct Place {
-    pub entry: u32,
-    pub chunk: u32,
 }
 
 /// What comes from the source.
@@ -249,30 +240,6 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, SessionError> {
         Ok(_) => Err(SessionError::Broken("bytes after a message")),
         Err(_) => Err(SessionError::Broken("bytes that are no message")),
     }
-}
-
-/// A list of at most `MAX` elements, refused before more are read: in memory they may be many times what they are on the wire.
-pub fn at_most<'de, D: Deserializer<'de>, T: Deserialize<'de>, const MAX: usize>(from: D) -> Result<Vec<T>, D::Error> {
-    struct AtMost<T, const MAX: usize>(PhantomData<T>);
-    impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for AtMost<T, MAX> {
-        type Value = Vec<T>;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            write!(f, "at most {MAX} elements")
-        }
-
-        fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Vec<T>, A::Error> {
-            let mut list = Vec::new();
-            while let Some(item) = items.next_element()? {
-                if list.len() == MAX {
-                    return Err(A::Error::invalid_length(MAX + 1, &self));
-                }
-                list.push(item);
-            }
-            Ok(list)
-        }
-    }
-    from.deserialize_seq(AtMost::<T, MAX>(PhantomData))
 }
 
 #[cfg(test)]
