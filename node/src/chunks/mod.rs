@@ -23,6 +23,7 @@
 //! Invariant: memory is bounded on both sides by the chunks in flight: 8 MiB a pull and 2 MiB a helper, 2 MiB a served stream.
 //! Non-goals: empty folders, links, owners and permissions do not travel; who needs them packs them into a file.
 
+mod error;
 mod folder;
 mod left;
 mod manifest;
@@ -32,14 +33,17 @@ mod session;
 mod stage;
 #[cfg(test)]
 mod tests;
+mod transfer;
 pub mod wire;
 
 use godwit_protocol::OfferId;
 use serde::{Deserialize, Serialize};
 
+pub use self::error::PullError;
 pub use self::manifest::{ManifestError, manifest_of};
-pub use self::pull::{Progress, Pull, PullError, Pulled};
+pub use self::pull::{Pull, Pulled};
 pub use self::server::{PublishError, Server};
+pub use self::transfer::Progress;
 pub use self::wire::Refused;
 
 /// What of a handoff travels.

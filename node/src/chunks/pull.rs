@@ -6,26 +6,26 @@
 //! Other members may help with the layers of an image. The source's manifest says what is right, whoever serves it; a helper
 //! that breaks off, keeps silent or sends something else is left, and what it owed is asked of others.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
-use std::io;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, stream};
 use godwit_deadline::scaled;
-use godwit_net::{Endpoint, OpenError, Refusal};
+use godwit_net::{Endpoint, Refusal};
 use godwit_protocol::bounded::List;
-use godwit_protocol::handoff::manifest::{BadManifest, File, Manifest};
-use godwit_protocol::{Hash, LayerId, Malformed, SiteId, decode};
-use tokio::sync::SetOnce;
+use godwit_protocol::handoff::manifest::Manifest;
+use godwit_protocol::{Hash, LayerId, SiteId, decode};
 use tracing::debug;
 
 use super::PartKey;
+use super::error::PullError;
 use super::left::Left;
 use super::session::{COMING, HELPER, SOURCE, Session};
 use super::stage::{Piece, Stage, StageError};
-use super::wire::{BadAnswer, Place, Refused, Request};
+use super::transfer::{Places, Plan, Progress, Work};
+use super::wire::{Refused, Request};
 
 /// Helpers at once: with the source they fill a site's link, and each costs its window of memory.
 const HELPERS_MAX: usize = 3;
@@ -35,15 +35,6 @@ const WORTH_HELP: u64 = 16 << 20;
 const PAUSE: Duration = Duration::from_millis(200);
 /// How long to try without progress, unless told otherwise.
 const PATIENCE: Duration = Duration::from_secs(30);
-
-/// How far a pull is.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
-    /// Bytes that are there and verified.
-    pub done: u64,
-    /// Bytes of the manifest.
-    pub total: u64,
-}
 
 /// A pull that is complete.
 #[derive(Debug)]
@@ -56,103 +47,6 @@ pub struct Pulled {
     pub transferred: u64,
     /// Sessions after the first.
     pub reconnections: u32,
-}
-
-/// Why a pull failed. What arrived stays in `NAME.part` for the next one, unless the disk is full.
-#[derive(Debug, thiserror::Error)]
-pub enum PullError {
-    /// The source sent other bytes than the hash names, twice; or a helper did once.
-    #[error("{from} sends corrupt bytes for chunk {chunk} of {file}")]
-    Corrupt {
-        /// The source.
-        from: SiteId,
-        /// The file's path.
-        file: String,
-        /// The chunk's index.
-        chunk: u32,
-    },
-    /// The manifest is not the one that was agreed on.
-    #[error("{from} offers {got} instead of {expected}")]
-    WrongRoot {
-        /// The source.
-        from: SiteId,
-        /// As a `Yield` names it, or as an earlier session of this pull saw it.
-        expected: Hash,
-        /// What was offered.
-        got: Hash,
-    },
-    /// The manifest cannot be laid out.
-    #[error("the manifest of {from} is not valid")]
-    BadManifest {
-        /// The source.
-        from: SiteId,
-        /// Why.
-        #[source]
-        source: BadManifest,
-    },
-    /// The manifest is none.
-    #[error("{from} sends no manifest")]
-    NoManifest {
-        /// The source.
-        from: SiteId,
-        /// Why.
-        #[source]
-        source: Malformed,
-    },
-    /// The source refuses.
-    #[error("{from} refuses")]
-    Refused {
-        /// The source.
-        from: SiteId,
-        /// Why.
-        #[source]
-        source: Refused,
-    },
-    /// The source does not follow the protocol.
-    #[error("{from} does not follow the protocol")]
-    Misbehaved {
-        /// The source.
-        from: SiteId,
-        /// How.
-        #[source]
-        source: Option<BadAnswer>,
-    },
-    /// The disk is full.
-    #[error("no space left for {path}")]
-    DiskFull {
-        /// What was to be written.
-        path: PathBuf,
-        /// The kernel's word.
-        #[source]
-        source: io::Error,
-    },
-    /// The folder cannot be filled.
-    #[error("lay out the folder")]
-    Stage(#[source] StageError),
-    /// No stream to the source.
-    #[error("reach the source")]
-    Open(#[from] OpenError),
-    /// The connection broke and did not come back.
-    #[error("the connection to {from} broke")]
-    Broken {
-        /// The source.
-        from: SiteId,
-        /// How.
-        #[source]
-        source: io::Error,
-    },
-    /// The task was ended.
-    #[error("the pull was interrupted")]
-    Interrupted,
-}
-
-impl From<StageError> for PullError {
-    fn from(error: StageError) -> Self {
-        match error {
-            StageError::DiskFull { path, source } => Self::DiskFull { path, source },
-            other => Self::Stage(other),
-        }
-    }
 }
 
 /// What to pull from whom.
@@ -244,13 +138,14 @@ impl Pull {
     /// [`PullError`].
     pub async fn run(self, progress: impl Fn(Progress) + Send + Sync) -> Result<Pulled, PullError> {
         let into = self.into.clone();
-        let work = Work::new(self, &progress);
+        let work = Work::new(self.endpoint.clone(), self.from, &progress);
+        let puller = Puller { pull: self, work };
         let fetched = tokio::select! {
-            fetched = work.fetch_from_source() => fetched,
-            () = work.fetch_from_helpers() => Ok(()),
+            fetched = puller.fetch_from_source() => fetched,
+            () = puller.fetch_from_helpers() => Ok(()),
         };
         match fetched {
-            Ok(()) => work.finish().await,
+            Ok(()) => puller.finish().await,
             Err(error) => {
                 if matches!(error, PullError::DiskFull { .. }) {
                     blocking(move || Stage::abandon(&into)).await?;
@@ -267,94 +162,20 @@ async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(job).await.map_err(|_| PullError::Interrupted)?.map_err(Into::into)
 }
 
-/// A pull under way: what the sessions with all its sites share.
-pub struct Work<'a> {
+/// Runs a pull: opens sessions with the source and the helpers until the transfer is complete.
+struct Puller<'a> {
     pull: Pull,
-    tell: &'a (dyn Fn(Progress) + Send + Sync),
-    /// Made when the source's first manifest has arrived.
-    plan: SetOnce<Plan>,
-    state: Mutex<State>,
+    work: Work<'a>,
 }
 
-/// What is to be laid out.
-pub struct Plan {
-    /// Where.
-    pub stage: Arc<Stage>,
-    /// What was missing there.
-    pub pieces: Vec<Arc<Piece>>,
-    root: Hash,
-}
-
-struct State {
-    left: Left,
-    /// Pieces that the source sent corrupt once.
-    struck: HashSet<usize>,
-    progress: Progress,
-    transferred: u64,
-    reconnections: u32,
-    last_progress: Instant,
-}
-
-/// Where a site has the files of a plan: their indices in its own manifest.
-pub struct Places(Vec<Option<u32>>);
-
-impl Places {
-    /// By name and content.
-    fn of(ours: &Manifest, theirs: &Manifest) -> Self {
-        let all: HashMap<&str, (u32, &File)> =
-            (0..).zip(theirs.files.iter()).map(|(index, file)| (file.path.as_str(), (index, file))).collect();
-        let find = |file: &File| {
-            let (index, other) = all.get(file.path.as_str())?;
-            (*other == file).then_some(*index)
-        };
-        Self(ours.files.iter().map(find).collect())
-    }
-
-    fn is_empty(&self) -> bool {
-        self.0.iter().all(Option::is_none)
-    }
-
-    /// Where to ask for a piece.
-    pub fn find(&self, piece: &Piece) -> Option<Place> {
-        let there = |at: &Place| self.0[at.file as usize].map(|file| Place { file, chunk: at.chunk });
-        piece.places.iter().find_map(there)
-    }
-}
-
-impl<'a> Work<'a> {
-    fn new(pull: Pull, tell: &'a (dyn Fn(Progress) + Send + Sync)) -> Self {
-        let state = State {
-            left: Left::new(0),
-            struck: HashSet::new(),
-            progress: Progress::default(),
-            transferred: 0,
-            reconnections: 0,
-            last_progress: Instant::now(),
-        };
-        Self { pull, tell, plan: SetOnce::new(), state: Mutex::new(state) }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The endpoint that it goes over.
-    pub fn endpoint(&self) -> &Endpoint {
-        &self.pull.endpoint
-    }
-
-    /// Whether everything is here; not before it is known what that is.
-    pub fn is_complete(&self) -> bool {
-        self.plan.get().is_some() && self.state().left.is_complete()
-    }
-
+impl Puller<'_> {
     /// Session after session, until everything is here.
     async fn fetch_from_source(&self) -> Result<(), PullError> {
         // Who says that it has nothing yet is there.
         let mut heard = Instant::now();
         loop {
             let Err(error) = self.ask_source().await else { return Ok(()) };
-            let mut since = self.state().last_progress;
+            let mut since = self.work.state().last_progress;
             if let PullError::Refused { source: Refused::NotOffered, .. } = &error {
                 heard = Instant::now();
             } else {
@@ -364,17 +185,17 @@ impl<'a> Work<'a> {
                 return Err(error);
             }
             debug!(pull.from = %self.pull.from, %error, "a pull is interrupted and goes on");
-            self.state().reconnections += 1;
+            self.work.state().reconnections += 1;
             tokio::time::sleep(PAUSE).await;
         }
     }
 
     async fn ask_source(&self) -> Result<(), PullError> {
-        let (request, role) = match self.pull.coming && self.plan.get().is_none() {
+        let (request, role) = match self.pull.coming && self.work.plan.get().is_none() {
             true => (Request::Coming(self.pull.key), COMING),
             false => (Request::Open(self.pull.key), SOURCE),
         };
-        let (session, manifest) = Session::open(self, self.pull.from, &request, role).await?;
+        let (session, manifest) = Session::open(&self.work, self.pull.from, &request, role).await?;
         let (plan, places) = self.plan(&manifest).await?;
         session.fetch(plan, &places).await
     }
@@ -382,15 +203,15 @@ impl<'a> Work<'a> {
     /// Ends when everything is here.
     async fn fetch_from_helpers(&self) {
         let missing = {
-            self.plan.wait().await;
-            let progress = self.state().progress;
+            self.work.plan.wait().await;
+            let progress = self.work.state().progress;
             progress.total - progress.done
         };
         if missing >= WORTH_HELP {
             let helpers = stream::iter(self.pull.helpers.clone()).map(|site| self.ask_helper(site));
             let mut helped = helpers.buffer_unordered(HELPERS_MAX);
             while let Some((site, result)) = helped.next().await {
-                if self.is_complete() {
+                if self.work.is_complete() {
                     return;
                 }
                 debug!(pull.helper = %site, ?result, "a helper is left");
@@ -402,8 +223,8 @@ impl<'a> Work<'a> {
     async fn ask_helper(&self, site: SiteId) -> (SiteId, Result<(), PullError>) {
         let help = async {
             let request = Request::Layers(List::first(self.pull.layers.iter().copied()));
-            let (session, manifest) = Session::open(self, site, &request, HELPER).await?;
-            let (plan, theirs) = (self.plan.wait().await, self.read(site, &manifest)?.0);
+            let (session, manifest) = Session::open(&self.work, site, &request, HELPER).await?;
+            let (plan, theirs) = (self.work.plan.wait().await, self.read(site, &manifest)?.0);
             let places = Places::of(plan.stage.manifest(), &theirs);
             // Whoever has nothing is not waited for.
             if places.is_empty() { Ok(()) } else { session.fetch(plan, &places).await }
@@ -427,17 +248,17 @@ impl<'a> Work<'a> {
     async fn plan(&self, bytes: &[u8]) -> Result<(&Plan, Places), PullError> {
         let from = self.pull.from;
         let (theirs, got) = self.read(from, bytes)?;
-        if let Some(expected) = self.plan.get().map(|plan| plan.root).or(self.pull.expected)
+        if let Some(expected) = self.work.plan.get().map(|plan| plan.root).or(self.pull.expected)
             && expected != got
         {
             self.pull.endpoint.refusals().refuse(from, Refusal::BadManifest);
             return Err(PullError::WrongRoot { from, expected, got });
         }
-        if self.plan.get().is_none() {
+        if self.work.plan.get().is_none() {
             self.prepare(theirs.clone(), got).await?;
         }
-        let plan = self.plan.wait().await;
-        (self.tell)(self.state().progress);
+        let plan = self.work.plan.wait().await;
+        (self.work.tell)(self.work.state().progress);
         let places = Places::of(plan.stage.manifest(), &theirs);
         Ok((plan, places))
     }
@@ -452,65 +273,19 @@ impl<'a> Work<'a> {
         let lacking = |piece: &Piece| piece.places.iter().map(|at| stage.extent(*at).1 as u64).sum::<u64>();
         let done = total - missing.iter().map(lacking).sum::<u64>();
         {
-            let mut state = self.state();
+            let mut state = self.work.state();
             state.left = Left::new(missing.len());
             state.progress = Progress { done, total };
             state.last_progress = Instant::now();
         }
         let pieces = missing.into_iter().map(Arc::new).collect();
-        let planned = self.plan.set(Plan { stage: Arc::new(stage), pieces, root });
+        let planned = self.work.plan.set(Plan { stage: Arc::new(stage), pieces, root });
         assert!(planned.is_ok(), "only the source's session plans");
         Ok(())
     }
 
-    /// What to ask next of a site that has its files at these places, and does not owe what is `owed` already.
-    pub fn next(&self, plan: &Plan, places: &Places, owed: impl Fn(usize) -> bool) -> Option<(usize, Place)> {
-        let find = |piece: usize| places.find(&plan.pieces[piece]);
-        let piece = self.state().left.next(Instant::now(), |piece| find(piece).is_some() && !owed(piece))?;
-        Some((piece, find(piece)?))
-    }
-
-    /// What a site owed and will not send.
-    pub fn give_back(&self, pieces: impl IntoIterator<Item = usize>) {
-        let mut state = self.state();
-        pieces.into_iter().for_each(|piece| state.left.give_back(piece));
-    }
-
-    /// Bytes of a chunk came over the network.
-    pub fn travelled(&self, bytes: usize) {
-        self.state().transferred += bytes as u64;
-    }
-
-    /// A piece is in its places.
-    pub fn written(&self, plan: &Plan, piece: usize) {
-        let progress = {
-            let mut state = self.state();
-            if !state.left.arrived(piece) {
-                return;
-            }
-            state.last_progress = Instant::now();
-            state.progress.done +=
-                plan.pieces[piece].places.iter().map(|at| plan.stage.extent(*at).1 as u64).sum::<u64>();
-            state.progress
-        };
-        (self.tell)(progress);
-    }
-
-    /// A piece was not what its hash names. The first time it may have been a fault; the second time it is the source's. A
-    /// helper is left at once.
-    pub fn corrupt(&self, from: SiteId, plan: &Plan, piece: usize) -> Result<(), PullError> {
-        self.pull.endpoint.refusals().refuse(from, Refusal::CorruptChunk);
-        self.give_back([piece]);
-        if from == self.pull.from && self.state().struck.insert(piece) {
-            return Ok(());
-        }
-        let place = plan.pieces[piece].places[0];
-        let file = plan.stage.manifest().files[place.file as usize].path.to_string();
-        Err(PullError::Corrupt { from, file, chunk: place.chunk })
-    }
-
     async fn finish(self) -> Result<Pulled, PullError> {
-        let (state, plan) = (self.state.into_inner().unwrap_or_else(PoisonError::into_inner), self.plan.into_inner());
+        let (state, plan) = self.work.into_parts();
         let Some(plan) = plan else { return Err(PullError::Interrupted) };
         let stage = Arc::clone(&plan.stage);
         blocking(move || stage.finish()).await?;

@@ -16,8 +16,9 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 
-use super::pull::{Places, Plan, PullError, Work};
+use super::error::PullError;
 use super::stage::StageError;
+use super::transfer::{Places, Plan, Work};
 use super::wire::{ANSWER_MAX, Answer, BadAnswer, Place, REQUEST_MAX, Request};
 
 /// When nothing arrives for so long although something was asked for, the connection is given up.
