@@ -24,6 +24,10 @@ pub mod api {
     }
 }
 
+pub mod chunks_wire {
+    pub use crate::chunks::wire::ChunkIndex as Place;
+}
+
 pub mod cli {
     pub use crate::cli::CliError as Failure;
 

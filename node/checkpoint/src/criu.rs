@@ -42,9 +42,9 @@
 
 mod aio;
 mod confined;
-mod conversation;
 mod dump;
 mod error;
+mod excluded_memory;
 pub mod holder;
 mod log;
 pub mod packed;
@@ -52,12 +52,12 @@ mod restore;
 mod rights;
 mod rpc;
 mod shared;
+mod socket;
 mod tcp;
 #[cfg(feature = "harness")]
 pub(crate) mod testing;
 mod timestamp;
 mod tree;
-mod unseen;
 mod version;
 mod watches;
 mod worker;

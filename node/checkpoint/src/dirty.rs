@@ -23,7 +23,6 @@
 #![cfg_attr(test, expect(clippy::single_range_in_vec_init, reason = "a list of one range is meant"))]
 
 mod arch;
-mod books;
 pub(crate) mod flags;
 mod hashes;
 mod inject;
@@ -36,6 +35,7 @@ pub(crate) mod ranges;
 mod reader;
 mod rounds;
 mod soft;
+mod state;
 pub(crate) mod target;
 mod tree;
 
@@ -264,7 +264,7 @@ fn everything(pid: i32) -> Result<Round, Error> {
         Err(Error::Os { .. }) => pagemap::read(&target, mappings::tracked(&mappings.list))?.0,
         Err(error) => return Err(error),
     };
-    Ok(books::Books::default().settle(mappings.list, pages))
+    Ok(state::TrackingState::default().settle(mappings.list, pages))
 }
 
 /// Why a process cannot be tracked by a method. Permanent: take the next one.

@@ -6,10 +6,11 @@
 //!
 //! Invariant: what calls the kernel directly lies here, each unsafe block with the reason why it is sound.
 
-mod common;
+mod compat;
 pub mod criu;
 pub mod dirty;
 pub mod pages;
 pub mod precopy;
+mod shared_memory;
 #[cfg(feature = "harness")]
 pub mod testing;

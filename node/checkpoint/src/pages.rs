@@ -21,19 +21,19 @@
 //! they changed the mappings. A program that moves a mapping (`mremap`) with missing pages to a place that another thread of
 //! it is just unmapping, before that call has returned, can lose pages.
 
-pub mod along;
 mod attach;
 mod connection;
-mod desk;
 mod error;
+mod event_page;
 mod fetch;
 mod fill;
 pub(crate) mod frame;
 pub mod guard;
+mod guard_protocol;
 pub mod image;
 mod link;
-mod notes;
-mod pace;
+pub mod prefetch;
+mod push_window;
 mod service;
 pub mod shared;
 mod source;
@@ -45,7 +45,7 @@ mod takeover;
 pub(crate) mod testing;
 mod uffd;
 pub(crate) mod wire;
-mod work;
+mod worker;
 
 use std::sync::LazyLock;
 
@@ -56,7 +56,10 @@ pub use service::{Options, Service};
 pub use source::{Ending, ServeError, Server};
 pub use state::{Event, Progress};
 pub use store::{MemoryStore, Store};
-pub use takeover::Regard;
+pub use takeover::RespawnGuard;
+
+#[doc(hidden)]
+pub use crate::compat::pages::*;
 
 /// The smallest page size, in bytes.
 #[deprecated(note = "kernels have other page sizes too: call `page_size`")]

@@ -30,15 +30,15 @@
 #![cfg_attr(test, expect(clippy::single_range_in_vec_init, reason = "a list of one range is meant"))]
 
 mod arena;
-mod common;
+mod compression;
 mod copies;
-mod known;
+mod dedup;
 mod outcome;
 mod receiver;
 mod sender;
+mod shared_memory;
 #[cfg(feature = "harness")]
 pub(crate) mod testing;
-mod thrift;
 mod wire;
 
 use std::io;
@@ -48,10 +48,10 @@ use crate::dirty;
 use crate::pages::WireError;
 
 pub use arena::Arena;
-pub use common::Sent;
 pub use outcome::{Final, Valid};
 pub use receiver::{Limits, Receiver};
 pub use sender::{Options, Progress, Sender, Tail};
+pub use shared_memory::Sent;
 
 /// Why a pre-copy ended without use. The handoff goes on without it.
 #[derive(Debug, thiserror::Error)]

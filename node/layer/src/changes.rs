@@ -7,7 +7,7 @@ use godwit_protocol::Hash;
 
 use crate::scan::Scanner;
 use crate::sender::{Base, Sent, tell};
-use crate::tree::{Content, Entry, Place, Tree};
+use crate::tree::{ChunkIndex, Content, Entry, Tree};
 use crate::wire::{FromSource, GREETING, SessionError};
 
 /// Writes everything that a target with `base` lacks of a tree that `scanner` found when all tasks were stopped; all of it for a
@@ -42,9 +42,9 @@ pub fn changes(
 
 /// The chunks of a tree that a target may have nowhere. A chunk that it has is where it will be needed, or in a file that is not
 /// written over.
-fn lacking(base: Option<&Base>, tree: &Tree) -> Vec<(Place, Hash)> {
+fn lacking(base: Option<&Base>, tree: &Tree) -> Vec<(ChunkIndex, Hash)> {
     let Some(base) = base else { return tree.chunks().collect() };
-    let is_new = |(place, hash): &(Place, Hash)| {
+    let is_new = |(place, hash): &(ChunkIndex, Hash)| {
         base.lacking.contains(hash)
             || !tree.chunk(*place).is_some_and(|(path, content, cell)| {
                 let had = base.tree.at(path).and_then(|entry| entry.kind.content());

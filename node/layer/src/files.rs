@@ -26,7 +26,7 @@ pub fn open_beneath(root: impl AsFd, path: &Path, flags: OFlags) -> Result<Owned
 }
 
 /// A directory to work in.
-pub fn open_folder(root: impl AsFd, path: &LayerPath) -> Result<OwnedFd, Errno> {
+pub fn open_dir(root: impl AsFd, path: &LayerPath) -> Result<OwnedFd, Errno> {
     open_beneath(root, path.as_path(), OFlags::RDONLY | OFlags::DIRECTORY)
 }
 
@@ -45,8 +45,8 @@ pub fn open_regular(root: impl AsFd, path: &LayerPath) -> Result<File, Errno> {
     opened.map(File::from)
 }
 
-pub fn stat_at(folder: impl AsFd, name: &OsStr) -> Result<Statx, Errno> {
-    statx(folder, name, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::BASIC_STATS)
+pub fn stat_at(dir: impl AsFd, name: &OsStr) -> Result<Statx, Errno> {
+    statx(dir, name, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::BASIC_STATS)
 }
 
 pub fn stat_fd(fd: impl AsFd) -> Result<Statx, Errno> {
@@ -59,8 +59,8 @@ pub fn is(meta: &Statx, kind: rustix::fs::FileType) -> bool {
 
 /// A path by which the calls for extended attributes, which know no directory descriptors, reach a name: through the
 /// descriptor's entry in `/proc`, without following what the name itself may be.
-pub fn by_proc(folder: &impl AsRawFd, name: &OsStr) -> PathBuf {
-    let mut path = PathBuf::from(format!("/proc/self/fd/{}", folder.as_raw_fd()));
+pub fn by_proc(dir: &impl AsRawFd, name: &OsStr) -> PathBuf {
+    let mut path = PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd()));
     path.push(name);
     path
 }

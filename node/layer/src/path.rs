@@ -70,8 +70,8 @@ impl LayerPath {
 
     /// Whether it lies in this directory.
     #[must_use]
-    pub fn is_in(&self, folder: &Self) -> bool {
-        self.split().0 == folder.0
+    pub fn is_in(&self, dir: &Self) -> bool {
+        self.split().0 == dir.0
     }
 
     /// `name` in this directory.

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use godwit_protocol::Hash;
 
 use crate::path::LayerPath;
-use crate::stage::{Lack, Stage};
-use crate::tree::{Entry, Place, Tree, merge};
+use crate::stage::{MissingChunk, Stage};
+use crate::tree::{ChunkIndex, Entry, Tree, merge};
 use crate::wire::{FromSource, FromTarget, SessionError, SourceFrame, WANT_MAX, greet, greeted};
 use crate::{Form, LayerError, Limits, files};
 
@@ -113,7 +113,7 @@ impl Receiver {
         let root = self.hear(&mut read)?;
         self.is_unsure = true;
         let lacks = self.stage.lay(&self.told)?;
-        let mut lacks: HashMap<Hash, &Lack> = lacks.iter().map(|lack| (lack.hash, lack)).collect();
+        let mut lacks: HashMap<Hash, &MissingChunk> = lacks.iter().map(|lack| (lack.hash, lack)).collect();
         loop {
             match SourceFrame::read(&mut read)? {
                 SourceFrame::Chunk(place, data) => {
@@ -134,7 +134,7 @@ impl Receiver {
             }
         }
         if let Some(lack) = lacks.into_values().next() {
-            return Err(SessionError::Wrong { path: lack.spots[0].path.clone(), chunk: lack.spots[0].cell });
+            return Err(SessionError::Wrong { path: lack.locations[0].path.clone(), chunk: lack.locations[0].cell });
         }
         if self.stage.settle(&self.told)? > 0 {
             return Err(SessionError::Damaged);
@@ -216,7 +216,7 @@ impl Receiver {
     }
 
     /// The bytes that came.
-    fn take(&mut self, lack: &Lack, asked: Place, frame: SourceFrame) -> Result<u64, SessionError> {
+    fn take(&mut self, lack: &MissingChunk, asked: ChunkIndex, frame: SourceFrame) -> Result<u64, SessionError> {
         let wrong = SessionError::Broken("not the chunk that was asked for");
         match frame {
             SourceFrame::Chunk(place, data) if place == asked => {
@@ -230,11 +230,11 @@ impl Receiver {
         }
     }
 
-    fn place(&self, lack: &Lack) -> Result<Place, SessionError> {
-        let spot = &lack.spots[0];
+    fn place(&self, lack: &MissingChunk) -> Result<ChunkIndex, SessionError> {
+        let location = &lack.locations[0];
         let place = || {
-            let entry = self.told.entries.binary_search_by(|entry| entry.path.cmp(&spot.path)).ok()?;
-            Some(Place { entry: u32::try_from(entry).ok()?, chunk: u32::try_from(spot.cell).ok()? })
+            let entry = self.told.entries.binary_search_by(|entry| entry.path.cmp(&location.path)).ok()?;
+            Some(ChunkIndex { entry: u32::try_from(entry).ok()?, chunk: u32::try_from(location.cell).ok()? })
         };
         place().ok_or(SessionError::Broken("a file above all sizes"))
     }
@@ -274,7 +274,7 @@ mod tests {
         Entry { path: path(text), kind, attributes: Attributes::default() }
     }
 
-    fn folder(text: &str) -> Entry {
+    fn dir(text: &str) -> Entry {
         entry(text, Kind::Directory { opaque: false })
     }
 
@@ -338,16 +338,16 @@ mod tests {
         let char = |major, minor| entry("c", Kind::Char(Device { major, minor }));
         let link = |at, to| entry(at, Kind::Link(path(to)));
         let xattr = |name: &str, length| Xattr { name: name.into(), value: vec![0; length] };
-        let of = |xattrs: Vec<Xattr>| with(folder("d"), |attributes| attributes.xattrs = xattrs);
+        let of = |xattrs: Vec<Xattr>| with(dir("d"), |attributes| attributes.xattrs = xattrs);
         let whiteout = |text| entry(text, Kind::Whiteout);
         let symlink = |target: &[u8]| entry("s", Kind::Symlink(target.to_vec()));
         for (form, entries, what) in [
-            (Form::Plain, vec![folder("d"), folder("d")], "out of order"),
-            (Form::Plain, vec![folder("e"), folder("d")], "out of order"),
+            (Form::Plain, vec![dir("d"), dir("d")], "out of order"),
+            (Form::Plain, vec![dir("e"), dir("d")], "out of order"),
             (Form::Plain, vec![whiteout("w")], "a mark of overlays"),
             (Form::Plain, vec![entry("d", Kind::Directory { opaque: true })], "a mark of overlays"),
             (Form::Plain, vec![link("l", "gone")], "a link to what is not there"),
-            (Form::Plain, vec![folder("d"), link("l", "d")], "a link to what is not there"),
+            (Form::Plain, vec![dir("d"), link("l", "d")], "a link to what is not there"),
             (Form::Plain, vec![link("a", "b"), file("b", b"b")], "a link to what is not there"),
             (Form::Overlay, vec![whiteout("a"), link("b", "a")], "a link to what is not there"),
             (Form::Plain, vec![file("a", b"a"), link("b", "a"), link("c", "b")], "a link to what is not there"),
@@ -361,8 +361,8 @@ mod tests {
             (Form::Plain, vec![of(vec![xattr("user.\0", 1)])], "an attribute"),
             (Form::Plain, vec![of(vec![xattr("user.a", 65_537)])], "an attribute"),
             (Form::Plain, vec![of(vec![xattr("user.b", 1), xattr("user.a", 1)])], "an attribute"),
-            (Form::Plain, vec![with(folder("d"), |a| a.mode = 0o10000)], "its mode"),
-            (Form::Plain, vec![with(folder("d"), |a| a.mtime_ns = 1_000_000_000)], "its time"),
+            (Form::Plain, vec![with(dir("d"), |a| a.mode = 0o10000)], "its mode"),
+            (Form::Plain, vec![with(dir("d"), |a| a.mtime_ns = 1_000_000_000)], "its time"),
             (Form::Plain, vec![symlink(b"")], "a link without a target"),
             (Form::Plain, vec![symlink(b"a\0b")], "a link without a target"),
             (Form::Plain, vec![symlink(&[b'a'; 4096])], "a link without a target"),
@@ -382,7 +382,7 @@ mod tests {
                 "with it the files have more holes than the limit",
             ),
         ] {
-            let entries: Vec<_> = [folder("")].into_iter().chain(entries).collect();
+            let entries: Vec<_> = [dir("")].into_iter().chain(entries).collect();
             let refused = refusal(&told(&entries), form);
             let is_named = match &refused {
                 SessionError::Layer(LayerError::Malformed { what: said, .. }) => *said == what,
@@ -391,12 +391,12 @@ mod tests {
             };
             assert!(is_named, "{what}: {refused:?}");
         }
-        for entries in [vec![], vec![folder("d")], vec![file("", b"root")]] {
+        for entries in [vec![], vec![dir("d")], vec![file("", b"root")]] {
             let refused = refusal(&told(&entries), Form::Plain);
             assert!(matches!(refused, SessionError::Layer(LayerError::Malformed { .. })), "{refused:?}");
         }
         let nothing = Kind::File(Content { size: 0, extents: vec![], chunks: vec![Hash::ZERO] });
-        let refused = refusal(&told(&[folder(""), entry("f", nothing)]), Form::Plain);
+        let refused = refusal(&told(&[dir(""), entry("f", nothing)]), Form::Plain);
         assert!(matches!(refused, SessionError::Layer(LayerError::Malformed { .. })), "{refused:?}");
     }
 
@@ -404,9 +404,9 @@ mod tests {
     fn no_entry_leaves_the_layer() {
         let door = || entry("door", Kind::Symlink(b"..".to_vec()));
         for entries in [
-            vec![folder(""), file("nowhere/f", b"f")],
-            vec![folder(""), door(), file("door/victim", b"f")],
-            vec![folder(""), file("f", b"f"), file("f/victim", b"f")],
+            vec![dir(""), file("nowhere/f", b"f")],
+            vec![dir(""), door(), file("door/victim", b"f")],
+            vec![dir(""), file("f", b"f"), file("f/victim", b"f")],
         ] {
             let refused = refusal(&told(&entries), Form::Plain);
             assert!(matches!(refused, SessionError::Layer(LayerError::Escapes(_))), "{refused:?}");
@@ -414,7 +414,7 @@ mod tests {
         // Such a path cannot even be said.
         for (said, meant) in [("aa/victim", "../victim"), ("atmp/x", "/tmp/x"), ("a/bb/c", "a/../c"), ("abcd", "ab\0d")]
         {
-            let bytes = told(&[folder(""), file(said, b"f")]);
+            let bytes = told(&[dir(""), file(said, b"f")]);
             let at = bytes.windows(said.len()).position(|window| window == said.as_bytes()).unwrap();
             let mut bytes = bytes.clone();
             bytes[at..at + said.len()].copy_from_slice(meant.as_bytes());
@@ -425,26 +425,26 @@ mod tests {
 
     #[test]
     fn more_than_the_limits_is_refused() {
-        let many: Vec<_> = [folder("")].into_iter().chain((100..201).map(|n| folder(&format!("d{n}")))).collect();
+        let many: Vec<_> = [dir("")].into_iter().chain((100..201).map(|n| dir(&format!("d{n}")))).collect();
         let refused = refusal(&told(&many), Form::Plain);
         assert!(matches!(refused, SessionError::Layer(LayerError::TooMany(100))), "{refused:?}");
         let hole = |at| entry(at, Kind::File(Content { size: 700_000, ..Content::default() }));
-        let refused = refusal(&told(&[folder(""), hole("a"), hole("b")]), Form::Plain);
+        let refused = refusal(&told(&[dir(""), hole("a"), hole("b")]), Form::Plain);
         assert!(matches!(refused, SessionError::Layer(LayerError::TooLarge { .. })), "{refused:?}");
     }
 
     #[test]
     fn a_tree_that_is_not_its_root_is_refused() {
-        let mut bytes = told(&[folder("")]);
+        let mut bytes = told(&[dir("")]);
         *bytes.last_mut().unwrap() ^= 1;
         assert!(matches!(refusal(&bytes, Form::Plain), SessionError::Damaged));
     }
 
     #[test]
     fn a_source_that_lies_about_content_is_refused_when_all_stands_still_and_not_believed_before() {
-        let entries = [folder(""), file("f", b"truth")];
-        let place = Place { entry: 1, chunk: 0 };
-        let answer = |place: Place, data: Option<&[u8]>| {
+        let entries = [dir(""), file("f", b"truth")];
+        let place = ChunkIndex { entry: 1, chunk: 0 };
+        let answer = |place: ChunkIndex, data: Option<&[u8]>| {
             let mut bytes = told(&entries);
             place.answer(&mut bytes, data).unwrap();
             serve(&bytes, Form::Plain)
@@ -462,14 +462,15 @@ mod tests {
                 other => panic!("{other:?}"),
             }
         }
-        for (place, data) in [(place, &b"long truth"[..]), (place, b"t"), (Place { entry: 0, chunk: 0 }, b"truth")] {
+        for (place, data) in [(place, &b"long truth"[..]), (place, b"t"), (ChunkIndex { entry: 0, chunk: 0 }, b"truth")]
+        {
             assert!(matches!(answer(place, Some(data)).0, SessionError::Broken(_)));
         }
     }
 
     #[test]
     fn last_changes_without_a_chunk_that_is_lacking_are_refused() {
-        let entries = [folder(""), file("f", b"truth")];
+        let entries = [dir(""), file("f", b"truth")];
         let mut bytes = told(&entries);
         FromSource::End(tree(&entries).root()).write(&mut bytes).unwrap();
         let (_, applied, _) = serve(&bytes, Form::Plain);
@@ -479,8 +480,8 @@ mod tests {
     #[test]
     fn a_disk_that_others_have_filled_is_left_what_it_keeps_free() {
         let target = tempfile::tempdir().unwrap();
-        let mut bytes = told(&[folder(""), file("f", b"truth")]);
-        Place { entry: 1, chunk: 0 }.answer(&mut bytes, Some(b"truth")).unwrap();
+        let mut bytes = told(&[dir(""), file("f", b"truth")]);
+        ChunkIndex { entry: 1, chunk: 0 }.answer(&mut bytes, Some(b"truth")).unwrap();
         let limits = Limits { reserve: u64::MAX, ..Limits::default() };
         let mut receiver = Receiver::open(target.path(), Form::Plain, limits).unwrap();
         let mut session = receiver.greet(bytes.as_slice(), std::io::sink()).unwrap();
@@ -498,9 +499,9 @@ mod tests {
         #[test]
         fn a_damaged_session_is_refused_and_touches_nothing(flips in proptest::collection::vec((any::<prop::sample::Index>(), 1u8..), 1..4)) {
             let link = entry("l", Kind::Link(path("d/f")));
-            let entries = [folder(""), folder("d"), file("d/f", b"truth"), link];
+            let entries = [dir(""), dir("d"), file("d/f", b"truth"), link];
             let mut bytes = told(&entries);
-            Place { entry: 2, chunk: 0 }.answer(&mut bytes, Some(b"truth")).unwrap();
+            ChunkIndex { entry: 2, chunk: 0 }.answer(&mut bytes, Some(b"truth")).unwrap();
             let whole = bytes.clone();
             // Behind the frame's head and the message's kind: changes of the nothing that is there are as good as a whole tree.
             let on_yours = GREETING.len() + 6;

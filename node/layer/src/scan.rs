@@ -78,7 +78,7 @@ pub struct Scanner {
     limits: Limits,
     /// The file system on which equal times mean equal content.
     told: Option<u64>,
-    known: HashMap<Id, Known>,
+    known: HashMap<Id, CachedEntry>,
 }
 
 /// What a scan found, and what it cost.
@@ -97,33 +97,33 @@ type Id = (u64, u64);
 
 /// What tells that a file is as it was.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Looks {
+struct Fingerprint {
     mode: u16,
     size: u64,
     mtime: (i64, u32),
     ctime: (i64, u32),
 }
 
-struct Known {
-    looks: Looks,
+struct CachedEntry {
+    fingerprint: Fingerprint,
     entry: Arc<Entry>,
 }
 
-struct Found {
+struct ListedEntry {
     path: LayerPath,
     id: Id,
-    looks: Looks,
+    fingerprint: Fingerprint,
     is_shared: bool,
-    what: What,
+    what: EntryState,
 }
 
-impl Found {
-    fn is_folder(&self) -> bool {
-        FileType::from_raw_mode(self.looks.mode.into()) == FileType::Directory
+impl ListedEntry {
+    fn is_dir(&self) -> bool {
+        FileType::from_raw_mode(self.fingerprint.mode.into()) == FileType::Directory
     }
 }
 
-enum What {
+enum EntryState {
     /// As it was at an earlier scan.
     Known(Arc<Entry>),
     /// No file, and looked at; whether that counts later.
@@ -137,7 +137,7 @@ enum What {
 struct Prepared {
     index: usize,
     id: Id,
-    looks: Looks,
+    fingerprint: Fingerprint,
     attributes: Attributes,
     content: Content,
     cells: Vec<u64>,
@@ -221,19 +221,19 @@ struct Round<'a> {
 
 impl Round<'_> {
     /// Looks at every name, the directories of one depth together.
-    fn walk(&self) -> Result<Vec<Found>, LayerError> {
+    fn walk(&self) -> Result<Vec<ListedEntry>, LayerError> {
         let mut found = Vec::with_capacity(self.scanner.known.len() + 1);
         let root = files::stat_fd(&self.scanner.root).map_err(self.io("read", &LayerPath::ROOT))?;
         found.extend(self.look(&self.scanner.root, OsStr::new("."), LayerPath::ROOT, &root)?);
-        let mut folders = vec![LayerPath::ROOT];
-        while !folders.is_empty() {
+        let mut dirs = vec![LayerPath::ROOT];
+        while !dirs.is_empty() {
             // However many names there are, no more than the limit are held.
             let room = AtomicUsize::new(self.scanner.limits.entries.saturating_sub(found.len()));
-            let lists = parallel(&folders, |buffer, folder| self.list(folder, buffer, &room));
-            folders.clear();
+            let lists = parallel(&dirs, |buffer, dir| self.list(dir, buffer, &room));
+            dirs.clear();
             for list in lists {
                 let list = list?;
-                folders.extend(list.iter().filter(|one| one.is_folder()).map(|one| one.path.clone()));
+                dirs.extend(list.iter().filter(|one| one.is_dir()).map(|one| one.path.clone()));
                 found.extend(list);
             }
         }
@@ -241,12 +241,12 @@ impl Round<'_> {
     }
 
     /// Looks at the names in a directory, in the directory's own order, which is that of the disk.
-    fn list(&self, path: &LayerPath, buffer: &mut Vec<u8>, room: &AtomicUsize) -> Result<Vec<Found>, LayerError> {
+    fn list(&self, path: &LayerPath, buffer: &mut Vec<u8>, room: &AtomicUsize) -> Result<Vec<ListedEntry>, LayerError> {
         let mut found = Vec::new();
-        let folder = files::open_folder(&self.scanner.root, path);
-        let Some(folder) = self.unless_gone("list", path, folder)? else { return Ok(found) };
+        let dir = files::open_dir(&self.scanner.root, path);
+        let Some(dir) = self.unless_gone("list", path, dir)? else { return Ok(found) };
         buffer.reserve(NAMES);
-        let mut names = RawDir::new(&folder, buffer.spare_capacity_mut());
+        let mut names = RawDir::new(&dir, buffer.spare_capacity_mut());
         while let Some(name) = names.next() {
             let Some(name) = self.unless_gone("list", path, name)? else { break };
             let name = name.file_name().to_bytes();
@@ -254,9 +254,9 @@ impl Round<'_> {
                 continue;
             }
             let child = path.join(name).map_err(|_| LayerError::malformed(path, "a path that is too long"))?;
-            let meta = files::stat_at(&folder, OsStr::from_bytes(name));
+            let meta = files::stat_at(&dir, OsStr::from_bytes(name));
             let Some(meta) = self.unless_gone("read", &child, meta)? else { continue };
-            found.extend(self.look(&folder, OsStr::from_bytes(name), child, &meta)?);
+            found.extend(self.look(&dir, OsStr::from_bytes(name), child, &meta)?);
             let took = room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |room| room.checked_sub(1));
             took.map_err(|_| LayerError::TooMany(self.scanner.limits.entries))?;
         }
@@ -264,40 +264,46 @@ impl Round<'_> {
     }
 
     /// What a name is, but for the content of files that are not known; nothing for a socket.
-    fn look(&self, folder: &OwnedFd, name: &OsStr, path: LayerPath, meta: &Statx) -> Result<Option<Found>, LayerError> {
-        let (id, looks) = (id(meta), looks(meta));
+    fn look(
+        &self,
+        dir: &OwnedFd,
+        name: &OsStr,
+        path: LayerPath,
+        meta: &Statx,
+    ) -> Result<Option<ListedEntry>, LayerError> {
+        let (id, fingerprint) = (id(meta), fingerprint(meta));
         let is_whiteout = is(meta, FileType::CharacterDevice) && (meta.stx_rdev_major, meta.stx_rdev_minor) == (0, 0);
         let what = if is(meta, FileType::Socket) {
             tracing::debug!(path = ?path, "layer.socket_skipped");
             return Ok(None);
         } else if self.scanner.form == Form::Overlay && is_whiteout {
-            What::Whiteout
-        } else if let Some(known) = self.scanner.known.get(&id).filter(|known| known.looks == looks) {
-            What::Known(known.entry.clone())
+            EntryState::Whiteout
+        } else if let Some(known) = self.scanner.known.get(&id).filter(|known| known.fingerprint == fingerprint) {
+            EntryState::Known(known.entry.clone())
         } else if is(meta, FileType::RegularFile) {
-            What::Unread
+            EntryState::Unread
         } else {
-            match self.describe(folder, name, &path, meta)? {
+            match self.describe(dir, name, &path, meta)? {
                 Some(what) => what,
                 None => return Ok(None),
             }
         };
         let is_shared = meta.stx_nlink > 1 && !is(meta, FileType::Directory);
-        Ok(Some(Found { path, id, looks, is_shared, what }))
+        Ok(Some(ListedEntry { path, id, fingerprint, is_shared, what }))
     }
 
     fn describe(
         &self,
-        folder: &OwnedFd,
+        dir: &OwnedFd,
         name: &OsStr,
         path: &LayerPath,
         meta: &Statx,
-    ) -> Result<Option<What>, LayerError> {
+    ) -> Result<Option<EntryState>, LayerError> {
         let device = Device { major: meta.stx_rdev_major, minor: meta.stx_rdev_minor };
         let mut kind = match FileType::from_raw_mode(meta.stx_mode.into()) {
             FileType::Symlink => {
                 // What became something else meanwhile is as good as gone.
-                let target = rustix::fs::readlinkat(folder, name, Vec::new());
+                let target = rustix::fs::readlinkat(dir, name, Vec::new());
                 let target = target.map_err(|error| if error == Errno::INVAL { Errno::NOENT } else { error });
                 let Some(target) = self.unless_gone("read", path, target)? else { return Ok(None) };
                 Kind::Symlink(target.into_bytes())
@@ -307,18 +313,18 @@ impl Round<'_> {
             FileType::BlockDevice => Kind::Block(device),
             _ => Kind::Directory { opaque: false },
         };
-        let by_proc = files::by_proc(folder, name);
+        let by_proc = files::by_proc(dir, name);
         let Some((attributes, opaque)) = self.attributes(path, Node::Name(&by_proc), meta)? else { return Ok(None) };
         if let Kind::Directory { opaque: is_opaque } = &mut kind {
             *is_opaque = opaque;
         }
-        let again = self.unless_gone("read", path, files::stat_at(folder, name))?;
-        let is_same = again.is_some_and(|again| (id(&again), looks(&again)) == (id(meta), looks(meta)));
+        let again = self.unless_gone("read", path, files::stat_at(dir, name))?;
+        let is_same = again.is_some_and(|again| (id(&again), fingerprint(&again)) == (id(meta), fingerprint(meta)));
         if !is_same && self.moment == Moment::Stopped {
             return Err(LayerError::Changed(self.full(path)));
         }
-        let counts = is_same && self.is_quiet(&looks(meta));
-        Ok(Some(What::Fresh(Box::new((kind, attributes)), counts)))
+        let counts = is_same && self.is_quiet(&fingerprint(meta));
+        Ok(Some(EntryState::Fresh(Box::new((kind, attributes)), counts)))
     }
 
     /// A file's attributes, and whether an overlay marks it as opaque.
@@ -357,14 +363,14 @@ impl Round<'_> {
     }
 
     /// For every name the first one of the same file, if that is another; and which files are to be read.
-    fn sort_out(&self, found: &[Found]) -> (Vec<Option<usize>>, Vec<usize>) {
+    fn sort_out(&self, found: &[ListedEntry]) -> (Vec<Option<usize>>, Vec<usize>) {
         let mut shared = HashMap::new();
         let (mut firsts, mut unread) = (Vec::with_capacity(found.len()), Vec::new());
         for (index, one) in found.iter().enumerate() {
-            let is_shared = one.is_shared && !matches!(one.what, What::Whiteout);
+            let is_shared = one.is_shared && !matches!(one.what, EntryState::Whiteout);
             let first = is_shared.then(|| *shared.entry(one.id).or_insert(index)).filter(|&first| first != index);
             firsts.push(first);
-            if first.is_none() && matches!(one.what, What::Unread) {
+            if first.is_none() && matches!(one.what, EntryState::Unread) {
                 unread.push(index);
             }
         }
@@ -372,7 +378,7 @@ impl Round<'_> {
     }
 
     /// Reads files, large ones by several threads; what went meanwhile is left out.
-    fn read(&self, found: &[Found], unread: &[usize]) -> Result<Vec<Option<Prepared>>, LayerError> {
+    fn read(&self, found: &[ListedEntry], unread: &[usize]) -> Result<Vec<Option<Prepared>>, LayerError> {
         let root = &self.scanner.root;
         if self.moment == Moment::Running {
             // All of them first, so that the disk has a queue to work on.
@@ -427,9 +433,9 @@ impl Round<'_> {
         let mut content = Content { size, extents, chunks: Vec::new() };
         let cells: Vec<u64> = content.cells().collect();
         content.chunks = vec![Hash::ZERO; cells.len()];
-        let (id, looks) = (id(&meta), looks(&meta));
-        let counts = self.moment == Moment::Running && self.scanner.told == Some(id.0) && self.is_quiet(&looks);
-        Ok(Some(Prepared { index, id, looks, attributes, content, cells, is_steady: counts }))
+        let (id, fingerprint) = (id(&meta), fingerprint(&meta));
+        let counts = self.moment == Moment::Running && self.scanner.told == Some(id.0) && self.is_quiet(&fingerprint);
+        Ok(Some(Prepared { index, id, fingerprint, attributes, content, cells, is_steady: counts }))
     }
 
     /// Some of a file's hashes, and whether it stayed as it was.
@@ -449,15 +455,16 @@ impl Round<'_> {
             hashes.push(files::hash(bytes));
         }
         let meta = files::stat_fd(&opened).map_err(self.io("read", path))?;
-        let is_steady = (id(&meta), looks(&meta)) == (file.id, file.looks);
+        let is_steady = (id(&meta), fingerprint(&meta)) == (file.id, file.fingerprint);
         if !is_steady && self.moment == Moment::Stopped {
             return Err(LayerError::Changed(self.full(path)));
         }
         Ok(Some((hashes, is_steady)))
     }
 
-    fn is_quiet(&self, looks: &Looks) -> bool {
-        u64::try_from(looks.ctime.0).is_ok_and(|seconds| Duration::new(seconds, looks.ctime.1) < self.before)
+    fn is_quiet(&self, fingerprint: &Fingerprint) -> bool {
+        u64::try_from(fingerprint.ctime.0)
+            .is_ok_and(|seconds| Duration::new(seconds, fingerprint.ctime.1) < self.before)
     }
 
     /// Nothing for a name that went, or became something else, while tasks run.
@@ -497,10 +504,10 @@ impl Round<'_> {
 
 /// The tree of what was found and read, and what counts at the next scan.
 fn assemble(
-    found: Vec<Found>,
+    found: Vec<ListedEntry>,
     firsts: &[Option<usize>],
     read: Vec<Option<Prepared>>,
-) -> (Vec<Arc<Entry>>, HashMap<Id, Known>) {
+) -> (Vec<Arc<Entry>>, HashMap<Id, CachedEntry>) {
     let mut read: HashMap<usize, Prepared> = read.into_iter().flatten().map(|file| (file.index, file)).collect();
     let mut entries: Vec<Arc<Entry>> = Vec::with_capacity(found.len());
     let mut known = HashMap::with_capacity(found.len());
@@ -508,29 +515,31 @@ fn assemble(
     let mut kept: Vec<Option<usize>> = Vec::with_capacity(found.len());
     for (index, one) in found.into_iter().enumerate() {
         let bare = |kind| Arc::new(Entry { path: one.path.clone(), kind, attributes: Attributes::default() });
-        let mut remember = |id, looks, counts, entry: Arc<Entry>| {
+        let mut remember = |id, fingerprint, counts, entry: Arc<Entry>| {
             if counts {
-                known.insert(id, Known { looks, entry: entry.clone() });
+                known.insert(id, CachedEntry { fingerprint, entry: entry.clone() });
             }
             entry
         };
         let entry = match (firsts[index], one.what) {
             (Some(first), _) => kept[first].map(|first| bare(Kind::Link(entries[first].path.clone()))),
-            (None, What::Whiteout) => Some(bare(Kind::Whiteout)),
-            (None, What::Known(entry)) if entry.path == one.path => Some(remember(one.id, one.looks, true, entry)),
-            (None, What::Known(entry)) => {
-                let entry = Arc::new(Entry { path: one.path, ..(*entry).clone() });
-                Some(remember(one.id, one.looks, true, entry))
+            (None, EntryState::Whiteout) => Some(bare(Kind::Whiteout)),
+            (None, EntryState::Known(entry)) if entry.path == one.path => {
+                Some(remember(one.id, one.fingerprint, true, entry))
             }
-            (None, What::Fresh(fresh, counts)) => {
+            (None, EntryState::Known(entry)) => {
+                let entry = Arc::new(Entry { path: one.path, ..(*entry).clone() });
+                Some(remember(one.id, one.fingerprint, true, entry))
+            }
+            (None, EntryState::Fresh(fresh, counts)) => {
                 let (kind, attributes) = *fresh;
                 let entry = Arc::new(Entry { path: one.path, kind, attributes });
-                Some(remember(one.id, one.looks, counts, entry))
+                Some(remember(one.id, one.fingerprint, counts, entry))
             }
-            (None, What::Unread) => read.remove(&index).map(|file| {
+            (None, EntryState::Unread) => read.remove(&index).map(|file| {
                 let kind = Kind::File(file.content);
                 let entry = Arc::new(Entry { path: one.path, kind, attributes: file.attributes });
-                remember(file.id, file.looks, file.is_steady, entry)
+                remember(file.id, file.fingerprint, file.is_steady, entry)
             }),
         };
         kept.push(entry.is_some().then_some(entries.len()));
@@ -543,9 +552,9 @@ fn id(meta: &Statx) -> Id {
     (u64::from(meta.stx_dev_major) << 32 | u64::from(meta.stx_dev_minor), meta.stx_ino)
 }
 
-fn looks(meta: &Statx) -> Looks {
+fn fingerprint(meta: &Statx) -> Fingerprint {
     let time = |time: &rustix::fs::StatxTimestamp| (time.tv_sec, time.tv_nsec);
-    Looks { mode: meta.stx_mode, size: meta.stx_size, mtime: time(&meta.stx_mtime), ctime: time(&meta.stx_ctime) }
+    Fingerprint { mode: meta.stx_mode, size: meta.stx_size, mtime: time(&meta.stx_mtime), ctime: time(&meta.stx_ctime) }
 }
 
 fn nanoseconds(nanoseconds: i64) -> u32 {

@@ -7,7 +7,7 @@ use godwit_protocol::Hash;
 
 use crate::path::LayerPath;
 use crate::scan::Scanner;
-use crate::tree::{Place, Tree};
+use crate::tree::{ChunkIndex, Tree};
 use crate::wire::{CHANGES, FromSource, FromTarget, SessionError, WANT_MAX, greet};
 
 /// Room for a few chunks on their way.
@@ -105,7 +105,7 @@ impl<R: Read, W: Write> Sender<R, W> {
     }
 
     /// The bytes that were sent.
-    fn answer(&mut self, scanner: &Scanner, tree: &Tree, place: Place) -> Result<u64, SessionError> {
+    fn answer(&mut self, scanner: &Scanner, tree: &Tree, place: ChunkIndex) -> Result<u64, SessionError> {
         let (path, content, cell) = tree.chunk(place).ok_or(SessionError::Broken("the tree has no such chunk"))?;
         // What went meanwhile is gone in the next round.
         let data = scanner.read(path, content, cell).ok();

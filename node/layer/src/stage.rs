@@ -31,9 +31,9 @@ use rustix::fs::{AtFlags, FallocateFlags, FileType, Mode, OFlags};
 use rustix::io::Errno;
 
 use self::attributes::{set_attributes, times};
-use self::finder::{Finder, Trash};
-pub use self::missing::Lack;
-use self::missing::{Lacks, Spot};
+use self::finder::{ChunkFinder, Trash};
+pub use self::missing::MissingChunk;
+use self::missing::{ChunkLocation, MissingChunks};
 use self::plan::Plan;
 use crate::files;
 use crate::path::LayerPath;
@@ -82,7 +82,7 @@ pub struct Stage {
     /// Bytes that may be written before the next look at the disk.
     room: u64,
     /// The directory and the file that were used last.
-    folder: Option<(LayerPath, Arc<OwnedFd>)>,
+    dir: Option<(LayerPath, Arc<OwnedFd>)>,
     file: Option<(LayerPath, Arc<File>)>,
 }
 
@@ -105,7 +105,7 @@ impl Stage {
             unsynced: BTreeSet::new(),
             is_unsure: false,
             room: 0,
-            folder: None,
+            dir: None,
             file: None,
         };
         stage.look_again()?;
@@ -114,7 +114,7 @@ impl Stage {
 
     /// From here on it is worked on where its overlay is mounted.
     pub fn mount(&mut self, merged: &Path) -> Result<(), LayerError> {
-        (self.folder, self.file) = (None, None);
+        (self.dir, self.file) = (None, None);
         self.tree = open_root(merged)?;
         self.shown = merged.to_owned();
         self.is_mounted = true;
@@ -129,7 +129,7 @@ impl Stage {
         self.is_unsure = self.have.len() > 1;
         self.unset.clear();
         self.touched.clear();
-        (self.folder, self.file, self.trash) = (None, None, None);
+        (self.dir, self.file, self.trash) = (None, None, None);
         Ok(())
     }
 
@@ -139,14 +139,14 @@ impl Stage {
     }
 
     /// Lays out all names of `target`, which was checked, and all of its content that lies somewhere in the tree; says what does not.
-    pub fn lay(&mut self, target: &Tree) -> Result<Vec<Lack>, LayerError> {
+    pub fn lay(&mut self, target: &Tree) -> Result<Vec<MissingChunk>, LayerError> {
         let had: Vec<_> = self.have.values().cloned().collect();
         let plan = Plan::from(&had, target);
-        let mut finder = Finder::new(had, &plan);
+        let mut finder = ChunkFinder::new(had, &plan);
         for path in plan.gone.iter().rev() {
             self.remove(path, &mut finder)?;
         }
-        let mut lacks = Lacks::default();
+        let mut lacks = MissingChunks::default();
         // New files first: what they have of a file that is about to change must be copied before.
         let (mut files, mut changed) = (Vec::new(), Vec::new());
         for entry in plan.new.values() {
@@ -158,10 +158,10 @@ impl Stage {
             changed.extend(entry.kind.content().map(|content| (entry, content)));
         }
         for (entry, content) in files.into_iter().chain(changed) {
-            for (spot, hash) in self.reshape(&entry.path, content)? {
-                match self.copy(&mut finder, &spot, hash)? {
+            for (location, hash) in self.reshape(&entry.path, content)? {
+                match self.copy(&mut finder, &location, hash)? {
                     true => {}
-                    false => lacks.add(hash, spot),
+                    false => lacks.add(hash, location),
                 }
             }
         }
@@ -171,33 +171,33 @@ impl Stage {
 
     /// Writes a chunk's bytes, and says whether it was what was lacked. If not, and `as_it_is`, the chunk is recorded as what it
     /// is: it may be what the next round wants.
-    pub fn fill(&mut self, lack: &Lack, bytes: &[u8], as_it_is: bool) -> Result<bool, LayerError> {
+    pub fn fill(&mut self, lack: &MissingChunk, bytes: &[u8], as_it_is: bool) -> Result<bool, LayerError> {
         let hash = files::hash(bytes);
         if hash == lack.hash {
-            lack.spots.iter().try_for_each(|spot| self.write(spot, bytes, hash))?;
+            lack.locations.iter().try_for_each(|location| self.write(location, bytes, hash))?;
         } else if as_it_is {
-            self.write(&lack.spots[0], bytes, hash)?;
+            self.write(&lack.locations[0], bytes, hash)?;
         }
         Ok(hash == lack.hash)
     }
 
     /// Gives everything that changed its attributes, and says how many chunks are not those of `target`.
     pub fn settle(&mut self, target: &Tree) -> Result<u64, LayerError> {
-        (self.folder, self.file) = (None, None);
+        (self.dir, self.file) = (None, None);
         self.unsynced.extend(self.unset.iter().chain(&self.touched).cloned());
         for path in mem::take(&mut self.unset) {
             let Some(entry) = target.at(&path) else { continue };
-            let folder = self.folder(&path)?;
+            let dir = self.dir(&path)?;
             let is_root = path.is_root();
             let name = if is_root { OsStr::new(".") } else { path.name() };
-            set_attributes(&folder, name, &entry.kind, &entry.attributes, self.form, self.is_mounted)
+            set_attributes(&dir, name, &entry.kind, &entry.attributes, self.form, self.is_mounted)
                 .map_err(self.io("set the attributes of", &path))?;
         }
         // Names that came and went moved the time of their directory.
         for path in mem::take(&mut self.touched) {
             let Some(entry) = target.at(&path) else { continue };
-            let folder = files::open_folder(&self.tree, &path).map_err(self.io("open", &path))?;
-            rustix::fs::futimens(&folder, &times(&entry.attributes)).map_err(self.io("set the time of", &path))?;
+            let dir = files::open_dir(&self.tree, &path).map_err(self.io("open", &path))?;
+            rustix::fs::futimens(&dir, &times(&entry.attributes)).map_err(self.io("set the time of", &path))?;
         }
         let mut lacking = 0;
         merge(self.have.values(), &target.entries, |pair| {
@@ -241,7 +241,7 @@ impl Stage {
         for path in &changed {
             let opened = match files::open_regular(&self.tree, path) {
                 Ok(file) => Ok(file.into()),
-                Err(_) => files::open_folder(&self.tree, path),
+                Err(_) => files::open_dir(&self.tree, path),
             };
             match opened {
                 Ok(opened) => rustix::fs::fsync(opened).map_err(self.io("sync", path))?,
@@ -292,19 +292,19 @@ impl Stage {
         remove().map_err(LayerError::io("remove", &self.shown.join(&trash.name)))
     }
 
-    fn remove(&mut self, path: &LayerPath, finder: &mut Finder) -> Result<(), LayerError> {
+    fn remove(&mut self, path: &LayerPath, finder: &mut ChunkFinder) -> Result<(), LayerError> {
         let Some(entry) = self.have.get(path).cloned() else { return Ok(()) };
-        let folder = self.folder(path)?;
-        let unlink = |flags| rustix::fs::unlinkat(&*folder, path.name(), flags).map_err(io::Error::from);
+        let dir = self.dir(path)?;
+        let unlink = |flags| rustix::fs::unlinkat(&*dir, path.name(), flags).map_err(io::Error::from);
         match &entry.kind {
             // What the layers below have shows in it, too.
-            Kind::Directory { .. } if self.is_mounted => remove_all(&folder, path.name()),
+            Kind::Directory { .. } if self.is_mounted => remove_all(&dir, path.name()),
             Kind::Directory { .. } => unlink(AtFlags::REMOVEDIR),
             Kind::File(_) => {
                 let trash = self.trash()?;
                 trash.serial += 1;
                 let trashed = trash.serial.to_string();
-                let moved = rustix::fs::renameat(&*folder, path.name(), &trash.fd, &trashed);
+                let moved = rustix::fs::renameat(&*dir, path.name(), &trash.fd, &trashed);
                 moved.map(|()| finder.trashed(&entry, trashed)).map_err(Into::into)
             }
             // Nothing shows where something is deleted.
@@ -316,8 +316,8 @@ impl Stage {
         self.unset.remove(path);
         self.touched.remove(path);
         self.touched.insert(path.parent());
-        if self.folder.as_ref().is_some_and(|(open, _)| open == path) {
-            self.folder = None;
+        if self.dir.as_ref().is_some_and(|(open, _)| open == path) {
+            self.dir = None;
         }
         if self.file.as_ref().is_some_and(|(open, _)| open == path) {
             self.file = None;
@@ -326,29 +326,29 @@ impl Stage {
     }
 
     /// Makes a name. A file is empty at first, or one from the trash that has the same content.
-    fn make(&mut self, entry: &Arc<Entry>, target: &Tree, finder: &mut Finder) -> Result<(), LayerError> {
-        let (path, folder) = (&entry.path, self.folder(&entry.path)?);
-        let (folder, name) = (&*folder, path.name());
-        let is_there = self.is_mounted && self.make_way(folder, entry, target)?;
-        let node = |kind, device| rustix::fs::mknodat(folder, name, kind, Mode::RUSR | Mode::WUSR, device);
+    fn make(&mut self, entry: &Arc<Entry>, target: &Tree, finder: &mut ChunkFinder) -> Result<(), LayerError> {
+        let (path, dir) = (&entry.path, self.dir(&entry.path)?);
+        let (dir, name) = (&*dir, path.name());
+        let is_there = self.is_mounted && self.make_way(dir, entry, target)?;
+        let node = |kind, device| rustix::fs::mknodat(dir, name, kind, Mode::RUSR | Mode::WUSR, device);
         let mut kind = entry.kind.clone();
         match &entry.kind {
             _ if is_there => Ok(()),
-            Kind::Directory { .. } => rustix::fs::mkdirat(folder, name, Mode::RWXU),
+            Kind::Directory { .. } => rustix::fs::mkdirat(dir, name, Mode::RWXU),
             Kind::File(content) => match (finder.donor(content, path), &self.trash) {
-                (Some(trashed), Some(trash)) => rustix::fs::renameat(&trash.fd, trashed, folder, name),
+                (Some(trashed), Some(trash)) => rustix::fs::renameat(&trash.fd, trashed, dir, name),
                 _ => {
                     kind = Kind::File(Content::default());
                     let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
-                    rustix::fs::openat(folder, name, flags, Mode::RUSR | Mode::WUSR).map(drop)
+                    rustix::fs::openat(dir, name, flags, Mode::RUSR | Mode::WUSR).map(drop)
                 }
             },
-            Kind::Symlink(target) => rustix::fs::symlinkat(OsStr::from_bytes(target), folder, name),
+            Kind::Symlink(target) => rustix::fs::symlinkat(OsStr::from_bytes(target), dir, name),
             Kind::Fifo => node(FileType::Fifo, 0),
             Kind::Char(device) => node(FileType::CharacterDevice, rustix::fs::makedev(device.major, device.minor)),
             Kind::Block(device) => node(FileType::BlockDevice, rustix::fs::makedev(device.major, device.minor)),
-            Kind::Whiteout => rustix::fs::mknodat(folder, name, FileType::CharacterDevice, Mode::empty(), 0),
-            Kind::Link(first) => rustix::fs::linkat(&self.tree, first.as_path(), folder, name, AtFlags::empty()),
+            Kind::Whiteout => rustix::fs::mknodat(dir, name, FileType::CharacterDevice, Mode::empty(), 0),
+            Kind::Link(first) => rustix::fs::linkat(&self.tree, first.as_path(), dir, name, AtFlags::empty()),
         }
         .map_err(self.io("make", path))?;
         self.touched.insert(path.parent());
@@ -361,9 +361,9 @@ impl Stage {
     }
 
     /// Where an overlay is mounted, what the layers below have shows in an entry's place. Whether nothing is left to be made.
-    fn make_way(&self, folder: &OwnedFd, entry: &Entry, target: &Tree) -> Result<bool, LayerError> {
+    fn make_way(&self, dir: &OwnedFd, entry: &Entry, target: &Tree) -> Result<bool, LayerError> {
         let (path, name) = (&entry.path, entry.path.name());
-        let shows = match files::stat_at(folder, name) {
+        let shows = match files::stat_at(dir, name) {
             Ok(meta) => meta,
             Err(Errno::NOENT) => return Ok(entry.kind == Kind::Whiteout),
             Err(error) => return Err(self.io("read", path)(error)),
@@ -376,7 +376,7 @@ impl Stage {
                 Ok(true)
             }
             _ => {
-                remove_all(folder, name).map_err(self.io("remove", path))?;
+                remove_all(dir, name).map_err(self.io("remove", path))?;
                 Ok(entry.kind == Kind::Whiteout)
             }
         }
@@ -384,13 +384,13 @@ impl Stage {
 
     /// Removes whatever shows in a directory and is not of `target`.
     fn hide(&self, path: &LayerPath, target: &Tree) -> Result<(), LayerError> {
-        let folder = files::open_folder(&self.tree, path).map_err(self.io("open", path))?;
-        for name in names(&folder).map_err(self.io("list", path))? {
+        let dir = files::open_dir(&self.tree, path).map_err(self.io("open", path))?;
+        for name in names(&dir).map_err(self.io("list", path))? {
             let child =
                 path.join(name.as_bytes()).map_err(|_| LayerError::malformed(path, "a path that is too long"))?;
             match target.at(&child).map(|entry| &entry.kind) {
-                None | Some(Kind::Whiteout) => remove_all(&folder, &name).map_err(self.io("remove", &child))?,
-                Some(Kind::Directory { .. }) if files::open_folder(&self.tree, &child).is_ok() => {
+                None | Some(Kind::Whiteout) => remove_all(&dir, &name).map_err(self.io("remove", &child))?,
+                Some(Kind::Directory { .. }) if files::open_dir(&self.tree, &child).is_ok() => {
                     self.hide(&child, target)?;
                 }
                 Some(_) => {}
@@ -417,7 +417,7 @@ impl Stage {
     }
 
     /// Gives a file the length and holes that it should have, and says which chunks it lacks.
-    fn reshape(&mut self, path: &LayerPath, wanted: &Content) -> Result<Vec<(Spot, Hash)>, LayerError> {
+    fn reshape(&mut self, path: &LayerPath, wanted: &Content) -> Result<Vec<(ChunkLocation, Hash)>, LayerError> {
         let Some(old) = self.content(path).filter(|old| *old != wanted).cloned() else { return Ok(Vec::new()) };
         let known: HashMap<u64, Hash> = old.cells().zip(old.chunks.iter().copied()).collect();
         let (mut chunks, mut lacks) = (Vec::with_capacity(wanted.chunks.len()), Vec::new());
@@ -425,7 +425,7 @@ impl Stage {
             let is_there = known.get(&cell) == Some(&hash) && old.parts(cell).eq(wanted.parts(cell));
             chunks.push(if is_there { hash } else { UNKNOWN });
             if !is_there {
-                lacks.push((Spot { path: path.clone(), cell, at }, hash));
+                lacks.push((ChunkLocation { path: path.clone(), cell, at }, hash));
             }
         }
         let file = self.file(path)?;
@@ -450,30 +450,30 @@ impl Stage {
     }
 
     /// Writes a chunk that lies somewhere in the tree, and says whether there was one.
-    fn copy(&mut self, finder: &mut Finder, spot: &Spot, hash: Hash) -> Result<bool, LayerError> {
+    fn copy(&mut self, finder: &mut ChunkFinder, location: &ChunkLocation, hash: Hash) -> Result<bool, LayerError> {
         if !finder.read(hash, &self.tree, self.trash.as_ref()) {
             return Ok(false);
         }
         let bytes = mem::take(&mut finder.buffer);
-        let length = self.content(&spot.path).map_or(0, |content| content.cell_length(spot.cell));
+        let length = self.content(&location.path).map_or(0, |content| content.cell_length(location.cell));
         let fits = bytes.len() == length;
         if fits {
-            self.write(spot, &bytes, hash)?;
+            self.write(location, &bytes, hash)?;
         }
         finder.buffer = bytes;
         Ok(fits)
     }
 
-    fn write(&mut self, spot: &Spot, bytes: &[u8], hash: Hash) -> Result<(), LayerError> {
+    fn write(&mut self, location: &ChunkLocation, bytes: &[u8], hash: Hash) -> Result<(), LayerError> {
         self.take_room((bytes.len() as u64).max(BLOCK))?;
-        let file = self.file(&spot.path)?;
-        let Some(content) = self.content(&spot.path) else { return Ok(()) };
-        for part in content.parts(spot.cell) {
-            let (from, to) = files::within(spot.cell, part, bytes.len());
-            file.write_all_at(&bytes[from..to], part.offset).map_err(self.io("write", &spot.path))?;
+        let file = self.file(&location.path)?;
+        let Some(content) = self.content(&location.path) else { return Ok(()) };
+        for part in content.parts(location.cell) {
+            let (from, to) = files::within(location.cell, part, bytes.len());
+            file.write_all_at(&bytes[from..to], part.offset).map_err(self.io("write", &location.path))?;
         }
-        if let Some(Kind::File(content)) = self.have.get_mut(&spot.path).map(|have| &mut Arc::make_mut(have).kind) {
-            content.chunks[spot.at] = hash;
+        if let Some(Kind::File(content)) = self.have.get_mut(&location.path).map(|have| &mut Arc::make_mut(have).kind) {
+            content.chunks[location.at] = hash;
         }
         Ok(())
     }
@@ -502,13 +502,13 @@ impl Stage {
     }
 
     /// The directory in which a name lies.
-    fn folder(&mut self, path: &LayerPath) -> Result<Arc<OwnedFd>, LayerError> {
-        match &self.folder {
+    fn dir(&mut self, path: &LayerPath) -> Result<Arc<OwnedFd>, LayerError> {
+        match &self.dir {
             Some((open, fd)) if path.is_in(open) => Ok(fd.clone()),
             _ => {
                 let parent = path.parent();
-                let fd = Arc::new(files::open_folder(&self.tree, &parent).map_err(self.io("open", &parent))?);
-                self.folder = Some((parent, fd.clone()));
+                let fd = Arc::new(files::open_dir(&self.tree, &parent).map_err(self.io("open", &parent))?);
+                self.dir = Some((parent, fd.clone()));
                 Ok(fd)
             }
         }
@@ -554,13 +554,13 @@ fn open_root(path: &Path) -> Result<OwnedFd, LayerError> {
 }
 
 /// Follows no link.
-fn remove_all(folder: &OwnedFd, name: &OsStr) -> io::Result<()> {
-    match rustix::fs::unlinkat(folder, name, AtFlags::empty()) {
-        Err(Errno::ISDIR) => std::fs::remove_dir_all(files::by_proc(folder, name)),
+fn remove_all(dir: &OwnedFd, name: &OsStr) -> io::Result<()> {
+    match rustix::fs::unlinkat(dir, name, AtFlags::empty()) {
+        Err(Errno::ISDIR) => std::fs::remove_dir_all(files::by_proc(dir, name)),
         other => Ok(other?),
     }
 }
 
-fn names(folder: &OwnedFd) -> io::Result<Vec<std::ffi::OsString>> {
-    std::fs::read_dir(files::by_proc(folder, OsStr::new(".")))?.map(|entry| Ok(entry?.file_name())).collect()
+fn names(dir: &OwnedFd) -> io::Result<Vec<std::ffi::OsString>> {
+    std::fs::read_dir(files::by_proc(dir, OsStr::new(".")))?.map(|entry| Ok(entry?.file_name())).collect()
 }

@@ -42,7 +42,7 @@ pub struct Tree {
 /// A chunk's place in the tree of the round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[allow(missing_docs)] // named by themselves
-pub struct Place {
+pub struct ChunkIndex {
     pub entry: u32,
     pub chunk: u32,
 }
@@ -337,7 +337,7 @@ impl Tree {
         if !self.entries.first().is_some_and(|root| root.path.is_root() && root.kind.is_directory()) {
             return Err(LayerError::malformed(&LayerPath::ROOT, "the root is a directory"));
         }
-        let (mut folders, mut firsts) = (HashSet::new(), HashSet::new());
+        let (mut dirs, mut firsts) = (HashSet::new(), HashSet::new());
         let (mut room, mut data, mut extents) = (limits.content, limits.data, limits.extents);
         let mut before: Option<&LayerPath> = None;
         for entry in self.entries() {
@@ -348,12 +348,12 @@ impl Tree {
                 return Err(wrong("out of order"));
             }
             before = Some(path);
-            if !path.is_root() && !folders.contains(path.split_parent()) {
+            if !path.is_root() && !dirs.contains(path.split_parent()) {
                 return Err(LayerError::Escapes(path.as_path().to_owned()));
             }
             match &entry.kind {
                 Kind::Directory { .. } => {
-                    folders.insert(path.bytes());
+                    dirs.insert(path.bytes());
                 }
                 Kind::Link(first) if !firsts.contains(first) => return Err(wrong("a link to what is not there")),
                 Kind::Link(_) | Kind::Whiteout => {}
@@ -387,7 +387,7 @@ impl Tree {
     }
 
     /// The chunk at a place: its file, and its index in it.
-    pub(crate) fn chunk(&self, place: Place) -> Option<(&LayerPath, &Content, u64)> {
+    pub(crate) fn chunk(&self, place: ChunkIndex) -> Option<(&LayerPath, &Content, u64)> {
         let entry = self.entries.get(place.entry as usize)?;
         let content = entry.kind.content()?;
         let cell = u64::from(place.chunk);
@@ -395,12 +395,12 @@ impl Tree {
     }
 
     /// All chunks: their places, and what they are.
-    pub(crate) fn chunks(&self) -> impl Iterator<Item = (Place, Hash)> {
+    pub(crate) fn chunks(&self) -> impl Iterator<Item = (ChunkIndex, Hash)> {
         self.entries.iter().enumerate().filter_map(|(at, entry)| Some((at, entry.kind.content()?))).flat_map(
             |(at, content)| {
                 // Above all sizes there is no such place, and nobody can ask for it.
                 let number = |index: u64| u32::try_from(index).unwrap_or(u32::MAX);
-                let place = move |cell| Place { entry: number(at as u64), chunk: number(cell) };
+                let place = move |cell| ChunkIndex { entry: number(at as u64), chunk: number(cell) };
                 content.cells().zip(&content.chunks).map(move |(cell, &hash)| (place(cell), hash))
             },
         )

@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 use crate::LayerError;
 use crate::bounded::at_most;
 use crate::path::LayerPath;
-use crate::tree::{CELL, Entry, Place};
+use crate::tree::{CELL, ChunkIndex, Entry};
 
 pub const GREETING: [u8; 9] = *b"gwlayer\0\x01";
 
@@ -42,8 +42,8 @@ const TAG_UNREADABLE: u8 = 4;
 const MESSAGE_MAX: usize = 64 << 20;
 /// What a target says: a batch of places.
 const ASKED_MAX: usize = 16 << 10;
-const PLACE: usize = 8;
-const CHUNK_MAX: usize = PLACE + CELL;
+const INDEX_BYTES: usize = 8;
+const CHUNK_MAX: usize = INDEX_BYTES + CELL;
 /// Entries travel in messages of about this size: the target reads one while the next is on its way.
 pub const CHANGES: usize = 1 << 20;
 /// Entries in one message, each of which takes at least 100 bytes in memory and may take less on the wire.
@@ -115,7 +115,7 @@ pub enum FromTarget {
     /// The root of the tree that changes may refer to.
     Have(Hash),
     /// These chunks, at most [`WANT_MAX`].
-    Want(#[serde(deserialize_with = "at_most::<_, _, WANT_MAX>")] Vec<Place>),
+    Want(#[serde(deserialize_with = "at_most::<_, _, WANT_MAX>")] Vec<ChunkIndex>),
     /// All is laid out but for so many chunks.
     Staged { lacking: u64 },
 }
@@ -124,8 +124,8 @@ pub enum FromTarget {
 #[derive(Debug, PartialEq, Eq)]
 pub enum SourceFrame {
     Says(FromSource),
-    Chunk(Place, Vec<u8>),
-    Unreadable(Place),
+    Chunk(ChunkIndex, Vec<u8>),
+    Unreadable(ChunkIndex),
 }
 
 /// Greets and reads the other side's greeting.
@@ -167,33 +167,33 @@ impl SourceFrame {
         match tag {
             TAG_SOURCE => Ok(Self::Says(decode(&body(read, length, MESSAGE_MAX)?)?)),
             TAG_CHUNK => {
-                let mut place = [0; PLACE];
-                let data = length.checked_sub(PLACE).ok_or(SessionError::Broken("a chunk without its place"))?;
+                let mut place = [0; INDEX_BYTES];
+                let data = length.checked_sub(INDEX_BYTES).ok_or(SessionError::Broken("a chunk without its place"))?;
                 if length > CHUNK_MAX {
                     return Err(SessionError::Broken("a chunk above its size"));
                 }
                 read.read_exact(&mut place)?;
-                Ok(Self::Chunk(Place::from_bytes(place), body(read, data, CHUNK_MAX)?))
+                Ok(Self::Chunk(ChunkIndex::from_bytes(place), body(read, data, CHUNK_MAX)?))
             }
-            TAG_UNREADABLE if length == PLACE => {
-                let mut place = [0; PLACE];
+            TAG_UNREADABLE if length == INDEX_BYTES => {
+                let mut place = [0; INDEX_BYTES];
                 read.read_exact(&mut place)?;
-                Ok(Self::Unreadable(Place::from_bytes(place)))
+                Ok(Self::Unreadable(ChunkIndex::from_bytes(place)))
             }
             _ => Err(SessionError::Broken("a source says no such thing")),
         }
     }
 }
 
-impl Place {
-    fn from_bytes([a, b, c, d, e, f, g, h]: [u8; PLACE]) -> Self {
+impl ChunkIndex {
+    fn from_bytes([a, b, c, d, e, f, g, h]: [u8; INDEX_BYTES]) -> Self {
         Self { entry: u32::from_le_bytes([a, b, c, d]), chunk: u32::from_le_bytes([e, f, g, h]) }
     }
 
     /// Sends the chunk that was asked.
     pub fn answer(self, write: &mut impl Write, data: Option<&[u8]>) -> Result<(), SessionError> {
         let (tag, data) = data.map_or((TAG_UNREADABLE, &[][..]), |data| (TAG_CHUNK, data));
-        frame_head(write, tag, PLACE + data.len())?;
+        frame_head(write, tag, INDEX_BYTES + data.len())?;
         write.write_all(&self.entry.to_le_bytes())?;
         write.write_all(&self.chunk.to_le_bytes())?;
         Ok(write.write_all(data)?)
@@ -248,7 +248,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn target() -> impl Strategy<Value = FromTarget> {
-        let place = (any::<u32>(), any::<u32>()).prop_map(|(entry, chunk)| Place { entry, chunk });
+        let place = (any::<u32>(), any::<u32>()).prop_map(|(entry, chunk)| ChunkIndex { entry, chunk });
         prop_oneof![
             any::<[u8; 32]>().prop_map(|hash| FromTarget::Have(Hash(hash))),
             proptest::collection::vec(place, 0..WANT_MAX).prop_map(FromTarget::Want),
@@ -266,7 +266,7 @@ mod tests {
 
         #[test]
         fn a_chunk_survives_the_wire(entry: u32, chunk: u32, data in proptest::option::of(proptest::collection::vec(any::<u8>(), 0..300))) {
-            let place = Place { entry, chunk };
+            let place = ChunkIndex { entry, chunk };
             let mut bytes = Vec::new();
             place.answer(&mut bytes, data.as_deref()).unwrap();
             let expected = data.map_or(SourceFrame::Unreadable(place), |data| SourceFrame::Chunk(place, data));
@@ -297,7 +297,7 @@ mod tests {
 
     #[test]
     fn a_full_batch_fits_what_a_target_may_say() {
-        let place = Place { entry: u32::MAX, chunk: u32::MAX };
+        let place = ChunkIndex { entry: u32::MAX, chunk: u32::MAX };
         let mut bytes = Vec::new();
         FromTarget::Want(vec![place; WANT_MAX]).write(&mut bytes).unwrap();
         assert!(bytes.len() <= ASKED_MAX);

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use godwit_checkpoint::criu::{Criu, Dump};
 use godwit_oci::external::left_out;
-use godwit_oci::link::{Link, Order, Said};
+use godwit_oci::link::{Link, RuntimeStatus, SiteCommand};
 use godwit_oci::{NAMESPACES, SOCKET};
 use oci_spec::runtime::Spec;
 
@@ -37,9 +37,9 @@ fn folders(handoff: &Path) -> Result<(PathBuf, PathBuf)> {
 
 fn cancel(handoff: &Path) -> Result<()> {
     let mut runtime = answer(handoff)?;
-    println!("{:?}", runtime.hear::<Said>(None)?);
-    runtime.say(&Order::Cancel)?;
-    println!("{:?}", runtime.hear::<Said>(None)?);
+    println!("{:?}", runtime.hear::<RuntimeStatus>(None)?);
+    runtime.say(&SiteCommand::Cancel)?;
+    println!("{:?}", runtime.hear::<RuntimeStatus>(None)?);
     Ok(())
 }
 
@@ -51,24 +51,24 @@ fn answer(handoff: &Path) -> Result<Link> {
 fn target(handoff: &Path) -> Result<()> {
     let (images, work) = folders(handoff)?;
     let mut runtime = answer(handoff)?;
-    println!("{:?}", runtime.hear::<Said>(None)?);
+    println!("{:?}", runtime.hear::<RuntimeStatus>(None)?);
     let stdio = handoff.join("stdio");
     while !stdio.exists() {
         std::thread::sleep(Duration::from_millis(10));
     }
-    runtime.say(&Order::Expect { stdio: serde_json::from_slice(&fs::read(stdio)?)?, work, lazy: false })?;
-    println!("{:?}", runtime.hear::<Said>(None)?);
+    runtime.say(&SiteCommand::Expect { stdio: serde_json::from_slice(&fs::read(stdio)?)?, work, lazy: false })?;
+    println!("{:?}", runtime.hear::<RuntimeStatus>(None)?);
     fs::write(handoff.join("ready"), "")?;
     while !handoff.join("frozen").exists() {
         std::thread::sleep(Duration::from_millis(1));
     }
     let began = Instant::now();
-    runtime.say(&Order::Restore { images })?;
-    let said = runtime.hear::<Said>(None)?;
+    runtime.say(&SiteCommand::Restore { images })?;
+    let said = runtime.hear::<RuntimeStatus>(None)?;
     println!("{said:?} after {:?}", began.elapsed());
-    ensure!(matches!(said, Said::Held { .. }), "not held");
-    runtime.say(&Order::Release)?;
-    println!("{:?} after {:?}", runtime.hear::<Said>(None)?, began.elapsed());
+    ensure!(matches!(said, RuntimeStatus::Held { .. }), "not held");
+    runtime.say(&SiteCommand::Release)?;
+    println!("{:?} after {:?}", runtime.hear::<RuntimeStatus>(None)?, began.elapsed());
     Ok(())
 }
 

@@ -31,10 +31,10 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, dup2_stderr, dup2_stdin, dup2_stdout};
 use oci_spec::runtime::Spec;
 
-use crate::arguments::{Asked, Made};
-use crate::external::Seen;
+use crate::arguments::{CreateArgs, StartArgs};
+use crate::external::ContainerView;
 use crate::holder::Holder;
-use crate::link::{Link, Listener, Said};
+use crate::link::{Link, Listener, RuntimeStatus};
 use crate::restore::{self, Engine, Error};
 use crate::settings::Settings;
 use crate::state::PidFile;
@@ -67,20 +67,20 @@ pub(crate) fn take_name() {
 ///
 /// # Errors
 /// [`Error`]: nothing is left.
-pub fn create(asked: &Asked, handoff: &Path) -> Result<(), Error> {
-    let holder = Holder::create(asked)?;
+pub fn create(args: &CreateArgs, handoff: &Path) -> Result<(), Error> {
+    let holder = Holder::create(args)?;
     let at = |what| move |error| Error::Io(what, error);
-    symlink(handoff, asked.root.join(&asked.id).join(LINK)).map_err(at("leave a link for the engine's next call"))?;
+    symlink(handoff, args.root.join(&args.id).join(LINK)).map_err(at("leave a link for the engine's next call"))?;
     // By the anchor's number the engine finds the network that it is to make, and the cgroups that it measures.
     join(holder.pid, "net", CloneFlags::CLONE_NEWNET).map_err(at("join the container's network"))?;
-    Seen::by(holder.pid)?.take_in(std::process::id()).map_err(at("enter the container's cgroups"))?;
+    ContainerView::by(holder.pid)?.take_in(std::process::id()).map_err(at("enter the container's cgroups"))?;
     let mut anchor = Command::new("/proc/self/exe")
         .arg0("godwit-anchor")
         .args(std::env::args_os().skip(1))
         .env(HOLDER, holder.pid.to_string())
         .spawn()
         .map_err(at("start the process that stands for the container"))?;
-    let told = PidFile::prepare(&asked.pid_file, anchor.id()).and_then(PidFile::take_effect);
+    let told = PidFile::prepare(&args.pid_file, anchor.id()).and_then(PidFile::take_effect);
     match told {
         Ok(()) => holder.entrust(),
         // What it holds is deleted here.
@@ -94,8 +94,8 @@ pub fn create(asked: &Asked, handoff: &Path) -> Result<(), Error> {
 ///
 /// # Errors
 /// [`Error`]: no copy runs here, but for [`Error::Estranged`].
-pub fn stay(asked: &Asked, spec: &Spec, handoff: &Path, holder: i32) -> Result<u8, Error> {
-    let mut holder = Holder::known(asked, holder);
+pub fn stay(args: &CreateArgs, spec: &Spec, handoff: &Path, holder: i32) -> Result<u8, Error> {
+    let mut holder = Holder::known(args, holder);
     let at = |what| move |error| Error::Io(what, error);
     nix::sys::prctl::set_child_subreaper(true).map_err(|errno| Error::Io("adopt the container", errno.into()))?;
     let decided = Arc::new(AtomicBool::new(false));
@@ -107,19 +107,19 @@ pub fn stay(asked: &Asked, spec: &Spec, handoff: &Path, holder: i32) -> Result<u
         ties.push(tie(ear, holder.pid, &decided));
         engine = Some(call);
         // What this process uses is not the container's. It began in the cgroups of the one that now is its parent.
-        let parent = Seen::by(nix::unistd::getppid().as_raw()).map_err(io::Error::other);
+        let parent = ContainerView::by(nix::unistd::getppid().as_raw()).map_err(io::Error::other);
         if let Err(error) = parent.and_then(|parent| parent.take_in(std::process::id())) {
             eprintln!("godwit: leave the container's cgroups: {error}");
         }
-        restore::enter(asked, spec, handoff, site, &mut holder, &Engine::Anchor(&decided))
+        restore::enter(args, spec, handoff, site, &mut holder, &Engine::Anchor(&decided))
     });
     // If it failed, the holder's end is this process's doing, and the engine is told after it.
     decided.store(true, Ordering::SeqCst);
     drop(holder);
     if let Some(mut engine) = engine {
         let said = match &ran {
-            Ok(pid) => Said::Running { pid: *pid },
-            Err(error) => Said::Failed { why: error.chain() },
+            Ok(pid) => RuntimeStatus::Running { pid: *pid },
+            Err(error) => RuntimeStatus::Failed { why: error.chain() },
         };
         // The container runs whether the engine still listens or not.
         let _ = engine.say(&said);
@@ -148,14 +148,14 @@ pub fn second(ward: u32) {
 }
 
 /// The engine has a container run that [`create`] has made; none if it is runc's.
-pub fn start(asked: &Made) -> Option<Result<(), Error>> {
-    let handoff = fs::read_link(asked.root.join(&asked.id).join(LINK)).ok()?;
+pub fn start(args: &StartArgs) -> Option<Result<(), Error>> {
+    let handoff = fs::read_link(args.root.join(&args.id).join(LINK)).ok()?;
     godwit_deadline::set_scale(Settings::read(&handoff).deadline_scale);
-    let started =
-        Link::call(&handoff.join(SOCKET), Some(scaled(CALLING))).and_then(|mut anchor| anchor.hear::<Said>(None));
+    let started = Link::call(&handoff.join(SOCKET), Some(scaled(CALLING)))
+        .and_then(|mut anchor| anchor.hear::<RuntimeStatus>(None));
     Some(match started {
-        Ok(Said::Running { .. }) => Ok(()),
-        Ok(Said::Failed { why }) => Err(Error::Refused(why)),
+        Ok(RuntimeStatus::Running { .. }) => Ok(()),
+        Ok(RuntimeStatus::Failed { why }) => Err(Error::Refused(why)),
         Ok(_) => Err(Error::Refused("the process that stands for the container has lost its way".into())),
         Err(broken) => Err(broken.into()),
     })

@@ -5,20 +5,23 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 
+#[doc(hidden)]
+pub use crate::compat::arguments::*;
+
 /// What may be ours.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Call {
     /// To go on with a container whose images are there, or still to come.
-    Restore(Asked),
+    Restore(CreateArgs),
     /// To make a container, whose images may be still to come.
-    Create(Asked),
+    Create(CreateArgs),
     /// To have one run that was made.
-    Start(Made),
+    Start(StartArgs),
 }
 
 /// A container that is to be made.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Asked {
+pub struct CreateArgs {
     /// What comes before the command, for other calls of runc.
     pub globals: Vec<OsString>,
     /// Where runc keeps the state of its containers.
@@ -35,12 +38,12 @@ pub struct Asked {
 
 /// A container that was made.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Made {
-    /// As in [`Asked`].
+pub struct StartArgs {
+    /// As in [`CreateArgs`].
     pub root: PathBuf,
-    /// As in [`Asked`].
+    /// As in [`CreateArgs`].
     pub log: Option<PathBuf>,
-    /// As in [`Asked`].
+    /// As in [`CreateArgs`].
     pub id: String,
 }
 
@@ -133,15 +136,15 @@ impl Call {
         let program = OsString::from("runc");
         let line = Line::try_parse_from(std::iter::once(program).chain(arguments.iter().map(long))).ok()?;
         let (root, log) = (line.root, line.log);
-        let asked = |command: &str, New { bundle, pid_file, console_socket, id, .. }: New| {
+        let args = |command: &str, New { bundle, pid_file, console_socket, id, .. }: New| {
             let globals = arguments.iter().take_while(|argument| *argument != command).cloned().collect();
             let (root, log, pid_file) = (root.clone(), log.clone(), pid_file?);
-            console_socket.is_none().then_some(Asked { globals, root, log, bundle, pid_file, id })
+            console_socket.is_none().then_some(CreateArgs { globals, root, log, bundle, pid_file, id })
         };
         match line.command {
-            Command::Restore(Restore { detach: true, new, .. }) => asked("restore", new).map(Self::Restore),
-            Command::Create(Create { new, .. }) => asked("create", new).map(Self::Create),
-            Command::Start { id } => Some(Self::Start(Made { root, log, id })),
+            Command::Restore(Restore { detach: true, new, .. }) => args("restore", new).map(Self::Restore),
+            Command::Create(Create { new, .. }) => args("create", new).map(Self::Create),
+            Command::Start { id } => Some(Self::Start(StartArgs { root, log, id })),
             Command::Restore(_) | Command::Other(_) => None,
         }
     }
@@ -159,7 +162,7 @@ fn long(argument: &OsString) -> OsString {
 mod tests {
     use super::*;
 
-    fn asked(line: &str) -> Option<Call> {
+    fn args(line: &str) -> Option<Call> {
         let arguments: Vec<OsString> = line.split_whitespace().map(OsString::from).collect();
         Call::of(&arguments)
     }
@@ -168,7 +171,7 @@ mod tests {
 
     #[test]
     fn what_containerd_asks_for_is_understood() {
-        let expected = Asked {
+        let expected = CreateArgs {
             globals: GLOBALS.split(' ').map(OsString::from).collect(),
             root: "/run/docker/runtime-runc/moby".into(),
             log: Some("/b/log.json".into()),
@@ -177,11 +180,11 @@ mod tests {
             id: "4711".into(),
         };
         let restore = "restore --image-path /b/criu --work-path /b/work --detach --pid-file /b/init.pid -no-subreaper --bundle /b 4711";
-        assert_eq!(asked(&format!("{GLOBALS} {restore}")), Some(Call::Restore(expected.clone())));
+        assert_eq!(args(&format!("{GLOBALS} {restore}")), Some(Call::Restore(expected.clone())));
         let create = "create --bundle /b --pid-file /b/init.pid 4711";
-        assert_eq!(asked(&format!("{GLOBALS} {create}")), Some(Call::Create(expected.clone())));
-        let made = Made { root: expected.root, log: expected.log, id: expected.id };
-        assert_eq!(asked(&format!("{GLOBALS} start 4711")), Some(Call::Start(made)));
+        assert_eq!(args(&format!("{GLOBALS} {create}")), Some(Call::Create(expected.clone())));
+        let made = StartArgs { root: expected.root, log: expected.log, id: expected.id };
+        assert_eq!(args(&format!("{GLOBALS} start 4711")), Some(Call::Start(made)));
     }
 
     #[test]
@@ -201,7 +204,7 @@ mod tests {
             "--root /r create --bundle /b --pid-file /p --console-socket /c 4711",
             "--root /r create --bundle /b 4711",
         ] {
-            assert_eq!(asked(line), None, "{line}");
+            assert_eq!(args(line), None, "{line}");
         }
     }
 }

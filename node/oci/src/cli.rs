@@ -10,7 +10,7 @@ use std::process::{Command, ExitCode};
 
 use oci_spec::runtime::Spec;
 
-use crate::arguments::{Asked, Call};
+use crate::arguments::{Call, CreateArgs};
 use crate::restore::{Error, restore};
 use crate::{ANNOTATION, AWAITED, HANDOFF_LINK, anchor};
 
@@ -25,7 +25,7 @@ pub fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
     let call = Call::of(&arguments);
     let log = match &call {
-        Some(Call::Restore(asked) | Call::Create(asked)) => asked.log.clone(),
+        Some(Call::Restore(args) | Call::Create(args)) => args.log.clone(),
         Some(Call::Start(made)) => made.log.clone(),
         None => None,
     };
@@ -50,25 +50,25 @@ pub fn main() -> ExitCode {
 /// Does what is asked for, if it is about a container that a site takes over, and gives the exit code.
 fn ours(call: Call) -> Option<Result<u8, Error>> {
     match call {
-        Call::Restore(asked) => {
-            let (spec, handoff) = handoff(&asked)?;
-            Some(restore(&asked, &spec, &handoff).map(|()| 0))
+        Call::Restore(args) => {
+            let (spec, handoff) = handoff(&args)?;
+            Some(restore(&args, &spec, &handoff).map(|()| 0))
         }
-        Call::Create(asked) => {
-            let (spec, handoff) = handoff(&asked)?;
+        Call::Create(args) => {
+            let (spec, handoff) = handoff(&args)?;
             if let Some(holder) = std::env::var(anchor::HOLDER).ok().and_then(|pid| pid.parse().ok()) {
                 anchor::take_name();
-                return Some(anchor::stay(&asked, &spec, &handoff, holder));
+                return Some(anchor::stay(&args, &spec, &handoff, holder));
             }
-            handoff.join(AWAITED).exists().then(|| anchor::create(&asked, &handoff).map(|()| 0))
+            handoff.join(AWAITED).exists().then(|| anchor::create(&args, &handoff).map(|()| 0))
         }
         Call::Start(made) => Some(anchor::start(&made)?.map(|()| 0)),
     }
 }
 
 /// The folder in which a site waits for this container.
-fn handoff(asked: &Asked) -> Option<(Spec, PathBuf)> {
-    let spec = Spec::load(asked.bundle.join("config.json")).ok()?;
+fn handoff(args: &CreateArgs) -> Option<(Spec, PathBuf)> {
+    let spec = Spec::load(args.bundle.join("config.json")).ok()?;
     let annotated = spec.annotations().as_ref().and_then(|annotations| annotations.get(ANNOTATION));
     let folder = annotated.map(PathBuf::from).or_else(|| linked(&spec))?;
     folder.is_absolute().then_some((spec, folder))

@@ -19,6 +19,9 @@ use procfs::process::{MountInfo, Process};
 
 use crate::masked;
 
+#[doc(hidden)]
+pub use crate::compat::external::*;
+
 /// How often is looked for who is still to be killed, a millisecond apart.
 const KILLS: usize = 1000;
 
@@ -48,7 +51,7 @@ pub struct Unseen {
 /// # Errors
 /// [`Unseen`] if the process to dump is gone.
 pub fn left_out(pid: u32, spec: &Spec) -> Result<(Vec<String>, Vec<String>), Unseen> {
-    let external = Seen::by(pid.cast_signed())?.left_out(spec);
+    let external = ContainerView::by(pid.cast_signed())?.left_out(spec);
     let external = external.into_iter().map(|(path, key)| format!("mnt[{path}]:{key}")).collect();
     // A file such as `/proc/sysrq-trigger` is not on every host, and nobody has it open.
     let is_file = |path: &&String| Path::new(&format!("/proc/{pid}/root{path}")).is_file();
@@ -69,14 +72,14 @@ pub struct Tmpfs {
 
 /// The mounts of a container as a process in it sees them.
 #[derive(Clone, Debug)]
-pub struct Seen {
+pub struct ContainerView {
     pub(crate) pid: i32,
     pub(crate) mounts: Vec<MountInfo>,
     /// By controller, or the empty name for version 2.
     cgroups: BTreeMap<String, String>,
 }
 
-impl Seen {
+impl ContainerView {
     /// By any process of the container.
     ///
     /// # Errors
@@ -104,7 +107,7 @@ impl Seen {
         self.cgroups.iter().map(|(controller, path)| on_host(controller, path)).collect()
     }
 
-    /// As [`Seen::cgroups`], but for the root, which is not the container's alone.
+    /// As [`ContainerView::cgroups`], but for the root, which is not the container's alone.
     pub(crate) fn own_cgroups(&self) -> Vec<PathBuf> {
         let own = self.cgroups.iter().filter(|(_, path)| *path != "/");
         own.map(|(controller, path)| on_host(controller, path)).collect()
@@ -169,7 +172,7 @@ impl Seen {
         left_out.into_iter().map(|path| (path.display().to_string(), key(&path))).collect()
     }
 
-    /// At the target: what CRIU finds prepared. `below` holds [`volumes`] and the file systems of [`Seen::tmpfs`], by [`folder`].
+    /// At the target: what CRIU finds prepared. `below` holds [`volumes`] and the file systems of [`ContainerView::tmpfs`], by [`folder`].
     #[must_use]
     pub fn prepared(&self, spec: &Spec, below: &Path) -> Vec<Pair> {
         let give = |mount_point: &Path, path: PathBuf| (key(mount_point), path.display().to_string());
@@ -305,10 +308,14 @@ mod tests {
         serde_json::from_str(mounts).expect("a spec")
     }
 
-    fn seen(cgroups: &[(&str, &str)]) -> Seen {
+    fn seen(cgroups: &[(&str, &str)]) -> ContainerView {
         let mounts = MOUNTS.lines().map(|line| MountInfo::from_line(line).expect("a mount")).collect();
         // Nobody has this process id: nothing that it mounts can be looked into.
-        Seen { pid: -1, mounts, cgroups: cgroups.iter().map(|(c, p)| ((*c).to_owned(), (*p).to_owned())).collect() }
+        ContainerView {
+            pid: -1,
+            mounts,
+            cgroups: cgroups.iter().map(|(c, p)| ((*c).to_owned(), (*p).to_owned())).collect(),
+        }
     }
 
     #[test]
@@ -359,7 +366,7 @@ mod tests {
     /// As root.
     #[test]
     fn nobody_in_a_containers_cgroups_survives_its_end_but_who_shares_only_some() {
-        let ours = Seen::by(std::process::id().cast_signed()).expect("it lives");
+        let ours = ContainerView::by(std::process::id().cast_signed()).expect("it lives");
         let name = format!("godwit-test-{}", std::process::id());
         let cgroups: Vec<PathBuf> = ours.cgroups().into_iter().map(|cgroup| cgroup.join(&name)).collect();
         cgroups.iter().for_each(|cgroup| fs::create_dir(cgroup).expect("root may make a cgroup"));
@@ -378,7 +385,7 @@ mod tests {
         while cgroups.iter().all(|cgroup| inside(cgroup).len() < 4) {
             thread::sleep(Duration::from_millis(1));
         }
-        Seen::by(pid).expect("it lives").kill();
+        ContainerView::by(pid).expect("it lives").kill();
         assert_eq!(first.wait().expect("it has ended").signal(), Some(Signal::SIGKILL as i32));
         assert_eq!(neighbour.try_wait().expect("it is ours"), None, "the neighbour lives");
         neighbour.kill().and_then(|()| neighbour.wait()).expect("it is ours");

@@ -11,14 +11,19 @@ use std::path::{Path, PathBuf};
 use oci_spec::runtime::{Capability, Spec};
 use procfs::process::{MountInfo, Process};
 
-use crate::external::Seen;
+use crate::external::ContainerView;
 
 /// The first one that restored tasks have, which stand. `given` is seen by whoever holds their place, and below `made`
 /// this host has mounted what it has prepared for them.
 ///
 /// # Errors
 /// What `/proc` says.
-pub fn find(given: &Seen, spec: &Spec, made: &Path, tasks: impl Iterator<Item = u32>) -> io::Result<Option<PathBuf>> {
+pub fn find(
+    given: &ContainerView,
+    spec: &Spec,
+    made: &Path,
+    tasks: impl Iterator<Item = u32>,
+) -> io::Result<Option<PathBuf>> {
     if may_mount(spec) {
         return Ok(None);
     }
@@ -139,7 +144,7 @@ mod tests {
     /// As root.
     #[test]
     fn tasks_with_other_mounts_than_their_place_are_found_unless_they_may_mount() {
-        let given = Seen::by(std::process::id().cast_signed()).expect("it lives");
+        let given = ContainerView::by(std::process::id().cast_signed()).expect("it lives");
         let found = |script: &str, capability: &str| {
             let user = json!({ "uid": 0, "gid": 0 });
             let process = json!({ "cwd": "/", "user": user, "capabilities": { "bounding": [capability] } });

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::arguments::Asked;
+use crate::arguments::CreateArgs;
 
 /// Runc does not do it.
 #[derive(Debug, thiserror::Error)]
@@ -27,7 +27,7 @@ pub enum Error {
 /// A container that runc has created and not started, deleted again unless it is handed over.
 #[derive(Debug)]
 pub struct Holder {
-    asked: Asked,
+    args: CreateArgs,
     /// Its init process.
     pub pid: i32,
     handed_over: bool,
@@ -38,29 +38,29 @@ impl Holder {
     ///
     /// # Errors
     /// [`Error`].
-    pub fn create(asked: &Asked) -> Result<Self, Error> {
+    pub fn create(args: &CreateArgs) -> Result<Self, Error> {
         // The engine's file stays absent until there is the process that it waits for.
-        let pid_file = asked.bundle.join("godwit-holder.pid");
+        let pid_file = args.bundle.join("godwit-holder.pid");
         let status = Command::new("runc")
-            .args(&asked.globals)
+            .args(&args.globals)
             .arg("create")
-            .args(["--bundle".as_ref(), asked.bundle.as_os_str(), "--pid-file".as_ref(), pid_file.as_os_str()])
-            .arg(&asked.id)
+            .args(["--bundle".as_ref(), args.bundle.as_os_str(), "--pid-file".as_ref(), pid_file.as_os_str()])
+            .arg(&args.id)
             .status()
             .map_err(|error| Error::Io("start runc", error))?;
         if !status.success() {
             return Err(Error::Refused(status));
         }
         let text = fs::read_to_string(&pid_file).map_err(|error| Error::Io("read runc's process id", error))?;
-        let mut holder = Self { asked: asked.clone(), pid: 0, handed_over: false };
+        let mut holder = Self { args: args.clone(), pid: 0, handed_over: false };
         holder.pid = text.trim().parse().ok().filter(|pid| *pid > 0).ok_or(Error::NoPid(pid_file))?;
         Ok(holder)
     }
 
     /// One that another process of this runtime has [entrusted](Self::entrust) to this one.
     #[must_use]
-    pub fn known(asked: &Asked, pid: i32) -> Self {
-        Self { asked: asked.clone(), pid, handed_over: false }
+    pub fn known(args: &CreateArgs, pid: i32) -> Self {
+        Self { args: args.clone(), pid, handed_over: false }
     }
 
     /// Leaves it to another process of this runtime.
@@ -82,8 +82,8 @@ impl Drop for Holder {
             return;
         }
         let delete = Command::new("runc")
-            .args(&self.asked.globals)
-            .args(["delete", "--force", &self.asked.id])
+            .args(&self.args.globals)
+            .args(["delete", "--force", &self.args.id])
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())

@@ -30,6 +30,7 @@
 pub mod anchor;
 pub mod arguments;
 pub mod cli;
+mod compat;
 pub mod external;
 pub mod foreign;
 pub mod holder;

@@ -14,6 +14,9 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::compat::link::*;
+
 /// Longer than any message: paths have 4 KiB at most.
 const LINE_MAX: u64 = 64 * 1024;
 
@@ -23,7 +26,7 @@ const AGAIN: Duration = Duration::from_millis(100);
 /// What the runtime says.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "kebab-case")]
-pub enum Said {
+pub enum RuntimeStatus {
     /// All that does not depend on the images is there.
     Prepared {
         /// The engine's id of the container.
@@ -56,7 +59,7 @@ pub enum Said {
 /// What the site orders.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "kebab-case")]
-pub enum Order {
+pub enum SiteCommand {
     /// Be ready for images of a container with these standard streams.
     Expect {
         /// What the descriptors 0, 1 and 2 of the init process are at the source, such as `pipe:[4711]`.
@@ -77,7 +80,7 @@ pub enum Order {
     Cancel,
 }
 
-impl Order {
+impl SiteCommand {
     /// As it is called on the wire.
     #[must_use]
     pub const fn name(&self) -> &'static str {
@@ -233,31 +236,33 @@ mod tests {
     fn what_is_said_is_heard() {
         let (mut site, mut runtime) = pair();
         let stdio = ["/dev/null".into(), "pipe:[1]".into(), "pipe:[2]".into()];
-        let expect = Order::Expect { stdio, work: "/work".into(), lazy: true };
-        for order in [expect, Order::Restore { images: "/images".into() }, Order::Release, Order::Cancel] {
+        let expect = SiteCommand::Expect { stdio, work: "/work".into(), lazy: true };
+        for order in
+            [expect, SiteCommand::Restore { images: "/images".into() }, SiteCommand::Release, SiteCommand::Cancel]
+        {
             site.say(&order).expect("heard");
-            assert_eq!(runtime.hear::<Order>(None).expect("said"), order);
+            assert_eq!(runtime.hear::<SiteCommand>(None).expect("said"), order);
         }
-        let said = Said::Prepared { container: "4711".into(), holder: 17 };
+        let said = RuntimeStatus::Prepared { container: "4711".into(), holder: 17 };
         runtime.say(&said).expect("heard");
-        assert_eq!(site.hear::<Said>(None).expect("said"), said);
+        assert_eq!(site.hear::<RuntimeStatus>(None).expect("said"), said);
     }
 
     #[test]
     fn silence_nonsense_and_endless_messages_are_told_apart() {
         let (mut site, mut runtime) = pair();
-        let heard = runtime.hear::<Order>(Some(Duration::from_millis(1)));
+        let heard = runtime.hear::<SiteCommand>(Some(Duration::from_millis(1)));
         assert!(matches!(heard, Err(Broken::Silent(..))), "{heard:?}");
         site.say(&"explode").expect("heard");
-        assert!(matches!(runtime.hear::<Order>(None), Err(Broken::Strange(..))));
+        assert!(matches!(runtime.hear::<SiteCommand>(None), Err(Broken::Strange(..))));
         let long = std::thread::spawn(move || site.say(&"x".repeat(2 * usize::try_from(LINE_MAX).expect("small"))));
-        assert!(matches!(runtime.hear::<Order>(None), Err(Broken::Long)));
+        assert!(matches!(runtime.hear::<SiteCommand>(None), Err(Broken::Long)));
         drop(runtime);
         // The writer finds that nobody listens, or had written it all before.
         let _ = long.join().expect("it ends");
         let (site, mut runtime) = pair();
         drop(site);
-        assert!(matches!(runtime.hear::<Order>(None), Err(Broken::Silent(..))));
+        assert!(matches!(runtime.hear::<SiteCommand>(None), Err(Broken::Silent(..))));
     }
 
     #[test]

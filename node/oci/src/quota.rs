@@ -7,7 +7,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::external::Seen;
+use crate::external::ContainerView;
 
 /// The file with the limit, in both versions of cgroups, and what it says when there is none.
 const LIMITS: [(&str, &str); 2] = [("cpu.max", "max"), ("cpu.cfs_quota_us", "-1")];
@@ -22,7 +22,7 @@ pub struct Lifted {
 impl Lifted {
     /// That of a container; none if it has no limit, or one that cannot be changed: it is only slower then.
     #[must_use]
-    pub fn of(container: &Seen) -> Option<Self> {
+    pub fn of(container: &ContainerView) -> Option<Self> {
         container.own_cgroups().iter().find_map(|cgroup| Self::at(cgroup))
     }
 

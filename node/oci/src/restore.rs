@@ -11,11 +11,11 @@ use godwit_checkpoint::criu::{Awaiting, Criu, HeldRestore, Inherit, Restore, Wor
 use godwit_deadline::scaled;
 use oci_spec::runtime::Spec;
 
-use crate::arguments::Asked;
-use crate::external::{Seen, Unseen, mount_label, volumes};
+use crate::arguments::CreateArgs;
+use crate::external::{ContainerView, Unseen, mount_label, volumes};
 use crate::foreign;
 use crate::holder::{self, Holder};
-use crate::link::{Broken, Link, Order, Said};
+use crate::link::{Broken, Link, RuntimeStatus, SiteCommand};
 use crate::masked;
 use crate::mounts::{self, Mounts};
 use crate::quota::Lifted;
@@ -90,10 +90,10 @@ impl Error {
 ///
 /// # Errors
 /// [`Error`]: no copy runs here, but for [`Error::Estranged`].
-pub fn restore(asked: &Asked, spec: &Spec, handoff: &Path) -> Result<(), Error> {
+pub fn restore(args: &CreateArgs, spec: &Spec, handoff: &Path) -> Result<(), Error> {
     watched(handoff, |site| {
-        let mut holder = Holder::create(asked)?;
-        enter(asked, spec, handoff, site, &mut holder, &Engine::PidFile(&asked.pid_file)).map(drop)
+        let mut holder = Holder::create(args)?;
+        enter(args, spec, handoff, site, &mut holder, &Engine::PidFile(&args.pid_file)).map(drop)
     })
 }
 
@@ -114,37 +114,37 @@ pub(crate) fn watched<T>(handoff: &Path, does: impl FnOnce(&mut Site) -> Result<
     let done = does(&mut site);
     if let Err(error) = &done {
         // Nobody may listen any more.
-        let _ = site.tell(&Said::Failed { why: error.chain() });
+        let _ = site.tell(&RuntimeStatus::Failed { why: error.chain() });
     }
     done
 }
 
 /// All that is left to do for a container that runc has made. Gives the number of its first process.
 pub(crate) fn enter(
-    asked: &Asked,
+    args: &CreateArgs,
     spec: &Spec,
     handoff: &Path,
     site: &mut Site,
     holder: &mut Holder,
     engine: &Engine,
 ) -> Result<i32, Error> {
-    let seen = Seen::by(holder.pid)?;
+    let seen = ContainerView::by(holder.pid)?;
     let below = handoff.join(MOUNTS);
     let mounts = Mounts::make(&seen.tmpfs(spec), volumes(spec).as_deref(), &below, holder.pid)?;
-    let stands = Said::Prepared { container: asked.id.clone(), holder: holder.pid };
+    let stands = RuntimeStatus::Prepared { container: args.id.clone(), holder: holder.pid };
     let (stdio, work, lazy) = match site.order(&stands, Some((scaled(AWAY), scaled(COMING))))? {
-        Order::Expect { stdio, work, lazy } => (stdio, work, lazy),
+        SiteCommand::Expect { stdio, work, lazy } => (stdio, work, lazy),
         other => return Err(not_due(&other)),
     };
     let worker = start(Criu::at(Settings::read(handoff).criu), &seen, holder.pid, &stdio)?;
     let worker = worker.with_mount_context(mount_label(spec).map(str::to_owned));
     let unlimited = Lifted::of(&seen);
     let external = seen.prepared(spec, &below).into_iter().map(|(key, path)| format!("mnt[{key}]:{path}")).collect();
-    let (images, root, confinement) = (work.join(IMAGES), Some(root_of(asked, spec)), confinement(spec));
+    let (images, root, confinement) = (work.join(IMAGES), Some(root_of(args, spec)), confinement(spec));
     let begun = begin(worker, Restore { images, work, root, lazy, external, confinement })?;
     let begun = begun.within(holder.pid.unsigned_abs())?;
-    let images = match site.order(&Said::Ready { holder: holder.pid }, Some((scaled(AWAY), scaled(COMING))))? {
-        Order::Restore { images } => images,
+    let images = match site.order(&RuntimeStatus::Ready { holder: holder.pid }, Some((scaled(AWAY), scaled(COMING))))? {
+        SiteCommand::Restore { images } => images,
         other => return Err(not_due(&other)),
     };
     let held = begun.restore(&images, site.ear(), Instant::now() + scaled(RESTORING)).inspect_err(|_| {
@@ -156,15 +156,15 @@ pub(crate) fn enter(
     })?;
     let root = held.tree().pids().next().unwrap_or(0);
     let enclosed = enclose(&held, &seen, spec, &below);
-    let (adoption, pid_file) = match enclosed.and_then(|()| prepare_adoption(asked, root, engine)) {
+    let (adoption, pid_file) = match enclosed.and_then(|()| prepare_adoption(args, root, engine)) {
         Ok(prepared) => prepared,
         Err(error) => {
             held.cancel(Instant::now() + scaled(RELEASING))?;
             return Err(error);
         }
     };
-    let pid = match site.order(&Said::Held { pid: root }, None)? {
-        Order::Release => {
+    let pid = match site.order(&RuntimeStatus::Held { pid: root }, None)? {
+        SiteCommand::Release => {
             if let Engine::Anchor(decided) = engine
                 && decided.swap(true, Ordering::SeqCst)
             {
@@ -178,7 +178,7 @@ pub(crate) fn enter(
         }
     };
     // First of all, for packets wait for it; and it runs whether the site still listens or not.
-    let _ = site.tell(&Said::Running { pid });
+    let _ = site.tell(&RuntimeStatus::Running { pid });
     drop(unlimited);
     adoption.take_effect().map_err(|error| Error::Estranged(pid, error))?;
     holder.hand_over();
@@ -189,7 +189,7 @@ pub(crate) fn enter(
 }
 
 /// Has a restored container, which stands, see no more of this host than its engine gives whoever holds its place.
-fn enclose(held: &HeldRestore, given: &Seen, spec: &Spec, below: &Path) -> Result<(), Error> {
+fn enclose(held: &HeldRestore, given: &ContainerView, spec: &Spec, below: &Path) -> Result<(), Error> {
     let tasks = || held.tree().pids();
     let found = foreign::find(given, spec, below, tasks());
     if let Some(mount) = found.map_err(|error| Error::Io("look at the mounts that the images name", error))? {
@@ -201,9 +201,9 @@ fn enclose(held: &HeldRestore, given: &Seen, spec: &Spec, below: &Path) -> Resul
 
 /// All that is written to tell the engine of the restored process, while it can be ended still: the record, and the file with
 /// its number under another name.
-fn prepare_adoption(asked: &Asked, root: u32, engine: &Engine) -> Result<(Adoption, Option<PidFile>), Error> {
+fn prepare_adoption(args: &CreateArgs, root: u32, engine: &Engine) -> Result<(Adoption, Option<PidFile>), Error> {
     let pid = i32::try_from(root).map_err(|_| Error::Io("a process id", io::ErrorKind::InvalidData.into()))?;
-    let adoption = Adoption::prepare(&asked.root, &asked.id, pid).map_err(Error::Record)?;
+    let adoption = Adoption::prepare(&args.root, &args.id, pid).map_err(Error::Record)?;
     let pid_file = match engine {
         Engine::PidFile(path) => Some(PidFile::prepare(path, root)),
         Engine::Anchor(_) => None,
@@ -211,15 +211,15 @@ fn prepare_adoption(asked: &Asked, root: u32, engine: &Engine) -> Result<(Adopti
     Ok((adoption, pid_file.transpose().map_err(|error| Error::Io("write the engine's pid file", error))?))
 }
 
-fn not_due(order: &Order) -> Error {
+fn not_due(order: &SiteCommand) -> Error {
     match order {
-        Order::Cancel => Error::Cancelled,
+        SiteCommand::Cancel => Error::Cancelled,
         other => Error::Disorder(other.name()),
     }
 }
 
 /// Starts CRIU in the container's cgroups and namespaces, ahead of time: to get there takes up to 20 ms.
-fn start(criu: Criu, seen: &Seen, holder: i32, stdio: &[String; 3]) -> Result<Worker, Error> {
+fn start(criu: Criu, seen: &ContainerView, holder: i32, stdio: &[String; 3]) -> Result<Worker, Error> {
     let mut inherit = Vec::new();
     let (stdin, stdout, stderr) = (io::stdin(), io::stdout(), io::stderr());
     for (key, fd) in stdio.iter().zip([stdin.as_fd(), stdout.as_fd(), stderr.as_fd()]) {
@@ -276,9 +276,9 @@ fn confinement(spec: &Spec) -> Option<String> {
 }
 
 /// The root file system, which runc's record gives relative to the bundle.
-fn root_of(asked: &Asked, spec: &Spec) -> PathBuf {
+fn root_of(args: &CreateArgs, spec: &Spec) -> PathBuf {
     let root = spec.root().as_ref().map_or(Path::new("rootfs"), |root| root.path().as_path());
-    asked.bundle.join(root)
+    args.bundle.join(root)
 }
 
 /// The site, called again whenever it was away.
@@ -290,7 +290,7 @@ pub(crate) struct Site {
 impl Site {
     /// Says where things stand, and waits for what to do: without a limit, or for so long for a site that is away, and for so
     /// long in all.
-    fn order(&mut self, stands: &Said, patience: Option<(Duration, Duration)>) -> Result<Order, Broken> {
+    fn order(&mut self, stands: &RuntimeStatus, patience: Option<(Duration, Duration)>) -> Result<SiteCommand, Broken> {
         let (away, all) = patience.unzip();
         let until = all.map(|all| Instant::now() + all);
         loop {
@@ -319,7 +319,7 @@ impl Site {
         self.link.as_ref().map(Link::ear)
     }
 
-    fn tell(&mut self, said: &Said) -> Result<(), Broken> {
+    fn tell(&mut self, said: &RuntimeStatus) -> Result<(), Broken> {
         match &mut self.link {
             Some(link) => link.say(said),
             None => Link::call(&self.path, Some(Duration::ZERO))?.say(said),
@@ -365,7 +365,7 @@ mod tests {
         let mut site = Site { path, link: None };
         for _ in 0..2 {
             let patience = (Duration::from_secs(60), Duration::from_millis(50));
-            let ordered = site.order(&Said::Ready { holder: 1 }, Some(patience));
+            let ordered = site.order(&RuntimeStatus::Ready { holder: 1 }, Some(patience));
             assert!(matches!(ordered, Err(Broken::Silent(..))), "{ordered:?}");
         }
     }
@@ -378,12 +378,12 @@ mod tests {
         let site = std::thread::spawn(move || {
             let mut runtime = listener.accept(Instant::now() + Duration::from_secs(60)).expect("works").expect("calls");
             std::thread::sleep(Duration::from_millis(200));
-            runtime.say(&Order::Cancel).expect("heard");
+            runtime.say(&SiteCommand::Cancel).expect("heard");
             runtime
         });
         let patience = (Duration::from_millis(50), Duration::from_secs(60));
-        let ordered = Site { path, link: None }.order(&Said::Ready { holder: 1 }, Some(patience));
-        assert_eq!(ordered.expect("it is there"), Order::Cancel);
+        let ordered = Site { path, link: None }.order(&RuntimeStatus::Ready { holder: 1 }, Some(patience));
+        assert_eq!(ordered.expect("it is there"), SiteCommand::Cancel);
         drop(site.join().expect("it ends"));
     }
 }

@@ -10,7 +10,7 @@ use godwit_protocol::bounded::{List, Text, TooLong};
 use godwit_protocol::handoff::manifest::{BadManifest, CHUNK, File as Entry, MAX_FILES, Manifest};
 use godwit_protocol::{Bytes, Hash, Malformed};
 
-use super::folder::Folder;
+use super::dir::Dir;
 
 /// Why a folder has no manifest.
 #[derive(Debug, thiserror::Error)]
@@ -69,25 +69,25 @@ pub enum ManifestError {
 /// [`ManifestError`] names what cannot travel.
 pub async fn manifest_of(dir: &Path) -> Result<Manifest, ManifestError> {
     let dir = dir.to_owned();
-    tokio::task::spawn_blocking(move || hash_folder(&dir)).await.map_err(|_| ManifestError::Interrupted)?
+    tokio::task::spawn_blocking(move || hash_dir(&dir)).await.map_err(|_| ManifestError::Interrupted)?
 }
 
 /// A file that was found, and where its first chunk stands among all chunks.
-struct Found {
+struct ListedFile {
     name: Text<255>,
     path: PathBuf,
     size: u64,
     first: usize,
 }
 
-impl Found {
+impl ListedFile {
     fn chunks(&self) -> usize {
         usize::try_from(self.size.div_ceil(u64::from(CHUNK))).unwrap_or(usize::MAX)
     }
 }
 
-fn hash_folder(dir: &Path) -> Result<Manifest, ManifestError> {
-    let folder = Folder::open(dir).map_err(|source| ManifestError::Read { path: dir.to_owned(), source })?;
+fn hash_dir(dir: &Path) -> Result<Manifest, ManifestError> {
+    let folder = Dir::open(dir).map_err(|source| ManifestError::Read { path: dir.to_owned(), source })?;
     let mut found = Vec::new();
     walk(dir, "", &mut found)?;
     found.sort_by(|a, b| a.name.cmp(&b.name));
@@ -110,7 +110,7 @@ fn hash_folder(dir: &Path) -> Result<Manifest, ManifestError> {
     Ok(manifest)
 }
 
-fn walk(dir: &Path, prefix: &str, found: &mut Vec<Found>) -> Result<(), ManifestError> {
+fn walk(dir: &Path, prefix: &str, found: &mut Vec<ListedFile>) -> Result<(), ManifestError> {
     let failed = |path: &Path| {
         let path = path.to_owned();
         move |source| ManifestError::Read { path, source }
@@ -132,7 +132,7 @@ fn walk(dir: &Path, prefix: &str, found: &mut Vec<Found>) -> Result<(), Manifest
                 let source = TooLong { got: found.len(), most: MAX_FILES };
                 return Err(ManifestError::TooManyFiles { path: dir.to_owned(), source });
             }
-            found.push(Found { name, path, size, first: 0 });
+            found.push(ListedFile { name, path, size, first: 0 });
         } else {
             return Err(ManifestError::NotRegular(path));
         }
@@ -141,7 +141,7 @@ fn walk(dir: &Path, prefix: &str, found: &mut Vec<Found>) -> Result<(), Manifest
 }
 
 /// Each thread takes the next chunk that nobody has taken.
-fn hash_chunks(folder: &Folder, found: &[Found], count: usize) -> Result<Vec<Hash>, ManifestError> {
+fn hash_chunks(folder: &Dir, found: &[ListedFile], count: usize) -> Result<Vec<Hash>, ManifestError> {
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(count.max(1));
     let next = AtomicUsize::new(0);
     let work = || -> Result<Vec<(usize, Hash)>, ManifestError> {
@@ -176,7 +176,7 @@ fn hash_chunks(folder: &Folder, found: &[Found], count: usize) -> Result<Vec<Has
     Ok(hashes)
 }
 
-fn hash_chunk(handle: &File, file: &Found, chunk: usize, buffer: &mut [u8]) -> Result<Hash, ManifestError> {
+fn hash_chunk(handle: &File, file: &ListedFile, chunk: usize, buffer: &mut [u8]) -> Result<Hash, ManifestError> {
     let offset = chunk as u64 * u64::from(CHUNK);
     let length = usize::try_from((file.size - offset).min(u64::from(CHUNK))).expect("a chunk's size");
     let buffer = &mut buffer[..length];

@@ -23,10 +23,10 @@
 //! Invariant: memory is bounded on both sides by the chunks in flight: 8 MiB a pull and 2 MiB a helper, 2 MiB a served stream.
 //! Non-goals: empty folders, links, owners and permissions do not travel; who needs them packs them into a file.
 
+mod dir;
 mod error;
-mod folder;
-mod left;
 mod manifest;
+mod pending;
 mod pull;
 mod server;
 mod session;

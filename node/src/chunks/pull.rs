@@ -21,10 +21,10 @@ use tracing::debug;
 
 use super::PartKey;
 use super::error::PullError;
-use super::left::Left;
+use super::pending::PendingPieces;
 use super::session::{COMING, HELPER, SOURCE, Session};
 use super::stage::{Piece, Stage, StageError};
-use super::transfer::{Places, Plan, Progress, Work};
+use super::transfer::{FileIndices, Plan, Progress, Transfer};
 use super::wire::{Refused, Request};
 
 /// Helpers at once: with the source they fill a site's link, and each costs its window of memory.
@@ -138,8 +138,8 @@ impl Pull {
     /// [`PullError`].
     pub async fn run(self, progress: impl Fn(Progress) + Send + Sync) -> Result<Pulled, PullError> {
         let into = self.into.clone();
-        let work = Work::new(self.endpoint.clone(), self.from, &progress);
-        let puller = Puller { pull: self, work };
+        let transfer = Transfer::new(self.endpoint.clone(), self.from, &progress);
+        let puller = Puller { pull: self, transfer };
         let fetched = tokio::select! {
             fetched = puller.fetch_from_source() => fetched,
             () = puller.fetch_from_helpers() => Ok(()),
@@ -165,7 +165,7 @@ async fn blocking<T: Send + 'static>(
 /// Runs a pull: opens sessions with the source and the helpers until the transfer is complete.
 struct Puller<'a> {
     pull: Pull,
-    work: Work<'a>,
+    transfer: Transfer<'a>,
 }
 
 impl Puller<'_> {
@@ -175,7 +175,7 @@ impl Puller<'_> {
         let mut heard = Instant::now();
         loop {
             let Err(error) = self.ask_source().await else { return Ok(()) };
-            let mut since = self.work.state().last_progress;
+            let mut since = self.transfer.state().last_progress;
             if let PullError::Refused { source: Refused::NotOffered, .. } = &error {
                 heard = Instant::now();
             } else {
@@ -185,17 +185,17 @@ impl Puller<'_> {
                 return Err(error);
             }
             debug!(pull.from = %self.pull.from, %error, "a pull is interrupted and goes on");
-            self.work.state().reconnections += 1;
+            self.transfer.state().reconnections += 1;
             tokio::time::sleep(PAUSE).await;
         }
     }
 
     async fn ask_source(&self) -> Result<(), PullError> {
-        let (request, role) = match self.pull.coming && self.work.plan.get().is_none() {
+        let (request, role) = match self.pull.coming && self.transfer.plan.get().is_none() {
             true => (Request::Coming(self.pull.key), COMING),
             false => (Request::Open(self.pull.key), SOURCE),
         };
-        let (session, manifest) = Session::open(&self.work, self.pull.from, &request, role).await?;
+        let (session, manifest) = Session::open(&self.transfer, self.pull.from, &request, role).await?;
         let (plan, places) = self.plan(&manifest).await?;
         session.fetch(plan, &places).await
     }
@@ -203,15 +203,15 @@ impl Puller<'_> {
     /// Ends when everything is here.
     async fn fetch_from_helpers(&self) {
         let missing = {
-            self.work.plan.wait().await;
-            let progress = self.work.state().progress;
+            self.transfer.plan.wait().await;
+            let progress = self.transfer.state().progress;
             progress.total - progress.done
         };
         if missing >= WORTH_HELP {
             let helpers = stream::iter(self.pull.helpers.clone()).map(|site| self.ask_helper(site));
             let mut helped = helpers.buffer_unordered(HELPERS_MAX);
             while let Some((site, result)) = helped.next().await {
-                if self.work.is_complete() {
+                if self.transfer.is_complete() {
                     return;
                 }
                 debug!(pull.helper = %site, ?result, "a helper is left");
@@ -223,9 +223,9 @@ impl Puller<'_> {
     async fn ask_helper(&self, site: SiteId) -> (SiteId, Result<(), PullError>) {
         let help = async {
             let request = Request::Layers(List::first(self.pull.layers.iter().copied()));
-            let (session, manifest) = Session::open(&self.work, site, &request, HELPER).await?;
-            let (plan, theirs) = (self.work.plan.wait().await, self.read(site, &manifest)?.0);
-            let places = Places::of(plan.stage.manifest(), &theirs);
+            let (session, manifest) = Session::open(&self.transfer, site, &request, HELPER).await?;
+            let (plan, theirs) = (self.transfer.plan.wait().await, self.read(site, &manifest)?.0);
+            let places = FileIndices::of(plan.stage.manifest(), &theirs);
             // Whoever has nothing is not waited for.
             if places.is_empty() { Ok(()) } else { session.fetch(plan, &places).await }
         };
@@ -245,21 +245,21 @@ impl Puller<'_> {
     }
 
     /// Checks the source's manifest and, the first time, looks at what is there already.
-    async fn plan(&self, bytes: &[u8]) -> Result<(&Plan, Places), PullError> {
+    async fn plan(&self, bytes: &[u8]) -> Result<(&Plan, FileIndices), PullError> {
         let from = self.pull.from;
         let (theirs, got) = self.read(from, bytes)?;
-        if let Some(expected) = self.work.plan.get().map(|plan| plan.root).or(self.pull.expected)
+        if let Some(expected) = self.transfer.plan.get().map(|plan| plan.root).or(self.pull.expected)
             && expected != got
         {
             self.pull.endpoint.refusals().refuse(from, Refusal::BadManifest);
             return Err(PullError::WrongRoot { from, expected, got });
         }
-        if self.work.plan.get().is_none() {
+        if self.transfer.plan.get().is_none() {
             self.prepare(theirs.clone(), got).await?;
         }
-        let plan = self.work.plan.wait().await;
-        (self.work.tell)(self.work.state().progress);
-        let places = Places::of(plan.stage.manifest(), &theirs);
+        let plan = self.transfer.plan.wait().await;
+        (self.transfer.tell)(self.transfer.state().progress);
+        let places = FileIndices::of(plan.stage.manifest(), &theirs);
         Ok((plan, places))
     }
 
@@ -273,19 +273,19 @@ impl Puller<'_> {
         let lacking = |piece: &Piece| piece.places.iter().map(|at| stage.extent(*at).1 as u64).sum::<u64>();
         let done = total - missing.iter().map(lacking).sum::<u64>();
         {
-            let mut state = self.work.state();
-            state.left = Left::new(missing.len());
+            let mut state = self.transfer.state();
+            state.pending = PendingPieces::new(missing.len());
             state.progress = Progress { done, total };
             state.last_progress = Instant::now();
         }
         let pieces = missing.into_iter().map(Arc::new).collect();
-        let planned = self.work.plan.set(Plan { stage: Arc::new(stage), pieces, root });
+        let planned = self.transfer.plan.set(Plan { stage: Arc::new(stage), pieces, root });
         assert!(planned.is_ok(), "only the source's session plans");
         Ok(())
     }
 
     async fn finish(self) -> Result<Pulled, PullError> {
-        let (state, plan) = self.work.into_parts();
+        let (state, plan) = self.transfer.into_parts();
         let Some(plan) = plan else { return Err(PullError::Interrupted) };
         let stage = Arc::clone(&plan.stage);
         blocking(move || stage.finish()).await?;

@@ -18,8 +18,8 @@ use tokio::sync::Notify;
 use tokio_util::codec::{FramedRead, FramedWrite};
 use tracing::{debug, warn};
 
-use super::folder::Folder;
-use super::wire::{ANSWER_MAX, Answer, Place, REQUEST_MAX, Refused, Request, chunk_frame};
+use super::dir::Dir;
+use super::wire::{ANSWER_MAX, Answer, ChunkIndex, REQUEST_MAX, Refused, Request, chunk_frame};
 use super::{Part, PartKey};
 
 /// Chunks that are read ahead for one stream: enough to keep a disk and a link busy at once.
@@ -52,7 +52,7 @@ pub type Lender = Box<dyn Fn(Vec<LayerId>) -> BoxFuture<'static, (PathBuf, Manif
 #[derive(Debug)]
 struct Offered {
     allowed: SiteId,
-    folder: Folder,
+    folder: Dir,
     manifest: Manifest,
     encoded: Bytes,
 }
@@ -232,19 +232,19 @@ impl Server {
 impl Offered {
     fn new(dir: &Path, manifest: Manifest, allowed: SiteId) -> Result<Self, PublishError> {
         let encoded = encode(&manifest).map_err(PublishError::Encode)?.into();
-        let folder = Folder::open(dir).map_err(|source| PublishError::Folder { path: dir.to_owned(), source })?;
+        let folder = Dir::open(dir).map_err(|source| PublishError::Folder { path: dir.to_owned(), source })?;
         Ok(Self { allowed, folder, manifest, encoded })
     }
 
     /// Of all chunks, in their order.
-    fn places(&self) -> Vec<Place> {
+    fn places(&self) -> Vec<ChunkIndex> {
         let files = (0..).zip(self.manifest.files.iter());
         files
-            .flat_map(|(file, entry)| (0..).zip(entry.chunks.iter()).map(move |(chunk, _)| Place { file, chunk }))
+            .flat_map(|(file, entry)| (0..).zip(entry.chunks.iter()).map(move |(chunk, _)| ChunkIndex { file, chunk }))
             .collect()
     }
 
-    fn read(&self, place: Place) -> Result<Bytes, Refused> {
+    fn read(&self, place: ChunkIndex) -> Result<Bytes, Refused> {
         let (file, chunk) = (place.file as usize, place.chunk as usize);
         let entry = self.manifest.files.get(file).ok_or(Refused::NoSuchChunk)?;
         if chunk >= entry.chunks.len() {

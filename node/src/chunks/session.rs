@@ -18,8 +18,8 @@ use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 
 use super::error::PullError;
 use super::stage::StageError;
-use super::transfer::{Places, Plan, Work};
-use super::wire::{ANSWER_MAX, Answer, BadAnswer, Place, REQUEST_MAX, Request};
+use super::transfer::{FileIndices, Plan, Transfer};
+use super::wire::{ANSWER_MAX, Answer, BadAnswer, ChunkIndex, REQUEST_MAX, Request};
 
 /// When nothing arrives for so long although something was asked for, the connection is given up.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
@@ -44,7 +44,7 @@ pub const HELPER: Role = Role { window: 8, patience: Duration::from_secs(120) };
 
 /// A stream to a site that serves.
 pub struct Session<'a> {
-    work: &'a Work<'a>,
+    transfer: &'a Transfer<'a>,
     site: SiteId,
     requests: FramedWrite<WriteHalf<PeerStream>, LengthDelimitedCodec>,
     answers: FramedRead<ReadHalf<PeerStream>, LengthDelimitedCodec>,
@@ -57,12 +57,12 @@ pub struct Session<'a> {
 
 /// What was asked for and what is being written.
 #[derive(Default)]
-struct Flight {
-    asked: HashMap<Place, usize>,
+struct InFlight {
+    asked: HashMap<ChunkIndex, usize>,
     writing: JoinSet<(usize, Result<(), StageError>)>,
 }
 
-impl Flight {
+impl InFlight {
     fn len(&self) -> usize {
         self.asked.len() + self.writing.len()
     }
@@ -71,17 +71,17 @@ impl Flight {
 impl<'a> Session<'a> {
     /// Asks a site for its manifest.
     pub async fn open(
-        work: &'a Work<'a>,
+        transfer: &'a Transfer<'a>,
         site: SiteId,
         request: &Request,
         Role { window, patience }: Role,
     ) -> Result<(Self, Bytes), PullError> {
-        let stream = work.endpoint().open(site, Protocol::Pull).await?;
+        let stream = transfer.endpoint().open(site, Protocol::Pull).await?;
         let (read, write) = tokio::io::split(stream);
         let requests = FramedWrite::new(write, framing(REQUEST_MAX));
         let answers = FramedRead::new(read, framing(ANSWER_MAX));
         let (deadline, unasked) = (Instant::now() + scaled(patience), matches!(request, Request::Coming(_)));
-        let mut session = Self { work, site, requests, answers, window, unasked, deadline };
+        let mut session = Self { transfer, site, requests, answers, window, unasked, deadline };
         session.request(request).await?;
         match session.answer().await? {
             Answer::Manifest(bytes) => Ok((session, bytes)),
@@ -90,27 +90,27 @@ impl<'a> Session<'a> {
     }
 
     /// Fetches what the site has, until everything is here, whoever it came from.
-    pub async fn fetch(mut self, plan: &Plan, places: &Places) -> Result<(), PullError> {
-        let mut flight = Flight::default();
+    pub async fn fetch(mut self, plan: &Plan, places: &FileIndices) -> Result<(), PullError> {
+        let mut flight = InFlight::default();
         let fetched = self.fill(plan, places, &mut flight).await;
         // What is being written counts, however the session ended; the rest is to be asked for again.
-        self.work.give_back(std::mem::take(&mut flight.asked).into_values());
+        self.transfer.give_back(std::mem::take(&mut flight.asked).into_values());
         while let Some(written) = flight.writing.join_next().await {
             self.written(plan, written)?;
         }
         fetched
     }
 
-    async fn fill(&mut self, plan: &Plan, places: &Places, flight: &mut Flight) -> Result<(), PullError> {
+    async fn fill(&mut self, plan: &Plan, places: &FileIndices, flight: &mut InFlight) -> Result<(), PullError> {
         if self.unasked {
-            while let Some((piece, place)) = self.work.next(plan, places, |_| false) {
+            while let Some((piece, place)) = self.transfer.next(plan, places, |_| false) {
                 flight.asked.insert(place, piece);
             }
         }
         loop {
             while flight.len() < self.window
                 && let Some((piece, place)) =
-                    self.work.next(plan, places, |piece| flight.asked.values().any(|owed| *owed == piece))
+                    self.transfer.next(plan, places, |piece| flight.asked.values().any(|owed| *owed == piece))
             {
                 if flight.asked.is_empty() {
                     self.deadline = Instant::now() + scaled(SILENCE_MAX);
@@ -118,7 +118,7 @@ impl<'a> Session<'a> {
                 flight.asked.insert(place, piece);
                 self.request(&Request::Chunk(place)).await?;
             }
-            if self.work.is_complete() {
+            if self.transfer.is_complete() {
                 return Ok(());
             }
             let hears = !flight.asked.is_empty() && flight.writing.len() < self.window;
@@ -139,9 +139,9 @@ impl<'a> Session<'a> {
     }
 
     /// Verifies and writes in a thread that may wait for the disk.
-    fn arrived(&self, plan: &Plan, piece: usize, bytes: Bytes, flight: &mut Flight) {
-        self.work.travelled(bytes.len());
-        self.work.endpoint().metrics().receive(Channel::Pull, bytes.len());
+    fn arrived(&self, plan: &Plan, piece: usize, bytes: Bytes, flight: &mut InFlight) {
+        self.transfer.travelled(bytes.len());
+        self.transfer.endpoint().metrics().receive(Channel::Pull, bytes.len());
         let (stage, what) = (Arc::clone(&plan.stage), Arc::clone(&plan.pieces[piece]));
         flight.writing.spawn_blocking(move || (piece, stage.write(&what, &bytes)));
     }
@@ -152,8 +152,8 @@ impl<'a> Session<'a> {
         written: Result<(usize, Result<(), StageError>), JoinError>,
     ) -> Result<(), PullError> {
         match written.map_err(|_| PullError::Interrupted)? {
-            (piece, Ok(())) => self.work.written(plan, piece),
-            (piece, Err(StageError::Corrupt)) => self.work.corrupt(self.site, plan, piece)?,
+            (piece, Ok(())) => self.transfer.written(plan, piece),
+            (piece, Err(StageError::Corrupt)) => self.transfer.corrupt(self.site, plan, piece)?,
             (_, Err(error)) => return Err(error.into()),
         }
         Ok(())
@@ -185,7 +185,7 @@ impl<'a> Session<'a> {
     }
 
     fn misbehaved(&self, source: Option<BadAnswer>) -> PullError {
-        self.work.endpoint().refusals().refuse(self.site, Refusal::Malformed);
+        self.transfer.endpoint().refusals().refuse(self.site, Refusal::Malformed);
         PullError::Misbehaved { from: self.site, source }
     }
 }

@@ -10,8 +10,8 @@ use godwit_protocol::Hash;
 use godwit_protocol::handoff::manifest::{CHUNK, Manifest};
 use libp2p::bytes::Bytes;
 
-use super::folder::{Folder, allocate};
-use super::wire::Place;
+use super::dir::{Dir, allocate};
+use super::wire::ChunkIndex;
 
 /// Files kept open for writing: a checkpoint has a few large files, and opening is cheap.
 const OPEN_MAX: usize = 64;
@@ -61,7 +61,7 @@ pub struct Piece {
     /// Its hash.
     pub hash: Hash,
     /// Its places, all of the same length.
-    pub places: Vec<Place>,
+    pub places: Vec<ChunkIndex>,
 }
 
 /// The folder being filled.
@@ -69,7 +69,7 @@ pub struct Piece {
 pub struct Stage {
     into: PathBuf,
     path: PathBuf,
-    folder: Folder,
+    folder: Dir,
     manifest: Manifest,
     open: std::sync::Mutex<HashMap<u32, std::sync::Arc<File>>>,
 }
@@ -92,7 +92,7 @@ impl Stage {
         std::fs::create_dir_all(&path).map_err(failed("create", &path))?;
         let known: HashSet<&str> = manifest.files.iter().map(|file| file.path.as_str()).collect();
         remove_unknown(&path, "", &known)?;
-        let folder = Folder::open(&path).map_err(failed("open", &path))?;
+        let folder = Dir::open(&path).map_err(failed("open", &path))?;
         let stage = Self { into: into.to_owned(), path, folder, manifest, open: std::sync::Mutex::default() };
         stage.check_room()?;
         let missing = stage.missing()?;
@@ -144,7 +144,7 @@ impl Stage {
                 allocate(&file, entry.size.0).map_err(failed("reserve room for", &path))?;
             }
             for (chunk, hash) in (0_u32..).zip(entry.chunks.iter()) {
-                let place = Place { file: index, chunk };
+                let place = ChunkIndex { file: index, chunk };
                 let (offset, length) = self.extent(place);
                 // What was not there before is zeros now.
                 let bytes = if offset >= held {
@@ -168,7 +168,7 @@ impl Stage {
 
     /// Offset and length of a place of the manifest.
     #[must_use]
-    pub fn extent(&self, place: Place) -> (u64, usize) {
+    pub fn extent(&self, place: ChunkIndex) -> (u64, usize) {
         let size = self.manifest.files[place.file as usize].size.0;
         let offset = u64::from(place.chunk) * u64::from(CHUNK);
         (offset, usize::try_from((size - offset).min(u64::from(CHUNK))).expect("a chunk's size"))
@@ -222,10 +222,10 @@ impl Stage {
             folders.extend(path.ancestors().skip(1).take_while(|at| *at != self.path).map(Path::to_owned));
         }
         for folder in &folders {
-            sync_folder(folder)?;
+            sync_dir(folder)?;
         }
         std::fs::rename(&self.path, &self.into).map_err(failed("rename", &self.path))?;
-        self.into.parent().map_or(Ok(()), sync_folder)
+        self.into.parent().map_or(Ok(()), sync_dir)
     }
 }
 
@@ -235,10 +235,10 @@ fn stage_of(into: &Path) -> PathBuf {
     into.with_file_name(name)
 }
 
-fn sync_folder(path: &Path) -> Result<(), StageError> {
+fn sync_dir(path: &Path) -> Result<(), StageError> {
     // A relative name without a parent is in the current folder.
     let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
-    Folder::open(path).and_then(|folder| folder.sync()).map_err(failed("sync", path))
+    Dir::open(path).and_then(|folder| folder.sync()).map_err(failed("sync", path))
 }
 
 /// Removes what another manifest left: nothing may arrive in the folder that the root does not name.

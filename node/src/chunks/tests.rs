@@ -14,7 +14,7 @@ use godwit_protocol::handoff::manifest::{CHUNK, Manifest};
 use godwit_protocol::{Hash, OfferId, SiteId, decode, encode};
 use tokio_util::codec::Framed;
 
-use super::wire::{ANSWER_MAX, Answer, Place, Request};
+use super::wire::{ANSWER_MAX, Answer, ChunkIndex, Request};
 use super::*;
 
 const KEY: PartKey = PartKey { offer: OfferId([1; 32]), part: Part::Checkpoint };
@@ -253,7 +253,7 @@ async fn an_answer_that_nobody_asked_for_ends_the_pull() {
     let manifest = encode(&manifest_of(&dir.path().join("from")).await.unwrap()).unwrap();
     forged(&source, move |request| match request {
         Request::Open(_) | Request::Layers(_) | Request::Coming(_) => Some(Answer::Manifest(manifest.clone().into())),
-        Request::Chunk(_) => Some(Answer::Chunk(Place { file: 9, chunk: 9 }, vec![0; CHUNK as usize].into())),
+        Request::Chunk(_) => Some(Answer::Chunk(ChunkIndex { file: 9, chunk: 9 }, vec![0; CHUNK as usize].into())),
     })
     .await;
     let refused = soon(Pull::new(&target.net, site(1), KEY, &dir.path().join("into")).run(|_| ())).await.unwrap_err();
@@ -315,7 +315,7 @@ async fn a_corrupt_chunk_that_came_by_itself_is_asked_for() {
         async move {
             greet(&mut stream).await.unwrap();
             let mut frames = Framed::new(stream, framing(ANSWER_MAX));
-            let place = Place { file: 0, chunk: 0 };
+            let place = ChunkIndex { file: 0, chunk: 0 };
             assert_eq!(decode(&frames.next().await.unwrap().unwrap()), Ok(Request::Coming(KEY)));
             frames.send(Answer::Manifest(manifest.into()).encode()).await.unwrap();
             frames.send(Answer::Chunk(place, b"wrong".as_slice().into()).encode()).await.unwrap();

@@ -10,9 +10,9 @@ use godwit_protocol::{Hash, SiteId};
 use tokio::sync::SetOnce;
 
 use super::error::PullError;
-use super::left::Left;
+use super::pending::PendingPieces;
 use super::stage::{Piece, Stage};
-use super::wire::Place;
+use super::wire::ChunkIndex;
 
 /// How far a pull is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub struct Progress {
 }
 
 /// A pull under way: what the sessions with all its sites share.
-pub struct Work<'a> {
+pub struct Transfer<'a> {
     endpoint: Endpoint,
     source: SiteId,
     pub tell: &'a (dyn Fn(Progress) + Send + Sync),
@@ -44,7 +44,7 @@ pub struct Plan {
 }
 
 pub struct State {
-    pub left: Left,
+    pub pending: PendingPieces,
     /// Pieces that the source sent corrupt once.
     struck: HashSet<usize>,
     pub progress: Progress,
@@ -54,9 +54,9 @@ pub struct State {
 }
 
 /// Where a site has the files of a plan: their indices in its own manifest.
-pub struct Places(Vec<Option<u32>>);
+pub struct FileIndices(Vec<Option<u32>>);
 
-impl Places {
+impl FileIndices {
     /// By name and content.
     pub fn of(ours: &Manifest, theirs: &Manifest) -> Self {
         let all: HashMap<&str, (u32, &File)> =
@@ -73,16 +73,16 @@ impl Places {
     }
 
     /// Where to ask for a piece.
-    pub fn find(&self, piece: &Piece) -> Option<Place> {
-        let there = |at: &Place| self.0[at.file as usize].map(|file| Place { file, chunk: at.chunk });
+    pub fn find(&self, piece: &Piece) -> Option<ChunkIndex> {
+        let there = |at: &ChunkIndex| self.0[at.file as usize].map(|file| ChunkIndex { file, chunk: at.chunk });
         piece.places.iter().find_map(there)
     }
 }
 
-impl<'a> Work<'a> {
+impl<'a> Transfer<'a> {
     pub fn new(endpoint: Endpoint, source: SiteId, tell: &'a (dyn Fn(Progress) + Send + Sync)) -> Self {
         let state = State {
-            left: Left::new(0),
+            pending: PendingPieces::new(0),
             struck: HashSet::new(),
             progress: Progress::default(),
             transferred: 0,
@@ -108,20 +108,20 @@ impl<'a> Work<'a> {
 
     /// Whether everything is here; not before it is known what that is.
     pub fn is_complete(&self) -> bool {
-        self.plan.get().is_some() && self.state().left.is_complete()
+        self.plan.get().is_some() && self.state().pending.is_complete()
     }
 
     /// What to ask next of a site that has its files at these places, and does not owe what is `owed` already.
-    pub fn next(&self, plan: &Plan, places: &Places, owed: impl Fn(usize) -> bool) -> Option<(usize, Place)> {
+    pub fn next(&self, plan: &Plan, places: &FileIndices, owed: impl Fn(usize) -> bool) -> Option<(usize, ChunkIndex)> {
         let find = |piece: usize| places.find(&plan.pieces[piece]);
-        let piece = self.state().left.next(Instant::now(), |piece| find(piece).is_some() && !owed(piece))?;
+        let piece = self.state().pending.next(Instant::now(), |piece| find(piece).is_some() && !owed(piece))?;
         Some((piece, find(piece)?))
     }
 
     /// What a site owed and will not send.
     pub fn give_back(&self, pieces: impl IntoIterator<Item = usize>) {
         let mut state = self.state();
-        pieces.into_iter().for_each(|piece| state.left.give_back(piece));
+        pieces.into_iter().for_each(|piece| state.pending.give_back(piece));
     }
 
     /// Bytes of a chunk came over the network.
@@ -133,7 +133,7 @@ impl<'a> Work<'a> {
     pub fn written(&self, plan: &Plan, piece: usize) {
         let progress = {
             let mut state = self.state();
-            if !state.left.arrived(piece) {
+            if !state.pending.arrived(piece) {
                 return;
             }
             state.last_progress = Instant::now();

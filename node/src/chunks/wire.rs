@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::PartKey;
 
+#[doc(hidden)]
+pub use crate::compat::chunks_wire::*;
+
 /// The largest request: an image's layers.
 pub const REQUEST_MAX: usize = 64 + MAX_LAYERS * size_of::<LayerId>();
 /// The largest answer: a manifest, with its tag.
@@ -26,7 +29,7 @@ pub enum Request {
     /// First and once: which part. Answered by its manifest.
     Open(PartKey),
     /// One chunk of it.
-    Chunk(Place),
+    Chunk(ChunkIndex),
     /// First and once, in place of a part: all layers of an image. Answered by a manifest of those that are to be had here,
     /// named after themselves. Only who was told them knows their names.
     Layers(List<LayerId, MAX_LAYERS>),
@@ -37,7 +40,7 @@ pub enum Request {
 
 /// A chunk's place in the manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Place {
+pub struct ChunkIndex {
     /// Index of the file.
     pub file: u32,
     /// Index of the chunk in the file.
@@ -70,7 +73,7 @@ pub enum Answer {
     /// The manifest's canonical bytes.
     Manifest(Bytes),
     /// A chunk's bytes, not verified.
-    Chunk(Place, Bytes),
+    Chunk(ChunkIndex, Bytes),
 }
 
 /// Why an answer is not understood.
@@ -117,7 +120,7 @@ impl Answer {
             Some(&TAG_MANIFEST) => Ok(Self::Manifest(frame.slice(1..))),
             Some(&TAG_CHUNK) if (CHUNK_HEADER + 1..=CHUNK_HEADER + CHUNK as usize).contains(&length) => {
                 frame.advance(1);
-                let place = Place { file: frame.get_u32(), chunk: frame.get_u32() };
+                let place = ChunkIndex { file: frame.get_u32(), chunk: frame.get_u32() };
                 Ok(Self::Chunk(place, frame))
             }
             Some(&TAG_CHUNK) => Err(BadAnswer::Chunk(length)),
@@ -128,7 +131,7 @@ impl Answer {
 
 /// The beginning of a chunk's frame, with room for the bytes.
 #[must_use]
-pub fn chunk_frame(place: Place, length: usize) -> BytesMut {
+pub fn chunk_frame(place: ChunkIndex, length: usize) -> BytesMut {
     let mut frame = BytesMut::with_capacity(CHUNK_HEADER + length);
     frame.put_u8(TAG_CHUNK);
     frame.put_u32(place.file);
@@ -157,7 +160,7 @@ mod tests {
             refusals(),
             bytes.clone().prop_map(|bytes| Answer::Manifest(bytes.into())),
             (any::<u32>(), any::<u32>(), bytes)
-                .prop_map(|(file, chunk, bytes)| Answer::Chunk(Place { file, chunk }, bytes.into())),
+                .prop_map(|(file, chunk, bytes)| Answer::Chunk(ChunkIndex { file, chunk }, bytes.into())),
         ]
     }
 
@@ -178,7 +181,7 @@ mod tests {
 
     #[test]
     fn a_chunk_above_its_size_is_refused() {
-        let place = Place { file: 0, chunk: 0 };
+        let place = ChunkIndex { file: 0, chunk: 0 };
         let most = Answer::Chunk(place, vec![0; CHUNK as usize].into());
         assert_eq!(Answer::decode(most.encode()), Ok(most));
         let more = Answer::Chunk(place, vec![0; CHUNK as usize + 1].into());

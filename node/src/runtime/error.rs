@@ -91,7 +91,7 @@ pub enum ErrorKind {
     #[error("its memory, sent ahead: {0}")]
     Ahead(#[from] godwit_checkpoint::precopy::Error),
     #[error("its pages that go along: {0}")]
-    Along(#[from] godwit_checkpoint::pages::along::AlongError),
+    Along(#[from] godwit_checkpoint::pages::prefetch::PrefetchError),
     #[error("its missing pages: {0}")]
     Pages(String, #[source] Option<godwit_checkpoint::pages::ServiceError>),
     #[error("it ran here until pages that it lacked were lost, and was ended then: what it did here is lost")]

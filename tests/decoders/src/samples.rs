@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::LazyLock;
 
-use godwit::chunks::wire::{Answer, Place, Refused, Request};
+use godwit::chunks::wire::{Answer, ChunkIndex, Refused, Request};
 use godwit::chunks::{Part, PartKey};
 use godwit::storage::genesis as file;
 use godwit_layer::{Form, Limits, Moment, Scanner, changes};
@@ -269,7 +269,7 @@ pub fn words() -> Vec<Vec<u8>> {
 }
 
 pub fn transfers() -> Vec<Vec<u8>> {
-    let place = Place { file: 1, chunk: 2 };
+    let place = ChunkIndex { file: 1, chunk: 2 };
     let files = [("a/b", 3), ("c", 0)].map(|(path, size)| File {
         path: Text::clipped(path),
         size: Bytes(size),

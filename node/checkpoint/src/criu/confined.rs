@@ -74,7 +74,7 @@ pub(super) fn fit(folder: &Path, inventory: Vec<u8>, wanted: Option<&str>, right
         return Ok(inventory);
     }
     for (path, core) in cores {
-        let core = changed(&core, CORE, |core| confined(core, profile, rights.gets_none)).ok_or_else(damaged)?;
+        let core = changed(&core, CORE, |core| confined(core, profile, rights.no_new_privs)).ok_or_else(damaged)?;
         fs::remove_file(&path)?;
         fs::write(&path, core)?;
     }
@@ -119,8 +119,8 @@ pub(super) fn fits(core: &[u8], profile: &str, rights: Rights) -> io::Result<boo
     if rights.filtered && is_first && !SECCOMP_MODES.contains(&mode) {
         return exceeds("system calls");
     }
-    let gets_none = value(&creds, NO_NEW_PRIVS).is_some_and(|set| set == [1]);
-    Ok((profile.is_empty() || value(&creds, LSM_PROFILE).is_some()) && (gets_none || !rights.gets_none))
+    let no_new_privs = value(&creds, NO_NEW_PRIVS).is_some_and(|set| set == [1]);
+    Ok((profile.is_empty() || value(&creds, LSM_PROFILE).is_some()) && (no_new_privs || !rights.no_new_privs))
 }
 
 /// Those in the inheritable, permitted, effective and bounding sets, a bit each. The ambient ones are among them.
@@ -138,13 +138,13 @@ fn capabilities(creds: &[u8]) -> Option<u64> {
 }
 
 /// A task or a thread with this profile, or none, and without a way to new privileges if it is to have none.
-pub(super) fn confined(core: &[u8], profile: &str, gets_none: bool) -> Option<Vec<u8>> {
+pub(super) fn confined(core: &[u8], profile: &str, no_new_privs: bool) -> Option<Vec<u8>> {
     let confine = |creds: &[u8]| {
         let mut creds = without(creds, &[LSM_PROFILE, LSM_SOCKCREATE])?;
         if !profile.is_empty() {
             push(&mut creds, LSM_PROFILE, profile.as_bytes())?;
         }
-        if gets_none {
+        if no_new_privs {
             push_number(&mut creds, NO_NEW_PRIVS, 1)?;
         }
         Some(creds)
@@ -319,7 +319,7 @@ mod tests {
         // An empty `TASK_CORE`, and a `SECCOMP_MODE`.
         const FIRST: &[u8] = b"\x1a\x00";
         const FILTERED: &[u8] = b"\x58\x02";
-        let rights = Rights { capabilities: 1 << 40 | 0b11, gets_none: false, filtered: true };
+        let rights = Rights { capabilities: 1 << 40 | 0b11, no_new_privs: false, filtered: true };
         let told = |core: Vec<u8>| fits(&core, "", rights).map_err(|refused| refused.to_string());
         for set in [0x48, 0x50, 0x58, 0x60] {
             // The higher half of the bits follows the lower.
@@ -346,7 +346,7 @@ mod tests {
         let path = |name: &str| folder.path().join(name);
         fs::write(path("core-1.img"), core_of(b"", b"", NONE)).unwrap();
         fs::write(path("core-7.img"), core_of(b"", b"", b"")).unwrap();
-        let rights = Rights { gets_none: true, ..Rights::ALL };
+        let rights = Rights { no_new_privs: true, ..Rights::ALL };
         fit(folder.path(), inventory(APPARMOR), Some("none:"), rights).unwrap();
         assert_eq!(fs::read(path("core-7.img")).unwrap(), core_of(b"", b"", NONE));
     }

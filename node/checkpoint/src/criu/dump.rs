@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 use std::time::Instant;
 
-use super::conversation::Answer;
+use super::excluded_memory::{ExcludedMemory, Preload};
 use super::rpc::{Kind, Request};
+use super::socket::Answer;
 use super::tree::Tree;
-use super::unseen::{Loaded, Unseen};
-use super::worker::{Folders, Worker};
+use super::worker::{Directories, Worker};
 use super::{Criu, Error, aio, tcp, watches};
 
 const ACTION: &str = "dump";
@@ -37,14 +37,14 @@ pub struct Dump {
 #[derive(Debug)]
 pub struct Dumper {
     worker: Worker,
-    unseen: Unseen,
+    excluded: ExcludedMemory,
 }
 
 /// A CRIU that has come as far with its dump as it can while the tasks run. Dropping it ends it.
 #[derive(Debug)]
 pub struct Ready {
     worker: Worker,
-    unseen: Unseen,
+    excluded: ExcludedMemory,
     dump: Dump,
     /// Some task asks disks for something and goes on meanwhile.
     submits: bool,
@@ -54,25 +54,25 @@ pub struct Ready {
 #[derive(Debug)]
 pub struct Held {
     worker: Worker,
-    _unseen: Unseen,
+    _excluded: ExcludedMemory,
     tree: Tree,
     pinned: bool,
-    fate: Fate,
+    outcome: Outcome,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum Outcome {
     Open,
     Killed,
-    LetGo,
+    Released,
 }
 
 impl Dumper {
     pub(super) fn start(criu: &Criu) -> Result<Self, Error> {
-        let (loaded, questions) = Loaded::new().map_err(Error::system("make a library for CRIU"))?;
-        let worker = Worker::start_with(criu, Vec::new(), &loaded.descriptors(), loaded.environment())?;
-        let unseen = Unseen::start(worker.pid(), questions)?;
-        Ok(Self { worker, unseen })
+        let (preload, questions) = Preload::new().map_err(Error::system("make a library for CRIU"))?;
+        let worker = Worker::start_with(criu, Vec::new(), &preload.descriptors(), preload.environment())?;
+        let excluded = ExcludedMemory::start(worker.pid(), questions)?;
+        Ok(Self { worker, excluded })
     }
 
     /// CRIU's process.
@@ -95,8 +95,8 @@ impl Dumper {
     /// # Errors
     /// [`Error::Refused`] by CRIU, [`Error::Late`] at the deadline, and what else breaks.
     pub fn ready(mut self, dump: Dump, deadline: Instant) -> Result<Ready, Error> {
-        let folders = Folders::open(&dump.images, &dump.work)?;
-        let mut opts = folders.options(LOG, dump.lazy, &dump.external);
+        let directories = Directories::open(&dump.images, &dump.work)?;
+        let mut opts = directories.options(LOG, dump.lazy, &dump.external);
         opts.pid = Some(i32::try_from(dump.pid).map_err(|error| Error::Tree { pid: 0, reason: error.to_string() })?);
         opts.leave_stopped = Some(true);
         opts.tcp_skip_in_flight = Some(true);
@@ -109,14 +109,14 @@ impl Dumper {
         watches::tell(dump.pid, &dump.work)?;
         self.worker.run_to(Some("pre-dump"), None, ACTION, deadline)?;
         if dump.lazy {
-            self.unseen.hide(dump.pid);
+            self.excluded.hide(dump.pid);
             // Of what it misses, CRIU asks the kernel.
             if let Ok(tree) = Tree::of(dump.pid) {
-                tree.pids().for_each(|task| self.unseen.look_at(task));
+                tree.pids().for_each(|task| self.excluded.look_at(task));
             }
         }
         let submits = aio::is_used_in(dump.pid);
-        Ok(Ready { worker: self.worker, unseen: self.unseen, dump, submits })
+        Ok(Ready { worker: self.worker, excluded: self.excluded, dump, submits })
     }
 }
 
@@ -128,11 +128,13 @@ impl Ready {
     /// its connections.
     pub fn hold(mut self, deadline: Instant) -> Result<Held, Error> {
         match self.go_on(deadline) {
-            Ok(tree) => Ok(Held { worker: self.worker, _unseen: self.unseen, tree, pinned: false, fate: Fate::Open }),
+            Ok(tree) => {
+                Ok(Held { worker: self.worker, _excluded: self.excluded, tree, pinned: false, outcome: Outcome::Open })
+            }
             Err(error) => {
                 self.worker.end();
                 if self.worker.was_killed() {
-                    mend(self.dump.pid);
+                    end_repair(self.dump.pid);
                 }
                 Err(error)
             }
@@ -150,7 +152,7 @@ impl Ready {
         self.worker.run_to(Some("post-dump"), None, ACTION, deadline)?;
         let tree = Tree::of(self.dump.pid)?;
         if self.dump.lazy {
-            self.unseen.complete(&self.dump.images, &tree.image_pids()?)?;
+            self.excluded.complete(&self.dump.images, &tree.image_pids()?)?;
         }
         Ok(tree)
     }
@@ -187,7 +189,7 @@ impl Held {
 
     /// As [`commit`](Self::commit), to be asked again after [`Error::Alive`].
     pub(super) fn kill(&mut self, deadline: Instant) -> Result<(), Error> {
-        self.fate = Fate::Killed;
+        self.outcome = Outcome::Killed;
         self.tree.kill();
         self.worker.kill();
         self.tree.wait(deadline)
@@ -195,7 +197,7 @@ impl Held {
 
     /// Whether it is too late to abort.
     pub(super) fn killed(&self) -> bool {
-        self.fate == Fate::Killed
+        self.outcome == Outcome::Killed
     }
 
     /// The container goes on here: memory and connections are as they were. Images already written stay where they are and
@@ -210,8 +212,8 @@ impl Held {
         if undone.is_err() {
             self.worker.end();
         }
-        let mended = self.let_go();
-        undone.and(caught_up).and(mended)
+        let repair_ended = self.let_go();
+        undone.and(caught_up).and(repair_ended)
     }
 
     /// CRIU reports failure for what we failed: that is success here. A lazy dump opens a port for its pages all the same,
@@ -230,18 +232,18 @@ impl Held {
 
     /// After CRIU's end: if that was not in order, connections are left in repair mode.
     fn let_go(&mut self) -> Result<(), Error> {
-        self.fate = Fate::LetGo;
-        let mended = if self.worker.was_killed() { tcp::mend(&self.tree) } else { Ok(()) };
+        self.outcome = Outcome::Released;
+        let repair_ended = if self.worker.was_killed() { tcp::end_repair(&self.tree) } else { Ok(()) };
         if std::mem::take(&mut self.pinned) {
             self.tree.resume();
         }
-        mended
+        repair_ended
     }
 }
 
 impl Drop for Held {
     fn drop(&mut self) {
-        if self.fate == Fate::Open {
+        if self.outcome == Outcome::Open {
             self.worker.end();
             if let Err(error) = self.let_go() {
                 tracing::error!(%error, "a dump was dropped, and the source is not quite as it was");
@@ -251,8 +253,8 @@ impl Drop for Held {
 }
 
 /// The tasks run already, for nobody holds them; their connections wait for this.
-fn mend(pid: u32) {
-    match Tree::of(pid).and_then(|tree| tcp::mend(&tree)) {
+fn end_repair(pid: u32) {
+    match Tree::of(pid).and_then(|tree| tcp::end_repair(&tree)) {
         Ok(()) => tracing::warn!(pid, "CRIU had to be killed in the middle of a dump; connections were mended"),
         Err(error) => {
             tracing::error!(pid, %error, "CRIU had to be killed in the middle of a dump; connections may be broken")

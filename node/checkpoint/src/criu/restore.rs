@@ -12,7 +12,7 @@ use nix::unistd::mkfifo;
 use super::rights::Rights;
 use super::rpc::{Kind, Request};
 use super::tree::Tree;
-use super::worker::{Folders, Worker};
+use super::worker::{Directories, Worker};
 use super::{Error, confined};
 
 const ACTION: &str = "restore";
@@ -58,7 +58,7 @@ pub struct Awaiting {
     folder: PathBuf,
     confinement: Option<String>,
     rights: Rights,
-    _open: Folders,
+    _open: Directories,
 }
 
 /// A restore that is complete but for the first instruction. Dropping it cancels.
@@ -104,20 +104,20 @@ impl Worker {
     }
 
     /// What CRIU may still have to open is open as long as the result lives.
-    fn request(&mut self, restore: &Restore) -> Result<Folders, Error> {
-        let folders = Folders::open(&restore.images, &restore.work)?;
+    fn request(&mut self, restore: &Restore) -> Result<Directories, Error> {
+        let directories = Directories::open(&restore.images, &restore.work)?;
         let root = restore.root.as_ref().map(|path| match path.to_str() {
             Some(path) => Ok(path.to_owned()),
             None => Err(Error::Name { path: path.clone() }),
         });
-        let mut opts = folders.options(LOG, restore.lazy, &restore.external);
+        let mut opts = directories.options(LOG, restore.lazy, &restore.external);
         opts.root = root.transpose()?;
         opts.inherit_fd = self.inherited();
         opts.lsm_profile.clone_from(&restore.confinement);
         opts.lsm_mount_context = self.mount_context.take();
         self.explain_by(restore.work.join(LOG));
         self.send(ACTION, &Request { kind: Kind::Restore.into(), opts: Some(opts), ..Request::default() })?;
-        Ok(folders)
+        Ok(directories)
     }
 
     fn hold(mut self, other: Option<BorrowedFd<'_>>, deadline: Instant) -> Result<HeldRestore, Error> {

@@ -12,13 +12,13 @@ pub(super) struct Rights {
     /// Those that it has and those that it can get, a bit each.
     pub capabilities: u64,
     /// It gets none by programs that it starts (`no_new_privs`).
-    pub gets_none: bool,
+    pub no_new_privs: bool,
     /// Some system calls are kept from it (seccomp(2)).
     pub filtered: bool,
 }
 
 impl Rights {
-    pub const ALL: Self = Self { capabilities: u64::MAX, gets_none: false, filtered: false };
+    pub const ALL: Self = Self { capabilities: u64::MAX, no_new_privs: false, filtered: false };
 
     /// Those of a container: of the process that holds its place.
     pub fn given(holder: u32) -> Result<Self, Error> {
@@ -34,7 +34,7 @@ impl Rights {
         let capabilities = sets.into_iter().try_fold(0, |all, name| Some(all | set(name)?));
         Ok(Self {
             capabilities: capabilities.ok_or(io::ErrorKind::InvalidData)?,
-            gets_none: line("NoNewPrivs:").is_some_and(|set| set == "1"),
+            no_new_privs: line("NoNewPrivs:").is_some_and(|set| set == "1"),
             filtered: line("Seccomp:").is_some_and(|mode| mode != "0"),
         })
     }
@@ -48,7 +48,7 @@ mod tests {
     fn rights_that_cannot_be_read_are_not_taken_for_none() {
         let status = "CapInh:\t0000000000000000\nCapPrm:\t0000000000000001\nCapEff:\t0000000000000000\n\
             CapBnd:\t00000000a80425fb\nCapAmb:\t0000000000000000\nNoNewPrivs:\t1\nSeccomp:\t2\nSeccomp_filters:\t1\n";
-        let rights = Rights { capabilities: 0xa804_25fb, gets_none: true, filtered: true };
+        let rights = Rights { capabilities: 0xa804_25fb, no_new_privs: true, filtered: true };
         assert_eq!(Rights::read(status.as_bytes()).unwrap(), rights);
         assert!(Rights::read(status.replace("CapBnd", "CapNew").as_bytes()).is_err());
     }

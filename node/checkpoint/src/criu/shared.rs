@@ -14,17 +14,17 @@ use nix::sys::stat::fstat;
 
 use super::Error;
 use super::tree::Tree;
-use crate::common::{Home, Mapped, content};
-use crate::dirty::memory::Common;
+use crate::dirty::memory::SharedMapping;
 use crate::pages::image::LazyRun;
 use crate::pages::page_size;
 use crate::pages::shared::{self, SharedMemory, Window};
+use crate::shared_memory::{Home, SharedMappings, content};
 
 /// What was left out of a dump.
 #[derive(Debug, Default)]
-pub(super) struct Commons {
+pub(super) struct ExcludedShared {
     /// Read when CRIU asks first: all tasks stand by then.
-    mapped: Option<Mapped>,
+    mapped: Option<SharedMappings>,
     left_out: Vec<LeftOut>,
 }
 
@@ -35,12 +35,12 @@ struct LeftOut {
     runs: Vec<LazyRun>,
 }
 
-impl Commons {
+impl ExcludedShared {
     /// Leaves out what is in a file that CRIU has open; nothing if it is no such memory, or no task has mapped all of it. `root` is
     /// the first of the tasks.
     pub fn leave_out(&mut self, root: u32, file: &Path) -> Option<()> {
         let name = fs::read_link(file).ok()?;
-        if !Common::is_named(name.as_os_str().as_encoded_bytes()) {
+        if !SharedMapping::is_named(name.as_os_str().as_encoded_bytes()) {
             return None;
         }
         let memory = File::open(file).ok()?;
@@ -54,7 +54,7 @@ impl Commons {
             Some(mapped) => mapped,
             none => {
                 let tasks = Tree::of(root).ok()?;
-                none.insert(Mapped::by(tasks.pids().filter_map(|pid| i32::try_from(pid).ok()))?)
+                none.insert(SharedMappings::by(tasks.pids().filter_map(|pid| i32::try_from(pid).ok()))?)
             }
         };
         let home = mapped.home(about.ino(), about.len())?;
@@ -70,7 +70,7 @@ impl Commons {
     /// Writes what was left out beside CRIU's images. `pids` are the tasks: as the images name them, and as they are named here.
     pub fn complete(&mut self, images: &Path, pids: &[(u32, u32)]) -> Result<(), Error> {
         let Self { mapped, left_out } = std::mem::take(self);
-        let Some(Mapped(mapped)) = mapped.filter(|_| !left_out.is_empty()) else { return Ok(()) };
+        let Some(SharedMappings(mapped)) = mapped.filter(|_| !left_out.is_empty()) else { return Ok(()) };
         let image = |pid: i32| {
             let named = pids.iter().find(|(_, here)| i32::try_from(*here) == Ok(pid));
             let image = named.and_then(|(image, _)| i32::try_from(*image).ok());
@@ -78,9 +78,9 @@ impl Commons {
         };
         let shared = |LeftOut { inode, home, runs }| {
             let windows = mapped.iter().flat_map(|(&pid, mapped)| {
-                mapped.iter().filter(|common| common.inode == inode).map(move |common| (pid, common))
+                mapped.iter().filter(|mapping| mapping.inode == inode).map(move |mapping| (pid, mapping))
             });
-            let window = |(pid, Common { range, offset, .. }): (i32, &Common)| {
+            let window = |(pid, SharedMapping { range, offset, .. }): (i32, &SharedMapping)| {
                 let pages = (range.end - range.start) / page_size();
                 Ok(Window { pid: image(pid)?, address: range.start, pages, home: home.base + offset })
             };

@@ -40,14 +40,14 @@ impl Tree {
     pub fn recover(&self) -> Result<(), Error> {
         // Tasks that were let go before would fail at a connection that is in repair mode for a moment.
         let caught_up = if self.is_stopped() { catch_up(self) } else { Ok(()) };
-        let mended = mend(self);
+        let repair_ended = end_repair(self);
         self.resume();
-        caught_up.and(mended)
+        caught_up.and(repair_ended)
     }
 }
 
 /// Takes all connections of the tasks, which stand still, out of repair mode.
-pub(super) fn mend(tree: &Tree) -> Result<(), Error> {
+pub(super) fn end_repair(tree: &Tree) -> Result<(), Error> {
     for_each(tree, "take a connection out of repair mode", |socket, is_in_repair| match is_in_repair {
         true => setsockopt(socket, sockopt::TcpRepair, &REPAIR_OFF),
         false => Ok(()),

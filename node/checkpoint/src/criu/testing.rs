@@ -19,7 +19,7 @@ pub(crate) const FORMATS: [Format; 3] = [
 
 fn core(record: &[u8]) -> bool {
     const PROFILE: &str = "docker-default";
-    let rights = Rights { capabilities: 0b11, gets_none: true, filtered: true };
+    let rights = Rights { capabilities: 0b11, no_new_privs: true, filtered: true };
     let fit = |record: &[u8]| fits(&image(2, record), PROFILE, rights);
     let Some(changed) = fit(record).ok().and_then(|_| confined(record, PROFILE, true)) else { return false };
     assert!(matches!(fit(&changed), Ok(true)), "what was made to fit does");

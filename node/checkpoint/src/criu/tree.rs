@@ -10,7 +10,7 @@ use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use super::Error;
-use super::conversation::readable;
+use super::socket::readable;
 use crate::dirty::target::status_line;
 
 /// More processes are no container of ours; each costs a descriptor.

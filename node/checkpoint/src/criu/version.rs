@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use super::Error;
-use super::conversation::Answer;
 use super::dump::Dumper;
 use super::rpc::{Features, Kind, Request};
+use super::socket::Answer;
 use super::worker::{Inherit, Worker};
 
 /// The least version with which all of this works: older ones fail on kernels from 6.16 on.

@@ -120,8 +120,8 @@ fn search(root: &Path, device: u64, folder: PathBuf, wanted: &mut BTreeMap<u64, 
         file.map(|file| file.ino())
     };
     // Those that lie deep come last: few are watched alone.
-    let (mut found, mut folders) = (Vec::new(), VecDeque::from([folder]));
-    while let Some(folder) = folders.pop_front()
+    let (mut found, mut directories) = (Vec::new(), VecDeque::from([folder]));
+    while let Some(folder) = directories.pop_front()
         && !wanted.is_empty()
         && Instant::now() < until
     {
@@ -134,7 +134,7 @@ fn search(root: &Path, device: u64, folder: PathBuf, wanted: &mut BTreeMap<u64, 
         for entry in fs::read_dir(inside(root, &folder)).into_iter().flatten().flatten() {
             let path = folder.join(entry.file_name());
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                folders.push_back(path);
+                directories.push_back(path);
             } else if wanted.contains_key(&entry.ino()) && inode(&path) == Some(entry.ino()) {
                 wanted.remove(&entry.ino());
                 found.push(path);

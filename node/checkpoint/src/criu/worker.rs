@@ -12,8 +12,8 @@ use godwit_deadline::scaled;
 use nix::sys::socket::{Shutdown, shutdown};
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use super::conversation::{Answer, any_readable, hear, pair, readable, say};
 use super::rpc::{CGROUPS_IGNORE, InheritFd, Kind, NETWORK_LOCK_SKIP, Options, Request, Response};
+use super::socket::{Answer, any_readable, hear, pair, readable, say};
 use super::tree::{Tree, pidfd};
 use super::{Criu, Error, log};
 
@@ -53,12 +53,12 @@ pub struct Worker {
 
 /// What one request needs from the file system: CRIU opens both through `/proc`, before it does anything else.
 #[derive(Debug)]
-pub(super) struct Folders {
+pub(super) struct Directories {
     images: File,
     work: File,
 }
 
-impl Folders {
+impl Directories {
     pub(super) fn open(images: &Path, work: &Path) -> Result<Self, Error> {
         let open = |folder: &Path| {
             let file = File::open(folder).and_then(|file| match file.metadata()?.is_dir() {

@@ -18,11 +18,11 @@ use super::target::Target;
 pub(crate) struct Flags {
     target: Target,
     /// Ascending.
-    known: Vec<Known>,
+    known: Vec<CachedMapping>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Known {
+struct CachedMapping {
     range: Range<u64>,
     /// The rest of its line: permissions, offset, file.
     what: Vec<u8>,
@@ -54,20 +54,20 @@ fn is_plain(target: &Target) -> Result<bool, Error> {
     Ok(!has_special(&target.read_text("status")?))
 }
 
-fn parse(smaps: &[u8]) -> Option<Vec<Known>> {
-    let mut known: Vec<Known> = Vec::new();
+fn parse(smaps: &[u8]) -> Option<Vec<CachedMapping>> {
+    let mut known: Vec<CachedMapping> = Vec::new();
     for line in lines(smaps) {
         if let Some(flags) = line.strip_prefix(b"VmFlags:") {
             known.last_mut()?.flags = flags.to_vec();
         } else if !line.first()?.is_ascii_uppercase() {
             let (range, what) = mapping(line)?;
-            known.push(Known { range, what: what.to_vec(), flags: Vec::new() });
+            known.push(CachedMapping { range, what: what.to_vec(), flags: Vec::new() });
         }
     }
     Some(known)
 }
 
-fn tell(known: &[Known], maps: &[u8]) -> Option<Vec<u8>> {
+fn tell(known: &[CachedMapping], maps: &[u8]) -> Option<Vec<u8>> {
     let mut told = Vec::with_capacity(maps.len() * 2);
     for line in lines(maps) {
         let (range, what) = mapping(line)?;

@@ -5,11 +5,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::books::Books;
-use super::mappings;
 use super::reader::read_pages;
+use super::state::TrackingState;
 use super::target::Target;
-use super::{Error, Round, page_size, pagemap, ranges};
+use super::{Error, Round, mappings, page_size, pagemap, ranges};
 
 /// Read and hashed at a time.
 const CHUNK: u64 = 1 << 20;
@@ -21,12 +20,12 @@ pub(super) struct Hashes {
     target: Arc<Target>,
     /// By address; 1 % of the memory tracked.
     handed: BTreeMap<u64, blake3::Hash>,
-    books: Books,
+    state: TrackingState,
 }
 
 impl Hashes {
     pub fn attach(target: &Arc<Target>) -> Self {
-        Self { target: Arc::clone(target), handed: BTreeMap::new(), books: Books::default() }
+        Self { target: Arc::clone(target), handed: BTreeMap::new(), state: TrackingState::default() }
     }
 
     pub fn round(&mut self) -> Result<Round, Error> {
@@ -44,7 +43,7 @@ impl Hashes {
                 }
             }
         }
-        let round = self.books.settle(list, pages);
+        let round = self.state.settle(list, pages);
         for range in round.zeroed.iter().chain(&round.gone) {
             let forgotten: Vec<u64> = self.handed.range(range.clone()).map(|(&address, _)| address).collect();
             for address in forgotten {

@@ -36,7 +36,7 @@ pub enum Kind {
 
 /// A mapping of memory that processes share without a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Common {
+pub(crate) struct SharedMapping {
     pub range: Range<u64>,
     /// Of what is mapped, its bytes from the memory's beginning.
     pub offset: u64,
@@ -44,7 +44,7 @@ pub(crate) struct Common {
     pub inode: u64,
 }
 
-impl Common {
+impl SharedMapping {
     /// Whether the kernel names such memory so: as the program made it, or as CRIU did.
     pub fn is_named(name: &[u8]) -> bool {
         [&b"/dev/zero (deleted)"[..], b"/memfd:/dev/zero (deleted)"].contains(&name)
@@ -154,7 +154,7 @@ fn parse_mapping(line: &[u8]) -> Option<Mapping> {
 }
 
 /// Those of `maps` that are shared without a file, ascending.
-pub(super) fn common(maps: &[u8]) -> Option<Vec<Common>> {
+pub(super) fn shared_anonymous(maps: &[u8]) -> Option<Vec<SharedMapping>> {
     let lines = maps.split(|&byte| byte == b'\n').filter(|line| line.ends_with(b"/dev/zero (deleted)"));
     let parsed = lines.map(|line| {
         let mut fields = line.splitn(6, |&byte| byte == b' ');
@@ -162,8 +162,8 @@ pub(super) fn common(maps: &[u8]) -> Option<Vec<Common>> {
         let shared = *fields.next()?.get(3)? == b's';
         let offset = u64::from_str_radix(str::from_utf8(fields.next()?).ok()?, 16).ok()?;
         let inode = str::from_utf8(fields.nth(1)?).ok()?.parse().ok()?;
-        let named = Common::is_named(fields.next()?.trim_ascii());
-        Some((shared && named).then_some(Common { range, offset, inode }))
+        let named = SharedMapping::is_named(fields.next()?.trim_ascii());
+        Some((shared && named).then_some(SharedMapping { range, offset, inode }))
     });
     Some(parsed.collect::<Option<Vec<_>>>()?.into_iter().flatten().collect())
 }
@@ -180,9 +180,9 @@ mod tests {
             8000-9000 rw-s 00000000 fe:00 7                          /my/dev/zero (deleted)\n\
             9000-a000 rw-s 00000000 00:01 8                          /SYSV00000000 (deleted)\n";
         let expected = [(0x1000..0x5000, 0), (0x5000..0x6000, 0x4000)];
-        let expected = expected.map(|(range, offset)| Common { range, offset, inode: 4999 });
-        assert_eq!(common(maps), Some(expected.to_vec()));
-        assert_eq!(common(b"1000-x rw-s 0 00:01 4999 /dev/zero (deleted)"), None);
+        let expected = expected.map(|(range, offset)| SharedMapping { range, offset, inode: 4999 });
+        assert_eq!(shared_anonymous(maps), Some(expected.to_vec()));
+        assert_eq!(shared_anonymous(b"1000-x rw-s 0 00:01 4999 /dev/zero (deleted)"), None);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use super::target::Target;
 use super::{Error, mappings};
 
 pub(crate) use super::kernel::abi::Region;
-pub(crate) use super::mappings::Common;
+pub(crate) use super::mappings::SharedMapping;
 
 /// `MADV_GUARD_INSTALL` (`linux/mman.h`).
 pub(crate) const GUARD_INSTALL: i32 = 102;
@@ -107,12 +107,12 @@ impl Memory {
     }
 
     /// What a process shares with others without a file; nothing if memory is locked or of huge pages.
-    pub fn common(pid: i32) -> Result<Option<Vec<Common>>, Error> {
+    pub fn shared_anonymous(pid: i32) -> Result<Option<Vec<SharedMapping>>, Error> {
         let target = Target::open(pid)?;
         if mappings::has_special(&target.read_text("status")?) {
             return Ok(None);
         }
-        Ok(mappings::common(&target.read_text("maps")?))
+        Ok(mappings::shared_anonymous(&target.read_text("maps")?))
     }
 
     /// What the kernel says, and how far it came.

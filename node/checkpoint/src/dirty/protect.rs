@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 
-use super::books::Books;
 use super::inject::{self, Injected};
 use super::kernel::{Pages, Protector, Scan, Scanner};
 use super::mappings::{self, Kind, Mapping};
+use super::state::TrackingState;
 use super::target::Target;
 use super::{Error, Phase, Refusal, Round, ranges};
 
@@ -22,7 +22,7 @@ pub(super) struct WriteProtect {
     protector: Protector,
     /// What was taken in and is still mapped, as of the last round.
     registered: Vec<Range<u64>>,
-    books: Books,
+    state: TrackingState,
     pub stopped: Duration,
 }
 
@@ -39,7 +39,13 @@ impl WriteProtect {
         mappings::check(target)?;
         let Injected { uffd, stopped } = inject::userfaultfd(target, others, patience)?;
         let protector = Protector::new(uffd).map_err(refused)?;
-        Ok(Self { target: Arc::clone(target), protector, registered: Vec::new(), books: Books::default(), stopped })
+        Ok(Self {
+            target: Arc::clone(target),
+            protector,
+            registered: Vec::new(),
+            state: TrackingState::default(),
+            stopped,
+        })
     }
 
     pub fn descriptor(&self) -> RawFd {
@@ -57,12 +63,12 @@ impl WriteProtect {
                     self.registered.clear();
                     return Err(Error::Refused { pid: self.target.pid, refusal: Refusal::Direct });
                 }
-                Ok(self.books.settle(mappings.list, pages))
+                Ok(self.state.settle(mappings.list, pages))
             }
             Phase::Stopped => {
                 let known = if mappings.pinned { &[][..] } else { &self.registered };
                 let pages = look(&self.target, &mappings.list, known)?;
-                Ok(self.books.settle(mappings.list, pages))
+                Ok(self.state.settle(mappings.list, pages))
             }
         }
     }

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use nix::fcntl::OFlag;
 
-use super::books::Books;
 use super::kernel::Pages;
+use super::state::TrackingState;
 use super::target::Target;
 use super::{Error, Phase, Refusal, Round, inject, mappings, page_size, pagemap, ranges};
 
@@ -20,7 +20,7 @@ use super::{Error, Phase, Refusal, Round, inject, mappings, page_size, pagemap, 
 pub(super) struct SoftDirty {
     target: Arc<Target>,
     patience: Duration,
-    books: Books,
+    state: TrackingState,
     /// Where each page lay in the last round.
     places: Vec<(u64, u64)>,
 }
@@ -29,7 +29,7 @@ impl SoftDirty {
     pub fn attach(target: &Arc<Target>, patience: Duration) -> Result<Self, Error> {
         probe().map_err(|refusal| Error::Refused { pid: target.pid, refusal })?;
         mappings::check(target)?;
-        Ok(Self { target: Arc::clone(target), patience, books: Books::default(), places: Vec::new() })
+        Ok(Self { target: Arc::clone(target), patience, state: TrackingState::default(), places: Vec::new() })
     }
 
     pub fn round(&mut self, phase: Phase) -> Result<Round, Error> {
@@ -56,7 +56,7 @@ impl SoftDirty {
         // Memory that was moved onto other (mremap), or was given back, comes without the bit.
         pages.written = ranges::union(&pages.written, &replaced(&self.places, &places));
         self.places = places;
-        Ok(self.books.settle(list, pages))
+        Ok(self.state.settle(list, pages))
     }
 }
 

@@ -10,7 +10,7 @@ use nix::sys::socket::sockopt::PeerCredentials;
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, UnixAddr, connect, getsockopt, socket};
 
 use super::error::ServiceError;
-use super::notes::{Note, VERSION, receive, send};
+use super::guard_protocol::{GuardMessage, VERSION, receive, send};
 
 /// A guard notices within milliseconds that its service is gone; on a machine that is busy with everything else, within seconds.
 const NOTICING: Duration = Duration::from_secs(10);
@@ -22,14 +22,16 @@ pub(super) fn attach(path: &Path) -> Result<(OwnedFd, u64), ServiceError> {
     loop {
         match greet_guard(path) {
             Ok(met) => break Ok(met),
-            Err(Met::HungUp(_)) if started.elapsed() < scaled(NOTICING) => std::thread::sleep(Duration::from_millis(1)),
-            Err(Met::HungUp(errno) | Met::Nobody(errno)) => break Err(failed(errno)),
-            Err(Met::Version(version)) => break Err(ServiceError::Version(version)),
+            Err(AttachFailure::HungUp(_)) if started.elapsed() < scaled(NOTICING) => {
+                std::thread::sleep(Duration::from_millis(1))
+            }
+            Err(AttachFailure::HungUp(errno) | AttachFailure::Nobody(errno)) => break Err(failed(errno)),
+            Err(AttachFailure::Version(version)) => break Err(ServiceError::Version(version)),
         }
     }
 }
 
-enum Met {
+enum AttachFailure {
     Nobody(Errno),
     /// It has another service, or has not noticed that it is gone.
     HungUp(Errno),
@@ -41,9 +43,9 @@ enum Met {
 pub fn dismiss(guard: &Path) {
     if let Ok((socket, _)) = greet_guard(guard) {
         // It may end at this moment.
-        let _ = send(&socket, &[Note::Abandon], &[]);
+        let _ = send(&socket, &[GuardMessage::Abandon], &[]);
         // The rest of what it has to tell, and then it hangs up.
-        while receive(&socket, MsgFlags::empty()).is_ok_and(|(notes, _)| !notes.is_empty()) {}
+        while receive(&socket, MsgFlags::empty()).is_ok_and(|(messages, _)| !messages.is_empty()) {}
     }
 }
 
@@ -61,12 +63,12 @@ fn dial(guard: &Path) -> Result<OwnedFd, Errno> {
     Ok(socket)
 }
 
-fn greet_guard(path: &Path) -> Result<(OwnedFd, u64), Met> {
-    let socket = dial(path).map_err(Met::Nobody)?;
-    let (notes, _) = receive(&socket, MsgFlags::empty()).map_err(Met::HungUp)?;
-    match notes.first() {
-        Some(Note::Hello { version: VERSION, history }) => Ok((socket, *history)),
-        Some(Note::Hello { version, .. }) => Err(Met::Version(*version)),
-        _ => Err(Met::HungUp(Errno::ECONNRESET)),
+fn greet_guard(path: &Path) -> Result<(OwnedFd, u64), AttachFailure> {
+    let socket = dial(path).map_err(AttachFailure::Nobody)?;
+    let (messages, _) = receive(&socket, MsgFlags::empty()).map_err(AttachFailure::HungUp)?;
+    match messages.first() {
+        Some(GuardMessage::Hello { version: VERSION, history }) => Ok((socket, *history)),
+        Some(GuardMessage::Hello { version, .. }) => Err(AttachFailure::Version(*version)),
+        _ => Err(AttachFailure::HungUp(Errno::ECONNRESET)),
     }
 }

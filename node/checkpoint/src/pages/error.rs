@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use nix::errno::Errno;
 
+use super::guard_protocol::VERSION;
 use super::image::ImageError;
-use super::notes::VERSION;
 
 /// Why a service ended with pages missing. The guard still holds the tasks: a new service may go on, or they are killed.
 #[derive(Debug, thiserror::Error)]

@@ -3,19 +3,19 @@
 use std::time::Instant;
 
 use super::error::{ServiceError, WireError};
-use super::link::Heard;
-use super::pace::{PUSH, Pace, WINDOW_MAX};
+use super::link::LinkEvent;
 use super::page_size;
+use super::push_window::{PUSH, PushWindow, WINDOW_MAX};
 use super::space::Run;
 use super::state::{Event, Origin};
 use super::wire::{Batch, Content, Request};
-use super::work::Work;
+use super::worker::Worker;
 
 /// Pages that could not be filled yet, at most: all that is asked for ahead, and as much again that threads wait for. A source that
 /// sends more could take all memory.
-const LATER_MAX: u64 = 2 * WINDOW_MAX;
+const DEFERRED_MAX: u64 = 2 * WINDOW_MAX;
 
-impl Work {
+impl Worker {
     /// Without a connection nothing is asked: when there is one, all threads that wait are woken, and fault again.
     pub(super) fn ask(&mut self, request: Request) {
         if let Some(requests) = &self.state.requests {
@@ -27,14 +27,14 @@ impl Work {
     /// Takes what the link brought: one batch, so that events come first again.
     pub(super) fn hear(&mut self) -> Result<bool, ServiceError> {
         let Some(heard) = self.inbox.take() else { return Ok(false) };
-        if !matches!(heard, Heard::Lost(_)) {
+        if !matches!(heard, LinkEvent::Lost(_)) {
             self.state.heard = Instant::now();
             if std::mem::take(&mut self.state.silent) {
                 let _ = self.tell.send(Event::SourceBack);
             }
         }
         match heard {
-            Heard::Connected(requests) => {
+            LinkEvent::Connected(requests) => {
                 self.state.requests = Some(requests);
                 for served in self.state.spaces.values_mut() {
                     // Faults before there was a connection were not asked for either.
@@ -47,14 +47,14 @@ impl Work {
                     shared.woken();
                 }
             }
-            Heard::Batch(batch) if self.state.requests.is_some() => self.take_batch(&batch)?,
+            LinkEvent::Batch(batch) if self.state.requests.is_some() => self.take_batch(&batch)?,
             // Of a connection that was refused: it is asked for anew.
-            Heard::Batch(_) => {}
-            Heard::Lost(error) => {
+            LinkEvent::Batch(_) => {}
+            LinkEvent::Lost(error) => {
                 if self.state.requests.take().is_some() || !matches!(error, WireError::Lost(_)) {
                     let _ = self.tell.send(Event::ConnectionLost(error));
                 }
-                self.state.pace = Pace::new();
+                self.state.push_window = PushWindow::new();
             }
         }
         Ok(true)
@@ -68,7 +68,7 @@ impl Work {
     }
 
     fn take_batch(&mut self, batch: &Batch) -> Result<(), ServiceError> {
-        if self.state.kept() > LATER_MAX * page_size() {
+        if self.state.kept() > DEFERRED_MAX * page_size() {
             self.refuse("more pages than were asked for");
             return Ok(());
         }
@@ -82,7 +82,7 @@ impl Work {
         let now = Instant::now();
         for entry in &batch.entries {
             let (pid, image, pages) = (entry.pid, entry.address, u64::from(entry.pages));
-            let pushed = self.state.pace.arrived(pid, image, pages, now);
+            let pushed = self.state.push_window.arrived(pid, image, pages, now);
             let origin = if pushed > 0 && pages > 1 { Origin::Push } else { self.origin(pid, image, pushed) };
             let content = match &entry.content {
                 Content::Bytes(range) => Some(&batch.bytes[range.clone()]),
@@ -119,7 +119,7 @@ impl Work {
         let kept = self.state.kept() / page_size();
         let ids: Vec<u64> = if self.state.mapped { self.state.spaces.keys().copied().collect() } else { Vec::new() };
         for id in ids {
-            while self.state.pace.allows(kept)
+            while self.state.push_window.allows(kept)
                 && let Some(served) = self.state.spaces.get_mut(&id)
                 && let Some(run) = served.space.next_push(PUSH)
             {
@@ -129,7 +129,7 @@ impl Work {
         }
         let watched = self.shared_is_watched();
         for index in 0..self.state.shared.len() {
-            while self.state.pace.allows(kept)
+            while self.state.push_window.allows(kept)
                 && let Some(run) = self.state.shared[index].next_push(watched)
             {
                 let pid = self.state.shared[index].mapped.home;
@@ -139,7 +139,7 @@ impl Work {
     }
 
     fn push(&mut self, pid: i32, run: Run, had: bool) {
-        self.state.pace.asked(pid, run.image, run.pages, Instant::now());
+        self.state.push_window.asked(pid, run.image, run.pages, Instant::now());
         self.ask(Request::Push { pid, address: run.image, pages: run.pages, had });
     }
 

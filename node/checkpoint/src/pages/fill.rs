@@ -7,7 +7,7 @@ use super::error::ServiceError;
 use super::space::Space;
 use super::state::{Origin, Progress};
 use super::uffd::{Filled, Uffd};
-use super::work::Work;
+use super::worker::Worker;
 use super::{bytes, page_size};
 
 /// Pages from the store that are filled before events are looked at again: 50 us.
@@ -21,7 +21,7 @@ pub(super) const AGAIN: Duration = Duration::from_micros(300);
 pub(super) const NO_MEMORY: Duration = Duration::from_millis(10);
 
 /// An address space that is served.
-pub(super) struct Served {
+pub(super) struct ServedSpace {
     pub pid: i32,
     pub uffd: Uffd,
     pub space: Space,
@@ -31,7 +31,7 @@ pub(super) struct Served {
 
 /// Whose pages are filled.
 #[derive(Clone, Copy)]
-pub(super) enum Place {
+pub(super) enum FillTarget {
     /// Those of the address space with this id.
     Space(u64),
     /// Those of all tasks that have this shared memory, by its index.
@@ -39,8 +39,8 @@ pub(super) enum Place {
 }
 
 /// Pages that could not be filled yet.
-pub(super) struct Later {
-    pub place: Place,
+pub(super) struct DeferredFill {
+    pub target: FillTarget,
     pub pid: i32,
     /// Spaces from this id on were forked after it was kept.
     pub born: u64,
@@ -52,7 +52,7 @@ pub(super) struct Later {
     pub due: Instant,
 }
 
-impl Later {
+impl DeferredFill {
     /// Memory that it takes.
     pub fn bytes(&self) -> u64 {
         (size_of::<Self>() + self.content.as_ref().map_or(0, Vec::len)) as u64
@@ -60,18 +60,18 @@ impl Later {
 }
 
 /// What filling a run came to.
-pub(super) enum Try {
+pub(super) enum FillOutcome {
     Done,
     After(Duration),
 }
 
-impl Work {
+impl Worker {
     /// A page that the process never had.
     pub(super) fn fill_zero(&mut self, id: u64, address: u64) -> Result<(), ServiceError> {
         let Some(served) = self.state.spaces.get_mut(&id) else { return Ok(()) };
         match served.uffd.zero(address, page_size()) {
             Ok(Filled::Bytes(_)) => {}
-            Ok(Filled::Dead) => self.let_go(id)?,
+            Ok(Filled::Dead) => self.close_space(id)?,
             // The thread looks again, and faults again if it must.
             Ok(_) => self.change(id, address..address + page_size(), |_| ()),
             Err(source) => return Err(ServiceError::Fill { pid: served.pid, address, source }),
@@ -82,16 +82,16 @@ impl Work {
     pub(super) fn try_again(&mut self) -> Result<bool, ServiceError> {
         let now = Instant::now();
         let (due, later) =
-            std::mem::take(&mut self.state.later).into_iter().partition(|later: &Later| later.due <= now);
+            std::mem::take(&mut self.state.later).into_iter().partition(|later: &DeferredFill| later.due <= now);
         self.state.later = later;
-        let due: Vec<Later> = due;
-        for Later { place, pid, born, image, pages, content, origin, .. } in &due {
-            if let (Place::Space(id), Origin::Store) = (place, origin) {
+        let due: Vec<DeferredFill> = due;
+        for DeferredFill { target, pid, born, image, pages, content, origin, .. } in &due {
+            if let (FillTarget::Space(id), Origin::Store) = (target, origin) {
                 self.fill_stored(*id, *image, *pages)?;
                 continue;
             }
-            self.fill(*place, *pid, *image, *pages, content.as_deref(), *origin)?;
-            if let Place::Space(_) = place {
+            self.fill(*target, *pid, *image, *pages, content.as_deref(), *origin)?;
+            if let FillTarget::Space(_) = target {
                 self.fill_all(*born, *pid, *image, *pages, content.as_deref(), *origin)?;
             }
         }
@@ -110,11 +110,11 @@ impl Work {
         origin: Origin,
     ) -> Result<(), ServiceError> {
         if let Some(index) = self.shared_at(pid, image) {
-            return self.fill(Place::Shared(index), pid, image, pages, content, origin);
+            return self.fill(FillTarget::Shared(index), pid, image, pages, content, origin);
         }
         let mut from = from;
         while let Some(id) = self.state.spaces.range(from..).find(|(_, served)| served.pid == pid).map(|(id, _)| *id) {
-            self.fill(Place::Space(id), pid, image, pages, content, origin)?;
+            self.fill(FillTarget::Space(id), pid, image, pages, content, origin)?;
             from = id + 1;
         }
         Ok(())
@@ -123,29 +123,29 @@ impl Work {
     /// What cannot be filled now is kept.
     pub(super) fn fill(
         &mut self,
-        place: Place,
+        target: FillTarget,
         pid: i32,
         image: u64,
         pages: u64,
         content: Option<&[u8]>,
         origin: Origin,
     ) -> Result<(), ServiceError> {
-        let put = match place {
-            Place::Space(id) => self.put(id, image, pages, content, origin)?,
-            Place::Shared(index) => self.put_shared(index, image, pages, content, origin)?,
+        let put = match target {
+            FillTarget::Space(id) => self.put(id, image, pages, content, origin)?,
+            FillTarget::Shared(index) => self.put_shared(index, image, pages, content, origin)?,
         };
-        if let Try::After(wait) = put {
+        if let FillOutcome::After(wait) = put {
             let (content, due) = (content.map(<[u8]>::to_vec), Instant::now() + wait);
             // Its content is kept.
             let origin = if origin == Origin::Store { Origin::Push } else { origin };
-            self.keep(Later { place, pid, born: 0, image, pages, content, origin, due });
+            self.keep(DeferredFill { target, pid, born: 0, image, pages, content, origin, due });
         }
         Ok(())
     }
 
-    fn keep(&mut self, later: Later) {
+    fn keep(&mut self, later: DeferredFill) {
         let born = self.state.spaces.last_key_value().map_or(0, |(id, _)| id + 1);
-        self.state.later.push(Later { born, ..later });
+        self.state.later.push(DeferredFill { born, ..later });
     }
 
     pub(super) fn fill_stored(&mut self, id: u64, image: u64, pages: u64) -> Result<(), ServiceError> {
@@ -166,14 +166,14 @@ impl Work {
         let put = self.put(id, image, pages, (!zeros).then_some(&content), Origin::Store);
         self.stored = content;
         match put? {
-            Try::After(wait) => {
+            FillOutcome::After(wait) => {
                 let due = Instant::now() + wait;
-                let (place, origin) = (Place::Space(id), Origin::Store);
-                self.keep(Later { place, pid, born: 0, image, pages, content: None, origin, due });
+                let (target, origin) = (FillTarget::Space(id), Origin::Store);
+                self.keep(DeferredFill { target, pid, born: 0, image, pages, content: None, origin, due });
             }
             // Children that were forked before have them from here, too.
-            Try::Done if self.state.spaces.values().filter(|served| served.pid == pid).count() > 1 => {}
-            Try::Done => self.store.placed(pid, image, pages),
+            FillOutcome::Done if self.state.spaces.values().filter(|served| served.pid == pid).count() > 1 => {}
+            FillOutcome::Done => self.store.placed(pid, image, pages),
         }
         Ok(())
     }
@@ -186,17 +186,17 @@ impl Work {
         pages: u64,
         content: Option<&[u8]>,
         origin: Origin,
-    ) -> Result<Try, ServiceError> {
+    ) -> Result<FillOutcome, ServiceError> {
         // An event that is under way has usually been sent when it has been read; a second one may follow.
         for _ in 0..3 {
             match self.put_once(id, image, pages, content, origin)? {
                 Filled::Again => self.read_events(id)?,
-                Filled::NoMemory => return Ok(Try::After(NO_MEMORY)),
-                Filled::NotMapped => return Ok(Try::After(AGAIN)),
-                Filled::Bytes(_) | Filled::There | Filled::Dead => return Ok(Try::Done),
+                Filled::NoMemory => return Ok(FillOutcome::After(NO_MEMORY)),
+                Filled::NotMapped => return Ok(FillOutcome::After(AGAIN)),
+                Filled::Bytes(_) | Filled::There | Filled::Dead => return Ok(FillOutcome::Done),
             }
         }
-        Ok(Try::After(AGAIN))
+        Ok(FillOutcome::After(AGAIN))
     }
 
     fn put_once(
@@ -241,7 +241,7 @@ impl Work {
                         done += 1;
                     }
                     Filled::Dead => {
-                        self.let_go(id)?;
+                        self.close_space(id)?;
                         return Ok(Filled::Dead);
                     }
                     other => return Ok(other),
@@ -266,7 +266,7 @@ impl Work {
             return self.fill_stored(id, run.image, run.pages).map(|()| true);
         }
         // What of it could not be filled is kept with its content: no more is added to that.
-        let kept = |later: &Later| matches!(later.place, Place::Shared(_));
+        let kept = |later: &DeferredFill| matches!(later.target, FillTarget::Shared(_));
         if !self.shared_is_watched() || self.state.later.iter().any(kept) {
             return Ok(false);
         }
@@ -278,7 +278,7 @@ impl Work {
     }
 }
 
-impl Served {
+impl ServedSpace {
     /// Pages are there now: whoever waited for them runs.
     fn arrived(&mut self, image: u64, current: u64, pages: u64, progress: &mut Progress) {
         self.space.present(image, pages);

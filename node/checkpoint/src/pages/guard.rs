@@ -20,12 +20,11 @@
 //!
 //! Invariant: no network, no images, no page content here: what can fail for those reasons is the service's.
 
-use std::fs;
-use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use nix::cmsg_space;
 use nix::errno::Errno;
@@ -36,8 +35,8 @@ use nix::sys::socket::{
     AddressFamily, Backlog, MsgFlags, SockFlag, SockType, UnixAddr, accept4, bind, getsockopt, listen, socket,
 };
 
-use super::desk::Desk;
-use super::notes::{Note, VERSION, receive, receive_raw, send};
+use super::event_page::EventPage;
+use super::guard_protocol::{GuardMessage, VERSION, receive, receive_raw, send};
 use super::uffd::{Event, Uffd};
 
 /// "ReSTore Finished" (CRIU, `LAZY_PAGES_RESTORE_FINISHED`).
@@ -147,13 +146,13 @@ struct Guard<'a> {
     criu: Criu,
     service: Option<OwnedFd>,
     /// The service's.
-    desk: Option<Desk>,
+    event_page: Option<EventPage>,
     /// Since when no service is attached.
     alone: Instant,
     /// By id; `None` when they have ended or lack nothing any more.
     spaces: Vec<Option<Uffd>>,
     pids: Vec<i32>,
-    log: Vec<Note>,
+    log: Vec<GuardMessage>,
     tasks: Vec<OwnedFd>,
     zombies: u64,
     killing: bool,
@@ -162,13 +161,13 @@ struct Guard<'a> {
 /// How far CRIU has come.
 enum Criu {
     Awaited(OwnedFd),
-    Connected(Intake),
+    Connected(CriuConnection),
     Finished,
     Broken,
 }
 
 /// CRIU's connection.
-struct Intake {
+struct CriuConnection {
     socket: OwnedFd,
     word: [u8; 4],
     filled: usize,
@@ -176,7 +175,7 @@ struct Intake {
     pid: Option<i32>,
 }
 
-enum Handed {
+enum CriuMessage {
     Space(i32, OwnedFd),
     Zombie,
     Finished,
@@ -201,7 +200,7 @@ impl<'a> Guard<'a> {
             control: at(&config.control, SockType::SeqPacket)?,
             criu,
             service: None,
-            desk: None,
+            event_page: None,
             alone: now,
             spaces: Vec::new(),
             pids: Vec::new(),
@@ -261,21 +260,22 @@ impl<'a> Guard<'a> {
             return;
         }
         self.service = Some(service);
-        self.tell(&[Note::Hello { version: VERSION, history: self.log.len() as u64 }], &[]);
-        for note in self.log.clone() {
-            match note {
-                Note::Space { id, pid, parent } => match self.space(id).map(|space| space.as_fd().try_clone_to_owned())
-                {
-                    Some(Ok(copy)) => self.tell(&[note], &[copy.as_fd()]),
-                    Some(Err(_)) => return self.detach(),
-                    None => self.tell(&[Note::Ghost { id, pid, parent }], &[]),
-                },
-                _ => self.tell(&[note], &[]),
+        self.tell(&[GuardMessage::Hello { version: VERSION, history: self.log.len() as u64 }], &[]);
+        for message in self.log.clone() {
+            match message {
+                GuardMessage::Space { id, pid, parent } => {
+                    match self.space(id).map(|space| space.as_fd().try_clone_to_owned()) {
+                        Some(Ok(copy)) => self.tell(&[message], &[copy.as_fd()]),
+                        Some(Err(_)) => return self.detach(),
+                        None => self.tell(&[GuardMessage::Ghost { id, pid, parent }], &[]),
+                    }
+                }
+                _ => self.tell(&[message], &[]),
             }
         }
         match self.criu {
-            Criu::Finished => self.tell(&[Note::Finished { zombies: self.zombies }], &[]),
-            Criu::Broken => self.tell(&[Note::Broken], &[]),
+            Criu::Finished => self.tell(&[GuardMessage::Finished { zombies: self.zombies }], &[]),
+            Criu::Broken => self.tell(&[GuardMessage::Broken], &[]),
             Criu::Awaited(_) | Criu::Connected(_) => {}
         }
     }
@@ -284,9 +284,9 @@ impl<'a> Guard<'a> {
         usize::try_from(id).ok().and_then(|id| self.spaces.get(id)?.as_ref())
     }
 
-    fn tell(&mut self, notes: &[Note], descriptors: &[BorrowedFd<'_>]) {
+    fn tell(&mut self, messages: &[GuardMessage], descriptors: &[BorrowedFd<'_>]) {
         if let Some(service) = &self.service
-            && let Err(errno) = send(service, notes, descriptors)
+            && let Err(errno) = send(service, messages, descriptors)
         {
             tracing::warn!(%errno, "the page service cannot be told");
             self.detach();
@@ -294,7 +294,7 @@ impl<'a> Guard<'a> {
     }
 
     fn detach(&mut self) {
-        (self.service, self.desk) = (None, None);
+        (self.service, self.event_page) = (None, None);
         self.alone = Instant::now();
     }
 
@@ -302,20 +302,20 @@ impl<'a> Guard<'a> {
         if let Criu::Awaited(listener) = &self.criu
             && let Some(socket) = accepted(listener, SockFlag::SOCK_NONBLOCK)
         {
-            self.criu = Criu::Connected(Intake { socket, word: [0; 4], filled: 0, pid: None });
+            self.criu = Criu::Connected(CriuConnection { socket, word: [0; 4], filled: 0, pid: None });
         }
         loop {
             let Criu::Connected(intake) = &mut self.criu else { return };
             match intake.next() {
-                Ok(Handed::Nothing) => return,
-                Ok(Handed::Zombie) => self.zombies += 1,
-                Ok(Handed::Space(pid, fd)) => match Uffd::new(fd) {
+                Ok(CriuMessage::Nothing) => return,
+                Ok(CriuMessage::Zombie) => self.zombies += 1,
+                Ok(CriuMessage::Space(pid, fd)) => match Uffd::new(fd) {
                     Ok(uffd) if self.spaces.iter().flatten().count() < SPACES_MAX => self.hold(uffd, pid),
                     _ => return self.restore_broke(),
                 },
-                Ok(Handed::Finished) => {
+                Ok(CriuMessage::Finished) => {
                     self.criu = Criu::Finished;
-                    self.tell(&[Note::Finished { zombies: self.zombies }], &[]);
+                    self.tell(&[GuardMessage::Finished { zombies: self.zombies }], &[]);
                 }
                 Err(error) => {
                     tracing::warn!(%error, "restore ended before it handed over all tasks");
@@ -327,50 +327,54 @@ impl<'a> Guard<'a> {
 
     fn restore_broke(&mut self) {
         self.criu = Criu::Broken;
-        self.tell(&[Note::Broken], &[]);
+        self.tell(&[GuardMessage::Broken], &[]);
     }
 
     fn hold(&mut self, uffd: Uffd, pid: i32) {
-        let note = self.keep(uffd, pid, None);
+        let message = self.keep(uffd, pid, None);
         let copy = self.spaces.last().and_then(Option::as_ref).map(|space| space.as_fd().try_clone_to_owned());
         match copy {
-            Some(Ok(copy)) => self.tell(&[note], &[copy.as_fd()]),
+            Some(Ok(copy)) => self.tell(&[message], &[copy.as_fd()]),
             _ => self.detach(),
         }
     }
 
-    fn keep(&mut self, uffd: Uffd, pid: i32, parent: Option<u64>) -> Note {
-        let note = Note::Space { id: self.spaces.len() as u64, pid, parent };
+    fn keep(&mut self, uffd: Uffd, pid: i32, parent: Option<u64>) -> GuardMessage {
+        let message = GuardMessage::Space { id: self.spaces.len() as u64, pid, parent };
         self.spaces.push(Some(uffd));
         self.pids.push(pid);
-        self.log.push(note.clone());
-        note
+        self.log.push(message.clone());
+        message
     }
 
     fn hear_service(&mut self) -> Option<Ending> {
         let heard = receive(self.service.as_ref()?, MsgFlags::MSG_DONTWAIT);
-        let (notes, mut descriptors) = match heard {
-            Ok((notes, descriptors)) if !notes.is_empty() => (notes, descriptors),
+        let (messages, mut descriptors) = match heard {
+            Ok((messages, descriptors)) if !messages.is_empty() => (messages, descriptors),
             Err(Errno::EAGAIN) => return None,
             _ => {
                 self.detach();
                 return None;
             }
         };
-        for note in notes {
-            match note {
-                Note::Read { id } => self.read(id),
-                Note::Protect => self.tasks.extend(descriptors.pop()),
-                Note::Desk => self.desk = descriptors.pop().and_then(|memory| Desk::open(memory).ok()),
-                Note::Finished { zombies } => self.zombies = zombies,
-                note if note.is_history() && self.config.criu.is_none() => self.take_over(note, descriptors.pop()),
-                Note::Gone { id } => {
+        for message in messages {
+            match message {
+                GuardMessage::Read { id } => self.read(id),
+                GuardMessage::Protect => self.tasks.extend(descriptors.pop()),
+                GuardMessage::EventPage => {
+                    self.event_page = descriptors.pop().and_then(|memory| EventPage::open(memory).ok())
+                }
+                GuardMessage::Finished { zombies } => self.zombies = zombies,
+                message if message.is_history() && self.config.criu.is_none() => {
+                    self.take_over(message, descriptors.pop())
+                }
+                GuardMessage::Gone { id } => {
                     if let Some(space) = usize::try_from(id).ok().and_then(|id| self.spaces.get_mut(id)) {
                         *space = None;
                     }
                 }
-                Note::Done => return Some(Ending::Complete),
-                Note::Abandon => self.kill(),
+                GuardMessage::Done => return Some(Ending::Complete),
+                GuardMessage::Abandon => self.kill(),
                 _ => self.detach(),
             }
         }
@@ -378,33 +382,33 @@ impl<'a> Guard<'a> {
     }
 
     /// A note of the history, from a service whose guard has died.
-    fn take_over(&mut self, note: Note, descriptor: Option<OwnedFd>) {
-        if let Note::Space { pid, .. } | Note::Ghost { pid, .. } = note {
+    fn take_over(&mut self, message: GuardMessage, descriptor: Option<OwnedFd>) {
+        if let GuardMessage::Space { pid, .. } | GuardMessage::Ghost { pid, .. } = message {
             self.pids.push(pid);
             self.spaces.push(descriptor.and_then(|fd| Uffd::new(fd).ok()));
         }
-        self.log.push(note);
+        self.log.push(message);
     }
 
     /// Takes the events of a space and passes them on. From here on, they are in the log.
     fn read(&mut self, id: u64) {
         let space = usize::try_from(id).ok().and_then(|id| self.spaces.get(id)?.as_ref());
-        let (Some(space), Some(desk)) = (space, &mut self.desk) else { return self.detach() };
-        let events = space.read(desk.messages());
+        let (Some(space), Some(event_page)) = (space, &mut self.event_page) else { return self.detach() };
+        let events = space.read(event_page.messages());
         let pid = usize::try_from(id).ok().and_then(|id| self.pids.get(id)).copied().unwrap_or_default();
         // A space whose process has ended gives an error: nothing happens there any more.
         let events = events.unwrap_or_default();
         let first = self.spaces.len();
-        let mut notes = vec![Note::Events { id, count: events.len() as u64 }];
+        let mut messages = vec![GuardMessage::Events { id, count: events.len() as u64 }];
         for event in events {
-            let note = match event {
+            let message = match event {
                 Event::Fault(address) => {
-                    notes.push(Note::Fault { id, address });
+                    messages.push(GuardMessage::Fault { id, address });
                     continue;
                 }
                 Event::Fork(fd) => match Uffd::new(fd) {
                     Ok(uffd) => {
-                        notes.push(self.keep(uffd, pid, Some(id)));
+                        messages.push(self.keep(uffd, pid, Some(id)));
                         continue;
                     }
                     Err(errno) => {
@@ -412,17 +416,17 @@ impl<'a> Guard<'a> {
                         return self.kill();
                     }
                 },
-                Event::Remap { from, to, bytes } => Note::Remap { id, from, to, bytes },
-                Event::Remove(range) => Note::Remove { id, range },
-                Event::Unmap(range) => Note::Unmap { id, range },
+                Event::Remap { from, to, bytes } => GuardMessage::Remap { id, from, to, bytes },
+                Event::Remove(range) => GuardMessage::Remove { id, range },
+                Event::Unmap(range) => GuardMessage::Unmap { id, range },
             };
-            self.log.push(note.clone());
-            notes.push(note);
+            self.log.push(message.clone());
+            messages.push(message);
         }
         let copies: Result<Vec<OwnedFd>, _> =
             self.spaces[first..].iter().flatten().map(|space| space.as_fd().try_clone_to_owned()).collect();
         match copies {
-            Ok(copies) => self.tell(&notes, &copies.iter().map(AsFd::as_fd).collect::<Vec<_>>()),
+            Ok(copies) => self.tell(&messages, &copies.iter().map(AsFd::as_fd).collect::<Vec<_>>()),
             Err(_) => self.detach(),
         }
     }
@@ -482,8 +486,8 @@ fn readable(fd: BorrowedFd<'_>) -> PollFd<'_> {
     PollFd::new(fd, PollFlags::POLLIN)
 }
 
-impl Intake {
-    fn next(&mut self) -> io::Result<Handed> {
+impl CriuConnection {
+    fn next(&mut self) -> io::Result<CriuMessage> {
         if let Some(pid) = self.pid {
             let (mut byte, mut control) = ([0], cmsg_space!([RawFd; 1]));
             let received = receive_raw(&self.socket, &mut byte, &mut control, MsgFlags::empty());
@@ -491,9 +495,9 @@ impl Intake {
                 Ok((1, true, descriptors)) => {
                     self.pid = None;
                     let fd = descriptors.into_iter().next();
-                    fd.map(|fd| Handed::Space(pid, fd)).ok_or_else(|| wrong("a task without its userfaultfd"))
+                    fd.map(|fd| CriuMessage::Space(pid, fd)).ok_or_else(|| wrong("a task without its userfaultfd"))
                 }
-                Err(Errno::EAGAIN) => Ok(Handed::Nothing),
+                Err(Errno::EAGAIN) => Ok(CriuMessage::Nothing),
                 Ok(_) => Err(wrong("the end instead of a userfaultfd")),
                 Err(errno) => Err(errno.into()),
             };
@@ -501,16 +505,16 @@ impl Intake {
         match nix::unistd::read(&self.socket, &mut self.word[self.filled..]) {
             Ok(0) => return Err(wrong("the end before restore had finished")),
             Ok(bytes) => self.filled += bytes,
-            Err(Errno::EAGAIN | Errno::EINTR) => return Ok(Handed::Nothing),
+            Err(Errno::EAGAIN | Errno::EINTR) => return Ok(CriuMessage::Nothing),
             Err(errno) => return Err(errno.into()),
         }
         if self.filled < self.word.len() {
-            return Ok(Handed::Nothing);
+            return Ok(CriuMessage::Nothing);
         }
         self.filled = 0;
         match i32::from_ne_bytes(self.word) {
-            FINISHED => return Ok(Handed::Finished),
-            i32::MIN..0 => return Ok(Handed::Zombie),
+            FINISHED => return Ok(CriuMessage::Finished),
+            i32::MIN..0 => return Ok(CriuMessage::Zombie),
             0 => return Err(wrong("a task without a pid")),
             pid => self.pid = Some(pid),
         }

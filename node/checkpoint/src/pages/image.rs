@@ -17,6 +17,9 @@ use prost::Message;
 use super::page_size;
 use crate::dirty::ranges;
 
+#[doc(hidden)]
+pub use crate::compat::image::*;
+
 /// `IMG_COMMON_MAGIC`, then each file's own (CRIU, `criu/include/magic.h`).
 const COMMON_MAGIC: u32 = 0x5456_4319;
 pub(super) const PAGEMAP_MAGIC: u32 = 0x5608_4025;
@@ -120,7 +123,7 @@ pub enum Malformed {
 
 /// Where an entry's pages are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Whereabouts {
+pub enum PageLocation {
     /// In `pages-N.img`, from this byte on.
     Here {
         /// Offset in the file, bytes.
@@ -142,7 +145,7 @@ pub struct Entry {
     /// How many pages it has.
     pub pages: u64,
     /// Where they are.
-    pub place: Whereabouts,
+    pub place: PageLocation,
 }
 
 /// What `pagemap-PID.img` says.
@@ -334,7 +337,7 @@ pub fn parse_pagemap(bytes: &[u8]) -> Result<Pagemap, Malformed> {
             return Err(Malformed::TooManyPages);
         }
         let place = place(&record, offset);
-        if let Whereabouts::Here { .. } = place {
+        if let PageLocation::Here { .. } = place {
             offset += pages * page_size();
         }
         floor = end;
@@ -344,14 +347,14 @@ pub fn parse_pagemap(bytes: &[u8]) -> Result<Pagemap, Malformed> {
 }
 
 /// CRIU looks at the flags in this order (`criu/pagemap.c`); before it had flags, a page was here unless the parent had it.
-fn place(record: &EntryRecord, offset: u64) -> Whereabouts {
+fn place(record: &EntryRecord, offset: u64) -> PageLocation {
     let old = if record.in_parent == Some(true) { IN_PARENT } else { PRESENT };
     let flags = record.flags.unwrap_or(old);
     match flags {
-        _ if flags & IN_PARENT != 0 => Whereabouts::Parent,
-        _ if flags & PRESENT != 0 => Whereabouts::Here { offset },
-        _ if flags & LAZY != 0 => Whereabouts::Lazy,
-        _ => Whereabouts::Hole,
+        _ if flags & IN_PARENT != 0 => PageLocation::Parent,
+        _ if flags & PRESENT != 0 => PageLocation::Here { offset },
+        _ if flags & LAZY != 0 => PageLocation::Lazy,
+        _ => PageLocation::Hole,
     }
 }
 
@@ -388,7 +391,7 @@ fn parse_vmas(bytes: &[u8]) -> Result<Vec<VmaRecord>, Malformed> {
 /// The lazy runs of `pagemap`, each inside one of `mappings`: the kernel fills no range across two.
 pub(super) fn split(pagemap: &Pagemap, mappings: &[Range<u64>]) -> Result<Vec<LazyRun>, Malformed> {
     let mut runs = Vec::new();
-    for entry in pagemap.entries.iter().filter(|entry| entry.place == Whereabouts::Lazy) {
+    for entry in pagemap.entries.iter().filter(|entry| entry.place == PageLocation::Lazy) {
         let (mut address, end) = (entry.address, entry.address + entry.pages * page_size());
         while address < end {
             let index = mappings.partition_point(|mapping| mapping.end <= address);
@@ -488,7 +491,7 @@ mod tests {
         ]))
         .unwrap();
         let places: Vec<_> = map.entries.iter().map(|entry| entry.place).collect();
-        use Whereabouts::*;
+        use PageLocation::*;
         assert_eq!(map.pages_id, 7);
         assert_eq!(places, [Here { offset: 0 }, Lazy, Here { offset: 0x2000 }, Parent, Hole]);
     }
@@ -533,8 +536,8 @@ mod tests {
         let map = parse_pagemap(&completed).unwrap();
         assert_eq!(map.pages_id, 7);
         let entries: Vec<_> = map.entries.iter().map(|entry| (entry.address, entry.pages, entry.place)).collect();
-        let here = Whereabouts::Here { offset: 0 };
-        let lazy = Whereabouts::Lazy;
+        let here = PageLocation::Here { offset: 0 };
+        let lazy = PageLocation::Lazy;
         let all = [(0x1000, 2, lazy), (0x3000, 2, here), (0x5000, 1, lazy), (0x9000, 1, lazy), (0xa000, 1, lazy)];
         assert_eq!(entries, all);
         let twice = Malformed::Run { address: 0x3000, pages: 2 };

@@ -19,7 +19,7 @@ const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_secs(1);
 
 /// What comes from the link.
-pub(super) enum Heard {
+pub(super) enum LinkEvent {
     /// Requests go here now.
     Connected(Sender<Request>),
     Batch(Batch),
@@ -117,12 +117,12 @@ impl Breaker {
 }
 
 /// Connects again and again until it is stopped. Runs in a thread of its own.
-pub(super) fn run(mut connect: Connect, outbox: &Outbox<Heard>, breaker: &Breaker) {
+pub(super) fn run(mut connect: Connect, outbox: &Outbox<LinkEvent>, breaker: &Breaker) {
     let mut retry = RETRY_MIN;
     while !breaker.stopped() {
         let listened_to = match connect() {
             Ok(connection) => carry(connection, outbox, breaker, &mut retry),
-            Err(error) => outbox.put(Heard::Lost(WireError::Lost(error))),
+            Err(error) => outbox.put(LinkEvent::Lost(WireError::Lost(error))),
         };
         breaker.set(None);
         if !listened_to {
@@ -134,7 +134,7 @@ pub(super) fn run(mut connect: Connect, outbox: &Outbox<Heard>, breaker: &Breake
 }
 
 /// Carries requests and answers until the connection ends. False when nobody listens any more.
-fn carry(connection: Connection, outbox: &Outbox<Heard>, breaker: &Breaker, retry: &mut Duration) -> bool {
+fn carry(connection: Connection, outbox: &Outbox<LinkEvent>, breaker: &Breaker, retry: &mut Duration) -> bool {
     let (requests, to_send) = channel();
     let (mut read, mut write) = (BufReader::new(connection.read), connection.write);
     breaker.set(Some(connection.close));
@@ -148,7 +148,7 @@ fn carry(connection: Connection, outbox: &Outbox<Heard>, breaker: &Breaker, retr
             breaker.cut();
         });
         let mut put = |heard| {
-            if let Heard::Batch(_) = heard {
+            if let LinkEvent::Batch(_) = heard {
                 *retry = RETRY_MIN;
             }
             outbox.put(heard)
@@ -156,7 +156,7 @@ fn carry(connection: Connection, outbox: &Outbox<Heard>, breaker: &Breaker, retr
         let error = receive(&mut read, requests, &mut put);
         breaker.cut();
         // Only then does the service let go of the sender that the other thread waits for.
-        error.is_some_and(|error| put(Heard::Lost(error)))
+        error.is_some_and(|error| put(LinkEvent::Lost(error)))
     })
 }
 
@@ -178,19 +178,19 @@ fn send(write: &mut impl std::io::Write, requests: Receiver<Request>) -> std::io
 fn receive(
     read: &mut impl std::io::Read,
     requests: Sender<Request>,
-    put: &mut impl FnMut(Heard) -> bool,
+    put: &mut impl FnMut(LinkEvent) -> bool,
 ) -> Option<WireError> {
     if let Err(error) = greeted(read) {
         return Some(error);
     }
-    if !put(Heard::Connected(requests)) {
+    if !put(LinkEvent::Connected(requests)) {
         return None;
     }
     let mut batches = Unbatcher::new();
     loop {
         match batches.read(read) {
             Ok(batch) => {
-                if !put(Heard::Batch(batch)) {
+                if !put(LinkEvent::Batch(batch)) {
                     return None;
                 }
             }

@@ -14,17 +14,17 @@ use nix::errno::Errno;
 
 use super::attach::attach;
 use super::connection::Connect;
-use super::desk::Desk;
 use super::error::ServiceError;
-use super::link::{Breaker, Heard, Outbox, inbox};
-use super::notes::{Note, send};
+use super::event_page::EventPage;
+use super::guard_protocol::{GuardMessage, send};
+use super::link::{Breaker, LinkEvent, Outbox, inbox};
 use super::state::{Event, Progress, Shared};
 use super::store::Store;
-use super::takeover::{Regard, Takeover};
-use super::work::{State, Work};
+use super::takeover::{RespawnGuard, Takeover};
+use super::worker::{State, Worker};
 
 /// Batches from the source that wait for the service: 17 MiB at most.
-const HEARD_MAX: usize = 64;
+const LINK_EVENTS_MAX: usize = 64;
 
 /// How often a caller who waits looks whether the service has ended.
 const LOOK: Duration = Duration::from_millis(50);
@@ -36,7 +36,7 @@ pub struct Options {
     /// The guard's control socket.
     pub guard: PathBuf,
     /// Starts another guard at the same control socket, one that takes over, when the first has died.
-    pub regard: Regard,
+    pub regard: RespawnGuard,
     /// A file that is made before tasks are killed for lack of pages, as the guard does.
     pub lost: PathBuf,
     /// Pages that are here already.
@@ -53,7 +53,7 @@ pub struct Options {
 pub struct Service {
     shared: Arc<Shared>,
     breaker: Breaker,
-    bell: Outbox<Heard>,
+    bell: Outbox<LinkEvent>,
     events: Receiver<Event>,
     thread: Option<JoinHandle<Result<(), ServiceError>>>,
 }
@@ -68,21 +68,21 @@ impl Service {
         let system = |what| {
             move |errno: rustix::io::Errno| ServiceError::System { what, source: Errno::from_raw(errno.raw_os_error()) }
         };
-        let (desk, memory) = Desk::new().map_err(system("make memory to share with the guard"))?;
-        send(&socket, &[Note::Desk], &[memory.as_fd()]).map_err(|_| ServiceError::GuardDied)?;
-        let made = inbox(HEARD_MAX);
+        let (event_page, memory) = EventPage::new().map_err(system("make memory to share with the guard"))?;
+        send(&socket, &[GuardMessage::EventPage], &[memory.as_fd()]).map_err(|_| ServiceError::GuardDied)?;
+        let made = inbox(LINK_EVENTS_MAX);
         let (outbox, inbox) = made.map_err(|source| ServiceError::System { what: "make an eventfd", source })?;
         let (shared, breaker, (tell, events)) = (Arc::new(Shared::new(socket)), Breaker::default(), channel());
         let (link, bell) = (breaker.clone(), outbox.clone());
         let connect = options.connect;
         spawn("pages-link", move || super::link::run(connect, &outbox, &link))?;
-        let work = Work {
+        let work = Worker {
             images: options.images,
             store: options.store,
             stored: Vec::new(),
             stale: options.stale,
             silence: options.silence,
-            takeover: Takeover { path: options.guard, start: options.regard, desk, memory, lost: options.lost },
+            takeover: Takeover { path: options.guard, start: options.regard, event_page, memory, lost: options.lost },
             shared: shared.clone(),
             breaker: breaker.clone(),
             inbox,
@@ -99,9 +99,9 @@ impl Service {
     /// # Errors
     /// When the guard cannot be told.
     pub fn protect(&self, pidfd: OwnedFd) -> Result<(), ServiceError> {
-        let mut ward = self.shared.ward();
-        send(&*ward.guard, &[Note::Protect], &[pidfd.as_fd()]).map_err(|_| ServiceError::GuardDied)?;
-        ward.tasks.push(pidfd);
+        let mut guard_link = self.shared.guard_link();
+        send(&*guard_link.guard, &[GuardMessage::Protect], &[pidfd.as_fd()]).map_err(|_| ServiceError::GuardDied)?;
+        guard_link.tasks.push(pidfd);
         Ok(())
     }
 
@@ -164,7 +164,7 @@ impl Service {
     pub fn abandon(mut self) {
         // First, so that the guard's hanging up is not taken for its death.
         self.shared.stopped.store(true, Ordering::Release);
-        let _ = send(&*self.shared.guard(), &[Note::Abandon], &[]);
+        let _ = send(&*self.shared.guard(), &[GuardMessage::Abandon], &[]);
         self.stop();
     }
 

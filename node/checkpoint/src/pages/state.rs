@@ -86,7 +86,7 @@ pub enum Event {
 /// What the caller and the thread both look at.
 pub(super) struct Shared {
     progress: Mutex<Progress>,
-    ward: Mutex<Ward>,
+    guard_link: Mutex<GuardLink>,
     pub held: AtomicBool,
     pub released: AtomicBool,
     pub stopped: AtomicBool,
@@ -95,7 +95,7 @@ pub(super) struct Shared {
 }
 
 /// The guard that has the tasks now, and what it was told of them.
-pub(super) struct Ward {
+pub(super) struct GuardLink {
     pub guard: Arc<OwnedFd>,
     /// The pidfds of the tasks to kill when pages are missing for good.
     pub tasks: Vec<OwnedFd>,
@@ -105,7 +105,7 @@ impl Shared {
     pub fn new(guard: OwnedFd) -> Self {
         Self {
             progress: Mutex::default(),
-            ward: Mutex::new(Ward { guard: Arc::new(guard), tasks: Vec::new() }),
+            guard_link: Mutex::new(GuardLink { guard: Arc::new(guard), tasks: Vec::new() }),
             held: AtomicBool::default(),
             released: AtomicBool::default(),
             stopped: AtomicBool::default(),
@@ -139,13 +139,13 @@ impl Shared {
     }
 
     /// While it is borrowed, no other guard takes over.
-    pub fn ward(&self) -> MutexGuard<'_, Ward> {
-        lock(&self.ward)
+    pub fn guard_link(&self) -> MutexGuard<'_, GuardLink> {
+        lock(&self.guard_link)
     }
 
     /// The guard's socket.
     pub fn guard(&self) -> Arc<OwnedFd> {
-        self.ward().guard.clone()
+        self.guard_link().guard.clone()
     }
 }
 

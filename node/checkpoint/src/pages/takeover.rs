@@ -14,26 +14,26 @@ use nix::errno::Errno;
 use nix::sys::socket::MsgFlags;
 
 use super::attach::attach;
-use super::desk::Desk;
 use super::error::ServiceError;
+use super::event_page::EventPage;
 use super::guard::kill_task;
-use super::notes::{Note, receive, send};
+use super::guard_protocol::{GuardMessage, receive, send};
 use super::shared::SharedSpace;
-use super::uffd::{Event, Told};
-use super::work::{TICK_MS, Work};
+use super::uffd::{Event, RawEvent};
+use super::worker::{TICK_MS, Worker};
 
 /// A guard that takes over may be killed meanwhile, as the one before was.
 const TRIES: u32 = 3;
 
 /// Starts a guard, which listens when this returns.
-pub type Regard = Box<dyn FnMut() -> io::Result<()> + Send>;
+pub type RespawnGuard = Box<dyn FnMut() -> io::Result<()> + Send>;
 
 /// What is needed for it.
 pub(super) struct Takeover {
     /// The control socket of guards.
     pub path: PathBuf,
-    pub start: Regard,
-    pub desk: Desk,
+    pub start: RespawnGuard,
+    pub event_page: EventPage,
     /// By which a guard opens the desk.
     pub memory: OwnedFd,
     /// Made before tasks are killed.
@@ -42,25 +42,25 @@ pub(super) struct Takeover {
 
 impl Takeover {
     /// What the guard took of a space's events and could not tell any more. Faults are not among it: who waits is woken.
-    pub fn taken(&mut self, id: u64) -> Result<Vec<Note>, ServiceError> {
-        let note = |told| match told {
+    pub fn taken(&mut self, id: u64) -> Result<Vec<GuardMessage>, ServiceError> {
+        let message = |told| match told {
             // The child's descriptor was closed with the guard: its missing pages are zeros now.
-            Told::Fork(_) | Told::Event(Event::Fork(_)) => Err(ServiceError::GuardDied),
-            Told::Event(Event::Fault(_)) => Ok(None),
-            Told::Event(Event::Remap { from, to, bytes }) => Ok(Some(Note::Remap { id, from, to, bytes })),
-            Told::Event(Event::Remove(range)) => Ok(Some(Note::Remove { id, range })),
-            Told::Event(Event::Unmap(range)) => Ok(Some(Note::Unmap { id, range })),
+            RawEvent::Fork(_) | RawEvent::Event(Event::Fork(_)) => Err(ServiceError::GuardDied),
+            RawEvent::Event(Event::Fault(_)) => Ok(None),
+            RawEvent::Event(Event::Remap { from, to, bytes }) => Ok(Some(GuardMessage::Remap { id, from, to, bytes })),
+            RawEvent::Event(Event::Remove(range)) => Ok(Some(GuardMessage::Remove { id, range })),
+            RawEvent::Event(Event::Unmap(range)) => Ok(Some(GuardMessage::Unmap { id, range })),
         };
-        self.desk.taken().into_iter().filter_map(|told| note(told).transpose()).collect()
+        self.event_page.taken().into_iter().filter_map(|told| message(told).transpose()).collect()
     }
 }
 
-impl Work {
+impl Worker {
     /// The guard has died: starts another, and hands it the tasks and what has happened to them.
     ///
     /// # Errors
     /// [`ServiceError::GuardDied`] when there is no other, and before the tasks may run: CRIU fails then.
-    pub(super) fn have_another_guard(&mut self) -> Result<(), ServiceError> {
+    pub(super) fn respawn_guard(&mut self) -> Result<(), ServiceError> {
         if !self.may_run()? || self.state.history > 0 || self.shared.stopped() {
             return Err(ServiceError::GuardDied);
         }
@@ -101,23 +101,23 @@ impl Work {
         let told = |sent: Result<(), Errno>| sent.map_err(|_| ServiceError::GuardDied);
         // It says that restore has finished, with nothing to go by.
         told(receive(&guard, MsgFlags::empty()).map(drop))?;
-        told(send(&guard, &[Note::Desk], &[self.takeover.memory.as_fd()]))?;
-        for note in &self.state.happened {
-            let (note, descriptor) = match *note {
-                Note::Space { id, pid, parent } => match self.state.spaces.get(&id) {
-                    Some(served) => (note.clone(), Some(served.uffd.as_fd())),
-                    None => (Note::Ghost { id, pid, parent }, None),
+        told(send(&guard, &[GuardMessage::EventPage], &[self.takeover.memory.as_fd()]))?;
+        for message in &self.state.event_log {
+            let (message, descriptor) = match *message {
+                GuardMessage::Space { id, pid, parent } => match self.state.spaces.get(&id) {
+                    Some(served) => (message.clone(), Some(served.uffd.as_fd())),
+                    None => (GuardMessage::Ghost { id, pid, parent }, None),
                 },
-                _ => (note.clone(), None),
+                _ => (message.clone(), None),
             };
-            told(send(&guard, &[note], descriptor.as_slice()))?;
+            told(send(&guard, &[message], descriptor.as_slice()))?;
         }
-        told(send(&guard, &[Note::Finished { zombies: self.state.progress.zombies }], &[]))?;
-        let mut ward = self.shared.ward();
-        for task in &ward.tasks {
-            told(send(&guard, &[Note::Protect], &[task.as_fd()]))?;
+        told(send(&guard, &[GuardMessage::Finished { zombies: self.state.progress.zombies }], &[]))?;
+        let mut guard_link = self.shared.guard_link();
+        for task in &guard_link.tasks {
+            told(send(&guard, &[GuardMessage::Protect], &[task.as_fd()]))?;
         }
-        ward.guard = Arc::new(guard);
+        guard_link.guard = Arc::new(guard);
         Ok(())
     }
 
@@ -126,7 +126,7 @@ impl Work {
         if let Err(error) = File::create(&self.takeover.lost) {
             tracing::error!(%error, "it cannot be written down that the tasks are killed for lack of pages");
         }
-        for task in &self.shared.ward().tasks {
+        for task in &self.shared.guard_link().tasks {
             if let Err(errno) = kill_task(task.as_fd()) {
                 tracing::error!(%errno, "a task with missing pages cannot be killed");
             }

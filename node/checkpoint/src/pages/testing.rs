@@ -3,7 +3,7 @@
 use super::frame::Frame;
 use super::image::{self, MM_MAGIC, PAGEMAP_MAGIC};
 use super::wire::{Batcher, Content, Request, Unbatcher};
-use super::{MemoryStore, along, page_bytes, page_size, shared};
+use super::{MemoryStore, page_bytes, page_size, prefetch, shared};
 use crate::testing::{Format, PID, check, framed, three_pages};
 
 pub(crate) const FORMATS: [Format; 6] = [
@@ -14,7 +14,7 @@ pub(crate) const FORMATS: [Format; 6] = [
         sample: || Frame::read(&mut &a_batch()[..], usize::MAX, Vec::new()).expect("a frame").body,
     },
     Format {
-        read: pages_along,
+        read: prefetched_pages,
         sample: || [&[1][..], &PID.to_le_bytes(), &page_size().to_le_bytes(), &vec![7; page_bytes()]].concat(),
     },
     Format { read: lazy_runs, sample: lazy_pages_in_a_mapping },
@@ -57,9 +57,9 @@ fn a_batch() -> Vec<u8> {
     batcher.finish(|frame| Ok(frame.to_vec())).expect("memory for a batch")
 }
 
-fn pages_along(plain: &[u8]) -> bool {
+fn prefetched_pages(plain: &[u8]) -> bool {
     let packed = zstd::bulk::compress(plain, 1).expect("memory to compress");
-    along::unpack(&packed, Box::new(MemoryStore::default())).map(|store| check(&*store)).is_ok()
+    prefetch::unpack(&packed, Box::new(MemoryStore::default())).map(|store| check(&*store)).is_ok()
 }
 
 /// The length of an `mm-PID.img` in one byte, that image, and a `pagemap-PID.img`.

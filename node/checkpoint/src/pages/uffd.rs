@@ -194,29 +194,29 @@ fn outcome(done: Result<i32, Errno>, filled: i64) -> Result<Filled, Errno> {
 
 /// `struct uffd_msg`: an event number, seven reserved bytes, up to three words.
 fn event(message: &[u8; MESSAGE]) -> Option<Event> {
-    match told(message)? {
-        Told::Fork(raw) => {
+    match raw_event(message)? {
+        RawEvent::Fork(raw) => {
             // SAFETY: the kernel made this descriptor in this process when the message was read, for its reader alone.
             Some(Event::Fork(unsafe { OwnedFd::from_raw_fd(raw) }))
         }
-        Told::Event(event) => Some(event),
+        RawEvent::Event(event) => Some(event),
     }
 }
 
 /// What a message says, whoever read it.
-pub(super) enum Told {
+pub(super) enum RawEvent {
     Event(Event),
     /// A fork; the descriptor is one of the reader's.
     Fork(RawFd),
 }
 
-pub(super) fn told(message: &[u8; MESSAGE]) -> Option<Told> {
+pub(super) fn raw_event(message: &[u8; MESSAGE]) -> Option<RawEvent> {
     let word = |index: usize| message.as_chunks().0.get(index + 1).copied().map_or(0, u64::from_ne_bytes);
-    Some(Told::Event(match message[0] {
+    Some(RawEvent::Event(match message[0] {
         0x12 => Event::Fault(word(1) & !(page_size() - 1)),
         0x13 => {
             let [a, b, c, d, ..] = word(0).to_ne_bytes();
-            return Some(Told::Fork(RawFd::from_ne_bytes([a, b, c, d])));
+            return Some(RawEvent::Fork(RawFd::from_ne_bytes([a, b, c, d])));
         }
         0x14 => Event::Remap { from: word(0), to: word(1), bytes: word(2) },
         0x15 => Event::Remove(word(0)..word(1)),

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 
-use super::known::Place;
+use super::dedup::PageId;
 use super::outcome::Valid;
 use crate::dirty::ranges::{intersect, push, subtract, union};
 use crate::pages::shared::SharedMemory;
@@ -67,7 +67,7 @@ impl Arena {
     }
 
     /// Keeps a page. Without room for it, it is not there.
-    pub(super) fn put(&mut self, place: Place, content: &[u8]) {
+    pub(super) fn put(&mut self, place: PageId, content: &[u8]) {
         self.set(place, ABSENT);
         if let Some(slot) = self.take_slot() {
             let (piece, at) = position(slot);
@@ -77,16 +77,16 @@ impl Arena {
         }
     }
 
-    pub(super) fn put_zeros(&mut self, place: Place) {
+    pub(super) fn put_zeros(&mut self, place: PageId) {
         self.set(place, ZERO);
     }
 
     /// The page has what another one has, or neither is there.
-    pub(super) fn repeat(&mut self, place: Place, other: Place) {
+    pub(super) fn repeat(&mut self, place: PageId, other: PageId) {
         self.set(place, self.slot(other));
     }
 
-    pub(super) fn remove(&mut self, place: Place) {
+    pub(super) fn remove(&mut self, place: PageId) {
         self.set(place, ABSENT);
     }
 
@@ -135,12 +135,12 @@ impl Arena {
         ranges
     }
 
-    fn slot(&self, (pid, address): Place) -> Slot {
+    fn slot(&self, (pid, address): PageId) -> Slot {
         let (block, index) = entry(address);
         self.tasks.get(&pid).and_then(|blocks| blocks.get(&block)).map_or(ABSENT, |block| block[index])
     }
 
-    fn set(&mut self, (pid, address): Place, slot: Slot) {
+    fn set(&mut self, (pid, address): PageId, slot: Slot) {
         let (number, index) = entry(address);
         let room = self.held() + BLOCK_BYTES <= self.most;
         let blocks = self.tasks.get_mut(&pid);
@@ -201,7 +201,7 @@ impl Arena {
         (piece.used == 0).then(|| std::mem::take(&mut piece.content))
     }
 
-    fn page(&self, place: Place) -> Option<&[u8]> {
+    fn page(&self, place: PageId) -> Option<&[u8]> {
         match self.slot(place) {
             ABSENT => None,
             ZERO => Some(zero_page()),
@@ -279,13 +279,13 @@ mod tests {
 
     #[derive(Debug, Clone)]
     enum Step {
-        Put(Place, u8),
-        Zeros(Place),
-        Repeat(Place, Place),
-        Remove(Place),
+        Put(PageId, u8),
+        Zeros(PageId),
+        Repeat(PageId, PageId),
+        Remove(PageId),
     }
 
-    fn place() -> impl Strategy<Value = Place> {
+    fn place() -> impl Strategy<Value = PageId> {
         (1..3, 0..100_u64).prop_map(|(pid, page)| (pid, page * page_size()))
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::Error;
 use super::arena::Arena;
-use super::known::Place;
+use super::dedup::PageId;
 use super::outcome::Final;
 use super::wire::{Entry, Reader, greet, greeted};
 use crate::pages::shared::SharedMemory;
@@ -148,7 +148,7 @@ fn receive(
 
 pub(super) fn apply(entry: &Entry, body: &[u8], pages: &mut Arena) {
     let each =
-        |(pid, address): Place, pages: u32| (0..u64::from(pages)).map(move |at| (pid, address + at * page_size()));
+        |(pid, address): PageId, pages: u32| (0..u64::from(pages)).map(move |at| (pid, address + at * page_size()));
     match entry {
         Entry::Raw((pid, address), range) => {
             let contents = body[range.clone()].chunks_exact(page_bytes());

@@ -11,12 +11,12 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use self::state::{READ_PAGES, Shared, Stage, State};
-use self::worker::Work;
+use self::worker::Worker;
 use super::Error;
-use super::common::Sent;
+use super::compression::CompressionPolicy;
 use super::copies::{Copies, Queue};
 use super::outcome::Final;
-use super::thrift::Thrift;
+use super::shared_memory::Sent;
 use super::wire::Encoder;
 use crate::dirty::{self, Tree, Verdict};
 use crate::pages::{Connection, bytes};
@@ -105,7 +105,7 @@ impl Sender {
             copies: Copies::default(),
             queue: Queue::new(),
             void: Queue::new(),
-            common: Queue::new(),
+            shared_queue: Queue::new(),
             sent: Sent::default(),
             encoder: Encoder::new().map_err(Error::Start)?,
             stage: Stage::Running,
@@ -120,11 +120,11 @@ impl Sender {
         let shared = running.shared.clone();
         running.spawn("precopy-hear", move || shared.hear(&mut read))?;
         let shared = running.shared.clone();
-        let work = Work {
+        let work = Worker {
             shared,
             write,
             options,
-            thrift: Thrift::default(),
+            compression: CompressionPolicy::default(),
             frame: Vec::new(),
             buffer: vec![0; bytes(READ_PAGES)],
             looked: Instant::now(),

@@ -31,7 +31,7 @@
 use std::io::{self, Read};
 use std::ops::Range;
 
-use super::known::{Known, Place};
+use super::dedup::{DedupIndex, PageId};
 use crate::pages::frame::{Frame, HEAD, Packer, array, narrow};
 use crate::pages::wire::{self, BATCH_PAGES_MAX, RUN_MAX, checked};
 use crate::pages::{WireError, bytes, page_bytes, page_size, zero_page};
@@ -66,7 +66,7 @@ pub(super) fn received(stream: &mut impl Read) -> io::Result<u64> {
 /// What follows the kind of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Run {
-    place: Place,
+    place: PageId,
     pages: u32,
 }
 
@@ -75,7 +75,7 @@ enum Open {
     Raw,
     Zero,
     /// Where it would go on.
-    Repeat(Place),
+    Repeat(PageId),
 }
 
 /// Writes frames.
@@ -88,7 +88,7 @@ pub(super) struct Encoder {
     pages: u64,
     /// The last entry, whose run may go on: what it is, its place in `entries`, and its run.
     open: Option<(Open, usize, Run)>,
-    known: Known,
+    dedup: DedupIndex,
     packer: Packer,
     transcript: blake3::Hasher,
 }
@@ -102,7 +102,7 @@ impl Encoder {
             raw: 0,
             pages: 0,
             open: None,
-            known: Known::default(),
+            dedup: DedupIndex::default(),
             packer: Packer::new()?,
             transcript: blake3::Hasher::new(),
         })
@@ -123,21 +123,21 @@ impl Encoder {
         }
     }
 
-    fn page(&mut self, place: Place, page: &[u8]) {
+    fn page(&mut self, place: PageId, page: &[u8]) {
         if page == zero_page() {
-            self.known.forget(place);
+            self.dedup.forget(place);
             return self.add(Open::Zero, place, 1);
         }
         let hash = blake3::hash(page);
-        match self.known.find(&hash) {
+        match self.dedup.find(&hash) {
             // The target has it where it belongs: it was written with what it held before.
             Some(same) if same == place => {}
             Some(other) => {
-                self.known.forget(place);
+                self.dedup.forget(place);
                 self.add(Open::Repeat(other), place, 1);
             }
             None => {
-                self.known.put(place, hash);
+                self.dedup.put(place, hash);
                 self.raw += 1;
                 self.hashes.extend(hash.as_bytes());
                 self.body.extend(page);
@@ -153,7 +153,7 @@ impl Encoder {
         if pages == 0 {
             return 0;
         }
-        (0..pages).for_each(|index| self.known.forget((pid, range.start + index * page_size())));
+        (0..pages).for_each(|index| self.dedup.forget((pid, range.start + index * page_size())));
         self.open = None;
         self.pages += pages;
         self.head(4, Run { place: (pid, range.start), pages: narrow(pages) });
@@ -171,7 +171,7 @@ impl Encoder {
         self.entries.push(5);
     }
 
-    fn add(&mut self, what: Open, place: Place, pages: u32) {
+    fn add(&mut self, what: Open, place: PageId, pages: u32) {
         self.pages += u64::from(pages);
         if let Some((open, at, run)) = &mut self.open
             && *open == what
@@ -233,7 +233,7 @@ impl Encoder {
     }
 }
 
-fn next((pid, address): Place, pages: u32) -> Place {
+fn next((pid, address): PageId, pages: u32) -> PageId {
     (pid, address + u64::from(pages) * page_size())
 }
 
@@ -245,10 +245,10 @@ fn proof(entries: &[u8], hashes: &[u8]) -> blake3::Hash {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Entry {
     /// Their bytes, in [`Reader::body`].
-    Raw(Place, Range<usize>),
-    Zero(Place, u32),
-    Repeat(Place, u32, Place),
-    Void(Place, u32),
+    Raw(PageId, Range<usize>),
+    Zero(PageId, u32),
+    Repeat(PageId, u32, PageId),
+    Void(PageId, u32),
 }
 
 /// Reads frames.
@@ -276,9 +276,9 @@ impl Reader {
         if !frame.proved_by(&proof_of(raw, entries)) {
             return Err(WireError::Damaged);
         }
-        let marks = parse(&entries[..entries.len() - TRAILER], raw.len(), &mut self.entries)?;
-        self.ended = marks.ended;
-        self.settled |= marks.settled;
+        let flags = parse(&entries[..entries.len() - TRAILER], raw.len(), &mut self.entries)?;
+        self.ended = flags.ended;
+        self.settled |= flags.settled;
         self.transcript.update(&frame.head);
         self.wire_bytes += frame.wire_bytes;
         self.body = frame.body;
@@ -316,24 +316,24 @@ pub(super) fn halves(body: &[u8]) -> Result<(&[u8], &[u8]), WireError> {
 
 /// What a frame says beside its pages.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-struct Marks {
+struct FrameFlags {
     settled: bool,
     ended: bool,
 }
 
-fn parse(mut from: &[u8], raw: usize, into: &mut Vec<Entry>) -> Result<Marks, WireError> {
+fn parse(mut from: &[u8], raw: usize, into: &mut Vec<Entry>) -> Result<FrameFlags, WireError> {
     let short = |_| WireError::Broken("an entry that ends early");
     let (mut used, mut total) = (0, 0_u64);
-    let mut marks = Marks::default();
+    let mut flags = FrameFlags::default();
     while let Some((&kind, rest)) = from.split_first() {
         from = rest;
         if kind == 5 {
             let last = from.is_empty() && used == raw;
-            marks.ended = true;
-            return if last { Ok(marks) } else { Err(WireError::Broken("something after the end")) };
+            flags.ended = true;
+            return if last { Ok(flags) } else { Err(WireError::Broken("something after the end")) };
         }
         if kind == 6 {
-            marks.settled = true;
+            flags.settled = true;
             continue;
         }
         let (place, pages) = (place(&mut from)?, u32::from_le_bytes(array(&mut from).map_err(short)?));
@@ -361,10 +361,10 @@ fn parse(mut from: &[u8], raw: usize, into: &mut Vec<Entry>) -> Result<Marks, Wi
             break;
         }
     }
-    if used == raw { Ok(marks) } else { Err(WireError::Broken("other raw pages than the entries say")) }
+    if used == raw { Ok(flags) } else { Err(WireError::Broken("other raw pages than the entries say")) }
 }
 
-fn place(from: &mut &[u8]) -> Result<Place, WireError> {
+fn place(from: &mut &[u8]) -> Result<PageId, WireError> {
     let short = |_| WireError::Broken("an entry that ends early");
     let pid = i32::from_le_bytes(array(from).map_err(short)?);
     Ok((pid, u64::from_le_bytes(array(from).map_err(short)?)))

@@ -14,7 +14,7 @@ use crate::{Form, OPAQUE, is_overlays};
 /// Owner first: changing it clears set-user-id bits and capabilities. What an overlay has marked here stays its own; through a
 /// mount its marks can be neither seen nor set.
 pub(super) fn set_attributes(
-    folder: &OwnedFd,
+    dir: &OwnedFd,
     name: &OsStr,
     kind: &Kind,
     attributes: &Attributes,
@@ -22,11 +22,11 @@ pub(super) fn set_attributes(
     is_mounted: bool,
 ) -> io::Result<()> {
     let (uid, gid) = (Uid::from_raw(attributes.uid), Gid::from_raw(attributes.gid));
-    rustix::fs::chownat(folder, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
+    rustix::fs::chownat(dir, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
     if !matches!(kind, Kind::Symlink(_)) {
-        rustix::fs::chmodat(folder, name, Mode::from_raw_mode(attributes.mode.into()), AtFlags::empty())?;
+        rustix::fs::chmodat(dir, name, Mode::from_raw_mode(attributes.mode.into()), AtFlags::empty())?;
     }
-    let path = files::by_proc(folder, name);
+    let path = files::by_proc(dir, name);
     let is_opaque = matches!(kind, Kind::Directory { opaque: true });
     for old in Node::Name(&path).xattr_names()? {
         let stays = attributes.xattrs.iter().any(|xattr| xattr.name == old)
@@ -45,7 +45,7 @@ pub(super) fn set_attributes(
     if is_opaque && !is_mounted {
         rustix::fs::lsetxattr(&path, OPAQUE, b"y", rustix::fs::XattrFlags::empty())?;
     }
-    Ok(rustix::fs::utimensat(folder, name, &times(attributes), AtFlags::SYMLINK_NOFOLLOW)?)
+    Ok(rustix::fs::utimensat(dir, name, &times(attributes), AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
 pub(super) fn times(attributes: &Attributes) -> Timestamps {

@@ -23,7 +23,7 @@ pub(super) struct Trash {
 }
 
 /// Finds chunks that lie in the tree already.
-pub(super) struct Finder {
+pub(super) struct ChunkFinder {
     /// The tree as it was.
     had: Vec<Arc<Entry>>,
     /// Files that will be written over.
@@ -43,7 +43,7 @@ enum Moved {
     Tree(LayerPath),
 }
 
-impl Finder {
+impl ChunkFinder {
     pub fn new(had: Vec<Arc<Entry>>, plan: &Plan) -> Self {
         let changed = plan.changed.iter().map(|entry| entry.path.clone()).collect();
         let (moved, donors) = (HashMap::new(), HashMap::new());

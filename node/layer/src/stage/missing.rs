@@ -8,15 +8,15 @@ use crate::path::LayerPath;
 
 /// A chunk that is nowhere in the tree.
 #[derive(Debug)]
-pub struct Lack {
+pub struct MissingChunk {
     pub hash: Hash,
     /// Where it belongs; never empty.
-    pub spots: Vec<Spot>,
+    pub locations: Vec<ChunkLocation>,
 }
 
 /// A chunk of a file.
 #[derive(Clone, Debug)]
-pub struct Spot {
+pub struct ChunkLocation {
     pub path: LayerPath,
     pub cell: u64,
     /// Its index among the file's chunks with data.
@@ -25,17 +25,17 @@ pub struct Spot {
 
 /// The same chunk is lacked once, wherever it belongs.
 #[derive(Default)]
-pub(super) struct Lacks {
-    pub list: Vec<Lack>,
+pub(super) struct MissingChunks {
+    pub list: Vec<MissingChunk>,
     index: HashMap<Hash, usize>,
 }
 
-impl Lacks {
-    pub fn add(&mut self, hash: Hash, spot: Spot) {
+impl MissingChunks {
+    pub fn add(&mut self, hash: Hash, location: ChunkLocation) {
         let index = *self.index.entry(hash).or_insert(self.list.len());
         match self.list.get_mut(index) {
-            Some(lack) => lack.spots.push(spot),
-            None => self.list.push(Lack { hash, spots: vec![spot] }),
+            Some(lack) => lack.locations.push(location),
+            None => self.list.push(MissingChunk { hash, locations: vec![location] }),
         }
     }
 }

@@ -49,7 +49,7 @@ impl Three {
     }
 
     /// What an honest site answers, given the chunk's place.
-    fn chunk(&self) -> impl Fn(Place) -> Option<Answer> + Clone + Send + Sync + 'static {
+    fn chunk(&self) -> impl Fn(ChunkIndex) -> Option<Answer> + Clone + Send + Sync + 'static {
         let (from, manifest) = (self.folder(), self.manifest.clone());
         move |place| {
             let file = &manifest.files[place.file as usize];
@@ -61,7 +61,7 @@ impl Three {
     }
 
     /// A source that sends its manifest, and chunks as it is told.
-    async fn source_sends(&self, chunk: impl Fn(Place) -> Option<Answer> + Clone + Send + Sync + 'static) {
+    async fn source_sends(&self, chunk: impl Fn(ChunkIndex) -> Option<Answer> + Clone + Send + Sync + 'static) {
         let manifest = encode(&self.manifest).unwrap();
         forged(&self.source, move |request| match request {
             Request::Chunk(place) => chunk(place),

@@ -14,7 +14,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use godwit_checkpoint::pages::{MemoryStore, ServiceError, Store, along, shared};
+use godwit_checkpoint::pages::{MemoryStore, ServiceError, Store, prefetch, shared};
 use godwit_checkpoint::precopy;
 use godwit_protocol::ContainerId;
 use serde::{Deserialize, Serialize};
@@ -101,7 +101,7 @@ pub(super) fn pages_here(dir: &Path, ahead: Option<precopy::Receiver>) -> Result
     let ahead = keep_ahead(dir, ahead);
     let path = dir.join(ALONG);
     match read_at_most(&path, PAGES_MAX) {
-        Ok(pages) => Ok(along::unpack(&pages, ahead)?),
+        Ok(pages) => Ok(prefetch::unpack(&pages, ahead)?),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(ahead),
         Err(error) => Err(ErrorKind::io("read", &path)(error)),
     }

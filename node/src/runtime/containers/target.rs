@@ -16,7 +16,7 @@ use godwit_checkpoint::pages::{self, Connection};
 use godwit_checkpoint::precopy;
 use godwit_deadline::scaled;
 use godwit_oci::AWAITED;
-use godwit_oci::external::Seen;
+use godwit_oci::external::ContainerView;
 use godwit_oci::settings::Settings;
 use godwit_protocol::container::Kind;
 use godwit_protocol::{Bytes, ContainerId, Hash};
@@ -633,7 +633,7 @@ fn thaw(cgroups: &[PathBuf]) {
 
 /// Of a container that runs.
 fn cgroups_of(found: &Container) -> Vec<PathBuf> {
-    let seen = found.pid.and_then(|first| Seen::by(first.cast_signed()).ok());
+    let seen = found.pid.and_then(|first| ContainerView::by(first.cast_signed()).ok());
     seen.map_or_else(Vec::new, |seen| seen.cgroups())
 }
 
@@ -655,7 +655,7 @@ mod tests {
     use std::process::Command;
     use std::thread;
 
-    use godwit_oci::link::{Link, Order, Said};
+    use godwit_oci::link::{Link, RuntimeStatus, SiteCommand};
     use godwit_oci::{LOCK, SOCKET};
     use tokio::sync::oneshot;
 
@@ -697,7 +697,7 @@ mod tests {
             }
             File::create(at.root().join(LOCK)).unwrap();
             let mut site = Link::call(&at.root().join(SOCKET), None).unwrap();
-            site.say(&Said::Failed { why: "no CRIU".into() }).unwrap();
+            site.say(&RuntimeStatus::Failed { why: "no CRIU".into() }).unwrap();
             speaks.send(()).unwrap();
         });
         let stdio = ["/dev/null"; 3].map(str::to_owned);
@@ -724,12 +724,12 @@ mod tests {
             fs::write(&containers.engine.found.log, logged).unwrap();
             let runtime = thread::spawn(move || {
                 let mut site = Link::call(&place.root().join(SOCKET), None).unwrap();
-                site.say(&Said::Held { pid: 1 }).unwrap();
-                site.hear::<Order>(None).ok()
+                site.say(&RuntimeStatus::Held { pid: 1 }).unwrap();
+                site.hear::<SiteCommand>(None).ok()
             });
             assert_eq!(containers.entrance(container).await.unwrap().is_some(), is_kept, "{logged:?}");
             drop(containers);
-            assert_eq!(runtime.join().unwrap(), (!is_kept).then_some(Order::Cancel));
+            assert_eq!(runtime.join().unwrap(), (!is_kept).then_some(SiteCommand::Cancel));
         }
     }
 
@@ -752,7 +752,7 @@ mod tests {
     /// As root.
     #[tokio::test]
     async fn a_container_that_its_engine_has_frozen_without_knowing_it_goes_on() {
-        let ours = Seen::by(std::process::id().cast_signed()).unwrap().cgroups();
+        let ours = ContainerView::by(std::process::id().cast_signed()).unwrap().cgroups();
         // Of version 2 there is one.
         let ours = ours.iter().find(|cgroup| cgroup.starts_with("/sys/fs/cgroup/freezer")).unwrap_or(&ours[0]);
         let cgroup = ours.join(format!("godwit-test-{}", std::process::id()));

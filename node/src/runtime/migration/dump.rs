@@ -18,10 +18,10 @@ use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::holder::{Holder, Status};
 use godwit_checkpoint::criu::{Criu, Dump, Error, Tree};
-use godwit_checkpoint::pages::{Connection, Server, along};
+use godwit_checkpoint::pages::{Connection, Server, prefetch};
 use godwit_checkpoint::precopy;
 use godwit_deadline::scaled;
-use godwit_oci::external::Seen;
+use godwit_oci::external::ContainerView;
 use godwit_oci::{IPC, NAMESPACES};
 use godwit_protocol::Bytes;
 use godwit_protocol::container::Mode;
@@ -264,7 +264,7 @@ pub fn alone(init: Init) -> Result<(), ErrorKind> {
     let until = soon(CHECKING);
     let its_own = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/pid"));
     loop {
-        let inside = Seen::by(init.pid.cast_signed()).map_err(|_| ErrorKind::NotRunning)?.inside();
+        let inside = ContainerView::by(init.pid.cast_signed()).map_err(|_| ErrorKind::NotRunning)?.inside();
         // Looked at later: who was born meanwhile is in it alone.
         let family: BTreeSet<i32> = Tree::of(init.pid)?.pids().map(u32::cast_signed).collect();
         // What is ours in its cgroups for a moment sees other processes.
@@ -391,7 +391,7 @@ pub fn pages(init: Init, sent: Arc<precopy::Sent>) -> Result<UnixStream, ErrorKi
 /// [`ErrorKind::NotRunning`] if its processes are gone, [`ErrorKind::Along`].
 pub fn along(init: Init, images: &Path, told: Option<&precopy::Final>) -> Result<Vec<u8>, ErrorKind> {
     let none = precopy::Valid::new();
-    Ok(along::pack(images, &tasks(init)?, told.map_or(&none, precopy::Final::valid))?)
+    Ok(prefetch::pack(images, &tasks(init)?, told.map_or(&none, precopy::Final::valid))?)
 }
 
 /// As the images name them, and as they are named here.

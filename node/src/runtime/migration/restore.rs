@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use godwit_checkpoint::pages::{self, Connection, MemoryStore, Progress, Service, Store, guard};
 use godwit_deadline::scaled;
 use godwit_oci::SOCKET;
-use godwit_oci::link::{Link, Listener, Order, Said};
+use godwit_oci::link::{Link, Listener, RuntimeStatus, SiteCommand};
 
 use super::helpers;
 use super::work_dir::Place;
@@ -63,7 +63,7 @@ const LOOK: Duration = Duration::from_millis(20);
 pub struct Arrival {
     place: Place,
     listener: Listener,
-    link: Mutex<Option<(Link, Said)>>,
+    link: Mutex<Option<(Link, RuntimeStatus)>>,
     service: Mutex<Option<Service>>,
 }
 
@@ -102,14 +102,14 @@ impl Arrival {
     pub fn expect(&self, stdio: &[String; 3]) -> Result<(), ErrorKind> {
         let mut link = self.link();
         self.meet(&mut link, Instant::now() + scaled(PREPARING))?;
-        if let Some((_, Said::Prepared { .. })) = &*link {
-            let order = Order::Expect { stdio: stdio.clone(), work: self.place.work(), lazy: true };
+        if let Some((_, RuntimeStatus::Prepared { .. })) = &*link {
+            let order = SiteCommand::Expect { stdio: stdio.clone(), work: self.place.work(), lazy: true };
             ask(&mut link, &order, scaled(PREPARING))?;
         }
         match &*link {
             // The guard is there before CRIU looks for it.
-            Some((_, Said::Ready { .. })) => self.start_guard(),
-            Some((_, Said::Held { .. })) => Ok(()),
+            Some((_, RuntimeStatus::Ready { .. })) => self.start_guard(),
+            Some((_, RuntimeStatus::Held { .. })) => Ok(()),
             _ => Err(out_of_step(&link)),
         }
     }
@@ -138,13 +138,13 @@ impl Arrival {
 
     /// Whether its engine may have been told its output, and it has not run: it is ready for its images, or restored.
     pub fn is_ready_or_held(&self) -> bool {
-        matches!(&*self.link(), Some((_, Said::Ready { .. } | Said::Held { .. })))
+        matches!(&*self.link(), Some((_, RuntimeStatus::Ready { .. } | RuntimeStatus::Held { .. })))
     }
 
     /// A process in the prepared container; none once it is restored.
     pub fn holder(&self) -> Option<u32> {
         match &*self.link() {
-            Some((_, Said::Ready { holder })) => u32::try_from(*holder).ok(),
+            Some((_, RuntimeStatus::Ready { holder })) => u32::try_from(*holder).ok(),
             _ => None,
         }
     }
@@ -175,14 +175,14 @@ impl Arrival {
         // If the container is held since an earlier life of this site, a service has filled what a store had.
         self.serve(images, source, store)?;
         let serves = began.elapsed();
-        if let Some((_, Said::Ready { .. })) = &*link {
-            let order = Order::Restore { images: images.to_owned() };
+        if let Some((_, RuntimeStatus::Ready { .. })) = &*link {
+            let order = SiteCommand::Restore { images: images.to_owned() };
             ask(&mut link, &order, scaled(RESTORING)).map_err(|cause| match cause {
                 ErrorKind::Runtime { reason } | ErrorKind::Program { reason, .. } => ErrorKind::Criu { reason },
                 other => other,
             })?;
         }
-        let Some((_, Said::Held { pid })) = &*link else { return Err(out_of_step(&link)) };
+        let Some((_, RuntimeStatus::Held { pid })) = &*link else { return Err(out_of_step(&link)) };
         let progress = self.service().as_ref().map(Service::progress);
         tracing::debug!(?serves, held = ?began.elapsed(), ?progress, "arrive.held");
         self.protect(*pid)?;
@@ -196,16 +196,16 @@ impl Arrival {
     pub fn release(&self) -> Result<(), ErrorKind> {
         let mut link = self.link();
         match &*link {
-            Some((_, Said::Held { .. })) => {}
-            Some((_, Said::Running { .. })) => return Ok(()),
+            Some((_, RuntimeStatus::Held { .. })) => {}
+            Some((_, RuntimeStatus::Running { .. })) => return Ok(()),
             _ => return Err(out_of_step(&link)),
         }
         if let Some(service) = &*self.service() {
             service.tasks_may_run();
         }
-        match ask(&mut link, &Order::Release, scaled(RELEASING)) {
+        match ask(&mut link, &SiteCommand::Release, scaled(RELEASING)) {
             Ok(()) => match &*link {
-                Some((_, Said::Running { .. })) => Ok(()),
+                Some((_, RuntimeStatus::Running { .. })) => Ok(()),
                 _ => Err(out_of_step(&link)),
             },
             Err(ErrorKind::Runtime { reason }) => Err(ErrorKind::Criu { reason }),
@@ -339,7 +339,7 @@ impl Arrival {
         let mut link = self.link();
         if link.is_some() {
             // It says that it was called off, or is gone.
-            let _ = ask(&mut link, &Order::Cancel, scaled(RELEASING));
+            let _ = ask(&mut link, &SiteCommand::Cancel, scaled(RELEASING));
         }
         drop(link);
         if let Some(service) = self.service().take() {
@@ -355,7 +355,7 @@ impl Arrival {
     }
 
     /// The runtime calls, and says where it stands.
-    fn meet(&self, link: &mut Option<(Link, Said)>, until: Instant) -> Result<(), ErrorKind> {
+    fn meet(&self, link: &mut Option<(Link, RuntimeStatus)>, until: Instant) -> Result<(), ErrorKind> {
         if link.is_some() {
             return Ok(());
         }
@@ -363,8 +363,8 @@ impl Arrival {
             let called =
                 self.listener.accept(until).map_err(ErrorKind::io("listen at", &self.place.root().join(SOCKET)))?;
             let mut met = called.ok_or_else(|| ErrorKind::Runtime { reason: "it does not answer".into() })?;
-            match met.hear::<Said>(Some(scaled(CALLING))) {
-                Ok(Said::Failed { why }) => return Err(ErrorKind::Runtime { reason: why }),
+            match met.hear::<RuntimeStatus>(Some(scaled(CALLING))) {
+                Ok(RuntimeStatus::Failed { why }) => return Err(ErrorKind::Runtime { reason: why }),
                 Ok(said) => {
                     *link = Some((met, said));
                     return Ok(());
@@ -430,7 +430,7 @@ impl Arrival {
         Ok(self.service().as_ref().map_or(Ok(()), |service| service.protect(root))?)
     }
 
-    fn link(&self) -> MutexGuard<'_, Option<(Link, Said)>> {
+    fn link(&self) -> MutexGuard<'_, Option<(Link, RuntimeStatus)>> {
         self.link.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -460,10 +460,10 @@ fn start_guard(guard: &guard::Config) -> io::Result<()> {
 }
 
 /// Orders something; where the runtime stands then.
-fn ask(link: &mut Option<(Link, Said)>, order: &Order, patience: Duration) -> Result<(), ErrorKind> {
+fn ask(link: &mut Option<(Link, RuntimeStatus)>, order: &SiteCommand, patience: Duration) -> Result<(), ErrorKind> {
     let Some((talk, stands)) = link.as_mut() else { return Err(ErrorKind::Runtime { reason: "it is gone".into() }) };
     match talk.say(order).and_then(|()| talk.hear(Some(patience))) {
-        Ok(Said::Failed { why }) => {
+        Ok(RuntimeStatus::Failed { why }) => {
             *link = None;
             Err(ErrorKind::Runtime { reason: why })
         }
@@ -479,14 +479,14 @@ fn ask(link: &mut Option<(Link, Said)>, order: &Order, patience: Duration) -> Re
     }
 }
 
-fn out_of_step(link: &Option<(Link, Said)>) -> ErrorKind {
+fn out_of_step(link: &Option<(Link, RuntimeStatus)>) -> ErrorKind {
     let state = match link.as_ref().map(|(_, said)| said) {
         None => "it is not connected",
-        Some(Said::Prepared { .. }) => "it has prepared the container",
-        Some(Said::Ready { .. }) => "it waits for the checkpoint",
-        Some(Said::Held { .. }) => "it has restored the container",
-        Some(Said::Running { .. }) => "the container runs",
-        Some(Said::Failed { why }) => why,
+        Some(RuntimeStatus::Prepared { .. }) => "it has prepared the container",
+        Some(RuntimeStatus::Ready { .. }) => "it waits for the checkpoint",
+        Some(RuntimeStatus::Held { .. }) => "it has restored the container",
+        Some(RuntimeStatus::Running { .. }) => "the container runs",
+        Some(RuntimeStatus::Failed { why }) => why,
     };
     ErrorKind::Runtime { reason: format!("it is in an unexpected state: {state}") }
 }
@@ -557,12 +557,12 @@ mod tests {
         let arrival = Arrival::open(place.clone()).unwrap();
         let runtime = std::thread::spawn(move || {
             let mut site = Link::call(&place.root().join(SOCKET), None).unwrap();
-            site.say(&Said::Held { pid: 1 }).unwrap();
-            site.hear::<Order>(None).unwrap()
+            site.say(&RuntimeStatus::Held { pid: 1 }).unwrap();
+            site.hear::<SiteCommand>(None).unwrap()
         });
         assert!(arrival.is_awaited());
         let released = arrival.release();
         assert!(matches!(released, Err(ErrorKind::Deadline(_))), "{released:?}");
-        assert_eq!(runtime.join().unwrap(), Order::Release);
+        assert_eq!(runtime.join().unwrap(), SiteCommand::Release);
     }
 }

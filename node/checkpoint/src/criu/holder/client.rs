@@ -11,9 +11,9 @@ use godwit_deadline::scaled;
 use nix::errno::Errno;
 use nix::sys::socket::{AddressFamily, Shutdown, SockFlag, SockType, UnixAddr, connect, shutdown, socket};
 
-use super::super::conversation::{hear, say};
 use super::super::{Criu, Dump, Error};
-use super::wire::{self, Ask, Call, DumpCall, Phase, Reply};
+use super::wire::{self, Call, DumpCall, Operation, Phase, Reply};
+use crate::criu::socket::{hear, say};
 
 /// Beyond a deadline, for the holder to end a CRIU that hangs.
 const GRACE: Duration = Duration::from_secs(5);
@@ -51,14 +51,14 @@ pub struct Holder {
     socket: OwnedFd,
     path: PathBuf,
     /// Of a holder that this process has started: to be waited for when it ends.
-    child: Option<Own>,
+    child: Option<OwnedChild>,
 }
 
 /// The holder's process, if it is our child. It outlives this value, but must not stay a zombie for as long as we live.
 #[derive(Debug)]
-struct Own(Option<Child>);
+struct OwnedChild(Option<Child>);
 
-impl Own {
+impl OwnedChild {
     fn wait(mut self) {
         if let Some(mut child) = self.0.take() {
             let _ = child.wait();
@@ -66,7 +66,7 @@ impl Own {
     }
 }
 
-impl Drop for Own {
+impl Drop for OwnedChild {
     fn drop(&mut self) {
         if let Some(mut child) = self.0.take() {
             // Without the thread there is a zombie more, and nothing else is wrong.
@@ -92,11 +92,11 @@ impl Holder {
         let mut child = command.spawn().map_err(|source| Error::Start { program, source })?;
         let prepared = wire::Program::try_from(criu).and_then(|program| {
             let mut holder = Self::connect_by(socket, deadline)?;
-            holder.ask(Ask::Prepare(program), deadline)?;
+            holder.call(Operation::Prepare(program), deadline)?;
             Ok(holder)
         });
         match prepared {
-            Ok(holder) => Ok(Self { child: Some(Own(Some(child))), ..holder }),
+            Ok(holder) => Ok(Self { child: Some(OwnedChild(Some(child))), ..holder }),
             Err(error) => {
                 let _ = child.kill();
                 let _ = child.wait();
@@ -140,7 +140,7 @@ impl Holder {
     /// # Errors
     /// As [`Dumper::ready`](super::super::Dumper::ready), in words.
     pub fn ready(&mut self, dump: &Dump, deadline: Instant) -> Result<(), Error> {
-        self.ask(Ask::Ready(DumpCall::try_from(dump)?), deadline).map(drop)
+        self.call(Operation::Ready(DumpCall::try_from(dump)?), deadline).map(drop)
     }
 
     /// Dumps, and holds the dump. The process ids, the root first.
@@ -148,7 +148,7 @@ impl Holder {
     /// # Errors
     /// As [`Ready::hold`](super::super::Ready::hold), in words; the source runs on.
     pub fn hold(&mut self, deadline: Instant) -> Result<Vec<u32>, Error> {
-        self.ask(Ask::Hold(()), deadline).map(|reply| reply.pids)
+        self.call(Operation::Hold(()), deadline).map(|reply| reply.pids)
     }
 
     /// What it holds.
@@ -156,7 +156,7 @@ impl Holder {
     /// # Errors
     /// [`Error::HolderSilent`].
     pub fn status(&mut self, deadline: Instant) -> Result<Status, Error> {
-        let reply = self.ask(Ask::Status(()), deadline)?;
+        let reply = self.call(Operation::Status(()), deadline)?;
         Ok(match reply.phase() {
             Phase::Idle => Status::Idle,
             Phase::Held => Status::Held { pids: reply.pids, criu_lives: reply.criu_lives },
@@ -171,7 +171,7 @@ impl Holder {
     /// # Errors
     /// As [`Held::commit`](super::super::Held::commit), in words.
     pub fn commit(&mut self, deadline: Instant) -> Result<(), Error> {
-        self.ask(Ask::Commit(()), deadline).map(drop)
+        self.call(Operation::Commit(()), deadline).map(drop)
     }
 
     /// Lets the tasks run. Right to ask again.
@@ -179,7 +179,7 @@ impl Holder {
     /// # Errors
     /// As [`Held::abort`](super::super::Held::abort), in words: the tasks run then too, unless they were killed before.
     pub fn abort(&mut self, deadline: Instant) -> Result<(), Error> {
-        self.ask(Ask::Abort(()), deadline).map(drop)
+        self.call(Operation::Abort(()), deadline).map(drop)
     }
 
     /// Ends the holder, when nothing is held any more.
@@ -187,16 +187,16 @@ impl Holder {
     /// # Errors
     /// That a dump is held: it stays so.
     pub fn quit(mut self, deadline: Instant) -> Result<(), Error> {
-        self.ask(Ask::Quit(()), deadline)?;
+        self.call(Operation::Quit(()), deadline)?;
         if let Some(child) = self.child.take() {
             child.wait();
         }
         Ok(())
     }
 
-    fn ask(&mut self, ask: Ask, deadline: Instant) -> Result<Reply, Error> {
+    fn call(&mut self, operation: Operation, deadline: Instant) -> Result<Reply, Error> {
         let within = deadline.saturating_duration_since(Instant::now()).as_millis();
-        let call = Call { within_ms: u64::try_from(within).unwrap_or(u64::MAX), ask: Some(ask) };
+        let call = Call { within_ms: u64::try_from(within).unwrap_or(u64::MAX), operation: Some(operation) };
         let heard = say(self.socket.as_fd(), &call)
             .and_then(|()| hear::<Reply>(self.socket.as_fd(), Some(deadline + scaled(GRACE))))
             .and_then(|reply| reply.ok_or_else(|| io::ErrorKind::UnexpectedEof.into()));

@@ -11,9 +11,9 @@ use nix::sys::socket::{
 };
 use nix::unistd::geteuid;
 
-use super::super::conversation::{hear, readable, say};
 use super::super::{Criu, Dump, Dumper, Error, Held, Ready};
-use super::wire::{Ask, Call, Phase, Reply};
+use super::wire::{Call, Operation, Phase, Reply};
+use crate::criu::socket::{hear, readable, say};
 
 /// Nothing is held: a holder that nobody talks to for so long is not needed any more.
 const LINGER: Duration = Duration::from_secs(600);
@@ -99,10 +99,10 @@ fn serve(client: &OwnedFd, state: &mut State) -> bool {
                 return true;
             }
         };
-        let quits = matches!(call.ask, Some(Ask::Quit(()))) && !matches!(state, State::Held(_));
+        let quits = matches!(call.operation, Some(Operation::Quit(()))) && !matches!(state, State::Held(_));
         let deadline = Instant::now() + Duration::from_millis(call.within_ms).min(scaled(WITHIN_MAX));
-        let answer = match call.ask {
-            Some(ask) => answer(ask, state, deadline).map_err(|error| chain(&error)),
+        let answer = match call.operation {
+            Some(operation) => answer(operation, state, deadline).map_err(|error| chain(&error)),
             None => Err("the holder does not know this question".into()),
         };
         if say(client.as_fd(), &reply(state, answer.err())).is_err() {
@@ -114,39 +114,39 @@ fn serve(client: &OwnedFd, state: &mut State) -> bool {
     }
 }
 
-fn answer(ask: Ask, state: &mut State, deadline: Instant) -> Result<(), Error> {
-    match (ask, &mut *state) {
-        (Ask::Status(()), _)
-        | (Ask::Commit(()), State::Committed)
-        | (Ask::Abort(()), State::Aborted)
-        | (Ask::Quit(()), State::Idle(_) | State::Ready(_) | State::Committed | State::Aborted) => Ok(()),
-        (Ask::Prepare(program), State::Idle(dumper)) => {
+fn answer(operation: Operation, state: &mut State, deadline: Instant) -> Result<(), Error> {
+    match (operation, &mut *state) {
+        (Operation::Status(()), _)
+        | (Operation::Commit(()), State::Committed)
+        | (Operation::Abort(()), State::Aborted)
+        | (Operation::Quit(()), State::Idle(_) | State::Ready(_) | State::Committed | State::Aborted) => Ok(()),
+        (Operation::Prepare(program), State::Idle(dumper)) => {
             *dumper = Some(Criu::from(program).dumper()?);
             Ok(())
         }
-        (Ask::Ready(call), State::Idle(dumper)) => {
+        (Operation::Ready(call), State::Idle(dumper)) => {
             let dumper = dumper.take().ok_or_else(|| refused("dump: CRIU was not prepared"))?;
             *state = State::Ready(dumper.ready(Dump::from(call), deadline)?);
             Ok(())
         }
-        (Ask::Hold(()), State::Ready(_)) => {
+        (Operation::Hold(()), State::Ready(_)) => {
             let State::Ready(ready) = std::mem::replace(state, State::Idle(None)) else { return Ok(()) };
             let mut held = ready.hold(deadline)?;
             held.pin();
             *state = State::Held(Box::new(held));
             Ok(())
         }
-        (Ask::Commit(()), State::Held(held)) => {
+        (Operation::Commit(()), State::Held(held)) => {
             held.kill(deadline)?;
             *state = State::Committed;
             Ok(())
         }
-        (Ask::Abort(()), State::Held(held)) if !held.killed() => abort(state, deadline),
-        (Ask::Prepare(_) | Ask::Ready(_), _) => Err(refused("dump: this holder has had its dump")),
-        (Ask::Hold(()), _) => Err(refused("hold: no dump is ready")),
-        (Ask::Commit(()), _) => Err(refused("commit: nothing is held")),
-        (Ask::Abort(()), _) => Err(refused("abort: nothing is held that still lives")),
-        (Ask::Quit(()), State::Held(_)) => Err(refused("quit: a dump is held")),
+        (Operation::Abort(()), State::Held(held)) if !held.killed() => abort(state, deadline),
+        (Operation::Prepare(_) | Operation::Ready(_), _) => Err(refused("dump: this holder has had its dump")),
+        (Operation::Hold(()), _) => Err(refused("hold: no dump is ready")),
+        (Operation::Commit(()), _) => Err(refused("commit: nothing is held")),
+        (Operation::Abort(()), _) => Err(refused("abort: nothing is held that still lives")),
+        (Operation::Quit(()), State::Held(_)) => Err(refused("quit: a dump is held")),
     }
 }
 

@@ -10,12 +10,12 @@ pub(super) struct Call {
     /// Milliseconds that the holder may take.
     #[prost(uint64, tag = "1")]
     pub within_ms: u64,
-    #[prost(oneof = "Ask", tags = "2, 3, 4, 5, 6, 7, 8")]
-    pub ask: Option<Ask>,
+    #[prost(oneof = "Operation", tags = "2, 3, 4, 5, 6, 7, 8")]
+    pub operation: Option<Operation>,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub(super) enum Ask {
+pub(super) enum Operation {
     /// Start a CRIU.
     #[prost(message, tag = "2")]
     Prepare(Program),
@@ -152,8 +152,10 @@ mod tests {
     #[test]
     fn a_program_arrives_with_its_namespaces() {
         for criu in [Criu::at("/usr/sbin/criu"), Criu::at("criu").in_namespaces(["/proc/7/ns/net", "/proc/7/ns/uts"])] {
-            let call = Call { within_ms: 1, ask: Some(Ask::Prepare(Program::try_from(&criu).unwrap())) };
-            let Some(Ask::Prepare(arrived)) = Call::decode(&*call.encode_to_vec()).unwrap().ask else { panic!() };
+            let call = Call { within_ms: 1, operation: Some(Operation::Prepare(Program::try_from(&criu).unwrap())) };
+            let Some(Operation::Prepare(arrived)) = Call::decode(&*call.encode_to_vec()).unwrap().operation else {
+                panic!()
+            };
             let arrived = Criu::from(arrived);
             assert_eq!((arrived.program(), arrived.namespaces()), (criu.program(), criu.namespaces()));
         }
@@ -170,8 +172,8 @@ mod tests {
             skipped: vec!["/proc/kcore".into()],
             ghost_limit: 1 << 28,
         };
-        let call = Call { within_ms: 5000, ask: Some(Ask::Ready(DumpCall::try_from(&dump).unwrap())) };
-        let Some(Ask::Ready(arrived)) = Call::decode(&*call.encode_to_vec()).unwrap().ask else { panic!() };
+        let call = Call { within_ms: 5000, operation: Some(Operation::Ready(DumpCall::try_from(&dump).unwrap())) };
+        let Some(Operation::Ready(arrived)) = Call::decode(&*call.encode_to_vec()).unwrap().operation else { panic!() };
         assert_eq!(Dump::from(arrived), dump);
     }
 }

@@ -6,18 +6,18 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::super::fill::{AGAIN, NO_MEMORY, Place, Served, Try};
+use super::super::fill::{AGAIN, FillOutcome, FillTarget, NO_MEMORY, ServedSpace};
 use super::super::image::LazyRun;
-use super::super::pace::PUSH;
 use super::super::space::{Fault, Run, Space};
 use super::super::store::Store;
 use super::super::uffd::Filled;
 use super::super::wire::Request;
-use super::super::work::Work;
 use super::super::{bytes, page_size};
 use super::SharedMemory;
 use crate::pages::error::ServiceError;
+use crate::pages::push_window::PUSH;
 use crate::pages::state::Origin;
+use crate::pages::worker::Worker;
 
 /// While CRIU restores.
 const UNWATCHED: Duration = Duration::from_millis(50);
@@ -75,7 +75,7 @@ impl SharedSpace {
     }
 }
 
-impl Work {
+impl Worker {
     /// Has the kernel stop whoever touches a missing page of shared memory. CRIU has mapped it by now.
     pub(in super::super) fn watch_shared(&mut self) -> Result<(), ServiceError> {
         for served in self.state.spaces.values() {
@@ -134,7 +134,7 @@ impl Work {
         content.resize(bytes(pages), 0);
         let filled = match self.store.read(pid, image, &mut content) {
             Ok(()) => {
-                let filled = self.fill(Place::Shared(index), pid, image, pages, Some(&content), Origin::Store);
+                let filled = self.fill(FillTarget::Shared(index), pid, image, pages, Some(&content), Origin::Store);
                 self.store.placed(pid, image, pages);
                 filled
             }
@@ -156,16 +156,17 @@ impl Work {
         pages: u64,
         content: Option<&[u8]>,
         origin: Origin,
-    ) -> Result<Try, ServiceError> {
+    ) -> Result<FillOutcome, ServiceError> {
         if !self.shared_is_watched() {
             // It is tried at once when they are.
-            return Ok(Try::After(UNWATCHED));
+            return Ok(FillOutcome::After(UNWATCHED));
         }
         let (mut at, end) = (image, image + pages * page_size());
         let (mut width, mut events) = (pages, 0);
         while let Some(run) = self.state.shared[index].space.locate(at, (end - at) / page_size()).first().copied() {
             at = run.image;
-            let window = |(id, served): (&u64, &Served)| served.space.windows.locate(index, at).map(|here| (*id, here));
+            let window =
+                |(id, served): (&u64, &ServedSpace)| served.space.windows.locate(index, at).map(|here| (*id, here));
             let Some((id, here)) = self.state.spaces.iter().find_map(window) else {
                 // No task can see it any more.
                 self.state.shared[index].space.remove(at..at + page_size());
@@ -185,7 +186,7 @@ impl Work {
                     self.state.progress.there += 1;
                     self.shared_arrived(index, at, 1);
                 }
-                Filled::Bytes(_) | Filled::Again if events == 3 => return Ok(Try::After(AGAIN)),
+                Filled::Bytes(_) | Filled::Again if events == 3 => return Ok(FillOutcome::After(AGAIN)),
                 Filled::Bytes(_) | Filled::Again => {
                     events += 1;
                     self.read_events(id)?;
@@ -194,11 +195,11 @@ impl Work {
                 Filled::NotMapped if width > 1 => width = width.div_ceil(2),
                 // All events before this are acted on: it lies in a mapping that is watched no more.
                 Filled::NotMapped => served.space.windows.unmap(&(here.start..here.start + page_size())),
-                Filled::NoMemory => return Ok(Try::After(NO_MEMORY)),
-                Filled::Dead => self.let_go(id)?,
+                Filled::NoMemory => return Ok(FillOutcome::After(NO_MEMORY)),
+                Filled::Dead => self.close_space(id)?,
             }
         }
-        Ok(Try::Done)
+        Ok(FillOutcome::Done)
     }
 
     /// Pages are there now: whoever waited for them runs.

@@ -10,9 +10,9 @@ use crate::dirty::ranges::{bytes as bytes_of, push};
 use crate::dirty::{self, Phase, Tree, TreeRound};
 use crate::pages::{Close, WireError, bytes, page_bytes, page_size};
 use crate::precopy::Error;
-use crate::precopy::common::Sent;
 use crate::precopy::copies::{Copies, Queue};
 use crate::precopy::outcome::Final;
+use crate::precopy::shared_memory::Sent;
 use crate::precopy::wire::{Encoder, greeted, received};
 
 /// Pages that are read for one frame, at most: those that are zero or known already take hardly any room in it.
@@ -44,7 +44,7 @@ pub(super) struct State {
     pub queue: Queue,
     pub void: Queue,
     /// Of memory that tasks share.
-    pub common: Queue,
+    pub shared_queue: Queue,
     pub sent: Sent,
     pub encoder: Encoder,
     pub stage: Stage,
@@ -166,9 +166,9 @@ impl State {
                 reads -= bytes / page_size();
                 self.progress.remaining = self.progress.remaining.saturating_sub(bytes);
                 self.add(pid, &wanted, buffer);
-            } else if let Some((pid, wanted)) = next(&mut self.common, room) {
+            } else if let Some((pid, wanted)) = next(&mut self.shared_queue, room) {
                 reads -= bytes_of(&wanted) / page_size();
-                self.add_common(pid, &wanted, buffer);
+                self.add_shared(pid, &wanted, buffer);
             } else {
                 return;
             }
@@ -176,7 +176,7 @@ impl State {
     }
 
     /// Of memory that tasks share, adds what the target does not have.
-    fn add_common(&mut self, pid: i32, wanted: &[std::ops::Range<u64>], buffer: &mut [u8]) {
+    fn add_shared(&mut self, pid: i32, wanted: &[std::ops::Range<u64>], buffer: &mut [u8]) {
         let Some(image) = self.copies.image(pid) else { return };
         // What is not mapped any more is not sent.
         let read = dirty::read_pages(pid, wanted, buffer).unwrap_or_default();

@@ -9,10 +9,9 @@ use super::Options;
 use super::state::{Shared, Stage, State};
 use crate::dirty::{Phase, Rounds, Sample, Tracker, Tree, Verdict};
 use crate::pages::{WireError, page_size};
-use crate::precopy::Error;
-use crate::precopy::common;
-use crate::precopy::thrift::Thrift;
+use crate::precopy::compression::CompressionPolicy;
 use crate::precopy::wire::greet;
+use crate::precopy::{Error, shared_memory};
 
 /// Bytes that are sent and not received yet, at most: 10 Gbit/s over 7 ms, and what lies in sockets counts.
 const WINDOW: u64 = 8 << 20;
@@ -26,17 +25,17 @@ const LOOKING: u32 = 50;
 const SENDING: u64 = 4;
 
 /// The thread that looks and sends.
-pub(super) struct Work {
+pub(super) struct Worker {
     pub shared: Arc<Shared>,
     pub write: Box<dyn Write + Send>,
     pub options: Options,
-    pub thrift: Thrift,
+    pub compression: CompressionPolicy,
     pub frame: Vec<u8>,
     pub buffer: Vec<u8>,
     pub looked: Instant,
 }
 
-impl Work {
+impl Worker {
     pub fn run(mut self) {
         // The target would wait for one that panicked. What it left half done is not used: a pre-copy that has failed vouches for
         // nothing.
@@ -68,12 +67,12 @@ impl Work {
                 Verdict::Again => {
                     self.send(true, u64::MAX)?;
                     if std::mem::take(&mut first) {
-                        self.send_common()?;
+                        self.send_shared()?;
                     }
                 }
                 verdict => {
                     // What has changed since. Once is enough: none of it is vouched for.
-                    self.send_common()?;
+                    self.send_shared()?;
                     let mut state = self.shared.lock();
                     state.progress.verdict = Some(verdict);
                     if state.runs() {
@@ -131,10 +130,10 @@ impl Work {
     }
 
     /// Sends what the target lacks of memory that tasks share.
-    fn send_common(&mut self) -> Result<(), Error> {
+    fn send_shared(&mut self) -> Result<(), Error> {
         let mut state = self.shared.lock();
         let tasks: Vec<i32> = state.tree.iter().flat_map(Tree::trackers).map(Tracker::pid).collect();
-        state.common = common::look(tasks.into_iter());
+        state.shared_queue = shared_memory::look(tasks.into_iter());
         drop(state);
         while self.send_frame()? {}
         Ok(())
@@ -171,18 +170,18 @@ impl Work {
         }
         state.fill(&mut self.buffer);
         if state.encoder.is_empty() {
-            return Ok(!state.queue.is_empty() || !state.common.is_empty());
+            return Ok(!state.queue.is_empty() || !state.shared_queue.is_empty());
         }
         let begun = Instant::now();
-        let tried = state.encoder.finish(&mut self.frame, self.thrift.pays()).map_err(WireError::Lost)?;
+        let tried = state.encoder.finish(&mut self.frame, self.compression.pays()).map_err(WireError::Lost)?;
         if let Some(plain) = tried {
-            self.thrift.packed(plain, self.frame.len() as u64, begun.elapsed());
+            self.compression.packed(plain, self.frame.len() as u64, begun.elapsed());
         }
         state.progress.wire_bytes += self.frame.len() as u64;
         drop(state);
         let begun = Instant::now();
         self.write.write_all(&self.frame).and_then(|()| self.write.flush()).map_err(WireError::Lost)?;
-        self.thrift.wrote(self.frame.len() as u64, waited + begun.elapsed());
+        self.compression.wrote(self.frame.len() as u64, waited + begun.elapsed());
         Ok(true)
     }
 

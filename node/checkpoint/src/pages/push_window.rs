@@ -30,14 +30,14 @@ struct Push {
 
 /// The pushes that are under way.
 #[derive(Debug)]
-pub(super) struct Pace {
+pub(super) struct PushWindow {
     window: u64,
     under_way: u64,
     pushes: VecDeque<Push>,
     fastest: Option<Duration>,
 }
 
-impl Pace {
+impl PushWindow {
     pub fn new() -> Self {
         Self { window: WINDOW_MIN, under_way: 0, pushes: VecDeque::new(), fastest: None }
     }
@@ -87,21 +87,21 @@ mod tests {
 
     /// A link that carries a page in `page_us` after `delay_us`: how many pages end up under way.
     fn settled(page_us: u64, delay_us: u64) -> u64 {
-        let (mut pace, start, mut address) = (Pace::new(), Instant::now(), 0);
+        let (mut push_window, start, mut address) = (PushWindow::new(), Instant::now(), 0);
         let (mut now, mut free, mut wire) = (0, 0, VecDeque::new());
         let at = |us| start + Duration::from_micros(us);
         for _ in 0..20_000 {
-            while pace.allows(0) {
-                pace.asked(1, address, PUSH, at(now));
+            while push_window.allows(0) {
+                push_window.asked(1, address, PUSH, at(now));
                 free = (now + delay_us).max(free) + PUSH * page_us;
                 wire.push_back((address, free));
                 address += PUSH * page_size();
             }
             let (arrived, when) = wire.pop_front().unwrap();
             now = when;
-            assert_eq!(pace.arrived(1, arrived, PUSH, at(now)), PUSH);
+            assert_eq!(push_window.arrived(1, arrived, PUSH, at(now)), PUSH);
         }
-        pace.under_way
+        push_window.under_way
     }
 
     #[test]
@@ -116,19 +116,19 @@ mod tests {
 
     #[test]
     fn what_could_not_be_filled_takes_its_room_from_what_is_asked_for() {
-        let mut pace = Pace::new();
-        assert!(pace.allows(WINDOW_MAX - PUSH) && !pace.allows(WINDOW_MAX));
-        pace.asked(1, 0, PUSH, Instant::now());
-        assert!(pace.allows(0) && !pace.allows(WINDOW_MAX - PUSH));
+        let mut push_window = PushWindow::new();
+        assert!(push_window.allows(WINDOW_MAX - PUSH) && !push_window.allows(WINDOW_MAX));
+        push_window.asked(1, 0, PUSH, Instant::now());
+        assert!(push_window.allows(0) && !push_window.allows(WINDOW_MAX - PUSH));
     }
 
     #[test]
     fn pages_that_faults_asked_for_do_not_count() {
-        let (mut pace, now) = (Pace::new(), Instant::now());
-        pace.asked(1, 0x10_000, PUSH, now);
-        assert_eq!(pace.arrived(1, 0x1000, 1, now), 0);
-        assert_eq!(pace.arrived(2, 0x10_000, 1, now), 0);
-        assert_eq!(pace.arrived(1, 0x10_000, 1, now), 1);
-        assert_eq!((pace.arrived(1, 0x10_000 + page_size(), PUSH, now), pace.under_way), (PUSH - 1, 0));
+        let (mut push_window, now) = (PushWindow::new(), Instant::now());
+        push_window.asked(1, 0x10_000, PUSH, now);
+        assert_eq!(push_window.arrived(1, 0x1000, 1, now), 0);
+        assert_eq!(push_window.arrived(2, 0x10_000, 1, now), 0);
+        assert_eq!(push_window.arrived(1, 0x10_000, 1, now), 1);
+        assert_eq!((push_window.arrived(1, 0x10_000 + page_size(), PUSH, now), push_window.under_way), (PUSH - 1, 0));
     }
 }

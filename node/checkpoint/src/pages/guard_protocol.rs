@@ -1,6 +1,6 @@
 //! What the guard and the service say to each other, over a `SOCK_SEQPACKET` unix socket on one machine.
 //!
-//! A packet is a row of up to [`NOTES_MAX`] notes of five u64 in the machine's byte order: the kind, the space, three values.
+//! A packet is a row of up to [`PACKET_MAX`] notes of five u64 in the machine's byte order: the kind, the space, three values.
 //! Descriptors go along in the order of the notes that need one (man 7 unix, `SCM_RIGHTS`).
 
 use std::io::{IoSlice, IoSliceMut};
@@ -16,11 +16,11 @@ use super::uffd::MESSAGES_MAX;
 /// Changes with every change of the notes: after an upgrade, a new service meets the guard of the old one.
 pub(super) const VERSION: u64 = 2;
 /// The answer to a read: its head, and all events of one read.
-pub(super) const NOTES_MAX: usize = MESSAGES_MAX + 1;
-const NOTE_BYTES: usize = 40;
+pub(super) const PACKET_MAX: usize = MESSAGES_MAX + 1;
+const MESSAGE_BYTES: usize = 40;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Note {
+pub(super) enum GuardMessage {
     /// Guard, first: the version of these notes, and how many notes of what has happened so far follow.
     Hello {
         version: u64,
@@ -79,15 +79,15 @@ pub(super) enum Note {
     /// Service: a task to kill when pages are missing for good, with its pidfd.
     Protect,
     /// Service, first: the memory into which the guard takes events, see `desk`.
-    Desk,
+    EventPage,
     /// Service: no page is missing.
     Done,
     /// Service: kill the tasks, there will be no pages.
     Abandon,
 }
 
-impl Note {
-    fn encode(&self) -> [u8; NOTE_BYTES] {
+impl GuardMessage {
+    fn encode(&self) -> [u8; MESSAGE_BYTES] {
         let words = match *self {
             Self::Hello { version, history } => [1, 0, version, history, 0],
             Self::Space { id, pid, parent } => [2, id, u64::from(pid.cast_unsigned()), parent.map_or(0, |p| p + 1), 0],
@@ -104,16 +104,16 @@ impl Note {
             Self::Abandon => [13, 0, 0, 0, 0],
             Self::Ghost { id, pid, parent } => [14, id, u64::from(pid.cast_unsigned()), parent.map_or(0, |p| p + 1), 0],
             Self::Gone { id } => [15, id, 0, 0, 0],
-            Self::Desk => [16, 0, 0, 0, 0],
+            Self::EventPage => [16, 0, 0, 0, 0],
         };
-        let mut bytes = [0; NOTE_BYTES];
+        let mut bytes = [0; MESSAGE_BYTES];
         for (into, word) in bytes.as_chunks_mut().0.iter_mut().zip(words) {
             *into = word.to_ne_bytes();
         }
         bytes
     }
 
-    fn decode(bytes: &[u8; NOTE_BYTES]) -> Option<Self> {
+    fn decode(bytes: &[u8; MESSAGE_BYTES]) -> Option<Self> {
         let word = |index: usize| bytes.as_chunks().0.get(index).copied().map_or(0, u64::from_ne_bytes);
         let (id, a, b, c) = (word(1), word(2), word(3), word(4));
         Some(match word(0) {
@@ -132,7 +132,7 @@ impl Note {
             13 => Self::Abandon,
             14 => Self::Ghost { id, pid: u32::try_from(a).ok()?.cast_signed(), parent: b.checked_sub(1) },
             15 => Self::Gone { id },
-            16 => Self::Desk,
+            16 => Self::EventPage,
             _ => return None,
         })
     }
@@ -147,15 +147,15 @@ impl Note {
 
     /// Whether a descriptor goes along.
     pub fn carries(&self) -> bool {
-        matches!(self, Self::Space { .. } | Self::Protect | Self::Desk)
+        matches!(self, Self::Space { .. } | Self::Protect | Self::EventPage)
     }
 }
 
 /// Sends one packet; waits while the other side's queue is full.
-pub(super) fn send(socket: impl AsFd, notes: &[Note], descriptors: &[BorrowedFd<'_>]) -> Result<(), Errno> {
-    debug_assert!(notes.len() <= NOTES_MAX);
-    debug_assert_eq!(notes.iter().filter(|note| note.carries()).count(), descriptors.len());
-    let bytes: Vec<u8> = notes.iter().flat_map(Note::encode).collect();
+pub(super) fn send(socket: impl AsFd, messages: &[GuardMessage], descriptors: &[BorrowedFd<'_>]) -> Result<(), Errno> {
+    debug_assert!(messages.len() <= PACKET_MAX);
+    debug_assert_eq!(messages.iter().filter(|message| message.carries()).count(), descriptors.len());
+    let bytes: Vec<u8> = messages.iter().flat_map(GuardMessage::encode).collect();
     let raw: Vec<RawFd> = descriptors.iter().map(AsRawFd::as_raw_fd).collect();
     let rights = [ControlMessage::ScmRights(&raw)];
     let control = if raw.is_empty() { &rights[..0] } else { &rights[..] };
@@ -169,20 +169,20 @@ pub(super) fn send(socket: impl AsFd, notes: &[Note], descriptors: &[BorrowedFd<
 }
 
 /// Notes, and the descriptors that came with them.
-pub(super) type Packet = (Vec<Note>, Vec<OwnedFd>);
+pub(super) type Packet = (Vec<GuardMessage>, Vec<OwnedFd>);
 
 /// Takes one packet, and the descriptors that came with it; no notes at all when the other side has gone.
 pub(super) fn receive(socket: impl AsFd, flags: MsgFlags) -> Result<Packet, Errno> {
-    let mut bytes = [0; NOTE_BYTES * NOTES_MAX];
+    let mut bytes = [0; MESSAGE_BYTES * PACKET_MAX];
     let mut control = cmsg_space!([RawFd; MESSAGES_MAX]);
     let (length, whole, descriptors) = receive_raw(socket, &mut bytes, &mut control, flags)?;
-    let (notes, rest) = bytes[..length].as_chunks();
-    let notes: Option<Vec<_>> = notes.iter().map(Note::decode).collect();
-    let notes = notes.filter(|_| whole && rest.is_empty()).ok_or(Errno::EBADMSG)?;
-    if notes.iter().filter(|note| note.carries()).count() != descriptors.len() {
+    let (messages, rest) = bytes[..length].as_chunks();
+    let messages: Option<Vec<_>> = messages.iter().map(GuardMessage::decode).collect();
+    let messages = messages.filter(|_| whole && rest.is_empty()).ok_or(Errno::EBADMSG)?;
+    if messages.iter().filter(|message| message.carries()).count() != descriptors.len() {
         return Err(Errno::EBADMSG);
     }
-    Ok((notes, descriptors))
+    Ok((messages, descriptors))
 }
 
 /// Receives bytes and descriptors: how many bytes, whether nothing was cut off, the descriptors.
@@ -220,27 +220,27 @@ mod tests {
     #[test]
     fn notes_arrive_with_their_descriptors() {
         let (a, b) = socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC).unwrap();
-        let notes = vec![
-            Note::Hello { version: VERSION, history: 9 },
-            Note::Ghost { id: 3, pid: 12, parent: None },
-            Note::Gone { id: 3 },
-            Note::Space { id: 3, pid: 12, parent: Some(0) },
-            Note::Events { id: 3, count: 2 },
-            Note::Fault { id: 3, address: 0x1000 },
-            Note::Remap { id: 3, from: 1, to: 2, bytes: 3 },
-            Note::Remove { id: 3, range: 1..2 },
-            Note::Unmap { id: 3, range: 1..2 },
-            Note::Finished { zombies: 2 },
-            Note::Broken,
-            Note::Read { id: 3 },
-            Note::Protect,
-            Note::Desk,
-            Note::Done,
-            Note::Abandon,
+        let messages = vec![
+            GuardMessage::Hello { version: VERSION, history: 9 },
+            GuardMessage::Ghost { id: 3, pid: 12, parent: None },
+            GuardMessage::Gone { id: 3 },
+            GuardMessage::Space { id: 3, pid: 12, parent: Some(0) },
+            GuardMessage::Events { id: 3, count: 2 },
+            GuardMessage::Fault { id: 3, address: 0x1000 },
+            GuardMessage::Remap { id: 3, from: 1, to: 2, bytes: 3 },
+            GuardMessage::Remove { id: 3, range: 1..2 },
+            GuardMessage::Unmap { id: 3, range: 1..2 },
+            GuardMessage::Finished { zombies: 2 },
+            GuardMessage::Broken,
+            GuardMessage::Read { id: 3 },
+            GuardMessage::Protect,
+            GuardMessage::EventPage,
+            GuardMessage::Done,
+            GuardMessage::Abandon,
         ];
-        send(&a, &notes, &[a.as_fd(), b.as_fd(), a.as_fd()]).unwrap();
+        send(&a, &messages, &[a.as_fd(), b.as_fd(), a.as_fd()]).unwrap();
         let (arrived, descriptors) = receive(&b, MsgFlags::empty()).unwrap();
-        assert_eq!((arrived, descriptors.len()), (notes, 3));
+        assert_eq!((arrived, descriptors.len()), (messages, 3));
         drop((a, descriptors));
         assert_eq!(receive(&b, MsgFlags::empty()).unwrap().0, []);
     }

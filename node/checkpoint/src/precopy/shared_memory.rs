@@ -8,19 +8,19 @@ use std::collections::HashMap;
 use std::ops::Range;
 
 use super::copies::Queue;
-use super::known::Place;
-use crate::common::{Mapped, content, open};
+use super::dedup::PageId;
 use crate::pages::page_bytes;
+use crate::shared_memory::{SharedMappings, content, open};
 
 /// Pages that are remembered, and sent ahead at all: 8 GiB, for which this takes some 100 MB.
 const PAGES_MAX: usize = 1 << 21;
 
 /// What the target had last of pages that may have been written since.
 #[derive(Debug, Default, Clone)]
-pub struct Sent(HashMap<Place, blake3::Hash>);
+pub struct Sent(HashMap<PageId, blake3::Hash>);
 
-impl FromIterator<(Place, blake3::Hash)> for Sent {
-    fn from_iter<I: IntoIterator<Item = (Place, blake3::Hash)>>(pages: I) -> Self {
+impl FromIterator<(PageId, blake3::Hash)> for Sent {
+    fn from_iter<I: IntoIterator<Item = (PageId, blake3::Hash)>>(pages: I) -> Self {
         Self(pages.into_iter().collect())
     }
 }
@@ -33,7 +33,7 @@ impl Sent {
     }
 
     /// Remembers what is to be sent; false if the target has it, or there is no room.
-    pub(super) fn put(&mut self, place: Place, content: &[u8]) -> bool {
+    pub(super) fn put(&mut self, place: PageId, content: &[u8]) -> bool {
         let hash = blake3::hash(content);
         let room = self.0.len() < PAGES_MAX || self.0.contains_key(&place);
         room && self.0.insert(place, hash) != Some(hash)
@@ -49,7 +49,7 @@ impl Sent {
 
 /// What these tasks share and have written to at all, by the pid of its home; ascending for each.
 pub(super) fn look(tasks: impl Iterator<Item = i32>) -> Queue {
-    let Some(mapped) = Mapped::by(tasks) else { return Queue::new() };
+    let Some(mapped) = SharedMappings::by(tasks) else { return Queue::new() };
     let memories = mapped.memories();
     let pages = memories.into_iter().filter_map(|(inode, (pid, mapping))| {
         let memory = open(pid, &mapping).ok()?;

@@ -10,12 +10,12 @@ use std::ops::Range;
 use rustix::fs::{SeekFrom, seek};
 use rustix::io::Errno;
 
-use crate::dirty::memory::{Common, Memory};
+use crate::dirty::memory::{Memory, SharedMapping};
 use crate::dirty::{self, ranges};
 
 /// What each task has mapped of such memory, by its pid.
 #[derive(Debug, Default)]
-pub(crate) struct Mapped(pub BTreeMap<i32, Vec<Common>>);
+pub(crate) struct SharedMappings(pub BTreeMap<i32, Vec<SharedMapping>>);
 
 /// Where a memory is at home.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,13 +25,13 @@ pub(crate) struct Home {
     pub base: u64,
 }
 
-impl Mapped {
+impl SharedMappings {
     /// By those of these tasks that live; nothing if one of them has locked memory: the kernel fills that as it is mapped, with
     /// zeros.
     pub fn by(tasks: impl Iterator<Item = i32>) -> Option<Self> {
         let mut all = BTreeMap::new();
         for pid in tasks {
-            match Memory::common(pid) {
+            match Memory::shared_anonymous(pid) {
                 Ok(mapped) => drop(all.insert(pid, mapped?)),
                 Err(dirty::Error::Gone { .. }) => {}
                 Err(_) => return None,
@@ -47,20 +47,20 @@ impl Mapped {
 
     /// The memories: an inode of each, and a mapping of it.
     pub fn memories(&self) -> BTreeMap<u64, (i32, Range<u64>)> {
-        let all = self.0.iter().flat_map(|(&pid, mapped)| mapped.iter().map(move |common| (pid, common)));
-        all.map(|(pid, common)| (common.inode, (pid, common.range.clone()))).collect()
+        let all = self.0.iter().flat_map(|(&pid, mapped)| mapped.iter().map(move |mapping| (pid, mapping)));
+        all.map(|(pid, mapping)| (mapping.inode, (pid, mapping.range.clone()))).collect()
     }
 }
 
-fn base(mapped: &[Common], inode: u64, length: u64) -> Option<u64> {
-    let here = || mapped.iter().filter(|common| common.inode == inode);
+fn base(mapped: &[SharedMapping], inode: u64, length: u64) -> Option<u64> {
+    let here = || mapped.iter().filter(|mapping| mapping.inode == inode);
     here().find_map(|first| {
         let base = first.range.start.checked_sub(first.offset)?;
         let mut pieces = Vec::new();
         // Ascending, as the kernel tells them.
         here()
-            .filter(|common| common.range.start.checked_sub(common.offset) == Some(base))
-            .for_each(|common| ranges::push(&mut pieces, common.range.clone()));
+            .filter(|mapping| mapping.range.start.checked_sub(mapping.offset) == Some(base))
+            .for_each(|mapping| ranges::push(&mut pieces, mapping.range.clone()));
         matches!(&pieces[..], [all] if *all == (base..base + length)).then_some(base)
     })
 }
@@ -94,15 +94,15 @@ pub(crate) fn content(memory: &File, length: u64) -> Result<Vec<Range<u64>>, Err
 mod tests {
     use super::*;
 
-    fn common(inode: u64, start: u64, end: u64, offset: u64) -> Common {
-        Common { range: start..end, offset, inode }
+    fn mapping(inode: u64, start: u64, end: u64, offset: u64) -> SharedMapping {
+        SharedMapping { range: start..end, offset, inode }
     }
 
     #[test]
     fn a_home_has_all_of_a_memory_in_one_piece() {
-        let split = vec![common(5, 100, 120, 0), common(5, 120, 150, 20), common(6, 200, 250, 0)];
-        let apart = vec![common(5, 100, 120, 0), common(5, 130, 160, 20)];
-        let mapped = Mapped([(7, apart), (8, split)].into());
+        let split = vec![mapping(5, 100, 120, 0), mapping(5, 120, 150, 20), mapping(6, 200, 250, 0)];
+        let apart = vec![mapping(5, 100, 120, 0), mapping(5, 130, 160, 20)];
+        let mapped = SharedMappings([(7, apart), (8, split)].into());
         assert_eq!(mapped.home(5, 50), Some(Home { pid: 8, base: 100 }));
         assert_eq!(mapped.home(6, 50), Some(Home { pid: 8, base: 200 }));
         assert_eq!(mapped.home(5, 60), None, "a part is mapped nowhere");

@@ -11,7 +11,7 @@ const OVERDUE: Duration = Duration::from_secs(2);
 
 /// Pieces by their numbers.
 #[derive(Debug)]
-pub struct Left {
+pub struct PendingPieces {
     /// Not asked of anybody, in their order.
     todo: VecDeque<usize>,
     /// Asked of somebody, and when for the last time.
@@ -20,7 +20,7 @@ pub struct Left {
     missing: usize,
 }
 
-impl Left {
+impl PendingPieces {
     /// Nothing is here yet.
     #[must_use]
     pub fn new(pieces: usize) -> Self {
@@ -95,7 +95,7 @@ mod tests {
             steps in proptest::collection::vec((0_usize..3, does(), 0_u64..1500), 0..200),
         ) {
             let start = Instant::now();
-            let (mut left, mut now, mut came) = (Left::new(PIECES), start, 0);
+            let (mut left, mut now, mut came) = (PendingPieces::new(PIECES), start, 0);
             let mut owed = vec![BTreeSet::new(); 3];
             let mut dead = [false; 3];
             let serves = |site: usize, piece: usize| site == 0 || has[site - 1].contains(&piece);
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn what_is_overdue_is_asked_of_who_has_nothing_else_to_do() {
-        let (mut left, start) = (Left::new(2), Instant::now());
+        let (mut left, start) = (PendingPieces::new(2), Instant::now());
         assert_eq!(left.next(start, |piece| piece == 1), Some(1));
         assert_eq!(left.next(start, |_| true), Some(0));
         assert_eq!(left.next(start + OVERDUE, |piece| piece == 1), None);

@@ -94,8 +94,8 @@ pub(super) fn any_readable(any: &[BorrowedFd<'_>], deadline: Option<Instant>) ->
 
 #[cfg(test)]
 mod tests {
-    use super::super::rpc::{Notify, Request};
     use super::*;
+    use crate::criu::rpc::{Notify, Request};
 
     #[test]
     fn a_message_arrives_whole() {

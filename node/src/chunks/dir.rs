@@ -10,12 +10,12 @@ use nix::sys::stat::{Mode, mkdirat};
 
 /// An open folder.
 #[derive(Debug)]
-pub struct Folder {
+pub struct Dir {
     fd: OwnedFd,
     path: PathBuf,
 }
 
-impl Folder {
+impl Dir {
     /// Opens a folder.
     ///
     /// # Errors
@@ -50,7 +50,7 @@ impl Folder {
     /// Opens a file for reading and writing, with its folders; says whether it was there.
     ///
     /// # Errors
-    /// As for [`Folder::read`].
+    /// As for [`Dir::read`].
     pub fn write(&self, path: &str) -> io::Result<(File, bool)> {
         match self.resolve(path, OFlag::O_RDWR | OFlag::O_NOFOLLOW) {
             Ok(file) => return Ok((file, true)),
@@ -106,7 +106,7 @@ mod tests {
         std::fs::create_dir(&inside).unwrap();
         symlink(outside.path(), inside.join("up")).unwrap();
         symlink(outside.path().join("secret"), inside.join("link")).unwrap();
-        let folder = Folder::open(&inside).unwrap();
+        let folder = Dir::open(&inside).unwrap();
         for path in ["../secret", "up/secret", "link", outside.path().join("secret").to_str().unwrap()] {
             assert!(folder.read(path).is_err(), "{path}");
             assert!(folder.write(path).is_err(), "{path}");
@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn a_file_is_made_with_its_folders_once() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::open(dir.path()).unwrap();
+        let folder = Dir::open(dir.path()).unwrap();
         assert!(!folder.write("a/b/c").unwrap().1);
         assert!(folder.write("a/b/c").unwrap().1);
     }

@@ -39,8 +39,8 @@ use nix::sys::uio::{RemoteIoVec, process_vm_readv, process_vm_writev};
 use nix::unistd::Pid;
 
 use super::Error;
-use super::conversation::pair;
-use super::shared::Commons;
+use super::shared::ExcludedShared;
+use super::socket::pair;
 use crate::dirty::flags::Flags;
 use crate::dirty::memory::{Memory, Region, ScanRequest};
 use crate::dirty::ranges;
@@ -66,19 +66,19 @@ const SHARED: u64 = 2;
 
 /// Answers one CRIU's questions, in a thread of its own that ends with that CRIU.
 #[derive(Debug)]
-pub(super) struct Unseen {
-    seen: Arc<Mutex<Seen>>,
+pub(super) struct ExcludedMemory {
+    seen: Arc<Mutex<Exclusions>>,
 }
 
 /// What was asked about, and what was left out, by process id.
 #[derive(Debug, Default)]
-struct Seen {
+struct Exclusions {
     /// The first task of a lazy dump; until that begins, the kernel answers.
     hiding: Option<u32>,
     tasks: BTreeMap<i32, Task>,
     /// Of the mappings that tasks had while they ran.
     flags: BTreeMap<i32, Flags>,
-    commons: Commons,
+    shared: ExcludedShared,
 }
 
 #[derive(Debug)]
@@ -89,11 +89,11 @@ struct Task {
     left_out: Vec<Range<u64>>,
 }
 
-impl Unseen {
-    /// Serves the CRIU with this pid at our end of [`Loaded`]'s socket.
+impl ExcludedMemory {
+    /// Serves the CRIU with this pid at our end of [`Preload`]'s socket.
     pub fn start(criu: u32, questions: OwnedFd) -> Result<Self, Error> {
         let criu = i32::try_from(criu).map_err(|_| Error::Tree { pid: 0, reason: "CRIU has no pid".into() })?;
-        let seen = Arc::new(Mutex::new(Seen::default()));
+        let seen = Arc::new(Mutex::new(Exclusions::default()));
         let state = Arc::clone(&seen);
         let serve = move || {
             while let Some(question) = next(&questions) {
@@ -125,7 +125,7 @@ impl Unseen {
     pub fn complete(&self, images: &Path, pids: &[(u32, u32)]) -> Result<(), Error> {
         let mut seen = lock(&self.seen);
         seen.hiding = None;
-        seen.commons.complete(images, pids)?;
+        seen.shared.complete(images, pids)?;
         for (image_pid, pid) in pids {
             let task = i32::try_from(*pid).ok().and_then(|pid| seen.tasks.remove(&pid));
             if let Some(task) = task.filter(|task| !task.left_out.is_empty()) {
@@ -140,7 +140,7 @@ impl Unseen {
     }
 }
 
-impl Seen {
+impl Exclusions {
     /// The value of the call; nothing if the kernel is to answer.
     fn answer(&mut self, criu: i32, question: [u64; 3]) -> Option<i64> {
         let root = self.hiding?;
@@ -149,7 +149,7 @@ impl Seen {
             [MAPPINGS, process, file] => self.mappings(criu, process, file),
             [SHARED, file, _] => {
                 let file = format!("/proc/{criu}/fd/{file}");
-                self.commons.leave_out(root, Path::new(&file)).map(|()| 0)
+                self.shared.leave_out(root, Path::new(&file)).map(|()| 0)
             }
             _ => None,
         }
@@ -267,18 +267,18 @@ fn next(questions: &OwnedFd) -> Option<[u64; 3]> {
     Some(words.map(u64::from_ne_bytes))
 }
 
-fn lock(seen: &Mutex<Seen>) -> MutexGuard<'_, Seen> {
+fn lock(seen: &Mutex<Exclusions>) -> MutexGuard<'_, Exclusions> {
     seen.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// What a CRIU needs to ask us: the library as a file without a name, and its end of a socket.
-pub(super) struct Loaded {
+pub(super) struct Preload {
     library: OwnedFd,
     asks: OwnedFd,
 }
 
-impl Loaded {
-    /// With the other end of the socket, for [`Unseen::start`].
+impl Preload {
+    /// With the other end of the socket, for [`ExcludedMemory::start`].
     pub fn new() -> io::Result<(Self, OwnedFd)> {
         let mut file = File::from(memfd_create(c"godwit-unseen", MFdFlags::MFD_CLOEXEC)?);
         file.write_all(LIBRARY)?;
@@ -345,7 +345,7 @@ mod tests {
     /// The library's memcpy.
     type Copy = unsafe extern "C" fn(*mut libc::c_void, *const libc::c_void, usize) -> *mut libc::c_void;
 
-    fn loaded() -> Copy {
+    fn preload() -> Copy {
         let mut file = tempfile::NamedTempFile::new().expect("a file");
         file.write_all(LIBRARY).expect("written");
         let path = std::ffi::CString::new(file.path().as_os_str().as_encoded_bytes()).expect("a path");
@@ -367,7 +367,7 @@ mod tests {
         from[1007] = 7;
         to[LENGTH + 1] = 1;
         // SAFETY: both have room for it, and are two.
-        unsafe { loaded()(to.as_mut_ptr().cast(), from[1000..].as_ptr().cast(), LENGTH) };
+        unsafe { preload()(to.as_mut_ptr().cast(), from[1000..].as_ptr().cast(), LENGTH) };
         let middle = to.as_ptr().wrapping_add(LENGTH / 2).map_addr(|address| address & !0xffff);
         let mut pages = [0_u8; 16];
         // SAFETY: there is room for as many pages as that are.
@@ -393,7 +393,7 @@ mod tests {
             }
             expected[offsets[1]..][..length].copy_from_slice(&from[offsets[0]..][..length]);
             // SAFETY: both have room for it, and are two.
-            unsafe { loaded()(to[offsets[1]..].as_mut_ptr().cast(), from[offsets[0]..].as_ptr().cast(), length) };
+            unsafe { preload()(to[offsets[1]..].as_mut_ptr().cast(), from[offsets[0]..].as_ptr().cast(), length) };
             prop_assert!(to == expected);
         }
 

@@ -17,12 +17,12 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::MsgFlags;
 
 use super::error::ServiceError;
-use super::fill::{Later, Served};
+use super::fill::{DeferredFill, ServedSpace};
+use super::guard_protocol::{GuardMessage, Packet, receive, send};
 use super::image::{lazy_runs, tasks_with_memory};
-use super::link::{Breaker, Heard, Inbox};
-use super::notes::{Note, Packet, receive, send};
-use super::pace::Pace;
+use super::link::{Breaker, Inbox, LinkEvent};
 use super::page_size;
+use super::push_window::PushWindow;
 use super::shared::{self, SharedSpace, Windows};
 use super::space::{Fault, Space};
 use super::state::{Event, Progress, Shared};
@@ -35,7 +35,7 @@ use super::wire::Request;
 pub(super) const TICK_MS: u16 = 50;
 
 /// The thread's own.
-pub(super) struct Work {
+pub(super) struct Worker {
     pub images: PathBuf,
     pub store: Box<dyn Store>,
     /// What was read from it last.
@@ -45,14 +45,14 @@ pub(super) struct Work {
     pub takeover: Takeover,
     pub shared: Arc<Shared>,
     pub breaker: Breaker,
-    pub inbox: Inbox<Heard>,
+    pub inbox: Inbox<LinkEvent>,
     pub tell: Sender<Event>,
     pub state: State,
 }
 
 /// What changes while it works.
 pub(super) struct State {
-    pub spaces: BTreeMap<u64, Served>,
+    pub spaces: BTreeMap<u64, ServedSpace>,
     /// Memory that they share.
     pub shared: Vec<SharedSpace>,
     /// While the history is heard: spaces that are no more, from which others were forked.
@@ -60,20 +60,20 @@ pub(super) struct State {
     /// Notes of the history that are still to come.
     pub history: u64,
     /// What has happened to the tasks, for a guard that takes over.
-    pub happened: Vec<Note>,
+    pub event_log: Vec<GuardMessage>,
     /// Tasks that CRIU has handed over so far.
     handed: usize,
     /// CRIU has mapped all memory of all tasks.
     pub mapped: bool,
     /// Tasks wait for missing pages of shared memory.
     watched: bool,
-    pub later: Vec<Later>,
+    pub later: Vec<DeferredFill>,
     pub progress: Progress,
     /// Packets of the guard that came while the answer to a read was awaited.
     early: VecDeque<Packet>,
     /// Requests go here while there is a connection.
     pub requests: Option<Sender<Request>>,
-    pub pace: Pace,
+    pub push_window: PushWindow,
     pub heard: Instant,
     pub silent: bool,
 }
@@ -85,7 +85,7 @@ impl State {
             shared: Vec::new(),
             ghosts: BTreeMap::new(),
             history,
-            happened: Vec::new(),
+            event_log: Vec::new(),
             handed: 0,
             mapped: false,
             watched: false,
@@ -93,7 +93,7 @@ impl State {
             progress: Progress::default(),
             early: VecDeque::new(),
             requests: None,
-            pace: Pace::new(),
+            push_window: PushWindow::new(),
             heard: Instant::now(),
             silent: false,
         }
@@ -101,11 +101,11 @@ impl State {
 
     /// Bytes that could not be filled yet.
     pub fn kept(&self) -> u64 {
-        self.later.iter().map(Later::bytes).sum()
+        self.later.iter().map(DeferredFill::bytes).sum()
     }
 }
 
-impl Work {
+impl Worker {
     pub fn run(mut self) -> Result<(), ServiceError> {
         let served = self.serve();
         if let Err(ServiceError::GuardDied) = served
@@ -127,9 +127,9 @@ impl Work {
         self.state.progress.lazy = self.state.shared.iter().map(|shared| shared.space.missing()).sum();
         // Nothing is filled before all is known that has happened.
         while self.state.history > 0 {
-            if let Some((notes, descriptors)) = self.packet(MsgFlags::empty())? {
-                self.state.history = self.state.history.saturating_sub(notes.len() as u64);
-                self.act(notes, descriptors)?;
+            if let Some((messages, descriptors)) = self.packet(MsgFlags::empty())? {
+                self.state.history = self.state.history.saturating_sub(messages.len() as u64);
+                self.act(messages, descriptors)?;
             }
         }
         self.state.ghosts.clear();
@@ -145,7 +145,7 @@ impl Work {
             let tried = self.try_again()?;
             self.ask_ahead();
             let stored = self.fill_from_store()?;
-            self.let_go_of_the_complete()?;
+            self.close_complete_spaces()?;
             self.publish();
             if self.complete() {
                 return self.finish();
@@ -189,16 +189,16 @@ impl Work {
     fn hear_guard(&mut self) -> Result<(), ServiceError> {
         loop {
             match self.packet(MsgFlags::MSG_DONTWAIT) {
-                Ok(Some((notes, descriptors))) => self.act(notes, descriptors)?,
+                Ok(Some((messages, descriptors))) => self.act(messages, descriptors)?,
                 Ok(None) => return Ok(()),
-                Err(_) => return self.have_another_guard(),
+                Err(_) => return self.respawn_guard(),
             }
         }
     }
 
     fn packet(&mut self, flags: MsgFlags) -> Result<Option<Packet>, ServiceError> {
         match receive(&*self.shared.guard(), flags) {
-            Ok((notes, _)) if notes.is_empty() => Err(ServiceError::GuardDied),
+            Ok((messages, _)) if messages.is_empty() => Err(ServiceError::GuardDied),
             Ok(packet) => Ok(Some(packet)),
             Err(Errno::EAGAIN) => Ok(None),
             Err(_) => Err(ServiceError::GuardDied),
@@ -208,14 +208,14 @@ impl Work {
     /// Has the guard take the events of a space, and acts on them.
     pub(super) fn read_events(&mut self, id: u64) -> Result<(), ServiceError> {
         loop {
-            self.takeover.desk.clear();
-            self.tell_guard(&Note::Read { id })?;
+            self.takeover.event_page.clear();
+            self.tell_guard(&GuardMessage::Read { id })?;
             if self.hear_events(id)? {
                 break;
             }
         }
-        while let Some((notes, descriptors)) = self.state.early.pop_front() {
-            self.act(notes, descriptors)?;
+        while let Some((messages, descriptors)) = self.state.early.pop_front() {
+            self.act(messages, descriptors)?;
         }
         Ok(())
     }
@@ -229,11 +229,11 @@ impl Work {
                 Err(_) => {
                     let taken = self.takeover.taken(id)?;
                     self.act(taken, Vec::new())?;
-                    self.have_another_guard()?;
+                    self.respawn_guard()?;
                     return Ok(false);
                 }
             };
-            if matches!(packet.0.first(), Some(Note::Events { .. })) {
+            if matches!(packet.0.first(), Some(GuardMessage::Events { .. })) {
                 self.act(packet.0, packet.1)?;
                 return Ok(true);
             }
@@ -242,49 +242,49 @@ impl Work {
     }
 
     /// Tells the guard something, or the one that takes over from it.
-    pub(super) fn tell_guard(&mut self, note: &Note) -> Result<(), ServiceError> {
-        while send(&*self.shared.guard(), std::slice::from_ref(note), &[]).is_err() {
-            self.have_another_guard()?;
+    pub(super) fn tell_guard(&mut self, message: &GuardMessage) -> Result<(), ServiceError> {
+        while send(&*self.shared.guard(), std::slice::from_ref(message), &[]).is_err() {
+            self.respawn_guard()?;
         }
         Ok(())
     }
 
-    fn act(&mut self, notes: Vec<Note>, descriptors: Vec<OwnedFd>) -> Result<(), ServiceError> {
+    fn act(&mut self, messages: Vec<GuardMessage>, descriptors: Vec<OwnedFd>) -> Result<(), ServiceError> {
         let mut descriptors = descriptors.into_iter();
-        for note in notes {
-            if note.is_history() {
-                self.state.happened.push(note.clone());
+        for message in messages {
+            if message.is_history() {
+                self.state.event_log.push(message.clone());
             }
-            match note {
-                Note::Space { id, pid, parent } => {
+            match message {
+                GuardMessage::Space { id, pid, parent } => {
                     let fd = descriptors.next().ok_or(ServiceError::GuardDied)?;
                     self.take_space(id, pid, parent, fd)?;
                 }
-                Note::Ghost { id, pid, parent } => {
+                GuardMessage::Ghost { id, pid, parent } => {
                     self.state.handed += usize::from(parent.is_none());
                     let space = self.first(pid, parent)?;
                     self.state.ghosts.insert(id, space);
                 }
-                Note::Fault { id, address } => self.fault(id, address)?,
-                Note::Remap { id, from, to, bytes } => {
+                GuardMessage::Fault { id, address } => self.fault(id, address)?,
+                GuardMessage::Remap { id, from, to, bytes } => {
                     self.state.progress.changes += 1;
                     let moved = from..from.saturating_add(bytes);
                     self.change(id, moved, |space| space.remap(from, to, bytes));
                 }
-                Note::Remove { id, range } => {
+                GuardMessage::Remove { id, range } => {
                     self.state.progress.changes += 1;
                     self.change(id, range.clone(), |space| space.remove(range));
                 }
-                Note::Unmap { id, range } => {
+                GuardMessage::Unmap { id, range } => {
                     self.state.progress.changes += 1;
                     self.change(id, range.clone(), |space| space.unmap(range));
                 }
-                Note::Finished { zombies } => {
+                GuardMessage::Finished { zombies } => {
                     (self.state.progress.restored, self.state.progress.zombies) = (true, zombies);
                     self.store.tasks_run();
                     self.all_is_mapped();
                 }
-                Note::Broken => return Err(ServiceError::RestoreBroke),
+                GuardMessage::Broken => return Err(ServiceError::RestoreBroke),
                 _ => {}
             }
         }
@@ -331,7 +331,7 @@ impl Work {
         let uffd = Uffd::new(fd).map_err(system("prepare a userfaultfd"))?;
         // Threads that waited under a service before us fault again.
         uffd.wake_all().map_err(system("wake waiting threads"))?;
-        self.state.spaces.insert(id, Served { pid, uffd, space, waiting: BTreeMap::new() });
+        self.state.spaces.insert(id, ServedSpace { pid, uffd, space, waiting: BTreeMap::new() });
         Ok(())
     }
 
@@ -349,14 +349,14 @@ impl Work {
     }
 
     /// A space has ended, or lacks nothing any more: both descriptors of it are closed.
-    pub(super) fn let_go(&mut self, id: u64) -> Result<(), ServiceError> {
+    pub(super) fn close_space(&mut self, id: u64) -> Result<(), ServiceError> {
         self.state.spaces.remove(&id);
-        self.tell_guard(&Note::Gone { id })
+        self.tell_guard(&GuardMessage::Gone { id })
     }
 
     /// Closing descriptors early keeps a process that forks often from using them all up. That a task has ended is seen when a
     /// page of it is filled, or here while none can come.
-    fn let_go_of_the_complete(&mut self) -> Result<(), ServiceError> {
+    fn close_complete_spaces(&mut self) -> Result<(), ServiceError> {
         if !self.state.mapped {
             return Ok(());
         }
@@ -367,10 +367,10 @@ impl Work {
             shared.any(|(index, shared)| shared.space.missing() > 0 && space.windows.shows(index))
         };
         let has_all = |space: &Space| space.missing() == 0 && !lacks_shared(space);
-        let needs_none = |served: &Served| has_all(&served.space) || none_comes && !served.uffd.lives();
-        let complete = |(id, served): (&u64, &Served)| needs_none(served).then_some(*id);
+        let needs_none = |served: &ServedSpace| has_all(&served.space) || none_comes && !served.uffd.lives();
+        let complete = |(id, served): (&u64, &ServedSpace)| needs_none(served).then_some(*id);
         let complete: Vec<u64> = self.state.spaces.iter().filter_map(complete).collect();
-        complete.into_iter().try_for_each(|id| self.let_go(id))
+        complete.into_iter().try_for_each(|id| self.close_space(id))
     }
 
     /// Changes a space; who waits for a page of `range` looks again.
@@ -438,7 +438,7 @@ impl Work {
     fn finish(&mut self) -> Result<(), ServiceError> {
         self.ask(Request::Done);
         self.breaker.retire();
-        self.tell_guard(&Note::Done)?;
+        self.tell_guard(&GuardMessage::Done)?;
         self.state.spaces.clear();
         self.state.progress.finished = true;
         Ok(())

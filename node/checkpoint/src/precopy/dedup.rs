@@ -6,26 +6,26 @@ use std::collections::HashMap;
 const PLACES_MAX: usize = 1 << 19;
 
 /// A page of a task, by the task's pid in the images.
-pub type Place = (i32, u64);
+pub type PageId = (i32, u64);
 
 #[derive(Debug, Default)]
-pub(super) struct Known {
+pub(super) struct DedupIndex {
     /// Where a content was sent to, and as which of all.
-    places: HashMap<blake3::Hash, (Place, u64)>,
+    places: HashMap<blake3::Hash, (PageId, u64)>,
     /// The number of the content that a place has now.
-    latest: HashMap<Place, u64>,
+    latest: HashMap<PageId, u64>,
     number: u64,
 }
 
-impl Known {
+impl DedupIndex {
     /// A place where the target has this content now.
-    pub fn find(&self, hash: &blake3::Hash) -> Option<Place> {
+    pub fn find(&self, hash: &blake3::Hash) -> Option<PageId> {
         let (place, number) = self.places.get(hash)?;
         (self.latest.get(place) == Some(number)).then_some(*place)
     }
 
     /// The content was sent to a place.
-    pub fn put(&mut self, place: Place, hash: blake3::Hash) {
+    pub fn put(&mut self, place: PageId, hash: blake3::Hash) {
         if self.places.len() >= PLACES_MAX {
             (self.places, self.latest) = Default::default();
         }
@@ -35,7 +35,7 @@ impl Known {
     }
 
     /// The place has another content, or none.
-    pub fn forget(&mut self, place: Place) {
+    pub fn forget(&mut self, place: PageId) {
         self.latest.remove(&place);
     }
 }
@@ -46,23 +46,23 @@ mod tests {
 
     #[test]
     fn a_content_is_found_only_where_it_still_is() {
-        let (mut known, [a, b]) = (Known::default(), [b"a", b"b"].map(|text| blake3::hash(text)));
-        known.put((1, 0x1000), a);
-        assert_eq!(known.find(&a), Some((1, 0x1000)));
-        known.put((1, 0x1000), b);
-        assert_eq!((known.find(&a), known.find(&b)), (None, Some((1, 0x1000))));
-        known.put((2, 0x1000), a);
-        assert_eq!(known.find(&a), Some((2, 0x1000)));
-        known.forget((2, 0x1000));
-        assert_eq!(known.find(&a), None);
+        let (mut dedup, [a, b]) = (DedupIndex::default(), [b"a", b"b"].map(|text| blake3::hash(text)));
+        dedup.put((1, 0x1000), a);
+        assert_eq!(dedup.find(&a), Some((1, 0x1000)));
+        dedup.put((1, 0x1000), b);
+        assert_eq!((dedup.find(&a), dedup.find(&b)), (None, Some((1, 0x1000))));
+        dedup.put((2, 0x1000), a);
+        assert_eq!(dedup.find(&a), Some((2, 0x1000)));
+        dedup.forget((2, 0x1000));
+        assert_eq!(dedup.find(&a), None);
     }
 
     #[test]
     fn what_is_remembered_is_bounded() {
-        let mut known = Known::default();
+        let mut dedup = DedupIndex::default();
         for number in 0..=PLACES_MAX as u64 {
-            known.put((1, number << 12), blake3::hash(&number.to_le_bytes()));
+            dedup.put((1, number << 12), blake3::hash(&number.to_le_bytes()));
         }
-        assert!(known.places.len() <= PLACES_MAX && known.latest.len() <= PLACES_MAX);
+        assert!(dedup.places.len() <= PLACES_MAX && dedup.latest.len() <= PLACES_MAX);
     }
 }

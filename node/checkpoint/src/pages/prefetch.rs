@@ -31,7 +31,7 @@ const LEVEL: i32 = 1;
 
 /// Why no pages go along. Without them the handoff goes on.
 #[derive(Debug, thiserror::Error)]
-pub enum AlongError {
+pub enum PrefetchError {
     /// Which pages are missing is not known.
     #[error("find out which pages the images leave out")]
     Image(#[from] ImageError),
@@ -50,8 +50,8 @@ pub enum AlongError {
 /// them and as they are named here.
 ///
 /// # Errors
-/// [`AlongError`].
-pub fn pack(images: &Path, tasks: &[(i32, i32)], valid: &Valid) -> Result<Vec<u8>, AlongError> {
+/// [`PrefetchError`].
+pub fn pack(images: &Path, tasks: &[(i32, i32)], valid: &Valid) -> Result<Vec<u8>, PrefetchError> {
     let mut runs: Vec<(i32, i32, Range<u64>)> = Vec::new();
     // Zombies have no memory.
     let live = tasks.iter().filter(|(image, _)| images.join(format!("mm-{image}.img")).exists());
@@ -79,26 +79,26 @@ pub fn pack(images: &Path, tasks: &[(i32, i32)], valid: &Valid) -> Result<Vec<u8
             packed.extend(page);
         }
     }
-    zstd::bulk::compress(&packed, LEVEL).map_err(AlongError::Compress)
+    zstd::bulk::compress(&packed, LEVEL).map_err(PrefetchError::Compress)
 }
 
 /// The pages that [`pack`] has packed, and all that `rest` has.
 ///
 /// # Errors
-/// [`AlongError::Malformed`].
-pub fn unpack(bytes: &[u8], rest: Box<dyn Store>) -> Result<Box<dyn Store>, AlongError> {
+/// [`PrefetchError::Malformed`].
+pub fn unpack(bytes: &[u8], rest: Box<dyn Store>) -> Result<Box<dyn Store>, PrefetchError> {
     let record = RECORD_HEAD + page_bytes();
-    let unpacked = zstd::bulk::decompress(bytes, 1 + record * PAGES_MAX).map_err(|_| AlongError::Malformed)?;
-    let Some((&VERSION, records)) = unpacked.split_first() else { return Err(AlongError::Malformed) };
+    let unpacked = zstd::bulk::decompress(bytes, 1 + record * PAGES_MAX).map_err(|_| PrefetchError::Malformed)?;
+    let Some((&VERSION, records)) = unpacked.split_first() else { return Err(PrefetchError::Malformed) };
     if !records.len().is_multiple_of(record) {
-        return Err(AlongError::Malformed);
+        return Err(PrefetchError::Malformed);
     }
-    let mut along = MemoryStore::default();
+    let mut prefetched = MemoryStore::default();
     for record in records.chunks_exact(record) {
-        let (pid, address, page) = split(record).ok_or(AlongError::Malformed)?;
-        along.insert(pid, address, page);
+        let (pid, address, page) = split(record).ok_or(PrefetchError::Malformed)?;
+        prefetched.insert(pid, address, page);
     }
-    Ok(Box::new(Along { along, rest }))
+    Ok(Box::new(PrefetchStore { prefetched, rest }))
 }
 
 fn split(record: &[u8]) -> Option<(i32, u64, &[u8])> {
@@ -110,23 +110,23 @@ fn split(record: &[u8]) -> Option<(i32, u64, &[u8])> {
 }
 
 /// What came along first, for what came ahead may be older.
-struct Along {
-    along: MemoryStore,
+struct PrefetchStore {
+    prefetched: MemoryStore,
     rest: Box<dyn Store>,
 }
 
-impl Store for Along {
+impl Store for PrefetchStore {
     fn ranges(&self, pid: i32) -> Vec<Range<u64>> {
-        ranges::union(&self.along.ranges(pid), &self.rest.ranges(pid))
+        ranges::union(&self.prefetched.ranges(pid), &self.rest.ranges(pid))
     }
 
     fn read(&self, pid: i32, address: u64, into: &mut [u8]) -> io::Result<()> {
         let all = address..address + into.len() as u64;
-        if !self.along.overlaps(pid, &all) {
+        if !self.prefetched.overlaps(pid, &all) {
             return self.rest.read(pid, address, into);
         }
         for (page, address) in into.chunks_exact_mut(page_bytes()).zip(all.step_by(page_bytes())) {
-            if self.along.read(pid, address, page).is_err() {
+            if self.prefetched.read(pid, address, page).is_err() {
                 self.rest.read(pid, address, page)?;
             }
         }
@@ -134,7 +134,8 @@ impl Store for Along {
     }
 
     fn zeros(&self, pid: i32, address: u64, pages: u64) -> bool {
-        !self.along.overlaps(pid, &(address..address + pages * page_size())) && self.rest.zeros(pid, address, pages)
+        !self.prefetched.overlaps(pid, &(address..address + pages * page_size()))
+            && self.rest.zeros(pid, address, pages)
     }
 
     fn had(&self, pid: i32, address: u64, pages: u64) -> bool {
@@ -196,7 +197,7 @@ mod tests {
         odd.extend(vec![0; RECORD_HEAD + page_bytes()]);
         odd[5] = 1;
         for bytes in [vec![], compressed(&[]), compressed(&[2]), compressed(&[VERSION, 0]), compressed(&odd)] {
-            assert!(matches!(unpack(&bytes, Box::new(MemoryStore::default())), Err(AlongError::Malformed)));
+            assert!(matches!(unpack(&bytes, Box::new(MemoryStore::default())), Err(PrefetchError::Malformed)));
         }
         let many = vec![(1, 5, 2); 129];
         assert!(unpack(&packed(&many), Box::new(MemoryStore::default())).is_err(), "more than ever go along");

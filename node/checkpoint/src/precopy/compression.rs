@@ -11,7 +11,7 @@ const PROBE: u32 = 64;
 const KEEP: u64 = 7;
 
 #[derive(Debug, Default)]
-pub(super) struct Thrift {
+pub(super) struct CompressionPolicy {
     /// Picoseconds for each byte: to write it to the link, and to compress it.
     write: Option<u64>,
     pack: Option<u64>,
@@ -20,7 +20,7 @@ pub(super) struct Thrift {
     plain: u32,
 }
 
-impl Thrift {
+impl CompressionPolicy {
     /// Whether to compress the next frame.
     pub fn pays(&mut self) -> bool {
         let pays = match (self.write, self.pack, self.saved) {
@@ -59,15 +59,15 @@ mod tests {
 
     /// Of 1000 frames that shrink to `per_mille`, compressed at 500 MB/s, how many were over a link of so many MB/s.
     fn compressed(per_mille: u64, link: u64) -> u32 {
-        let (mut thrift, mut compressed) = (Thrift::default(), 0);
+        let (mut compression, mut compressed) = (CompressionPolicy::default(), 0);
         for _ in 0..1000 {
             let mut sent = FRAME;
-            if thrift.pays() {
+            if compression.pays() {
                 sent = FRAME * per_mille / 1000;
-                thrift.packed(FRAME, sent, Duration::from_nanos(FRAME * 2));
+                compression.packed(FRAME, sent, Duration::from_nanos(FRAME * 2));
                 compressed += 1;
             }
-            thrift.wrote(sent, Duration::from_nanos(sent * 1000 / link));
+            compression.wrote(sent, Duration::from_nanos(sent * 1000 / link));
         }
         compressed
     }

@@ -13,19 +13,19 @@ use rustix::fs::{MemfdFlags, ftruncate, memfd_create};
 use rustix::io::Errno;
 use rustix::mm::{MapFlags, ProtFlags, mlock, mmap, munmap};
 
-use super::uffd::{MESSAGE, MESSAGES_MAX, Told, told};
+use super::uffd::{MESSAGE, MESSAGES_MAX, RawEvent, raw_event};
 
 const BYTES: usize = MESSAGE * MESSAGES_MAX;
 
 /// A mapped desk.
-pub(super) struct Desk {
+pub(super) struct EventPage {
     at: NonNull<c_void>,
 }
 
 // SAFETY: the mapping belongs to the desk alone in this process, and has no thread of its own.
-unsafe impl Send for Desk {}
+unsafe impl Send for EventPage {}
 
-impl Desk {
+impl EventPage {
     /// An empty one, and the descriptor by which a guard opens it.
     pub fn new() -> Result<(Self, OwnedFd), Errno> {
         let memory = memfd_create("desk", MemfdFlags::CLOEXEC)?;
@@ -41,13 +41,13 @@ impl Desk {
         let (rights, flags) = (ProtFlags::READ | ProtFlags::WRITE, MapFlags::SHARED);
         // SAFETY: a new mapping at an address of the kernel's choice: no memory of ours is replaced.
         let at = unsafe { mmap(std::ptr::null_mut(), BYTES, rights, flags, memory, 0) }?;
-        let desk = Self { at: NonNull::new(at).ok_or(Errno::INVAL)? };
+        let event_page = Self { at: NonNull::new(at).ok_or(Errno::INVAL)? };
         // A page that is not there when the kernel writes to it would need an allocation in a process that is being killed.
         // SAFETY: the mapping was just made, of this size.
-        if let Err(errno) = unsafe { mlock(desk.at.as_ptr(), BYTES) } {
+        if let Err(errno) = unsafe { mlock(event_page.at.as_ptr(), BYTES) } {
             tracing::debug!(%errno, "the desk may be swapped out");
         }
-        Ok(desk)
+        Ok(event_page)
     }
 
     /// Where events are read to.
@@ -62,14 +62,14 @@ impl Desk {
         self.messages().fill(0);
     }
 
-    /// What the guard took since the last [`Desk::clear`].
-    pub fn taken(&mut self) -> Vec<Told> {
+    /// What the guard took since the last [`EventPage::clear`].
+    pub fn taken(&mut self) -> Vec<RawEvent> {
         let (messages, _) = self.messages().as_chunks();
-        messages.iter().map_while(told).collect()
+        messages.iter().map_while(raw_event).collect()
     }
 }
 
-impl Drop for Desk {
+impl Drop for EventPage {
     fn drop(&mut self) {
         // SAFETY: nobody has a reference into the mapping: each borrows the desk.
         let _ = unsafe { munmap(self.at.as_ptr(), BYTES) };
@@ -78,21 +78,21 @@ impl Drop for Desk {
 
 #[cfg(test)]
 mod tests {
-    use super::super::uffd::Event;
     use super::*;
+    use crate::pages::uffd::Event;
 
     #[test]
     fn what_one_process_takes_another_finds() {
-        let (mut service, memory) = Desk::new().unwrap();
-        let mut guard = Desk::open(&memory).unwrap();
+        let (mut service, memory) = EventPage::new().unwrap();
+        let mut guard = EventPage::open(&memory).unwrap();
         assert!(service.taken().is_empty());
         let words = |kind: u64, words: [u64; 3]| [kind, words[0], words[1], words[2]].map(u64::to_ne_bytes).concat();
         let messages = [words(0x14, [1, 2, 3]), words(0x12, [0, 0x1234, 0]), words(0x13, [7, 0, 0])].concat();
         guard.messages()[..messages.len()].copy_from_slice(&messages);
         let taken = service.taken();
-        assert!(matches!(taken[0], Told::Event(Event::Remap { from: 1, to: 2, bytes: 3 })));
-        assert!(matches!(taken[1], Told::Event(Event::Fault(0x1000))));
-        assert!(matches!(taken[2], Told::Fork(7)));
+        assert!(matches!(taken[0], RawEvent::Event(Event::Remap { from: 1, to: 2, bytes: 3 })));
+        assert!(matches!(taken[1], RawEvent::Event(Event::Fault(0x1000))));
+        assert!(matches!(taken[2], RawEvent::Fork(7)));
         assert_eq!(taken.len(), 3);
         service.clear();
         assert!(guard.taken().is_empty());
@@ -101,6 +101,6 @@ mod tests {
     #[test]
     fn a_file_of_another_size_is_refused() {
         let memory = memfd_create("short", MemfdFlags::CLOEXEC).unwrap();
-        assert!(Desk::open(&memory).is_err());
+        assert!(EventPage::open(&memory).is_err());
     }
 }

@@ -1,0 +1,14 @@
+//! Public paths of the first release. Each submodule is re-exported by the module that had these names.
+#![allow(missing_docs)] // hidden from the documentation
+
+pub mod arguments {
+    pub use crate::arguments::{CreateArgs as Asked, StartArgs as Made};
+}
+
+pub mod external {
+    pub use crate::external::ContainerView as Seen;
+}
+
+pub mod link {
+    pub use crate::link::{RuntimeStatus as Said, SiteCommand as Order};
+}
