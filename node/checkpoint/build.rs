@@ -1,5 +1,5 @@
-//! Makes the library that is loaded into CRIU, of one file and without dependencies: part of this crate, so that it needs no
-//! place of its own on a site.
+//! Builds the `LD_PRELOAD` library for CRIU from one file without dependencies. The crate embeds it, so a site installs
+//! no extra file.
 
 use std::env::{var, var_os};
 use std::path::Path;

@@ -116,7 +116,7 @@ fn a_prepared_container_whose_site_goes_away_waits_and_one_that_is_called_off_le
     prepared(2)?;
     until("the engine to give up", LONG, || {
         let said = site.shell("cat /run/start.log")?;
-        ensure!(said.contains("called off by the site") && said.contains("code 1"), "{said}");
+        ensure!(said.contains("cancelled by the site") && said.contains("code 1"), "{said}");
         Ok(())
     })?;
     ensure!(!site.shell("cat /proc/mounts")?.contains("/run/handoff"), "something is still mounted");

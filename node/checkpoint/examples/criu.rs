@@ -1,4 +1,4 @@
-//! How long a held dump and a held restore take: medians, in a lab of one machine.
+//! Measures the median time of a held dump and a held restore in a single-machine lab.
 //!
 //! `cargo run --release -p godwit-checkpoint --example criu [MEGABYTES [ROUNDS]]`, as root, with the lab's base system.
 

@@ -1,5 +1,7 @@
-//! What dirty tracking costs: medians for processes of 256 MB and 1 GB, which are started by fork and write one page each
-//! millisecond. Needs root. `cargo run --release -p godwit-checkpoint --example dirty`
+//! Measures the median cost of dirty page tracking for forked processes of 256 MB and 1 GB that write one page a
+//! millisecond. Needs root.
+//!
+//! `cargo run --release -p godwit-checkpoint --example dirty`
 
 use std::time::{Duration, Instant};
 

@@ -1,9 +1,9 @@
-//! Measures the page service: how fast 256 MB arrive over a loopback connection, and how long a fault takes. Needs root.
+//! Measures the page service: throughput for 256 MB over loopback, and fault latency. Needs root.
 //!
 //! `cargo run --release -p godwit-checkpoint --example page_service`
 //!
-//! This process is the source's server, the service and the guard (in a thread); a child holds the source's memory, another is
-//! the task whose memory is filled. Contents do not compress and do not repeat.
+//! This process runs the source's server, the service and the guard (in a thread). One child holds the source's memory,
+//! and another is the task whose memory is filled. The pages are incompressible and distinct.
 
 #![allow(clippy::cast_possible_truncation, reason = "its own small numbers, and addresses of this machine")]
 

@@ -1,5 +1,7 @@
-//! What pre-copy costs: a process of 256 MB and of 1 GB whose memory neither compresses nor repeats, idle and writing 10 MB/s,
-//! copied over a loopback connection. Needs root. `cargo run --release -p godwit-checkpoint --example precopy`
+//! Measures pre-copy over loopback for processes of 256 MB and 1 GB with incompressible, distinct pages, idle and
+//! writing 10 MB/s. Needs root.
+//!
+//! `cargo run --release -p godwit-checkpoint --example precopy`
 
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};

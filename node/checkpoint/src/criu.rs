@@ -1,15 +1,15 @@
-//! CRIU, by its RPC: a dump that is held before it ends, a restore that is held before its first instruction.
+//! A client of CRIU's RPC that holds a dump before it ends, and a restore before the first instruction runs.
 //!
-//! One process `criu swrk` serves one request; it is started ahead of time ([`Criu::worker`]) since starting costs some
-//! milliseconds. At certain points it sends a notification and waits for the answer, and there we hold it:
+//! One `criu swrk` process serves one request. It is started in advance ([`Criu::worker`]), since starting takes a few
+//! milliseconds. At certain points it sends a notification and waits for the reply; delaying the reply holds it:
 //!
 //! ```text
-//! us                          criu                      tasks
-//!  |  DUMP ------------------->|  PTRACE_SEIZE, parasite ->| stand
-//!  |<------------- post-dump --|  images are complete      | stand, memory readable
+//! caller                      criu                      tasks
+//!  |  DUMP ------------------->|  PTRACE_SEIZE, parasite ->| frozen
+//!  |<------------- post-dump --|  images are complete      | frozen, memory readable
 //!  |        (Held)             |  waits                    |
 //!  |  commit: SIGKILL -------->x  SIGKILL ---------------->x
-//!  |  or abort: failure ------>|  connections, detach ---->| run on as they were
+//!  |  or abort: failure ------>|  connections, detach ---->| resume unchanged
 //!
 //!  |  RESTORE ---------------->|  fork, memory, files ---->| in CRIU's restorer
 //!  |<---------- post-restore --|  waits                    | have run no instruction
@@ -18,27 +18,27 @@
 //!  |  or cancel: failure ----->|  SIGKILL ---------------->x
 //! ```
 //!
-//! Why `post-restore` and not `pre-resume` (CRIU 4.2, `restore_root_task` in `criu/cr-restore.c`): at both no task has run an
-//! instruction of its own. At `post-restore` they wait in CRIU's restorer, connections are still in repair mode, and whatever
-//! is not an answer of success (failure, our death) makes CRIU kill them. At `pre-resume` connections are live again, and
-//! CRIU *ignores* a failure: the tasks would run after our death.
+//! A restore is held at `post-restore`, not `pre-resume` (CRIU 4.2, `restore_root_task` in `criu/cr-restore.c`). At
+//! both points no task has run its own code. At `post-restore` the tasks wait in CRIU's restorer, connections are still
+//! in repair mode, and anything but a success reply, including the caller's death, makes CRIU kill them. At
+//! `pre-resume` connections are live again, and CRIU *ignores* a failure: the tasks would run after the caller died.
 //!
-//! **Keep packets away** from the network namespace from before a dump until its end, and until a restore is released (a link
-//! that is down, a queue of ours). CRIU's own network lock is off, for it costs 9-50 ms, and the kernel acknowledges what
-//! arrives at a socket in repair mode: what a client sends to a held dump would count as received, and be lost with it.
+//! **Keep packets away** from the network namespace for the whole of a dump, and until a restore is released (take the
+//! link down, or queue them). CRIU's own network lock is off because it costs 9-50 ms, and the kernel acknowledges data
+//! that reaches a socket in repair mode: data sent to a held dump would count as received, and be lost with it.
 //!
-//! What happens when someone dies while a dump is held:
+//! If a process dies while a dump is held:
 //!
-//! | who | [`Held`] alone | in a [`holder`] |
+//! | process | [`Held`] alone | in a [`holder`] |
 //! | --- | --- | --- |
-//! | our process | CRIU resumes the tasks | the tasks stand; reconnect |
-//! | CRIU | the tasks run on, their connections are broken | the tasks stand; abort mends the connections |
-//! | the holder | | the tasks stand, stopped by signal: [`Tree`] kills or resumes them |
+//! | the caller | CRIU resumes the tasks | the tasks stay frozen; reconnect |
+//! | CRIU | the tasks resume with broken connections | the tasks stay frozen; an abort ends repair mode |
+//! | the holder | | SIGSTOP keeps the tasks frozen: [`Tree`] kills or resumes them |
 //!
-//! All calls block; each ends at its deadline, give or take the seconds in which a CRIU that hangs is ended.
+//! All calls block until their deadline at most, plus the few seconds that killing a hung CRIU takes.
 //!
-//! Invariant: knows nothing of containers, engines and ledgers; a call that fails leaves the source running, and of a restore
-//! nothing, unless its documentation says otherwise.
+//! Invariant: knows nothing of containers, engines and ledgers. Unless documented otherwise, a failed dump leaves the
+//! source running, and a failed restore leaves no process behind.
 
 mod aio;
 mod confined;

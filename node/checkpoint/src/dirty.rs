@@ -1,24 +1,24 @@
-//! Which pages of a running process were written, found from outside by userfaultfd write protection.
+//! Tracks the dirty pages of a running process from outside, by userfaultfd write protection.
 //!
-//! The process runs on, except for 0.1 ms at the beginning. Each [round](Tracker::round) tells what has to be copied again;
-//! when little enough is left ([`Rounds`]), the process is stopped by other means (CRIU), and a last round tells the rest.
+//! The process keeps running, except for 0.1 ms at the start. Each [round](Tracker::round) reports the pages to copy
+//! again. When few enough remain ([`Rounds`]), the caller freezes the process (with CRIU), and a last round reports the
+//! rest.
 //!
 //! ```text
-//! attach            a thread of the process makes a userfaultfd and gives it to us (`inject`)
-//! round: Running    mappings are listed, new ones registered; PAGEMAP_SCAN reports written pages and protects them again
-//! read              pages are copied; what is written from now on is in the next round
+//! attach            a thread of the process creates a userfaultfd, and the tracker takes it (`inject`)
+//! round: Running    lists mappings and registers new ones; PAGEMAP_SCAN reports written pages and protects them again
+//! read              copies pages; later writes appear in the next round
 //! ...
-//! round: Stopped    nothing is protected or injected any more, only told
-//! drop              the userfaultfd is closed, the process is as it was
+//! round: Stopped    only reports: no protection, no injection
+//! drop              closes the userfaultfd; the process is unchanged
 //! ```
 //!
-//! Invariant: memory that was reported and copied in every round equals the process's memory after the last one; when in
-//! doubt a page is reported again. What is not tracked is named in [`Round::left`], for the final copy (CRIU's images).
+//! Invariant: if the pages of every round are copied, the copy equals the process's memory after the last round; in
+//! doubt, a page is reported again. Untracked mappings are listed in [`Round::left`] and go into CRIU's images.
 //!
-//! Limits: devices that write to pages behind the page tables (pinned for RDMA or io_uring, or for a read with `O_DIRECT`)
-//! are not seen, hence such a process is refused ([`Refusal::Pinned`], [`Refusal::Direct`]) and compared by content. A
-//! transparent huge page is split when it is first written. A thread's first write to a protected page costs it a minor
-//! fault.
+//! Limits: device writes that bypass the page tables (pages pinned for RDMA or io_uring, reads with `O_DIRECT`) are
+//! invisible, so such a process is refused ([`Refusal::Pinned`], [`Refusal::Direct`]) and compared by content. The
+//! first write to a transparent huge page splits it. The first write to a protected page costs a minor fault.
 
 #![cfg_attr(test, expect(clippy::single_range_in_vec_init, reason = "a list of one range is meant"))]
 
@@ -230,7 +230,7 @@ impl Tracker {
     ///
     /// # Errors
     /// [`Error::Gone`] if the process has ended; [`Error::Replaced`] if it runs another program, [`Error::Refused`] if the
-    /// method is right for it no longer: attach anew. After any error, the next round reports everything again.
+    /// method is right for it no longer: attach again. After any error, the next round reports everything again.
     pub fn round(&mut self, phase: Phase) -> Result<Round, Error> {
         match &mut self.backend {
             Backend::WriteProtect(tracker) => tracker.round(phase),
@@ -271,16 +271,16 @@ fn everything(pid: i32) -> Result<Round, Error> {
 #[derive(Debug, thiserror::Error)]
 pub enum Refusal {
     /// Registers cannot be borrowed on this processor yet.
-    #[error("registers are not borrowed on {0} yet")]
+    #[error("system call injection is not supported on {0}")]
     Architecture(&'static str),
     /// Registers of a 32-bit program are not borrowed.
     #[error("it runs a 32-bit program")]
     Program32,
     /// Only one tracer can hold a thread.
-    #[error("process {0} traces it already (a debugger or strace)")]
+    #[error("process {0} already traces it (a debugger or strace)")]
     Traced(i32),
     /// The kernel forbids to trace it.
-    #[error("it may not be traced: CAP_SYS_PTRACE is needed, and no security module in the way")]
+    #[error("ptrace is denied: it needs CAP_SYS_PTRACE, and the security module must allow it")]
     Ptrace(#[source] Errno),
     /// Its filter may forbid userfaultfd or kill it for the call, and cannot be suspended.
     #[error(
@@ -292,13 +292,13 @@ pub enum Refusal {
     #[error("its threads do not share their descriptors")]
     OwnDescriptors,
     /// Not even the vdso has one.
-    #[error("no instruction that enters the kernel was found in its code")]
+    #[error("its code has no system call instruction")]
     NoInstruction,
     /// The kernel lacks the call.
     #[error("this kernel has no userfaultfd (CONFIG_USERFAULTFD)")]
     NoUserfaultfd,
     /// The kernel or a security module refuses the call, or descriptors are used up.
-    #[error("userfaultfd is refused to it")]
+    #[error("it cannot create a userfaultfd")]
     Userfaultfd(#[source] Errno),
     /// Before Linux 6.7.
     #[error("this kernel has no asynchronous write protection (Linux 6.7)")]
@@ -310,10 +310,10 @@ pub enum Refusal {
     #[error("this kernel keeps no soft-dirty bits (CONFIG_MEM_SOFT_DIRTY)")]
     NoSoftDirty,
     /// Writes to pinned pages are seen by no page table.
-    #[error("it has pinned pages (io_uring buffers or RDMA), which are written behind its page tables")]
+    #[error("it has pinned pages (io_uring buffers or RDMA), whose writes bypass its page tables")]
     Pinned,
     /// As above, for as long as a read takes: the page would be copied before the disk has written it.
-    #[error("it has a file open with O_DIRECT, from which disks write to its memory behind its page tables")]
+    #[error("it has a file open with O_DIRECT, whose reads bypass its page tables")]
     Direct,
 }
 
@@ -321,19 +321,19 @@ pub enum Refusal {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// It has ended, or is about to.
-    #[error("process {pid} is gone")]
+    #[error("process {pid} has exited")]
     Gone {
         /// The process.
         pid: i32,
     },
     /// It called `execve`: its memory is new.
-    #[error("process {pid} runs another program now: attach to it again")]
+    #[error("process {pid} called execve: attach to it again")]
     Replaced {
         /// The process.
         pid: i32,
     },
     /// This method does not do.
-    #[error("process {pid} cannot be tracked so: {refusal}")]
+    #[error("cannot track process {pid} by this method: {refusal}")]
     Refused {
         /// The process.
         pid: i32,
@@ -342,7 +342,7 @@ pub enum Error {
         refusal: Refusal,
     },
     /// Its threads wait for disks, or are frozen.
-    #[error("no thread of process {pid} stopped within {} ms: it may be frozen or wait for a disk; try again", patience.as_millis())]
+    #[error("no thread of process {pid} stopped within {} ms: it may be frozen or blocked on I/O; try again", patience.as_millis())]
     Unresponsive {
         /// The process.
         pid: i32,
@@ -356,7 +356,7 @@ pub enum Error {
         pid: i32,
     },
     /// The borrowed registers caused a fault; they were given back.
-    #[error("a system call on behalf of process {pid} caused signal {signal}")]
+    #[error("a system call injected into process {pid} caused signal {signal}")]
     Faulted {
         /// The process.
         pid: i32,

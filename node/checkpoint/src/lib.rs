@@ -1,10 +1,11 @@
-//! Captures running processes and lets them go on elsewhere, with CRIU called directly and with their memory apart from the
-//! rest: most of it travels while they run, what is missing follows when they run again.
+//! Checkpoints and restores running processes by calling CRIU directly, and transfers their memory separately: most of
+//! it by pre-copy while they run, the rest by post-copy after they resume.
 //!
-//! [`criu`] speaks CRIU's RPC and holds a dump or a restore at the moments that matter; [`dirty`] tells which pages of a
-//! running process were written; [`precopy`] sends them ahead; [`pages`] serves those that a restored process still lacks.
+//! [`criu`] drives CRIU's RPC and holds a dump or a restore at its commit point; [`dirty`] tracks the pages that a
+//! running process writes; [`precopy`] sends them to the target; [`pages`] serves those that a restored process still
+//! lacks.
 //!
-//! Invariant: what calls the kernel directly lies here, each unsafe block with the reason why it is sound.
+//! Invariant: direct kernel calls live in this crate, and each unsafe block says why it is sound.
 
 mod compat;
 pub mod criu;

@@ -1,25 +1,26 @@
-//! Serves the pages that a restored process still lacks, in place of `criu lazy-pages` and CRIU's page server.
+//! Post-copy: serves the pages that a restored process still lacks, in place of `criu lazy-pages` and CRIU's page
+//! server.
 //!
 //! ```text
 //!  source                                    target
 //!  frozen tasks ──► Server ◄══ wire ══► Service ──► UFFDIO_COPY ──► restored tasks
 //!                                        ▲    ▲                          │
-//!                           Store ───────┘    └── notes ── guard ◄───────┘ userfaultfds (from CRIU), events
+//!                           Store ───────┘    └─ messages ─ guard ◄──────┘ userfaultfds (from CRIU), events
 //! ```
 //!
-//! [`guard`] runs in a process of its own: it takes the userfaultfds from CRIU and holds them, so that missing pages are
-//! never read as zeros, whoever dies. [`Service`] fills pages from a local [`Store`] and from the source, where [`Server`]
-//! reads them from the frozen tasks. The bytes between the two are described in `wire`; the images that say which pages are
-//! missing are read by [`image`].
+//! [`guard`] runs in its own process. It receives the userfaultfds from CRIU and keeps them open, so that a missing
+//! page never reads as zeros, whichever process dies. [`Service`] fills pages from a local [`Store`] and from the
+//! source, where [`Server`] reads them from the frozen tasks. `wire` defines the protocol between the two; [`image`]
+//! reads which pages are missing from CRIU's images.
 //!
-//! The order at the target: start the guard's process, [`Service::start`], CRIU's restore with lazy pages, [`Service::protect`]
-//! before the tasks run, [`Service::wait`].
+//! The order at the target: start the guard process, [`Service::start`], CRIU's restore with lazy pages,
+//! [`Service::protect`] before the tasks run, [`Service::wait`].
 //!
-//! Invariant: a page is filled with what it held when its task was frozen, or its thread waits, or its task is dead.
+//! Invariant: a page is filled with the content it had at the freeze, or its thread waits, or its task is dead.
 //!
-//! One hole is the kernel's: events of two threads are queued in the order in which the threads come to wait, not in which
-//! they changed the mappings. A program that moves a mapping (`mremap`) with missing pages to a place that another thread of
-//! it is just unmapping, before that call has returned, can lose pages.
+//! Limit: the kernel queues the events of two threads in the order in which they block, not in which they changed the
+//! mappings. A program can lose pages if it moves a mapping with missing pages (`mremap`) to an address that another of
+//! its threads is unmapping, before that call has returned.
 
 mod attach;
 mod connection;

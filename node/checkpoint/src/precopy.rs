@@ -1,4 +1,5 @@
-//! Memory that travels while its processes run, so that after the switch only what changed is missing.
+//! Pre-copy: transfers memory while its processes run, so that only recently written pages are missing after the
+//! freeze.
 //!
 //! ```text
 //!  source                                                   target
@@ -8,24 +9,23 @@
 //!  Sender::finish ─────────────────── Final ───── by the images ───► Receiver::finish ──► a pages::Store
 //! ```
 //!
-//! [`Sender`] copies all tracked memory, then in rounds what was written meanwhile, as long as a round is worth it
-//! ([`Rounds`](crate::dirty::Rounds)). From then on it only keeps up: it sends pages that were written and have been left
-//! alone since. When the tasks are frozen, [`Sender::finish`] tells in a few milliseconds, without reading any memory, which
-//! of the pages that it sent still hold what the tasks have: that is [`Final`], which travels with the images.
-//! [`Receiver::finish`] makes of the pages it received and of [`Final`] a store for the page service, which asks the source
-//! for the rest.
+//! [`Sender`] copies all tracked memory, then the dirty pages in rounds, until the rounds converge
+//! ([`Rounds`](crate::dirty::Rounds)). After that it sends only pages that were written and have since gone cold. Once
+//! the tasks are frozen, [`Sender::finish`] lists the sent pages that are still valid, in a few milliseconds and
+//! without reading memory. That list, [`Final`], is sent with the images. [`Receiver::finish`] combines it with the
+//! received pages into a store for the page service, which fetches the rest from the source.
 //!
-//! Memory that tasks share without a file travels, too. Nobody can vouch for that; the page service asks the source about each page
-//! (`common`).
+//! Shared anonymous memory is pre-copied too. Writes to it cannot be tracked, so the page service has the source
+//! confirm each page (`shared_memory`).
 //!
-//! A task is named by its pid in CRIU's images, that is the innermost one. The frames are described in `wire`. Their running
-//! hash, the *transcript*, is in [`Final`]: whoever signs that vouches for every page.
+//! A task is identified by its pid in CRIU's images, which is its innermost one. `wire` defines the frames. Their
+//! running hash, the *transcript*, is part of [`Final`], so a signature on that covers every page.
 //!
-//! When the connection breaks, both sides end with an error and the pages that came are of no use: another pre-copy starts
-//! from nothing, and the handoff goes on without.
+//! If the connection breaks, both sides fail and the received pages are discarded. The handoff continues without them,
+//! and another pre-copy starts from scratch.
 //!
-//! Invariant: a page in the store is what its task had when it was frozen. Whatever goes wrong costs pages, never the tasks:
-//! the processes are as they were when the [`Sender`] is dropped.
+//! Invariant: a page in the store has its content at the freeze. A failure costs pages, never the tasks: dropping the
+//! [`Sender`] leaves the processes unchanged.
 
 #![cfg_attr(test, expect(clippy::single_range_in_vec_init, reason = "a list of one range is meant"))]
 
@@ -57,22 +57,22 @@ pub use shared_memory::Sent;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The connection is lost, or the other side breaks the protocol.
-    #[error("send or receive memory ahead")]
+    #[error("transfer memory by pre-copy")]
     Wire(#[from] WireError),
     /// The tree's memory cannot be tracked any more.
     #[error("track the memory of the processes")]
     Track(#[from] dirty::Error),
     /// There is no thread or no memory for it.
-    #[error("start to copy ahead")]
+    #[error("start the pre-copy")]
     Start(#[source] io::Error),
     /// The source vouches for other pages than those that came.
-    #[error("what was received ahead is not what the source vouches for: the transcripts differ")]
+    #[error("the pre-copied pages do not match the source's transcript")]
     Transcript,
     /// The last pages did not come in time.
-    #[error("what was sent ahead did not end within {} ms", .0.as_millis())]
+    #[error("the pre-copy stream did not end within {} ms", .0.as_millis())]
     Late(Duration),
     /// The bytes are no [`Final`].
-    #[error("what a source tells of the pages that it sent ahead is malformed: {0}")]
+    #[error("the source's final pre-copy record is malformed: {0}")]
     Malformed(&'static str),
     /// It has been dropped or has ended before.
     #[error("the pre-copy has ended")]

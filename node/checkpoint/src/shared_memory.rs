@@ -1,6 +1,7 @@
-//! Memory that the tasks of a tree share without a file (`MAP_SHARED | MAP_ANONYMOUS`), at its source.
+//! Locates shared anonymous memory (`MAP_SHARED | MAP_ANONYMOUS`) in a process tree at the source.
 //!
-//! It has no address of its own. So one task that has mapped all of it is its *home*, and it is known by its addresses there.
+//! Such memory has no address of its own. One task that maps all of it is its *home*, and its pages are identified by
+//! their addresses in that task.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -1,7 +1,7 @@
-//! For tests: all that reads memory and images of another site, as one function of bytes.
+//! For tests and fuzzers: every decoder of another site's memory and images, behind one function of bytes.
 //!
-//! A source that lies hashes and compresses its lies as it should. That is done for the bytes here, or a fuzzer would never get
-//! past it.
+//! A malicious source hashes and compresses its input correctly. The harness does the same, or a fuzzer would never get
+//! past those checks.
 
 use crate::pages::frame::{HEAD, Packer};
 use crate::pages::{Store, page_bytes, page_size};

@@ -1,7 +1,7 @@
-//! Holding dumps and restores, with CRIU itself, of a container with threads, memory that it knows, and a connection.
+//! Held dumps and restores with the real CRIU, of a container with threads, known memory content and a connection.
 //!
-//! This program plays all parts: outside of the lab it starts itself inside, once per test; there it is the test, and what it
-//! starts are its other roles.
+//! This program plays every role: outside the lab it starts itself inside, once per test; there it runs the test and
+//! starts its other roles.
 
 mod common;
 
@@ -121,7 +121,7 @@ fn an_older_criu_is_refused() {
     let error = Criu::at("/program").version(soon()).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "CRIU 4.1.1 is too old: 4.2 or newer is needed, for older ones fail on Linux 6.16 and later"
+        "CRIU 4.1.1 is too old: 4.2 or newer is needed, because older versions fail on Linux 6.16 and later"
     );
     assert!(matches!(Criu::at("/nowhere/criu").version(soon()), Err(Error::Start { .. })));
 }

@@ -1,8 +1,8 @@
-//! The page service with CRIU itself: a container with threads that read, write and fork is dumped lazily, restored into a
-//! new pid namespace while the source is held, and gets its memory from there.
+//! The page service with the real CRIU: a container whose threads read, write and fork is dumped lazily, restored into
+//! a new PID namespace while the source is held, and fetches its memory from there.
 //!
-//! This program plays all parts: outside of the lab it starts itself inside, once per test; there it is the test, and what it
-//! starts are its other roles.
+//! This program plays every role: outside the lab it starts itself inside, once per test; there it runs the test and
+//! starts its other roles.
 
 #![allow(clippy::cast_possible_truncation, reason = "its own small numbers, and addresses of this machine")]
 

@@ -1,7 +1,7 @@
-//! The page service with real processes and real userfaultfds, without CRIU: a child of the test does what CRIU's restorer
-//! does, then reads and moves its memory while it is filled. Needs root.
+//! The page service with real processes and userfaultfds, without CRIU: a child of the test imitates CRIU's restorer,
+//! then reads and remaps its memory while it is filled. Needs root.
 //!
-//! Every process is this test program, in a role that its first argument names.
+//! Every process is this test program, in the role that its first argument names.
 
 #![allow(clippy::cast_possible_truncation, reason = "its own small numbers, and addresses of this machine")]
 

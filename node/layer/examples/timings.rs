@@ -1,4 +1,4 @@
-//! What moving a layer takes: 10,000 small files and four of 64 MiB, from one directory to another in one process.
+//! Measures the transfer of a layer of 10,000 small files and four of 64 MiB between two directories, in one process.
 //!
 //! `cargo run -p godwit-layer --example timings [directory on the file system to measure]`
 

@@ -1,4 +1,4 @@
-//! The last changes of a tree: what a target that was kept up to date still lacks when all tasks are stopped.
+//! Writes a tree's final delta: everything that a synchronised target still lacks once the tasks are frozen.
 
 use std::collections::HashSet;
 use std::io::Write;
@@ -29,7 +29,7 @@ pub fn changes(
         if !told.insert(hash) {
             continue;
         }
-        let (path, content, cell) = tree.chunk(place).ok_or(SessionError::Broken("a file above all sizes"))?;
+        let (path, content, cell) = tree.chunk(place).ok_or(SessionError::Broken("file too large to index"))?;
         let data = scanner.read(path, content, cell)?;
         place.answer(&mut write, Some(&data))?;
         sent.chunks += 1;

@@ -1,4 +1,4 @@
-//! Files and their attributes below a directory, in calls that no symbolic link can lead elsewhere.
+//! Reads files and their attributes beneath a directory, with calls that follow no symbolic link.
 
 use std::ffi::OsStr;
 use std::fs::File;

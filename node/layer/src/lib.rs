@@ -1,35 +1,35 @@
-//! Moves the writable layer of a container, or a volume, by content while the container runs. Only its last changes move
-//! while the container stands still.
+//! Synchronises a container's writable layer, or a volume, by content while the container runs. Only the last changes
+//! are transferred during the downtime.
 //!
 //! ```text
 //!  source                                                   target
-//!    | scan while it runs                                      | open: what lies there is read
-//!    |  <-------------------- greeting, tree I have --------   |
-//!    |  -- greeting, round: what changed since that tree -->   |
-//!    |  <------------------------------- chunks I lack -----   | lays out names and files
-//!    |  -- chunks ------------------------------------------>  | writes what has its hash
+//!    | scan while it runs                                      | open: scans existing files
+//!    |  <--------------- greeting, root of current tree ----   |
+//!    |  -- greeting, round: changes since that tree -------->  |
+//!    |  <--------------------- requests for missing chunks -   | creates names and files
+//!    |  -- chunks ------------------------------------------>  | checks hashes, writes
 //!    |  <------------------------------------- staged ------   |
-//!    |        ... again and again while it runs                |
-//!    | all tasks stopped: scan again                           |
-//!    |  == last changes, with every chunk that is lacking ==>  | apply; every byte must be what its hash says
+//!    |        ... repeated while it runs                       |
+//!    | all tasks frozen: scan again                            |
+//!    |  == last changes, with every missing chunk ==========>  | apply; every byte must match its hash
 //! ```
 //!
-//! A chunk that is read while tasks run is a hint. What counts is the last tree: the last changes are bytes that the caller
-//! signs, and every byte at the target is checked against the tree in them. See [`Scanner`] for why the last scan misses no
+//! A chunk read while the tasks run is only a hint. The last tree is authoritative: the caller signs the last changes,
+//! and every byte at the target is verified against the tree in them. See [`Scanner`] for why the last scan misses no
 //! change.
 //!
-//! The target works in the place where the tree will be needed. Nothing else may use it, but for the overlay above an upper
-//! directory: once that is mounted, the target works [through it](Receiver::mount).
+//! The target writes directly into the tree's final directory. Nothing else may use that, except an overlay whose upper
+//! directory it is: once that is mounted, the target writes [through it](Receiver::mount).
 //!
-//! Kept: contents with their holes, owners, modes, modification times to the nanosecond, hard and symbolic links, devices,
-//! FIFOs, extended attributes, an overlay's deleted files and replaced directories.
+//! Preserved: content with its holes, owners, modes, modification times to the nanosecond, hard and symbolic links,
+//! devices, FIFOs, extended attributes, an overlay's whiteouts and opaque directories.
 //!
-//! Not kept: sockets and files that are open but have no name, which CRIU makes again; access times; file attributes of
-//! `chattr`; space that was reserved and never written, which becomes a hole.
+//! Not preserved: sockets and unlinked open files, which CRIU recreates; access times; `chattr` attributes;
+//! preallocated space that was never written, which becomes a hole.
 //!
-//! Invariant: knows nothing of what carries its bytes, nor of keys.
-//! Invariant: what comes from another site is bounded before it is believed; every path leads through directories only,
-//! never through a symbolic link.
+//! Invariant: knows nothing of the transport or of keys.
+//!
+//! Invariant: input from another site is bounded before it is parsed, and no path is resolved through a symbolic link.
 
 mod bounded;
 mod changes;
@@ -99,21 +99,21 @@ impl Default for Limits {
 pub enum LayerError {
     #[error("{what} {}", path.display())]
     Io { what: &'static str, path: PathBuf, source: io::Error },
-    #[error("{} refers to a layer below by the overlay's {attribute}, which does not travel: mount without it", path.display())]
+    #[error("{} refers to a lower layer by the overlay's {attribute}, which cannot be migrated: mount without it", path.display())]
     Refers { path: PathBuf, attribute: &'static str },
     #[error("entry {} would leave the layer", .0.display())]
     Escapes(PathBuf),
-    #[error("{}: with it the files hold more than {limit} bytes, holes counted", path.display())]
+    #[error("{}: the files exceed {limit} bytes, including holes", path.display())]
     TooLarge { path: PathBuf, limit: u64 },
     #[error("more than {0} names")]
     TooMany(usize),
     #[error("entry {}: {what}", path.display())]
     Malformed { path: PathBuf, what: &'static str },
-    #[error("{} changed while everything should stand still: something outside of the container writes to it", .0.display())]
+    #[error("{} changed while the container was frozen: a process outside the container writes to it", .0.display())]
     Changed(PathBuf),
-    #[error("the files hold more data than the {0} bytes that there is room for")]
+    #[error("the files' data exceeds the {0} bytes available")]
     NoRoom(u64),
-    #[error("the disk is full but for the {0} bytes that it keeps free")]
+    #[error("the disk is full except for its reserve of {0} bytes")]
     Full(u64),
 }
 

@@ -1,4 +1,4 @@
-//! A path inside a layer.
+//! A validated relative path that cannot leave its layer.
 
 use std::ffi::OsStr;
 use std::fmt;

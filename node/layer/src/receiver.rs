@@ -1,4 +1,4 @@
-//! The target's side of a session.
+//! The target's side of a layer session: receives trees, requests missing chunks, and applies the last changes.
 
 use std::collections::HashMap;
 use std::io::{BufReader, BufWriter, Read, Write};
@@ -130,7 +130,7 @@ impl Receiver {
                     }
                 }
                 SourceFrame::Says(FromSource::End(_)) => break,
-                _ => return Err(SessionError::Broken("not a chunk")),
+                _ => return Err(SessionError::Broken("expected a chunk")),
             }
         }
         if let Some(lack) = lacks.into_values().next() {
@@ -163,7 +163,7 @@ impl Receiver {
     /// Reads the tree of a round: its root.
     fn hear(&mut self, read: &mut impl Read) -> Result<Hash, SessionError> {
         let SourceFrame::Says(FromSource::Round { on_yours }) = SourceFrame::read(read)? else {
-            return Err(SessionError::Broken("a round begins with its base"));
+            return Err(SessionError::Broken("expected the start of a round"));
         };
         let (mut gone, mut new) = (Vec::new(), Vec::new());
         let mut room = ROUND_MAX;
@@ -172,12 +172,12 @@ impl Receiver {
                 SourceFrame::Says(FromSource::Changes { gone: some_gone, new: some_new }) => {
                     let weight = some_gone.iter().map(LayerPath::weight).sum::<usize>()
                         + some_new.iter().map(Entry::weight).sum::<usize>();
-                    room = room.checked_sub(weight).ok_or(SessionError::Broken("a tree above its size"))?;
+                    room = room.checked_sub(weight).ok_or(SessionError::Broken("oversized tree"))?;
                     gone.extend(some_gone);
                     new.extend(some_new.into_iter().map(Arc::new));
                 }
                 SourceFrame::Says(FromSource::End(root)) => break root,
-                _ => return Err(SessionError::Broken("not a part of a tree")),
+                _ => return Err(SessionError::Broken("expected tree changes")),
             }
         };
         let base = if on_yours { &*self.told.entries } else { &[] };
@@ -217,7 +217,7 @@ impl Receiver {
 
     /// The bytes that came.
     fn take(&mut self, lack: &MissingChunk, asked: ChunkIndex, frame: SourceFrame) -> Result<u64, SessionError> {
-        let wrong = SessionError::Broken("not the chunk that was asked for");
+        let wrong = SessionError::Broken("not the requested chunk");
         match frame {
             SourceFrame::Chunk(place, data) if place == asked => {
                 let chunk =
@@ -236,7 +236,7 @@ impl Receiver {
             let entry = self.told.entries.binary_search_by(|entry| entry.path.cmp(&location.path)).ok()?;
             Some(ChunkIndex { entry: u32::try_from(entry).ok()?, chunk: u32::try_from(location.cell).ok()? })
         };
-        place().ok_or(SessionError::Broken("a file above all sizes"))
+        place().ok_or(SessionError::Broken("file too large to index"))
     }
 }
 
@@ -344,42 +344,46 @@ mod tests {
         for (form, entries, what) in [
             (Form::Plain, vec![dir("d"), dir("d")], "out of order"),
             (Form::Plain, vec![dir("e"), dir("d")], "out of order"),
-            (Form::Plain, vec![whiteout("w")], "a mark of overlays"),
-            (Form::Plain, vec![entry("d", Kind::Directory { opaque: true })], "a mark of overlays"),
-            (Form::Plain, vec![link("l", "gone")], "a link to what is not there"),
-            (Form::Plain, vec![dir("d"), link("l", "d")], "a link to what is not there"),
-            (Form::Plain, vec![link("a", "b"), file("b", b"b")], "a link to what is not there"),
-            (Form::Overlay, vec![whiteout("a"), link("b", "a")], "a link to what is not there"),
-            (Form::Plain, vec![file("a", b"a"), link("b", "a"), link("c", "b")], "a link to what is not there"),
-            (Form::Overlay, vec![with(whiteout("w"), |a| a.mode = 0o644)], "attributes of its own"),
+            (Form::Plain, vec![whiteout("w")], "a whiteout or opaque directory outside an overlay"),
+            (
+                Form::Plain,
+                vec![entry("d", Kind::Directory { opaque: true })],
+                "a whiteout or opaque directory outside an overlay",
+            ),
+            (Form::Plain, vec![link("l", "gone")], "hard link to a missing entry"),
+            (Form::Plain, vec![dir("d"), link("l", "d")], "hard link to a missing entry"),
+            (Form::Plain, vec![link("a", "b"), file("b", b"b")], "hard link to a missing entry"),
+            (Form::Overlay, vec![whiteout("a"), link("b", "a")], "hard link to a missing entry"),
+            (Form::Plain, vec![file("a", b"a"), link("b", "a"), link("c", "b")], "hard link to a missing entry"),
+            (Form::Overlay, vec![with(whiteout("w"), |a| a.mode = 0o644)], "attributes on a hard link or whiteout"),
             (
                 Form::Overlay,
                 vec![of(vec![xattr("trusted.overlay.redirect", 1)])],
-                "an attribute that belongs to an overlay",
+                "an extended attribute reserved for overlayfs",
             ),
-            (Form::Plain, vec![of(vec![xattr("", 1)])], "an attribute"),
-            (Form::Plain, vec![of(vec![xattr("user.\0", 1)])], "an attribute"),
-            (Form::Plain, vec![of(vec![xattr("user.a", 65_537)])], "an attribute"),
-            (Form::Plain, vec![of(vec![xattr("user.b", 1), xattr("user.a", 1)])], "an attribute"),
-            (Form::Plain, vec![with(dir("d"), |a| a.mode = 0o10000)], "its mode"),
-            (Form::Plain, vec![with(dir("d"), |a| a.mtime_ns = 1_000_000_000)], "its time"),
-            (Form::Plain, vec![symlink(b"")], "a link without a target"),
-            (Form::Plain, vec![symlink(b"a\0b")], "a link without a target"),
-            (Form::Plain, vec![symlink(&[b'a'; 4096])], "a link without a target"),
-            (Form::Plain, vec![char(4096, 0)], "a device without a number"),
-            (Form::Overlay, vec![char(0, 0)], "a device without a number"),
-            (Form::Plain, vec![content(9, &[(0, 5), (4, 5)], 1)], "ranges of data that overlap or touch"),
-            (Form::Plain, vec![content(9, &[(0, 5), (5, 4)], 1)], "ranges of data that overlap or touch"),
-            (Form::Plain, vec![content(9, &[(3, 0)], 0)], "ranges of data that overlap or touch"),
-            (Form::Plain, vec![content(9, &[(u64::MAX, 2)], 1)], "a range of data beyond all files"),
+            (Form::Plain, vec![of(vec![xattr("", 1)])], "invalid extended attribute"),
+            (Form::Plain, vec![of(vec![xattr("user.\0", 1)])], "invalid extended attribute"),
+            (Form::Plain, vec![of(vec![xattr("user.a", 65_537)])], "invalid extended attribute"),
+            (Form::Plain, vec![of(vec![xattr("user.b", 1), xattr("user.a", 1)])], "invalid extended attribute"),
+            (Form::Plain, vec![with(dir("d"), |a| a.mode = 0o10000)], "invalid mode"),
+            (Form::Plain, vec![with(dir("d"), |a| a.mtime_ns = 1_000_000_000)], "invalid modification time"),
+            (Form::Plain, vec![symlink(b"")], "invalid symbolic link target"),
+            (Form::Plain, vec![symlink(b"a\0b")], "invalid symbolic link target"),
+            (Form::Plain, vec![symlink(&[b'a'; 4096])], "invalid symbolic link target"),
+            (Form::Plain, vec![char(4096, 0)], "invalid device number"),
+            (Form::Overlay, vec![char(0, 0)], "invalid device number"),
+            (Form::Plain, vec![content(9, &[(0, 5), (4, 5)], 1)], "overlapping or adjacent extents"),
+            (Form::Plain, vec![content(9, &[(0, 5), (5, 4)], 1)], "overlapping or adjacent extents"),
+            (Form::Plain, vec![content(9, &[(3, 0)], 0)], "overlapping or adjacent extents"),
+            (Form::Plain, vec![content(9, &[(u64::MAX, 2)], 1)], "an extent's end overflows"),
             (Form::Plain, vec![content(9, &[(0, 10)], 1)], "data beyond its end"),
-            (Form::Plain, vec![content(9, &[(0, 9)], 2)], "chunks that do not make its content"),
-            (Form::Plain, vec![content(u64::MAX, &[(0, u64::MAX)], 2)], "chunks that do not make its content"),
-            (Form::Plain, vec![content(CHUNK + 1, &[(CHUNK - 1, 2)], 1)], "chunks that do not make its content"),
+            (Form::Plain, vec![content(9, &[(0, 9)], 2)], "its chunks do not match its extents"),
+            (Form::Plain, vec![content(u64::MAX, &[(0, u64::MAX)], 2)], "its chunks do not match its extents"),
+            (Form::Plain, vec![content(CHUNK + 1, &[(CHUNK - 1, 2)], 1)], "its chunks do not match its extents"),
             (
                 Form::Plain,
                 vec![content(99, &[(0, 1), (5, 1), (9, 1), (20, 1)], 1)],
-                "with it the files have more holes than the limit",
+                "the files exceed the limit on holes",
             ),
         ] {
             let entries: Vec<_> = [dir("")].into_iter().chain(entries).collect();
@@ -419,7 +423,7 @@ mod tests {
             let mut bytes = bytes.clone();
             bytes[at..at + said.len()].copy_from_slice(meant.as_bytes());
             let refused = refusal(&bytes, Form::Plain);
-            assert!(matches!(refused, SessionError::Broken("bytes that are no message")), "{meant}: {refused:?}");
+            assert!(matches!(refused, SessionError::Broken("malformed message")), "{meant}: {refused:?}");
         }
     }
 
@@ -458,7 +462,7 @@ mod tests {
             assert!(said.ends_with(&staged));
             match applied {
                 Some(SessionError::Wrong { path: at, chunk: 0 }) => assert_eq!(at, path("f")),
-                Some(SessionError::Broken("not a chunk")) if data.is_none() => {}
+                Some(SessionError::Broken("expected a chunk")) if data.is_none() => {}
                 other => panic!("{other:?}"),
             }
         }

@@ -1,4 +1,4 @@
-//! A directory into a tree, quickly when little changed.
+//! Scans a directory into a tree, rereading only the files that changed since the previous scan.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -65,7 +65,7 @@ pub enum Moment {
 /// remains is the real-time clock set back to the very nanosecond of an earlier change, and a direct write or page fault
 /// that takes longer than `quiet`.
 ///
-/// # What it costs in the frozen time
+/// # What it costs in the downtime
 ///
 /// One `statx` a name, about 3 µs with all that follows, and reading every changed file to its end, at about 3 GB/s a core from
 /// the page cache: a gigabyte that changed takes 160 ms on two cores. The kernel does not say which pages of a file changed:
@@ -88,14 +88,14 @@ pub struct Scanned {
     pub tree: Tree,
     /// Files whose content was read.
     pub files_read: u64,
-    /// Bytes that were read. What a scan in the frozen time will cost is about what the scan before read.
+    /// Bytes that were read. What a scan in the downtime will cost is about what the scan before read.
     pub bytes_read: u64,
 }
 
 /// Device and inode.
 type Id = (u64, u64);
 
-/// What tells that a file is as it was.
+/// The metadata that shows a file to be unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Fingerprint {
     mode: u16,
@@ -253,7 +253,7 @@ impl Round<'_> {
             if matches!(name, b"." | b"..") {
                 continue;
             }
-            let child = path.join(name).map_err(|_| LayerError::malformed(path, "a path that is too long"))?;
+            let child = path.join(name).map_err(|_| LayerError::malformed(path, "path too long"))?;
             let meta = files::stat_at(&dir, OsStr::from_bytes(name));
             let Some(meta) = self.unless_gone("read", &child, meta)? else { continue };
             found.extend(self.look(&dir, OsStr::from_bytes(name), child, &meta)?);
@@ -427,8 +427,7 @@ impl Round<'_> {
         }
         let extents = files::extents(&file, size, self.scanner.limits.extents);
         let extents = extents.map_err(self.io("find the holes of", path))?;
-        let extents =
-            extents.ok_or_else(|| LayerError::malformed(path, "with it the files have more holes than the limit"))?;
+        let extents = extents.ok_or_else(|| LayerError::malformed(path, "the files exceed the limit on holes"))?;
         let Some((attributes, _)) = self.attributes(path, Node::Open(&file), &meta)? else { return Ok(None) };
         let mut content = Content { size, extents, chunks: Vec::new() };
         let cells: Vec<u64> = content.cells().collect();

@@ -1,4 +1,4 @@
-//! The source's side of a session.
+//! The source's side of a layer session: sends tree deltas and serves the chunks that the target requests.
 
 use std::collections::HashSet;
 use std::io::{BufReader, BufWriter, Read, Write};
@@ -54,7 +54,7 @@ impl<R: Read, W: Write> Sender<R, W> {
         let (mut read, mut write) = (BufReader::new(read), BufWriter::with_capacity(BUFFER, write));
         greet(&mut read, &mut write)?;
         let FromTarget::Have(have) = FromTarget::read(&mut read)? else {
-            return Err(SessionError::Broken("a target begins with what it has"));
+            return Err(SessionError::Broken("expected the root of the target's tree"));
         };
         let told = known.iter().rev().find(|tree| tree.root() == have).cloned();
         Ok(Self { read, write, told, base: None })
@@ -92,7 +92,7 @@ impl<R: Read, W: Write> Sender<R, W> {
                     return Ok(sent);
                 }
                 FromTarget::Want(_) | FromTarget::Have(_) => {
-                    return Err(SessionError::Broken("a target says no such thing here"));
+                    return Err(SessionError::Broken("unexpected message from the target"));
                 }
             }
         }

@@ -1,13 +1,12 @@
-//! A tree that is made to be like another one, where it will be needed.
+//! Updates a directory in place until it matches a given tree.
 //!
-//! While names are laid out, files that left the tree lie in a directory of its root, the trash: a file that was only renamed is
-//! taken from there, and one that was copied is copied here too.
+//! While names are updated, removed files wait in a trash directory in the root. A renamed file is taken from there,
+//! and a copied file is copied locally.
 //!
-//! An overlay that is mounted is worked on through its mount, as the kernel knows what it has seen there. Then a whiteout is
-//! made by a removal, and an opaque directory by removing what it hides.
+//! A mounted overlay is changed through its mount, because the kernel caches the layers beneath it. There a removal
+//! creates a whiteout, and a directory becomes opaque by removing the entries that it hides.
 //!
-//! Invariant: what is recorded of a file's content is what lies on the disk. A chunk is recorded as unknown before it is written
-//! over.
+//! Invariant: a file's recorded content matches the disk. A chunk is recorded as unknown before it is overwritten.
 
 mod attributes;
 mod finder;
@@ -268,7 +267,7 @@ impl Stage {
                     rustix::fs::mkdirat(&self.tree, &name, Mode::RWXU)?;
                     files::open_beneath(&self.tree, Path::new(&name), OFlags::RDONLY | OFlags::DIRECTORY)
                 };
-                let fd = make().map_err(LayerError::io("make a folder in", &self.shown))?;
+                let fd = make().map_err(LayerError::io("create a directory in", &self.shown))?;
                 self.touched.insert(LayerPath::ROOT);
                 Trash { name, fd, serial: 0 }
             }
@@ -386,8 +385,7 @@ impl Stage {
     fn hide(&self, path: &LayerPath, target: &Tree) -> Result<(), LayerError> {
         let dir = files::open_dir(&self.tree, path).map_err(self.io("open", path))?;
         for name in names(&dir).map_err(self.io("list", path))? {
-            let child =
-                path.join(name.as_bytes()).map_err(|_| LayerError::malformed(path, "a path that is too long"))?;
+            let child = path.join(name.as_bytes()).map_err(|_| LayerError::malformed(path, "path too long"))?;
             match target.at(&child).map(|entry| &entry.kind) {
                 None | Some(Kind::Whiteout) => remove_all(&dir, &name).map_err(self.io("remove", &child))?,
                 Some(Kind::Directory { .. }) if files::open_dir(&self.tree, &child).is_ok() => {

@@ -1,4 +1,4 @@
-//! For tests: what a source sends that lies about its files, but not about their hash.
+//! For tests: builds the stream of a malicious source, with arbitrary entries under a correct root hash.
 
 use std::mem;
 use std::sync::Arc;

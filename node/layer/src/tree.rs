@@ -1,8 +1,8 @@
-//! What a layer consists of, without the content itself: its manifest.
+//! A layer's manifest: its entries, with content hashes in place of content.
 //!
-//! Content is named by BLAKE3 in chunks of a fixed size, at multiples of it. What containers change in large files they
-//! change in place (databases) or at the end (logs), where cuts at fixed places lose nothing; cuts that follow the content
-//! would find text that was shifted, at a third of the speed, and shifted files are small ones: a chunk or two.
+//! Content is hashed with BLAKE3 in chunks of a fixed size at fixed offsets. Containers change large files in place
+//! (databases) or by appending (logs), where fixed chunking loses nothing. Content-defined chunking would find shifted
+//! data at a third of the speed, and files with shifted data are small: a chunk or two.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub struct Tree {
     pub(crate) entries: Vec<Arc<Entry>>,
 }
 
-/// A chunk's place in the tree of the round.
+/// Identifies a chunk in the round's tree, by its entry and its index in that file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[allow(missing_docs)] // named by themselves
 pub struct ChunkIndex {
@@ -211,9 +211,9 @@ impl Content {
         let mut end = None;
         for extent in &self.extents {
             if extent.length == 0 || end.is_some_and(|end| extent.offset <= end) {
-                return Err("ranges of data that overlap or touch");
+                return Err("overlapping or adjacent extents");
             }
-            end = Some(extent.offset.checked_add(extent.length).ok_or("a range of data beyond all files")?);
+            end = Some(extent.offset.checked_add(extent.length).ok_or("an extent's end overflows")?);
         }
         if self.extents.len() > EXTENTS_MAX {
             return Err("more holes than the limit");
@@ -231,17 +231,17 @@ impl Content {
             next = next.max(extent.end().div_ceil(CHUNK));
             sum + (next - first)
         });
-        if cells == self.chunks.len() as u64 { Ok(()) } else { Err("chunks that do not make its content") }
+        if cells == self.chunks.len() as u64 { Ok(()) } else { Err("its chunks do not match its extents") }
     }
 }
 
 impl Attributes {
     fn check(&self, form: Form) -> Result<(), &'static str> {
         if self.mode > 0o7777 {
-            return Err("its mode");
+            return Err("invalid mode");
         }
         if self.mtime_ns >= 1_000_000_000 {
-            return Err("its time");
+            return Err("invalid modification time");
         }
         let is_sound = |xattr: &Xattr| {
             !xattr.name.is_empty()
@@ -251,10 +251,10 @@ impl Attributes {
         };
         let is_ordered = self.xattrs.windows(2).all(|pair| pair[0].name < pair[1].name);
         if !self.xattrs.iter().all(is_sound) || !is_ordered || self.xattrs.len() > XATTRS_MAX {
-            return Err("an attribute");
+            return Err("invalid extended attribute");
         }
         if form == Form::Overlay && self.xattrs.iter().any(|xattr| is_overlays(&xattr.name)) {
-            return Err("an attribute that belongs to an overlay");
+            return Err("an extended attribute reserved for overlayfs");
         }
         Ok(())
     }
@@ -276,16 +276,18 @@ impl Entry {
     fn check(&self, form: Form) -> Result<(), &'static str> {
         self.attributes.check(form)?;
         if !self.kind.has_attributes() && self.attributes != Attributes::default() {
-            return Err("attributes of its own");
+            return Err("attributes on a hard link or whiteout");
         }
         match &self.kind {
-            Kind::Directory { opaque: true } | Kind::Whiteout if form == Form::Plain => Err("a mark of overlays"),
-            Kind::Symlink(target) if target.is_empty() || target.len() > TARGET_MAX || target.contains(&0) => {
-                Err("a link without a target")
+            Kind::Directory { opaque: true } | Kind::Whiteout if form == Form::Plain => {
+                Err("a whiteout or opaque directory outside an overlay")
             }
-            Kind::Char(Device { major: 0, minor: 0 }) if form == Form::Overlay => Err("a device without a number"),
+            Kind::Symlink(target) if target.is_empty() || target.len() > TARGET_MAX || target.contains(&0) => {
+                Err("invalid symbolic link target")
+            }
+            Kind::Char(Device { major: 0, minor: 0 }) if form == Form::Overlay => Err("invalid device number"),
             Kind::Char(device) | Kind::Block(device) if device.major > MAJOR_MAX || device.minor > MINOR_MAX => {
-                Err("a device without a number")
+                Err("invalid device number")
             }
             Kind::File(content) => content.check(),
             _ => Ok(()),
@@ -335,7 +337,7 @@ impl Tree {
             return Err(LayerError::TooMany(limits.entries));
         }
         if !self.entries.first().is_some_and(|root| root.path.is_root() && root.kind.is_directory()) {
-            return Err(LayerError::malformed(&LayerPath::ROOT, "the root is a directory"));
+            return Err(LayerError::malformed(&LayerPath::ROOT, "the root must be a directory"));
         }
         let (mut dirs, mut firsts) = (HashSet::new(), HashSet::new());
         let (mut room, mut data, mut extents) = (limits.content, limits.data, limits.extents);
@@ -355,7 +357,7 @@ impl Tree {
                 Kind::Directory { .. } => {
                     dirs.insert(path.bytes());
                 }
-                Kind::Link(first) if !firsts.contains(first) => return Err(wrong("a link to what is not there")),
+                Kind::Link(first) if !firsts.contains(first) => return Err(wrong("hard link to a missing entry")),
                 Kind::Link(_) | Kind::Whiteout => {}
                 kind => {
                     firsts.insert(path);
@@ -366,7 +368,7 @@ impl Tree {
                     })?;
                     extents = extents
                         .checked_sub(content.map_or(0, |content| content.extents.len()))
-                        .ok_or_else(|| wrong("with it the files have more holes than the limit"))?;
+                        .ok_or_else(|| wrong("the files exceed the limit on holes"))?;
                 }
             }
         }

@@ -1,24 +1,24 @@
-//! What source and target say to each other about a layer, over any ordered stream of bytes.
+//! The layer protocol between source and target, over any ordered byte stream.
 //!
-//! Both sides first send a greeting of 9 bytes: `"gwlayer\0"` and the version, 1. Then frames follow: a tag of one byte, the
-//! body's length (u32), the body. All integers outside of bincode are little-endian.
+//! Both sides first send a greeting of 9 bytes: `"gwlayer\0"` and the version, 1. Frames follow: a tag of one byte, the
+//! body's length (u32), the body. Integers outside bincode are little-endian.
 //!
 //! | tag | from | body |
 //! | --- | --- | --- |
 //! | 1 | source | [`FromSource`], bincode |
 //! | 2 | target | [`FromTarget`], bincode |
 //! | 3 | source | a chunk: index of the entry (u32) and of the chunk (u32) as asked, then its data without holes |
-//! | 4 | source | the chunk cannot be read, for the file went meanwhile: the two indices |
+//! | 4 | source | the chunk cannot be read, because the file was removed: the two indices |
 //!
 //! The target begins with [`FromTarget::Have`]. Each round is [`FromSource::Round`], any number of
-//! [`FromSource::Changes`], [`FromSource::End`]; then the target asks and the source answers in that order, until the target
-//! says [`FromTarget::Staged`]. The target has at most two [`FromTarget::Want`] unanswered, so that neither side ever waits
-//! for the other to read: what it asks fits the smallest buffers that sockets have.
+//! [`FromSource::Changes`], and [`FromSource::End`]. Then the target requests chunks and the source replies in order,
+//! until the target sends [`FromTarget::Staged`]. At most two [`FromTarget::Want`] are outstanding; they fit the
+//! smallest socket buffers, so neither side blocks on the other's reading.
 //!
-//! The [last changes](crate::changes()) are a greeting, a round, its changes and end; then the chunks that the target lacks, which
-//! the source knows by what it was asked for before; then the end again.
+//! The [last changes](crate::changes()) are a greeting, a round with its changes and end, the chunks that the target
+//! lacks (which the source knows from its earlier requests), and the end again.
 //!
-//! Invariant: what the other side sends is bounded before it is believed.
+//! Invariant: the peer's input is bounded before it is parsed.
 
 use std::io::{self, Read, Write};
 
@@ -61,22 +61,22 @@ const CONFIG: bincode::config::Configuration<
 #[derive(Debug, thiserror::Error)]
 pub enum SessionError {
     /// The stream ended or failed: connect again, what arrived is kept.
-    #[error("the connection for the layer is lost")]
+    #[error("the layer connection was lost")]
     Lost(#[from] io::Error),
     /// The other side is none that moves layers, or of another version.
     #[error(
-        "the other side greets with `{}`, not as version 1 of what moves layers: both sites need the same version", .0.escape_ascii()
+        "greeting `{}` from the peer is not layer protocol version 1: both sites need the same version", .0.escape_ascii()
     )]
     Greeting([u8; 9]),
     /// The other side breaks the protocol.
-    #[error("the other side breaks the layer protocol: {0}")]
+    #[error("the peer violates the layer protocol: {0}")]
     Broken(&'static str),
     /// The tree is not the one that was announced: its root differs.
-    #[error("the layer's tree was damaged on its way: its BLAKE3 differs")]
+    #[error("the layer's tree is corrupt: BLAKE3 mismatch")]
     Damaged,
-    /// All tasks stand still, and yet a chunk is not what its hash says: it was damaged, or the source lies, or something
+    /// All tasks are frozen, and yet a chunk is not what its hash says: it was damaged, or the source lies, or something
     /// still writes.
-    #[error("{}: chunk {chunk} is not what its BLAKE3 says", path.as_path().display())]
+    #[error("{}: chunk {chunk} does not match its BLAKE3 hash", path.as_path().display())]
     Wrong {
         /// The file.
         path: LayerPath,
@@ -156,7 +156,7 @@ impl FromTarget {
     pub fn read(read: &mut impl Read) -> Result<Self, SessionError> {
         match head(read)? {
             (TAG_TARGET, length) => decode(&body(read, length, ASKED_MAX)?),
-            _ => Err(SessionError::Broken("a target says no such thing")),
+            _ => Err(SessionError::Broken("unknown frame from the target")),
         }
     }
 }
@@ -168,9 +168,9 @@ impl SourceFrame {
             TAG_SOURCE => Ok(Self::Says(decode(&body(read, length, MESSAGE_MAX)?)?)),
             TAG_CHUNK => {
                 let mut place = [0; INDEX_BYTES];
-                let data = length.checked_sub(INDEX_BYTES).ok_or(SessionError::Broken("a chunk without its place"))?;
+                let data = length.checked_sub(INDEX_BYTES).ok_or(SessionError::Broken("chunk without an index"))?;
                 if length > CHUNK_MAX {
-                    return Err(SessionError::Broken("a chunk above its size"));
+                    return Err(SessionError::Broken("oversized chunk"));
                 }
                 read.read_exact(&mut place)?;
                 Ok(Self::Chunk(ChunkIndex::from_bytes(place), body(read, data, CHUNK_MAX)?))
@@ -180,7 +180,7 @@ impl SourceFrame {
                 read.read_exact(&mut place)?;
                 Ok(Self::Unreadable(ChunkIndex::from_bytes(place)))
             }
-            _ => Err(SessionError::Broken("a source says no such thing")),
+            _ => Err(SessionError::Broken("unknown frame from the source")),
         }
     }
 }
@@ -210,7 +210,7 @@ fn message(write: &mut impl Write, tag: u8, value: &impl Serialize, max: usize) 
 }
 
 fn frame_head(write: &mut impl Write, tag: u8, length: usize) -> Result<(), SessionError> {
-    let length = u32::try_from(length).map_err(|_| SessionError::Broken("a message above its size"))?;
+    let length = u32::try_from(length).map_err(|_| SessionError::Broken("oversized message"))?;
     write.write_all(&[tag])?;
     Ok(write.write_all(&length.to_le_bytes())?)
 }
@@ -225,7 +225,7 @@ fn head(read: &mut impl Read) -> Result<(u8, usize), SessionError> {
 /// Memory grows with what arrives, not with what is promised.
 fn body(read: &mut impl Read, length: usize, max: usize) -> Result<Vec<u8>, SessionError> {
     if length > max {
-        return Err(SessionError::Broken("a message above its size"));
+        return Err(SessionError::Broken("oversized message"));
     }
     let mut bytes = Vec::with_capacity(length.min(CHUNK_MAX));
     if read.take(length as u64).read_to_end(&mut bytes)? < length {
@@ -237,8 +237,8 @@ fn body(read: &mut impl Read, length: usize, max: usize) -> Result<Vec<u8>, Sess
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, SessionError> {
     match bincode::serde::decode_from_slice(bytes, CONFIG) {
         Ok((value, consumed)) if consumed == bytes.len() => Ok(value),
-        Ok(_) => Err(SessionError::Broken("bytes after a message")),
-        Err(_) => Err(SessionError::Broken("bytes that are no message")),
+        Ok(_) => Err(SessionError::Broken("trailing bytes after a message")),
+        Err(_) => Err(SessionError::Broken("malformed message")),
     }
 }
 

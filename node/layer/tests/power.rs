@@ -1,4 +1,4 @@
-//! What was to be on disk is there after a loss of power. Mounting a file needs root, and a kernel with loop devices.
+//! A synced layer survives a power loss. Needs root and a kernel with loop devices, to mount a file.
 
 #![allow(missing_docs)]
 

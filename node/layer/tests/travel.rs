@@ -1,4 +1,4 @@
-//! What arrives is what left, whatever happened on the way. Devices and owners need root.
+//! The target's tree equals the source's, despite changes and faults during the transfer. Devices and owners need root.
 
 #![allow(missing_docs)]
 

@@ -1,9 +1,9 @@
-//! Both ends of a move between two containers of one engine, by hand:
+//! Both ends of a manual migration between two containers of one engine:
 //!
 //! ```sh
-//! move target HANDOFF           # listens for the runtime, restores what `source` leaves in HANDOFF
+//! move target HANDOFF           # listens for the runtime, restores what `source` dumps into HANDOFF
 //! move source PID BUNDLE HANDOFF
-//! move cancel HANDOFF           # listens, and calls it off
+//! move cancel HANDOFF           # listens, and cancels the restore
 //! ```
 
 use std::fs;

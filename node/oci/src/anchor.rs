@@ -1,12 +1,12 @@
-//! For engines that want a process before there is one, such as Docker: one that stands for the container.
+//! The anchor: a proxy process for engines, such as Docker, that need a container's pid before it is restored.
 //!
-//! An engine makes a container's network after `create`, by the process that it is given then, and waits for the end of that
-//! process. So `create` leaves an *anchor*: it waits until the engine says `start`, restores the container as its own child,
-//! stays for as long as that lives, and ends as it has ended.
+//! An engine sets up a container's network after `create`, through the pid that it is given then, and waits for that
+//! process to exit. So `create` leaves an *anchor*, which waits for the engine's `start`, restores the container as its
+//! child, and exits with the container's status.
 //!
-//! To the engine it is the container: it passes signals on, and whoever kills it ends the container, too, of which a second
-//! process takes care. Until the container runs, the anchor ends with the engine's call and with the holder, which is what the
-//! engine kills.
+//! To the engine the anchor is the container: it forwards signals, and if it is killed, a watchdog process kills the
+//! container. Until the container runs, the anchor exits when the engine's call ends or the holder does; the holder is
+//! the process that the engine kills.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -45,10 +45,10 @@ pub const HOLDER: &str = "GODWIT_HOLDER";
 /// In the environment of an anchor's second: the container's first process.
 pub const WARD: &str = "GODWIT_WARD";
 
-/// In the folder that the annotation names: where the anchor waits for the engine.
+/// In the directory that the annotation names: where the anchor waits for the engine.
 const SOCKET: &str = "engine.sock";
 
-/// In runc's folder for a container: leads to that folder.
+/// In runc's directory for a container: leads to that directory.
 const LINK: &str = "godwit";
 
 /// Between `create` and `start` the engine makes a network, in some 50 ms; on a busy machine it takes seconds. After this it
@@ -70,7 +70,8 @@ pub(crate) fn take_name() {
 pub fn create(args: &CreateArgs, handoff: &Path) -> Result<(), Error> {
     let holder = Holder::create(args)?;
     let at = |what| move |error| Error::Io(what, error);
-    symlink(handoff, args.root.join(&args.id).join(LINK)).map_err(at("leave a link for the engine's next call"))?;
+    symlink(handoff, args.root.join(&args.id).join(LINK))
+        .map_err(at("link the handoff directory for the engine's start call"))?;
     // By the anchor's number the engine finds the network that it is to make, and the cgroups that it measures.
     join(holder.pid, "net", CloneFlags::CLONE_NEWNET).map_err(at("join the container's network"))?;
     ContainerView::by(holder.pid)?.take_in(std::process::id()).map_err(at("enter the container's cgroups"))?;
@@ -79,7 +80,7 @@ pub fn create(args: &CreateArgs, handoff: &Path) -> Result<(), Error> {
         .args(std::env::args_os().skip(1))
         .env(HOLDER, holder.pid.to_string())
         .spawn()
-        .map_err(at("start the process that stands for the container"))?;
+        .map_err(at("start the container's anchor process"))?;
     let told = PidFile::prepare(&args.pid_file, anchor.id()).and_then(PidFile::take_effect);
     match told {
         Ok(()) => holder.entrust(),
@@ -97,13 +98,14 @@ pub fn create(args: &CreateArgs, handoff: &Path) -> Result<(), Error> {
 pub fn stay(args: &CreateArgs, spec: &Spec, handoff: &Path, holder: i32) -> Result<u8, Error> {
     let mut holder = Holder::known(args, holder);
     let at = |what| move |error| Error::Io(what, error);
-    nix::sys::prctl::set_child_subreaper(true).map_err(|errno| Error::Io("adopt the container", errno.into()))?;
+    nix::sys::prctl::set_child_subreaper(true)
+        .map_err(|errno| Error::Io("become the container's subreaper", errno.into()))?;
     let decided = Arc::new(AtomicBool::new(false));
     let mut ties = vec![tie(Tree::of(holder.pid.unsigned_abs())?.root()?, holder.pid, &decided)];
     let mut engine = None;
     let ran = restore::watched(handoff, |site| {
         let call = called(&handoff.join(SOCKET)).map_err(at("wait for the engine to start the container"))?;
-        let ear = call.ear().try_clone_to_owned().map_err(at("listen to the engine"))?;
+        let ear = call.ear().try_clone_to_owned().map_err(at("watch the engine's connection"))?;
         ties.push(tie(ear, holder.pid, &decided));
         engine = Some(call);
         // What this process uses is not the container's. It began in the cgroups of the one that now is its parent.
@@ -127,9 +129,9 @@ pub fn stay(args: &CreateArgs, spec: &Spec, handoff: &Path, holder: i32) -> Resu
     let pid = ran?;
     // Threads share what a process must not share to join others' mounts. The holder and the engine's call end now.
     ties.into_iter().for_each(|tie| drop(tie.join()));
-    let _kept = call_second(pid).map_err(at("start a second process that stands for the container"));
+    let _kept = call_second(pid).map_err(at("start the anchor's watchdog process"));
     stand_for(pid);
-    end_of(Pid::from_raw(pid)).map_err(at("wait for the container's end"))
+    end_of(Pid::from_raw(pid)).map_err(at("wait for the container to exit"))
 }
 
 /// What ends when this process does, whatever the reason: the other end of its second's input.
@@ -156,7 +158,7 @@ pub fn start(args: &StartArgs) -> Option<Result<(), Error>> {
     Some(match started {
         Ok(RuntimeStatus::Running { .. }) => Ok(()),
         Ok(RuntimeStatus::Failed { why }) => Err(Error::Refused(why)),
-        Ok(_) => Err(Error::Refused("the process that stands for the container has lost its way".into())),
+        Ok(_) => Err(Error::Refused("unexpected status from the container's anchor process".into())),
         Err(broken) => Err(broken.into()),
     })
 }

@@ -1,4 +1,4 @@
-//! What the engine asks for, in runc's command line.
+//! Parses the engine's runc command line, to recognise the calls that this runtime may handle itself.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ pub enum Call {
     Start(StartArgs),
 }
 
-/// A container that is to be made.
+/// The arguments of `create` and `restore`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CreateArgs {
     /// What comes before the command, for other calls of runc.
@@ -28,7 +28,7 @@ pub struct CreateArgs {
     pub root: PathBuf,
     /// Where the engine reads why it failed.
     pub log: Option<PathBuf>,
-    /// The folder of `config.json`.
+    /// The directory of `config.json`.
     pub bundle: PathBuf,
     /// Where the engine reads the init process's id.
     pub pid_file: PathBuf,
@@ -36,7 +36,7 @@ pub struct CreateArgs {
     pub id: String,
 }
 
-/// A container that was made.
+/// The arguments of `start`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StartArgs {
     /// As in [`CreateArgs`].
@@ -136,14 +136,14 @@ impl Call {
         let program = OsString::from("runc");
         let line = Line::try_parse_from(std::iter::once(program).chain(arguments.iter().map(long))).ok()?;
         let (root, log) = (line.root, line.log);
-        let args = |command: &str, New { bundle, pid_file, console_socket, id, .. }: New| {
+        let parse = |command: &str, New { bundle, pid_file, console_socket, id, .. }: New| {
             let globals = arguments.iter().take_while(|argument| *argument != command).cloned().collect();
             let (root, log, pid_file) = (root.clone(), log.clone(), pid_file?);
             console_socket.is_none().then_some(CreateArgs { globals, root, log, bundle, pid_file, id })
         };
         match line.command {
-            Command::Restore(Restore { detach: true, new, .. }) => args("restore", new).map(Self::Restore),
-            Command::Create(Create { new, .. }) => args("create", new).map(Self::Create),
+            Command::Restore(Restore { detach: true, new, .. }) => parse("restore", new).map(Self::Restore),
+            Command::Create(Create { new, .. }) => parse("create", new).map(Self::Create),
             Command::Start { id } => Some(Self::Start(StartArgs { root, log, id })),
             Command::Restore(_) | Command::Other(_) => None,
         }
@@ -162,7 +162,7 @@ fn long(argument: &OsString) -> OsString {
 mod tests {
     use super::*;
 
-    fn args(line: &str) -> Option<Call> {
+    fn call(line: &str) -> Option<Call> {
         let arguments: Vec<OsString> = line.split_whitespace().map(OsString::from).collect();
         Call::of(&arguments)
     }
@@ -180,11 +180,11 @@ mod tests {
             id: "4711".into(),
         };
         let restore = "restore --image-path /b/criu --work-path /b/work --detach --pid-file /b/init.pid -no-subreaper --bundle /b 4711";
-        assert_eq!(args(&format!("{GLOBALS} {restore}")), Some(Call::Restore(expected.clone())));
+        assert_eq!(call(&format!("{GLOBALS} {restore}")), Some(Call::Restore(expected.clone())));
         let create = "create --bundle /b --pid-file /b/init.pid 4711";
-        assert_eq!(args(&format!("{GLOBALS} {create}")), Some(Call::Create(expected.clone())));
+        assert_eq!(call(&format!("{GLOBALS} {create}")), Some(Call::Create(expected.clone())));
         let made = StartArgs { root: expected.root, log: expected.log, id: expected.id };
-        assert_eq!(args(&format!("{GLOBALS} start 4711")), Some(Call::Start(made)));
+        assert_eq!(call(&format!("{GLOBALS} start 4711")), Some(Call::Start(made)));
     }
 
     #[test]
@@ -204,7 +204,7 @@ mod tests {
             "--root /r create --bundle /b --pid-file /p --console-socket /c 4711",
             "--root /r create --bundle /b 4711",
         ] {
-            assert_eq!(args(line), None, "{line}");
+            assert_eq!(call(line), None, "{line}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `godwit-runtime`: runc, but for a container that a site takes over, whose annotations name the handoff.
+//! The entry point of `godwit-runtime`: executes runc, unless the container's annotations name a handoff.
 
 use std::convert::Infallible;
 use std::ffi::OsString;
@@ -66,7 +66,7 @@ fn ours(call: Call) -> Option<Result<u8, Error>> {
     }
 }
 
-/// The folder in which a site waits for this container.
+/// The directory in which a site waits for this container.
 fn handoff(args: &CreateArgs) -> Option<(Spec, PathBuf)> {
     let spec = Spec::load(args.bundle.join("config.json")).ok()?;
     let annotated = spec.annotations().as_ref().and_then(|annotations| annotations.get(ANNOTATION));

@@ -1,9 +1,8 @@
-//! What of a container CRIU neither captures nor makes, since runc has made it already: bind mounts, cgroups, and file
-//! systems in memory that are empty or hold only what runc has put there, devices and links. What lies over [masked] paths is
-//! left out altogether.
+//! The resources that CRIU treats as external, because runc creates them: bind mounts, cgroups, and tmpfs mounts that
+//! are empty or hold only runc's devices and links. Mounts over [masked] paths are skipped entirely.
 //!
-//! CRIU spends some 3 ms on each file system in memory that it captures, and again on each that it restores. So the source
-//! names them by a key, and the target gives for each key what it has prepared. Both sides derive the keys here.
+//! CRIU spends about 3 ms to dump each tmpfs, and again to restore it. So the source names each by a key, and the
+//! target maps each key to a mount that it has prepared. Both sides derive the keys here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -36,7 +35,7 @@ pub fn key(mount_point: &Path) -> String {
 
 /// The container cannot be looked into.
 #[derive(Debug, thiserror::Error)]
-#[error("process {pid} of the container")]
+#[error("inspect process {pid} of the container")]
 pub struct Unseen {
     /// As this host numbers it.
     pub pid: i32,
@@ -44,7 +43,7 @@ pub struct Unseen {
     cause: procfs::ProcError,
 }
 
-/// At the source: what a dump leaves out, since it is made anew at the target; [`Dump`]'s `external` and `skipped`.
+/// At the source: what a dump leaves out, since it is recreated at the target; [`Dump`]'s `external` and `skipped`.
 ///
 /// [`Dump`]: godwit_checkpoint::criu::Dump
 ///
@@ -101,7 +100,7 @@ impl ContainerView {
         Ok(Self { pid, mounts, cgroups })
     }
 
-    /// Its cgroups, as folders of this host.
+    /// Its cgroups, as directories of this host.
     #[must_use]
     pub fn cgroups(&self) -> Vec<PathBuf> {
         self.cgroups.iter().map(|(controller, path)| on_host(controller, path)).collect()
@@ -231,14 +230,14 @@ pub(crate) fn mount_label(spec: &Spec) -> Option<&str> {
     spec.linux().as_ref()?.mount_label().as_deref().filter(|label| !label.is_empty())
 }
 
-/// Where a mount point's content is prepared, below a folder.
+/// Where a mount point's content is prepared, below a directory.
 #[must_use]
 pub fn folder(below: &Path, mount_point: &Path) -> PathBuf {
     // Unique, as no other character is replaced by `%`.
     below.join(mount_point.display().to_string().replace('%', "%25").replace('/', "%2f"))
 }
 
-/// The folder of this host with all volumes in it: bind mounts that are not private. What is mounted in these later appears in
+/// The directory of this host with all volumes in it: bind mounts that are not private. What is mounted in these later appears in
 /// the container.
 #[must_use]
 pub fn volumes(spec: &Spec) -> Option<PathBuf> {

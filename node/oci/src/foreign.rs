@@ -1,7 +1,7 @@
-//! Mounts of a restored container that its engine here has not made.
+//! Detects mounts in a restored container that the target's engine did not create.
 //!
-//! CRIU mounts what images tell it to, with all rights, and they come from another site. A container that may mount
-//! nothing itself has what the process that holds its place has, made again.
+//! CRIU mounts whatever the images list, with full privileges, and the images come from another site. A container that
+//! may not mount anything itself must have only the equivalents of its holder's mounts.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,7 +13,7 @@ use procfs::process::{MountInfo, Process};
 
 use crate::external::ContainerView;
 
-/// The first one that restored tasks have, which stand. `given` is seen by whoever holds their place, and below `made`
+/// The first one that restored tasks have, which are frozen. `given` is seen by whoever holds their place, and below `made`
 /// this host has mounted what it has prepared for them.
 ///
 /// # Errors
@@ -62,7 +62,7 @@ fn mounts(pid: i32) -> io::Result<Vec<MountInfo>> {
     mounts.map(|mounts| mounts.0).map_err(io::Error::other)
 }
 
-/// The devices of this host's own file systems, by its mounts: of all that have none below a folder.
+/// The devices of this host's own file systems, by its mounts: of all that have none below a directory.
 fn hosts(mountinfo: &str, made: &Path) -> BTreeSet<String> {
     let device = |line: &str| line.split(' ').nth(2).map(str::to_owned);
     let is_made = |line: &&str| line.split(' ').nth(4).is_some_and(|at| Path::new(at).starts_with(made));

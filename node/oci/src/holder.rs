@@ -1,4 +1,5 @@
-//! What runc makes before there is a process to run: its init process waits, and holds namespaces, cgroups and mounts.
+//! The holder: the init process of `runc create`, which keeps a container's namespaces, cgroups and mounts until the
+//! restore.
 
 use std::fs;
 use std::io;
@@ -20,7 +21,7 @@ pub enum Error {
     #[error("runc create: {0}")]
     Refused(std::process::ExitStatus),
     /// It does not say which process it is.
-    #[error("runc left no process id in {0}")]
+    #[error("runc wrote no process id to {0}")]
     NoPid(PathBuf),
 }
 

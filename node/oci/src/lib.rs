@@ -1,15 +1,15 @@
-//! An OCI runtime that is runc for everything but one thing: a container that a site takes over.
+//! An OCI runtime that restores migrating containers, and delegates everything else to runc.
 //!
-//! Docker spends some 350 ms on creating and starting a container. So the site starts it early, before there is anything to
-//! run: runc makes namespaces, cgroups and mounts, Docker the network, and this runtime waits inside of Docker's call until
-//! the site has the images. What is left for the frozen time is CRIU's restore.
+//! Docker takes about 350 ms to create and start a container. So the site starts it before the checkpoint exists: runc
+//! creates namespaces, cgroups and mounts, Docker the network, and this runtime waits inside Docker's call until the
+//! site has the images. Only CRIU's restore counts towards the downtime.
 //!
 //! ```text
 //! godwit                      docker, containerd        godwit-runtime              runc, criu
 //!   |  start -------------------->|  create -------------->|  create ----------------->| holder: namespaces, cgroups
 //!   |                             |<------------- anchor --|                           |
 //!   |                             |  network, start ------>|                           |
-//!   |<------------------------------------- prepared ------|  file systems in memory   |
+//!   |<------------------------------------- prepared ------|  tmpfs mounts             |
 //!   |  expect(standard streams) -------------------------->|  ------------------------>| criu, idle
 //!   |<------------------------------------- ready ---------|                           |
 //!   |  restore(images) ----------------------------------->|  ------------------------>| restores, holds
@@ -19,13 +19,15 @@
 //!   |<-- started -----------------|<-- exit 0 -------------|
 //! ```
 //!
-//! Without Docker, conmon asks for all of it in one call, `restore`, which needs no [anchor].
+//! Without Docker, conmon requests all of it in one call, `restore`, which needs no [anchor].
 //!
-//! The container's annotation [`ANNOTATION`] names the folder in which the site listens. A site that dies is waited for:
-//! before the restore for [`AWAY`], after it without limit, for only the site knows whether the copy may run. While CRIU
-//! restores it may need pages, which the site serves: then a site that dies calls the restore off, and begins anew.
+//! The container's annotation [`ANNOTATION`] names the directory in which the site listens. If the site dies, the
+//! runtime waits for it: before the restore for [`AWAY`], and after it without limit, since only the site knows whether
+//! the copy may run. During the restore CRIU may need pages that the site serves, so the site's death cancels the
+//! restore, and the site starts it again.
 //!
-//! Invariant: knows nothing of ledgers and peers; what may run is said by the site, and `cancel` always wins over silence.
+//! Invariant: knows nothing of ledgers and peers. The site decides whether a container runs, and `cancel` always wins
+//! over silence.
 
 pub mod anchor;
 pub mod arguments;
@@ -44,23 +46,23 @@ pub mod state;
 
 use std::time::Duration;
 
-/// Of a container: the absolute path of the folder in which the site listens, by [`SOCKET`].
+/// Of a container: the absolute path of the directory in which the site listens, by [`SOCKET`].
 pub const ANNOTATION: &str = "org.godwit.handoff";
 
-/// Stands in for [`ANNOTATION`] where Docker is older than 24 and takes no annotations: a symbolic link to the same folder, in
+/// Stands in for [`ANNOTATION`] where Docker is older than 24 and takes no annotations: a symbolic link to the same directory, in
 /// Docker's directory for the container.
 pub const HANDOFF_LINK: &str = "godwit-handoff";
 
-/// In the folder that the annotation names.
+/// In the directory that the annotation names.
 pub const SOCKET: &str = "runtime.sock";
 
-/// In the same folder: there for as long as the site awaits this container. Without it `create` is runc's.
+/// In the same directory: there for as long as the site awaits this container. Without it `create` is runc's.
 pub const AWAITED: &str = "entering.json";
 
-/// In the same folder: a file that the runtime has locked (flock(2)) until the container runs or never will.
+/// In the same directory: a file that the runtime has locked (flock(2)) until the container runs or never will.
 pub const LOCK: &str = "runtime.lock";
 
-/// In the same folder: what is mounted until CRIU has it, one folder each.
+/// In the same directory: what is mounted until CRIU has it, one directory each.
 pub const MOUNTS: &str = "mounts";
 
 /// The container's namespaces that CRIU is run in at both ends, for what it shares with the container it leaves as it is: runc has

@@ -1,6 +1,7 @@
-//! The conversation with the site: one line of JSON a message, over a Unix socket on which the site listens.
+//! The protocol between the runtime and the site: one line of JSON per message, over a Unix socket on which the site
+//! listens.
 //!
-//! Each connection begins with where the runtime stands: `prepared`, or `ready` or `held` if one before ended after that.
+//! The runtime opens each connection with its status: `prepared`, or `ready` or `held` after a reconnect.
 
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -23,7 +24,7 @@ const LINE_MAX: u64 = 64 * 1024;
 /// How often a site that does not listen is looked for.
 const AGAIN: Duration = Duration::from_millis(100);
 
-/// What the runtime says.
+/// A status report from the runtime to the site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "kebab-case")]
 pub enum RuntimeStatus {
@@ -56,7 +57,7 @@ pub enum RuntimeStatus {
     },
 }
 
-/// What the site orders.
+/// A command from the site to the runtime.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "kebab-case")]
 pub enum SiteCommand {
@@ -64,14 +65,14 @@ pub enum SiteCommand {
     Expect {
         /// What the descriptors 0, 1 and 2 of the init process are at the source, such as `pipe:[4711]`.
         stdio: [String; 3],
-        /// A folder for CRIU's logs, with the socket of a page service.
+        /// A directory for CRIU's logs, with the socket of a page service.
         work: PathBuf,
         /// Memory comes later, from the page service.
         lazy: bool,
     },
     /// Restore, and hold.
     Restore {
-        /// The folder of CRIU's images.
+        /// The directory of CRIU's images.
         images: PathBuf,
     },
     /// The container is this site's: let it run.
@@ -100,7 +101,7 @@ pub enum Broken {
     #[error("the site does not answer at {0}; is godwit running?")]
     Silent(PathBuf, #[source] io::Error),
     /// It is not a message.
-    #[error("not a message of this version: {0:.200}")]
+    #[error("invalid message, or one of another version: {0:.200}")]
     Strange(String, #[source] serde_json::Error),
     /// A message without an end.
     #[error("a message of more than {LINE_MAX} bytes")]

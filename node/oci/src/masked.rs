@@ -1,9 +1,9 @@
-//! What an engine hides from its containers, such as `/proc/kcore`: `maskedPaths` of the OCI runtime specification.
+//! Applies the OCI specification's `maskedPaths`, such as `/proc/kcore`, to a restored container.
 //!
-//! That differs from one version of an engine to the next, and from host to host by what there is. So it does not travel: the
-//! source leaves these mounts out of its images, and the target hides what its own engine hides.
+//! The masks differ between engine versions and between hosts, so they are not migrated: the source omits these mounts
+//! from its images, and the target applies its own engine's masks.
 //!
-//! Where an engine lets its containers only read (`readonlyPaths`), the target sees to that, whatever the images say.
+//! The target also enforces its engine's `readonlyPaths`, whatever the images say.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -30,7 +30,7 @@ pub fn read_only(spec: &Spec) -> &[String] {
     spec.linux().as_ref().and_then(|linux| linux.readonly_paths().as_deref()).unwrap_or_default()
 }
 
-/// Hides from restored tasks, which stand, what runc has hidden from the process that holds their place, and lets them
+/// Hides from restored tasks, which are frozen, what runc has hidden from the process that holds their place, and lets them
 /// write nowhere else than that.
 ///
 /// # Errors
@@ -47,7 +47,7 @@ pub fn hide(spec: &Spec, holder: i32, tasks: impl Iterator<Item = u32>) -> io::R
         }
     }
     let cover = || {
-        // The kernel lets no thread in that has its root folder in common with another.
+        // The kernel lets no thread in that has its root directory in common with another.
         unshare(CloneFlags::CLONE_FS)?;
         views.values().try_for_each(|view| {
             cover(paths(spec), &holder, view)?;

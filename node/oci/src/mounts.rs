@@ -1,5 +1,5 @@
-//! The volumes and file systems in memory of a container that is still to come, mounted on this host until CRIU has taken them
-//! over.
+//! Mounts an incoming container's volumes and tmpfs file systems on the host, until CRIU has bound them into the
+//! container.
 
 use std::ffi::OsString;
 use std::fs;
@@ -12,10 +12,10 @@ use nix::sys::stat::{Mode, SFlag, mknod};
 
 use crate::external::{Tmpfs, folder};
 
-/// A device folder has some twenty entries; whoever fills more lets CRIU carry it.
+/// A device directory has some twenty entries; whoever fills more lets CRIU carry it.
 const ENTRIES_MAX: usize = 4_096;
 
-/// Deeper than any device folder.
+/// Deeper than any device directory.
 const DEPTH_MAX: usize = 8;
 
 /// It cannot be prepared.
@@ -28,7 +28,7 @@ pub struct Error(PathBuf, #[source] io::Error);
 pub struct Mounts(Vec<PathBuf>);
 
 impl Mounts {
-    /// Mounts them below a folder, the file systems with what the holder has in them: devices, links, empty folders and files.
+    /// Mounts them below a directory, the file systems with what the holder has in them: devices, links, empty directories and files.
     ///
     /// # Errors
     /// [`Error`]; nothing stays mounted.
@@ -86,7 +86,7 @@ impl Drop for Mounts {
 /// Entries of one file system, without what files hold.
 fn copy(from: &Path, to: &Path, device: u64, entries: &mut usize, depth: usize) -> io::Result<()> {
     if depth > DEPTH_MAX {
-        return Err(io::Error::other(format!("folders are nested more than {DEPTH_MAX} deep")));
+        return Err(io::Error::other(format!("directories are nested more than {DEPTH_MAX} deep")));
     }
     for entry in fs::read_dir(from)? {
         *entries += 1;

@@ -1,7 +1,7 @@
-//! A container's limit of processor time, lifted while it is restored.
+//! Lifts a container's CPU quota during its restore.
 //!
-//! CRIU works within the container's cgroups, and takes some 20 ms of a processor. That is all that a container with a fifth of
-//! a processor may use in a tenth of a second: the kernel would let it stand still until that is over.
+//! CRIU runs in the container's cgroups and uses about 20 ms of CPU time. That is the whole quota of a container
+//! limited to 0.2 CPUs in a period of 100 ms, so the kernel would throttle it until the period ends.
 
 use std::fs;
 use std::io;
@@ -42,7 +42,7 @@ impl Drop for Lifted {
         if let Err(error) = fs::write(&self.path, &self.limit)
             && error.kind() != io::ErrorKind::NotFound
         {
-            eprintln!("godwit: limit the container's processor time again, {}: {error}", self.path.display());
+            eprintln!("godwit: restore the container's CPU quota in {}: {error}", self.path.display());
         }
     }
 }

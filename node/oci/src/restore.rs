@@ -1,4 +1,5 @@
-//! The one thing that is ours: a container that is prepared now, restored when its images come, and runs when it may.
+//! The runtime's restore: prepares the container, restores it when its images arrive, and releases it on the site's
+//! command.
 
 use std::fs::{self, File};
 use std::io;
@@ -27,7 +28,7 @@ use crate::{AWAY, CGROUP, COMING, LOCK, MOUNTS, NAMESPACES, SOCKET};
 /// something hangs, such as a source that does not send a page that CRIU itself touches.
 const RESTORING: Duration = Duration::from_secs(15);
 
-/// Where CRIU looks for images, in the folder of its logs.
+/// Where CRIU looks for images, in the directory of its logs.
 const IMAGES: &str = "images";
 
 /// The last steps of a restore.
@@ -55,25 +56,25 @@ pub enum Error {
     #[error(transparent)]
     Broken(#[from] Broken),
     /// The site wants no copy here.
-    #[error("called off by the site")]
+    #[error("cancelled by the site")]
     Cancelled,
     /// Something else was due.
-    #[error("the site ordered `{0}`, which is not due")]
+    #[error("unexpected command `{0}` from the site")]
     Disorder(&'static str),
     /// Of the process that stands for the container.
     #[error("{0}")]
     Refused(String),
     /// The images were to open this host to the container.
     #[error(
-        "the images mount {0}, which the engine here does not give the container: set up both engines alike, or ask \
-         who runs the site that it comes from"
+        "the images mount {0}, which the engine here does not give the container: configure both engines alike, or ask \
+         the source site's operator"
     )]
     Foreign(PathBuf),
     /// Of the engine's record of the container.
-    #[error("prepare the engine's record of the container")]
+    #[error("prepare runc's state of the container")]
     Record(#[source] state::Error),
     /// It runs, and the engine will never see it as its own.
-    #[error("the container runs as process {0}, and its engine cannot be told")]
+    #[error("the container runs as process {0}, but cannot be handed over to its engine")]
     Estranged(i32, #[source] state::Error),
 }
 
@@ -109,7 +110,7 @@ pub(crate) enum Engine<'a> {
 pub(crate) fn watched<T>(handoff: &Path, does: impl FnOnce(&mut Site) -> Result<T, Error>) -> Result<T, Error> {
     godwit_deadline::set_scale(Settings::read(handoff).deadline_scale);
     let lock = File::create(handoff.join(LOCK)).and_then(|file| file.lock().map(|()| file));
-    let _lives = lock.map_err(|error| Error::Io("lock a file for the site to see", error))?;
+    let _lives = lock.map_err(|error| Error::Io("take the runtime's lock file", error))?;
     let mut site = Site { path: handoff.join(SOCKET), link: None };
     let done = does(&mut site);
     if let Err(error) = &done {
@@ -184,7 +185,7 @@ pub(crate) fn enter(
     holder.hand_over();
     drop(mounts);
     let told = pid_file.map_or(Ok(()), PidFile::take_effect);
-    told.map_err(|error| Error::Io("put the engine's pid file in its place", error))?;
+    told.map_err(|error| Error::Io("rename the engine's pid file", error))?;
     Ok(pid)
 }
 
@@ -192,17 +193,17 @@ pub(crate) fn enter(
 fn enclose(held: &HeldRestore, given: &ContainerView, spec: &Spec, below: &Path) -> Result<(), Error> {
     let tasks = || held.tree().pids();
     let found = foreign::find(given, spec, below, tasks());
-    if let Some(mount) = found.map_err(|error| Error::Io("look at the mounts that the images name", error))? {
+    if let Some(mount) = found.map_err(|error| Error::Io("inspect the restored mounts", error))? {
         return Err(Error::Foreign(mount));
     }
     let hidden = masked::hide(spec, given.pid, tasks());
-    hidden.map_err(|error| Error::Io("hide from the container what its engine hides", error))
+    hidden.map_err(|error| Error::Io("apply the engine's masked and read-only paths", error))
 }
 
 /// All that is written to tell the engine of the restored process, while it can be ended still: the record, and the file with
 /// its number under another name.
 fn prepare_adoption(args: &CreateArgs, root: u32, engine: &Engine) -> Result<(Adoption, Option<PidFile>), Error> {
-    let pid = i32::try_from(root).map_err(|_| Error::Io("a process id", io::ErrorKind::InvalidData.into()))?;
+    let pid = i32::try_from(root).map_err(|_| Error::Io("convert a process id", io::ErrorKind::InvalidData.into()))?;
     let adoption = Adoption::prepare(&args.root, &args.id, pid).map_err(Error::Record)?;
     let pid_file = match engine {
         Engine::PidFile(path) => Some(PidFile::prepare(path, root)),
@@ -225,7 +226,7 @@ fn start(criu: Criu, seen: &ContainerView, holder: i32, stdio: &[String; 3]) -> 
     for (key, fd) in stdio.iter().zip([stdin.as_fd(), stdout.as_fd(), stderr.as_fd()]) {
         // Files are found by their path; pipes are the engine's.
         if key.starts_with("pipe:") {
-            let fd = fd.try_clone_to_owned().map_err(|error| Error::Io("keep a standard stream", error))?;
+            let fd = fd.try_clone_to_owned().map_err(|error| Error::Io("duplicate a standard stream", error))?;
             inherit.push(Inherit { key: key.clone(), fd });
         }
     }
@@ -251,7 +252,7 @@ fn beside(criu: Criu, holder: i32) -> Criu {
 fn begin(worker: Worker, restore: Restore) -> Result<Awaiting, Error> {
     match fs::remove_dir_all(&restore.images) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(Error::Io("remove what an earlier restore has left", error))
+            Err(Error::Io("remove the images of an earlier restore", error))
         }
         _ => Ok(worker.await_images(&restore)?),
     }
@@ -259,7 +260,7 @@ fn begin(worker: Worker, restore: Restore) -> Result<Awaiting, Error> {
 
 fn release(held: HeldRestore) -> Result<i32, Error> {
     let pid = held.release(Instant::now() + scaled(RELEASING))?;
-    i32::try_from(pid).map_err(|_| Error::Io("a process id", io::ErrorKind::InvalidData.into()))
+    i32::try_from(pid).map_err(|_| Error::Io("convert a process id", io::ErrorKind::InvalidData.into()))
 }
 
 /// What confines the container here, for CRIU: the engine at its source may have had a profile that is not known here.

@@ -1,4 +1,7 @@
-//! Runc's own record of a container, in which the restored init process takes the holder's place.
+//! Edits runc's `state.json`, so that the restored init process replaces the holder.
+//!
+//! The file is runc's private format, not the OCI state that `oci-spec` models, and runc needs every field back. So it
+//! is edited as untyped JSON, which preserves unknown fields.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -8,7 +11,7 @@ use std::path::{Path, PathBuf};
 use procfs::process::Process;
 use serde_json::{Value, json};
 
-/// In the folder that runc has for a container.
+/// In the directory that runc has for a container.
 const RECORD: &str = "state.json";
 const NEW_RECORD: &str = "state.json.new";
 const FIFO: &str = "exec.fifo";
@@ -17,10 +20,10 @@ const FIFO: &str = "exec.fifo";
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Of the file.
-    #[error("runc's record {0}")]
+    #[error("runc's state file {0}")]
     File(PathBuf, #[source] io::Error),
     /// It is not what runc 1.1 to 1.3 write.
-    #[error("runc's record {0} is not of a version that is known here: it has no {1}")]
+    #[error("runc's state file {0} has an unsupported format: it has no {1}")]
     Unknown(PathBuf, &'static str),
     /// The process is gone.
     #[error("process {0}")]

@@ -1,4 +1,5 @@
-//! A folder that paths cannot leave: the kernel resolves them beneath it and follows no link (`openat2`, Linux 5.6).
+//! A directory handle that confines paths: the kernel resolves them beneath it and follows no link (`openat2`, Linux
+//! 5.6).
 
 use std::fs::File;
 use std::io;
@@ -8,7 +9,7 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::{FallocateFlags, OFlag, OpenHow, ResolveFlag, fallocate, openat2};
 use nix::sys::stat::{Mode, mkdirat};
 
-/// An open folder.
+/// An open directory.
 #[derive(Debug)]
 pub struct Dir {
     fd: OwnedFd,
@@ -16,7 +17,7 @@ pub struct Dir {
 }
 
 impl Dir {
-    /// Opens a folder.
+    /// Opens a directory.
     ///
     /// # Errors
     /// The kernel's.
@@ -42,12 +43,12 @@ impl Dir {
     /// Opens a file for reading.
     ///
     /// # Errors
-    /// The kernel's: `ELOOP` for a link, `EXDEV` for a path that leaves the folder.
+    /// The kernel's: `ELOOP` for a link, `EXDEV` for a path that leaves the directory.
     pub fn read(&self, path: &str) -> io::Result<File> {
         self.resolve(path, OFlag::O_RDONLY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK)
     }
 
-    /// Opens a file for reading and writing, with its folders; says whether it was there.
+    /// Opens a file for reading and writing, with its directories; says whether it was there.
     ///
     /// # Errors
     /// As for [`Dir::read`].
@@ -67,7 +68,7 @@ impl Dir {
         Ok((file, false))
     }
 
-    /// Makes the folder's own entries durable.
+    /// Makes the directory's own entries durable.
     ///
     /// # Errors
     /// The kernel's.

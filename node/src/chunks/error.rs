@@ -14,7 +14,7 @@ use super::wire::{BadAnswer, Refused};
 #[derive(Debug, thiserror::Error)]
 pub enum PullError {
     /// The source sent other bytes than the hash names, twice; or a helper did once.
-    #[error("{from} sends corrupt bytes for chunk {chunk} of {file}")]
+    #[error("{from} sent corrupt bytes for chunk {chunk} of {file}")]
     Corrupt {
         /// The source.
         from: SiteId,
@@ -43,7 +43,7 @@ pub enum PullError {
         source: BadManifest,
     },
     /// The manifest is none.
-    #[error("{from} sends no manifest")]
+    #[error("{from} sent a malformed manifest")]
     NoManifest {
         /// The source.
         from: SiteId,
@@ -52,7 +52,7 @@ pub enum PullError {
         source: Malformed,
     },
     /// The source refuses.
-    #[error("{from} refuses")]
+    #[error("{from} refused the request")]
     Refused {
         /// The source.
         from: SiteId,
@@ -61,7 +61,7 @@ pub enum PullError {
         source: Refused,
     },
     /// The source does not follow the protocol.
-    #[error("{from} does not follow the protocol")]
+    #[error("{from} violates the pull protocol")]
     Misbehaved {
         /// The source.
         from: SiteId,
@@ -74,12 +74,12 @@ pub enum PullError {
     DiskFull {
         /// What was to be written.
         path: PathBuf,
-        /// The kernel's word.
+        /// The kernel's error.
         #[source]
         source: io::Error,
     },
-    /// The folder cannot be filled.
-    #[error("lay out the folder")]
+    /// The directory cannot be filled.
+    #[error("write the staging directory")]
     Stage(#[source] StageError),
     /// No stream to the source.
     #[error("reach the source")]

@@ -1,4 +1,4 @@
-//! The manifest of a folder: its files, named by what they hold.
+//! Builds a directory's manifest: its files, with the hashes of their chunks.
 
 use std::fs::File;
 use std::io;
@@ -12,10 +12,10 @@ use godwit_protocol::{Bytes, Hash, Malformed};
 
 use super::dir::Dir;
 
-/// Why a folder has no manifest.
+/// Why a directory has no manifest.
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
-    /// A file or folder cannot be read.
+    /// A file or directory cannot be read.
     #[error("read {path}")]
     Read {
         /// Which.
@@ -25,10 +25,10 @@ pub enum ManifestError {
         source: io::Error,
     },
     /// A link, a device, a pipe or a socket.
-    #[error("{0} is neither a regular file nor a folder")]
+    #[error("{0} is neither a regular file nor a directory")]
     NotRegular(PathBuf),
     /// A name that is not UTF-8, has control characters or is too long.
-    #[error("`{}` is not a name that can travel", .0.to_string_lossy().escape_debug())]
+    #[error("`{}` is not a valid file name for a transfer", .0.to_string_lossy().escape_debug())]
     Name(PathBuf),
     /// It changed while it was read.
     #[error("{0} changed while it was read")]
@@ -36,7 +36,7 @@ pub enum ManifestError {
     /// More files than a manifest holds.
     #[error("{path}: too many files")]
     TooManyFiles {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
         /// How many.
         #[source]
@@ -62,7 +62,7 @@ pub enum ManifestError {
     Interrupted,
 }
 
-/// Hashes a folder, on as many threads as there are processors and with one chunk of memory each. Files come in the
+/// Hashes a directory, on as many threads as there are processors and with one chunk of memory each. Files come in the
 /// order of their paths.
 ///
 /// # Errors
@@ -127,7 +127,7 @@ fn walk(dir: &Path, prefix: &str, found: &mut Vec<ListedFile>) -> Result<(), Man
             let text = Text::new(&name).ok().filter(|text: &Text<255>| text.as_str() == name);
             let name = text.ok_or_else(|| ManifestError::Name(path.clone()))?;
             let size = entry.metadata().map_err(failed(&path))?.len();
-            // The manifest would refuse it at the end; a folder of millions of files is refused before it is hashed.
+            // The manifest would refuse it at the end; a directory of millions of files is refused before it is hashed.
             if found.len() > MAX_FILES {
                 let source = TooLong { got: found.len(), most: MAX_FILES };
                 return Err(ManifestError::TooManyFiles { path: dir.to_owned(), source });

@@ -1,27 +1,30 @@
-//! Content-addressed transfer of folders between sites: images, checkpoints, specifications.
+//! Content-addressed transfer of directories between sites: images, checkpoints, specifications.
 //!
 //! ```text
 //! target (pull)                            source (server)
 //!   |-- Open(offer, part) --------------->|   only the site that the part is published for
-//!   |<- manifest -------------------------|   checked, and against the root that a Yield names
+//!   |<- manifest -------------------------|   validated, and checked against the root in the Yield
 //!   |-- Chunk(file, index), 32 at once -->|
 //!   |<- bytes, in order ------------------|   each verified by BLAKE3 before it is written
 //!
 //! target (pull)                            source (server)
-//!   |-- Coming(offer, part) ------------->|   a checkpoint, before the container stands
-//!   |<- manifest, all chunks -------------|   as soon as it is there: no round trip lies in the standstill
+//!   |-- Coming(offer, part) ------------->|   a checkpoint, requested before the freeze
+//!   |<- manifest, all chunks -------------|   as soon as it is published: no round trip in the downtime
 //!
 //! target                                   any other member, for the layers of an image
 //!   |-- Layers(all of the image's) ------>|
-//!   |<- manifest of those that it has ----|   counts where it says what the source's says
+//!   |<- manifest of those that it has ----|   used where it matches the source's
 //!   |-- Chunk(file, index), 8 at once --->|   as above
 //! ```
 //!
-//! A pull writes into a folder of its own, `NAME.part`, which takes its final name once everything is there and synced:
-//! a folder with its final name is complete. After a broken connection or a restart only what is missing travels.
+//! A pull writes into `NAME.part`, which is renamed once it is complete and synced, so a directory with its final name
+//! is complete. After a broken connection or a restart, only the missing chunks are transferred.
 //!
-//! Invariant: memory is bounded on both sides by the chunks in flight: 8 MiB a pull and 2 MiB a helper, 2 MiB a served stream.
-//! Non-goals: empty folders, links, owners and permissions do not travel; who needs them packs them into a file.
+//! Invariant: the chunks in flight bound memory on both sides: 8 MiB per pull, 2 MiB per helper, 2 MiB per served
+//! stream.
+//!
+//! Non-goals: empty directories, links, owners and permissions are not transferred; a caller that needs them packs them
+//! into a file.
 
 mod dir;
 mod error;

@@ -1,6 +1,7 @@
-//! What of a pull is still to come, and what is awaited from somebody.
+//! Schedules the pieces of a pull: which are still to be requested, and which are in flight.
 //!
-//! Invariant: knows nothing of connections, disks or clocks; what one site owes can always be asked of another.
+//! Invariant: knows nothing of connections, disks or clocks; a piece requested from one site can always be requested
+//! from another.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};

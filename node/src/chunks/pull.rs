@@ -1,10 +1,11 @@
-//! The target's side of a transfer.
+//! The target's side of a transfer: pulls a directory from its source, resuming after broken connections.
 //!
-//! A pull is a row of sessions with its source, one a connection. A session opens a stream, asks for the manifest and fetches
-//! what is missing; when it breaks, the next one continues, until nothing has arrived for as long as the puller is patient.
+//! A pull is a sequence of sessions with its source, one per connection. A session opens a stream, requests the
+//! manifest and fetches the missing chunks. If it breaks, the next one continues, until the pull times out for lack of
+//! progress.
 //!
-//! Other members may help with the layers of an image. The source's manifest says what is right, whoever serves it; a helper
-//! that breaks off, keeps silent or sends something else is left, and what it owed is asked of others.
+//! Other members may serve the layers of an image. The source's manifest is authoritative for all of them. A helper
+//! that disconnects, stalls or sends wrong bytes is dropped, and its outstanding chunks are requested elsewhere.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -66,7 +67,7 @@ pub struct Pull {
 }
 
 impl Pull {
-    /// A part, from a site, into a folder that is complete once it exists.
+    /// A part, from a site, into a directory that is complete once it exists.
     #[must_use]
     pub fn new(endpoint: &Endpoint, from: SiteId, key: PartKey, into: &Path) -> Self {
         let (endpoint, into, helpers, layers) = (endpoint.clone(), into.to_owned(), Vec::new(), Vec::new());
@@ -132,7 +133,7 @@ impl Pull {
         }
     }
 
-    /// Pulls. Dropping the future stops it; what arrived is used by the next pull into the same folder.
+    /// Pulls. Dropping the future stops it; what arrived is used by the next pull into the same directory.
     ///
     /// # Errors
     /// [`PullError`].
@@ -184,7 +185,7 @@ impl Puller<'_> {
             if since.elapsed() >= self.pull.patience_with(&error) {
                 return Err(error);
             }
-            debug!(pull.from = %self.pull.from, %error, "a pull is interrupted and goes on");
+            debug!(pull.from = %self.pull.from, %error, "retrying an interrupted pull");
             self.transfer.state().reconnections += 1;
             tokio::time::sleep(PAUSE).await;
         }
@@ -214,7 +215,7 @@ impl Puller<'_> {
                 if self.transfer.is_complete() {
                     return;
                 }
-                debug!(pull.helper = %site, ?result, "a helper is left");
+                debug!(pull.helper = %site, ?result, "stopped pulling from a helper");
             }
         }
         std::future::pending().await

@@ -1,4 +1,4 @@
-//! The source's side of a transfer: serves published parts to the one site that each is for, and layers to all members.
+//! The source's side of a transfer: serves each published part to its one recipient, and image layers to all members.
 
 use std::collections::{BTreeSet, HashMap};
 use std::io;
@@ -34,7 +34,7 @@ pub enum PublishError {
     /// The manifest is too large.
     #[error("encode the manifest")]
     Encode(#[source] Malformed),
-    /// The folder is not there.
+    /// The directory is not there.
     #[error("open {path}")]
     Folder {
         /// Which.
@@ -77,7 +77,7 @@ impl Server {
         server
     }
 
-    /// Offers a folder to one site, in place of what was offered under the same key. Returns the manifest's root.
+    /// Offers a directory to one site, in place of what was offered under the same key. Returns the manifest's root.
     ///
     /// # Errors
     /// [`PublishError`].
@@ -260,7 +260,7 @@ impl Offered {
             Ok(()) => Ok(frame.freeze()),
             Err(error) => {
                 let folder = self.folder.path().display();
-                warn!(chunks.folder = %folder, chunks.file = %entry.path, %error, "a published chunk cannot be read");
+                warn!(chunks.folder = %folder, chunks.file = %entry.path, %error, "cannot read a published chunk");
                 Err(Refused::Unreadable)
             }
         }
@@ -268,7 +268,7 @@ impl Offered {
 }
 
 fn refusal(refused: Refused) -> Refusal {
-    debug!(%refused, "a pull was refused");
+    debug!(%refused, "refused a pull");
     match refused {
         Refused::NotOffered | Refused::NoSuchChunk | Refused::Unreadable => Refusal::NotOffered,
         Refused::Nonsense => Refusal::Malformed,

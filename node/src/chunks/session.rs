@@ -1,4 +1,4 @@
-//! One connection of a pull: asks a site for pieces and writes what comes.
+//! One connection of a pull: requests pieces from a site, then verifies and writes them.
 
 use std::collections::HashMap;
 use std::io;
@@ -37,7 +37,7 @@ pub struct Role {
 
 /// 8 MiB in flight: a round trip of 60 ms at 1 Gbit/s.
 pub const SOURCE: Role = Role { window: 32, patience: SILENCE_MAX };
-/// For what is still being made. It comes when the container stands, or never.
+/// For what is still being made. It comes when the container is frozen, or never.
 pub const COMING: Role = Role { window: 32, patience: Duration::from_secs(1800) };
 /// 2 MiB: a slow helper does not hold up much. It may have to take the layers out of its engine first.
 pub const HELPER: Role = Role { window: 8, patience: Duration::from_secs(120) };

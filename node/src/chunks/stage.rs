@@ -1,4 +1,4 @@
-//! Where a pull writes: `NAME.part` beside the folder to be, which takes its name when it is complete and synced.
+//! A pull's staging directory, `NAME.part`, which is renamed to `NAME` once it is complete and synced.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
@@ -27,7 +27,7 @@ pub enum StageError {
     DiskFull {
         /// What was written.
         path: PathBuf,
-        /// The kernel's word.
+        /// The kernel's error.
         #[source]
         source: io::Error,
     },
@@ -43,7 +43,7 @@ pub enum StageError {
         source: io::Error,
     },
     /// The bytes are not those of the hash.
-    #[error("the chunk is not what its hash names")]
+    #[error("the chunk does not match its hash")]
     Corrupt,
 }
 
@@ -64,7 +64,7 @@ pub struct Piece {
     pub places: Vec<ChunkIndex>,
 }
 
-/// The folder being filled.
+/// The directory being filled.
 #[derive(Debug)]
 pub struct Stage {
     into: PathBuf,
@@ -75,7 +75,7 @@ pub struct Stage {
 }
 
 impl Stage {
-    /// Makes or reopens the stage of a folder, removes what the manifest does not know, reserves room, and says which
+    /// Makes or reopens the stage of a directory, removes what the manifest does not know, reserves room, and says which
     /// pieces are missing. What is there is believed by its hash only.
     ///
     /// # Errors
@@ -99,7 +99,7 @@ impl Stage {
         Ok((stage, missing))
     }
 
-    /// Removes what a pull has left of a folder to be.
+    /// Removes what a pull has left of a directory to be.
     ///
     /// # Errors
     /// The file system's.
@@ -127,7 +127,7 @@ impl Stage {
         let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
         let reserve = RESERVE.min(bytes(disk.blocks()) / 20);
         if needed > 0 && needed.saturating_add(reserve) > bytes(disk.blocks_available()) {
-            return Err(failed("reserve room for", &self.path)(io::ErrorKind::StorageFull.into()));
+            return Err(failed("reserve space for", &self.path)(io::ErrorKind::StorageFull.into()));
         }
         Ok(())
     }
@@ -141,7 +141,7 @@ impl Stage {
             let (file, existed) = self.folder.write(entry.path.as_str()).map_err(failed("create", &path))?;
             let held = if existed { file.metadata().map_err(failed("read", &path))?.len() } else { 0 };
             if held != entry.size.0 {
-                allocate(&file, entry.size.0).map_err(failed("reserve room for", &path))?;
+                allocate(&file, entry.size.0).map_err(failed("reserve space for", &path))?;
             }
             for (chunk, hash) in (0_u32..).zip(entry.chunks.iter()) {
                 let place = ChunkIndex { file: index, chunk };
@@ -209,7 +209,7 @@ impl Stage {
         Ok(file)
     }
 
-    /// Makes everything durable, then gives the folder its name.
+    /// Makes everything durable, then gives the directory its name.
     ///
     /// # Errors
     /// The file system's.
@@ -236,12 +236,12 @@ fn stage_of(into: &Path) -> PathBuf {
 }
 
 fn sync_dir(path: &Path) -> Result<(), StageError> {
-    // A relative name without a parent is in the current folder.
+    // A relative name without a parent is in the current directory.
     let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
     Dir::open(path).and_then(|folder| folder.sync()).map_err(failed("sync", path))
 }
 
-/// Removes what another manifest left: nothing may arrive in the folder that the root does not name.
+/// Removes what another manifest left: nothing may arrive in the directory that the root does not name.
 fn remove_unknown(dir: &Path, prefix: &str, known: &HashSet<&str>) -> Result<(), StageError> {
     for entry in std::fs::read_dir(dir).map_err(failed("read", dir))? {
         let entry = entry.map_err(failed("read", dir))?;

@@ -27,7 +27,7 @@ fn noise(seed: u8, length: usize) -> Vec<u8> {
     bytes
 }
 
-/// A folder of some files; 41 distinct chunks.
+/// A directory of some files; 41 distinct chunks.
 fn fill(dir: &Path) {
     std::fs::create_dir_all(dir.join("deep/er")).unwrap();
     std::fs::write(dir.join("pages-1.img"), noise(1, CHUNK as usize * 40 - 17)).unwrap();

@@ -23,7 +23,7 @@ pub struct Progress {
     pub total: u64,
 }
 
-/// A pull under way: what the sessions with all its sites share.
+/// A pull in progress, shared by its sessions with the source and the helpers.
 pub struct Transfer<'a> {
     endpoint: Endpoint,
     source: SiteId,

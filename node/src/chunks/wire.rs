@@ -1,4 +1,4 @@
-//! What travels on a pull stream. Chunks are framed by hand: a serializer would copy them byte by byte.
+//! The messages of a pull stream. Chunks are framed by hand, because a serializer would copy them byte by byte.
 
 use godwit_protocol::bounded::List;
 use godwit_protocol::container::MAX_LAYERS;
@@ -38,7 +38,7 @@ pub enum Request {
     Coming(PartKey),
 }
 
-/// A chunk's place in the manifest.
+/// Identifies a chunk in the manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ChunkIndex {
     /// Index of the file.
@@ -61,7 +61,7 @@ pub enum Refused {
     #[error("the source cannot read the chunk")]
     Unreadable,
     /// Not a request, or not in its place.
-    #[error("the request makes no sense here")]
+    #[error("the request is malformed or out of order")]
     Nonsense,
 }
 
@@ -80,13 +80,13 @@ pub enum Answer {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadAnswer {
     /// No such kind of answer.
-    #[error("{}", .0.map_or_else(|| "the answer is empty".to_owned(), |tag| format!("no answer has the tag {tag}")))]
+    #[error("{}", .0.map_or_else(|| "the answer is empty".to_owned(), |tag| format!("unknown answer tag {tag}")))]
     Tag(Option<u8>),
     /// Too short or too long for a chunk.
-    #[error("a chunk of {0} bytes with its header")]
+    #[error("invalid chunk frame of {0} bytes")]
     Chunk(usize),
     /// The refusal is none.
-    #[error("not a refusal")]
+    #[error("malformed refusal")]
     Refusal(#[from] Malformed),
 }
 

@@ -1,7 +1,7 @@
-//! Requests of `io_submit` (Linux native AIO) that are under way when the tasks of a dump stop.
+//! Waits for native AIO requests (`io_submit`) that are in flight when a dump freezes the tasks.
 //!
-//! CRIU copies the ring into which the kernel puts their results, and a restore makes a new one: what is put into the old one later
-//! would be waited for without end. CRIU itself does not wait (its issue 40).
+//! CRIU copies the completion ring, and a restore creates a new one, so a task would wait forever for a completion that
+//! reaches the old ring later. CRIU itself does not wait (its issue 40).
 
 use std::fs;
 use std::path::PathBuf;
@@ -26,7 +26,7 @@ pub(super) fn is_used_in(root: u32) -> bool {
     Tree::of(root).is_ok_and(|tree| tree.pids().any(has_ring))
 }
 
-/// The tasks stand: waits until their requests are done. No request says whose it is, but a disk that was idle once has done all that
+/// The tasks are frozen: waits until their requests are done. No request says whose it is, but a disk that was idle once has done all that
 /// it was asked for before.
 pub(super) fn settle() {
     let until = Instant::now() + MOST;

@@ -1,12 +1,12 @@
-//! Tasks that a security module confines: AppArmor by a profile, SELinux by a label.
+//! Adapts CRIU's images to the target's security module: an AppArmor profile or an SELinux label.
 //!
-//! An option tells CRIU what confines them where they are restored. CRIU takes that only in place of what their images
-//! name, and refuses images that name something of another module than is here (CRIU 4.2, `rst_prep_creds_args` in
-//! `criu/cr-restore.c`, `validate_lsm` in `criu/lsm.c`). Between hosts that differ a container could not move, or would
-//! run unconfined: so images that do not fit are changed before CRIU reads them.
+//! An option gives CRIU the profile for the restored tasks. CRIU uses it only to replace a profile that the images
+//! name, and refuses images made under another module (CRIU 4.2, `rst_prep_creds_args` in `criu/cr-restore.c`,
+//! `validate_lsm` in `criu/lsm.c`). Between hosts that differ, a container could not move or would run unconfined, so
+//! such images are rewritten before CRIU reads them.
 //!
-//! Nor may images let tasks do [more than their container may here](fits), or be [among this host's](apart) mounts and
-//! processes.
+//! Images also must not give tasks [more privileges than their container has here](fits), or place them in [the
+//! host's](apart) mount and PID namespaces.
 
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
@@ -48,7 +48,7 @@ const APPARMOR: &[u8] = &[2];
 /// The least bits of a field's key, if its value has a length: a text or a message.
 const HAS_LENGTH: usize = 2;
 
-/// Has the images in a folder name what they must for CRIU's option, `wanted`, to take effect, and gives the inventory
+/// Has the images in a directory name what they must for CRIU's option, `wanted`, to take effect, and gives the inventory
 /// that goes with them. What is changed is a new file: the old one may have other names.
 ///
 /// Tasks that need more than these rights are refused, by an error that holds [`Error::Exceeds`].
@@ -100,7 +100,7 @@ pub(super) fn apart(inventory: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 fn damaged() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "an image is damaged; take the checkpoint anew")
+    io::Error::new(io::ErrorKind::InvalidData, "an image is corrupt; take the checkpoint again")
 }
 
 /// Whether the image of a task or a thread can stay as it is.

@@ -1,4 +1,4 @@
-//! A dump that is held when its images are complete and its tasks stand.
+//! Runs a dump and holds it at `post-dump`, with complete images and frozen tasks.
 
 use std::path::PathBuf;
 use std::time::Instant;
@@ -18,11 +18,11 @@ const LOG: &str = "dump.log";
 pub struct Dump {
     /// The root of the process tree.
     pub pid: u32,
-    /// An empty folder for the images; on tmpfs, for they are written while the tasks stand.
+    /// An empty directory for the images; on tmpfs, for they are written while the tasks are frozen.
     pub images: PathBuf,
-    /// A folder for the log, `dump.log`.
+    /// A directory for the log, `dump.log`.
     pub work: PathBuf,
-    /// Memory without a file stays out of the images: whoever restores reads it from the standing tasks.
+    /// Memory without a file stays out of the images: whoever restores reads it from the frozen tasks.
     pub lazy: bool,
     /// What is not dumped, for it will be there: `mnt[PATH]:KEY`, `net[INODE]:KEY`, as `criu dump --external` takes it.
     pub external: Vec<String>,
@@ -50,7 +50,7 @@ pub struct Ready {
     submits: bool,
 }
 
-/// A dump whose images are complete and whose tasks stand, their memory readable from outside. Dropping it aborts.
+/// A dump whose images are complete and whose tasks are frozen, their memory readable from outside. Dropping it aborts.
 #[derive(Debug)]
 pub struct Held {
     worker: Worker,
@@ -69,7 +69,7 @@ enum Outcome {
 
 impl Dumper {
     pub(super) fn start(criu: &Criu) -> Result<Self, Error> {
-        let (preload, questions) = Preload::new().map_err(Error::system("make a library for CRIU"))?;
+        let (preload, questions) = Preload::new().map_err(Error::system("create CRIU's preload library"))?;
         let worker = Worker::start_with(criu, Vec::new(), &preload.descriptors(), preload.environment())?;
         let excluded = ExcludedMemory::start(worker.pid(), questions)?;
         Ok(Self { worker, excluded })
@@ -90,7 +90,7 @@ impl Dumper {
     }
 
     /// Does what can be done while the tasks run: CRIU tries out what the kernel can, which takes 2 to 8 ms, and of the tasks' memory
-    /// is learned what takes 15 ms for a gigabyte once they stand. To be called right before [`Ready::hold`].
+    /// is learned what takes 15 ms for a gigabyte once they are frozen. To be called right before [`Ready::hold`].
     ///
     /// # Errors
     /// [`Error::Refused`] by CRIU, [`Error::Late`] at the deadline, and what else breaks.
@@ -143,7 +143,7 @@ impl Ready {
 
     fn go_on(&mut self, deadline: Instant) -> Result<Tree, Error> {
         self.worker.acknowledge(ACTION, true)?;
-        // CRIU asks it when the tasks stand, before it looks at them.
+        // CRIU asks it when the tasks are frozen, before it looks at them.
         self.worker.run_to(Some("query-ext-files"), None, ACTION, deadline)?;
         if self.submits {
             aio::settle();
@@ -159,20 +159,20 @@ impl Ready {
 }
 
 impl Held {
-    /// The tasks, which stand.
+    /// The tasks, which are frozen.
     #[must_use]
     pub fn tree(&self) -> &Tree {
         &self.tree
     }
 
-    /// Sees to it that the tasks stand even when CRIU dies, or when this process does and CRIU lets them go. A task that had
+    /// Keeps the tasks frozen even when CRIU dies, or when this process does and CRIU lets them go. A task that had
     /// been stopped by a signal before the dump runs after an abort.
     pub fn pin(&mut self) {
         self.tree.stop();
         self.pinned = true;
     }
 
-    /// Whether CRIU still lives. Without it only [pinned](Self::pin) tasks stand.
+    /// Whether CRIU still lives. Without it only [pinned](Self::pin) tasks stay frozen.
     #[must_use]
     pub fn criu_lives(&self) -> bool {
         self.worker.lives()
@@ -204,7 +204,7 @@ impl Held {
     /// are worth nothing.
     ///
     /// # Errors
-    /// The tasks run in any case; the error says what may be lost, such as a connection that could not be mended, or that
+    /// The tasks run in any case; the error says what may be lost, such as a connection that could not be taken out of repair mode, or that
     /// CRIU had to be killed.
     pub fn abort(mut self, deadline: Instant) -> Result<(), Error> {
         let caught_up = tcp::catch_up(&self.tree);
@@ -246,7 +246,7 @@ impl Drop for Held {
         if self.outcome == Outcome::Open {
             self.worker.end();
             if let Err(error) = self.let_go() {
-                tracing::error!(%error, "a dump was dropped, and the source is not quite as it was");
+                tracing::error!(%error, "cannot fully recover the source after dropping a dump");
             }
         }
     }
@@ -255,9 +255,9 @@ impl Drop for Held {
 /// The tasks run already, for nobody holds them; their connections wait for this.
 fn end_repair(pid: u32) {
     match Tree::of(pid).and_then(|tree| tcp::end_repair(&tree)) {
-        Ok(()) => tracing::warn!(pid, "CRIU had to be killed in the middle of a dump; connections were mended"),
+        Ok(()) => tracing::warn!(pid, "killed CRIU during a dump; took its connections out of repair mode"),
         Err(error) => {
-            tracing::error!(pid, %error, "CRIU had to be killed in the middle of a dump; connections may be broken")
+            tracing::error!(pid, %error, "killed CRIU during a dump; connections may be broken")
         }
     }
 }

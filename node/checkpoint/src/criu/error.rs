@@ -1,4 +1,4 @@
-//! What can go wrong between us and CRIU.
+//! Errors of CRIU, of its RPC and of the holder.
 
 use std::io;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use crate::pages::image::ImageError;
 #[non_exhaustive]
 pub enum Error {
     /// The program could not be started.
-    #[error("start {program}: install CRIU {MIN_VERSION} or newer, or name its path in the setting `criu`", program = program.display())]
+    #[error("start {program}: install CRIU {MIN_VERSION} or newer, or give its path in the setting `criu`", program = program.display())]
     Start {
         /// Path of the program.
         program: PathBuf,
@@ -21,13 +21,15 @@ pub enum Error {
         source: io::Error,
     },
     /// Another CRIU than we can work with.
-    #[error("CRIU {found} is too old: {MIN_VERSION} or newer is needed, for older ones fail on Linux 6.16 and later")]
+    #[error(
+        "CRIU {found} is too old: {MIN_VERSION} or newer is needed, because older versions fail on Linux 6.16 and later"
+    )]
     TooOld {
         /// What it says it is.
         found: Version,
     },
-    /// A folder for images or logs could not be opened.
-    #[error("open the folder {folder}", folder = folder.display())]
+    /// A directory for images or logs could not be opened.
+    #[error("open the directory {folder}", folder = folder.display())]
     Folder {
         /// Which.
         folder: PathBuf,
@@ -36,13 +38,13 @@ pub enum Error {
         source: io::Error,
     },
     /// A path or a name that CRIU's RPC cannot carry.
-    #[error("CRIU's RPC carries UTF-8 only: {path}", path = path.display())]
+    #[error("CRIU's RPC accepts only UTF-8 paths: {path}", path = path.display())]
     Name {
         /// The path.
         path: PathBuf,
     },
     /// The conversation broke off.
-    #[error("CRIU broke off while it was to {action}: {reason}")]
+    #[error("CRIU disconnected while trying to {action}: {reason}")]
     Gone {
         /// What it was doing.
         action: &'static str,
@@ -50,7 +52,7 @@ pub enum Error {
         reason: String,
     },
     /// Whoever asked for it is gone, or wants it no more.
-    #[error("called off while CRIU was to {action}")]
+    #[error("cancelled while CRIU was trying to {action}")]
     CalledOff {
         /// What it was doing.
         action: &'static str,
@@ -65,7 +67,7 @@ pub enum Error {
         source: io::Error,
     },
     /// CRIU says something that is not part of its RPC.
-    #[error("CRIU's answer is none of its RPC's: {what}")]
+    #[error("invalid RPC response from CRIU: {what}")]
     Garbled {
         /// What it said.
         what: String,
@@ -80,8 +82,8 @@ pub enum Error {
     },
     /// The images give a task rights that its container has not here.
     #[error(
-        "the images give a process more {more} than the engine here gives its container: set up both engines alike, or \
-         ask who runs the site that it comes from"
+        "the images give a process more {more} than the engine here gives its container: configure both engines alike, or \
+         ask the source site's operator"
     )]
     Exceeds {
         /// Which rights.
@@ -90,14 +92,14 @@ pub enum Error {
     /// A program watches what CRIU would have to name by its path.
     #[error(
         "process {pid} watches a file that was not found in its container: if it was deleted, restart the program; if \
-         not, have it watch less"
+         not, make it watch fewer files"
     )]
     Watch {
         /// Which process.
         pid: u32,
     },
     /// The deadline passed; CRIU was ended.
-    #[error("CRIU took too long to {action} and was ended: {reason}")]
+    #[error("CRIU timed out trying to {action} and was stopped: {reason}")]
     Late {
         /// What it was to do.
         action: &'static str,
@@ -105,7 +107,7 @@ pub enum Error {
         reason: String,
     },
     /// The process tree could not be read.
-    #[error("list the processes below {pid}: {reason}")]
+    #[error("list the process tree of {pid}: {reason}")]
     Tree {
         /// The root of the tree.
         pid: i32,
@@ -122,7 +124,7 @@ pub enum Error {
         source: ImageError,
     },
     /// What was killed is not gone yet: it hangs in the kernel. Asking again is right.
-    #[error("killed, but not gone by the deadline: processes {}", pids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))]
+    #[error("killed processes did not exit by the deadline: {}", pids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))]
     Alive {
         /// They.
         pids: Vec<i32>,
@@ -136,7 +138,7 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
-    /// The holder does not answer. Of a held dump the tasks stand: see [`Tree`](super::Tree).
+    /// The holder does not answer. Of a held dump the tasks are frozen: see [`Tree`](super::Tree).
     #[error("the holder at {socket} does not answer", socket = socket.display())]
     HolderSilent {
         /// Where it listens.

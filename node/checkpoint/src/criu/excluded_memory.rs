@@ -1,27 +1,25 @@
-//! Memory that CRIU does not see in a dump.
+//! Hides private anonymous memory from CRIU during a lazy dump.
 //!
-//! CRIU asks the kernel which pages of a task lie in memory and moves each of them through a pipe, also those that its images
-//! leave out: 150 ms a gigabyte, while the tasks stand. Here it does not learn of them. A library that is loaded into CRIU
-//! ahead of its own (`preload.rs`) hands its question (`PAGEMAP_SCAN`, one for each mapping) to us; the answer is the kernel's
-//! without private anonymous memory. Afterwards what was left out is added to CRIU's page maps as what it would have been:
-//! lazy, to be had from the standing tasks.
+//! CRIU asks the kernel which pages of a task are resident and moves each through a pipe, even those that its images
+//! omit: 150 ms of downtime per gigabyte. A preloaded library (`preload.rs`) forwards that query (`PAGEMAP_SCAN`, one
+//! per mapping) to this module, which returns the kernel's result without private anonymous memory. After the dump, the
+//! excluded pages are added to CRIU's page maps as lazy pages, to be read from the frozen tasks.
 //!
 //! ```text
-//! criu                             us                              kernel
+//! criu                             this module                     kernel
 //!  |  ioctl(PAGEMAP_SCAN) --------->|                                |
-//!  |                                |  the same, of the same task -->|
-//!  |<--- regions, memory left out --|  (process_vm_writev)           |
-//!  |<-- how many, the call's value -|                                |
+//!  |                                |  same query, same task ------->|
+//!  |<------------ filtered regions -|  (process_vm_writev)           |
+//!  |<- their count: the return value|                                |
 //! ```
 //!
-//! Likewise what CRIU reads of `smaps` is told without counting pages, if the tasks [were looked at](Unseen::look_at) before: see
-//! [`flags`](crate::dirty::flags).
+//! CRIU's reads of `smaps` are answered without counting pages, if the tasks [were inspected](ExcludedMemory::look_at)
+//! before the freeze: see [`flags`](crate::dirty::flags). Shared anonymous memory is excluded too: see
+//! [`shared`](super::shared).
 //!
-//! So is memory that tasks share without a file: see [`shared`](super::shared).
-//!
-//! Where the library cannot be loaded (a CRIU that is linked statically), or a question is not as expected, the kernel answers
-//! CRIU itself: slower, and right. Why not a seccomp filter: a tracer that has one may not trace a task that has one, and
-//! Docker's containers do.
+//! If the library cannot be loaded (a statically linked CRIU) or a query is unexpected, the kernel answers CRIU
+//! directly, which is slower but correct. A seccomp filter cannot replace the library: a tracer with a filter may not
+//! trace a task with one, and Docker's containers have one.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -64,7 +62,7 @@ const PAGES: u64 = 0;
 const MAPPINGS: u64 = 1;
 const SHARED: u64 = 2;
 
-/// Answers one CRIU's questions, in a thread of its own that ends with that CRIU.
+/// Answers one CRIU's memory queries, in a thread of its own that ends with that CRIU.
 #[derive(Debug)]
 pub(super) struct ExcludedMemory {
     seen: Arc<Mutex<Exclusions>>,
@@ -105,11 +103,11 @@ impl ExcludedMemory {
         std::thread::Builder::new()
             .name("criu-unseen".into())
             .spawn(serve)
-            .map_err(Error::system("start a thread for CRIU's questions"))?;
+            .map_err(Error::system("start the thread that answers CRIU's memory queries"))?;
         Ok(Self { seen })
     }
 
-    /// Learns of a task that runs still what would take long once it stands.
+    /// Learns of a task that runs still what would take long once it is frozen.
     pub fn look_at(&self, pid: u32) {
         let known = i32::try_from(pid).ok().and_then(|pid| Some((pid, Flags::of(pid).ok()??)));
         lock(&self.seen).flags.extend(known);
@@ -134,7 +132,9 @@ impl ExcludedMemory {
             }
         }
         match seen.tasks.iter().find(|(_, task)| !task.left_out.is_empty()) {
-            Some((pid, _)) => Err(Error::Tree { pid: *pid, reason: "its memory is in no image: it is no task".into() }),
+            Some((pid, _)) => {
+                Err(Error::Tree { pid: *pid, reason: "the process has excluded memory but is not in the dump".into() })
+            }
             None => Ok(()),
         }
     }
@@ -234,7 +234,7 @@ fn read_request(criu: i32, at: u64) -> Option<ScanRequest> {
     (request.only_looks() && (1..=REGIONS_MAX).contains(&request.vec_len())).then_some(request)
 }
 
-/// Whose folder in `/proc` a descriptor of CRIU's is, or whose file there.
+/// Whose directory in `/proc` a descriptor of CRIU's is, or whose file there.
 fn task_of(criu: i32, descriptor: u64, file: &str) -> Option<i32> {
     let link = std::fs::read_link(format!("/proc/{criu}/fd/{descriptor}")).ok()?;
     link.to_str()?.strip_prefix("/proc/")?.strip_suffix(file)?.parse().ok()

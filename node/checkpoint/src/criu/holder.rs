@@ -1,29 +1,29 @@
-//! A small process of its own that holds a dump, so that nobody's death lets the tasks run.
+//! A helper process that holds a dump, so that the tasks stay frozen if the site or CRIU dies.
 //!
-//! [`run`] is its whole life; the program that uses this crate offers it as a hidden subcommand. [`Holder`] is the other side,
-//! which may die and [connect](Holder::connect) again:
+//! [`run`] is its main function; the program that uses this crate offers it as a hidden subcommand. [`Holder`] is its
+//! client, which may die and [connect](Holder::connect) again:
 //!
 //! ```text
 //! godwit                         holder                        criu, tasks
 //!  |  prepare ------------------->|  starts CRIU -------------->|
-//!  |  dump ---------------------->|  dumps, pins -------------->| stand
+//!  |  dump ---------------------->|  dumps, pins -------------->| frozen
 //!  |<------------------- held ----|                             |
 //!  x                              |  waits without limit        | stand
 //!  |  connect, status ----------->|                             |
 //!  |<------------------- held ----|                             |
-//!  |  commit, or abort ---------->|  kills, or lets go -------->| gone, or run
+//!  |  commit, or abort ---------->|  kills, or resumes -------->| gone, or run
 //!  |<--------------- committed ---|                             |
 //!  |  quit ---------------------->x
 //! ```
 //!
-//! One at a time is served. What was decided is decided: a commit after an abort, or the reverse, is refused; the same again
-//! is answered with the same. The holder decides nothing by itself, not even after days.
+//! The holder serves one client at a time. A decision is final: a commit after an abort, or the reverse, is refused,
+//! and repeating it gives the same reply. The holder never decides by itself, however long it waits.
 //!
-//! If the holder itself dies, CRIU lets the tasks go, and SIGSTOP, sent beforehand, keeps them. Then nobody answers at the
-//! socket; [`Tree::again`](super::Tree::again) finds the tasks, to commit ([`kill`](super::Tree::kill)) or to abort
+//! If the holder dies, CRIU releases the tasks, and a SIGSTOP sent beforehand keeps them frozen. The socket is then
+//! dead; [`Tree::again`](super::Tree::again) finds the tasks, to commit ([`kill`](super::Tree::kill)) or to abort
 //! ([`recover`](super::Tree::recover)).
 //!
-//! A service manager that kills all of a service's processes when its main process ends kills the holder too: the service
+//! A service manager that kills all of a service's processes when the main one exits kills the holder too: the service
 //! needs `KillMode=process`.
 
 mod client;

@@ -1,4 +1,4 @@
-//! Why CRIU failed, in the lines of its log that say so.
+//! Extracts the cause of a failure from CRIU's log.
 
 use std::fs::File;
 use std::io::Read;
@@ -38,8 +38,8 @@ pub(super) fn reason(file: &Path, answer: Option<&str>) -> String {
     match (lines.is_empty(), answer) {
         (false, _) => lines,
         (true, Some(answer)) if !answer.trim().is_empty() => clean(answer),
-        _ if file == Path::new("") => "it keeps no log of that".into(),
-        _ => format!("its log {} says nothing", file.display()),
+        _ if file == Path::new("") => "no log is available".into(),
+        _ => format!("its log {} has no errors", file.display()),
     }
 }
 
@@ -70,7 +70,7 @@ fn telling(log: &str) -> String {
 fn tracer(log: &str) -> Option<String> {
     let traced = Process::new(i32::try_from(number(log, NOT_SEIZED)?).ok()?).ok()?;
     let tracer = Process::new(traced.status().ok()?.tracerpid).ok()?;
-    Some(clean(&format!("{} traces {}: end that first", named(&tracer)?, named(&traced)?)))
+    Some(clean(&format!("{} traces {}: stop the tracer first", named(&tracer)?, named(&traced)?)))
 }
 
 /// Whose file it is that could not be dumped, and which, while that process lives.

@@ -1,20 +1,20 @@
-//! CRIU's files of pages, each page once.
+//! Deduplicates and compresses CRIU's page images.
 //!
-//! What a dump cannot leave out, not even a lazy one, is above all what programs have written to private mappings of files: the
-//! tables of a library that its loader fills. Processes that were forked share such pages, and CRIU writes them once for each
-//! process: 21 MB for PostgreSQL with 15 of them, of which 1.4 differ. They travel while the tasks stand.
+//! Even a lazy dump contains the pages written in private file mappings, such as the tables that the loader fills in a
+//! library. Forked processes share such pages, but CRIU writes them once per process: 21 MB for PostgreSQL with 15
+//! processes, of which 1.4 MB are distinct. Their transfer counts towards the downtime.
 //!
-//! In place of all `pages-N.img`, beside the other images, `godwit-pages.zst` holds, compressed with zstd, numbers little-endian:
+//! `godwit-pages.zst` replaces all `pages-N.img`. It is compressed with zstd, and its integers are little-endian:
 //!
 //! | bytes | |
 //! | --- | --- |
 //! | 1 | version, 1 |
-//! | 4 | how many files (u32) |
-//! | 8 for each file | its N, and how many pages it has (u32 each) |
-//! | 4 for each page | which of those that follow it is (u32) |
-//! | 4096 for each | pages that differ |
+//! | 4 | number of files (u32) |
+//! | 8 for each file | its N, and its number of pages (u32 each) |
+//! | 4 for each page | its index among the distinct pages (u32) |
+//! | 4096 for each | the distinct pages |
 //!
-//! Invariant: what comes from outside is bounded before it is unpacked.
+//! Invariant: sizes in untrusted input are bounded before it is unpacked.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -39,7 +39,7 @@ const DISTINCT_MAX: usize = 1 << 15;
 const AT_ONCE: u64 = 1 << 20;
 const PAGES_AT_ONCE: usize = 1024;
 
-/// Packs the pages among the images in a folder, if that is worth it.
+/// Packs the pages among the images in a directory, if that is worth it.
 ///
 /// # Errors
 /// When a file cannot be read or written.
@@ -73,7 +73,7 @@ pub fn pack(images: &Path) -> io::Result<()> {
     files.iter().try_for_each(|(_, path)| fs::remove_file(path))
 }
 
-/// Unpacks the pages among the images in a folder; nothing to do if they are not packed.
+/// Unpacks the pages among the images in a directory; nothing to do if they are not packed.
 ///
 /// # Errors
 /// When a file cannot be read or written, or holds something else.
@@ -108,7 +108,8 @@ pub(super) struct Unpacked {
 }
 
 pub(super) fn read(from: &mut impl Read) -> io::Result<Unpacked> {
-    let malformed = || io::Error::new(io::ErrorKind::InvalidData, format!("{FILE} is damaged, or of another version"));
+    let malformed =
+        || io::Error::new(io::ErrorKind::InvalidData, format!("{FILE} is corrupt or has an unsupported version"));
     let [version] = array(from)?;
     let count = as_usize(array(from)?);
     if version != VERSION || count > PAGES_MAX {

@@ -1,7 +1,8 @@
-//! Loaded into CRIU ahead of its libraries: hands three questions of CRIU's to the process that started it (`unseen.rs`),
-//! copies for CRIU only what there is, and sets the clocks of connections forward.
+//! An `LD_PRELOAD` library for CRIU. It forwards three of CRIU's queries to the parent process (`excluded_memory.rs`),
+//! skips untouched pages in large `memcpy` calls, and advances TCP timestamp clocks.
 //!
-//! Not a module of this crate but a library of its own, made by `build.rs`: without an allocator, without the standard library.
+//! This file is no module of the crate: `build.rs` compiles it separately, without an allocator or the standard
+//! library.
 
 #![no_std]
 #![no_builtins] // or the compiler might make memcpy of memmove
@@ -15,7 +16,7 @@ const PAGEMAP_SCAN: c_ulong = 0xC060_6610;
 
 /// Which pages hold something: a descriptor of a page map, and where the question is.
 const PAGES: u64 = 0;
-/// What is mapped: a descriptor of a process's folder, and one of a file for the answer.
+/// What is mapped: a descriptor of a process's directory, and one of a file for the answer.
 const MAPPINGS: u64 = 1;
 /// Whether memory without a file is left out: its descriptor.
 const SHARED: u64 = 2;
@@ -109,7 +110,7 @@ pub unsafe extern "C" fn lseek64(file: c_int, offset: i64, whence: c_int) -> i64
 
 /// getsockopt(2), as CRIU calls it: the clock of a TCP connection is an hour ahead.
 ///
-/// While the tasks stand, the kernel sends again what the other side has not acknowledged, with the time of that moment. The other
+/// While the tasks are frozen, the kernel sends again what the other side has not acknowledged, with the time of that moment. The other
 /// side then takes whatever is older for a stray of the past and drops it (RFC 7323, section 5). A restored connection whose clock
 /// goes on from the moment of the dump would not be heard for as long as its tasks stood. Not less than an hour: what the other side
 /// says of the time before the jump would count as a round trip (`tcp_rtt_tsopt_us` in Linux' `net/ipv4/tcp_input.c`). Tasks that go

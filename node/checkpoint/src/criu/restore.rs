@@ -1,4 +1,4 @@
-//! A restore that is held when all is restored and no instruction was run.
+//! Runs a restore and holds it at `post-restore`, before any task has run an instruction.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -33,9 +33,9 @@ const LAST: &str = "pre-resume";
 /// What is restored, and where to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restore {
-    /// The folder with the images.
+    /// The directory with the images.
     pub images: PathBuf,
-    /// A folder for the log, `restore.log`, and for the socket on which pages are asked for, `lazy-pages.socket`.
+    /// A directory for the log, `restore.log`, and for the socket on which pages are asked for, `lazy-pages.socket`.
     pub work: PathBuf,
     /// The root file system, itself a mount; `None` for tasks that were dumped in the mount namespace that CRIU is in.
     pub root: Option<PathBuf>,
@@ -84,11 +84,11 @@ impl Worker {
         self.hold(None, deadline)
     }
 
-    /// Has CRIU begin before there are images: meanwhile it tries out what the kernel can, which takes 2 to 8 ms. The folder that
+    /// Has CRIU begin before there are images: meanwhile it tries out what the kernel can, which takes 2 to 8 ms. The directory that
     /// `restore` names is made here, and filled by [`Awaiting::restore`].
     ///
     /// # Errors
-    /// Those of the folders, and that CRIU is gone.
+    /// Those of the directories, and that CRIU is gone.
     pub fn await_images(mut self, restore: &Restore) -> Result<Awaiting, Error> {
         let folder = restore.images.clone();
         let pipe = || {
@@ -145,7 +145,7 @@ impl Awaiting {
         Ok(self)
     }
 
-    /// As [`Worker::restore`], with the images of a folder of the same file system, unless there is something to read from another
+    /// As [`Worker::restore`], with the images of a directory of the same file system, unless there is something to read from another
     /// before all is restored, be it the end. Whatever they say, the tasks get mounts and processes of their own.
     ///
     /// # Errors
@@ -192,7 +192,7 @@ fn give(
 }
 
 impl HeldRestore {
-    /// The restored tasks, which stand.
+    /// The restored tasks, which are frozen.
     #[must_use]
     pub fn tree(&self) -> &Tree {
         &self.tree
@@ -206,7 +206,7 @@ impl HeldRestore {
     /// # Errors
     /// What CRIU met in its last steps, or [`Error::Late`] at the deadline: the tasks are killed.
     pub fn release(mut self, deadline: Instant) -> Result<u32, Error> {
-        const ACTION: &str = "let the restored tasks run";
+        const ACTION: &str = "resume the restored tasks";
         if let Err(error) = self.go_on_to(Some(LAST), ACTION, deadline) {
             // Before CRIU, which holds them: they would run when it dies.
             self.tree.kill();
@@ -220,7 +220,7 @@ impl HeldRestore {
             Err(refused @ Error::Refused { .. }) => return Err(refused),
             Err(error) => {
                 let error = &error as &dyn std::error::Error;
-                tracing::warn!(error, "CRIU does not say that the restored tasks run");
+                tracing::warn!(error, "CRIU did not confirm that the restored tasks resumed");
                 if self.tree.was_killed() {
                     self.worker.kill();
                 }

@@ -1,4 +1,4 @@
-//! What a container may do here. Its tasks come from another site, and are to do no more.
+//! A container's privileges on this host, which tasks restored from another site must not exceed.
 
 use std::fs;
 use std::io;
@@ -23,7 +23,7 @@ impl Rights {
     /// Those of a container: of the process that holds its place.
     pub fn given(holder: u32) -> Result<Self, Error> {
         let rights = fs::read(format!("/proc/{holder}/status")).and_then(|status| Self::read(&status));
-        rights.map_err(Error::system("read the rights of the process that holds a container's place"))
+        rights.map_err(Error::system("read the privileges of the container's holder process"))
     }
 
     /// Of a process with this `status` in `/proc`.

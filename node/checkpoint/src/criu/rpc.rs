@@ -1,6 +1,6 @@
-//! The messages of CRIU's RPC, as far as we use them: `images/rpc.proto` of CRIU 4.2.
+//! The subset of CRIU's RPC messages that this crate uses: `images/rpc.proto` of CRIU 4.2.
 //!
-//! Invariant: field numbers are CRIU's; a field that is missing here is skipped when it comes.
+//! Invariant: field numbers are CRIU's; fields not declared here are skipped when decoding.
 
 use prost::Message;
 

@@ -1,8 +1,8 @@
-//! Memory that the tasks of a dump share without a file, and that CRIU does not see.
+//! Excludes shared anonymous memory from a dump.
 //!
-//! CRIU dumps such memory as a file in memory (`memfd`), whole, while the tasks stand. It looks for the content by
-//! `lseek(SEEK_DATA)`: told that there is none, it restores the same memory, empty. Whoever serves the private memory of the
-//! tasks serves this too, as [`crate::pages::shared`] says.
+//! CRIU dumps such memory whole, as a `memfd`, while the tasks are frozen. It finds the content with
+//! `lseek(SEEK_DATA)`; told that there is none, it restores the same memory empty. The page service fills it along with
+//! the private memory: see [`crate::pages::shared`].
 
 use std::fs::{self, File};
 use std::ops::Range;
@@ -23,7 +23,7 @@ use crate::shared_memory::{Home, SharedMappings, content};
 /// What was left out of a dump.
 #[derive(Debug, Default)]
 pub(super) struct ExcludedShared {
-    /// Read when CRIU asks first: all tasks stand by then.
+    /// Read when CRIU asks first: all tasks are frozen by then.
     mapped: Option<SharedMappings>,
     left_out: Vec<LeftOut>,
 }
@@ -74,7 +74,7 @@ impl ExcludedShared {
         let image = |pid: i32| {
             let named = pids.iter().find(|(_, here)| i32::try_from(*here) == Ok(pid));
             let image = named.and_then(|(image, _)| i32::try_from(*image).ok());
-            image.ok_or_else(|| Error::Tree { pid, reason: "what it shares is in no image: it is no task".into() })
+            image.ok_or_else(|| Error::Tree { pid, reason: "the process shares memory but is not in the dump".into() })
         };
         let shared = |LeftOut { inode, home, runs }| {
             let windows = mapped.iter().flat_map(|(&pid, mapped)| {

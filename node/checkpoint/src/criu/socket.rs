@@ -1,4 +1,4 @@
-//! One socket of packets: a message each, with a deadline.
+//! Protobuf messages over a `SOCK_SEQPACKET` socket, one per packet, with deadlines.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
@@ -32,7 +32,7 @@ impl TryFrom<Response> for Answer {
         }
         match response.notify {
             Some(notify) => Ok(Self::Notified { script: notify.script.unwrap_or_default(), pid: notify.pid }),
-            None => Err("a notification of nothing".into()),
+            None => Err("an empty notification".into()),
         }
     }
 }
@@ -61,7 +61,7 @@ pub(super) fn hear<M: Message + Default>(socket: BorrowedFd<'_>, deadline: Optio
     let length = match recv(socket.as_raw_fd(), &mut bytes, MsgFlags::MSG_TRUNC) {
         Ok(0) | Err(Errno::ECONNRESET) => return Ok(None),
         Ok(length) if length > MESSAGE_MAX => {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a message of {length} bytes")));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, format!("an oversized message of {length} bytes")));
         }
         Ok(length) => length,
         Err(errno) => return Err(errno.into()),

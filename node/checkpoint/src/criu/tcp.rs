@@ -1,8 +1,8 @@
-//! The connections of tasks that stood still for a dump, and go on where they are.
+//! Recovers the TCP connections of tasks that resume at the source after a dump.
 //!
-//! Those that a dead CRIU has left in repair mode send nothing until they are taken out of it. CRIU reads a connection's queues
-//! without taking anything from them, so that nothing is lost. What it sets before its end and we cannot know is `SO_REUSEADDR`,
-//! which matters for a later `bind` alone.
+//! A connection that a dead CRIU left in repair mode sends nothing until it is taken out of it. CRIU reads a
+//! connection's queues without consuming them, so no data is lost. Only the original `SO_REUSEADDR`, which CRIU sets
+//! back before it exits, is unknown here; it affects nothing but a later `bind`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -32,11 +32,11 @@ sockopt_impl!(
 );
 
 impl Tree {
-    /// Resumes what stands stopped without a tracer, after whoever held it has died, with its connections mended: CRIU may
+    /// Resumes what stands stopped without a tracer, after whoever held it has died, with its connections taken out of repair mode: CRIU may
     /// have left them in repair mode, and a copy may have spoken for them.
     ///
     /// # Errors
-    /// That a connection could not be mended; the tasks run even then.
+    /// That a connection could not be taken out of repair mode; the tasks run even then.
     pub fn recover(&self) -> Result<(), Error> {
         // Tasks that were let go before would fail at a connection that is in repair mode for a moment.
         let caught_up = if self.is_stopped() { catch_up(self) } else { Ok(()) };
@@ -46,7 +46,7 @@ impl Tree {
     }
 }
 
-/// Takes all connections of the tasks, which stand still, out of repair mode.
+/// Takes all connections of the tasks, which are frozen, out of repair mode.
 pub(super) fn end_repair(tree: &Tree) -> Result<(), Error> {
     for_each(tree, "take a connection out of repair mode", |socket, is_in_repair| match is_in_repair {
         true => setsockopt(socket, sockopt::TcpRepair, &REPAIR_OFF),
@@ -54,12 +54,12 @@ pub(super) fn end_repair(tree: &Tree) -> Result<(), Error> {
     })
 }
 
-/// Sets the clocks of the connections of the tasks, which stand still, as far forward as their images have them.
+/// Sets the clocks of the connections of the tasks, which are frozen, as far forward as their images have them.
 ///
 /// A copy that was restored and never ran has sent again what was not acknowledged, by that clock. The other side would drop all
 /// that the tasks say for an hour (RFC 7323, section 5).
 pub(super) fn catch_up(tree: &Tree) -> Result<(), Error> {
-    for_each(tree, "set the clock of a connection forward", |socket, is_in_repair| {
+    for_each(tree, "advance a connection's TCP timestamp clock", |socket, is_in_repair| {
         let later = an_hour_later(getsockopt(socket, Clock)?, info(socket)?);
         let Some(later) = later.filter(|_| getpeername::<SockaddrStorage>(socket.as_raw_fd()).is_ok()) else {
             return Ok(());

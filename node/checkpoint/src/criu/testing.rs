@@ -1,4 +1,4 @@
-//! The images that are read before CRIU gets them, for [`crate::testing`].
+//! Decoders and samples of the images that are parsed before CRIU reads them, for [`crate::testing`].
 
 use super::confined::{apart, confined, fits};
 use super::packed;

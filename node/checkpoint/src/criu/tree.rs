@@ -1,4 +1,4 @@
-//! A process and all its descendants, while they stand still.
+//! A frozen process tree, held by pidfds: lists, signals and awaits its processes.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -18,7 +18,7 @@ const TASKS_MAX: usize = 4096;
 
 /// A process tree, each process named for good by a descriptor: what is signalled is never a stranger with the same number.
 ///
-/// The list is complete only if the processes stand still, as those of a held dump or restore do.
+/// The list is complete only if the processes are frozen, as those of a held dump or restore do.
 #[derive(Debug)]
 pub struct Tree {
     root: u32,
@@ -44,7 +44,7 @@ impl Tree {
         Ok(tree)
     }
 
-    /// As [`of`](Self::of), for a process that an earlier life of ours has met: [`started`](Self::started) tells it from a
+    /// As [`of`](Self::of), for a process that the previous process has met: [`started`](Self::started) tells it from a
     /// stranger that was given the same number since.
     ///
     /// # Errors
@@ -52,7 +52,7 @@ impl Tree {
     pub fn again(root: u32, started: u64) -> Result<Self, Error> {
         let tree = Self::of(root)?;
         // Asked after its descriptor was opened: if the answer is of the same process, so is the descriptor.
-        if tree.started()? == started { Ok(tree) } else { Err(problem(root, "it is another process by now")) }
+        if tree.started()? == started { Ok(tree) } else { Err(problem(root, "the pid belongs to another process")) }
     }
 
     /// When the root was started, in clock ticks since the machine was (`starttime` in proc_pid_stat(5)).
@@ -86,7 +86,7 @@ impl Tree {
         let Ok(threads) = number(pid).and_then(|pid| Process::new(pid)?.tasks()) else { return Ok(()) };
         for child in threads.flatten().filter_map(|thread| thread.children().ok()).flatten() {
             if self.tasks.len() == TASKS_MAX {
-                return Err(problem(self.root, format!("there are more than {TASKS_MAX}")));
+                return Err(problem(self.root, format!("it has more than {TASKS_MAX} processes")));
             }
             match pidfd(child) {
                 Ok(process) => self.tasks.push(Task { pid: child, process }),
@@ -107,8 +107,8 @@ impl Tree {
     /// # Errors
     /// That there is no descriptor left.
     pub fn root(&self) -> Result<OwnedFd, Error> {
-        let root = self.tasks.first().ok_or_else(|| problem(self.root, "there is none"))?;
-        root.process.try_clone().map_err(Error::system("copy a pidfd"))
+        let root = self.tasks.first().ok_or_else(|| problem(self.root, "it is empty"))?;
+        root.process.try_clone().map_err(Error::system("duplicate a pidfd"))
     }
 
     /// As [`pids`](Self::pids), each after the process id that CRIU's images have for it: the one in the pid namespace of the
@@ -125,7 +125,7 @@ impl Tree {
         self.tasks.iter().map(|task| (task.pid, task.process.as_fd()))
     }
 
-    /// Sends SIGSTOP: tasks that stand under a tracer will not run an instruction when it lets them go or dies, for a task
+    /// Sends SIGSTOP: tasks that are frozen under a tracer will not run an instruction when it lets them go or dies, for a task
     /// looks for signals before it goes back to its program (`get_signal` in Linux' `kernel/signal.c`).
     pub fn stop(&self) {
         self.signal(Signal::STOP);
@@ -170,7 +170,7 @@ impl Tree {
             match pidfd_send_signal(&task.process, signal) {
                 // Gone already.
                 Ok(()) | Err(Errno::SRCH) => {}
-                Err(error) => tracing::error!(task.pid, ?signal, %error, "a signal could not be sent"),
+                Err(error) => tracing::error!(task.pid, ?signal, %error, "cannot send a signal"),
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Which CRIU there is.
+//! The CRIU program: its path, namespaces and version, and how to start it.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -78,7 +78,7 @@ impl Criu {
     /// # Errors
     /// [`Error::TooOld`] below [`MIN_VERSION`], or that it does not answer in its RPC.
     pub fn version(&self, deadline: Instant) -> Result<Version, Error> {
-        const ACTION: &str = "tell its version";
+        const ACTION: &str = "report its version";
         let mut worker = self.worker(Vec::new())?;
         worker.send(ACTION, &Request { kind: Kind::Version.into(), ..Request::default() })?;
         let found = match worker.answer(ACTION, deadline)? {
@@ -101,14 +101,14 @@ impl Criu {
     /// # Errors
     /// That it does not answer in its RPC, or cannot.
     pub fn look_at_kernel(&self, deadline: Instant) -> Result<(), Error> {
-        const ACTION: &str = "find out what the kernel can";
+        const ACTION: &str = "probe the kernel's features";
         let mut worker = self.worker(Vec::new())?;
         let features = Some(Features { lazy_pages: Some(true) });
         worker.send(ACTION, &Request { kind: Kind::FeatureCheck.into(), features, ..Request::default() })?;
         match worker.answer(ACTION, deadline)? {
             Answer::Done(response) if response.success => Ok(()),
             Answer::Done(response) => Err(worker.refused(ACTION, &response)),
-            Answer::Notified { .. } => Err(Error::Garbled { what: "a notification".into() }),
+            Answer::Notified { .. } => Err(Error::Garbled { what: "an unexpected notification".into() }),
         }
     }
 

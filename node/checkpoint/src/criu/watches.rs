@@ -1,8 +1,8 @@
-//! Files that programs of a container watch (inotify(7)), as ASP.NET Core and `uvicorn --reload` do.
+//! Resolves a container's inotify(7) watches to paths for CRIU. ASP.NET Core and `uvicorn --reload` use such watches.
 //!
-//! Of a watch the kernel tells the inode, and CRIU wants a path, by which the copy watches the file again. It opens the
-//! inode, which an overlay does not let it, and then looks into `/etc` and a few more folders (4.2, `criu/irmap.c`),
-//! while the tasks stand. So it is told the paths before, in the file where it keeps those that it has found itself.
+//! The kernel reports a watch by inode, and CRIU needs a path to restore it. CRIU tries to open the inode, which
+//! overlayfs refuses, and then searches `/etc` and a few other directories (4.2, `criu/irmap.c`) while the tasks are
+//! frozen. So the paths are found before the freeze and written to CRIU's irmap cache.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs;
@@ -17,13 +17,13 @@ use rustix::fs::{major, minor};
 
 use super::{Error, Tree};
 
-/// That file, in the folder that CRIU works in.
+/// That file, in the directory that CRIU works in.
 const KNOWN: &str = "irmap-cache";
 
 /// `IMG_SERVICE_MAGIC` and `IRMAP_CACHE_MAGIC` of CRIU's `criu/include/magic.h`.
 const MAGIC: [u32; 2] = [0x5510_5940, 0x5700_4059];
 
-/// All folders of a large image are read in some 100 ms, from a slow disk in seconds. Most programs watch their own.
+/// All directories of a large image are read in some 100 ms, from a slow disk in seconds. Most programs watch their own.
 const SEARCH: Duration = Duration::from_secs(5);
 
 /// `irmap_cache_entry` of CRIU's `images/fh.proto`.
@@ -43,7 +43,7 @@ struct Entry {
 /// [`Error::Watch`] if something is not found: the container cannot be dumped.
 pub fn watched(first: u32) -> Result<Vec<PathBuf>, Error> {
     let root = root_of(first);
-    let device = fs::metadata(&root).map_err(Error::system("look at a container's root file system"))?.dev();
+    let device = fs::metadata(&root).map_err(Error::system("stat the container's root file system"))?.dev();
     let mut watchers = BTreeMap::new();
     for pid in Tree::of(first)?.pids() {
         let here = marks(pid).into_iter().filter(|(on, _)| *on == as_in_kernel(device));
@@ -59,7 +59,7 @@ pub fn watched(first: u32) -> Result<Vec<PathBuf>, Error> {
     }
 }
 
-/// Tells CRIU, which is to work in this folder.
+/// Tells CRIU, which is to work in this directory.
 pub(super) fn tell(first: u32, work: &Path) -> Result<(), Error> {
     let (root, watched) = (root_of(first), watched(first)?);
     if watched.is_empty() {
@@ -75,7 +75,7 @@ pub(super) fn tell(first: u32, work: &Path) -> Result<(), Error> {
         known.extend(u32::try_from(entry.len()).unwrap_or(u32::MAX).to_le_bytes());
         known.extend(entry);
     }
-    fs::write(work.join(KNOWN), known).map_err(Error::system("tell CRIU what is watched"))
+    fs::write(work.join(KNOWN), known).map_err(Error::system("write CRIU's cache of watched paths"))
 }
 
 fn root_of(pid: u32) -> PathBuf {
@@ -113,7 +113,7 @@ fn mark(line: &str) -> Option<(u32, u64)> {
     Some((u32::try_from(number("sdev:")?).ok()?, number("ino:")?))
 }
 
-/// Looks for inodes below a folder, on one file system, and takes those that it finds out of `wanted`.
+/// Looks for inodes below a directory, on one file system, and takes those that it finds out of `wanted`.
 fn search(root: &Path, device: u64, folder: PathBuf, wanted: &mut BTreeMap<u64, u32>, until: Instant) -> Vec<PathBuf> {
     let inode = |path: &Path| {
         let file = fs::symlink_metadata(inside(root, path)).ok().filter(|file| file.dev() == device);

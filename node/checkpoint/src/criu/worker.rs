@@ -1,4 +1,4 @@
-//! One process `criu swrk`, from its start to its end.
+//! One `criu swrk` process: starts it, exchanges RPC messages with it, and ends it.
 
 use std::fs::File;
 use std::io;
@@ -106,7 +106,7 @@ impl Worker {
         let program = criu.program();
         let namespaces: io::Result<Vec<File>> = criu.namespaces().iter().map(File::open).collect();
         let namespaces = namespaces.map_err(Error::system("open CRIU's namespaces"))?;
-        let (ours, theirs) = pair().map_err(Error::system("make a socket for CRIU"))?;
+        let (ours, theirs) = pair().map_err(Error::system("create a socket for CRIU"))?;
         let mut command = Command::new(program);
         command.arg("swrk").arg(theirs.as_raw_fd().to_string()).process_group(0);
         // What an administrator has set for other uses of CRIU must not change what is dumped.
@@ -213,7 +213,7 @@ impl Worker {
                 })
             }
             Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(Error::Garbled { what: error.to_string() }),
-            Err(source) => Err(Error::System { action: "hear CRIU's answer", source }),
+            Err(source) => Err(Error::System { action: "read CRIU's response", source }),
         }
     }
 
@@ -272,7 +272,7 @@ impl Worker {
         self.hang_up();
         match self.wait(Instant::now() + scaled(GRACE)) {
             true => {}
-            false if self.spared => tracing::error!(criu.pid = self.child.id(), "CRIU does not end after a restore"),
+            false if self.spared => tracing::error!(criu.pid = self.child.id(), "CRIU did not exit after a restore"),
             false => self.kill(),
         }
     }
@@ -288,7 +288,7 @@ impl Worker {
             below.kill();
         }
         if !self.wait(Instant::now() + scaled(KILLED)) {
-            tracing::error!(criu.pid = self.child.id(), "CRIU was killed and does not end: it hangs in the kernel");
+            tracing::error!(criu.pid = self.child.id(), "CRIU did not exit after SIGKILL: it is blocked in the kernel");
         }
     }
 

@@ -1,4 +1,4 @@
-//! What system call injection needs to know about the processor: the instruction that enters the kernel, and the registers
+//! The processor-specific parts of system call injection: the instruction that enters the kernel, and the registers
 //! that hold a call's number, arguments and result. Each architecture is a module with the same items.
 
 #[cfg_attr(target_arch = "x86_64", path = "arch/x86_64.rs")]

@@ -1,11 +1,11 @@
-//! The flags of a process's mappings, as `/proc/PID/smaps` tells them, told without the walk that this costs.
+//! Caches the `VmFlags` of a process's mappings, to answer a read of `/proc/PID/smaps` without its page table walk.
 //!
-//! The kernel counts all pages of all mappings for `smaps`, whoever reads it for what: 15 ms a gigabyte. So it is read while the
-//! process runs; once that stands, `maps`, which costs nothing, says what is mapped, and the flags are those from before.
+//! For `smaps` the kernel counts every page of every mapping: 15 ms per gigabyte. So it is read while the process runs.
+//! Once the process is frozen, the cheap `maps` lists the mappings, and the cache supplies their flags.
 //!
-//! A mapping is believed to have the flags that it had if it is as it was, or has grown: the kernel joins only mappings with
-//! equal ones. What locks memory shows in `status`. What is left is advice (`madvise`) on a whole mapping from between the two: of
-//! that, hints may be lost and `MADV_DONTFORK`.
+//! A mapping keeps its cached flags if it is unchanged or has grown, since the kernel merges only mappings with equal
+//! flags. Locked memory shows in `status`. Limit: an `madvise` on a whole mapping between the two reads is missed,
+//! which may lose hints and `MADV_DONTFORK`.
 
 use std::ops::Range;
 

@@ -1,5 +1,5 @@
-//! Tracking by content: [`Method::Hashes`](super::Method). Works on any kernel and any process that can be read, at the
-//! price of reading and hashing all of it in each round (BLAKE3: some 2.5 GB/s for each core).
+//! Tracking by content hashes: [`Method::Hashes`](super::Method). Works on any kernel and any readable process, but
+//! reads and hashes all memory in each round (BLAKE3: about 2.5 GB/s per core).
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,22 +1,23 @@
-//! Has a thread of another process make a userfaultfd for us: stops it by ptrace, lends its registers to two system calls,
-//! and gives everything back. The thread is stopped for about 0.1 ms.
+//! Injects system calls by ptrace, so that a thread of another process creates a userfaultfd for the tracker. The
+//! thread is stopped for about 0.1 ms.
 //!
 //! ```text
-//! SEIZE, INTERRUPT        stopped, perhaps in the middle of a system call
-//! userfaultfd             at a `syscall` instruction that the process has already (vdso): no byte of it is changed
-//! pidfd_getfd             the descriptor is ours too
-//! close                   and no longer its
-//! INTERRUPT, CONT         a second stop of the first kind: here, and not after a call, the kernel restarts what the first
-//!                         one interrupted, when the registers say so
+//! SEIZE, INTERRUPT        stops the thread, possibly inside a system call
+//! userfaultfd             at an existing `syscall` instruction (vdso): no byte of the process changes
+//! pidfd_getfd             duplicates the descriptor into this process
+//! close                   closes it in the tracee
+//! INTERRUPT, CONT         a second stop of the first kind: only here, not after a call, does the kernel restart the
+//!                         interrupted call from the saved registers
 //! registers, signal mask, DETACH
 //! ```
 //!
-//! Invariant: the thread goes on as it was, whatever fails. All is done by a thread of our own made for it, since the end of
-//! a tracer's thread releases what it traces, even what did not stop in time; and once registers are borrowed, that thread
-//! waits as long as it takes to give them back, while its caller's patience may end.
+//! Invariant: the thread resumes unchanged after any failure. A dedicated tracer thread does the work, because its exit
+//! detaches every tracee, even one that did not stop in time. Once the registers are changed, that thread waits as long
+//! as it takes to restore them, even if its caller has timed out.
 //!
-//! Limits: a call that no stop leaves alone (`epoll_wait` and others, signal(7)) returns `EINTR`, as after SIGSTOP and SIGCONT;
-//! a thread in one is borrowed only if there is no other. If this process is killed in the 0.1 ms between, the thread is left with borrowed registers and will crash.
+//! Limits: a call that any stop interrupts (`epoll_wait` and others, signal(7)) returns `EINTR`, as after SIGSTOP and
+//! SIGCONT; a thread in such a call is used only if there is no other. If this process is killed during the 0.1 ms, the
+//! thread keeps the injected registers and crashes.
 
 use std::collections::BTreeMap;
 use std::io::IoSliceMut;
@@ -137,7 +138,7 @@ fn attempt(
         }
     };
     let spawned = std::thread::Builder::new().name("godwit-inject".into()).spawn(tracer);
-    let handle = spawned.map_err(|error| Error::io("start of the tracer's thread for", target.pid, error))?;
+    let handle = spawned.map_err(|error| Error::io("start the tracer thread for", target.pid, error))?;
     // The tracer keeps to `patience` by itself until it borrows registers; what follows takes microseconds unless the whole
     // process is frozen meanwhile.
     match receive.recv_timeout(patience * 2) {
@@ -165,7 +166,7 @@ fn trace(
         // Looked at again now: the number may be another file's since.
         if target.shares_file(fd, other) {
             let closed = seized.call(libc::SYS_close, fd.unsigned_abs().into())?;
-            tracing::debug!(pid = target.pid, fd, ?closed, "an inherited userfaultfd was closed");
+            tracing::debug!(pid = target.pid, fd, ?closed, "closed an inherited userfaultfd");
         }
     }
     let flags = libc::O_CLOEXEC | libc::O_NONBLOCK | UFFD_USER_MODE_ONLY;
@@ -177,7 +178,7 @@ fn trace(
         Ok(remote) => {
             let taken = target.take_descriptor(i32::try_from(remote).expect("a descriptor is an int"));
             let closed = seized.call(libc::SYS_close, remote.unsigned_abs())?;
-            closed.map_err(|errno| Error::os("close of a userfaultfd in", target.pid, errno))?;
+            closed.map_err(|errno| Error::os("close a userfaultfd in", target.pid, errno))?;
             taken
                 .map_err(|errno| Error::os("pidfd_getfd of", target.pid, errno))
                 .and_then(|fd| check_kind(fd, target.pid))
@@ -216,7 +217,7 @@ where
             }
         }
     });
-    let thread = spawned.map_err(|error| Error::io("start of the tracer's thread for", pid, error))?;
+    let thread = spawned.map_err(|error| Error::io("start the tracer thread for", pid, error))?;
     thread.join().expect("the tracer's thread does not panic")
 }
 
@@ -316,7 +317,8 @@ impl<'a> Seized<'a> {
     /// Keeps what the thread has, and blocks its signals: what comes meanwhile stays pending.
     fn borrow(&mut self, instruction: u64) -> Result<(), Error> {
         let pid = self.target.pid;
-        let regs = Registers::of(Pid::from_raw(self.thread)).map_err(|errno| self.lost("registers of", errno))?;
+        let regs =
+            Registers::of(Pid::from_raw(self.thread)).map_err(|errno| self.lost("access the registers of", errno))?;
         regs.check().map_err(|refusal| Error::Refused { pid, refusal })?;
         if self.is_in_sequence(regs.instruction()) {
             return Err(Error::InSequence { pid });
@@ -363,10 +365,10 @@ impl<'a> Seized<'a> {
         let (regs, _) = self.borrowed.expect("registers are borrowed before they are used");
         let thread = Pid::from_raw(self.thread);
         let calling = regs.calling(self.instruction, number, argument);
-        calling.give_to(thread).map_err(|errno| self.lost("registers of", errno))?;
+        calling.give_to(thread).map_err(|errno| self.lost("access the registers of", errno))?;
         self.run_to(Stop::Syscall, libc::PTRACE_SYSCALL)?;
         self.run_to(Stop::Syscall, libc::PTRACE_SYSCALL)?;
-        let after = Registers::of(thread).map_err(|errno| self.lost("registers of", errno))?;
+        let after = Registers::of(thread).map_err(|errno| self.lost("access the registers of", errno))?;
         Ok(after.result())
     }
 
@@ -397,7 +399,7 @@ impl<'a> Seized<'a> {
                 Err(error) => return Err(error),
             }
         }
-        regs.give_to(Pid::from_raw(self.thread)).map_err(|errno| self.lost("registers of", errno))?;
+        regs.give_to(Pid::from_raw(self.thread)).map_err(|errno| self.lost("access the registers of", errno))?;
         self.set_mask(mask)?;
         self.borrowed = None;
         Ok(())
@@ -407,12 +409,12 @@ impl<'a> Seized<'a> {
         // A thread that did not stop cannot be detached: the end of this tracer's thread lets it go.
         if std::mem::take(&mut self.attached) {
             let detached = ptrace(libc::PTRACE_DETACH, self.thread, 0, 0);
-            tracing::trace!(thread = self.thread, ?detached, "a thread goes on");
+            tracing::trace!(thread = self.thread, ?detached, "detached from a thread");
         }
     }
 
     fn resume(&self, how: c_uint, signal: c_int) -> Result<(), Error> {
-        self.request(how, 0, signal.unsigned_abs() as usize, "resumption of").map(drop)
+        self.request(how, 0, signal.unsigned_abs() as usize, "resume").map(drop)
     }
 
     /// The thread's next stop; with `WNOHANG`, none if there is none yet.
@@ -461,7 +463,7 @@ impl<'a> Seized<'a> {
 impl Drop for Seized<'_> {
     fn drop(&mut self) {
         if let Err(error) = self.give_back() {
-            tracing::debug!(pid = self.target.pid, %error, "a thread's registers could not be given back");
+            tracing::debug!(pid = self.target.pid, %error, "cannot restore a thread's registers");
         }
         self.detach();
     }

@@ -1,5 +1,6 @@
-//! The two kernel interfaces that tell written pages: userfaultfd's asynchronous write protection (ioctl_userfaultfd(2),
-//! Linux 6.7) and `PAGEMAP_SCAN` (kernel documentation, `admin-guide/mm/pagemap.rst`, Linux 6.7).
+//! The two kernel interfaces that report written pages: userfaultfd's asynchronous write protection
+//! (ioctl_userfaultfd(2), Linux 6.7) and `PAGEMAP_SCAN` (kernel documentation, `admin-guide/mm/pagemap.rst`, Linux
+//! 6.7).
 
 use std::fs::File;
 use std::ops::Range;
@@ -161,7 +162,7 @@ pub(super) struct Scanner {
 impl Scanner {
     pub fn open(target: &Target) -> Result<Self, Error> {
         let pagemap = target.open_file("pagemap", OFlag::O_RDONLY);
-        Ok(Self::over(pagemap.map_err(|errno| Error::os("open of the pagemap of", target.pid, errno))?))
+        Ok(Self::over(pagemap.map_err(|errno| Error::os("open the pagemap of", target.pid, errno))?))
     }
 
     fn over(pagemap: File) -> Self {

@@ -1,4 +1,4 @@
-//! A process's mappings, as `/proc/PID/maps` tells them, and which of them can be tracked.
+//! Parses `/proc/PID/maps` and classifies which mappings can be tracked.
 
 use std::ops::Range;
 
@@ -72,8 +72,7 @@ pub(super) fn read(target: &Target) -> Result<Mappings, Error> {
     let status = target.read_text("status")?;
     let file = if has_special(&status) { "smaps" } else { "maps" };
     let list = parse(&target.read_text(file)?);
-    let list =
-        list.ok_or(Error::Malformed { pid: target.pid, what: "a line of /proc/PID/maps is not as documented" })?;
+    let list = list.ok_or(Error::Malformed { pid: target.pid, what: "malformed line in /proc/PID/maps" })?;
     if list.is_empty() {
         return Err(Error::Gone { pid: target.pid });
     }

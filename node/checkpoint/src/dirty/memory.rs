@@ -1,4 +1,4 @@
-//! One process's answers to another's `PAGEMAP_SCAN`, the question as it came.
+//! Runs a `PAGEMAP_SCAN` request on behalf of another process, and lists the scanned process's anonymous memory.
 
 use std::fs::File;
 use std::ops::Range;
@@ -97,7 +97,7 @@ impl Memory {
     pub fn open(pid: i32) -> Result<Self, Error> {
         let target = Target::open(pid)?;
         let pagemap = target.open_file("pagemap", OFlag::O_RDONLY);
-        let pagemap = pagemap.map_err(|errno| Error::os("open of the pagemap of", target.pid, errno))?;
+        let pagemap = pagemap.map_err(|errno| Error::os("open the pagemap of", target.pid, errno))?;
         Ok(Self { pagemap, target })
     }
 

@@ -1,4 +1,4 @@
-//! `/proc/PID/pagemap` read entry by entry, for kernels without `PAGEMAP_SCAN` (kernel documentation,
+//! Reads `/proc/PID/pagemap` entry by entry, for kernels without `PAGEMAP_SCAN` (kernel documentation,
 //! `admin-guide/mm/pagemap.rst`).
 
 use std::io;
@@ -25,7 +25,7 @@ pub(super) fn read(
     target: &Target,
     wanted: impl Iterator<Item = Range<u64>>,
 ) -> Result<(Pages, Vec<(u64, u64)>), Error> {
-    let failed = |error| Error::io("read of the pagemap of", target.pid, error);
+    let failed = |error| Error::io("read the pagemap of", target.pid, error);
     let file = target.open_file("pagemap", OFlag::O_RDONLY).map_err(|errno| failed(errno.into()))?;
     let (mut pages, mut places) = (Pages::default(), Vec::new());
     let mut bytes = vec![0; ENTRIES * 8];

@@ -101,7 +101,7 @@ impl WriteProtect {
         if scanned == 0 && refused > 0 { Err(self.lost()) } else { Ok(pages) }
     }
 
-    /// `known`: part of it was taken in before. It may have grown since, which the books see, or be another mapping.
+    /// `known`: part of it was taken in before. It may have grown since, which the tracking state detects, or be another mapping.
     fn rearm_mapping(&self, scanner: &mut Scanner, range: &Range<u64>, known: bool) -> Result<Outcome, Error> {
         if known && let Some(pages) = self.scan(scanner, range)? {
             return Ok(Outcome::Scanned(pages));
@@ -115,7 +115,7 @@ impl WriteProtect {
         let Some(mut pages) = self.scan(scanner, range)? else { return Ok(Outcome::Refused) };
         if pages.written != pages.populated {
             // Some pages were protected already. If not by us but carried along by mremap (before Linux 6.14), they may be
-            // writable all the same: they are protected anew.
+            // writable all the same: they are protected again.
             match self.protector.unprotect(range) {
                 Ok(()) => {}
                 Err(Errno::ESRCH) => return Err(self.lost()),

@@ -1,7 +1,7 @@
-//! Sets of addresses as sorted lists of ranges. What the kernel reports is sorted already, so that one pass over two lists
-//! does; a tree of ranges would cost a search and an allocation for each.
+//! Address sets as sorted lists of ranges. The kernel's reports are already sorted, so a set operation is one pass over
+//! two lists; a range tree would cost a search and an allocation per range.
 //!
-//! Invariant: a list is ascending, its ranges are neither empty nor do they touch each other.
+//! Invariant: a list is ascending, and its ranges are neither empty nor adjacent.
 
 use std::ops::Range;
 

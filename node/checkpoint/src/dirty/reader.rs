@@ -54,7 +54,7 @@ pub fn read_pages(pid: i32, wanted: &[Range<u64>], buffer: &mut [u8]) -> Result<
 pub(crate) fn read_whole(pid: i32, address: u64, into: &mut [u8]) -> Result<(), Error> {
     let wanted = address..address + into.len() as u64;
     let read = read_pages(pid, std::slice::from_ref(&wanted), into)?;
-    if read == [wanted] { Ok(()) } else { Err(Error::os("read of memory of", pid, Errno::EFAULT)) }
+    if read == [wanted] { Ok(()) } else { Err(Error::os("read the memory of", pid, Errno::EFAULT)) }
 }
 
 struct Reading {
@@ -89,7 +89,7 @@ impl Reading {
         let next = self.queue.last().expect("there is something left to read");
         let (start, length) = (next.start, (next.end - next.start).min(FORCED_PER_CALL));
         let length = usize::try_from(length).expect("at most 1 MiB");
-        let failed = |error| Error::io("open of /proc/PID/mem of", self.pid, error);
+        let failed = |error| Error::io("open /proc/PID/mem of", self.pid, error);
         let mem = match &mut self.mem {
             Some(mem) => mem,
             none => none.insert(File::open(format!("/proc/{}/mem", self.pid)).map_err(failed)?),
@@ -97,7 +97,7 @@ impl Reading {
         let got = match mem.read_at(&mut buffer[..length], start) {
             Ok(bytes) => whole_pages(bytes),
             Err(error) if error.raw_os_error() == Some(libc::EIO) => 0,
-            Err(error) => return Err(Error::io("read of /proc/PID/mem of", self.pid, error)),
+            Err(error) => return Err(Error::io("read /proc/PID/mem of", self.pid, error)),
         };
         if got > 0 {
             self.advance(got);

@@ -1,8 +1,8 @@
-//! Decides when pre-copy has done what it can. Pure: no clock, no process.
+//! Decides when pre-copy has converged. Pure: no clock, no process.
 //!
-//! A round is worth its traffic if the next one will be smaller. It will not be if the process writes about as fast as the
-//! link carries; nor, whatever the rate says, if the last one was not: a process that keeps writing the same working set
-//! writes few pages for each second of a long round, and all of them again in a short one.
+//! A round is worth its traffic if the next one will be smaller. That fails if the dirty rate is near the link's rate,
+//! or if the last round did not shrink, whatever the rate: a process that rewrites one working set has a low dirty rate
+//! over a long round, yet dirties all of it again in a short one.
 
 /// When to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

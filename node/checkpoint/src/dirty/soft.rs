@@ -1,7 +1,7 @@
 //! Tracking by the soft-dirty bit: [`Method::SoftDirty`](super::Method), for kernels built with `CONFIG_MEM_SOFT_DIRTY`
 //! (kernel documentation, `admin-guide/mm/soft-dirty.rst`).
 //!
-//! The bits cannot be read and cleared in one step: all threads are stopped meanwhile, for some 10 ms per GiB.
+//! The bits cannot be read and cleared atomically, so each round stops all threads, for about 10 ms per GiB.
 
 use std::io::Write;
 use std::ops::Range;
@@ -73,7 +73,7 @@ fn replaced(before: &[(u64, u64)], now: &[(u64, u64)]) -> Vec<Range<u64>> {
 }
 
 fn clear_bits(target: &Target) -> Result<(), Error> {
-    let failed = |error| Error::io("write of /proc/PID/clear_refs of", target.pid, error);
+    let failed = |error| Error::io("write /proc/PID/clear_refs of", target.pid, error);
     let mut file = target.open_file("clear_refs", OFlag::O_WRONLY).map_err(|errno| failed(errno.into()))?;
     file.write_all(b"4").map_err(failed)
 }

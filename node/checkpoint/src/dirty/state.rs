@@ -1,4 +1,5 @@
-//! What the caller was told so far of one process's memory, and what a new look at it means. Pure.
+//! The tracking state of one process: turns each scan into a round by comparing it with the pages reported so far.
+//! Pure.
 
 use std::ops::Range;
 

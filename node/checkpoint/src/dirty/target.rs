@@ -1,5 +1,4 @@
-//! A process looked at from outside: its files in `/proc` and its pidfd, both bound to this process and to no later one of
-//! the same number.
+//! A handle on a tracked process: its `/proc` directory and its pidfd, both safe against PID reuse.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -35,7 +34,7 @@ impl Target {
         };
         let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
         let dir = open(format!("/proc/{pid}").as_str(), flags, Mode::empty())
-            .map_err(|errno| Error::os("open of /proc/PID", pid, errno))?;
+            .map_err(|errno| Error::os("open /proc/PID of", pid, errno))?;
         let target = Self { pid, dir, pidfd };
         // The number may have been given to another process between the two calls.
         if target.is_gone() { Err(Error::Gone { pid }) } else { Ok(target) }
@@ -58,7 +57,7 @@ impl Target {
             self.open_file(path, OFlag::O_RDONLY)?.take(TEXT_MAX).read_to_end(&mut text)?;
             Ok(text)
         };
-        let text = read().map_err(|error| Error::io("read of a file in /proc/PID", self.pid, error))?;
+        let text = read().map_err(|error| Error::io("read a file in /proc/PID of", self.pid, error))?;
         if text.len() as u64 == TEXT_MAX {
             return Err(Error::Malformed { pid: self.pid, what: "a file in /proc/PID is larger than 256 MiB" });
         }
@@ -67,7 +66,7 @@ impl Target {
 
     /// The threads' numbers, ascending.
     pub fn threads(&self) -> Result<Vec<i32>, Error> {
-        let failed = |error| Error::io("list of /proc/PID/task", self.pid, error);
+        let failed = |error| Error::io("list /proc/PID/task of", self.pid, error);
         let path = format!("/proc/self/fd/{}/task", self.dir.as_raw_fd());
         let mut threads = Vec::new();
         for entry in std::fs::read_dir(path).map_err(failed)?.take(THREADS_MAX) {
@@ -109,7 +108,7 @@ impl Target {
 
     /// The descriptors whose link in `/proc` says `kind`.
     pub fn descriptors(&self, kind: &str) -> Result<Vec<RawFd>, Error> {
-        let failed = |error| Error::io("list of /proc/PID/fd", self.pid, error);
+        let failed = |error| Error::io("list /proc/PID/fd of", self.pid, error);
         let mut found = Vec::new();
         for entry in std::fs::read_dir(format!("/proc/self/fd/{}/fd", self.dir.as_raw_fd())).map_err(failed)? {
             let entry = entry.map_err(failed)?;
@@ -122,7 +121,7 @@ impl Target {
 
     /// Whether it has a file open whose reads reach its pages behind its page tables. (Pipes in packet mode look the same.)
     pub fn reads_directly(&self) -> Result<bool, Error> {
-        let failed = |error| Error::io("list of /proc/PID/fdinfo", self.pid, error);
+        let failed = |error| Error::io("list /proc/PID/fdinfo of", self.pid, error);
         for entry in std::fs::read_dir(format!("/proc/self/fd/{}/fdinfo", self.dir.as_raw_fd())).map_err(failed)? {
             // One that was closed meanwhile is not open.
             let info = std::fs::read(entry.map_err(failed)?.path()).unwrap_or_default();

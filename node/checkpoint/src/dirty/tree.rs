@@ -1,4 +1,4 @@
-//! Tracks a process and all that descend from it, as they come and go.
+//! Tracks the dirty pages of a process and all its descendants, across forks, execs and exits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -8,7 +8,7 @@ use super::target::Target;
 use super::{Error, Method, Phase, Round, Tracker, everything, ranges, read_pages};
 
 /// A process and its descendants. Processes that join are found in each round, by `/proc/PID/task/*/children`; one that
-/// called `execve` is attached to anew.
+/// called `execve` is attached to again.
 #[derive(Debug)]
 pub struct Tree {
     root: i32,

@@ -1,4 +1,4 @@
-//! Connections to a guard, whichever process listens at its socket.
+//! Connects to a guard's control socket: to attach a service, to dismiss the guard, or to find its process.
 
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
@@ -15,7 +15,7 @@ use super::guard_protocol::{GuardMessage, VERSION, receive, send};
 /// A guard notices within milliseconds that its service is gone; on a machine that is busy with everything else, within seconds.
 const NOTICING: Duration = Duration::from_secs(10);
 
-/// Connects to the guard that listens there. The socket, and how many notes of the history follow.
+/// Connects to the guard that listens there. The socket, and how many messages of the history follow.
 pub(super) fn attach(path: &Path) -> Result<(OwnedFd, u64), ServiceError> {
     let started = Instant::now();
     let failed = |source| ServiceError::Attach { path: path.to_owned(), source };

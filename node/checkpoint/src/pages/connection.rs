@@ -1,4 +1,4 @@
-//! A stream of bytes between target and source, in two halves that two threads use.
+//! A byte stream between target and source, split into a read half and a write half for two threads.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};

@@ -12,7 +12,7 @@ use super::image::ImageError;
 #[derive(Debug, thiserror::Error)]
 pub enum ServiceError {
     /// The guard does not answer.
-    #[error("attach to the guard at {path}; does its process run?")]
+    #[error("attach to the guard at {path}; is it running?")]
     Attach {
         /// Its control socket.
         path: PathBuf,
@@ -22,17 +22,17 @@ pub enum ServiceError {
     },
     /// The guard is of another version.
     #[error(
-        "the guard speaks version {0}, this service {VERSION}: let the service of its own version end this handoff"
+        "the guard uses protocol version {0}, this service {VERSION}: finish this handoff with the guard's version"
     )]
     Version(u64),
     /// The guard has died and no other could take over, or it took a child's descriptor along: the tasks were killed.
-    #[error("the guard has died: the tasks that lack pages were killed")]
+    #[error("the guard died: the tasks with missing pages were killed")]
     GuardDied,
     /// Restore ended or was too slow before it handed over all tasks.
-    #[error("restore ended before it had handed over all tasks: CRIU's log says why")]
+    #[error("the restore ended before CRIU handed over all tasks: see CRIU's log")]
     RestoreBroke,
     /// The images cannot be used.
-    #[error("find out which pages are missing")]
+    #[error("read the missing pages from the images")]
     Image(#[from] ImageError),
     /// The source does not have a page any more.
     #[error("the source has lost {pages} pages at {address:#x} of the task {pid}: the frozen task there has died")]
@@ -69,19 +69,19 @@ pub enum ServiceError {
     Stopped,
 }
 
-/// What went wrong between target and source.
+/// A failure of the connection or the protocol between target and source.
 #[derive(Debug, thiserror::Error)]
 pub enum WireError {
     /// The stream ended or failed: connect again.
-    #[error("the connection for pages is lost")]
+    #[error("the page connection was lost")]
     Lost(#[from] io::Error),
     /// The other side is none that speaks of pages, or one of another version.
-    #[error("the other side greets with `{}`, which is not spoken here: both sites need the same version", .0.escape_ascii())]
+    #[error("unsupported greeting `{}` from the peer: both sites need the same version", .0.escape_ascii())]
     Greeting([u8; 9]),
     /// The other side breaks the protocol.
-    #[error("the other side breaks the page protocol: {0}")]
+    #[error("the peer violates the page protocol: {0}")]
     Broken(&'static str),
     /// The content is not what its hash says.
-    #[error("a batch of pages was damaged on its way: its BLAKE3 differs")]
+    #[error("a batch of pages is corrupt: BLAKE3 mismatch")]
     Damaged,
 }

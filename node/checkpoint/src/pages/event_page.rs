@@ -1,9 +1,10 @@
-//! The page of memory into which the guard takes events, and which the service shares: what a guard took survives it.
+//! A page of memory, shared with the service, into which the guard reads userfaultfd events so that they survive its
+//! death.
 //!
-//! An event that was read is the reader's alone, and the process that it is about goes on. A guard that is killed between
-//! reading and telling would take it along. The kernel writes what is read to the desk before the call returns, whatever
-//! signal waits; so a service whose guard has died finds on the desk what that one could not tell. One thing is not there:
-//! the descriptor of a child that was forked, which the kernel gave to the reader.
+//! Reading an event consumes it and unblocks the process that caused it, so a guard killed between reading and
+//! forwarding would lose it. The kernel copies the event into this page before the read returns, even with a signal
+//! pending, and the service finds it there. Only a forked child's descriptor is lost, since the kernel installs it in
+//! the reader.
 
 use std::ffi::c_void;
 use std::os::fd::{AsFd, OwnedFd};
@@ -17,12 +18,12 @@ use super::uffd::{MESSAGE, MESSAGES_MAX, RawEvent, raw_event};
 
 const BYTES: usize = MESSAGE * MESSAGES_MAX;
 
-/// A mapped desk.
+/// This process's mapping of the event page.
 pub(super) struct EventPage {
     at: NonNull<c_void>,
 }
 
-// SAFETY: the mapping belongs to the desk alone in this process, and has no thread of its own.
+// SAFETY: the mapping belongs to the event page alone in this process, and has no thread of its own.
 unsafe impl Send for EventPage {}
 
 impl EventPage {
@@ -33,7 +34,7 @@ impl EventPage {
         Ok((Self::open(&memory)?, memory))
     }
 
-    /// The desk that another process has made. Of a file that is too short, nothing is read or written before it is refused.
+    /// The event page that another process has made. Of a file that is too short, nothing is read or written before it is refused.
     pub fn open(memory: impl AsFd) -> Result<Self, Errno> {
         if rustix::fs::fstat(&memory)?.st_size != i64::try_from(BYTES).unwrap_or(i64::MAX) {
             return Err(Errno::INVAL);
@@ -45,14 +46,14 @@ impl EventPage {
         // A page that is not there when the kernel writes to it would need an allocation in a process that is being killed.
         // SAFETY: the mapping was just made, of this size.
         if let Err(errno) = unsafe { mlock(event_page.at.as_ptr(), BYTES) } {
-            tracing::debug!(%errno, "the desk may be swapped out");
+            tracing::debug!(%errno, "cannot lock the event page in memory");
         }
         Ok(event_page)
     }
 
     /// Where events are read to.
     pub fn messages(&mut self) -> &mut [u8] {
-        // SAFETY: the mapping has this size and lives as long as the desk. The other process writes to it only between a
+        // SAFETY: the mapping has this size and lives as long as the event page. The other process writes to it only between a
         // question and its answer, when this one waits; were it to break that, plain bytes would be other bytes.
         unsafe { std::slice::from_raw_parts_mut(self.at.as_ptr().cast(), BYTES) }
     }
@@ -71,7 +72,7 @@ impl EventPage {
 
 impl Drop for EventPage {
     fn drop(&mut self) {
-        // SAFETY: nobody has a reference into the mapping: each borrows the desk.
+        // SAFETY: nobody has a reference into the mapping: each borrows the event page.
         let _ = unsafe { munmap(self.at.as_ptr(), BYTES) };
     }
 }

@@ -48,7 +48,7 @@ impl Worker {
                 }
             }
             LinkEvent::Batch(batch) if self.state.requests.is_some() => self.take_batch(&batch)?,
-            // Of a connection that was refused: it is asked for anew.
+            // Of a connection that was refused: it is asked for again.
             LinkEvent::Batch(_) => {}
             LinkEvent::Lost(error) => {
                 if self.state.requests.take().is_some() || !matches!(error, WireError::Lost(_)) {
@@ -69,12 +69,12 @@ impl Worker {
 
     fn take_batch(&mut self, batch: &Batch) -> Result<(), ServiceError> {
         if self.state.kept() > DEFERRED_MAX * page_size() {
-            self.refuse("more pages than were asked for");
+            self.refuse("more pages than were requested");
             return Ok(());
         }
         let progress = &mut self.state.progress;
         progress.wire_bytes += batch.wire_bytes;
-        // A service that began anew was told only that they are restored.
+        // A service that began again was told only that they are restored.
         if self.shared.released() || progress.restored {
             progress.late_root =
                 blake3::Hasher::new().update(&progress.late_root).update(batch.hash.as_bytes()).finalize().into();
@@ -111,7 +111,7 @@ impl Worker {
     }
 
     /// Asks for pages that nobody waits for yet, as many as the link carries. Until all is mapped, what comes might have no place yet:
-    /// then only whether shared memory that came ahead holds still.
+    /// then only whether shared memory that was pre-copied holds still.
     pub(super) fn ask_ahead(&mut self) {
         if self.state.requests.is_none() {
             return;

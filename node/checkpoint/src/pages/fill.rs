@@ -1,4 +1,4 @@
-//! Filling pages: the calls, and what to make of their outcomes.
+//! Fills missing pages through userfaultfd, and defers those that the kernel cannot take yet.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -29,7 +29,7 @@ pub(super) struct ServedSpace {
     pub waiting: BTreeMap<u64, Instant>,
 }
 
-/// Whose pages are filled.
+/// The memory that a fill goes to.
 #[derive(Clone, Copy)]
 pub(super) enum FillTarget {
     /// Those of the address space with this id.
@@ -59,7 +59,7 @@ impl DeferredFill {
     }
 }
 
-/// What filling a run came to.
+/// Whether a run was filled, or when to retry.
 pub(super) enum FillOutcome {
     Done,
     After(Duration),
@@ -155,7 +155,7 @@ impl Worker {
         let mut content = std::mem::take(&mut self.stored);
         content.resize(if zeros { 0 } else { bytes(pages) }, 0);
         if let Err(error) = self.store.read(pid, image, &mut content) {
-            tracing::warn!(%error, pid, "a page of the local store cannot be used: the source is asked");
+            tracing::warn!(%error, pid, "cannot read a page from the local store; requesting it from the source");
             served.space.not_stored(image, pages);
             // Who waits for it faults again, and the source is asked then.
             for run in served.space.locate(image, pages) {

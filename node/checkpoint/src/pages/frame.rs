@@ -1,4 +1,4 @@
-//! What pages travel in, in batches of the page service and of pre-copy: a body of bytes, compressed where it pays.
+//! The frame format of the page service and of pre-copy: a hashed body, compressed if that pays.
 //!
 //! | bytes | |
 //! | --- | --- |
@@ -83,7 +83,7 @@ impl Frame {
         let head: [u8; HEAD] = array(stream)?;
         let length = |at: usize| {
             let length = u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]) as usize;
-            if length > most { Err(WireError::Broken("a batch that is too large")) } else { Ok(length) }
+            if length > most { Err(WireError::Broken("oversized batch")) } else { Ok(length) }
         };
         let (sent, plain) = (length(1)?, length(5)?);
         let mut body = room;
@@ -92,7 +92,7 @@ impl Frame {
         let body = match head[0] {
             0 if sent == plain => body,
             1 => zstd::bulk::decompress(&body, plain).map_err(|_| WireError::Damaged)?,
-            _ => return Err(WireError::Broken("a body of an unknown encoding")),
+            _ => return Err(WireError::Broken("unknown body encoding")),
         };
         if body.len() != plain {
             return Err(WireError::Damaged);

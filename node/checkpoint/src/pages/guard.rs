@@ -1,24 +1,24 @@
-//! The guard: a small process that holds the userfaultfds of restored tasks, so that no thread ever reads zeros where a page is
-//! missing.
+//! The guard: a small process that keeps the userfaultfds of restored tasks open, so that no thread reads zeros from a
+//! missing page.
 //!
-//! When the last descriptor of a userfaultfd is closed, the kernel fills missing pages with zeros, and the process goes on with
-//! them. A page service that dies would do that. So the guard receives the descriptors from CRIU, passes duplicates to the
-//! service, and keeps its own. When the service dies, a new one attaches and goes on; when none comes in time, the guard kills
-//! the tasks and closes the descriptors when they are dead. When the guard dies, the service has another one take over from
-//! it: the same descriptors and the same history.
+//! When the last descriptor of a userfaultfd is closed, as by a dying page service, the kernel fills missing pages with
+//! zeros and the process continues. So the guard receives the descriptors from CRIU, passes duplicates to the service,
+//! and keeps its own. If the service dies, a new one attaches and continues; if none does in time, the guard kills the
+//! tasks and closes the descriptors once they are dead. If the guard dies, the service starts another and hands it the
+//! descriptors and the event log.
 //!
-//! Events (man 2 userfaultfd) are read by the guard alone, when the service asks: reading one lets the process go on, and an
-//! event that died with its reader would be a moved mapping, or a child's descriptor, that nobody knows. The service asks and
-//! waits, and fills no page meanwhile, so that it never fills a place that has just been given up. The guard keeps a log of all
-//! but faults, which a new service replays; threads that wait are woken then, and fault again. It reads into memory that the
-//! service shares (`desk`), so that what it took is known even when it is killed before it can tell. A child's descriptor is
-//! not: a guard that is killed in those microseconds of a fork takes the tasks along.
+//! Only the guard reads events (userfaultfd(2)), at the service's request: reading one unblocks the process, and an
+//! event lost with its reader would leave a moved mapping or a child's descriptor unknown. The service fills no page
+//! while it waits for the reply, so it never fills a range that was just unmapped. The guard logs all events but
+//! faults, and a new service replays the log; blocked threads are then woken and fault again. Events are read into
+//! memory shared with the service (`event_page`), so they survive a guard that is killed before it forwards them. A
+//! child's descriptor does not: if the guard is killed in those microseconds of a fork, the tasks are killed too.
 //!
-//! Handshake with CRIU (CRIU 4.2, `criu/uffd.c`): it connects to `lazy-pages.socket` in restore's work directory and sends for
-//! each task its pid in the images (i32), then one byte that carries the userfaultfd; for a zombie the negative pid alone; at
-//! the end 0x52535446, and closes. It expects no answer.
+//! Handshake with CRIU (CRIU 4.2, `criu/uffd.c`): CRIU connects to `lazy-pages.socket` in the restore's work directory.
+//! For each task it sends the pid in the images (i32), then one byte that carries the userfaultfd; for a zombie only
+//! the negated pid. It ends with 0x52535446 and closes, expecting no reply.
 //!
-//! Invariant: no network, no images, no page content here: what can fail for those reasons is the service's.
+//! Invariant: no network, images or page content here: the service does everything that can fail for those reasons.
 
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
@@ -256,7 +256,7 @@ impl<'a> Guard<'a> {
         let Some(service) = accepted(&self.control, SockFlag::empty()) else { return };
         if self.service.is_some() || self.killing || self.log.len() > LOG_MAX {
             // One at a time: two services would fill what the other one has just seen given up.
-            tracing::warn!("a second page service was refused");
+            tracing::warn!("refused a second page service");
             return;
         }
         self.service = Some(service);
@@ -288,7 +288,7 @@ impl<'a> Guard<'a> {
         if let Some(service) = &self.service
             && let Err(errno) = send(service, messages, descriptors)
         {
-            tracing::warn!(%errno, "the page service cannot be told");
+            tracing::warn!(%errno, "cannot send to the page service");
             self.detach();
         }
     }
@@ -318,7 +318,7 @@ impl<'a> Guard<'a> {
                     self.tell(&[GuardMessage::Finished { zombies: self.zombies }], &[]);
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "restore ended before it handed over all tasks");
+                    tracing::warn!(%error, "the restore ended before CRIU handed over all tasks");
                     return self.restore_broke();
                 }
             }
@@ -381,7 +381,7 @@ impl<'a> Guard<'a> {
         None
     }
 
-    /// A note of the history, from a service whose guard has died.
+    /// A message of the history, from a service whose guard has died.
     fn take_over(&mut self, message: GuardMessage, descriptor: Option<OwnedFd>) {
         if let GuardMessage::Space { pid, .. } | GuardMessage::Ghost { pid, .. } = message {
             self.pids.push(pid);
@@ -412,7 +412,7 @@ impl<'a> Guard<'a> {
                         continue;
                     }
                     Err(errno) => {
-                        tracing::error!(%errno, "a child's userfaultfd cannot be used: its process tree is killed");
+                        tracing::error!(%errno, "cannot use a child's userfaultfd; killing its process tree");
                         return self.kill();
                     }
                 },
@@ -433,7 +433,7 @@ impl<'a> Guard<'a> {
 
     fn check_deadlines(&mut self) -> Option<Ending> {
         if matches!(self.criu, Criu::Awaited(_) | Criu::Connected(_)) && self.started.elapsed() > self.config.restore {
-            tracing::warn!("restore did not hand over all tasks in time");
+            tracing::warn!("CRIU did not hand over all tasks in time");
             self.restore_broke();
         }
         let late = self.service.is_none() && (self.alone.elapsed() > self.config.patience || self.log.len() > LOG_MAX);
@@ -460,16 +460,14 @@ impl<'a> Guard<'a> {
             self.config.hide();
         }
         if let Err(error) = fs::File::create(&self.config.lost) {
-            tracing::error!(%error, "it cannot be written down that the tasks are killed for lack of pages");
+            tracing::error!(%error, "cannot create the marker file for tasks killed over lost pages");
         }
         if self.tasks.is_empty() && !self.spaces.is_empty() {
-            tracing::error!(
-                "pages are missing for good, and no task was named to be killed: they wait until they are killed"
-            );
+            tracing::error!("pages are lost and no task is registered to kill; the tasks block until they are killed");
         }
         for task in &self.tasks {
             if let Err(errno) = kill_task(task.as_fd()) {
-                tracing::warn!(%errno, "a task with missing pages cannot be killed");
+                tracing::warn!(%errno, "cannot kill a task with missing pages");
             }
         }
         self.detach();
@@ -498,12 +496,12 @@ impl CriuConnection {
                     fd.map(|fd| CriuMessage::Space(pid, fd)).ok_or_else(|| wrong("a task without its userfaultfd"))
                 }
                 Err(Errno::EAGAIN) => Ok(CriuMessage::Nothing),
-                Ok(_) => Err(wrong("the end instead of a userfaultfd")),
+                Ok(_) => Err(wrong("EOF instead of a userfaultfd")),
                 Err(errno) => Err(errno.into()),
             };
         }
         match nix::unistd::read(&self.socket, &mut self.word[self.filled..]) {
-            Ok(0) => return Err(wrong("the end before restore had finished")),
+            Ok(0) => return Err(wrong("EOF before the restore finished")),
             Ok(bytes) => self.filled += bytes,
             Err(Errno::EAGAIN | Errno::EINTR) => return Ok(CriuMessage::Nothing),
             Err(errno) => return Err(errno.into()),
@@ -523,7 +521,7 @@ impl CriuConnection {
 }
 
 fn wrong(what: &'static str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("CRIU's connection gave {what}"))
+    io::Error::new(io::ErrorKind::InvalidData, format!("CRIU sent {what}"))
 }
 
 /// A listening socket for root alone. A socket that an earlier guard left there is replaced.
@@ -546,7 +544,7 @@ fn accepted(listener: &OwnedFd, flags: SockFlag) -> Option<OwnedFd> {
     match getsockopt(&socket, PeerCredentials) {
         Ok(peer) if peer.uid() == 0 => Some(socket),
         peer => {
-            tracing::warn!(?peer, "a connection that is not root's was refused");
+            tracing::warn!(?peer, "refused a connection from a non-root user");
             None
         }
     }

@@ -1,7 +1,7 @@
-//! What the guard and the service say to each other, over a `SOCK_SEQPACKET` unix socket on one machine.
+//! The protocol between the guard and the page service, over a local `SOCK_SEQPACKET` Unix socket.
 //!
-//! A packet is a row of up to [`PACKET_MAX`] notes of five u64 in the machine's byte order: the kind, the space, three values.
-//! Descriptors go along in the order of the notes that need one (man 7 unix, `SCM_RIGHTS`).
+//! A packet holds up to [`PACKET_MAX`] messages of five native-endian u64: the kind, the address space, three values.
+//! Descriptors are attached in the order of the messages that carry one (unix(7), `SCM_RIGHTS`).
 
 use std::io::{IoSlice, IoSliceMut};
 use std::ops::Range;
@@ -13,7 +13,7 @@ use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, s
 
 use super::uffd::MESSAGES_MAX;
 
-/// Changes with every change of the notes: after an upgrade, a new service meets the guard of the old one.
+/// Changes with every change of the messages: after an upgrade, a new service meets the guard of the old one.
 pub(super) const VERSION: u64 = 2;
 /// The answer to a read: its head, and all events of one read.
 pub(super) const PACKET_MAX: usize = MESSAGES_MAX + 1;
@@ -21,7 +21,7 @@ const MESSAGE_BYTES: usize = 40;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum GuardMessage {
-    /// Guard, first: the version of these notes, and how many notes of what has happened so far follow.
+    /// Guard, first: the version of these messages, and how many messages of what has happened so far follow.
     Hello {
         version: u64,
         history: u64,
@@ -39,7 +39,7 @@ pub(super) enum GuardMessage {
         pid: i32,
         parent: Option<u64>,
     },
-    /// Guard: the answer to `Read`: this many notes follow in the packet.
+    /// Guard: the answer to `Read`: this many messages follow in the packet.
     Events {
         id: u64,
         count: u64,
@@ -78,7 +78,7 @@ pub(super) enum GuardMessage {
     },
     /// Service: a task to kill when pages are missing for good, with its pidfd.
     Protect,
-    /// Service, first: the memory into which the guard takes events, see `desk`.
+    /// Service, first: the memory into which the guard takes events, see `event_page`.
     EventPage,
     /// Service: no page is missing.
     Done,
@@ -168,10 +168,10 @@ pub(super) fn send(socket: impl AsFd, messages: &[GuardMessage], descriptors: &[
     }
 }
 
-/// Notes, and the descriptors that came with them.
+/// Messages, and the descriptors that came with them.
 pub(super) type Packet = (Vec<GuardMessage>, Vec<OwnedFd>);
 
-/// Takes one packet, and the descriptors that came with it; no notes at all when the other side has gone.
+/// Takes one packet, and the descriptors that came with it; no messages at all when the other side has gone.
 pub(super) fn receive(socket: impl AsFd, flags: MsgFlags) -> Result<Packet, Errno> {
     let mut bytes = [0; MESSAGE_BYTES * PACKET_MAX];
     let mut control = cmsg_space!([RawFd; MESSAGES_MAX]);

@@ -1,11 +1,11 @@
-//! The parts of CRIU's images (version 4.2) that tell which pages a restored process lacks: `pagemap-PID.img` and
+//! Reads and extends the CRIU 4.2 images that list the pages a restored process lacks: `pagemap-PID.img` and
 //! `mm-PID.img`.
 //!
 //! Layout (CRIU, `criu/image.c`, `criu/protobuf.c`): two magic numbers, then records of a u32 length and a protobuf
 //! message. All integers are little-endian.
 //!
-//! Invariant: images are outside bytes; whatever they hold, reading them ends with a value or an error, and takes at most
-//! memory in proportion to their bounded size.
+//! Invariant: images are untrusted. Parsing any bytes returns a value or an error, in memory proportional to their
+//! bounded size.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -65,7 +65,7 @@ pub enum ImageError {
         source: io::Error,
     },
     /// The file cannot be written.
-    #[error("write the image {path}; is there room left?")]
+    #[error("write the image {path}; is the disk full?")]
     Write {
         /// The file.
         path: PathBuf,
@@ -74,7 +74,7 @@ pub enum ImageError {
         source: io::Error,
     },
     /// The file holds something else than CRIU 4.2 writes.
-    #[error("the image {path} is refused; take the checkpoint anew with CRIU 4.2 or newer")]
+    #[error("the image {path} is invalid; take the checkpoint again with CRIU 4.2 or newer")]
     Refused {
         /// The file.
         path: PathBuf,
@@ -100,7 +100,7 @@ pub enum Malformed {
     #[error("a record does not decode")]
     Record,
     /// A run of pages is empty, not aligned, out of order or beyond all addresses.
-    #[error("{pages} pages at {address:#x} cannot be")]
+    #[error("invalid run of {pages} pages at {address:#x}")]
     Run {
         /// Where they would begin.
         address: u64,
@@ -108,16 +108,16 @@ pub enum Malformed {
         pages: u64,
     },
     /// A mapping is empty, not aligned, out of order or beyond all addresses.
-    #[error("a mapping from {0:#x} to {1:#x} cannot be")]
+    #[error("invalid mapping from {0:#x} to {1:#x}")]
     Mapping(u64, u64),
     /// A lazy page lies in no mapping.
-    #[error("the lazy page at {0:#x} lies in no mapping")]
+    #[error("the lazy page at {0:#x} is outside every mapping")]
     Unmapped(u64),
     /// A page that was left out would not be asked for: its mapping is not private, not anonymous, locked, or of huge pages.
-    #[error("the page at {0:#x} is not one that can be lazy")]
+    #[error("the page at {0:#x} cannot be lazy")]
     NotLazy(u64),
     /// There are more pages than a process may have.
-    #[error("it names more than {PAGES_MAX} pages")]
+    #[error("it lists more than {PAGES_MAX} pages")]
     TooManyPages,
 }
 
@@ -231,7 +231,7 @@ pub fn lazy_runs(images: &Path, pid: i32) -> Result<Vec<LazyRun>, ImageError> {
 /// How many tasks of the images under `images` have memory: the others were zombies.
 ///
 /// # Errors
-/// When the folder cannot be read.
+/// When the directory cannot be read.
 pub(super) fn tasks_with_memory(images: &Path) -> Result<usize, ImageError> {
     let refused = |source| ImageError::Read { path: images.to_owned(), source };
     let entries = std::fs::read_dir(images).map_err(refused)?.collect::<Result<Vec<_>, _>>().map_err(refused)?;

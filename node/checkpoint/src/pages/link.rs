@@ -1,5 +1,5 @@
-//! The target's connection to the source: two threads that connect, send what the service asks, read what the source answers,
-//! and connect again when the connection is lost.
+//! The target's connection to the source: two threads that send the service's requests, read the replies, and reconnect
+//! when the connection is lost.
 
 use std::io::BufReader;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -18,7 +18,7 @@ use super::wire::{Batch, Request, Unbatcher, greet, greeted};
 const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_secs(1);
 
-/// What comes from the link.
+/// An event of the connection to the source.
 pub(super) enum LinkEvent {
     /// Requests go here now.
     Connected(Sender<Request>),

@@ -1,10 +1,10 @@
-//! Pages that go along with the images: those that a restored task is likely to touch first.
+//! Prefetch: sends with the images the pages that a restored task is likely to touch first.
 //!
-//! Each page that CRIU or a thread touches before it is there costs a round trip, one after the other, while the container
-//! stands: ten of them as long as everything else that CRIU does. Which they are is not known, but that they lie apart: tops of
-//! stacks, variables of threads. Long runs of written pages are data. So the shortest runs go along.
+//! Each missing page that CRIU or a thread touches adds a round trip to the downtime; ten of them take as long as all
+//! the rest of CRIU's restore. These pages are not known in advance, but they are isolated: tops of stacks,
+//! thread-local variables. Long runs of written pages are data. So the shortest runs are prefetched.
 //!
-//! As a file, compressed with zstd:
+//! The file is compressed with zstd:
 //!
 //! | bytes | |
 //! | --- | --- |
@@ -29,17 +29,17 @@ const PAGES_MAX: usize = 128;
 /// The fastest: stacks are mostly zeros.
 const LEVEL: i32 = 1;
 
-/// Why no pages go along. Without them the handoff goes on.
+/// Why prefetching failed. The handoff continues without it.
 #[derive(Debug, thiserror::Error)]
 pub enum PrefetchError {
     /// Which pages are missing is not known.
-    #[error("find out which pages the images leave out")]
+    #[error("read the lazy pages from the images")]
     Image(#[from] ImageError),
     /// A task cannot be read.
-    #[error("read the memory of a task that stands")]
+    #[error("read the memory of a frozen task")]
     Read(#[from] dirty::Error),
     /// The bytes are not what [`pack`] makes.
-    #[error("the pages that came along are of another version, or damaged")]
+    #[error("the prefetched pages are corrupt or have an unsupported version")]
     Malformed,
     /// Compression failed.
     #[error("compress pages")]
@@ -109,7 +109,7 @@ fn split(record: &[u8]) -> Option<(i32, u64, &[u8])> {
     Some((i32::from_le_bytes(*pid), address, page))
 }
 
-/// What came along first, for what came ahead may be older.
+/// A store that prefers prefetched pages, since pre-copied ones may be older.
 struct PrefetchStore {
     prefetched: MemoryStore,
     rest: Box<dyn Store>,

@@ -1,9 +1,10 @@
-//! How many pages are asked for ahead, so that the link is never idle and a fault's answer never waits long behind them.
+//! Flow control for pushes: keeps enough pages in flight to fill the link, and few enough that a fault never waits long
+//! behind them.
 //!
-//! The window grows while pushes are answered about as fast as the fastest was, and shrinks when they begin to queue: what
-//! queues in front of a fault is then bounded by a delay, whatever the link's rate.
+//! The window grows while pushes return about as fast as the fastest so far, and shrinks when they begin to queue. That
+//! bounds the queueing delay of a fault at any link rate.
 //!
-//! Invariant: knows no clock; the caller says what time it is.
+//! Invariant: reads no clock; the caller passes the time.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

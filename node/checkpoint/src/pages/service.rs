@@ -1,6 +1,6 @@
-//! The target's side: fills the missing pages of restored tasks, those first that threads wait for.
+//! The page service at the target: fills the missing pages of restored tasks, faulted pages first.
 //!
-//! This is what the caller sees of it; the thread that works is in `work`.
+//! This is the caller's handle; the service's thread is in `worker`.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
@@ -43,7 +43,7 @@ pub struct Options {
     pub store: Box<dyn Store>,
     /// Makes a connection to the source. It must end in bounded time.
     pub connect: Connect,
-    /// A connection over which nothing came for so long is made anew; a living source sends something twice a second.
+    /// A connection over which nothing came for so long is recreated; a living source sends something twice a second.
     pub stale: Duration,
     /// The source counts as silent when nothing came for so long, over any connection.
     pub silence: Duration,
@@ -68,10 +68,10 @@ impl Service {
         let system = |what| {
             move |errno: rustix::io::Errno| ServiceError::System { what, source: Errno::from_raw(errno.raw_os_error()) }
         };
-        let (event_page, memory) = EventPage::new().map_err(system("make memory to share with the guard"))?;
+        let (event_page, memory) = EventPage::new().map_err(system("create the event page for the guard"))?;
         send(&socket, &[GuardMessage::EventPage], &[memory.as_fd()]).map_err(|_| ServiceError::GuardDied)?;
         let made = inbox(LINK_EVENTS_MAX);
-        let (outbox, inbox) = made.map_err(|source| ServiceError::System { what: "make an eventfd", source })?;
+        let (outbox, inbox) = made.map_err(|source| ServiceError::System { what: "create an eventfd", source })?;
         let (shared, breaker, (tell, events)) = (Arc::new(Shared::new(socket)), Breaker::default(), channel());
         let (link, bell) = (breaker.clone(), outbox.clone());
         let connect = options.connect;
@@ -112,7 +112,7 @@ impl Service {
     /// When the service has ended or ends for it: the tasks must not run.
     pub fn watch_shared(&self) -> Result<(), ServiceError> {
         let (tell, watched) = sync_channel(1);
-        // Not through the link's queue: it may be long, and the tasks stand.
+        // Not through the link's queue: it may be long, and the tasks are frozen.
         *self.shared.caller() = Some(tell);
         self.bell.ring();
         while watched.recv_timeout(LOOK).is_err() {

@@ -1,13 +1,13 @@
-//! Memory that tasks share without a file (`MAP_SHARED | MAP_ANONYMOUS`), as databases do: what of it is left out of CRIU's
-//! images, and where each task has mapped it.
+//! The image of shared anonymous memory (`MAP_SHARED | MAP_ANONYMOUS`), as databases use it: the pages excluded from
+//! CRIU's images, and where each task maps them.
 //!
-//! It is known by the addresses that it had in one of the tasks, its *home*: the source reads it there. CRIU knows no lazy
-//! pages of it, hence an image of our own beside CRIU's, `godwit-shared.img`, of the same layout.
+//! Pages are identified by their addresses in one task, the memory's *home*, where the source reads them. CRIU has no
+//! lazy pages for such memory, so a separate image with the same layout, `godwit-shared.img`, lists them.
 //!
-//! One thing is not as it was: shared memory that is given up (`MADV_REMOVE`) before its pages have come holds them again when they
-//! do. The kernel says the same of it as of `MADV_DONTNEED`, after which they must be there.
+//! Limit: a range freed with `MADV_REMOVE` before its pages arrive gets its old content back when they do. The kernel
+//! reports it with the same event as `MADV_DONTNEED`, after which the content must remain.
 //!
-//! Invariant: images are outside bytes, as in [`super::image`].
+//! Invariant: images are untrusted, as in [`super::image`].
 
 mod fill;
 mod windows;

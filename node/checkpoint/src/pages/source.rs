@@ -1,7 +1,7 @@
-//! The source's side: reads the memory of frozen tasks and answers a target's requests, faults before pushes.
+//! The page server at the source: reads the memory of frozen tasks and answers the target's requests, faults before
+//! pushes.
 //!
-//! Non-goals: it does not freeze the tasks, nor does it end them; whoever holds them frozen calls [`Server::serve`] and acts
-//! on how it ended.
+//! Non-goals: freezing and killing the tasks. The caller of [`Server::serve`] keeps them frozen and acts on the result.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::io::BufReader;
@@ -69,7 +69,7 @@ impl Server {
         Self { tasks: tasks.into_iter().collect(), sent: Arc::default() }
     }
 
-    /// What was sent ahead, and may hold still: it does not travel again then.
+    /// What was pre-copied, and may hold still: it does not travel again then.
     #[must_use]
     pub fn after(self, sent: Arc<Sent>) -> Self {
         Self { sent, ..self }
@@ -134,7 +134,7 @@ impl Server {
 
     fn add(&self, run: Run, content: &mut [u8], batcher: &mut Batcher) -> Result<(), ServeError> {
         let Some(pid) = self.tasks.get(&run.pid) else {
-            return Err(ServeError::Wire(WireError::Broken("a request for pages of an unknown task")));
+            return Err(ServeError::Wire(WireError::Broken("request for pages of an unknown task")));
         };
         let content = &mut content[..bytes(run.pages)];
         dirty::read_whole(pid.as_raw(), run.address, content).map_err(|source| {
@@ -155,7 +155,7 @@ struct Run {
     pid: i32,
     address: u64,
     pages: u64,
-    /// The target has what was sent ahead of all of it.
+    /// The target has what was pre-copied of all of it.
     had: bool,
 }
 
@@ -229,7 +229,7 @@ impl Waiting {
             Request::Done => {}
         }
         if self.faults.len() > FAULTS_MAX || self.pushes.len() > PUSHES_MAX {
-            return Err(WireError::Broken("more requests than a target may have under way"));
+            return Err(WireError::Broken("too many requests in flight"));
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
-//! Which pages of one address space are missing, where they lie now, and which of them to ask for next.
+//! The missing pages of one address space: their state, their current addresses, and which to request next.
 //!
-//! A page has two addresses: its *image* address, where it lay when the process was frozen and by which the source knows
-//! it, and its *current* one, which changes when the process moves a mapping.
+//! A page has two addresses: its *image* address, which it had at the freeze and by which the source identifies it, and
+//! its *current* one, which changes when the process moves a mapping.
 //!
 //! Invariant: knows nothing of descriptors, sockets or clocks.
 

@@ -42,7 +42,7 @@ pub struct Progress {
     pub zombies: u64,
     /// CRIU has handed over all tasks.
     pub restored: bool,
-    /// No page is missing, though the tasks are held still: see [`Service::tasks_are_held`].
+    /// No page is missing, though the tasks are held still: see [`Service::tasks_are_held`](super::Service::tasks_are_held).
     pub whole: bool,
     /// No page is missing, and the tasks run on by themselves.
     pub finished: bool,
@@ -83,7 +83,7 @@ pub enum Event {
     ConnectionLost(WireError),
 }
 
-/// What the caller and the thread both look at.
+/// The state that the caller and the service thread share.
 pub(super) struct Shared {
     progress: Mutex<Progress>,
     guard_link: Mutex<GuardLink>,
@@ -94,7 +94,7 @@ pub(super) struct Shared {
     caller: Mutex<Option<SyncSender<()>>>,
 }
 
-/// The guard that has the tasks now, and what it was told of them.
+/// The connection to the current guard, and the tasks registered with it.
 pub(super) struct GuardLink {
     pub guard: Arc<OwnedFd>,
     /// The pidfds of the tasks to kill when pages are missing for good.
@@ -133,7 +133,7 @@ impl Shared {
         self.released.load(Ordering::Acquire)
     }
 
-    /// Who waits until the tasks wait for shared memory; whoever asks answers him.
+    /// The caller that waits for shared memory to be registered; the thread that takes it must reply.
     pub fn caller(&self) -> MutexGuard<'_, Option<SyncSender<()>>> {
         lock(&self.caller)
     }

@@ -1,4 +1,4 @@
-//! Pages that are here before the process is: what pre-copy brought.
+//! The target's local store of pages that arrived before the restore, by pre-copy or prefetch.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;

@@ -1,7 +1,7 @@
-//! When the guard has died: another one takes over, or the tasks are killed before they can read a zero.
+//! Replaces a dead guard, or kills the tasks before they can read zeros.
 //!
-//! The service has the same descriptors as the guard had and has heard all that happened, but for what the guard was just
-//! asked to take; that lies on the desk. So it hands both to another guard, and goes on.
+//! The service holds the same descriptors as the guard and has received every event, except those of a read in
+//! progress, which are in the event page. It hands descriptors and events to a new guard and continues.
 
 use std::fs::File;
 use std::io;
@@ -25,16 +25,16 @@ use super::worker::{TICK_MS, Worker};
 /// A guard that takes over may be killed meanwhile, as the one before was.
 const TRIES: u32 = 3;
 
-/// Starts a guard, which listens when this returns.
+/// Starts a replacement for a dead guard. The new guard listens when this returns.
 pub type RespawnGuard = Box<dyn FnMut() -> io::Result<()> + Send>;
 
-/// What is needed for it.
+/// The resources for replacing a dead guard.
 pub(super) struct Takeover {
     /// The control socket of guards.
     pub path: PathBuf,
     pub start: RespawnGuard,
     pub event_page: EventPage,
-    /// By which a guard opens the desk.
+    /// By which a guard opens the event page.
     pub memory: OwnedFd,
     /// Made before tasks are killed.
     pub lost: PathBuf,
@@ -68,7 +68,7 @@ impl Worker {
         while let Err(error) = self.start_another() {
             tries += 1;
             if tries == TRIES {
-                tracing::error!(error = &error as &dyn std::error::Error, "no other guard can take over");
+                tracing::error!(error = &error as &dyn std::error::Error, "cannot respawn the guard");
                 return Err(ServiceError::GuardDied);
             }
         }
@@ -92,9 +92,9 @@ impl Worker {
     }
 
     fn start_another(&mut self) -> Result<(), ServiceError> {
-        tracing::warn!("the guard has died: another one takes over");
+        tracing::warn!("the guard died; respawning it");
         (self.takeover.start)().map_err(|source| ServiceError::System {
-            what: "start another guard",
+            what: "respawn the guard",
             source: Errno::try_from(source).unwrap_or(Errno::UnknownErrno),
         })?;
         let (guard, _) = attach(&self.takeover.path)?;
@@ -124,11 +124,11 @@ impl Worker {
     /// Nobody holds the tasks' descriptors but we: ours stay open until the tasks are dead.
     pub(super) fn kill_tasks(&mut self) {
         if let Err(error) = File::create(&self.takeover.lost) {
-            tracing::error!(%error, "it cannot be written down that the tasks are killed for lack of pages");
+            tracing::error!(%error, "cannot create the marker file for tasks killed over lost pages");
         }
         for task in &self.shared.guard_link().tasks {
             if let Err(errno) = kill_task(task.as_fd()) {
-                tracing::error!(%errno, "a task with missing pages cannot be killed");
+                tracing::error!(%errno, "cannot kill a task with missing pages");
             }
         }
         while self.state.spaces.values().any(|served| served.uffd.lives()) {

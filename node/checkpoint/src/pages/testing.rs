@@ -1,4 +1,4 @@
-//! The formats of the page service, for [`crate::testing`].
+//! Decoders and samples of the page service's formats, for [`crate::testing`].
 
 use super::frame::Frame;
 use super::image::{self, MM_MAGIC, PAGEMAP_MAGIC};

@@ -1,5 +1,5 @@
-//! userfaultfd, the calls of it that a page service needs (kernel: `Documentation/admin-guide/mm/userfaultfd.rst`,
-//! `include/uapi/linux/userfaultfd.h`; man 2 ioctl_userfaultfd).
+//! The userfaultfd ioctls and events that the page service uses (kernel:
+//! `Documentation/admin-guide/mm/userfaultfd.rst`, `include/uapi/linux/userfaultfd.h`; ioctl_userfaultfd(2)).
 
 use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
@@ -203,7 +203,7 @@ fn event(message: &[u8; MESSAGE]) -> Option<Event> {
     }
 }
 
-/// What a message says, whoever read it.
+/// A decoded userfaultfd message, which another process may have read.
 pub(super) enum RawEvent {
     Event(Event),
     /// A fork; the descriptor is one of the reader's.

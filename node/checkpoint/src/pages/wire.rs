@@ -1,11 +1,10 @@
-//! What target and source say to each other about pages, over any ordered stream of bytes.
+//! The post-copy protocol between target and source, over any ordered byte stream.
 //!
-//! All integers are little-endian, a page has the size that both kernels use, addresses are those that the page had when its process was
-//! frozen, `pid` is the task's pid in CRIU's images.
+//! Integers are little-endian. Both kernels have the same page size. Addresses are those at the freeze, and `pid` is
+//! the task's pid in CRIU's images.
 //!
 //! Both sides first send a greeting of 9 bytes: `"gwpages\0"` and the version, 2. A side that reads another version
-//! closes the connection: pages are too precious to be guessed at, and the versions two sites speak are settled before a
-//! handoff.
+//! closes the connection: a misread page would corrupt a task, and two sites agree on versions before a handoff.
 //!
 //! Then the target sends requests:
 //!
@@ -16,12 +15,12 @@
 //! | 8 | address (u64) | address | address | |
 //! | 4 | | | pages (u32), 1 to 4,096 | |
 //!
-//! A *fault* is answered before all pushes. A *hurry* is a fault on a page that a push asked for before: it is answered
-//! only if that page was not sent yet, and then the push leaves it out. *Done* ends the connection: no page is missing. To a
-//! fault or a push 16 is added when the target has all of its pages as they were sent ahead (see `precopy`).
+//! A *fault* is answered before all pushes. A *hurry* is a fault on a page of an earlier push: it is answered only if
+//! that page was not sent yet, and the push then omits it. *Done* ends the connection: no page is missing. The kind of
+//! a fault or a push has 16 added if the target holds pre-copied versions of all its pages (see `precopy`).
 //!
-//! The source answers with batches: frames (see `frame`) with the BLAKE3 of the plain body, which has at most 64 pages and 8,192 bytes. A
-//! body is a row of entries, none in a batch that only shows that the source lives:
+//! The source replies with batches: frames (see `frame`) with the BLAKE3 of the plain body, which has at most 64 pages
+//! plus 8,192 bytes. A body is a sequence of entries; an empty one is a keep-alive:
 //!
 //! | bytes | raw | zero | repeat | unreadable | same |
 //! | --- | --- | --- | --- | --- | --- |
@@ -31,11 +30,11 @@
 //! | 4 | pages (u32), at most 64 a batch | pages (u32), at most 4,096 | back (u32), 1 to 1,024 | pages (u32) | pages (u32) |
 //! | | the pages' bytes | | | | |
 //!
-//! A *repeat* is a page with the content of a raw page sent before on this connection: 1 is the latest. (A counter says in 4
-//! bytes what a hash says in 32, and spares the target from hashing each page.) *Unreadable* pages are lost: the source's
-//! task does not have them any more. The *same* pages hold what was sent ahead.
+//! A *repeat* has the content of an earlier raw page on this connection, 1 being the latest. (A counter takes 4 bytes,
+//! not a hash's 32, and the target need not hash each page.) *Unreadable* pages are lost: the source's task does not
+//! have them. *Same* pages equal their pre-copied versions.
 //!
-//! Invariant: what the other side sends is bounded before it is believed, and checked by its hash before it is used.
+//! Invariant: the peer's input is bounded before it is parsed, and verified by its hash before it is used.
 
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, Read, Write};
@@ -67,7 +66,7 @@ pub(super) enum Request {
     Fault {
         pid: i32,
         address: u64,
-        /// The target has what was sent ahead of it.
+        /// The target has what was pre-copied of it.
         had: bool,
     },
     Hurry {
@@ -133,7 +132,7 @@ impl Request {
                 checked(address, pages)?;
                 Ok(Self::Push { pid, address, pages: u64::from(pages), had })
             }
-            _ => Err(WireError::Broken("a request of an unknown kind")),
+            _ => Err(WireError::Broken("unknown request kind")),
         }
     }
 }
@@ -142,7 +141,7 @@ impl Request {
 pub(crate) fn checked(address: u64, pages: u32) -> Result<(), WireError> {
     let end = address.saturating_add(u64::from(pages) * page_size());
     if !address.is_multiple_of(page_size()) || pages == 0 || pages > RUN_MAX || end > ADDRESS_END {
-        return Err(WireError::Broken("pages that cannot be"));
+        return Err(WireError::Broken("invalid page range"));
     }
     Ok(())
 }
@@ -266,7 +265,7 @@ pub(super) enum Content {
     Bytes(Range<usize>),
     Zero,
     Unreadable,
-    /// What was sent ahead.
+    /// What was pre-copied.
     Same,
 }
 
@@ -315,7 +314,7 @@ impl Unbatcher {
         let (mut at, end, mut entries, mut repeats) = (0, bytes.len(), Vec::new(), 0);
         while at < end {
             let mut head = bytes.get(at..end).unwrap_or_default();
-            let short = |_| WireError::Broken("an entry that ends early");
+            let short = |_| WireError::Broken("truncated entry");
             let [kind] = array(&mut head).map_err(short)?;
             let pid = i32::from_le_bytes(array(&mut head).map_err(short)?);
             let address = u64::from_le_bytes(array(&mut head).map_err(short)?);
@@ -327,7 +326,7 @@ impl Unbatcher {
                 1 => {
                     let range = at..at + pages as usize * page_bytes();
                     let raw = bytes.get(range.clone()).filter(|_| range.end <= end);
-                    self.keep(raw.ok_or(WireError::Broken("an entry that ends early"))?);
+                    self.keep(raw.ok_or(WireError::Broken("truncated entry"))?);
                     at = range.end;
                     Content::Bytes(range)
                 }
@@ -335,15 +334,15 @@ impl Unbatcher {
                 3 => {
                     repeats += 1;
                     if repeats > BATCH_PAGES_MAX {
-                        return Err(WireError::Broken("more pages than a batch may have"));
+                        return Err(WireError::Broken("too many pages in a batch"));
                     }
                     let start = bytes.len();
-                    bytes.extend(self.kept(number).ok_or(WireError::Broken("a repeat of a page that was not sent"))?);
+                    bytes.extend(self.kept(number).ok_or(WireError::Broken("repeat of a page that was not sent"))?);
                     Content::Bytes(start..bytes.len())
                 }
                 4 => Content::Unreadable,
                 5 => Content::Same,
-                _ => return Err(WireError::Broken("an entry of an unknown kind")),
+                _ => return Err(WireError::Broken("unknown entry kind")),
             };
             entries.push(Entry { pid, address, pages, content });
         }

@@ -1,8 +1,8 @@
-//! The service's thread. It does all filling, and takes from four places, in this order: events of the tasks (through the
-//! guard), pages from the source, what could not be filled before, pages from the local store; and keeps as much asked for as
-//! the link carries.
+//! The page service's thread, which fills all pages. In order of priority it handles the tasks' events (through the
+//! guard), pages from the source, deferred fills, and pages from the local store. It keeps as many requests in flight
+//! as the link carries.
 //!
-//! Invariant: between asking the guard for events and having acted on them, no page is filled.
+//! Invariant: no page is filled between asking the guard for events and applying them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -34,7 +34,7 @@ use super::wire::Request;
 /// Longest wait: deadlines are checked this often.
 pub(super) const TICK_MS: u16 = 50;
 
-/// The thread's own.
+/// The service thread's resources and state.
 pub(super) struct Worker {
     pub images: PathBuf,
     pub store: Box<dyn Store>,
@@ -57,7 +57,7 @@ pub(super) struct State {
     pub shared: Vec<SharedSpace>,
     /// While the history is heard: spaces that are no more, from which others were forked.
     ghosts: BTreeMap<u64, Space>,
-    /// Notes of the history that are still to come.
+    /// Messages of the history that are still to come.
     pub history: u64,
     /// What has happened to the tasks, for a guard that takes over.
     pub event_log: Vec<GuardMessage>,
@@ -115,7 +115,7 @@ impl Worker {
         }
         self.publish();
         if let Err(error) = &served {
-            tracing::warn!(error = error as &dyn std::error::Error, "the page service ends with pages missing");
+            tracing::warn!(error = error as &dyn std::error::Error, "the page service ended with pages missing");
             self.breaker.stop();
         }
         served

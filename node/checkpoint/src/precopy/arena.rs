@@ -1,8 +1,7 @@
-//! Pages at the target: each content once, in slots of large pieces of memory.
+//! Stores pre-copied pages at the target, deduplicated, in slots of large allocations.
 //!
-//! A page of zeros takes no slot, pages that repeat others share theirs. A slot is never written while a page has it, so that
-//! sharing is simple. A piece none of whose slots is used goes back to the system: while pages are placed in a restored task,
-//! its memory grows as the arena's shrinks.
+//! A zero page takes no slot, and equal pages share one. A slot in use is never overwritten, which keeps sharing
+//! simple. An allocation without used slots is freed, so the arena shrinks as the restored task's memory grows.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -42,7 +41,7 @@ pub struct Arena {
     free: Vec<Slot>,
     /// Pages that may have been written since.
     unsure: Valid,
-    /// Pieces of what was not valid. The kernel takes milliseconds to take one back, and their container stands.
+    /// Pieces of what was not valid. The kernel takes milliseconds to take one back, and their container is frozen.
     idle: Vec<Vec<u8>>,
 }
 
@@ -108,7 +107,7 @@ impl Arena {
         }
     }
 
-    /// Removes a task's pages, block by block: there may be hundreds of thousands while their container stands. Returns the pieces that
+    /// Removes a task's pages, block by block: there may be hundreds of thousands while their container is frozen. Returns the pieces that
     /// hold nothing any more.
     fn remove_all(&mut self, pid: i32, range: &Range<u64>) -> Vec<Vec<u8>> {
         let Some(mut blocks) = self.tasks.remove(&pid) else { return Vec::new() };

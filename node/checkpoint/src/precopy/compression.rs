@@ -1,7 +1,7 @@
-//! Whether compressing a frame saves time: what it saves on the link against what it costs the processor, both as measured
-//! lately. On a link that is not the bottleneck writing costs next to nothing, and frames go plain.
+//! Decides whether to compress a frame, by comparing moving averages of the link time saved and the CPU time spent. If
+//! the link is not the bottleneck, writes cost almost nothing and frames are sent uncompressed.
 //!
-//! Invariant: knows no clock.
+//! Invariant: reads no clock.
 
 use std::time::Duration;
 

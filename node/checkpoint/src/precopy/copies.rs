@@ -1,4 +1,4 @@
-//! What the target has of each task, what it still has to get, and what is not worth sending yet. Pure.
+//! Tracks each task's pages during pre-copy: sent, due to be sent, or too hot to send yet. Pure.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;

@@ -1,8 +1,8 @@
-//! Which contents the target has, and where: pages that are sent again, or that several tasks share, travel as references.
+//! Indexes the target's pages by content hash, so that duplicates are sent as references.
 
 use std::collections::HashMap;
 
-/// Contents that are remembered: 2 GiB of pages, for which this table takes some 60 MB. When there are more, it begins anew.
+/// Contents that are remembered: 2 GiB of pages, for which this table takes some 60 MB. When there are more, it begins again.
 const PLACES_MAX: usize = 1 << 19;
 
 /// A page of a task, by the task's pid in the images.

@@ -1,4 +1,4 @@
-//! What the source tells of the pages that it sent ahead, when its tasks are frozen.
+//! The final record of a pre-copy, made at the freeze: the transcript and the pages that are still valid.
 //!
 //! | bytes | |
 //! | --- | --- |
@@ -8,8 +8,7 @@
 //! | | for each task, in ascending order: pid (v), number of ranges (v), the ranges |
 //! | | each range, in ascending order: pages since the end of the one before (v), its own pages (v) |
 //!
-//! *v* are numbers of 7 bits a byte, the lowest first, the highest bit set in all but the last (LEB128), in their shortest
-//! form: there is one encoding of each value.
+//! *v* is an unsigned LEB128 number in its shortest form, so each value has one encoding.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -29,7 +28,7 @@ const BYTES_MAX: usize = 16 << 20;
 /// Address ranges of each task, by its pid in the images: whole pages, ascending, apart from each other.
 pub type Valid = BTreeMap<i32, Vec<Range<u64>>>;
 
-/// Which pages that were sent ahead are what the frozen tasks have. Whoever vouches for its bytes vouches for the pages.
+/// Which pages that were pre-copied are what the frozen tasks have. Whoever vouches for its bytes vouches for the pages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Final {
     /// BLAKE3 of all that was sent.
@@ -93,20 +92,20 @@ impl Final {
         }
         let (version, rest) = bytes.split_first().ok_or(malformed("it is empty"))?;
         if *version != VERSION {
-            return Err(malformed("it is of another version"));
+            return Err(malformed("unsupported version"));
         }
-        let (transcript, mut rest) = rest.split_first_chunk::<32>().ok_or(malformed("it ends early"))?;
+        let (transcript, mut rest) = rest.split_first_chunk::<32>().ok_or(malformed("it is truncated"))?;
         let (mut valid, mut room) = (Valid::new(), RANGES_MAX);
         for _ in 0..take(&mut rest, TASKS_MAX)? {
-            let pid = i32::try_from(take(&mut rest, i32::MAX as u64)?).map_err(|_| malformed("a pid"))?;
+            let pid = i32::try_from(take(&mut rest, i32::MAX as u64)?).map_err(|_| malformed("invalid pid"))?;
             if valid.last_key_value().is_some_and(|(last, _)| *last >= pid) {
-                return Err(malformed("its tasks do not ascend"));
+                return Err(malformed("its tasks are out of order"));
             }
             let ranges = take_ranges(&mut rest, room)?;
             room -= ranges.len();
             valid.insert(pid, ranges);
         }
-        if rest.is_empty() { Ok(Self { transcript: *transcript, valid }) } else { Err(malformed("it goes on")) }
+        if rest.is_empty() { Ok(Self { transcript: *transcript, valid }) } else { Err(malformed("trailing bytes")) }
     }
 }
 
@@ -121,7 +120,7 @@ fn take_ranges(from: &mut &[u8], most: usize) -> Result<Vec<Range<u64>>, Error> 
         let (gap, pages) = (take(from, ADDRESS_END / page_size())?, take(from, ADDRESS_END / page_size())?);
         let (start, end) = (before + gap * page_size(), before + (gap + pages) * page_size());
         if end > ADDRESS_END || pages == 0 || (gap == 0 && !ranges.is_empty()) {
-            return Err(Error::Malformed("a range that cannot be"));
+            return Err(Error::Malformed("invalid range"));
         }
         ranges.push(start..end);
     }
@@ -143,15 +142,15 @@ fn take(from: &mut &[u8], most: u64) -> Result<u64, Error> {
     let mut number = 0;
     // Eight bytes hold 56 bits, which is more than any number here has.
     for shift in (0..56).step_by(7) {
-        let (byte, rest) = from.split_first().ok_or(Error::Malformed("it ends early"))?;
+        let (byte, rest) = from.split_first().ok_or(Error::Malformed("it is truncated"))?;
         *from = rest;
         number |= u64::from(byte & 0x7f) << shift;
         if byte & 0x80 == 0 {
             let shortest = *byte != 0 || shift == 0;
-            return if shortest && number <= most { Ok(number) } else { Err(Error::Malformed("a number")) };
+            return if shortest && number <= most { Ok(number) } else { Err(Error::Malformed("invalid number")) };
         }
     }
-    Err(Error::Malformed("a number"))
+    Err(Error::Malformed("invalid number"))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The target's side: a thread that keeps what the source sends.
+//! The pre-copy receiver at the target: a thread that verifies frames and stores their pages.
 
 use std::io::{BufReader, Write};
 use std::sync::Arc;

@@ -1,7 +1,8 @@
-//! The source's side: a thread that looks and sends, one that hears what was received, and the caller, who ends it.
+//! The pre-copy sender at the source: one thread tracks and sends pages, one reads acknowledgements, and the caller
+//! ends both.
 //!
-//! All that they share is under one lock, which is held while a round is made and while a frame is, never while one is written
-//! to the connection: that may wait, and [`Sender::finish`] must not.
+//! One lock guards their shared state. It is held during a round and while a frame is built, but never while one is
+//! written to the connection: that may block, and [`Sender::finish`] must not.
 
 mod state;
 mod worker;
@@ -21,7 +22,7 @@ use super::wire::Encoder;
 use crate::dirty::{self, Tree, Verdict};
 use crate::pages::{Connection, bytes};
 
-/// How to copy ahead.
+/// The settings of a pre-copy.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// When rounds end.
@@ -33,7 +34,7 @@ pub struct Options {
     /// Bytes of memory that are sent once rounds have ended, at most.
     pub extra_bytes: u64,
     /// Whether processes that can be tracked by [`dirty::Method::Hashes`] alone are copied, too: all of their memory is read in
-    /// each look, also in [`Sender::finish`], while they stand.
+    /// each look, also in [`Sender::finish`], while they are frozen.
     pub compares: bool,
 }
 

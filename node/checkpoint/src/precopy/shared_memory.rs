@@ -1,8 +1,8 @@
-//! Memory that tasks share without a file, copied ahead.
+//! Pre-copies shared anonymous memory.
 //!
-//! Who writes it is not known: a process may come, write, and be gone before anybody looks. So nothing that was sent is vouched
-//! for when the tasks are frozen. What it was is remembered by hash, and when the target asks for a page that it has had
-//! before, the page service finds out whether it holds still: by then the container runs elsewhere.
+//! Writes to it cannot be tracked: a process may start, write and exit between two rounds. So no sent page counts as
+//! valid at the freeze. The source keeps each page's hash; when the target requests a page that it already holds, the
+//! page server compares hashes, by which time the container runs at the target.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -12,7 +12,7 @@ use super::dedup::PageId;
 use crate::pages::page_bytes;
 use crate::shared_memory::{SharedMappings, content, open};
 
-/// Pages that are remembered, and sent ahead at all: 8 GiB, for which this takes some 100 MB.
+/// Pages that are remembered, and pre-copied at all: 8 GiB, for which this takes some 100 MB.
 const PAGES_MAX: usize = 1 << 21;
 
 /// What the target had last of pages that may have been written since.

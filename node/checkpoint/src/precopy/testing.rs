@@ -1,4 +1,4 @@
-//! The formats of pre-copy, for [`crate::testing`].
+//! Decoders and samples of the pre-copy formats, for [`crate::testing`].
 
 use super::receiver::apply;
 use super::wire::{Encoder, Reader, halves, proof_of};

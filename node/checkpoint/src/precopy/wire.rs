@@ -1,11 +1,11 @@
-//! What the two sides of a pre-copy say to each other, over any ordered stream of bytes. Integers, pages, addresses and pids
-//! are as in the page service's protocol.
+//! The pre-copy protocol, over any ordered byte stream. Integers, pages, addresses and pids are as in the page
+//! service's protocol.
 //!
-//! Both first send a greeting of 9 bytes: `"gwcopy\0\0"` and the version, 1.
+//! Both sides first send a greeting of 9 bytes: `"gwcopy\0\0"` and the version, 1.
 //!
-//! The target then only counts: after each frame, the bytes of all frames so far (u64).
+//! The target acknowledges each frame with the total bytes of all frames so far (u64).
 //!
-//! The source sends frames (see `pages::frame`). A body, at most 327,680 bytes, is a row of raw pages, then one of entries,
+//! The source sends frames (see `pages::frame`). A body, at most 327,680 bytes, holds the raw pages, then the entries,
 //! then the number of raw pages (u32, at most 64):
 //!
 //! | bytes | raw | zero | repeat | void | end | settled |
@@ -17,16 +17,15 @@
 //! | 4 | | | pid of others | | | |
 //! | 8 | | | their address | | | |
 //!
-//! *Raw* entries take the raw pages in order. A *repeat* has what the others have at that moment, page by page in ascending
-//! order; they may be pages of the same frame. *Void* pages are gone. Nothing follows the *end*. *Settled*
-//! says that waiting longer would gain nothing. No entry is of more than
-//! 4,096 pages, and all of a frame together of at most 16,384.
+//! *Raw* entries consume the raw pages in order. A *repeat* copies the current content of other pages, one by one in
+//! ascending order; they may be in the same frame. *Void* pages are gone. Nothing follows the *end*. *Settled* says
+//! that the rounds have converged. An entry covers at most 4,096 pages, and a frame at most 16,384.
 //!
-//! The proof in a frame's head is the BLAKE3 of the entries and the number, then of the BLAKE3 of each raw page: the source
-//! hashes a page once, to find out whether it sent it before, and to prove it. The *transcript* is the BLAKE3 of the heads of
-//! all frames in their order.
+//! The proof in a frame's head is the BLAKE3 of the entries and the number, then of the BLAKE3 of each raw page, so the
+//! source hashes a page once for both deduplication and the proof. The *transcript* is the BLAKE3 of all frame heads in
+//! order.
 //!
-//! Invariant: what the source sends is bounded before it is believed, and proved before it is used.
+//! Invariant: the source's input is bounded before it is parsed, and verified before it is used.
 
 use std::io::{self, Read};
 use std::ops::Range;
@@ -305,16 +304,16 @@ pub(super) fn proof_of(raw: &[u8], entries: &[u8]) -> blake3::Hash {
 
 /// The raw pages, and the rest.
 pub(super) fn halves(body: &[u8]) -> Result<(&[u8], &[u8]), WireError> {
-    let (_, number) = body.split_last_chunk::<TRAILER>().ok_or(WireError::Broken("a body without its end"))?;
+    let (_, number) = body.split_last_chunk::<TRAILER>().ok_or(WireError::Broken("body without a trailer"))?;
     let pages = u32::from_le_bytes(*number);
     let raw = bytes(u64::from(pages));
     if pages as usize > BATCH_PAGES_MAX || raw + TRAILER > body.len() {
-        return Err(WireError::Broken("more raw pages than a frame has"));
+        return Err(WireError::Broken("too many raw pages in a frame"));
     }
     Ok(body.split_at(raw))
 }
 
-/// What a frame says beside its pages.
+/// A frame's control entries.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 struct FrameFlags {
     settled: bool,
@@ -322,7 +321,7 @@ struct FrameFlags {
 }
 
 fn parse(mut from: &[u8], raw: usize, into: &mut Vec<Entry>) -> Result<FrameFlags, WireError> {
-    let short = |_| WireError::Broken("an entry that ends early");
+    let short = |_| WireError::Broken("truncated entry");
     let (mut used, mut total) = (0, 0_u64);
     let mut flags = FrameFlags::default();
     while let Some((&kind, rest)) = from.split_first() {
@@ -330,7 +329,7 @@ fn parse(mut from: &[u8], raw: usize, into: &mut Vec<Entry>) -> Result<FrameFlag
         if kind == 5 {
             let last = from.is_empty() && used == raw;
             flags.ended = true;
-            return if last { Ok(flags) } else { Err(WireError::Broken("something after the end")) };
+            return if last { Ok(flags) } else { Err(WireError::Broken("data after the end marker")) };
         }
         if kind == 6 {
             flags.settled = true;
@@ -340,7 +339,7 @@ fn parse(mut from: &[u8], raw: usize, into: &mut Vec<Entry>) -> Result<FrameFlag
         checked(place.1, pages)?;
         total += u64::from(pages);
         if total > FRAME_PAGES_MAX {
-            return Err(WireError::Broken("more pages than a frame may speak of"));
+            return Err(WireError::Broken("too many pages in a frame"));
         }
         into.push(match kind {
             1 => {
@@ -355,17 +354,17 @@ fn parse(mut from: &[u8], raw: usize, into: &mut Vec<Entry>) -> Result<FrameFlag
                 Entry::Repeat(place, pages, others)
             }
             4 => Entry::Void(place, pages),
-            _ => return Err(WireError::Broken("an entry of an unknown kind")),
+            _ => return Err(WireError::Broken("unknown entry kind")),
         });
         if used > raw {
             break;
         }
     }
-    if used == raw { Ok(flags) } else { Err(WireError::Broken("other raw pages than the entries say")) }
+    if used == raw { Ok(flags) } else { Err(WireError::Broken("the raw pages do not match the entries")) }
 }
 
 fn place(from: &mut &[u8]) -> Result<PageId, WireError> {
-    let short = |_| WireError::Broken("an entry that ends early");
+    let short = |_| WireError::Broken("truncated entry");
     let pid = i32::from_le_bytes(array(from).map_err(short)?);
     Ok((pid, u64::from_le_bytes(array(from).map_err(short)?)))
 }

@@ -1,4 +1,4 @@
-//! What is dumped and restored in the lab: a lean container with a network namespace that outlives it.
+//! The container that the lab dumps and restores: minimal, with a network namespace that outlives it.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};

@@ -1,8 +1,9 @@
-//! A lab of one machine: the test program runs itself again as the first process of a world in which CRIU works.
+//! A single-machine lab: the test program re-executes itself as the first process of new namespaces in which CRIU
+//! works.
 //!
-//! CRIU must be at the real root of its mount namespace, and a test's processes, mounts and network must not outlive it. So the
-//! program starts [`in_lab`] with arguments of its own choice, and finds itself in new namespaces with the lab's base system as
-//! its root. When it ends, all of that is gone.
+//! CRIU must run at the real root of its mount namespace, and a test's processes, mounts and network must not outlive
+//! it. So the program starts [`in_lab`] with its own arguments, and runs in new namespaces with the lab's base system
+//! as its root. All of that is removed when it exits.
 
 #![allow(dead_code, reason = "each test program uses its part")]
 

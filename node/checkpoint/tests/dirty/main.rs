@@ -1,4 +1,5 @@
-//! Dirty tracking of real processes, which this test program starts of itself. Needs root, and Linux 6.7 with userfaultfd.
+//! Dirty page tracking of real processes, which are copies of this test program. Needs root, and Linux 6.7 with
+//! userfaultfd.
 
 #![expect(clippy::single_range_in_vec_init, reason = "a list of one range is meant")]
 

@@ -1,4 +1,4 @@
-//! What a receiver has of a process's memory, and whether it is what the process has.
+//! A model of a receiver's copy of a process's memory, compared with the process itself.
 
 use std::collections::BTreeMap;
 use std::fs::File;

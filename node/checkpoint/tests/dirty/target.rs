@@ -1,6 +1,6 @@
-//! Processes to be tracked: this test program, started again with a scenario in its environment, and what they do.
+//! The tracked processes and their scenarios: this test program, re-executed with a scenario in its environment.
 //!
-//! They run before the test harness does, so that their main thread is the one at work: it is the first to be borrowed.
+//! They run before the test harness starts, so that the main thread does the work: injection tries that thread first.
 
 #![expect(
     clippy::undocumented_unsafe_blocks,

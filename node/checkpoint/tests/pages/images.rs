@@ -1,4 +1,4 @@
-//! CRIU's images as far as the page service reads them, written by hand.
+//! Builds minimal CRIU images with the fields that the page service reads.
 
 /// A file of records: CRIU's common magic number, that of its kind, then each record behind its length.
 pub fn image(magic: u32, records: &[Vec<u8>]) -> Vec<u8> {

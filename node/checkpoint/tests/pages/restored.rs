@@ -1,4 +1,4 @@
-//! The processes whose memory is served: the frozen source, and the restored task that stands in for what CRIU restores.
+//! The processes of the page service's tests: the frozen source, and a stand-in for the task that CRIU restores.
 
 use std::io::{IoSlice, Write};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};

@@ -1,4 +1,4 @@
-//! Pre-copy of real processes, which this test program starts of itself. Needs root, and Linux 6.7 with userfaultfd.
+//! Pre-copy of real processes, which are copies of this test program. Needs root, and Linux 6.7 with userfaultfd.
 
 #[allow(dead_code, reason = "other tests need other parts of it")]
 #[path = "../dirty/target.rs"]

@@ -23,7 +23,7 @@ pub struct ChunkLocation {
     pub(super) at: usize,
 }
 
-/// The same chunk is lacked once, wherever it belongs.
+/// The missing chunks, deduplicated by hash.
 #[derive(Default)]
 pub(super) struct MissingChunks {
     pub list: Vec<MissingChunk>,

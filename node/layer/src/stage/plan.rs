@@ -45,7 +45,7 @@ impl Plan {
                 plan.changed.push(new.clone());
             }
         }
-        // A link to what is made anew is made anew, too.
+        // A link to what is recreated is recreated, too.
         for entry in had {
             if let Kind::Link(first) = &entry.kind
                 && plan.gone.contains(first)

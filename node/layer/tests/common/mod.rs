@@ -1,4 +1,4 @@
-//! A layer's whole appearance, and sessions between a source and a target in one process.
+//! Test helpers: a complete listing of a layer for comparison, and in-process sessions between a source and a target.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

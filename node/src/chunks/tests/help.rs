@@ -1,4 +1,4 @@
-//! Layers that come from several sites at once.
+//! Pulls of image layers from several sites at once.
 
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;

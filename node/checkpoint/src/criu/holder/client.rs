@@ -1,4 +1,4 @@
-//! The side that uses a holder.
+//! The holder's client: starts or reconnects to a holder, and sends it requests.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -26,7 +26,7 @@ const RETRY: Duration = Duration::from_micros(200);
 pub enum Status {
     /// Nothing yet.
     Idle,
-    /// The tasks stand.
+    /// The tasks are frozen.
     Held {
         /// They, the root of the tree first.
         pids: Vec<u32>,
@@ -105,7 +105,7 @@ impl Holder {
         }
     }
 
-    /// Connects to a holder that an earlier life of this process has started.
+    /// Connects to a holder that the previous process has started.
     ///
     /// # Errors
     /// [`Error::HolderSilent`]: it is gone.

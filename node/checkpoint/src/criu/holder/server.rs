@@ -1,4 +1,4 @@
-//! The holder's own process.
+//! The holder process: a state machine around one dump, served on a Unix socket.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
@@ -73,7 +73,7 @@ fn next_client(listener: &OwnedFd, state: &State) -> Option<OwnedFd> {
             Ok(true) => {}
             Ok(false) => return None,
             Err(error) => {
-                tracing::error!(%error, "the holder cannot wait for its user");
+                tracing::error!(%error, "the holder cannot poll its socket");
                 std::thread::sleep(Duration::from_secs(1));
                 continue;
             }
@@ -83,7 +83,7 @@ fn next_client(listener: &OwnedFd, state: &State) -> Option<OwnedFd> {
         let client = unsafe { OwnedFd::from_raw_fd(client) };
         match getsockopt(&client, sockopt::PeerCredentials) {
             Ok(peer) if peer.uid() == 0 || peer.uid() == geteuid().as_raw() => return Some(client),
-            _ => tracing::warn!("another user knocked at the holder and was refused"),
+            _ => tracing::warn!("the holder refused a connection from another user"),
         }
     }
 }
@@ -95,7 +95,7 @@ fn serve(client: &OwnedFd, state: &mut State) -> bool {
             Ok(Some(call)) => call,
             Ok(None) => return true,
             Err(error) => {
-                tracing::warn!(%error, "the holder's user says what is no question");
+                tracing::warn!(%error, "the holder received an invalid request");
                 return true;
             }
         };
@@ -103,7 +103,7 @@ fn serve(client: &OwnedFd, state: &mut State) -> bool {
         let deadline = Instant::now() + Duration::from_millis(call.within_ms).min(scaled(WITHIN_MAX));
         let answer = match call.operation {
             Some(operation) => answer(operation, state, deadline).map_err(|error| chain(&error)),
-            None => Err("the holder does not know this question".into()),
+            None => Err("the holder does not support this request".into()),
         };
         if say(client.as_fd(), &reply(state, answer.err())).is_err() {
             return true;
@@ -142,10 +142,10 @@ fn answer(operation: Operation, state: &mut State, deadline: Instant) -> Result<
             Ok(())
         }
         (Operation::Abort(()), State::Held(held)) if !held.killed() => abort(state, deadline),
-        (Operation::Prepare(_) | Operation::Ready(_), _) => Err(refused("dump: this holder has had its dump")),
+        (Operation::Prepare(_) | Operation::Ready(_), _) => Err(refused("dump: this holder has already been used")),
         (Operation::Hold(()), _) => Err(refused("hold: no dump is ready")),
         (Operation::Commit(()), _) => Err(refused("commit: nothing is held")),
-        (Operation::Abort(()), _) => Err(refused("abort: nothing is held that still lives")),
+        (Operation::Abort(()), _) => Err(refused("abort: no live tasks are held")),
         (Operation::Quit(()), State::Held(_)) => Err(refused("quit: a dump is held")),
     }
 }

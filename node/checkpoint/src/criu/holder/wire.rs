@@ -1,10 +1,10 @@
-//! What is said between a holder and who uses it: one packet each, an answer for each question.
+//! The protocol between a holder and its client: one protobuf packet per request, and one per reply.
 
 use std::path::Path;
 
 use super::super::{Criu, Dump, Error};
 
-/// A question.
+/// A request to the holder.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Call {
     /// Milliseconds that the holder may take.

@@ -1,5 +1,5 @@
-//! The System V ABI of x86-64: number in `rax`, arguments in `rdi`, `rsi`, `rdx`, result in `rax`; `syscall` destroys `rcx`
-//! and `r11`, which are given back with all others.
+//! The Linux system call ABI of x86-64: number in `rax`, arguments in `rdi`, `rsi`, `rdx`, result in `rax`. `syscall`
+//! clobbers `rcx` and `r11`, which are restored with the other registers.
 
 use nix::errno::Errno;
 use nix::sys::ptrace;

@@ -1,7 +1,8 @@
-//! Filling memory that tasks share: a page that one of them is given, all have. Whoever waited for it in any is woken.
+//! Fills shared anonymous memory: a page filled through one task appears in all, and its waiters in every task are
+//! woken.
 //!
-//! What came ahead of it may have been written since. So the source is asked about that first, while CRIU still restores: its
-//! answer costs the link next to nothing, and most pages are in their place when the tasks run.
+//! Pre-copied shared pages may be stale, so the source is asked to confirm them first, while CRIU still restores.
+//! Confirmations cost almost no bandwidth, and most pages are in place when the tasks resume.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -30,7 +31,7 @@ pub(in super::super) struct SharedSpace {
     pub space: Space,
     /// By the same addresses.
     waiting: BTreeMap<u64, Vec<Waiter>>,
-    /// Runs that came ahead, and that the source was not asked about yet.
+    /// Runs that were pre-copied, and that the source was not asked about yet.
     unsure: Vec<Run>,
 }
 
@@ -55,7 +56,7 @@ impl SharedSpace {
         Self { mapped, space, waiting: BTreeMap::new(), unsure }
     }
 
-    /// The next run to ask for. Until tasks wait for what they miss, only what came ahead: the rest would have no place.
+    /// The next run to ask for. Until tasks wait for what they miss, only what was pre-copied: the rest would have no place.
     pub fn next_push(&mut self, watched: bool) -> Option<Run> {
         match self.unsure.pop() {
             Some(run) => Some(self.space.asked(run)),
@@ -81,7 +82,10 @@ impl Worker {
         for served in self.state.spaces.values() {
             for range in served.space.windows.ranges() {
                 let watched = served.uffd.watch(range);
-                watched.map_err(|source| ServiceError::System { what: "watch memory that tasks share", source })?;
+                watched.map_err(|source| ServiceError::System {
+                    what: "register shared memory with userfaultfd",
+                    source,
+                })?;
             }
         }
         Ok(())
@@ -115,14 +119,14 @@ impl Worker {
         self.state.shared.iter().position(|shared| shared.mapped.home == pid && shared.space.has(image))
     }
 
-    /// Pages hold what came ahead.
+    /// Pages hold what was pre-copied.
     pub(in super::super) fn is_the_same(&mut self, pid: i32, image: u64, pages: u64) -> Result<(), ServiceError> {
         let Some(index) = self.shared_at(pid, image) else { return Ok(()) };
         self.state.shared[index].space.stored(image, pages);
         if self.shared_is_watched() { self.fill_stored_shared(index, image, pages) } else { Ok(()) }
     }
 
-    /// Fills pages that came ahead and hold still.
+    /// Fills pages that were pre-copied and hold still.
     pub(in super::super) fn fill_stored_shared(
         &mut self,
         index: usize,

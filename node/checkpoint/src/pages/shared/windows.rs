@@ -1,4 +1,4 @@
-//! Where one task has mapped shared memory, as it changes. Pure.
+//! Tracks where one task maps shared memory, across unmaps and remaps. Pure.
 
 use std::ops::Range;
 

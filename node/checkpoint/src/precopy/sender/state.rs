@@ -75,7 +75,7 @@ impl Shared {
     pub fn fail(&self, error: Error) {
         let mut state = self.lock();
         if state.stage < Stage::Ended && !state.progress.failed {
-            tracing::info!(error = &error as &dyn std::error::Error, "a pre-copy has failed");
+            tracing::info!(error = &error as &dyn std::error::Error, "pre-copy failed");
             state.progress.failed = true;
             state.failure = Some(error);
         }
@@ -103,7 +103,7 @@ impl Shared {
             };
             let progress = &mut self.lock().progress;
             if received < progress.received || received > progress.wire_bytes {
-                return Err(WireError::Broken("it received what was not sent"));
+                return Err(WireError::Broken("acknowledgement out of range"));
             }
             progress.received = received;
             self.changed.notify_all();
@@ -195,7 +195,7 @@ impl State {
         let read = match tree.read(pid, wanted, buffer) {
             Ok(read) => read,
             Err(error) => {
-                tracing::debug!(error = &error as &dyn std::error::Error, pid, "memory was not copied ahead");
+                tracing::debug!(error = &error as &dyn std::error::Error, pid, "cannot read memory for pre-copy");
                 return;
             }
         };

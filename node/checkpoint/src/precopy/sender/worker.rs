@@ -24,7 +24,7 @@ const LOOKING: u32 = 50;
 
 const SENDING: u64 = 4;
 
-/// The thread that looks and sends.
+/// The thread that tracks and sends pages.
 pub(super) struct Worker {
     pub shared: Arc<Shared>,
     pub write: Box<dyn Write + Send>,
@@ -43,7 +43,7 @@ impl Worker {
         if let Err(error) = ended.unwrap_or(Err(Error::Ended)) {
             self.shared.fail(error);
         }
-        // Takes the protection away, which takes a while: not under the lock, nor while the tasks stand and others read their
+        // Takes the protection away, which takes a while: not under the lock, nor while the tasks are frozen and others read their
         // memory, which waits for it.
         let told = |state: &mut State| state.stage == Stage::Finished;
         let state = self.shared.changed.wait_while(self.shared.lock(), told);
