@@ -1,4 +1,4 @@
-//! The last changes of a tree: what a target that was kept up to date still lacks when all tasks are stopped.
+//! Writes a tree's final delta: everything that a synchronised target still lacks once the tasks are frozen.
 
 use std::collections::HashSet;
 use std::io::Write;
@@ -7,8 +7,8 @@ use godwit_protocol::Hash;
 
 use crate::scan::Scanner;
 use crate::sender::{Base, Sent, tell};
-use crate::tree::{Content, Entry, Tree};
-use crate::wire::{FromSource, GREETING, Place, SessionError};
+use crate::tree::{ChunkIndex, Content, Entry, Tree};
+use crate::wire::{FromSource, GREETING, SessionError};
 
 /// Writes everything that a target with `base` lacks of a tree that `scanner` found when all tasks were stopped; all of it for a
 /// target with nothing, or with something else. [`Receiver::apply`](crate::Receiver::apply) reads it.
@@ -29,7 +29,7 @@ pub fn changes(
         if !told.insert(hash) {
             continue;
         }
-        let (path, content, cell) = tree.chunk(place).ok_or(SessionError::Broken("a file above all sizes"))?;
+        let (path, content, cell) = tree.chunk(place).ok_or(SessionError::Broken("file too large to index"))?;
         let data = scanner.read(path, content, cell)?;
         place.answer(&mut write, Some(&data))?;
         sent.chunks += 1;
@@ -42,9 +42,9 @@ pub fn changes(
 
 /// The chunks of a tree that a target may have nowhere. A chunk that it has is where it will be needed, or in a file that is not
 /// written over.
-fn lacking(base: Option<&Base>, tree: &Tree) -> Vec<(Place, Hash)> {
+fn lacking(base: Option<&Base>, tree: &Tree) -> Vec<(ChunkIndex, Hash)> {
     let Some(base) = base else { return tree.chunks().collect() };
-    let is_new = |(place, hash): &(Place, Hash)| {
+    let is_new = |(place, hash): &(ChunkIndex, Hash)| {
         base.lacking.contains(hash)
             || !tree.chunk(*place).is_some_and(|(path, content, cell)| {
                 let had = base.tree.at(path).and_then(|entry| entry.kind.content());

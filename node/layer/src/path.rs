@@ -1,4 +1,4 @@
-//! A path inside a layer.
+//! A validated relative path that cannot leave its layer.
 
 use std::ffi::OsStr;
 use std::fmt;
@@ -70,8 +70,8 @@ impl LayerPath {
 
     /// Whether it lies in this directory.
     #[must_use]
-    pub fn is_in(&self, folder: &Self) -> bool {
-        self.split().0 == folder.0
+    pub fn is_in(&self, dir: &Self) -> bool {
+        self.split().0 == dir.0
     }
 
     /// `name` in this directory.

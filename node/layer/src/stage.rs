@@ -1,15 +1,19 @@
-//! A tree that is made to be like another one, where it will be needed.
+//! Updates a directory in place until it matches a given tree.
 //!
-//! While names are laid out, files that left the tree lie in a directory of its root, the trash: a file that was only renamed is
-//! taken from there, and one that was copied is copied here too.
+//! While names are updated, removed files wait in a trash directory in the root. A renamed file is taken from there,
+//! and a copied file is copied locally.
 //!
-//! An overlay that is mounted is worked on through its mount, as the kernel knows what it has seen there. Then a whiteout is
-//! made by a removal, and an opaque directory by removing what it hides.
+//! A mounted overlay is changed through its mount, because the kernel caches the layers beneath it. There a removal
+//! creates a whiteout, and a directory becomes opaque by removing the entries that it hides.
 //!
-//! Invariant: what is recorded of a file's content is what lies on the disk. A chunk is recorded as unknown before it is written
-//! over.
+//! Invariant: a file's recorded content matches the disk. A chunk is recorded as unknown before it is overwritten.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+mod attributes;
+mod finder;
+mod missing;
+mod plan;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
@@ -22,14 +26,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use godwit_protocol::Hash;
-use rustix::fs::{AtFlags, FallocateFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, UTIME_OMIT, Uid};
+use rustix::fs::{AtFlags, FallocateFlags, FileType, Mode, OFlags};
 use rustix::io::Errno;
 
-use crate::files::{self, Node};
+use self::attributes::{set_attributes, times};
+use self::finder::{ChunkFinder, Trash};
+pub use self::missing::MissingChunk;
+use self::missing::{ChunkLocation, MissingChunks};
+use self::plan::Plan;
+use crate::files;
 use crate::path::LayerPath;
 use crate::scan::scan;
-use crate::tree::{Attributes, CELL, CHUNK, Content, Entry, Extent, Kind, Tree, merge};
-use crate::{Form, LayerError, Limits, OPAQUE, is_overlays};
+use crate::tree::{CHUNK, Content, Entry, Extent, Kind, Tree, merge};
+use crate::{Form, LayerError, Limits};
 
 /// A chunk whose content is not known: no content has this hash.
 const UNKNOWN: Hash = Hash::ZERO;
@@ -72,62 +81,8 @@ pub struct Stage {
     /// Bytes that may be written before the next look at the disk.
     room: u64,
     /// The directory and the file that were used last.
-    folder: Option<(LayerPath, Arc<OwnedFd>)>,
+    dir: Option<(LayerPath, Arc<OwnedFd>)>,
     file: Option<(LayerPath, Arc<File>)>,
-}
-
-/// A directory in the tree's root, there while names are laid out.
-struct Trash {
-    name: String,
-    fd: OwnedFd,
-    /// The next name in it.
-    serial: u64,
-}
-
-/// A chunk that is nowhere in the tree.
-#[derive(Debug)]
-pub struct Lack {
-    pub hash: Hash,
-    /// Where it belongs; never empty.
-    pub spots: Vec<Spot>,
-}
-
-/// A chunk of a file.
-#[derive(Clone, Debug)]
-pub struct Spot {
-    pub path: LayerPath,
-    pub cell: u64,
-    /// Its index among the file's chunks with data.
-    at: usize,
-}
-
-/// What must be done to the names of a tree.
-#[derive(Default)]
-struct Plan {
-    gone: BTreeSet<LayerPath>,
-    new: BTreeMap<LayerPath, Arc<Entry>>,
-    changed: Vec<Arc<Entry>>,
-}
-
-/// Finds chunks that lie in the tree already.
-struct Finder {
-    /// The tree as it was.
-    had: Vec<Arc<Entry>>,
-    /// Files that will be written over.
-    changed: HashSet<LayerPath>,
-    index: Option<HashMap<Hash, (usize, u64)>>,
-    /// Files that lie elsewhere by now.
-    moved: HashMap<LayerPath, Moved>,
-    /// Files in the trash, by a part of their content.
-    donors: HashMap<(u64, Option<Hash>), Vec<Arc<Entry>>>,
-    open: Option<(usize, File)>,
-    buffer: Vec<u8>,
-}
-
-#[derive(Clone)]
-enum Moved {
-    Trash(String),
-    Tree(LayerPath),
 }
 
 impl Stage {
@@ -149,7 +104,7 @@ impl Stage {
             unsynced: BTreeSet::new(),
             is_unsure: false,
             room: 0,
-            folder: None,
+            dir: None,
             file: None,
         };
         stage.look_again()?;
@@ -158,7 +113,7 @@ impl Stage {
 
     /// From here on it is worked on where its overlay is mounted.
     pub fn mount(&mut self, merged: &Path) -> Result<(), LayerError> {
-        (self.folder, self.file) = (None, None);
+        (self.dir, self.file) = (None, None);
         self.tree = open_root(merged)?;
         self.shown = merged.to_owned();
         self.is_mounted = true;
@@ -173,7 +128,7 @@ impl Stage {
         self.is_unsure = self.have.len() > 1;
         self.unset.clear();
         self.touched.clear();
-        (self.folder, self.file, self.trash) = (None, None, None);
+        (self.dir, self.file, self.trash) = (None, None, None);
         Ok(())
     }
 
@@ -183,14 +138,14 @@ impl Stage {
     }
 
     /// Lays out all names of `target`, which was checked, and all of its content that lies somewhere in the tree; says what does not.
-    pub fn lay(&mut self, target: &Tree) -> Result<Vec<Lack>, LayerError> {
+    pub fn lay(&mut self, target: &Tree) -> Result<Vec<MissingChunk>, LayerError> {
         let had: Vec<_> = self.have.values().cloned().collect();
         let plan = Plan::from(&had, target);
-        let mut finder = Finder::new(had, &plan);
+        let mut finder = ChunkFinder::new(had, &plan);
         for path in plan.gone.iter().rev() {
             self.remove(path, &mut finder)?;
         }
-        let mut lacks = Lacks::default();
+        let mut lacks = MissingChunks::default();
         // New files first: what they have of a file that is about to change must be copied before.
         let (mut files, mut changed) = (Vec::new(), Vec::new());
         for entry in plan.new.values() {
@@ -202,10 +157,10 @@ impl Stage {
             changed.extend(entry.kind.content().map(|content| (entry, content)));
         }
         for (entry, content) in files.into_iter().chain(changed) {
-            for (spot, hash) in self.reshape(&entry.path, content)? {
-                match self.copy(&mut finder, &spot, hash)? {
+            for (location, hash) in self.reshape(&entry.path, content)? {
+                match self.copy(&mut finder, &location, hash)? {
                     true => {}
-                    false => lacks.add(hash, spot),
+                    false => lacks.add(hash, location),
                 }
             }
         }
@@ -215,33 +170,33 @@ impl Stage {
 
     /// Writes a chunk's bytes, and says whether it was what was lacked. If not, and `as_it_is`, the chunk is recorded as what it
     /// is: it may be what the next round wants.
-    pub fn fill(&mut self, lack: &Lack, bytes: &[u8], as_it_is: bool) -> Result<bool, LayerError> {
+    pub fn fill(&mut self, lack: &MissingChunk, bytes: &[u8], as_it_is: bool) -> Result<bool, LayerError> {
         let hash = files::hash(bytes);
         if hash == lack.hash {
-            lack.spots.iter().try_for_each(|spot| self.write(spot, bytes, hash))?;
+            lack.locations.iter().try_for_each(|location| self.write(location, bytes, hash))?;
         } else if as_it_is {
-            self.write(&lack.spots[0], bytes, hash)?;
+            self.write(&lack.locations[0], bytes, hash)?;
         }
         Ok(hash == lack.hash)
     }
 
     /// Gives everything that changed its attributes, and says how many chunks are not those of `target`.
     pub fn settle(&mut self, target: &Tree) -> Result<u64, LayerError> {
-        (self.folder, self.file) = (None, None);
+        (self.dir, self.file) = (None, None);
         self.unsynced.extend(self.unset.iter().chain(&self.touched).cloned());
         for path in mem::take(&mut self.unset) {
             let Some(entry) = target.at(&path) else { continue };
-            let folder = self.folder(&path)?;
+            let dir = self.dir(&path)?;
             let is_root = path.is_root();
             let name = if is_root { OsStr::new(".") } else { path.name() };
-            set_attributes(&folder, name, &entry.kind, &entry.attributes, self.form, self.is_mounted)
+            set_attributes(&dir, name, &entry.kind, &entry.attributes, self.form, self.is_mounted)
                 .map_err(self.io("set the attributes of", &path))?;
         }
         // Names that came and went moved the time of their directory.
         for path in mem::take(&mut self.touched) {
             let Some(entry) = target.at(&path) else { continue };
-            let folder = files::open_folder(&self.tree, &path).map_err(self.io("open", &path))?;
-            rustix::fs::futimens(&folder, &times(&entry.attributes)).map_err(self.io("set the time of", &path))?;
+            let dir = files::open_dir(&self.tree, &path).map_err(self.io("open", &path))?;
+            rustix::fs::futimens(&dir, &times(&entry.attributes)).map_err(self.io("set the time of", &path))?;
         }
         let mut lacking = 0;
         merge(self.have.values(), &target.entries, |pair| {
@@ -285,7 +240,7 @@ impl Stage {
         for path in &changed {
             let opened = match files::open_regular(&self.tree, path) {
                 Ok(file) => Ok(file.into()),
-                Err(_) => files::open_folder(&self.tree, path),
+                Err(_) => files::open_dir(&self.tree, path),
             };
             match opened {
                 Ok(opened) => rustix::fs::fsync(opened).map_err(self.io("sync", path))?,
@@ -312,7 +267,7 @@ impl Stage {
                     rustix::fs::mkdirat(&self.tree, &name, Mode::RWXU)?;
                     files::open_beneath(&self.tree, Path::new(&name), OFlags::RDONLY | OFlags::DIRECTORY)
                 };
-                let fd = make().map_err(LayerError::io("make a folder in", &self.shown))?;
+                let fd = make().map_err(LayerError::io("create a directory in", &self.shown))?;
                 self.touched.insert(LayerPath::ROOT);
                 Trash { name, fd, serial: 0 }
             }
@@ -336,19 +291,19 @@ impl Stage {
         remove().map_err(LayerError::io("remove", &self.shown.join(&trash.name)))
     }
 
-    fn remove(&mut self, path: &LayerPath, finder: &mut Finder) -> Result<(), LayerError> {
+    fn remove(&mut self, path: &LayerPath, finder: &mut ChunkFinder) -> Result<(), LayerError> {
         let Some(entry) = self.have.get(path).cloned() else { return Ok(()) };
-        let folder = self.folder(path)?;
-        let unlink = |flags| rustix::fs::unlinkat(&*folder, path.name(), flags).map_err(io::Error::from);
+        let dir = self.dir(path)?;
+        let unlink = |flags| rustix::fs::unlinkat(&*dir, path.name(), flags).map_err(io::Error::from);
         match &entry.kind {
             // What the layers below have shows in it, too.
-            Kind::Directory { .. } if self.is_mounted => remove_all(&folder, path.name()),
+            Kind::Directory { .. } if self.is_mounted => remove_all(&dir, path.name()),
             Kind::Directory { .. } => unlink(AtFlags::REMOVEDIR),
             Kind::File(_) => {
                 let trash = self.trash()?;
                 trash.serial += 1;
                 let trashed = trash.serial.to_string();
-                let moved = rustix::fs::renameat(&*folder, path.name(), &trash.fd, &trashed);
+                let moved = rustix::fs::renameat(&*dir, path.name(), &trash.fd, &trashed);
                 moved.map(|()| finder.trashed(&entry, trashed)).map_err(Into::into)
             }
             // Nothing shows where something is deleted.
@@ -360,8 +315,8 @@ impl Stage {
         self.unset.remove(path);
         self.touched.remove(path);
         self.touched.insert(path.parent());
-        if self.folder.as_ref().is_some_and(|(open, _)| open == path) {
-            self.folder = None;
+        if self.dir.as_ref().is_some_and(|(open, _)| open == path) {
+            self.dir = None;
         }
         if self.file.as_ref().is_some_and(|(open, _)| open == path) {
             self.file = None;
@@ -370,29 +325,29 @@ impl Stage {
     }
 
     /// Makes a name. A file is empty at first, or one from the trash that has the same content.
-    fn make(&mut self, entry: &Arc<Entry>, target: &Tree, finder: &mut Finder) -> Result<(), LayerError> {
-        let (path, folder) = (&entry.path, self.folder(&entry.path)?);
-        let (folder, name) = (&*folder, path.name());
-        let is_there = self.is_mounted && self.make_way(folder, entry, target)?;
-        let node = |kind, device| rustix::fs::mknodat(folder, name, kind, Mode::RUSR | Mode::WUSR, device);
+    fn make(&mut self, entry: &Arc<Entry>, target: &Tree, finder: &mut ChunkFinder) -> Result<(), LayerError> {
+        let (path, dir) = (&entry.path, self.dir(&entry.path)?);
+        let (dir, name) = (&*dir, path.name());
+        let is_there = self.is_mounted && self.make_way(dir, entry, target)?;
+        let node = |kind, device| rustix::fs::mknodat(dir, name, kind, Mode::RUSR | Mode::WUSR, device);
         let mut kind = entry.kind.clone();
         match &entry.kind {
             _ if is_there => Ok(()),
-            Kind::Directory { .. } => rustix::fs::mkdirat(folder, name, Mode::RWXU),
+            Kind::Directory { .. } => rustix::fs::mkdirat(dir, name, Mode::RWXU),
             Kind::File(content) => match (finder.donor(content, path), &self.trash) {
-                (Some(trashed), Some(trash)) => rustix::fs::renameat(&trash.fd, trashed, folder, name),
+                (Some(trashed), Some(trash)) => rustix::fs::renameat(&trash.fd, trashed, dir, name),
                 _ => {
                     kind = Kind::File(Content::default());
                     let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
-                    rustix::fs::openat(folder, name, flags, Mode::RUSR | Mode::WUSR).map(drop)
+                    rustix::fs::openat(dir, name, flags, Mode::RUSR | Mode::WUSR).map(drop)
                 }
             },
-            Kind::Symlink(target) => rustix::fs::symlinkat(OsStr::from_bytes(target), folder, name),
+            Kind::Symlink(target) => rustix::fs::symlinkat(OsStr::from_bytes(target), dir, name),
             Kind::Fifo => node(FileType::Fifo, 0),
             Kind::Char(device) => node(FileType::CharacterDevice, rustix::fs::makedev(device.major, device.minor)),
             Kind::Block(device) => node(FileType::BlockDevice, rustix::fs::makedev(device.major, device.minor)),
-            Kind::Whiteout => rustix::fs::mknodat(folder, name, FileType::CharacterDevice, Mode::empty(), 0),
-            Kind::Link(first) => rustix::fs::linkat(&self.tree, first.as_path(), folder, name, AtFlags::empty()),
+            Kind::Whiteout => rustix::fs::mknodat(dir, name, FileType::CharacterDevice, Mode::empty(), 0),
+            Kind::Link(first) => rustix::fs::linkat(&self.tree, first.as_path(), dir, name, AtFlags::empty()),
         }
         .map_err(self.io("make", path))?;
         self.touched.insert(path.parent());
@@ -405,9 +360,9 @@ impl Stage {
     }
 
     /// Where an overlay is mounted, what the layers below have shows in an entry's place. Whether nothing is left to be made.
-    fn make_way(&self, folder: &OwnedFd, entry: &Entry, target: &Tree) -> Result<bool, LayerError> {
+    fn make_way(&self, dir: &OwnedFd, entry: &Entry, target: &Tree) -> Result<bool, LayerError> {
         let (path, name) = (&entry.path, entry.path.name());
-        let shows = match files::stat_at(folder, name) {
+        let shows = match files::stat_at(dir, name) {
             Ok(meta) => meta,
             Err(Errno::NOENT) => return Ok(entry.kind == Kind::Whiteout),
             Err(error) => return Err(self.io("read", path)(error)),
@@ -420,7 +375,7 @@ impl Stage {
                 Ok(true)
             }
             _ => {
-                remove_all(folder, name).map_err(self.io("remove", path))?;
+                remove_all(dir, name).map_err(self.io("remove", path))?;
                 Ok(entry.kind == Kind::Whiteout)
             }
         }
@@ -428,13 +383,12 @@ impl Stage {
 
     /// Removes whatever shows in a directory and is not of `target`.
     fn hide(&self, path: &LayerPath, target: &Tree) -> Result<(), LayerError> {
-        let folder = files::open_folder(&self.tree, path).map_err(self.io("open", path))?;
-        for name in names(&folder).map_err(self.io("list", path))? {
-            let child =
-                path.join(name.as_bytes()).map_err(|_| LayerError::malformed(path, "a path that is too long"))?;
+        let dir = files::open_dir(&self.tree, path).map_err(self.io("open", path))?;
+        for name in names(&dir).map_err(self.io("list", path))? {
+            let child = path.join(name.as_bytes()).map_err(|_| LayerError::malformed(path, "path too long"))?;
             match target.at(&child).map(|entry| &entry.kind) {
-                None | Some(Kind::Whiteout) => remove_all(&folder, &name).map_err(self.io("remove", &child))?,
-                Some(Kind::Directory { .. }) if files::open_folder(&self.tree, &child).is_ok() => {
+                None | Some(Kind::Whiteout) => remove_all(&dir, &name).map_err(self.io("remove", &child))?,
+                Some(Kind::Directory { .. }) if files::open_dir(&self.tree, &child).is_ok() => {
                     self.hide(&child, target)?;
                 }
                 Some(_) => {}
@@ -461,7 +415,7 @@ impl Stage {
     }
 
     /// Gives a file the length and holes that it should have, and says which chunks it lacks.
-    fn reshape(&mut self, path: &LayerPath, wanted: &Content) -> Result<Vec<(Spot, Hash)>, LayerError> {
+    fn reshape(&mut self, path: &LayerPath, wanted: &Content) -> Result<Vec<(ChunkLocation, Hash)>, LayerError> {
         let Some(old) = self.content(path).filter(|old| *old != wanted).cloned() else { return Ok(Vec::new()) };
         let known: HashMap<u64, Hash> = old.cells().zip(old.chunks.iter().copied()).collect();
         let (mut chunks, mut lacks) = (Vec::with_capacity(wanted.chunks.len()), Vec::new());
@@ -469,7 +423,7 @@ impl Stage {
             let is_there = known.get(&cell) == Some(&hash) && old.parts(cell).eq(wanted.parts(cell));
             chunks.push(if is_there { hash } else { UNKNOWN });
             if !is_there {
-                lacks.push((Spot { path: path.clone(), cell, at }, hash));
+                lacks.push((ChunkLocation { path: path.clone(), cell, at }, hash));
             }
         }
         let file = self.file(path)?;
@@ -494,30 +448,30 @@ impl Stage {
     }
 
     /// Writes a chunk that lies somewhere in the tree, and says whether there was one.
-    fn copy(&mut self, finder: &mut Finder, spot: &Spot, hash: Hash) -> Result<bool, LayerError> {
+    fn copy(&mut self, finder: &mut ChunkFinder, location: &ChunkLocation, hash: Hash) -> Result<bool, LayerError> {
         if !finder.read(hash, &self.tree, self.trash.as_ref()) {
             return Ok(false);
         }
         let bytes = mem::take(&mut finder.buffer);
-        let length = self.content(&spot.path).map_or(0, |content| content.cell_length(spot.cell));
+        let length = self.content(&location.path).map_or(0, |content| content.cell_length(location.cell));
         let fits = bytes.len() == length;
         if fits {
-            self.write(spot, &bytes, hash)?;
+            self.write(location, &bytes, hash)?;
         }
         finder.buffer = bytes;
         Ok(fits)
     }
 
-    fn write(&mut self, spot: &Spot, bytes: &[u8], hash: Hash) -> Result<(), LayerError> {
+    fn write(&mut self, location: &ChunkLocation, bytes: &[u8], hash: Hash) -> Result<(), LayerError> {
         self.take_room((bytes.len() as u64).max(BLOCK))?;
-        let file = self.file(&spot.path)?;
-        let Some(content) = self.content(&spot.path) else { return Ok(()) };
-        for part in content.parts(spot.cell) {
-            let (from, to) = files::within(spot.cell, part, bytes.len());
-            file.write_all_at(&bytes[from..to], part.offset).map_err(self.io("write", &spot.path))?;
+        let file = self.file(&location.path)?;
+        let Some(content) = self.content(&location.path) else { return Ok(()) };
+        for part in content.parts(location.cell) {
+            let (from, to) = files::within(location.cell, part, bytes.len());
+            file.write_all_at(&bytes[from..to], part.offset).map_err(self.io("write", &location.path))?;
         }
-        if let Some(Kind::File(content)) = self.have.get_mut(&spot.path).map(|have| &mut Arc::make_mut(have).kind) {
-            content.chunks[spot.at] = hash;
+        if let Some(Kind::File(content)) = self.have.get_mut(&location.path).map(|have| &mut Arc::make_mut(have).kind) {
+            content.chunks[location.at] = hash;
         }
         Ok(())
     }
@@ -546,13 +500,13 @@ impl Stage {
     }
 
     /// The directory in which a name lies.
-    fn folder(&mut self, path: &LayerPath) -> Result<Arc<OwnedFd>, LayerError> {
-        match &self.folder {
+    fn dir(&mut self, path: &LayerPath) -> Result<Arc<OwnedFd>, LayerError> {
+        match &self.dir {
             Some((open, fd)) if path.is_in(open) => Ok(fd.clone()),
             _ => {
                 let parent = path.parent();
-                let fd = Arc::new(files::open_folder(&self.tree, &parent).map_err(self.io("open", &parent))?);
-                self.folder = Some((parent, fd.clone()));
+                let fd = Arc::new(files::open_dir(&self.tree, &parent).map_err(self.io("open", &parent))?);
+                self.dir = Some((parent, fd.clone()));
                 Ok(fd)
             }
         }
@@ -575,147 +529,6 @@ impl Stage {
     }
 }
 
-impl Plan {
-    fn from(had: &[Arc<Entry>], target: &Tree) -> Self {
-        let mut plan = Self::default();
-        let mut changed = Vec::new();
-        // Content that is left, and content that is needed.
-        let (mut left, mut needed) = (HashSet::new(), HashSet::new());
-        merge(had, &target.entries, |pair| match pair {
-            (Some(old), Some(new)) if Arc::ptr_eq(old, new) || old == new => {}
-            (old, new) => {
-                let is_same = old.and_then(|old| old.kind.content()) == new.and_then(|new| new.kind.content());
-                if !is_same {
-                    left.extend(old.and_then(|old| whole_file(old)));
-                    needed.extend(new.and_then(|new| whole_file(new)));
-                }
-                match (old, new) {
-                    (Some(old), Some(new)) if can_become(&old.kind, &new.kind) => changed.push((old, new)),
-                    _ => plan.replace(old, new),
-                }
-            }
-        });
-        for (old, new) in changed {
-            // A file that took another's place, or left its own to a new one, was renamed: no byte of it need be copied.
-            let is_same = old.kind.content() == new.kind.content();
-            let was_renamed = whole_file(old).is_some_and(|old| needed.contains(old))
-                || whole_file(new).is_some_and(|new| left.contains(new));
-            if was_renamed && !is_same {
-                plan.replace(Some(old), Some(new));
-            } else {
-                plan.changed.push(new.clone());
-            }
-        }
-        // A link to what is made anew is made anew, too.
-        for entry in had {
-            if let Kind::Link(first) = &entry.kind
-                && plan.gone.contains(first)
-                && plan.gone.insert(entry.path.clone())
-            {
-                plan.new.extend(target.at(&entry.path).map(|new| (new.path.clone(), new.clone())));
-            }
-        }
-        plan
-    }
-
-    fn replace(&mut self, old: Option<&Arc<Entry>>, new: Option<&Arc<Entry>>) {
-        self.gone.extend(old.map(|old| old.path.clone()));
-        self.new.extend(new.map(|new| (new.path.clone(), new.clone())));
-    }
-}
-
-/// The content of a file, if there is any.
-fn whole_file(entry: &Entry) -> Option<&Content> {
-    entry.kind.content().filter(|content| !content.chunks.is_empty())
-}
-
-/// Whether one can be made of the other in place.
-fn can_become(old: &Kind, new: &Kind) -> bool {
-    match (old, new) {
-        (Kind::File(_), Kind::File(_)) | (Kind::Directory { .. }, Kind::Directory { .. }) => true,
-        _ => old == new,
-    }
-}
-
-/// The same chunk is lacked once, wherever it belongs.
-#[derive(Default)]
-struct Lacks {
-    list: Vec<Lack>,
-    index: HashMap<Hash, usize>,
-}
-
-impl Lacks {
-    fn add(&mut self, hash: Hash, spot: Spot) {
-        let index = *self.index.entry(hash).or_insert(self.list.len());
-        match self.list.get_mut(index) {
-            Some(lack) => lack.spots.push(spot),
-            None => self.list.push(Lack { hash, spots: vec![spot] }),
-        }
-    }
-}
-
-impl Finder {
-    fn new(had: Vec<Arc<Entry>>, plan: &Plan) -> Self {
-        let changed = plan.changed.iter().map(|entry| entry.path.clone()).collect();
-        let (moved, donors) = (HashMap::new(), HashMap::new());
-        Self { had, changed, index: None, moved, donors, open: None, buffer: Vec::new() }
-    }
-
-    fn trashed(&mut self, entry: &Arc<Entry>, name: String) {
-        if let Some(content) = entry.kind.content() {
-            self.donors.entry(key(content)).or_default().push(entry.clone());
-        }
-        self.moved.insert(entry.path.clone(), Moved::Trash(name));
-    }
-
-    /// The name in the trash of a file with this content, which is about to be moved to `path`.
-    fn donor(&mut self, content: &Content, path: &LayerPath) -> Option<String> {
-        let donors = self.donors.get_mut(&key(content))?;
-        let index = donors.iter().position(|donor| donor.kind.content() == Some(content))?;
-        let donor = donors.swap_remove(index);
-        match self.moved.insert(donor.path.clone(), Moved::Tree(path.clone())) {
-            Some(Moved::Trash(name)) => Some(name),
-            _ => None,
-        }
-    }
-
-    /// Reads a chunk into the buffer; whether there is one and it is what it should be.
-    fn read(&mut self, hash: Hash, tree: &OwnedFd, trash: Option<&Trash>) -> bool {
-        let (had, changed) = (&self.had, &self.changed);
-        let index = self.index.get_or_insert_with(|| {
-            let files = had.iter().enumerate().filter_map(|(at, entry)| Some((at, &entry.path, entry.kind.content()?)));
-            // The last one counts: one that is not written over, if there is one.
-            let (first, last): (Vec<_>, Vec<_>) = files.partition(|(_, path, _)| changed.contains(*path));
-            let files = first.into_iter().chain(last);
-            files.flat_map(|(at, _, c)| c.cells().zip(&c.chunks).map(move |(cell, &hash)| (hash, (at, cell)))).collect()
-        });
-        let Some(&(at, cell)) = index.get(&hash) else { return false };
-        let Some(content) = had[at].kind.content() else { return false };
-        if self.open.as_ref().is_none_or(|(open, _)| *open != at) {
-            let path = &had[at].path;
-            let opened = match (self.moved.get(path), trash) {
-                (Some(Moved::Trash(name)), Some(trash)) => {
-                    files::open_beneath(&trash.fd, Path::new(name), OFlags::RDONLY).map(File::from)
-                }
-                (Some(Moved::Tree(path)), _) => files::open_regular(tree, path),
-                _ => files::open_regular(tree, path),
-            };
-            let Ok(opened) = opened else { return false };
-            self.open = Some((at, opened));
-        }
-        let Some((_, file)) = &self.open else { return false };
-        self.buffer.resize(CELL, 0);
-        // The file may have been written over by now: then the chunk is fetched.
-        let length = files::read_cell(file, content, cell, &mut self.buffer).map_or(0, <[u8]>::len);
-        self.buffer.truncate(length);
-        files::hash(&self.buffer) == hash
-    }
-}
-
-fn key(content: &Content) -> (u64, Option<Hash>) {
-    (content.size, content.chunks.first().copied())
-}
-
 fn holes(content: &Content) -> Vec<Extent> {
     let mut holes = Vec::with_capacity(content.extents.len() + 1);
     let mut at = 0;
@@ -733,63 +546,19 @@ fn holes(content: &Content) -> Vec<Extent> {
     holes
 }
 
-/// Owner first: changing it clears set-user-id bits and capabilities. What an overlay has marked here stays its own; through a
-/// mount its marks can be neither seen nor set.
-fn set_attributes(
-    folder: &OwnedFd,
-    name: &OsStr,
-    kind: &Kind,
-    attributes: &Attributes,
-    form: Form,
-    is_mounted: bool,
-) -> io::Result<()> {
-    let (uid, gid) = (Uid::from_raw(attributes.uid), Gid::from_raw(attributes.gid));
-    rustix::fs::chownat(folder, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
-    if !matches!(kind, Kind::Symlink(_)) {
-        rustix::fs::chmodat(folder, name, Mode::from_raw_mode(attributes.mode.into()), AtFlags::empty())?;
-    }
-    let path = files::by_proc(folder, name);
-    let is_opaque = matches!(kind, Kind::Directory { opaque: true });
-    for old in Node::Name(&path).xattr_names()? {
-        let stays = attributes.xattrs.iter().any(|xattr| xattr.name == old)
-            || (is_opaque && old == OPAQUE.as_bytes())
-            || (form == Form::Overlay && is_overlays(&old) && old != OPAQUE.as_bytes())
-            // Policy gives it to every file, and takes it from none.
-            || old == b"security.selinux";
-        if !stays {
-            rustix::fs::lremovexattr(&path, OsStr::from_bytes(&old))?;
-        }
-    }
-    for xattr in &attributes.xattrs {
-        let name = OsStr::from_bytes(&xattr.name);
-        rustix::fs::lsetxattr(&path, name, &xattr.value, rustix::fs::XattrFlags::empty())?;
-    }
-    if is_opaque && !is_mounted {
-        rustix::fs::lsetxattr(&path, OPAQUE, b"y", rustix::fs::XattrFlags::empty())?;
-    }
-    Ok(rustix::fs::utimensat(folder, name, &times(attributes), AtFlags::SYMLINK_NOFOLLOW)?)
-}
-
-fn times(attributes: &Attributes) -> Timestamps {
-    Timestamps {
-        last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
-        last_modification: Timespec { tv_sec: attributes.mtime, tv_nsec: attributes.mtime_ns.into() },
-    }
-}
-
 fn open_root(path: &Path) -> Result<OwnedFd, LayerError> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     rustix::fs::open(path, flags, Mode::empty()).map_err(LayerError::io("open", path))
 }
 
 /// Follows no link.
-fn remove_all(folder: &OwnedFd, name: &OsStr) -> io::Result<()> {
-    match rustix::fs::unlinkat(folder, name, AtFlags::empty()) {
-        Err(Errno::ISDIR) => std::fs::remove_dir_all(files::by_proc(folder, name)),
+fn remove_all(dir: &OwnedFd, name: &OsStr) -> io::Result<()> {
+    match rustix::fs::unlinkat(dir, name, AtFlags::empty()) {
+        Err(Errno::ISDIR) => std::fs::remove_dir_all(files::by_proc(dir, name)),
         other => Ok(other?),
     }
 }
 
-fn names(folder: &OwnedFd) -> io::Result<Vec<std::ffi::OsString>> {
-    std::fs::read_dir(files::by_proc(folder, OsStr::new(".")))?.map(|entry| Ok(entry?.file_name())).collect()
+fn names(dir: &OwnedFd) -> io::Result<Vec<std::ffi::OsString>> {
+    std::fs::read_dir(files::by_proc(dir, OsStr::new(".")))?.map(|entry| Ok(entry?.file_name())).collect()
 }

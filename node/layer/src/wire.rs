@@ -1,36 +1,35 @@
-//! What source and target say to each other about a layer, over any ordered stream of bytes.
+//! The layer protocol between source and target, over any ordered byte stream.
 //!
-//! Both sides first send a greeting of 9 bytes: `"gwlayer\0"` and the version, 1. Then frames follow: a tag of one byte, the
-//! body's length (u32), the body. All integers outside of bincode are little-endian.
+//! Both sides first send a greeting of 9 bytes: `"gwlayer\0"` and the version, 1. Frames follow: a tag of one byte, the
+//! body's length (u32), the body. Integers outside bincode are little-endian.
 //!
 //! | tag | from | body |
 //! | --- | --- | --- |
 //! | 1 | source | [`FromSource`], bincode |
 //! | 2 | target | [`FromTarget`], bincode |
 //! | 3 | source | a chunk: index of the entry (u32) and of the chunk (u32) as asked, then its data without holes |
-//! | 4 | source | the chunk cannot be read, for the file went meanwhile: the two indices |
+//! | 4 | source | the chunk cannot be read, because the file was removed: the two indices |
 //!
 //! The target begins with [`FromTarget::Have`]. Each round is [`FromSource::Round`], any number of
-//! [`FromSource::Changes`], [`FromSource::End`]; then the target asks and the source answers in that order, until the target
-//! says [`FromTarget::Staged`]. The target has at most two [`FromTarget::Want`] unanswered, so that neither side ever waits
-//! for the other to read: what it asks fits the smallest buffers that sockets have.
+//! [`FromSource::Changes`], and [`FromSource::End`]. Then the target requests chunks and the source replies in order,
+//! until the target sends [`FromTarget::Staged`]. At most two [`FromTarget::Want`] are outstanding; they fit the
+//! smallest socket buffers, so neither side blocks on the other's reading.
 //!
-//! The [last changes](crate::changes()) are a greeting, a round, its changes and end; then the chunks that the target lacks, which
-//! the source knows by what it was asked for before; then the end again.
+//! The [last changes](crate::changes()) are a greeting, a round with its changes and end, the chunks that the target
+//! lacks (which the source knows from its earlier requests), and the end again.
 //!
-//! Invariant: what the other side sends is bounded before it is believed.
+//! Invariant: the peer's input is bounded before it is parsed.
 
-use std::fmt;
 use std::io::{self, Read, Write};
-use std::marker::PhantomData;
 
 use godwit_protocol::Hash;
-use serde::de::{DeserializeOwned, Error, SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use crate::LayerError;
+use crate::bounded::at_most;
 use crate::path::LayerPath;
-use crate::tree::{CELL, Entry};
+use crate::tree::{CELL, ChunkIndex, Entry};
 
 pub const GREETING: [u8; 9] = *b"gwlayer\0\x01";
 
@@ -43,8 +42,8 @@ const TAG_UNREADABLE: u8 = 4;
 const MESSAGE_MAX: usize = 64 << 20;
 /// What a target says: a batch of places.
 const ASKED_MAX: usize = 16 << 10;
-const PLACE: usize = 8;
-const CHUNK_MAX: usize = PLACE + CELL;
+const INDEX_BYTES: usize = 8;
+const CHUNK_MAX: usize = INDEX_BYTES + CELL;
 /// Entries travel in messages of about this size: the target reads one while the next is on its way.
 pub const CHANGES: usize = 1 << 20;
 /// Entries in one message, each of which takes at least 100 bytes in memory and may take less on the wire.
@@ -62,22 +61,22 @@ const CONFIG: bincode::config::Configuration<
 #[derive(Debug, thiserror::Error)]
 pub enum SessionError {
     /// The stream ended or failed: connect again, what arrived is kept.
-    #[error("the connection for the layer is lost")]
+    #[error("the layer connection was lost")]
     Lost(#[from] io::Error),
     /// The other side is none that moves layers, or of another version.
     #[error(
-        "the other side greets with `{}`, not as version 1 of what moves layers: both sites need the same version", .0.escape_ascii()
+        "greeting `{}` from the peer is not layer protocol version 1: both sites need the same version", .0.escape_ascii()
     )]
     Greeting([u8; 9]),
     /// The other side breaks the protocol.
-    #[error("the other side breaks the layer protocol: {0}")]
+    #[error("the peer violates the layer protocol: {0}")]
     Broken(&'static str),
     /// The tree is not the one that was announced: its root differs.
-    #[error("the layer's tree was damaged on its way: its BLAKE3 differs")]
+    #[error("the layer's tree is corrupt: BLAKE3 mismatch")]
     Damaged,
-    /// All tasks stand still, and yet a chunk is not what its hash says: it was damaged, or the source lies, or something
+    /// All tasks are frozen, and yet a chunk is not what its hash says: it was damaged, or the source lies, or something
     /// still writes.
-    #[error("{}: chunk {chunk} is not what its BLAKE3 says", path.as_path().display())]
+    #[error("{}: chunk {chunk} does not match its BLAKE3 hash", path.as_path().display())]
     Wrong {
         /// The file.
         path: LayerPath,
@@ -116,25 +115,17 @@ pub enum FromTarget {
     /// The root of the tree that changes may refer to.
     Have(Hash),
     /// These chunks, at most [`WANT_MAX`].
-    Want(#[serde(deserialize_with = "at_most::<_, _, WANT_MAX>")] Vec<Place>),
+    Want(#[serde(deserialize_with = "at_most::<_, _, WANT_MAX>")] Vec<ChunkIndex>),
     /// All is laid out but for so many chunks.
     Staged { lacking: u64 },
-}
-
-/// A chunk's place in the tree of the round.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[allow(missing_docs)] // named by themselves
-pub struct Place {
-    pub entry: u32,
-    pub chunk: u32,
 }
 
 /// What comes from the source.
 #[derive(Debug, PartialEq, Eq)]
 pub enum SourceFrame {
     Says(FromSource),
-    Chunk(Place, Vec<u8>),
-    Unreadable(Place),
+    Chunk(ChunkIndex, Vec<u8>),
+    Unreadable(ChunkIndex),
 }
 
 /// Greets and reads the other side's greeting.
@@ -165,7 +156,7 @@ impl FromTarget {
     pub fn read(read: &mut impl Read) -> Result<Self, SessionError> {
         match head(read)? {
             (TAG_TARGET, length) => decode(&body(read, length, ASKED_MAX)?),
-            _ => Err(SessionError::Broken("a target says no such thing")),
+            _ => Err(SessionError::Broken("unknown frame from the target")),
         }
     }
 }
@@ -176,33 +167,33 @@ impl SourceFrame {
         match tag {
             TAG_SOURCE => Ok(Self::Says(decode(&body(read, length, MESSAGE_MAX)?)?)),
             TAG_CHUNK => {
-                let mut place = [0; PLACE];
-                let data = length.checked_sub(PLACE).ok_or(SessionError::Broken("a chunk without its place"))?;
+                let mut place = [0; INDEX_BYTES];
+                let data = length.checked_sub(INDEX_BYTES).ok_or(SessionError::Broken("chunk without an index"))?;
                 if length > CHUNK_MAX {
-                    return Err(SessionError::Broken("a chunk above its size"));
+                    return Err(SessionError::Broken("oversized chunk"));
                 }
                 read.read_exact(&mut place)?;
-                Ok(Self::Chunk(Place::from_bytes(place), body(read, data, CHUNK_MAX)?))
+                Ok(Self::Chunk(ChunkIndex::from_bytes(place), body(read, data, CHUNK_MAX)?))
             }
-            TAG_UNREADABLE if length == PLACE => {
-                let mut place = [0; PLACE];
+            TAG_UNREADABLE if length == INDEX_BYTES => {
+                let mut place = [0; INDEX_BYTES];
                 read.read_exact(&mut place)?;
-                Ok(Self::Unreadable(Place::from_bytes(place)))
+                Ok(Self::Unreadable(ChunkIndex::from_bytes(place)))
             }
-            _ => Err(SessionError::Broken("a source says no such thing")),
+            _ => Err(SessionError::Broken("unknown frame from the source")),
         }
     }
 }
 
-impl Place {
-    fn from_bytes([a, b, c, d, e, f, g, h]: [u8; PLACE]) -> Self {
+impl ChunkIndex {
+    fn from_bytes([a, b, c, d, e, f, g, h]: [u8; INDEX_BYTES]) -> Self {
         Self { entry: u32::from_le_bytes([a, b, c, d]), chunk: u32::from_le_bytes([e, f, g, h]) }
     }
 
     /// Sends the chunk that was asked.
     pub fn answer(self, write: &mut impl Write, data: Option<&[u8]>) -> Result<(), SessionError> {
         let (tag, data) = data.map_or((TAG_UNREADABLE, &[][..]), |data| (TAG_CHUNK, data));
-        frame_head(write, tag, PLACE + data.len())?;
+        frame_head(write, tag, INDEX_BYTES + data.len())?;
         write.write_all(&self.entry.to_le_bytes())?;
         write.write_all(&self.chunk.to_le_bytes())?;
         Ok(write.write_all(data)?)
@@ -219,7 +210,7 @@ fn message(write: &mut impl Write, tag: u8, value: &impl Serialize, max: usize) 
 }
 
 fn frame_head(write: &mut impl Write, tag: u8, length: usize) -> Result<(), SessionError> {
-    let length = u32::try_from(length).map_err(|_| SessionError::Broken("a message above its size"))?;
+    let length = u32::try_from(length).map_err(|_| SessionError::Broken("oversized message"))?;
     write.write_all(&[tag])?;
     Ok(write.write_all(&length.to_le_bytes())?)
 }
@@ -234,7 +225,7 @@ fn head(read: &mut impl Read) -> Result<(u8, usize), SessionError> {
 /// Memory grows with what arrives, not with what is promised.
 fn body(read: &mut impl Read, length: usize, max: usize) -> Result<Vec<u8>, SessionError> {
     if length > max {
-        return Err(SessionError::Broken("a message above its size"));
+        return Err(SessionError::Broken("oversized message"));
     }
     let mut bytes = Vec::with_capacity(length.min(CHUNK_MAX));
     if read.take(length as u64).read_to_end(&mut bytes)? < length {
@@ -246,33 +237,9 @@ fn body(read: &mut impl Read, length: usize, max: usize) -> Result<Vec<u8>, Sess
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, SessionError> {
     match bincode::serde::decode_from_slice(bytes, CONFIG) {
         Ok((value, consumed)) if consumed == bytes.len() => Ok(value),
-        Ok(_) => Err(SessionError::Broken("bytes after a message")),
-        Err(_) => Err(SessionError::Broken("bytes that are no message")),
+        Ok(_) => Err(SessionError::Broken("trailing bytes after a message")),
+        Err(_) => Err(SessionError::Broken("malformed message")),
     }
-}
-
-/// A list of at most `MAX` elements, refused before more are read: in memory they may be many times what they are on the wire.
-pub fn at_most<'de, D: Deserializer<'de>, T: Deserialize<'de>, const MAX: usize>(from: D) -> Result<Vec<T>, D::Error> {
-    struct AtMost<T, const MAX: usize>(PhantomData<T>);
-    impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for AtMost<T, MAX> {
-        type Value = Vec<T>;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            write!(f, "at most {MAX} elements")
-        }
-
-        fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Vec<T>, A::Error> {
-            let mut list = Vec::new();
-            while let Some(item) = items.next_element()? {
-                if list.len() == MAX {
-                    return Err(A::Error::invalid_length(MAX + 1, &self));
-                }
-                list.push(item);
-            }
-            Ok(list)
-        }
-    }
-    from.deserialize_seq(AtMost::<T, MAX>(PhantomData))
 }
 
 #[cfg(test)]
@@ -281,7 +248,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn target() -> impl Strategy<Value = FromTarget> {
-        let place = (any::<u32>(), any::<u32>()).prop_map(|(entry, chunk)| Place { entry, chunk });
+        let place = (any::<u32>(), any::<u32>()).prop_map(|(entry, chunk)| ChunkIndex { entry, chunk });
         prop_oneof![
             any::<[u8; 32]>().prop_map(|hash| FromTarget::Have(Hash(hash))),
             proptest::collection::vec(place, 0..WANT_MAX).prop_map(FromTarget::Want),
@@ -299,7 +266,7 @@ mod tests {
 
         #[test]
         fn a_chunk_survives_the_wire(entry: u32, chunk: u32, data in proptest::option::of(proptest::collection::vec(any::<u8>(), 0..300))) {
-            let place = Place { entry, chunk };
+            let place = ChunkIndex { entry, chunk };
             let mut bytes = Vec::new();
             place.answer(&mut bytes, data.as_deref()).unwrap();
             let expected = data.map_or(SourceFrame::Unreadable(place), |data| SourceFrame::Chunk(place, data));
@@ -330,7 +297,7 @@ mod tests {
 
     #[test]
     fn a_full_batch_fits_what_a_target_may_say() {
-        let place = Place { entry: u32::MAX, chunk: u32::MAX };
+        let place = ChunkIndex { entry: u32::MAX, chunk: u32::MAX };
         let mut bytes = Vec::new();
         FromTarget::Want(vec![place; WANT_MAX]).write(&mut bytes).unwrap();
         assert!(bytes.len() <= ASKED_MAX);

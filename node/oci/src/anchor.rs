@@ -1,12 +1,12 @@
-//! For engines that want a process before there is one, such as Docker: one that stands for the container.
+//! The anchor: a proxy process for engines, such as Docker, that need a container's pid before it is restored.
 //!
-//! An engine makes a container's network after `create`, by the process that it is given then, and waits for the end of that
-//! process. So `create` leaves an *anchor*: it waits until the engine says `start`, restores the container as its own child,
-//! stays for as long as that lives, and ends as it has ended.
+//! An engine sets up a container's network after `create`, through the pid that it is given then, and waits for that
+//! process to exit. So `create` leaves an *anchor*, which waits for the engine's `start`, restores the container as its
+//! child, and exits with the container's status.
 //!
-//! To the engine it is the container: it passes signals on, and whoever kills it ends the container, too, of which a second
-//! process takes care. Until the container runs, the anchor ends with the engine's call and with the holder, which is what the
-//! engine kills.
+//! To the engine the anchor is the container: it forwards signals, and if it is killed, a watchdog process kills the
+//! container. Until the container runs, the anchor exits when the engine's call ends or the holder does; the holder is
+//! the process that the engine kills.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -31,10 +31,10 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, dup2_stderr, dup2_stdin, dup2_stdout};
 use oci_spec::runtime::Spec;
 
-use crate::arguments::{Asked, Made};
-use crate::external::Seen;
+use crate::arguments::{CreateArgs, StartArgs};
+use crate::external::ContainerView;
 use crate::holder::Holder;
-use crate::link::{Link, Listener, Said};
+use crate::link::{Link, Listener, RuntimeStatus};
 use crate::restore::{self, Engine, Error};
 use crate::settings::Settings;
 use crate::state::PidFile;
@@ -45,10 +45,10 @@ pub const HOLDER: &str = "GODWIT_HOLDER";
 /// In the environment of an anchor's second: the container's first process.
 pub const WARD: &str = "GODWIT_WARD";
 
-/// In the folder that the annotation names: where the anchor waits for the engine.
+/// In the directory that the annotation names: where the anchor waits for the engine.
 const SOCKET: &str = "engine.sock";
 
-/// In runc's folder for a container: leads to that folder.
+/// In runc's directory for a container: leads to that directory.
 const LINK: &str = "godwit";
 
 /// Between `create` and `start` the engine makes a network, in some 50 ms; on a busy machine it takes seconds. After this it
@@ -67,20 +67,21 @@ pub(crate) fn take_name() {
 ///
 /// # Errors
 /// [`Error`]: nothing is left.
-pub fn create(asked: &Asked, handoff: &Path) -> Result<(), Error> {
-    let holder = Holder::create(asked)?;
+pub fn create(args: &CreateArgs, handoff: &Path) -> Result<(), Error> {
+    let holder = Holder::create(args)?;
     let at = |what| move |error| Error::Io(what, error);
-    symlink(handoff, asked.root.join(&asked.id).join(LINK)).map_err(at("leave a link for the engine's next call"))?;
+    symlink(handoff, args.root.join(&args.id).join(LINK))
+        .map_err(at("link the handoff directory for the engine's start call"))?;
     // By the anchor's number the engine finds the network that it is to make, and the cgroups that it measures.
     join(holder.pid, "net", CloneFlags::CLONE_NEWNET).map_err(at("join the container's network"))?;
-    Seen::by(holder.pid)?.take_in(std::process::id()).map_err(at("enter the container's cgroups"))?;
+    ContainerView::by(holder.pid)?.take_in(std::process::id()).map_err(at("enter the container's cgroups"))?;
     let mut anchor = Command::new("/proc/self/exe")
         .arg0("godwit-anchor")
         .args(std::env::args_os().skip(1))
         .env(HOLDER, holder.pid.to_string())
         .spawn()
-        .map_err(at("start the process that stands for the container"))?;
-    let told = PidFile::prepare(&asked.pid_file, anchor.id()).and_then(PidFile::take_effect);
+        .map_err(at("start the container's anchor process"))?;
+    let told = PidFile::prepare(&args.pid_file, anchor.id()).and_then(PidFile::take_effect);
     match told {
         Ok(()) => holder.entrust(),
         // What it holds is deleted here.
@@ -94,32 +95,33 @@ pub fn create(asked: &Asked, handoff: &Path) -> Result<(), Error> {
 ///
 /// # Errors
 /// [`Error`]: no copy runs here, but for [`Error::Estranged`].
-pub fn stay(asked: &Asked, spec: &Spec, handoff: &Path, holder: i32) -> Result<u8, Error> {
-    let mut holder = Holder::known(asked, holder);
+pub fn stay(args: &CreateArgs, spec: &Spec, handoff: &Path, holder: i32) -> Result<u8, Error> {
+    let mut holder = Holder::known(args, holder);
     let at = |what| move |error| Error::Io(what, error);
-    nix::sys::prctl::set_child_subreaper(true).map_err(|errno| Error::Io("adopt the container", errno.into()))?;
+    nix::sys::prctl::set_child_subreaper(true)
+        .map_err(|errno| Error::Io("become the container's subreaper", errno.into()))?;
     let decided = Arc::new(AtomicBool::new(false));
     let mut ties = vec![tie(Tree::of(holder.pid.unsigned_abs())?.root()?, holder.pid, &decided)];
     let mut engine = None;
     let ran = restore::watched(handoff, |site| {
         let call = called(&handoff.join(SOCKET)).map_err(at("wait for the engine to start the container"))?;
-        let ear = call.ear().try_clone_to_owned().map_err(at("listen to the engine"))?;
+        let ear = call.ear().try_clone_to_owned().map_err(at("watch the engine's connection"))?;
         ties.push(tie(ear, holder.pid, &decided));
         engine = Some(call);
         // What this process uses is not the container's. It began in the cgroups of the one that now is its parent.
-        let parent = Seen::by(nix::unistd::getppid().as_raw()).map_err(io::Error::other);
+        let parent = ContainerView::by(nix::unistd::getppid().as_raw()).map_err(io::Error::other);
         if let Err(error) = parent.and_then(|parent| parent.take_in(std::process::id())) {
             eprintln!("godwit: leave the container's cgroups: {error}");
         }
-        restore::enter(asked, spec, handoff, site, &mut holder, &Engine::Anchor(&decided))
+        restore::enter(args, spec, handoff, site, &mut holder, &Engine::Anchor(&decided))
     });
     // If it failed, the holder's end is this process's doing, and the engine is told after it.
     decided.store(true, Ordering::SeqCst);
     drop(holder);
     if let Some(mut engine) = engine {
         let said = match &ran {
-            Ok(pid) => Said::Running { pid: *pid },
-            Err(error) => Said::Failed { why: error.chain() },
+            Ok(pid) => RuntimeStatus::Running { pid: *pid },
+            Err(error) => RuntimeStatus::Failed { why: error.chain() },
         };
         // The container runs whether the engine still listens or not.
         let _ = engine.say(&said);
@@ -127,9 +129,9 @@ pub fn stay(asked: &Asked, spec: &Spec, handoff: &Path, holder: i32) -> Result<u
     let pid = ran?;
     // Threads share what a process must not share to join others' mounts. The holder and the engine's call end now.
     ties.into_iter().for_each(|tie| drop(tie.join()));
-    let _kept = call_second(pid).map_err(at("start a second process that stands for the container"));
+    let _kept = call_second(pid).map_err(at("start the anchor's watchdog process"));
     stand_for(pid);
-    end_of(Pid::from_raw(pid)).map_err(at("wait for the container's end"))
+    end_of(Pid::from_raw(pid)).map_err(at("wait for the container to exit"))
 }
 
 /// What ends when this process does, whatever the reason: the other end of its second's input.
@@ -148,15 +150,15 @@ pub fn second(ward: u32) {
 }
 
 /// The engine has a container run that [`create`] has made; none if it is runc's.
-pub fn start(asked: &Made) -> Option<Result<(), Error>> {
-    let handoff = fs::read_link(asked.root.join(&asked.id).join(LINK)).ok()?;
+pub fn start(args: &StartArgs) -> Option<Result<(), Error>> {
+    let handoff = fs::read_link(args.root.join(&args.id).join(LINK)).ok()?;
     godwit_deadline::set_scale(Settings::read(&handoff).deadline_scale);
-    let started =
-        Link::call(&handoff.join(SOCKET), Some(scaled(CALLING))).and_then(|mut anchor| anchor.hear::<Said>(None));
+    let started = Link::call(&handoff.join(SOCKET), Some(scaled(CALLING)))
+        .and_then(|mut anchor| anchor.hear::<RuntimeStatus>(None));
     Some(match started {
-        Ok(Said::Running { .. }) => Ok(()),
-        Ok(Said::Failed { why }) => Err(Error::Refused(why)),
-        Ok(_) => Err(Error::Refused("the process that stands for the container has lost its way".into())),
+        Ok(RuntimeStatus::Running { .. }) => Ok(()),
+        Ok(RuntimeStatus::Failed { why }) => Err(Error::Refused(why)),
+        Ok(_) => Err(Error::Refused("unexpected status from the container's anchor process".into())),
         Err(broken) => Err(broken.into()),
     })
 }

@@ -1,9 +1,8 @@
-//! What of a container CRIU neither captures nor makes, since runc has made it already: bind mounts, cgroups, and file
-//! systems in memory that are empty or hold only what runc has put there, devices and links. What lies over [masked] paths is
-//! left out altogether.
+//! The resources that CRIU treats as external, because runc creates them: bind mounts, cgroups, and tmpfs mounts that
+//! are empty or hold only runc's devices and links. Mounts over [masked] paths are skipped entirely.
 //!
-//! CRIU spends some 3 ms on each file system in memory that it captures, and again on each that it restores. So the source
-//! names them by a key, and the target gives for each key what it has prepared. Both sides derive the keys here.
+//! CRIU spends about 3 ms to dump each tmpfs, and again to restore it. So the source names each by a key, and the
+//! target maps each key to a mount that it has prepared. Both sides derive the keys here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -19,6 +18,9 @@ use procfs::process::{MountInfo, Process};
 
 use crate::masked;
 
+#[doc(hidden)]
+pub use crate::compat::external::*;
+
 /// How often is looked for who is still to be killed, a millisecond apart.
 const KILLS: usize = 1000;
 
@@ -33,7 +35,7 @@ pub fn key(mount_point: &Path) -> String {
 
 /// The container cannot be looked into.
 #[derive(Debug, thiserror::Error)]
-#[error("process {pid} of the container")]
+#[error("inspect process {pid} of the container")]
 pub struct Unseen {
     /// As this host numbers it.
     pub pid: i32,
@@ -41,14 +43,14 @@ pub struct Unseen {
     cause: procfs::ProcError,
 }
 
-/// At the source: what a dump leaves out, since it is made anew at the target; [`Dump`]'s `external` and `skipped`.
+/// At the source: what a dump leaves out, since it is recreated at the target; [`Dump`]'s `external` and `skipped`.
 ///
 /// [`Dump`]: godwit_checkpoint::criu::Dump
 ///
 /// # Errors
 /// [`Unseen`] if the process to dump is gone.
 pub fn left_out(pid: u32, spec: &Spec) -> Result<(Vec<String>, Vec<String>), Unseen> {
-    let external = Seen::by(pid.cast_signed())?.left_out(spec);
+    let external = ContainerView::by(pid.cast_signed())?.left_out(spec);
     let external = external.into_iter().map(|(path, key)| format!("mnt[{path}]:{key}")).collect();
     // A file such as `/proc/sysrq-trigger` is not on every host, and nobody has it open.
     let is_file = |path: &&String| Path::new(&format!("/proc/{pid}/root{path}")).is_file();
@@ -69,14 +71,14 @@ pub struct Tmpfs {
 
 /// The mounts of a container as a process in it sees them.
 #[derive(Clone, Debug)]
-pub struct Seen {
+pub struct ContainerView {
     pub(crate) pid: i32,
     pub(crate) mounts: Vec<MountInfo>,
     /// By controller, or the empty name for version 2.
     cgroups: BTreeMap<String, String>,
 }
 
-impl Seen {
+impl ContainerView {
     /// By any process of the container.
     ///
     /// # Errors
@@ -98,13 +100,13 @@ impl Seen {
         Ok(Self { pid, mounts, cgroups })
     }
 
-    /// Its cgroups, as folders of this host.
+    /// Its cgroups, as directories of this host.
     #[must_use]
     pub fn cgroups(&self) -> Vec<PathBuf> {
         self.cgroups.iter().map(|(controller, path)| on_host(controller, path)).collect()
     }
 
-    /// As [`Seen::cgroups`], but for the root, which is not the container's alone.
+    /// As [`ContainerView::cgroups`], but for the root, which is not the container's alone.
     pub(crate) fn own_cgroups(&self) -> Vec<PathBuf> {
         let own = self.cgroups.iter().filter(|(_, path)| *path != "/");
         own.map(|(controller, path)| on_host(controller, path)).collect()
@@ -169,7 +171,7 @@ impl Seen {
         left_out.into_iter().map(|path| (path.display().to_string(), key(&path))).collect()
     }
 
-    /// At the target: what CRIU finds prepared. `below` holds [`volumes`] and the file systems of [`Seen::tmpfs`], by [`folder`].
+    /// At the target: what CRIU finds prepared. `below` holds [`volumes`] and the file systems of [`ContainerView::tmpfs`], by [`folder`].
     #[must_use]
     pub fn prepared(&self, spec: &Spec, below: &Path) -> Vec<Pair> {
         let give = |mount_point: &Path, path: PathBuf| (key(mount_point), path.display().to_string());
@@ -228,14 +230,14 @@ pub(crate) fn mount_label(spec: &Spec) -> Option<&str> {
     spec.linux().as_ref()?.mount_label().as_deref().filter(|label| !label.is_empty())
 }
 
-/// Where a mount point's content is prepared, below a folder.
+/// Where a mount point's content is prepared, below a directory.
 #[must_use]
 pub fn folder(below: &Path, mount_point: &Path) -> PathBuf {
     // Unique, as no other character is replaced by `%`.
     below.join(mount_point.display().to_string().replace('%', "%25").replace('/', "%2f"))
 }
 
-/// The folder of this host with all volumes in it: bind mounts that are not private. What is mounted in these later appears in
+/// The directory of this host with all volumes in it: bind mounts that are not private. What is mounted in these later appears in
 /// the container.
 #[must_use]
 pub fn volumes(spec: &Spec) -> Option<PathBuf> {
@@ -305,10 +307,14 @@ mod tests {
         serde_json::from_str(mounts).expect("a spec")
     }
 
-    fn seen(cgroups: &[(&str, &str)]) -> Seen {
+    fn seen(cgroups: &[(&str, &str)]) -> ContainerView {
         let mounts = MOUNTS.lines().map(|line| MountInfo::from_line(line).expect("a mount")).collect();
         // Nobody has this process id: nothing that it mounts can be looked into.
-        Seen { pid: -1, mounts, cgroups: cgroups.iter().map(|(c, p)| ((*c).to_owned(), (*p).to_owned())).collect() }
+        ContainerView {
+            pid: -1,
+            mounts,
+            cgroups: cgroups.iter().map(|(c, p)| ((*c).to_owned(), (*p).to_owned())).collect(),
+        }
     }
 
     #[test]
@@ -359,7 +365,7 @@ mod tests {
     /// As root.
     #[test]
     fn nobody_in_a_containers_cgroups_survives_its_end_but_who_shares_only_some() {
-        let ours = Seen::by(std::process::id().cast_signed()).expect("it lives");
+        let ours = ContainerView::by(std::process::id().cast_signed()).expect("it lives");
         let name = format!("godwit-test-{}", std::process::id());
         let cgroups: Vec<PathBuf> = ours.cgroups().into_iter().map(|cgroup| cgroup.join(&name)).collect();
         cgroups.iter().for_each(|cgroup| fs::create_dir(cgroup).expect("root may make a cgroup"));
@@ -378,7 +384,7 @@ mod tests {
         while cgroups.iter().all(|cgroup| inside(cgroup).len() < 4) {
             thread::sleep(Duration::from_millis(1));
         }
-        Seen::by(pid).expect("it lives").kill();
+        ContainerView::by(pid).expect("it lives").kill();
         assert_eq!(first.wait().expect("it has ended").signal(), Some(Signal::SIGKILL as i32));
         assert_eq!(neighbour.try_wait().expect("it is ours"), None, "the neighbour lives");
         neighbour.kill().and_then(|()| neighbour.wait()).expect("it is ours");

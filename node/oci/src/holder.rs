@@ -1,4 +1,5 @@
-//! What runc makes before there is a process to run: its init process waits, and holds namespaces, cgroups and mounts.
+//! The holder: the init process of `runc create`, which keeps a container's namespaces, cgroups and mounts until the
+//! restore.
 
 use std::fs;
 use std::io;
@@ -8,7 +9,7 @@ use std::process::{Command, Stdio};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::arguments::Asked;
+use crate::arguments::CreateArgs;
 
 /// Runc does not do it.
 #[derive(Debug, thiserror::Error)]
@@ -20,14 +21,14 @@ pub enum Error {
     #[error("runc create: {0}")]
     Refused(std::process::ExitStatus),
     /// It does not say which process it is.
-    #[error("runc left no process id in {0}")]
+    #[error("runc wrote no process id to {0}")]
     NoPid(PathBuf),
 }
 
 /// A container that runc has created and not started, deleted again unless it is handed over.
 #[derive(Debug)]
 pub struct Holder {
-    asked: Asked,
+    args: CreateArgs,
     /// Its init process.
     pub pid: i32,
     handed_over: bool,
@@ -38,29 +39,29 @@ impl Holder {
     ///
     /// # Errors
     /// [`Error`].
-    pub fn create(asked: &Asked) -> Result<Self, Error> {
+    pub fn create(args: &CreateArgs) -> Result<Self, Error> {
         // The engine's file stays absent until there is the process that it waits for.
-        let pid_file = asked.bundle.join("godwit-holder.pid");
+        let pid_file = args.bundle.join("godwit-holder.pid");
         let status = Command::new("runc")
-            .args(&asked.globals)
+            .args(&args.globals)
             .arg("create")
-            .args(["--bundle".as_ref(), asked.bundle.as_os_str(), "--pid-file".as_ref(), pid_file.as_os_str()])
-            .arg(&asked.id)
+            .args(["--bundle".as_ref(), args.bundle.as_os_str(), "--pid-file".as_ref(), pid_file.as_os_str()])
+            .arg(&args.id)
             .status()
             .map_err(|error| Error::Io("start runc", error))?;
         if !status.success() {
             return Err(Error::Refused(status));
         }
         let text = fs::read_to_string(&pid_file).map_err(|error| Error::Io("read runc's process id", error))?;
-        let mut holder = Self { asked: asked.clone(), pid: 0, handed_over: false };
+        let mut holder = Self { args: args.clone(), pid: 0, handed_over: false };
         holder.pid = text.trim().parse().ok().filter(|pid| *pid > 0).ok_or(Error::NoPid(pid_file))?;
         Ok(holder)
     }
 
     /// One that another process of this runtime has [entrusted](Self::entrust) to this one.
     #[must_use]
-    pub fn known(asked: &Asked, pid: i32) -> Self {
-        Self { asked: asked.clone(), pid, handed_over: false }
+    pub fn known(args: &CreateArgs, pid: i32) -> Self {
+        Self { args: args.clone(), pid, handed_over: false }
     }
 
     /// Leaves it to another process of this runtime.
@@ -82,8 +83,8 @@ impl Drop for Holder {
             return;
         }
         let delete = Command::new("runc")
-            .args(&self.asked.globals)
-            .args(["delete", "--force", &self.asked.id])
+            .args(&self.args.globals)
+            .args(["delete", "--force", &self.args.id])
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())

@@ -1,4 +1,4 @@
-//! The manifest of a folder: its files, named by what they hold.
+//! Builds a directory's manifest: its files, with the hashes of their chunks.
 
 use std::fs::File;
 use std::io;
@@ -10,12 +10,12 @@ use godwit_protocol::bounded::{List, Text, TooLong};
 use godwit_protocol::handoff::manifest::{BadManifest, CHUNK, File as Entry, MAX_FILES, Manifest};
 use godwit_protocol::{Bytes, Hash, Malformed};
 
-use super::folder::Folder;
+use super::dir::Dir;
 
-/// Why a folder has no manifest.
+/// Why a directory has no manifest.
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
-    /// A file or folder cannot be read.
+    /// A file or directory cannot be read.
     #[error("read {path}")]
     Read {
         /// Which.
@@ -25,10 +25,10 @@ pub enum ManifestError {
         source: io::Error,
     },
     /// A link, a device, a pipe or a socket.
-    #[error("{0} is neither a regular file nor a folder")]
+    #[error("{0} is neither a regular file nor a directory")]
     NotRegular(PathBuf),
     /// A name that is not UTF-8, has control characters or is too long.
-    #[error("`{}` is not a name that can travel", .0.to_string_lossy().escape_debug())]
+    #[error("`{}` is not a valid file name for a transfer", .0.to_string_lossy().escape_debug())]
     Name(PathBuf),
     /// It changed while it was read.
     #[error("{0} changed while it was read")]
@@ -36,7 +36,7 @@ pub enum ManifestError {
     /// More files than a manifest holds.
     #[error("{path}: too many files")]
     TooManyFiles {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
         /// How many.
         #[source]
@@ -62,32 +62,32 @@ pub enum ManifestError {
     Interrupted,
 }
 
-/// Hashes a folder, on as many threads as there are processors and with one chunk of memory each. Files come in the
+/// Hashes a directory, on as many threads as there are processors and with one chunk of memory each. Files come in the
 /// order of their paths.
 ///
 /// # Errors
 /// [`ManifestError`] names what cannot travel.
 pub async fn manifest_of(dir: &Path) -> Result<Manifest, ManifestError> {
     let dir = dir.to_owned();
-    tokio::task::spawn_blocking(move || hash_folder(&dir)).await.map_err(|_| ManifestError::Interrupted)?
+    tokio::task::spawn_blocking(move || hash_dir(&dir)).await.map_err(|_| ManifestError::Interrupted)?
 }
 
 /// A file that was found, and where its first chunk stands among all chunks.
-struct Found {
+struct ListedFile {
     name: Text<255>,
     path: PathBuf,
     size: u64,
     first: usize,
 }
 
-impl Found {
+impl ListedFile {
     fn chunks(&self) -> usize {
         usize::try_from(self.size.div_ceil(u64::from(CHUNK))).unwrap_or(usize::MAX)
     }
 }
 
-fn hash_folder(dir: &Path) -> Result<Manifest, ManifestError> {
-    let folder = Folder::open(dir).map_err(|source| ManifestError::Read { path: dir.to_owned(), source })?;
+fn hash_dir(dir: &Path) -> Result<Manifest, ManifestError> {
+    let folder = Dir::open(dir).map_err(|source| ManifestError::Read { path: dir.to_owned(), source })?;
     let mut found = Vec::new();
     walk(dir, "", &mut found)?;
     found.sort_by(|a, b| a.name.cmp(&b.name));
@@ -110,7 +110,7 @@ fn hash_folder(dir: &Path) -> Result<Manifest, ManifestError> {
     Ok(manifest)
 }
 
-fn walk(dir: &Path, prefix: &str, found: &mut Vec<Found>) -> Result<(), ManifestError> {
+fn walk(dir: &Path, prefix: &str, found: &mut Vec<ListedFile>) -> Result<(), ManifestError> {
     let failed = |path: &Path| {
         let path = path.to_owned();
         move |source| ManifestError::Read { path, source }
@@ -127,12 +127,12 @@ fn walk(dir: &Path, prefix: &str, found: &mut Vec<Found>) -> Result<(), Manifest
             let text = Text::new(&name).ok().filter(|text: &Text<255>| text.as_str() == name);
             let name = text.ok_or_else(|| ManifestError::Name(path.clone()))?;
             let size = entry.metadata().map_err(failed(&path))?.len();
-            // The manifest would refuse it at the end; a folder of millions of files is refused before it is hashed.
+            // The manifest would refuse it at the end; a directory of millions of files is refused before it is hashed.
             if found.len() > MAX_FILES {
                 let source = TooLong { got: found.len(), most: MAX_FILES };
                 return Err(ManifestError::TooManyFiles { path: dir.to_owned(), source });
             }
-            found.push(Found { name, path, size, first: 0 });
+            found.push(ListedFile { name, path, size, first: 0 });
         } else {
             return Err(ManifestError::NotRegular(path));
         }
@@ -141,7 +141,7 @@ fn walk(dir: &Path, prefix: &str, found: &mut Vec<Found>) -> Result<(), Manifest
 }
 
 /// Each thread takes the next chunk that nobody has taken.
-fn hash_chunks(folder: &Folder, found: &[Found], count: usize) -> Result<Vec<Hash>, ManifestError> {
+fn hash_chunks(folder: &Dir, found: &[ListedFile], count: usize) -> Result<Vec<Hash>, ManifestError> {
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(count.max(1));
     let next = AtomicUsize::new(0);
     let work = || -> Result<Vec<(usize, Hash)>, ManifestError> {
@@ -176,7 +176,7 @@ fn hash_chunks(folder: &Folder, found: &[Found], count: usize) -> Result<Vec<Has
     Ok(hashes)
 }
 
-fn hash_chunk(handle: &File, file: &Found, chunk: usize, buffer: &mut [u8]) -> Result<Hash, ManifestError> {
+fn hash_chunk(handle: &File, file: &ListedFile, chunk: usize, buffer: &mut [u8]) -> Result<Hash, ManifestError> {
     let offset = chunk as u64 * u64::from(CHUNK);
     let length = usize::try_from((file.size - offset).min(u64::from(CHUNK))).expect("a chunk's size");
     let buffer = &mut buffer[..length];

@@ -1,4 +1,4 @@
-//! The source's side of a transfer: serves published parts to the one site that each is for, and layers to all members.
+//! The source's side of a transfer: serves each published part to its one recipient, and image layers to all members.
 
 use std::collections::{BTreeSet, HashMap};
 use std::io;
@@ -18,8 +18,8 @@ use tokio::sync::Notify;
 use tokio_util::codec::{FramedRead, FramedWrite};
 use tracing::{debug, warn};
 
-use super::folder::Folder;
-use super::wire::{ANSWER_MAX, Answer, Place, REQUEST_MAX, Refused, Request, chunk_frame};
+use super::dir::Dir;
+use super::wire::{ANSWER_MAX, Answer, ChunkIndex, REQUEST_MAX, Refused, Request, chunk_frame};
 use super::{Part, PartKey};
 
 /// Chunks that are read ahead for one stream: enough to keep a disk and a link busy at once.
@@ -34,7 +34,7 @@ pub enum PublishError {
     /// The manifest is too large.
     #[error("encode the manifest")]
     Encode(#[source] Malformed),
-    /// The folder is not there.
+    /// The directory is not there.
     #[error("open {path}")]
     Folder {
         /// Which.
@@ -52,7 +52,7 @@ pub type Lender = Box<dyn Fn(Vec<LayerId>) -> BoxFuture<'static, (PathBuf, Manif
 #[derive(Debug)]
 struct Offered {
     allowed: SiteId,
-    folder: Folder,
+    folder: Dir,
     manifest: Manifest,
     encoded: Bytes,
 }
@@ -77,7 +77,7 @@ impl Server {
         server
     }
 
-    /// Offers a folder to one site, in place of what was offered under the same key. Returns the manifest's root.
+    /// Offers a directory to one site, in place of what was offered under the same key. Returns the manifest's root.
     ///
     /// # Errors
     /// [`PublishError`].
@@ -232,19 +232,19 @@ impl Server {
 impl Offered {
     fn new(dir: &Path, manifest: Manifest, allowed: SiteId) -> Result<Self, PublishError> {
         let encoded = encode(&manifest).map_err(PublishError::Encode)?.into();
-        let folder = Folder::open(dir).map_err(|source| PublishError::Folder { path: dir.to_owned(), source })?;
+        let folder = Dir::open(dir).map_err(|source| PublishError::Folder { path: dir.to_owned(), source })?;
         Ok(Self { allowed, folder, manifest, encoded })
     }
 
     /// Of all chunks, in their order.
-    fn places(&self) -> Vec<Place> {
+    fn places(&self) -> Vec<ChunkIndex> {
         let files = (0..).zip(self.manifest.files.iter());
         files
-            .flat_map(|(file, entry)| (0..).zip(entry.chunks.iter()).map(move |(chunk, _)| Place { file, chunk }))
+            .flat_map(|(file, entry)| (0..).zip(entry.chunks.iter()).map(move |(chunk, _)| ChunkIndex { file, chunk }))
             .collect()
     }
 
-    fn read(&self, place: Place) -> Result<Bytes, Refused> {
+    fn read(&self, place: ChunkIndex) -> Result<Bytes, Refused> {
         let (file, chunk) = (place.file as usize, place.chunk as usize);
         let entry = self.manifest.files.get(file).ok_or(Refused::NoSuchChunk)?;
         if chunk >= entry.chunks.len() {
@@ -260,7 +260,7 @@ impl Offered {
             Ok(()) => Ok(frame.freeze()),
             Err(error) => {
                 let folder = self.folder.path().display();
-                warn!(chunks.folder = %folder, chunks.file = %entry.path, %error, "a published chunk cannot be read");
+                warn!(chunks.folder = %folder, chunks.file = %entry.path, %error, "cannot read a published chunk");
                 Err(Refused::Unreadable)
             }
         }
@@ -268,7 +268,7 @@ impl Offered {
 }
 
 fn refusal(refused: Refused) -> Refusal {
-    debug!(%refused, "a pull was refused");
+    debug!(%refused, "refused a pull");
     match refused {
         Refused::NotOffered | Refused::NoSuchChunk | Refused::Unreadable => Refusal::NotOffered,
         Refused::Nonsense => Refusal::Malformed,

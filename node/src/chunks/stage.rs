@@ -1,4 +1,4 @@
-//! Where a pull writes: `NAME.part` beside the folder to be, which takes its name when it is complete and synced.
+//! A pull's staging directory, `NAME.part`, which is renamed to `NAME` once it is complete and synced.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
@@ -10,8 +10,8 @@ use godwit_protocol::Hash;
 use godwit_protocol::handoff::manifest::{CHUNK, Manifest};
 use libp2p::bytes::Bytes;
 
-use super::folder::{Folder, allocate};
-use super::wire::Place;
+use super::dir::{Dir, allocate};
+use super::wire::ChunkIndex;
 
 /// Files kept open for writing: a checkpoint has a few large files, and opening is cheap.
 const OPEN_MAX: usize = 64;
@@ -27,7 +27,7 @@ pub enum StageError {
     DiskFull {
         /// What was written.
         path: PathBuf,
-        /// The kernel's word.
+        /// The kernel's error.
         #[source]
         source: io::Error,
     },
@@ -43,7 +43,7 @@ pub enum StageError {
         source: io::Error,
     },
     /// The bytes are not those of the hash.
-    #[error("the chunk is not what its hash names")]
+    #[error("the chunk does not match its hash")]
     Corrupt,
 }
 
@@ -61,21 +61,21 @@ pub struct Piece {
     /// Its hash.
     pub hash: Hash,
     /// Its places, all of the same length.
-    pub places: Vec<Place>,
+    pub places: Vec<ChunkIndex>,
 }
 
-/// The folder being filled.
+/// The directory being filled.
 #[derive(Debug)]
 pub struct Stage {
     into: PathBuf,
     path: PathBuf,
-    folder: Folder,
+    folder: Dir,
     manifest: Manifest,
     open: std::sync::Mutex<HashMap<u32, std::sync::Arc<File>>>,
 }
 
 impl Stage {
-    /// Makes or reopens the stage of a folder, removes what the manifest does not know, reserves room, and says which
+    /// Makes or reopens the stage of a directory, removes what the manifest does not know, reserves room, and says which
     /// pieces are missing. What is there is believed by its hash only.
     ///
     /// # Errors
@@ -92,14 +92,14 @@ impl Stage {
         std::fs::create_dir_all(&path).map_err(failed("create", &path))?;
         let known: HashSet<&str> = manifest.files.iter().map(|file| file.path.as_str()).collect();
         remove_unknown(&path, "", &known)?;
-        let folder = Folder::open(&path).map_err(failed("open", &path))?;
+        let folder = Dir::open(&path).map_err(failed("open", &path))?;
         let stage = Self { into: into.to_owned(), path, folder, manifest, open: std::sync::Mutex::default() };
         stage.check_room()?;
         let missing = stage.missing()?;
         Ok((stage, missing))
     }
 
-    /// Removes what a pull has left of a folder to be.
+    /// Removes what a pull has left of a directory to be.
     ///
     /// # Errors
     /// The file system's.
@@ -127,7 +127,7 @@ impl Stage {
         let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
         let reserve = RESERVE.min(bytes(disk.blocks()) / 20);
         if needed > 0 && needed.saturating_add(reserve) > bytes(disk.blocks_available()) {
-            return Err(failed("reserve room for", &self.path)(io::ErrorKind::StorageFull.into()));
+            return Err(failed("reserve space for", &self.path)(io::ErrorKind::StorageFull.into()));
         }
         Ok(())
     }
@@ -141,10 +141,10 @@ impl Stage {
             let (file, existed) = self.folder.write(entry.path.as_str()).map_err(failed("create", &path))?;
             let held = if existed { file.metadata().map_err(failed("read", &path))?.len() } else { 0 };
             if held != entry.size.0 {
-                allocate(&file, entry.size.0).map_err(failed("reserve room for", &path))?;
+                allocate(&file, entry.size.0).map_err(failed("reserve space for", &path))?;
             }
             for (chunk, hash) in (0_u32..).zip(entry.chunks.iter()) {
-                let place = Place { file: index, chunk };
+                let place = ChunkIndex { file: index, chunk };
                 let (offset, length) = self.extent(place);
                 // What was not there before is zeros now.
                 let bytes = if offset >= held {
@@ -168,7 +168,7 @@ impl Stage {
 
     /// Offset and length of a place of the manifest.
     #[must_use]
-    pub fn extent(&self, place: Place) -> (u64, usize) {
+    pub fn extent(&self, place: ChunkIndex) -> (u64, usize) {
         let size = self.manifest.files[place.file as usize].size.0;
         let offset = u64::from(place.chunk) * u64::from(CHUNK);
         (offset, usize::try_from((size - offset).min(u64::from(CHUNK))).expect("a chunk's size"))
@@ -209,7 +209,7 @@ impl Stage {
         Ok(file)
     }
 
-    /// Makes everything durable, then gives the folder its name.
+    /// Makes everything durable, then gives the directory its name.
     ///
     /// # Errors
     /// The file system's.
@@ -222,10 +222,10 @@ impl Stage {
             folders.extend(path.ancestors().skip(1).take_while(|at| *at != self.path).map(Path::to_owned));
         }
         for folder in &folders {
-            sync_folder(folder)?;
+            sync_dir(folder)?;
         }
         std::fs::rename(&self.path, &self.into).map_err(failed("rename", &self.path))?;
-        self.into.parent().map_or(Ok(()), sync_folder)
+        self.into.parent().map_or(Ok(()), sync_dir)
     }
 }
 
@@ -235,13 +235,13 @@ fn stage_of(into: &Path) -> PathBuf {
     into.with_file_name(name)
 }
 
-fn sync_folder(path: &Path) -> Result<(), StageError> {
-    // A relative name without a parent is in the current folder.
+fn sync_dir(path: &Path) -> Result<(), StageError> {
+    // A relative name without a parent is in the current directory.
     let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
-    Folder::open(path).and_then(|folder| folder.sync()).map_err(failed("sync", path))
+    Dir::open(path).and_then(|folder| folder.sync()).map_err(failed("sync", path))
 }
 
-/// Removes what another manifest left: nothing may arrive in the folder that the root does not name.
+/// Removes what another manifest left: nothing may arrive in the directory that the root does not name.
 fn remove_unknown(dir: &Path, prefix: &str, known: &HashSet<&str>) -> Result<(), StageError> {
     for entry in std::fs::read_dir(dir).map_err(failed("read", dir))? {
         let entry = entry.map_err(failed("read", dir))?;

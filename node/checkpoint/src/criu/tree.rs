@@ -1,4 +1,4 @@
-//! A process and all its descendants, while they stand still.
+//! A frozen process tree, held by pidfds: lists, signals and awaits its processes.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -7,11 +7,10 @@ use std::time::Instant;
 use procfs::process::{Process, StatFlags};
 use procfs::{ProcError, ProcResult};
 use rustix::io::Errno;
-use rustix::process::{Signal, pidfd_send_signal};
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-use super::conversation::readable;
-use super::worker::pidfd;
-use super::{Error, tcp};
+use super::Error;
+use super::socket::readable;
 use crate::dirty::target::status_line;
 
 /// More processes are no container of ours; each costs a descriptor.
@@ -19,7 +18,7 @@ const TASKS_MAX: usize = 4096;
 
 /// A process tree, each process named for good by a descriptor: what is signalled is never a stranger with the same number.
 ///
-/// The list is complete only if the processes stand still, as those of a held dump or restore do.
+/// The list is complete only if the processes are frozen, as those of a held dump or restore do.
 #[derive(Debug)]
 pub struct Tree {
     root: u32,
@@ -45,7 +44,7 @@ impl Tree {
         Ok(tree)
     }
 
-    /// As [`of`](Self::of), for a process that an earlier life of ours has met: [`started`](Self::started) tells it from a
+    /// As [`of`](Self::of), for a process that the previous process has met: [`started`](Self::started) tells it from a
     /// stranger that was given the same number since.
     ///
     /// # Errors
@@ -53,7 +52,7 @@ impl Tree {
     pub fn again(root: u32, started: u64) -> Result<Self, Error> {
         let tree = Self::of(root)?;
         // Asked after its descriptor was opened: if the answer is of the same process, so is the descriptor.
-        if tree.started()? == started { Ok(tree) } else { Err(problem(root, "it is another process by now")) }
+        if tree.started()? == started { Ok(tree) } else { Err(problem(root, "the pid belongs to another process")) }
     }
 
     /// When the root was started, in clock ticks since the machine was (`starttime` in proc_pid_stat(5)).
@@ -87,7 +86,7 @@ impl Tree {
         let Ok(threads) = number(pid).and_then(|pid| Process::new(pid)?.tasks()) else { return Ok(()) };
         for child in threads.flatten().filter_map(|thread| thread.children().ok()).flatten() {
             if self.tasks.len() == TASKS_MAX {
-                return Err(problem(self.root, format!("there are more than {TASKS_MAX}")));
+                return Err(problem(self.root, format!("it has more than {TASKS_MAX} processes")));
             }
             match pidfd(child) {
                 Ok(process) => self.tasks.push(Task { pid: child, process }),
@@ -108,8 +107,8 @@ impl Tree {
     /// # Errors
     /// That there is no descriptor left.
     pub fn root(&self) -> Result<OwnedFd, Error> {
-        let root = self.tasks.first().ok_or_else(|| problem(self.root, "there is none"))?;
-        root.process.try_clone().map_err(Error::system("copy a pidfd"))
+        let root = self.tasks.first().ok_or_else(|| problem(self.root, "it is empty"))?;
+        root.process.try_clone().map_err(Error::system("duplicate a pidfd"))
     }
 
     /// As [`pids`](Self::pids), each after the process id that CRIU's images have for it: the one in the pid namespace of the
@@ -126,7 +125,7 @@ impl Tree {
         self.tasks.iter().map(|task| (task.pid, task.process.as_fd()))
     }
 
-    /// Sends SIGSTOP: tasks that stand under a tracer will not run an instruction when it lets them go or dies, for a task
+    /// Sends SIGSTOP: tasks that are frozen under a tracer will not run an instruction when it lets them go or dies, for a task
     /// looks for signals before it goes back to its program (`get_signal` in Linux' `kernel/signal.c`).
     pub fn stop(&self) {
         self.signal(Signal::STOP);
@@ -137,21 +136,8 @@ impl Tree {
         self.signal(Signal::CONT);
     }
 
-    /// Resumes what stands stopped without a tracer, after whoever held it has died, with its connections mended: CRIU may
-    /// have left them in repair mode, and a copy may have spoken for them.
-    ///
-    /// # Errors
-    /// That a connection could not be mended; the tasks run even then.
-    pub fn recover(&self) -> Result<(), Error> {
-        // Tasks that were let go before would fail at a connection that is in repair mode for a moment.
-        let caught_up = if self.is_stopped() { tcp::catch_up(self) } else { Ok(()) };
-        let mended = tcp::mend(self);
-        self.resume();
-        caught_up.and(mended)
-    }
-
     /// Whether all processes are stopped, or have ended.
-    fn is_stopped(&self) -> bool {
+    pub(super) fn is_stopped(&self) -> bool {
         let state = |pid| number(pid).and_then(|pid| Process::new(pid)?.stat()).map(|stat| stat.state);
         self.pids().all(|pid| matches!(state(pid), Ok('T' | 't' | 'Z') | Err(_)))
     }
@@ -184,7 +170,7 @@ impl Tree {
             match pidfd_send_signal(&task.process, signal) {
                 // Gone already.
                 Ok(()) | Err(Errno::SRCH) => {}
-                Err(error) => tracing::error!(task.pid, ?signal, %error, "a signal could not be sent"),
+                Err(error) => tracing::error!(task.pid, ?signal, %error, "cannot send a signal"),
             }
         }
     }
@@ -202,6 +188,12 @@ fn number(pid: u32) -> ProcResult<i32> {
 
 fn problem(root: u32, reason: impl ToString) -> Error {
     Error::Tree { pid: i32::try_from(root).unwrap_or(0), reason: reason.to_string() }
+}
+
+/// A descriptor that names a process for good, whoever is given its number later.
+pub(super) fn pidfd(pid: u32) -> io::Result<OwnedFd> {
+    let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).ok_or(io::ErrorKind::InvalidInput)?;
+    Ok(pidfd_open(pid, PidfdFlags::empty())?)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! One process `criu swrk`, from its start to its end.
+//! One `criu swrk` process: starts it, exchanges RPC messages with it, and ends it.
 
 use std::fs::File;
 use std::io;
@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 
 use godwit_deadline::scaled;
 use nix::sys::socket::{Shutdown, shutdown};
-use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
+use rustix::process::{Pid, Signal, kill_process_group};
 
-use super::conversation::{Answer, any_readable, hear, pair, readable, say};
 use super::rpc::{CGROUPS_IGNORE, InheritFd, Kind, NETWORK_LOCK_SKIP, Options, Request, Response};
-use super::tree::Tree;
+use super::socket::{Answer, any_readable, hear, pair, readable, say};
+use super::tree::{Tree, pidfd};
 use super::{Criu, Error, log};
 
 /// Without its socket, CRIU notices at its next notification and then ends in order. A healthy one needs some tens of
@@ -53,12 +53,12 @@ pub struct Worker {
 
 /// What one request needs from the file system: CRIU opens both through `/proc`, before it does anything else.
 #[derive(Debug)]
-pub(super) struct Folders {
+pub(super) struct Directories {
     images: File,
     work: File,
 }
 
-impl Folders {
+impl Directories {
     pub(super) fn open(images: &Path, work: &Path) -> Result<Self, Error> {
         let open = |folder: &Path| {
             let file = File::open(folder).and_then(|file| match file.metadata()?.is_dir() {
@@ -106,7 +106,7 @@ impl Worker {
         let program = criu.program();
         let namespaces: io::Result<Vec<File>> = criu.namespaces().iter().map(File::open).collect();
         let namespaces = namespaces.map_err(Error::system("open CRIU's namespaces"))?;
-        let (ours, theirs) = pair().map_err(Error::system("make a socket for CRIU"))?;
+        let (ours, theirs) = pair().map_err(Error::system("create a socket for CRIU"))?;
         let mut command = Command::new(program);
         command.arg("swrk").arg(theirs.as_raw_fd().to_string()).process_group(0);
         // What an administrator has set for other uses of CRIU must not change what is dumped.
@@ -213,7 +213,7 @@ impl Worker {
                 })
             }
             Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(Error::Garbled { what: error.to_string() }),
-            Err(source) => Err(Error::System { action: "hear CRIU's answer", source }),
+            Err(source) => Err(Error::System { action: "read CRIU's response", source }),
         }
     }
 
@@ -272,7 +272,7 @@ impl Worker {
         self.hang_up();
         match self.wait(Instant::now() + scaled(GRACE)) {
             true => {}
-            false if self.spared => tracing::error!(criu.pid = self.child.id(), "CRIU does not end after a restore"),
+            false if self.spared => tracing::error!(criu.pid = self.child.id(), "CRIU did not exit after a restore"),
             false => self.kill(),
         }
     }
@@ -288,7 +288,7 @@ impl Worker {
             below.kill();
         }
         if !self.wait(Instant::now() + scaled(KILLED)) {
-            tracing::error!(criu.pid = self.child.id(), "CRIU was killed and does not end: it hangs in the kernel");
+            tracing::error!(criu.pid = self.child.id(), "CRIU did not exit after SIGKILL: it is blocked in the kernel");
         }
     }
 
@@ -317,12 +317,6 @@ impl Drop for Worker {
 
 fn says(other: BorrowedFd<'_>) -> bool {
     readable(other, Some(Instant::now())).unwrap_or(true)
-}
-
-/// A descriptor that names a process for good, whoever is given its number later.
-pub(super) fn pidfd(pid: u32) -> io::Result<OwnedFd> {
-    let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).ok_or(io::ErrorKind::InvalidInput)?;
-    Ok(pidfd_open(pid, PidfdFlags::empty())?)
 }
 
 fn enter(namespace: RawFd) -> io::Result<()> {

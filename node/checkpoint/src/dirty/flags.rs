@@ -1,11 +1,11 @@
-//! The flags of a process's mappings, as `/proc/PID/smaps` tells them, told without the walk that this costs.
+//! Caches the `VmFlags` of a process's mappings, to answer a read of `/proc/PID/smaps` without its page table walk.
 //!
-//! The kernel counts all pages of all mappings for `smaps`, whoever reads it for what: 15 ms a gigabyte. So it is read while the
-//! process runs; once that stands, `maps`, which costs nothing, says what is mapped, and the flags are those from before.
+//! For `smaps` the kernel counts every page of every mapping: 15 ms per gigabyte. So it is read while the process runs.
+//! Once the process is frozen, the cheap `maps` lists the mappings, and the cache supplies their flags.
 //!
-//! A mapping is believed to have the flags that it had if it is as it was, or has grown: the kernel joins only mappings with
-//! equal ones. What locks memory shows in `status`. What is left is advice (`madvise`) on a whole mapping from between the two: of
-//! that, hints may be lost and `MADV_DONTFORK`.
+//! A mapping keeps its cached flags if it is unchanged or has grown, since the kernel merges only mappings with equal
+//! flags. Locked memory shows in `status`. Limit: an `madvise` on a whole mapping between the two reads is missed,
+//! which may lose hints and `MADV_DONTFORK`.
 
 use std::ops::Range;
 
@@ -18,11 +18,11 @@ use super::target::Target;
 pub(crate) struct Flags {
     target: Target,
     /// Ascending.
-    known: Vec<Known>,
+    known: Vec<CachedMapping>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Known {
+struct CachedMapping {
     range: Range<u64>,
     /// The rest of its line: permissions, offset, file.
     what: Vec<u8>,
@@ -54,20 +54,20 @@ fn is_plain(target: &Target) -> Result<bool, Error> {
     Ok(!has_special(&target.read_text("status")?))
 }
 
-fn parse(smaps: &[u8]) -> Option<Vec<Known>> {
-    let mut known: Vec<Known> = Vec::new();
+fn parse(smaps: &[u8]) -> Option<Vec<CachedMapping>> {
+    let mut known: Vec<CachedMapping> = Vec::new();
     for line in lines(smaps) {
         if let Some(flags) = line.strip_prefix(b"VmFlags:") {
             known.last_mut()?.flags = flags.to_vec();
         } else if !line.first()?.is_ascii_uppercase() {
             let (range, what) = mapping(line)?;
-            known.push(Known { range, what: what.to_vec(), flags: Vec::new() });
+            known.push(CachedMapping { range, what: what.to_vec(), flags: Vec::new() });
         }
     }
     Some(known)
 }
 
-fn tell(known: &[Known], maps: &[u8]) -> Option<Vec<u8>> {
+fn tell(known: &[CachedMapping], maps: &[u8]) -> Option<Vec<u8>> {
     let mut told = Vec::with_capacity(maps.len() * 2);
     for line in lines(maps) {
         let (range, what) = mapping(line)?;

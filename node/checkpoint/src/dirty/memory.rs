@@ -1,4 +1,4 @@
-//! One process's answers to another's `PAGEMAP_SCAN`, the question as it came.
+//! Runs a `PAGEMAP_SCAN` request on behalf of another process, and lists the scanned process's anonymous memory.
 
 use std::fs::File;
 use std::ops::Range;
@@ -12,7 +12,7 @@ use super::target::Target;
 use super::{Error, mappings};
 
 pub(crate) use super::kernel::abi::Region;
-pub(crate) use super::mappings::Common;
+pub(crate) use super::mappings::SharedMapping;
 
 /// `MADV_GUARD_INSTALL` (`linux/mman.h`).
 pub(crate) const GUARD_INSTALL: i32 = 102;
@@ -97,7 +97,7 @@ impl Memory {
     pub fn open(pid: i32) -> Result<Self, Error> {
         let target = Target::open(pid)?;
         let pagemap = target.open_file("pagemap", OFlag::O_RDONLY);
-        let pagemap = pagemap.map_err(|errno| Error::os("open of the pagemap of", target.pid, errno))?;
+        let pagemap = pagemap.map_err(|errno| Error::os("open the pagemap of", target.pid, errno))?;
         Ok(Self { pagemap, target })
     }
 
@@ -107,12 +107,12 @@ impl Memory {
     }
 
     /// What a process shares with others without a file; nothing if memory is locked or of huge pages.
-    pub fn common(pid: i32) -> Result<Option<Vec<Common>>, Error> {
+    pub fn shared_anonymous(pid: i32) -> Result<Option<Vec<SharedMapping>>, Error> {
         let target = Target::open(pid)?;
         if mappings::has_special(&target.read_text("status")?) {
             return Ok(None);
         }
-        Ok(mappings::common(&target.read_text("maps")?))
+        Ok(mappings::shared_anonymous(&target.read_text("maps")?))
     }
 
     /// What the kernel says, and how far it came.

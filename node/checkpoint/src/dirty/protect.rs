@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 
-use super::books::Books;
 use super::inject::{self, Injected};
 use super::kernel::{Pages, Protector, Scan, Scanner};
 use super::mappings::{self, Kind, Mapping};
+use super::state::TrackingState;
 use super::target::Target;
 use super::{Error, Phase, Refusal, Round, ranges};
 
@@ -22,7 +22,7 @@ pub(super) struct WriteProtect {
     protector: Protector,
     /// What was taken in and is still mapped, as of the last round.
     registered: Vec<Range<u64>>,
-    books: Books,
+    state: TrackingState,
     pub stopped: Duration,
 }
 
@@ -39,7 +39,13 @@ impl WriteProtect {
         mappings::check(target)?;
         let Injected { uffd, stopped } = inject::userfaultfd(target, others, patience)?;
         let protector = Protector::new(uffd).map_err(refused)?;
-        Ok(Self { target: Arc::clone(target), protector, registered: Vec::new(), books: Books::default(), stopped })
+        Ok(Self {
+            target: Arc::clone(target),
+            protector,
+            registered: Vec::new(),
+            state: TrackingState::default(),
+            stopped,
+        })
     }
 
     pub fn descriptor(&self) -> RawFd {
@@ -57,12 +63,12 @@ impl WriteProtect {
                     self.registered.clear();
                     return Err(Error::Refused { pid: self.target.pid, refusal: Refusal::Direct });
                 }
-                Ok(self.books.settle(mappings.list, pages))
+                Ok(self.state.settle(mappings.list, pages))
             }
             Phase::Stopped => {
                 let known = if mappings.pinned { &[][..] } else { &self.registered };
                 let pages = look(&self.target, &mappings.list, known)?;
-                Ok(self.books.settle(mappings.list, pages))
+                Ok(self.state.settle(mappings.list, pages))
             }
         }
     }
@@ -95,7 +101,7 @@ impl WriteProtect {
         if scanned == 0 && refused > 0 { Err(self.lost()) } else { Ok(pages) }
     }
 
-    /// `known`: part of it was taken in before. It may have grown since, which the books see, or be another mapping.
+    /// `known`: part of it was taken in before. It may have grown since, which the tracking state detects, or be another mapping.
     fn rearm_mapping(&self, scanner: &mut Scanner, range: &Range<u64>, known: bool) -> Result<Outcome, Error> {
         if known && let Some(pages) = self.scan(scanner, range)? {
             return Ok(Outcome::Scanned(pages));
@@ -109,7 +115,7 @@ impl WriteProtect {
         let Some(mut pages) = self.scan(scanner, range)? else { return Ok(Outcome::Refused) };
         if pages.written != pages.populated {
             // Some pages were protected already. If not by us but carried along by mremap (before Linux 6.14), they may be
-            // writable all the same: they are protected anew.
+            // writable all the same: they are protected again.
             match self.protector.unprotect(range) {
                 Ok(()) => {}
                 Err(Errno::ESRCH) => return Err(self.lost()),

@@ -1,7 +1,7 @@
 //! Tracking by the soft-dirty bit: [`Method::SoftDirty`](super::Method), for kernels built with `CONFIG_MEM_SOFT_DIRTY`
 //! (kernel documentation, `admin-guide/mm/soft-dirty.rst`).
 //!
-//! The bits cannot be read and cleared in one step: all threads are stopped meanwhile, for some 10 ms per GiB.
+//! The bits cannot be read and cleared atomically, so each round stops all threads, for about 10 ms per GiB.
 
 use std::io::Write;
 use std::ops::Range;
@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use nix::fcntl::OFlag;
 
-use super::books::Books;
 use super::kernel::Pages;
+use super::state::TrackingState;
 use super::target::Target;
 use super::{Error, Phase, Refusal, Round, inject, mappings, page_size, pagemap, ranges};
 
@@ -20,7 +20,7 @@ use super::{Error, Phase, Refusal, Round, inject, mappings, page_size, pagemap, 
 pub(super) struct SoftDirty {
     target: Arc<Target>,
     patience: Duration,
-    books: Books,
+    state: TrackingState,
     /// Where each page lay in the last round.
     places: Vec<(u64, u64)>,
 }
@@ -29,7 +29,7 @@ impl SoftDirty {
     pub fn attach(target: &Arc<Target>, patience: Duration) -> Result<Self, Error> {
         probe().map_err(|refusal| Error::Refused { pid: target.pid, refusal })?;
         mappings::check(target)?;
-        Ok(Self { target: Arc::clone(target), patience, books: Books::default(), places: Vec::new() })
+        Ok(Self { target: Arc::clone(target), patience, state: TrackingState::default(), places: Vec::new() })
     }
 
     pub fn round(&mut self, phase: Phase) -> Result<Round, Error> {
@@ -56,7 +56,7 @@ impl SoftDirty {
         // Memory that was moved onto other (mremap), or was given back, comes without the bit.
         pages.written = ranges::union(&pages.written, &replaced(&self.places, &places));
         self.places = places;
-        Ok(self.books.settle(list, pages))
+        Ok(self.state.settle(list, pages))
     }
 }
 
@@ -73,7 +73,7 @@ fn replaced(before: &[(u64, u64)], now: &[(u64, u64)]) -> Vec<Range<u64>> {
 }
 
 fn clear_bits(target: &Target) -> Result<(), Error> {
-    let failed = |error| Error::io("write of /proc/PID/clear_refs of", target.pid, error);
+    let failed = |error| Error::io("write /proc/PID/clear_refs of", target.pid, error);
     let mut file = target.open_file("clear_refs", OFlag::O_WRONLY).map_err(|errno| failed(errno.into()))?;
     file.write_all(b"4").map_err(failed)
 }

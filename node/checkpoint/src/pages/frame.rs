@@ -1,4 +1,4 @@
-//! What pages travel in, in batches of the page service and of pre-copy: a body of bytes, compressed where it pays.
+//! The frame format of the page service and of pre-copy: a hashed body, compressed if that pays.
 //!
 //! | bytes | |
 //! | --- | --- |
@@ -10,7 +10,7 @@
 
 use std::io::{self, Read};
 
-use super::wire::{WireError, array, narrow};
+use super::error::WireError;
 
 /// Bytes before the body.
 pub(crate) const HEAD: usize = 41;
@@ -83,7 +83,7 @@ impl Frame {
         let head: [u8; HEAD] = array(stream)?;
         let length = |at: usize| {
             let length = u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]) as usize;
-            if length > most { Err(WireError::Broken("a batch that is too large")) } else { Ok(length) }
+            if length > most { Err(WireError::Broken("oversized batch")) } else { Ok(length) }
         };
         let (sent, plain) = (length(1)?, length(5)?);
         let mut body = room;
@@ -92,7 +92,7 @@ impl Frame {
         let body = match head[0] {
             0 if sent == plain => body,
             1 => zstd::bulk::decompress(&body, plain).map_err(|_| WireError::Damaged)?,
-            _ => return Err(WireError::Broken("a body of an unknown encoding")),
+            _ => return Err(WireError::Broken("unknown body encoding")),
         };
         if body.len() != plain {
             return Err(WireError::Damaged);
@@ -104,4 +104,15 @@ impl Frame {
     pub fn proved_by(&self, proof: &blake3::Hash) -> bool {
         *proof == <[u8; 32]>::try_from(&self.head[9..]).unwrap_or_default()
     }
+}
+
+pub(crate) fn array<const N: usize>(stream: &mut impl Read) -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    stream.read_exact(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// A number that its bounds keep far below what the wire holds; one that they did not would be refused there.
+pub(crate) fn narrow(number: u64) -> u32 {
+    u32::try_from(number).unwrap_or(u32::MAX)
 }

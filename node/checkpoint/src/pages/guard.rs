@@ -1,31 +1,30 @@
-//! The guard: a small process that holds the userfaultfds of restored tasks, so that no thread ever reads zeros where a page is
-//! missing.
+//! The guard: a small process that keeps the userfaultfds of restored tasks open, so that no thread reads zeros from a
+//! missing page.
 //!
-//! When the last descriptor of a userfaultfd is closed, the kernel fills missing pages with zeros, and the process goes on with
-//! them. A page service that dies would do that. So the guard receives the descriptors from CRIU, passes duplicates to the
-//! service, and keeps its own. When the service dies, a new one attaches and goes on; when none comes in time, the guard kills
-//! the tasks and closes the descriptors when they are dead. When the guard dies, the service has another one take over from
-//! it: the same descriptors and the same history.
+//! When the last descriptor of a userfaultfd is closed, as by a dying page service, the kernel fills missing pages with
+//! zeros and the process continues. So the guard receives the descriptors from CRIU, passes duplicates to the service,
+//! and keeps its own. If the service dies, a new one attaches and continues; if none does in time, the guard kills the
+//! tasks and closes the descriptors once they are dead. If the guard dies, the service starts another and hands it the
+//! descriptors and the event log.
 //!
-//! Events (man 2 userfaultfd) are read by the guard alone, when the service asks: reading one lets the process go on, and an
-//! event that died with its reader would be a moved mapping, or a child's descriptor, that nobody knows. The service asks and
-//! waits, and fills no page meanwhile, so that it never fills a place that has just been given up. The guard keeps a log of all
-//! but faults, which a new service replays; threads that wait are woken then, and fault again. It reads into memory that the
-//! service shares (`desk`), so that what it took is known even when it is killed before it can tell. A child's descriptor is
-//! not: a guard that is killed in those microseconds of a fork takes the tasks along.
+//! Only the guard reads events (userfaultfd(2)), at the service's request: reading one unblocks the process, and an
+//! event lost with its reader would leave a moved mapping or a child's descriptor unknown. The service fills no page
+//! while it waits for the reply, so it never fills a range that was just unmapped. The guard logs all events but
+//! faults, and a new service replays the log; blocked threads are then woken and fault again. Events are read into
+//! memory shared with the service (`event_page`), so they survive a guard that is killed before it forwards them. A
+//! child's descriptor does not: if the guard is killed in those microseconds of a fork, the tasks are killed too.
 //!
-//! Handshake with CRIU (CRIU 4.2, `criu/uffd.c`): it connects to `lazy-pages.socket` in restore's work directory and sends for
-//! each task its pid in the images (i32), then one byte that carries the userfaultfd; for a zombie the negative pid alone; at
-//! the end 0x52535446, and closes. It expects no answer.
+//! Handshake with CRIU (CRIU 4.2, `criu/uffd.c`): CRIU connects to `lazy-pages.socket` in the restore's work directory.
+//! For each task it sends the pid in the images (i32), then one byte that carries the userfaultfd; for a zombie only
+//! the negated pid. It ends with 0x52535446 and closes, expecting no reply.
 //!
-//! Invariant: no network, no images, no page content here: what can fail for those reasons is the service's.
+//! Invariant: no network, images or page content here: the service does everything that can fail for those reasons.
 
-use std::fs;
-use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use nix::cmsg_space;
 use nix::errno::Errno;
@@ -36,8 +35,8 @@ use nix::sys::socket::{
     AddressFamily, Backlog, MsgFlags, SockFlag, SockType, UnixAddr, accept4, bind, getsockopt, listen, socket,
 };
 
-use super::desk::Desk;
-use super::notes::{Note, VERSION, receive, receive_raw, send};
+use super::event_page::EventPage;
+use super::guard_protocol::{GuardMessage, VERSION, receive, receive_raw, send};
 use super::uffd::{Event, Uffd};
 
 /// "ReSTore Finished" (CRIU, `LAZY_PAGES_RESTORE_FINISHED`).
@@ -147,13 +146,13 @@ struct Guard<'a> {
     criu: Criu,
     service: Option<OwnedFd>,
     /// The service's.
-    desk: Option<Desk>,
+    event_page: Option<EventPage>,
     /// Since when no service is attached.
     alone: Instant,
     /// By id; `None` when they have ended or lack nothing any more.
     spaces: Vec<Option<Uffd>>,
     pids: Vec<i32>,
-    log: Vec<Note>,
+    log: Vec<GuardMessage>,
     tasks: Vec<OwnedFd>,
     zombies: u64,
     killing: bool,
@@ -162,13 +161,13 @@ struct Guard<'a> {
 /// How far CRIU has come.
 enum Criu {
     Awaited(OwnedFd),
-    Connected(Intake),
+    Connected(CriuConnection),
     Finished,
     Broken,
 }
 
 /// CRIU's connection.
-struct Intake {
+struct CriuConnection {
     socket: OwnedFd,
     word: [u8; 4],
     filled: usize,
@@ -176,7 +175,7 @@ struct Intake {
     pid: Option<i32>,
 }
 
-enum Handed {
+enum CriuMessage {
     Space(i32, OwnedFd),
     Zombie,
     Finished,
@@ -201,7 +200,7 @@ impl<'a> Guard<'a> {
             control: at(&config.control, SockType::SeqPacket)?,
             criu,
             service: None,
-            desk: None,
+            event_page: None,
             alone: now,
             spaces: Vec::new(),
             pids: Vec::new(),
@@ -257,25 +256,26 @@ impl<'a> Guard<'a> {
         let Some(service) = accepted(&self.control, SockFlag::empty()) else { return };
         if self.service.is_some() || self.killing || self.log.len() > LOG_MAX {
             // One at a time: two services would fill what the other one has just seen given up.
-            tracing::warn!("a second page service was refused");
+            tracing::warn!("refused a second page service");
             return;
         }
         self.service = Some(service);
-        self.tell(&[Note::Hello { version: VERSION, history: self.log.len() as u64 }], &[]);
-        for note in self.log.clone() {
-            match note {
-                Note::Space { id, pid, parent } => match self.space(id).map(|space| space.as_fd().try_clone_to_owned())
-                {
-                    Some(Ok(copy)) => self.tell(&[note], &[copy.as_fd()]),
-                    Some(Err(_)) => return self.detach(),
-                    None => self.tell(&[Note::Ghost { id, pid, parent }], &[]),
-                },
-                _ => self.tell(&[note], &[]),
+        self.tell(&[GuardMessage::Hello { version: VERSION, history: self.log.len() as u64 }], &[]);
+        for message in self.log.clone() {
+            match message {
+                GuardMessage::Space { id, pid, parent } => {
+                    match self.space(id).map(|space| space.as_fd().try_clone_to_owned()) {
+                        Some(Ok(copy)) => self.tell(&[message], &[copy.as_fd()]),
+                        Some(Err(_)) => return self.detach(),
+                        None => self.tell(&[GuardMessage::Ghost { id, pid, parent }], &[]),
+                    }
+                }
+                _ => self.tell(&[message], &[]),
             }
         }
         match self.criu {
-            Criu::Finished => self.tell(&[Note::Finished { zombies: self.zombies }], &[]),
-            Criu::Broken => self.tell(&[Note::Broken], &[]),
+            Criu::Finished => self.tell(&[GuardMessage::Finished { zombies: self.zombies }], &[]),
+            Criu::Broken => self.tell(&[GuardMessage::Broken], &[]),
             Criu::Awaited(_) | Criu::Connected(_) => {}
         }
     }
@@ -284,17 +284,17 @@ impl<'a> Guard<'a> {
         usize::try_from(id).ok().and_then(|id| self.spaces.get(id)?.as_ref())
     }
 
-    fn tell(&mut self, notes: &[Note], descriptors: &[BorrowedFd<'_>]) {
+    fn tell(&mut self, messages: &[GuardMessage], descriptors: &[BorrowedFd<'_>]) {
         if let Some(service) = &self.service
-            && let Err(errno) = send(service, notes, descriptors)
+            && let Err(errno) = send(service, messages, descriptors)
         {
-            tracing::warn!(%errno, "the page service cannot be told");
+            tracing::warn!(%errno, "cannot send to the page service");
             self.detach();
         }
     }
 
     fn detach(&mut self) {
-        (self.service, self.desk) = (None, None);
+        (self.service, self.event_page) = (None, None);
         self.alone = Instant::now();
     }
 
@@ -302,23 +302,23 @@ impl<'a> Guard<'a> {
         if let Criu::Awaited(listener) = &self.criu
             && let Some(socket) = accepted(listener, SockFlag::SOCK_NONBLOCK)
         {
-            self.criu = Criu::Connected(Intake { socket, word: [0; 4], filled: 0, pid: None });
+            self.criu = Criu::Connected(CriuConnection { socket, word: [0; 4], filled: 0, pid: None });
         }
         loop {
             let Criu::Connected(intake) = &mut self.criu else { return };
             match intake.next() {
-                Ok(Handed::Nothing) => return,
-                Ok(Handed::Zombie) => self.zombies += 1,
-                Ok(Handed::Space(pid, fd)) => match Uffd::new(fd) {
+                Ok(CriuMessage::Nothing) => return,
+                Ok(CriuMessage::Zombie) => self.zombies += 1,
+                Ok(CriuMessage::Space(pid, fd)) => match Uffd::new(fd) {
                     Ok(uffd) if self.spaces.iter().flatten().count() < SPACES_MAX => self.hold(uffd, pid),
                     _ => return self.restore_broke(),
                 },
-                Ok(Handed::Finished) => {
+                Ok(CriuMessage::Finished) => {
                     self.criu = Criu::Finished;
-                    self.tell(&[Note::Finished { zombies: self.zombies }], &[]);
+                    self.tell(&[GuardMessage::Finished { zombies: self.zombies }], &[]);
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "restore ended before it handed over all tasks");
+                    tracing::warn!(%error, "the restore ended before CRIU handed over all tasks");
                     return self.restore_broke();
                 }
             }
@@ -327,109 +327,113 @@ impl<'a> Guard<'a> {
 
     fn restore_broke(&mut self) {
         self.criu = Criu::Broken;
-        self.tell(&[Note::Broken], &[]);
+        self.tell(&[GuardMessage::Broken], &[]);
     }
 
     fn hold(&mut self, uffd: Uffd, pid: i32) {
-        let note = self.keep(uffd, pid, None);
+        let message = self.keep(uffd, pid, None);
         let copy = self.spaces.last().and_then(Option::as_ref).map(|space| space.as_fd().try_clone_to_owned());
         match copy {
-            Some(Ok(copy)) => self.tell(&[note], &[copy.as_fd()]),
+            Some(Ok(copy)) => self.tell(&[message], &[copy.as_fd()]),
             _ => self.detach(),
         }
     }
 
-    fn keep(&mut self, uffd: Uffd, pid: i32, parent: Option<u64>) -> Note {
-        let note = Note::Space { id: self.spaces.len() as u64, pid, parent };
+    fn keep(&mut self, uffd: Uffd, pid: i32, parent: Option<u64>) -> GuardMessage {
+        let message = GuardMessage::Space { id: self.spaces.len() as u64, pid, parent };
         self.spaces.push(Some(uffd));
         self.pids.push(pid);
-        self.log.push(note.clone());
-        note
+        self.log.push(message.clone());
+        message
     }
 
     fn hear_service(&mut self) -> Option<Ending> {
         let heard = receive(self.service.as_ref()?, MsgFlags::MSG_DONTWAIT);
-        let (notes, mut descriptors) = match heard {
-            Ok((notes, descriptors)) if !notes.is_empty() => (notes, descriptors),
+        let (messages, mut descriptors) = match heard {
+            Ok((messages, descriptors)) if !messages.is_empty() => (messages, descriptors),
             Err(Errno::EAGAIN) => return None,
             _ => {
                 self.detach();
                 return None;
             }
         };
-        for note in notes {
-            match note {
-                Note::Read { id } => self.read(id),
-                Note::Protect => self.tasks.extend(descriptors.pop()),
-                Note::Desk => self.desk = descriptors.pop().and_then(|memory| Desk::open(memory).ok()),
-                Note::Finished { zombies } => self.zombies = zombies,
-                note if note.is_history() && self.config.criu.is_none() => self.take_over(note, descriptors.pop()),
-                Note::Gone { id } => {
+        for message in messages {
+            match message {
+                GuardMessage::Read { id } => self.read(id),
+                GuardMessage::Protect => self.tasks.extend(descriptors.pop()),
+                GuardMessage::EventPage => {
+                    self.event_page = descriptors.pop().and_then(|memory| EventPage::open(memory).ok())
+                }
+                GuardMessage::Finished { zombies } => self.zombies = zombies,
+                message if message.is_history() && self.config.criu.is_none() => {
+                    self.take_over(message, descriptors.pop())
+                }
+                GuardMessage::Gone { id } => {
                     if let Some(space) = usize::try_from(id).ok().and_then(|id| self.spaces.get_mut(id)) {
                         *space = None;
                     }
                 }
-                Note::Done => return Some(Ending::Complete),
-                Note::Abandon => self.kill(),
+                GuardMessage::Done => return Some(Ending::Complete),
+                GuardMessage::Abandon => self.kill(),
                 _ => self.detach(),
             }
         }
         None
     }
 
-    /// A note of the history, from a service whose guard has died.
-    fn take_over(&mut self, note: Note, descriptor: Option<OwnedFd>) {
-        if let Note::Space { pid, .. } | Note::Ghost { pid, .. } = note {
+    /// A message of the history, from a service whose guard has died.
+    fn take_over(&mut self, message: GuardMessage, descriptor: Option<OwnedFd>) {
+        if let GuardMessage::Space { pid, .. } | GuardMessage::Ghost { pid, .. } = message {
             self.pids.push(pid);
             self.spaces.push(descriptor.and_then(|fd| Uffd::new(fd).ok()));
         }
-        self.log.push(note);
+        self.log.push(message);
     }
 
     /// Takes the events of a space and passes them on. From here on, they are in the log.
     fn read(&mut self, id: u64) {
         let space = usize::try_from(id).ok().and_then(|id| self.spaces.get(id)?.as_ref());
-        let (Some(space), Some(desk)) = (space, &mut self.desk) else { return self.detach() };
-        let events = space.read(desk.messages());
+        let (Some(space), Some(event_page)) = (space, &mut self.event_page) else { return self.detach() };
+        let events = space.read(event_page.messages());
         let pid = usize::try_from(id).ok().and_then(|id| self.pids.get(id)).copied().unwrap_or_default();
         // A space whose process has ended gives an error: nothing happens there any more.
         let events = events.unwrap_or_default();
         let first = self.spaces.len();
-        let mut notes = vec![Note::Events { id, count: events.len() as u64 }];
+        let mut messages = vec![GuardMessage::Events { id, count: events.len() as u64 }];
         for event in events {
-            let note = match event {
+            let message = match event {
                 Event::Fault(address) => {
-                    notes.push(Note::Fault { id, address });
+                    messages.push(GuardMessage::Fault { id, address });
                     continue;
                 }
                 Event::Fork(fd) => match Uffd::new(fd) {
                     Ok(uffd) => {
-                        notes.push(self.keep(uffd, pid, Some(id)));
+                        messages.push(self.keep(uffd, pid, Some(id)));
                         continue;
                     }
                     Err(errno) => {
-                        tracing::error!(%errno, "a child's userfaultfd cannot be used: its process tree is killed");
+                        tracing::error!(%errno, "cannot use a child's userfaultfd; killing its process tree");
                         return self.kill();
                     }
                 },
-                Event::Remap { from, to, bytes } => Note::Remap { id, from, to, bytes },
-                Event::Remove(range) => Note::Remove { id, range },
-                Event::Unmap(range) => Note::Unmap { id, range },
+                Event::Remap { from, to, bytes } => GuardMessage::Remap { id, from, to, bytes },
+                Event::Remove(range) => GuardMessage::Remove { id, range },
+                Event::Unmap(range) => GuardMessage::Unmap { id, range },
             };
-            self.log.push(note.clone());
-            notes.push(note);
+            self.log.push(message.clone());
+            messages.push(message);
         }
         let copies: Result<Vec<OwnedFd>, _> =
             self.spaces[first..].iter().flatten().map(|space| space.as_fd().try_clone_to_owned()).collect();
         match copies {
-            Ok(copies) => self.tell(&notes, &copies.iter().map(AsFd::as_fd).collect::<Vec<_>>()),
+            Ok(copies) => self.tell(&messages, &copies.iter().map(AsFd::as_fd).collect::<Vec<_>>()),
             Err(_) => self.detach(),
         }
     }
 
     fn check_deadlines(&mut self) -> Option<Ending> {
         if matches!(self.criu, Criu::Awaited(_) | Criu::Connected(_)) && self.started.elapsed() > self.config.restore {
-            tracing::warn!("restore did not hand over all tasks in time");
+            tracing::warn!("CRIU did not hand over all tasks in time");
             self.restore_broke();
         }
         let late = self.service.is_none() && (self.alone.elapsed() > self.config.patience || self.log.len() > LOG_MAX);
@@ -456,16 +460,14 @@ impl<'a> Guard<'a> {
             self.config.hide();
         }
         if let Err(error) = fs::File::create(&self.config.lost) {
-            tracing::error!(%error, "it cannot be written down that the tasks are killed for lack of pages");
+            tracing::error!(%error, "cannot create the marker file for tasks killed over lost pages");
         }
         if self.tasks.is_empty() && !self.spaces.is_empty() {
-            tracing::error!(
-                "pages are missing for good, and no task was named to be killed: they wait until they are killed"
-            );
+            tracing::error!("pages are lost and no task is registered to kill; the tasks block until they are killed");
         }
         for task in &self.tasks {
             if let Err(errno) = kill_task(task.as_fd()) {
-                tracing::warn!(%errno, "a task with missing pages cannot be killed");
+                tracing::warn!(%errno, "cannot kill a task with missing pages");
             }
         }
         self.detach();
@@ -482,8 +484,8 @@ fn readable(fd: BorrowedFd<'_>) -> PollFd<'_> {
     PollFd::new(fd, PollFlags::POLLIN)
 }
 
-impl Intake {
-    fn next(&mut self) -> io::Result<Handed> {
+impl CriuConnection {
+    fn next(&mut self) -> io::Result<CriuMessage> {
         if let Some(pid) = self.pid {
             let (mut byte, mut control) = ([0], cmsg_space!([RawFd; 1]));
             let received = receive_raw(&self.socket, &mut byte, &mut control, MsgFlags::empty());
@@ -491,26 +493,26 @@ impl Intake {
                 Ok((1, true, descriptors)) => {
                     self.pid = None;
                     let fd = descriptors.into_iter().next();
-                    fd.map(|fd| Handed::Space(pid, fd)).ok_or_else(|| wrong("a task without its userfaultfd"))
+                    fd.map(|fd| CriuMessage::Space(pid, fd)).ok_or_else(|| wrong("a task without its userfaultfd"))
                 }
-                Err(Errno::EAGAIN) => Ok(Handed::Nothing),
-                Ok(_) => Err(wrong("the end instead of a userfaultfd")),
+                Err(Errno::EAGAIN) => Ok(CriuMessage::Nothing),
+                Ok(_) => Err(wrong("EOF instead of a userfaultfd")),
                 Err(errno) => Err(errno.into()),
             };
         }
         match nix::unistd::read(&self.socket, &mut self.word[self.filled..]) {
-            Ok(0) => return Err(wrong("the end before restore had finished")),
+            Ok(0) => return Err(wrong("EOF before the restore finished")),
             Ok(bytes) => self.filled += bytes,
-            Err(Errno::EAGAIN | Errno::EINTR) => return Ok(Handed::Nothing),
+            Err(Errno::EAGAIN | Errno::EINTR) => return Ok(CriuMessage::Nothing),
             Err(errno) => return Err(errno.into()),
         }
         if self.filled < self.word.len() {
-            return Ok(Handed::Nothing);
+            return Ok(CriuMessage::Nothing);
         }
         self.filled = 0;
         match i32::from_ne_bytes(self.word) {
-            FINISHED => return Ok(Handed::Finished),
-            i32::MIN..0 => return Ok(Handed::Zombie),
+            FINISHED => return Ok(CriuMessage::Finished),
+            i32::MIN..0 => return Ok(CriuMessage::Zombie),
             0 => return Err(wrong("a task without a pid")),
             pid => self.pid = Some(pid),
         }
@@ -519,7 +521,7 @@ impl Intake {
 }
 
 fn wrong(what: &'static str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("CRIU's connection gave {what}"))
+    io::Error::new(io::ErrorKind::InvalidData, format!("CRIU sent {what}"))
 }
 
 /// A listening socket for root alone. A socket that an earlier guard left there is replaced.
@@ -542,7 +544,7 @@ fn accepted(listener: &OwnedFd, flags: SockFlag) -> Option<OwnedFd> {
     match getsockopt(&socket, PeerCredentials) {
         Ok(peer) if peer.uid() == 0 => Some(socket),
         peer => {
-            tracing::warn!(?peer, "a connection that is not root's was refused");
+            tracing::warn!(?peer, "refused a connection from a non-root user");
             None
         }
     }

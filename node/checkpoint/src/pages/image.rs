@@ -1,11 +1,11 @@
-//! The parts of CRIU's images (version 4.2) that tell which pages a restored process lacks: `pagemap-PID.img` and
+//! Reads and extends the CRIU 4.2 images that list the pages a restored process lacks: `pagemap-PID.img` and
 //! `mm-PID.img`.
 //!
 //! Layout (CRIU, `criu/image.c`, `criu/protobuf.c`): two magic numbers, then records of a u32 length and a protobuf
 //! message. All integers are little-endian.
 //!
-//! Invariant: images are outside bytes; whatever they hold, reading them ends with a value or an error, and takes at most
-//! memory in proportion to their bounded size.
+//! Invariant: images are untrusted. Parsing any bytes returns a value or an error, in memory proportional to their
+//! bounded size.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -16,6 +16,9 @@ use prost::Message;
 
 use super::page_size;
 use crate::dirty::ranges;
+
+#[doc(hidden)]
+pub use crate::compat::image::*;
 
 /// `IMG_COMMON_MAGIC`, then each file's own (CRIU, `criu/include/magic.h`).
 const COMMON_MAGIC: u32 = 0x5456_4319;
@@ -62,7 +65,7 @@ pub enum ImageError {
         source: io::Error,
     },
     /// The file cannot be written.
-    #[error("write the image {path}; is there room left?")]
+    #[error("write the image {path}; is the disk full?")]
     Write {
         /// The file.
         path: PathBuf,
@@ -71,7 +74,7 @@ pub enum ImageError {
         source: io::Error,
     },
     /// The file holds something else than CRIU 4.2 writes.
-    #[error("the image {path} is refused; take the checkpoint anew with CRIU 4.2 or newer")]
+    #[error("the image {path} is invalid; take the checkpoint again with CRIU 4.2 or newer")]
     Refused {
         /// The file.
         path: PathBuf,
@@ -97,7 +100,7 @@ pub enum Malformed {
     #[error("a record does not decode")]
     Record,
     /// A run of pages is empty, not aligned, out of order or beyond all addresses.
-    #[error("{pages} pages at {address:#x} cannot be")]
+    #[error("invalid run of {pages} pages at {address:#x}")]
     Run {
         /// Where they would begin.
         address: u64,
@@ -105,22 +108,22 @@ pub enum Malformed {
         pages: u64,
     },
     /// A mapping is empty, not aligned, out of order or beyond all addresses.
-    #[error("a mapping from {0:#x} to {1:#x} cannot be")]
+    #[error("invalid mapping from {0:#x} to {1:#x}")]
     Mapping(u64, u64),
     /// A lazy page lies in no mapping.
-    #[error("the lazy page at {0:#x} lies in no mapping")]
+    #[error("the lazy page at {0:#x} is outside every mapping")]
     Unmapped(u64),
     /// A page that was left out would not be asked for: its mapping is not private, not anonymous, locked, or of huge pages.
-    #[error("the page at {0:#x} is not one that can be lazy")]
+    #[error("the page at {0:#x} cannot be lazy")]
     NotLazy(u64),
     /// There are more pages than a process may have.
-    #[error("it names more than {PAGES_MAX} pages")]
+    #[error("it lists more than {PAGES_MAX} pages")]
     TooManyPages,
 }
 
 /// Where an entry's pages are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Whereabouts {
+pub enum PageLocation {
     /// In `pages-N.img`, from this byte on.
     Here {
         /// Offset in the file, bytes.
@@ -142,7 +145,7 @@ pub struct Entry {
     /// How many pages it has.
     pub pages: u64,
     /// Where they are.
-    pub place: Whereabouts,
+    pub place: PageLocation,
 }
 
 /// What `pagemap-PID.img` says.
@@ -228,7 +231,7 @@ pub fn lazy_runs(images: &Path, pid: i32) -> Result<Vec<LazyRun>, ImageError> {
 /// How many tasks of the images under `images` have memory: the others were zombies.
 ///
 /// # Errors
-/// When the folder cannot be read.
+/// When the directory cannot be read.
 pub(super) fn tasks_with_memory(images: &Path) -> Result<usize, ImageError> {
     let refused = |source| ImageError::Read { path: images.to_owned(), source };
     let entries = std::fs::read_dir(images).map_err(refused)?.collect::<Result<Vec<_>, _>>().map_err(refused)?;
@@ -334,7 +337,7 @@ pub fn parse_pagemap(bytes: &[u8]) -> Result<Pagemap, Malformed> {
             return Err(Malformed::TooManyPages);
         }
         let place = place(&record, offset);
-        if let Whereabouts::Here { .. } = place {
+        if let PageLocation::Here { .. } = place {
             offset += pages * page_size();
         }
         floor = end;
@@ -344,14 +347,14 @@ pub fn parse_pagemap(bytes: &[u8]) -> Result<Pagemap, Malformed> {
 }
 
 /// CRIU looks at the flags in this order (`criu/pagemap.c`); before it had flags, a page was here unless the parent had it.
-fn place(record: &EntryRecord, offset: u64) -> Whereabouts {
+fn place(record: &EntryRecord, offset: u64) -> PageLocation {
     let old = if record.in_parent == Some(true) { IN_PARENT } else { PRESENT };
     let flags = record.flags.unwrap_or(old);
     match flags {
-        _ if flags & IN_PARENT != 0 => Whereabouts::Parent,
-        _ if flags & PRESENT != 0 => Whereabouts::Here { offset },
-        _ if flags & LAZY != 0 => Whereabouts::Lazy,
-        _ => Whereabouts::Hole,
+        _ if flags & IN_PARENT != 0 => PageLocation::Parent,
+        _ if flags & PRESENT != 0 => PageLocation::Here { offset },
+        _ if flags & LAZY != 0 => PageLocation::Lazy,
+        _ => PageLocation::Hole,
     }
 }
 
@@ -388,7 +391,7 @@ fn parse_vmas(bytes: &[u8]) -> Result<Vec<VmaRecord>, Malformed> {
 /// The lazy runs of `pagemap`, each inside one of `mappings`: the kernel fills no range across two.
 pub(super) fn split(pagemap: &Pagemap, mappings: &[Range<u64>]) -> Result<Vec<LazyRun>, Malformed> {
     let mut runs = Vec::new();
-    for entry in pagemap.entries.iter().filter(|entry| entry.place == Whereabouts::Lazy) {
+    for entry in pagemap.entries.iter().filter(|entry| entry.place == PageLocation::Lazy) {
         let (mut address, end) = (entry.address, entry.address + entry.pages * page_size());
         while address < end {
             let index = mappings.partition_point(|mapping| mapping.end <= address);
@@ -449,8 +452,8 @@ impl<'a> Records<'a> {
     }
 }
 
-#[cfg(test)]
 #[expect(clippy::single_range_in_vec_init, reason = "a list of one range is meant")]
+#[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
@@ -488,7 +491,7 @@ mod tests {
         ]))
         .unwrap();
         let places: Vec<_> = map.entries.iter().map(|entry| entry.place).collect();
-        use Whereabouts::*;
+        use PageLocation::*;
         assert_eq!(map.pages_id, 7);
         assert_eq!(places, [Here { offset: 0 }, Lazy, Here { offset: 0x2000 }, Parent, Hole]);
     }
@@ -533,8 +536,8 @@ mod tests {
         let map = parse_pagemap(&completed).unwrap();
         assert_eq!(map.pages_id, 7);
         let entries: Vec<_> = map.entries.iter().map(|entry| (entry.address, entry.pages, entry.place)).collect();
-        let here = Whereabouts::Here { offset: 0 };
-        let lazy = Whereabouts::Lazy;
+        let here = PageLocation::Here { offset: 0 };
+        let lazy = PageLocation::Lazy;
         let all = [(0x1000, 2, lazy), (0x3000, 2, here), (0x5000, 1, lazy), (0x9000, 1, lazy), (0xa000, 1, lazy)];
         assert_eq!(entries, all);
         let twice = Malformed::Run { address: 0x3000, pages: 2 };

@@ -1,14 +1,13 @@
-//! Pages at the target: each content once, in slots of large pieces of memory.
+//! Stores pre-copied pages at the target, deduplicated, in slots of large allocations.
 //!
-//! A page of zeros takes no slot, pages that repeat others share theirs. A slot is never written while a page has it, so that
-//! sharing is simple. A piece none of whose slots is used goes back to the system: while pages are placed in a restored task,
-//! its memory grows as the arena's shrinks.
+//! A zero page takes no slot, and equal pages share one. A slot in use is never overwritten, which keeps sharing
+//! simple. An allocation without used slots is freed, so the arena shrinks as the restored task's memory grows.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 
-use super::known::Place;
+use super::dedup::PageId;
 use super::outcome::Valid;
 use crate::dirty::ranges::{intersect, push, subtract, union};
 use crate::pages::shared::SharedMemory;
@@ -42,7 +41,7 @@ pub struct Arena {
     free: Vec<Slot>,
     /// Pages that may have been written since.
     unsure: Valid,
-    /// Pieces of what was not valid. The kernel takes milliseconds to take one back, and their container stands.
+    /// Pieces of what was not valid. The kernel takes milliseconds to take one back, and their container is frozen.
     idle: Vec<Vec<u8>>,
 }
 
@@ -67,7 +66,7 @@ impl Arena {
     }
 
     /// Keeps a page. Without room for it, it is not there.
-    pub(super) fn put(&mut self, place: Place, content: &[u8]) {
+    pub(super) fn put(&mut self, place: PageId, content: &[u8]) {
         self.set(place, ABSENT);
         if let Some(slot) = self.take_slot() {
             let (piece, at) = position(slot);
@@ -77,16 +76,16 @@ impl Arena {
         }
     }
 
-    pub(super) fn put_zeros(&mut self, place: Place) {
+    pub(super) fn put_zeros(&mut self, place: PageId) {
         self.set(place, ZERO);
     }
 
     /// The page has what another one has, or neither is there.
-    pub(super) fn repeat(&mut self, place: Place, other: Place) {
+    pub(super) fn repeat(&mut self, place: PageId, other: PageId) {
         self.set(place, self.slot(other));
     }
 
-    pub(super) fn remove(&mut self, place: Place) {
+    pub(super) fn remove(&mut self, place: PageId) {
         self.set(place, ABSENT);
     }
 
@@ -108,7 +107,7 @@ impl Arena {
         }
     }
 
-    /// Removes a task's pages, block by block: there may be hundreds of thousands while their container stands. Returns the pieces that
+    /// Removes a task's pages, block by block: there may be hundreds of thousands while their container is frozen. Returns the pieces that
     /// hold nothing any more.
     fn remove_all(&mut self, pid: i32, range: &Range<u64>) -> Vec<Vec<u8>> {
         let Some(mut blocks) = self.tasks.remove(&pid) else { return Vec::new() };
@@ -135,12 +134,12 @@ impl Arena {
         ranges
     }
 
-    fn slot(&self, (pid, address): Place) -> Slot {
+    fn slot(&self, (pid, address): PageId) -> Slot {
         let (block, index) = entry(address);
         self.tasks.get(&pid).and_then(|blocks| blocks.get(&block)).map_or(ABSENT, |block| block[index])
     }
 
-    fn set(&mut self, (pid, address): Place, slot: Slot) {
+    fn set(&mut self, (pid, address): PageId, slot: Slot) {
         let (number, index) = entry(address);
         let room = self.held() + BLOCK_BYTES <= self.most;
         let blocks = self.tasks.get_mut(&pid);
@@ -201,7 +200,7 @@ impl Arena {
         (piece.used == 0).then(|| std::mem::take(&mut piece.content))
     }
 
-    fn page(&self, place: Place) -> Option<&[u8]> {
+    fn page(&self, place: PageId) -> Option<&[u8]> {
         match self.slot(place) {
             ABSENT => None,
             ZERO => Some(zero_page()),
@@ -279,13 +278,13 @@ mod tests {
 
     #[derive(Debug, Clone)]
     enum Step {
-        Put(Place, u8),
-        Zeros(Place),
-        Repeat(Place, Place),
-        Remove(Place),
+        Put(PageId, u8),
+        Zeros(PageId),
+        Repeat(PageId, PageId),
+        Remove(PageId),
     }
 
-    fn place() -> impl Strategy<Value = Place> {
+    fn place() -> impl Strategy<Value = PageId> {
         (1..3, 0..100_u64).prop_map(|(pid, page)| (pid, page * page_size()))
     }
 

@@ -1,11 +1,11 @@
-//! What the two sides of a pre-copy say to each other, over any ordered stream of bytes. Integers, pages, addresses and pids
-//! are as in the page service's protocol.
+//! The pre-copy protocol, over any ordered byte stream. Integers, pages, addresses and pids are as in the page
+//! service's protocol.
 //!
-//! Both first send a greeting of 9 bytes: `"gwcopy\0\0"` and the version, 1.
+//! Both sides first send a greeting of 9 bytes: `"gwcopy\0\0"` and the version, 1.
 //!
-//! The target then only counts: after each frame, the bytes of all frames so far (u64).
+//! The target acknowledges each frame with the total bytes of all frames so far (u64).
 //!
-//! The source sends frames (see `pages::frame`). A body, at most 327,680 bytes, is a row of raw pages, then one of entries,
+//! The source sends frames (see `pages::frame`). A body, at most 327,680 bytes, holds the raw pages, then the entries,
 //! then the number of raw pages (u32, at most 64):
 //!
 //! | bytes | raw | zero | repeat | void | end | settled |
@@ -17,23 +17,22 @@
 //! | 4 | | | pid of others | | | |
 //! | 8 | | | their address | | | |
 //!
-//! *Raw* entries take the raw pages in order. A *repeat* has what the others have at that moment, page by page in ascending
-//! order; they may be pages of the same frame. *Void* pages are gone. Nothing follows the *end*. *Settled*
-//! says that waiting longer would gain nothing. No entry is of more than
-//! 4,096 pages, and all of a frame together of at most 16,384.
+//! *Raw* entries consume the raw pages in order. A *repeat* copies the current content of other pages, one by one in
+//! ascending order; they may be in the same frame. *Void* pages are gone. Nothing follows the *end*. *Settled* says
+//! that the rounds have converged. An entry covers at most 4,096 pages, and a frame at most 16,384.
 //!
-//! The proof in a frame's head is the BLAKE3 of the entries and the number, then of the BLAKE3 of each raw page: the source
-//! hashes a page once, to find out whether it sent it before, and to prove it. The *transcript* is the BLAKE3 of the heads of
-//! all frames in their order.
+//! The proof in a frame's head is the BLAKE3 of the entries and the number, then of the BLAKE3 of each raw page, so the
+//! source hashes a page once for both deduplication and the proof. The *transcript* is the BLAKE3 of all frame heads in
+//! order.
 //!
-//! Invariant: what the source sends is bounded before it is believed, and proved before it is used.
+//! Invariant: the source's input is bounded before it is parsed, and verified before it is used.
 
 use std::io::{self, Read};
 use std::ops::Range;
 
-use super::known::{Known, Place};
-use crate::pages::frame::{Frame, HEAD, Packer};
-use crate::pages::wire::{self, BATCH_PAGES_MAX, RUN_MAX, array, checked, narrow};
+use super::dedup::{DedupIndex, PageId};
+use crate::pages::frame::{Frame, HEAD, Packer, array, narrow};
+use crate::pages::wire::{self, BATCH_PAGES_MAX, RUN_MAX, checked};
 use crate::pages::{WireError, bytes, page_bytes, page_size, zero_page};
 
 const GREETING: [u8; 9] = *b"gwcopy\0\0\x01";
@@ -66,7 +65,7 @@ pub(super) fn received(stream: &mut impl Read) -> io::Result<u64> {
 /// What follows the kind of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Run {
-    place: Place,
+    place: PageId,
     pages: u32,
 }
 
@@ -75,7 +74,7 @@ enum Open {
     Raw,
     Zero,
     /// Where it would go on.
-    Repeat(Place),
+    Repeat(PageId),
 }
 
 /// Writes frames.
@@ -88,7 +87,7 @@ pub(super) struct Encoder {
     pages: u64,
     /// The last entry, whose run may go on: what it is, its place in `entries`, and its run.
     open: Option<(Open, usize, Run)>,
-    known: Known,
+    dedup: DedupIndex,
     packer: Packer,
     transcript: blake3::Hasher,
 }
@@ -102,7 +101,7 @@ impl Encoder {
             raw: 0,
             pages: 0,
             open: None,
-            known: Known::default(),
+            dedup: DedupIndex::default(),
             packer: Packer::new()?,
             transcript: blake3::Hasher::new(),
         })
@@ -123,21 +122,21 @@ impl Encoder {
         }
     }
 
-    fn page(&mut self, place: Place, page: &[u8]) {
+    fn page(&mut self, place: PageId, page: &[u8]) {
         if page == zero_page() {
-            self.known.forget(place);
+            self.dedup.forget(place);
             return self.add(Open::Zero, place, 1);
         }
         let hash = blake3::hash(page);
-        match self.known.find(&hash) {
+        match self.dedup.find(&hash) {
             // The target has it where it belongs: it was written with what it held before.
             Some(same) if same == place => {}
             Some(other) => {
-                self.known.forget(place);
+                self.dedup.forget(place);
                 self.add(Open::Repeat(other), place, 1);
             }
             None => {
-                self.known.put(place, hash);
+                self.dedup.put(place, hash);
                 self.raw += 1;
                 self.hashes.extend(hash.as_bytes());
                 self.body.extend(page);
@@ -153,7 +152,7 @@ impl Encoder {
         if pages == 0 {
             return 0;
         }
-        (0..pages).for_each(|index| self.known.forget((pid, range.start + index * page_size())));
+        (0..pages).for_each(|index| self.dedup.forget((pid, range.start + index * page_size())));
         self.open = None;
         self.pages += pages;
         self.head(4, Run { place: (pid, range.start), pages: narrow(pages) });
@@ -171,7 +170,7 @@ impl Encoder {
         self.entries.push(5);
     }
 
-    fn add(&mut self, what: Open, place: Place, pages: u32) {
+    fn add(&mut self, what: Open, place: PageId, pages: u32) {
         self.pages += u64::from(pages);
         if let Some((open, at, run)) = &mut self.open
             && *open == what
@@ -233,7 +232,7 @@ impl Encoder {
     }
 }
 
-fn next((pid, address): Place, pages: u32) -> Place {
+fn next((pid, address): PageId, pages: u32) -> PageId {
     (pid, address + u64::from(pages) * page_size())
 }
 
@@ -245,10 +244,10 @@ fn proof(entries: &[u8], hashes: &[u8]) -> blake3::Hash {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Entry {
     /// Their bytes, in [`Reader::body`].
-    Raw(Place, Range<usize>),
-    Zero(Place, u32),
-    Repeat(Place, u32, Place),
-    Void(Place, u32),
+    Raw(PageId, Range<usize>),
+    Zero(PageId, u32),
+    Repeat(PageId, u32, PageId),
+    Void(PageId, u32),
 }
 
 /// Reads frames.
@@ -276,9 +275,9 @@ impl Reader {
         if !frame.proved_by(&proof_of(raw, entries)) {
             return Err(WireError::Damaged);
         }
-        let marks = parse(&entries[..entries.len() - TRAILER], raw.len(), &mut self.entries)?;
-        self.ended = marks.ended;
-        self.settled |= marks.settled;
+        let flags = parse(&entries[..entries.len() - TRAILER], raw.len(), &mut self.entries)?;
+        self.ended = flags.ended;
+        self.settled |= flags.settled;
         self.transcript.update(&frame.head);
         self.wire_bytes += frame.wire_bytes;
         self.body = frame.body;
@@ -305,42 +304,42 @@ pub(super) fn proof_of(raw: &[u8], entries: &[u8]) -> blake3::Hash {
 
 /// The raw pages, and the rest.
 pub(super) fn halves(body: &[u8]) -> Result<(&[u8], &[u8]), WireError> {
-    let (_, number) = body.split_last_chunk::<TRAILER>().ok_or(WireError::Broken("a body without its end"))?;
+    let (_, number) = body.split_last_chunk::<TRAILER>().ok_or(WireError::Broken("body without a trailer"))?;
     let pages = u32::from_le_bytes(*number);
     let raw = bytes(u64::from(pages));
     if pages as usize > BATCH_PAGES_MAX || raw + TRAILER > body.len() {
-        return Err(WireError::Broken("more raw pages than a frame has"));
+        return Err(WireError::Broken("too many raw pages in a frame"));
     }
     Ok(body.split_at(raw))
 }
 
-/// What a frame says beside its pages.
+/// A frame's control entries.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-struct Marks {
+struct FrameFlags {
     settled: bool,
     ended: bool,
 }
 
-fn parse(mut from: &[u8], raw: usize, into: &mut Vec<Entry>) -> Result<Marks, WireError> {
-    let short = |_| WireError::Broken("an entry that ends early");
+fn parse(mut from: &[u8], raw: usize, into: &mut Vec<Entry>) -> Result<FrameFlags, WireError> {
+    let short = |_| WireError::Broken("truncated entry");
     let (mut used, mut total) = (0, 0_u64);
-    let mut marks = Marks::default();
+    let mut flags = FrameFlags::default();
     while let Some((&kind, rest)) = from.split_first() {
         from = rest;
         if kind == 5 {
             let last = from.is_empty() && used == raw;
-            marks.ended = true;
-            return if last { Ok(marks) } else { Err(WireError::Broken("something after the end")) };
+            flags.ended = true;
+            return if last { Ok(flags) } else { Err(WireError::Broken("data after the end marker")) };
         }
         if kind == 6 {
-            marks.settled = true;
+            flags.settled = true;
             continue;
         }
         let (place, pages) = (place(&mut from)?, u32::from_le_bytes(array(&mut from).map_err(short)?));
         checked(place.1, pages)?;
         total += u64::from(pages);
         if total > FRAME_PAGES_MAX {
-            return Err(WireError::Broken("more pages than a frame may speak of"));
+            return Err(WireError::Broken("too many pages in a frame"));
         }
         into.push(match kind {
             1 => {
@@ -355,17 +354,17 @@ fn parse(mut from: &[u8], raw: usize, into: &mut Vec<Entry>) -> Result<Marks, Wi
                 Entry::Repeat(place, pages, others)
             }
             4 => Entry::Void(place, pages),
-            _ => return Err(WireError::Broken("an entry of an unknown kind")),
+            _ => return Err(WireError::Broken("unknown entry kind")),
         });
         if used > raw {
             break;
         }
     }
-    if used == raw { Ok(marks) } else { Err(WireError::Broken("other raw pages than the entries say")) }
+    if used == raw { Ok(flags) } else { Err(WireError::Broken("the raw pages do not match the entries")) }
 }
 
-fn place(from: &mut &[u8]) -> Result<Place, WireError> {
-    let short = |_| WireError::Broken("an entry that ends early");
+fn place(from: &mut &[u8]) -> Result<PageId, WireError> {
+    let short = |_| WireError::Broken("truncated entry");
     let pid = i32::from_le_bytes(array(from).map_err(short)?);
     Ok((pid, u64::from_le_bytes(array(from).map_err(short)?)))
 }

@@ -1,22 +1,24 @@
-//! Filling memory that tasks share: a page that one of them is given, all have. Whoever waited for it in any is woken.
+//! Fills shared anonymous memory: a page filled through one task appears in all, and its waiters in every task are
+//! woken.
 //!
-//! What came ahead of it may have been written since. So the source is asked about that first, while CRIU still restores: its
-//! answer costs the link next to nothing, and most pages are in their place when the tasks run.
+//! Pre-copied shared pages may be stale, so the source is asked to confirm them first, while CRIU still restores.
+//! Confirmations cost almost no bandwidth, and most pages are in place when the tasks resume.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::super::fill::{AGAIN, NO_MEMORY, Place, Served, Try};
+use super::super::fill::{AGAIN, FillOutcome, FillTarget, NO_MEMORY, ServedSpace};
 use super::super::image::LazyRun;
-use super::super::pace::PUSH;
-use super::super::service::{Origin, ServiceError};
 use super::super::space::{Fault, Run, Space};
 use super::super::store::Store;
 use super::super::uffd::Filled;
 use super::super::wire::Request;
-use super::super::work::Work;
 use super::super::{bytes, page_size};
 use super::SharedMemory;
+use crate::pages::error::ServiceError;
+use crate::pages::push_window::PUSH;
+use crate::pages::state::Origin;
+use crate::pages::worker::Worker;
 
 /// While CRIU restores.
 const UNWATCHED: Duration = Duration::from_millis(50);
@@ -29,7 +31,7 @@ pub(in super::super) struct SharedSpace {
     pub space: Space,
     /// By the same addresses.
     waiting: BTreeMap<u64, Vec<Waiter>>,
-    /// Runs that came ahead, and that the source was not asked about yet.
+    /// Runs that were pre-copied, and that the source was not asked about yet.
     unsure: Vec<Run>,
 }
 
@@ -54,7 +56,7 @@ impl SharedSpace {
         Self { mapped, space, waiting: BTreeMap::new(), unsure }
     }
 
-    /// The next run to ask for. Until tasks wait for what they miss, only what came ahead: the rest would have no place.
+    /// The next run to ask for. Until tasks wait for what they miss, only what was pre-copied: the rest would have no place.
     pub fn next_push(&mut self, watched: bool) -> Option<Run> {
         match self.unsure.pop() {
             Some(run) => Some(self.space.asked(run)),
@@ -74,13 +76,16 @@ impl SharedSpace {
     }
 }
 
-impl Work {
+impl Worker {
     /// Has the kernel stop whoever touches a missing page of shared memory. CRIU has mapped it by now.
     pub(in super::super) fn watch_shared(&mut self) -> Result<(), ServiceError> {
         for served in self.state.spaces.values() {
             for range in served.space.windows.ranges() {
                 let watched = served.uffd.watch(range);
-                watched.map_err(|source| ServiceError::System { what: "watch memory that tasks share", source })?;
+                watched.map_err(|source| ServiceError::System {
+                    what: "register shared memory with userfaultfd",
+                    source,
+                })?;
             }
         }
         Ok(())
@@ -114,14 +119,14 @@ impl Work {
         self.state.shared.iter().position(|shared| shared.mapped.home == pid && shared.space.has(image))
     }
 
-    /// Pages hold what came ahead.
+    /// Pages hold what was pre-copied.
     pub(in super::super) fn is_the_same(&mut self, pid: i32, image: u64, pages: u64) -> Result<(), ServiceError> {
         let Some(index) = self.shared_at(pid, image) else { return Ok(()) };
         self.state.shared[index].space.stored(image, pages);
         if self.shared_is_watched() { self.fill_stored_shared(index, image, pages) } else { Ok(()) }
     }
 
-    /// Fills pages that came ahead and hold still.
+    /// Fills pages that were pre-copied and hold still.
     pub(in super::super) fn fill_stored_shared(
         &mut self,
         index: usize,
@@ -133,7 +138,7 @@ impl Work {
         content.resize(bytes(pages), 0);
         let filled = match self.store.read(pid, image, &mut content) {
             Ok(()) => {
-                let filled = self.fill(Place::Shared(index), pid, image, pages, Some(&content), Origin::Store);
+                let filled = self.fill(FillTarget::Shared(index), pid, image, pages, Some(&content), Origin::Store);
                 self.store.placed(pid, image, pages);
                 filled
             }
@@ -155,16 +160,17 @@ impl Work {
         pages: u64,
         content: Option<&[u8]>,
         origin: Origin,
-    ) -> Result<Try, ServiceError> {
+    ) -> Result<FillOutcome, ServiceError> {
         if !self.shared_is_watched() {
             // It is tried at once when they are.
-            return Ok(Try::After(UNWATCHED));
+            return Ok(FillOutcome::After(UNWATCHED));
         }
         let (mut at, end) = (image, image + pages * page_size());
         let (mut width, mut events) = (pages, 0);
         while let Some(run) = self.state.shared[index].space.locate(at, (end - at) / page_size()).first().copied() {
             at = run.image;
-            let window = |(id, served): (&u64, &Served)| served.space.windows.locate(index, at).map(|here| (*id, here));
+            let window =
+                |(id, served): (&u64, &ServedSpace)| served.space.windows.locate(index, at).map(|here| (*id, here));
             let Some((id, here)) = self.state.spaces.iter().find_map(window) else {
                 // No task can see it any more.
                 self.state.shared[index].space.remove(at..at + page_size());
@@ -184,7 +190,7 @@ impl Work {
                     self.state.progress.there += 1;
                     self.shared_arrived(index, at, 1);
                 }
-                Filled::Bytes(_) | Filled::Again if events == 3 => return Ok(Try::After(AGAIN)),
+                Filled::Bytes(_) | Filled::Again if events == 3 => return Ok(FillOutcome::After(AGAIN)),
                 Filled::Bytes(_) | Filled::Again => {
                     events += 1;
                     self.read_events(id)?;
@@ -193,11 +199,11 @@ impl Work {
                 Filled::NotMapped if width > 1 => width = width.div_ceil(2),
                 // All events before this are acted on: it lies in a mapping that is watched no more.
                 Filled::NotMapped => served.space.windows.unmap(&(here.start..here.start + page_size())),
-                Filled::NoMemory => return Ok(Try::After(NO_MEMORY)),
-                Filled::Dead => self.let_go(id)?,
+                Filled::NoMemory => return Ok(FillOutcome::After(NO_MEMORY)),
+                Filled::Dead => self.close_space(id)?,
             }
         }
-        Ok(Try::Done)
+        Ok(FillOutcome::Done)
     }
 
     /// Pages are there now: whoever waited for them runs.

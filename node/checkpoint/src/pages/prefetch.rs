@@ -1,10 +1,10 @@
-//! Pages that go along with the images: those that a restored task is likely to touch first.
+//! Prefetch: sends with the images the pages that a restored task is likely to touch first.
 //!
-//! Each page that CRIU or a thread touches before it is there costs a round trip, one after the other, while the container
-//! stands: ten of them as long as everything else that CRIU does. Which they are is not known, but that they lie apart: tops of
-//! stacks, variables of threads. Long runs of written pages are data. So the shortest runs go along.
+//! Each missing page that CRIU or a thread touches adds a round trip to the downtime; ten of them take as long as all
+//! the rest of CRIU's restore. These pages are not known in advance, but they are isolated: tops of stacks,
+//! thread-local variables. Long runs of written pages are data. So the shortest runs are prefetched.
 //!
-//! As a file, compressed with zstd:
+//! The file is compressed with zstd:
 //!
 //! | bytes | |
 //! | --- | --- |
@@ -29,17 +29,17 @@ const PAGES_MAX: usize = 128;
 /// The fastest: stacks are mostly zeros.
 const LEVEL: i32 = 1;
 
-/// Why no pages go along. Without them the handoff goes on.
+/// Why prefetching failed. The handoff continues without it.
 #[derive(Debug, thiserror::Error)]
-pub enum AlongError {
+pub enum PrefetchError {
     /// Which pages are missing is not known.
-    #[error("find out which pages the images leave out")]
+    #[error("read the lazy pages from the images")]
     Image(#[from] ImageError),
     /// A task cannot be read.
-    #[error("read the memory of a task that stands")]
+    #[error("read the memory of a frozen task")]
     Read(#[from] dirty::Error),
     /// The bytes are not what [`pack`] makes.
-    #[error("the pages that came along are of another version, or damaged")]
+    #[error("the prefetched pages are corrupt or have an unsupported version")]
     Malformed,
     /// Compression failed.
     #[error("compress pages")]
@@ -50,8 +50,8 @@ pub enum AlongError {
 /// them and as they are named here.
 ///
 /// # Errors
-/// [`AlongError`].
-pub fn pack(images: &Path, tasks: &[(i32, i32)], valid: &Valid) -> Result<Vec<u8>, AlongError> {
+/// [`PrefetchError`].
+pub fn pack(images: &Path, tasks: &[(i32, i32)], valid: &Valid) -> Result<Vec<u8>, PrefetchError> {
     let mut runs: Vec<(i32, i32, Range<u64>)> = Vec::new();
     // Zombies have no memory.
     let live = tasks.iter().filter(|(image, _)| images.join(format!("mm-{image}.img")).exists());
@@ -79,26 +79,26 @@ pub fn pack(images: &Path, tasks: &[(i32, i32)], valid: &Valid) -> Result<Vec<u8
             packed.extend(page);
         }
     }
-    zstd::bulk::compress(&packed, LEVEL).map_err(AlongError::Compress)
+    zstd::bulk::compress(&packed, LEVEL).map_err(PrefetchError::Compress)
 }
 
 /// The pages that [`pack`] has packed, and all that `rest` has.
 ///
 /// # Errors
-/// [`AlongError::Malformed`].
-pub fn unpack(bytes: &[u8], rest: Box<dyn Store>) -> Result<Box<dyn Store>, AlongError> {
+/// [`PrefetchError::Malformed`].
+pub fn unpack(bytes: &[u8], rest: Box<dyn Store>) -> Result<Box<dyn Store>, PrefetchError> {
     let record = RECORD_HEAD + page_bytes();
-    let unpacked = zstd::bulk::decompress(bytes, 1 + record * PAGES_MAX).map_err(|_| AlongError::Malformed)?;
-    let Some((&VERSION, records)) = unpacked.split_first() else { return Err(AlongError::Malformed) };
+    let unpacked = zstd::bulk::decompress(bytes, 1 + record * PAGES_MAX).map_err(|_| PrefetchError::Malformed)?;
+    let Some((&VERSION, records)) = unpacked.split_first() else { return Err(PrefetchError::Malformed) };
     if !records.len().is_multiple_of(record) {
-        return Err(AlongError::Malformed);
+        return Err(PrefetchError::Malformed);
     }
-    let mut along = MemoryStore::default();
+    let mut prefetched = MemoryStore::default();
     for record in records.chunks_exact(record) {
-        let (pid, address, page) = split(record).ok_or(AlongError::Malformed)?;
-        along.insert(pid, address, page);
+        let (pid, address, page) = split(record).ok_or(PrefetchError::Malformed)?;
+        prefetched.insert(pid, address, page);
     }
-    Ok(Box::new(Along { along, rest }))
+    Ok(Box::new(PrefetchStore { prefetched, rest }))
 }
 
 fn split(record: &[u8]) -> Option<(i32, u64, &[u8])> {
@@ -109,24 +109,24 @@ fn split(record: &[u8]) -> Option<(i32, u64, &[u8])> {
     Some((i32::from_le_bytes(*pid), address, page))
 }
 
-/// What came along first, for what came ahead may be older.
-struct Along {
-    along: MemoryStore,
+/// A store that prefers prefetched pages, since pre-copied ones may be older.
+struct PrefetchStore {
+    prefetched: MemoryStore,
     rest: Box<dyn Store>,
 }
 
-impl Store for Along {
+impl Store for PrefetchStore {
     fn ranges(&self, pid: i32) -> Vec<Range<u64>> {
-        ranges::union(&self.along.ranges(pid), &self.rest.ranges(pid))
+        ranges::union(&self.prefetched.ranges(pid), &self.rest.ranges(pid))
     }
 
     fn read(&self, pid: i32, address: u64, into: &mut [u8]) -> io::Result<()> {
         let all = address..address + into.len() as u64;
-        if !self.along.overlaps(pid, &all) {
+        if !self.prefetched.overlaps(pid, &all) {
             return self.rest.read(pid, address, into);
         }
         for (page, address) in into.chunks_exact_mut(page_bytes()).zip(all.step_by(page_bytes())) {
-            if self.along.read(pid, address, page).is_err() {
+            if self.prefetched.read(pid, address, page).is_err() {
                 self.rest.read(pid, address, page)?;
             }
         }
@@ -134,7 +134,8 @@ impl Store for Along {
     }
 
     fn zeros(&self, pid: i32, address: u64, pages: u64) -> bool {
-        !self.along.overlaps(pid, &(address..address + pages * page_size())) && self.rest.zeros(pid, address, pages)
+        !self.prefetched.overlaps(pid, &(address..address + pages * page_size()))
+            && self.rest.zeros(pid, address, pages)
     }
 
     fn had(&self, pid: i32, address: u64, pages: u64) -> bool {
@@ -196,7 +197,7 @@ mod tests {
         odd.extend(vec![0; RECORD_HEAD + page_bytes()]);
         odd[5] = 1;
         for bytes in [vec![], compressed(&[]), compressed(&[2]), compressed(&[VERSION, 0]), compressed(&odd)] {
-            assert!(matches!(unpack(&bytes, Box::new(MemoryStore::default())), Err(AlongError::Malformed)));
+            assert!(matches!(unpack(&bytes, Box::new(MemoryStore::default())), Err(PrefetchError::Malformed)));
         }
         let many = vec![(1, 5, 2); 129];
         assert!(unpack(&packed(&many), Box::new(MemoryStore::default())).is_err(), "more than ever go along");

@@ -1,27 +1,25 @@
-//! Memory that CRIU does not see in a dump.
+//! Hides private anonymous memory from CRIU during a lazy dump.
 //!
-//! CRIU asks the kernel which pages of a task lie in memory and moves each of them through a pipe, also those that its images
-//! leave out: 150 ms a gigabyte, while the tasks stand. Here it does not learn of them. A library that is loaded into CRIU
-//! ahead of its own (`preload.rs`) hands its question (`PAGEMAP_SCAN`, one for each mapping) to us; the answer is the kernel's
-//! without private anonymous memory. Afterwards what was left out is added to CRIU's page maps as what it would have been:
-//! lazy, to be had from the standing tasks.
+//! CRIU asks the kernel which pages of a task are resident and moves each through a pipe, even those that its images
+//! omit: 150 ms of downtime per gigabyte. A preloaded library (`preload.rs`) forwards that query (`PAGEMAP_SCAN`, one
+//! per mapping) to this module, which returns the kernel's result without private anonymous memory. After the dump, the
+//! excluded pages are added to CRIU's page maps as lazy pages, to be read from the frozen tasks.
 //!
 //! ```text
-//! criu                             us                              kernel
+//! criu                             this module                     kernel
 //!  |  ioctl(PAGEMAP_SCAN) --------->|                                |
-//!  |                                |  the same, of the same task -->|
-//!  |<--- regions, memory left out --|  (process_vm_writev)           |
-//!  |<-- how many, the call's value -|                                |
+//!  |                                |  same query, same task ------->|
+//!  |<------------ filtered regions -|  (process_vm_writev)           |
+//!  |<- their count: the return value|                                |
 //! ```
 //!
-//! Likewise what CRIU reads of `smaps` is told without counting pages, if the tasks [were looked at](Unseen::look_at) before: see
-//! [`flags`](crate::dirty::flags).
+//! CRIU's reads of `smaps` are answered without counting pages, if the tasks [were inspected](ExcludedMemory::look_at)
+//! before the freeze: see [`flags`](crate::dirty::flags). Shared anonymous memory is excluded too: see
+//! [`shared`](super::shared).
 //!
-//! So is memory that tasks share without a file: see [`shared`](super::shared).
-//!
-//! Where the library cannot be loaded (a CRIU that is linked statically), or a question is not as expected, the kernel answers
-//! CRIU itself: slower, and right. Why not a seccomp filter: a tracer that has one may not trace a task that has one, and
-//! Docker's containers do.
+//! If the library cannot be loaded (a statically linked CRIU) or a query is unexpected, the kernel answers CRIU
+//! directly, which is slower but correct. A seccomp filter cannot replace the library: a tracer with a filter may not
+//! trace a task with one, and Docker's containers have one.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -39,8 +37,8 @@ use nix::sys::uio::{RemoteIoVec, process_vm_readv, process_vm_writev};
 use nix::unistd::Pid;
 
 use super::Error;
-use super::conversation::pair;
-use super::shared::Commons;
+use super::shared::ExcludedShared;
+use super::socket::pair;
 use crate::dirty::flags::Flags;
 use crate::dirty::memory::{Memory, Region, ScanRequest};
 use crate::dirty::ranges;
@@ -64,21 +62,21 @@ const PAGES: u64 = 0;
 const MAPPINGS: u64 = 1;
 const SHARED: u64 = 2;
 
-/// Answers one CRIU's questions, in a thread of its own that ends with that CRIU.
+/// Answers one CRIU's memory queries, in a thread of its own that ends with that CRIU.
 #[derive(Debug)]
-pub(super) struct Unseen {
-    seen: Arc<Mutex<Seen>>,
+pub(super) struct ExcludedMemory {
+    seen: Arc<Mutex<Exclusions>>,
 }
 
 /// What was asked about, and what was left out, by process id.
 #[derive(Debug, Default)]
-struct Seen {
+struct Exclusions {
     /// The first task of a lazy dump; until that begins, the kernel answers.
     hiding: Option<u32>,
     tasks: BTreeMap<i32, Task>,
     /// Of the mappings that tasks had while they ran.
     flags: BTreeMap<i32, Flags>,
-    commons: Commons,
+    shared: ExcludedShared,
 }
 
 #[derive(Debug)]
@@ -89,11 +87,11 @@ struct Task {
     left_out: Vec<Range<u64>>,
 }
 
-impl Unseen {
-    /// Serves the CRIU with this pid at our end of [`Loaded`]'s socket.
+impl ExcludedMemory {
+    /// Serves the CRIU with this pid at our end of [`Preload`]'s socket.
     pub fn start(criu: u32, questions: OwnedFd) -> Result<Self, Error> {
         let criu = i32::try_from(criu).map_err(|_| Error::Tree { pid: 0, reason: "CRIU has no pid".into() })?;
-        let seen = Arc::new(Mutex::new(Seen::default()));
+        let seen = Arc::new(Mutex::new(Exclusions::default()));
         let state = Arc::clone(&seen);
         let serve = move || {
             while let Some(question) = next(&questions) {
@@ -105,11 +103,11 @@ impl Unseen {
         std::thread::Builder::new()
             .name("criu-unseen".into())
             .spawn(serve)
-            .map_err(Error::system("start a thread for CRIU's questions"))?;
+            .map_err(Error::system("start the thread that answers CRIU's memory queries"))?;
         Ok(Self { seen })
     }
 
-    /// Learns of a task that runs still what would take long once it stands.
+    /// Learns of a task that runs still what would take long once it is frozen.
     pub fn look_at(&self, pid: u32) {
         let known = i32::try_from(pid).ok().and_then(|pid| Some((pid, Flags::of(pid).ok()??)));
         lock(&self.seen).flags.extend(known);
@@ -125,7 +123,7 @@ impl Unseen {
     pub fn complete(&self, images: &Path, pids: &[(u32, u32)]) -> Result<(), Error> {
         let mut seen = lock(&self.seen);
         seen.hiding = None;
-        seen.commons.complete(images, pids)?;
+        seen.shared.complete(images, pids)?;
         for (image_pid, pid) in pids {
             let task = i32::try_from(*pid).ok().and_then(|pid| seen.tasks.remove(&pid));
             if let Some(task) = task.filter(|task| !task.left_out.is_empty()) {
@@ -134,13 +132,15 @@ impl Unseen {
             }
         }
         match seen.tasks.iter().find(|(_, task)| !task.left_out.is_empty()) {
-            Some((pid, _)) => Err(Error::Tree { pid: *pid, reason: "its memory is in no image: it is no task".into() }),
+            Some((pid, _)) => {
+                Err(Error::Tree { pid: *pid, reason: "the process has excluded memory but is not in the dump".into() })
+            }
             None => Ok(()),
         }
     }
 }
 
-impl Seen {
+impl Exclusions {
     /// The value of the call; nothing if the kernel is to answer.
     fn answer(&mut self, criu: i32, question: [u64; 3]) -> Option<i64> {
         let root = self.hiding?;
@@ -149,7 +149,7 @@ impl Seen {
             [MAPPINGS, process, file] => self.mappings(criu, process, file),
             [SHARED, file, _] => {
                 let file = format!("/proc/{criu}/fd/{file}");
-                self.commons.leave_out(root, Path::new(&file)).map(|()| 0)
+                self.shared.leave_out(root, Path::new(&file)).map(|()| 0)
             }
             _ => None,
         }
@@ -234,7 +234,7 @@ fn read_request(criu: i32, at: u64) -> Option<ScanRequest> {
     (request.only_looks() && (1..=REGIONS_MAX).contains(&request.vec_len())).then_some(request)
 }
 
-/// Whose folder in `/proc` a descriptor of CRIU's is, or whose file there.
+/// Whose directory in `/proc` a descriptor of CRIU's is, or whose file there.
 fn task_of(criu: i32, descriptor: u64, file: &str) -> Option<i32> {
     let link = std::fs::read_link(format!("/proc/{criu}/fd/{descriptor}")).ok()?;
     link.to_str()?.strip_prefix("/proc/")?.strip_suffix(file)?.parse().ok()
@@ -267,18 +267,18 @@ fn next(questions: &OwnedFd) -> Option<[u64; 3]> {
     Some(words.map(u64::from_ne_bytes))
 }
 
-fn lock(seen: &Mutex<Seen>) -> MutexGuard<'_, Seen> {
+fn lock(seen: &Mutex<Exclusions>) -> MutexGuard<'_, Exclusions> {
     seen.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// What a CRIU needs to ask us: the library as a file without a name, and its end of a socket.
-pub(super) struct Loaded {
+pub(super) struct Preload {
     library: OwnedFd,
     asks: OwnedFd,
 }
 
-impl Loaded {
-    /// With the other end of the socket, for [`Unseen::start`].
+impl Preload {
+    /// With the other end of the socket, for [`ExcludedMemory::start`].
     pub fn new() -> io::Result<(Self, OwnedFd)> {
         let mut file = File::from(memfd_create(c"godwit-unseen", MFdFlags::MFD_CLOEXEC)?);
         file.write_all(LIBRARY)?;
@@ -345,7 +345,7 @@ mod tests {
     /// The library's memcpy.
     type Copy = unsafe extern "C" fn(*mut libc::c_void, *const libc::c_void, usize) -> *mut libc::c_void;
 
-    fn loaded() -> Copy {
+    fn preload() -> Copy {
         let mut file = tempfile::NamedTempFile::new().expect("a file");
         file.write_all(LIBRARY).expect("written");
         let path = std::ffi::CString::new(file.path().as_os_str().as_encoded_bytes()).expect("a path");
@@ -367,7 +367,7 @@ mod tests {
         from[1007] = 7;
         to[LENGTH + 1] = 1;
         // SAFETY: both have room for it, and are two.
-        unsafe { loaded()(to.as_mut_ptr().cast(), from[1000..].as_ptr().cast(), LENGTH) };
+        unsafe { preload()(to.as_mut_ptr().cast(), from[1000..].as_ptr().cast(), LENGTH) };
         let middle = to.as_ptr().wrapping_add(LENGTH / 2).map_addr(|address| address & !0xffff);
         let mut pages = [0_u8; 16];
         // SAFETY: there is room for as many pages as that are.
@@ -393,7 +393,7 @@ mod tests {
             }
             expected[offsets[1]..][..length].copy_from_slice(&from[offsets[0]..][..length]);
             // SAFETY: both have room for it, and are two.
-            unsafe { loaded()(to[offsets[1]..].as_mut_ptr().cast(), from[offsets[0]..].as_ptr().cast(), length) };
+            unsafe { preload()(to[offsets[1]..].as_mut_ptr().cast(), from[offsets[0]..].as_ptr().cast(), length) };
             prop_assert!(to == expected);
         }
 

@@ -1,4 +1,5 @@
-//! A folder that paths cannot leave: the kernel resolves them beneath it and follows no link (`openat2`, Linux 5.6).
+//! A directory handle that confines paths: the kernel resolves them beneath it and follows no link (`openat2`, Linux
+//! 5.6).
 
 use std::fs::File;
 use std::io;
@@ -8,15 +9,15 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::{FallocateFlags, OFlag, OpenHow, ResolveFlag, fallocate, openat2};
 use nix::sys::stat::{Mode, mkdirat};
 
-/// An open folder.
+/// An open directory.
 #[derive(Debug)]
-pub struct Folder {
+pub struct Dir {
     fd: OwnedFd,
     path: PathBuf,
 }
 
-impl Folder {
-    /// Opens a folder.
+impl Dir {
+    /// Opens a directory.
     ///
     /// # Errors
     /// The kernel's.
@@ -42,15 +43,15 @@ impl Folder {
     /// Opens a file for reading.
     ///
     /// # Errors
-    /// The kernel's: `ELOOP` for a link, `EXDEV` for a path that leaves the folder.
+    /// The kernel's: `ELOOP` for a link, `EXDEV` for a path that leaves the directory.
     pub fn read(&self, path: &str) -> io::Result<File> {
         self.resolve(path, OFlag::O_RDONLY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK)
     }
 
-    /// Opens a file for reading and writing, with its folders; says whether it was there.
+    /// Opens a file for reading and writing, with its directories; says whether it was there.
     ///
     /// # Errors
-    /// As for [`Folder::read`].
+    /// As for [`Dir::read`].
     pub fn write(&self, path: &str) -> io::Result<(File, bool)> {
         match self.resolve(path, OFlag::O_RDWR | OFlag::O_NOFOLLOW) {
             Ok(file) => return Ok((file, true)),
@@ -67,7 +68,7 @@ impl Folder {
         Ok((file, false))
     }
 
-    /// Makes the folder's own entries durable.
+    /// Makes the directory's own entries durable.
     ///
     /// # Errors
     /// The kernel's.
@@ -106,7 +107,7 @@ mod tests {
         std::fs::create_dir(&inside).unwrap();
         symlink(outside.path(), inside.join("up")).unwrap();
         symlink(outside.path().join("secret"), inside.join("link")).unwrap();
-        let folder = Folder::open(&inside).unwrap();
+        let folder = Dir::open(&inside).unwrap();
         for path in ["../secret", "up/secret", "link", outside.path().join("secret").to_str().unwrap()] {
             assert!(folder.read(path).is_err(), "{path}");
             assert!(folder.write(path).is_err(), "{path}");
@@ -118,7 +119,7 @@ mod tests {
     #[test]
     fn a_file_is_made_with_its_folders_once() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::open(dir.path()).unwrap();
+        let folder = Dir::open(dir.path()).unwrap();
         assert!(!folder.write("a/b/c").unwrap().1);
         assert!(folder.write("a/b/c").unwrap().1);
     }

@@ -1,8 +1,8 @@
-//! The service's thread. It does all filling, and takes from four places, in this order: events of the tasks (through the
-//! guard), pages from the source, what could not be filled before, pages from the local store; and keeps as much asked for as
-//! the link carries.
+//! The page service's thread, which fills all pages. In order of priority it handles the tasks' events (through the
+//! guard), pages from the source, deferred fills, and pages from the local store. It keeps as many requests in flight
+//! as the link carries.
 //!
-//! Invariant: between asking the guard for events and having acted on them, no page is filled.
+//! Invariant: no page is filled between asking the guard for events and applying them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -16,29 +16,26 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::MsgFlags;
 
-use super::fill::{Later, Served};
+use super::error::ServiceError;
+use super::fill::{DeferredFill, ServedSpace};
+use super::guard_protocol::{GuardMessage, Packet, receive, send};
 use super::image::{lazy_runs, tasks_with_memory};
-use super::link::{Breaker, Heard, Inbox};
-use super::notes::{Note, Packet, receive, send};
-use super::pace::{PUSH, Pace, WINDOW_MAX};
+use super::link::{Breaker, Inbox, LinkEvent};
 use super::page_size;
-use super::service::{Event, Origin, Progress, ServiceError, Shared};
+use super::push_window::PushWindow;
 use super::shared::{self, SharedSpace, Windows};
-use super::space::{Fault, Run, Space};
+use super::space::{Fault, Space};
+use super::state::{Event, Progress, Shared};
 use super::store::Store;
 use super::takeover::Takeover;
 use super::uffd::Uffd;
-use super::wire::{Batch, Content, Request, WireError};
+use super::wire::Request;
 
 /// Longest wait: deadlines are checked this often.
 pub(super) const TICK_MS: u16 = 50;
 
-/// Pages that could not be filled yet, at most: all that is asked for ahead, and as much again that threads wait for. A source that
-/// sends more could take all memory.
-const LATER_MAX: u64 = 2 * WINDOW_MAX;
-
-/// The thread's own.
-pub(super) struct Work {
+/// The service thread's resources and state.
+pub(super) struct Worker {
     pub images: PathBuf,
     pub store: Box<dyn Store>,
     /// What was read from it last.
@@ -48,37 +45,37 @@ pub(super) struct Work {
     pub takeover: Takeover,
     pub shared: Arc<Shared>,
     pub breaker: Breaker,
-    pub inbox: Inbox<Heard>,
+    pub inbox: Inbox<LinkEvent>,
     pub tell: Sender<Event>,
     pub state: State,
 }
 
 /// What changes while it works.
 pub(super) struct State {
-    pub spaces: BTreeMap<u64, Served>,
+    pub spaces: BTreeMap<u64, ServedSpace>,
     /// Memory that they share.
     pub shared: Vec<SharedSpace>,
     /// While the history is heard: spaces that are no more, from which others were forked.
     ghosts: BTreeMap<u64, Space>,
-    /// Notes of the history that are still to come.
+    /// Messages of the history that are still to come.
     pub history: u64,
     /// What has happened to the tasks, for a guard that takes over.
-    pub happened: Vec<Note>,
+    pub event_log: Vec<GuardMessage>,
     /// Tasks that CRIU has handed over so far.
     handed: usize,
     /// CRIU has mapped all memory of all tasks.
     pub mapped: bool,
     /// Tasks wait for missing pages of shared memory.
     watched: bool,
-    pub later: Vec<Later>,
+    pub later: Vec<DeferredFill>,
     pub progress: Progress,
     /// Packets of the guard that came while the answer to a read was awaited.
     early: VecDeque<Packet>,
     /// Requests go here while there is a connection.
-    requests: Option<Sender<Request>>,
-    pace: Pace,
-    heard: Instant,
-    silent: bool,
+    pub requests: Option<Sender<Request>>,
+    pub push_window: PushWindow,
+    pub heard: Instant,
+    pub silent: bool,
 }
 
 impl State {
@@ -88,7 +85,7 @@ impl State {
             shared: Vec::new(),
             ghosts: BTreeMap::new(),
             history,
-            happened: Vec::new(),
+            event_log: Vec::new(),
             handed: 0,
             mapped: false,
             watched: false,
@@ -96,19 +93,19 @@ impl State {
             progress: Progress::default(),
             early: VecDeque::new(),
             requests: None,
-            pace: Pace::new(),
+            push_window: PushWindow::new(),
             heard: Instant::now(),
             silent: false,
         }
     }
 
     /// Bytes that could not be filled yet.
-    fn kept(&self) -> u64 {
-        self.later.iter().map(Later::bytes).sum()
+    pub fn kept(&self) -> u64 {
+        self.later.iter().map(DeferredFill::bytes).sum()
     }
 }
 
-impl Work {
+impl Worker {
     pub fn run(mut self) -> Result<(), ServiceError> {
         let served = self.serve();
         if let Err(ServiceError::GuardDied) = served
@@ -118,7 +115,7 @@ impl Work {
         }
         self.publish();
         if let Err(error) = &served {
-            tracing::warn!(error = error as &dyn std::error::Error, "the page service ends with pages missing");
+            tracing::warn!(error = error as &dyn std::error::Error, "the page service ended with pages missing");
             self.breaker.stop();
         }
         served
@@ -130,9 +127,9 @@ impl Work {
         self.state.progress.lazy = self.state.shared.iter().map(|shared| shared.space.missing()).sum();
         // Nothing is filled before all is known that has happened.
         while self.state.history > 0 {
-            if let Some((notes, descriptors)) = self.packet(MsgFlags::empty())? {
-                self.state.history = self.state.history.saturating_sub(notes.len() as u64);
-                self.act(notes, descriptors)?;
+            if let Some((messages, descriptors)) = self.packet(MsgFlags::empty())? {
+                self.state.history = self.state.history.saturating_sub(messages.len() as u64);
+                self.act(messages, descriptors)?;
             }
         }
         self.state.ghosts.clear();
@@ -148,7 +145,7 @@ impl Work {
             let tried = self.try_again()?;
             self.ask_ahead();
             let stored = self.fill_from_store()?;
-            self.let_go_of_the_complete()?;
+            self.close_complete_spaces()?;
             self.publish();
             if self.complete() {
                 return self.finish();
@@ -192,16 +189,16 @@ impl Work {
     fn hear_guard(&mut self) -> Result<(), ServiceError> {
         loop {
             match self.packet(MsgFlags::MSG_DONTWAIT) {
-                Ok(Some((notes, descriptors))) => self.act(notes, descriptors)?,
+                Ok(Some((messages, descriptors))) => self.act(messages, descriptors)?,
                 Ok(None) => return Ok(()),
-                Err(_) => return self.have_another_guard(),
+                Err(_) => return self.respawn_guard(),
             }
         }
     }
 
     fn packet(&mut self, flags: MsgFlags) -> Result<Option<Packet>, ServiceError> {
         match receive(&*self.shared.guard(), flags) {
-            Ok((notes, _)) if notes.is_empty() => Err(ServiceError::GuardDied),
+            Ok((messages, _)) if messages.is_empty() => Err(ServiceError::GuardDied),
             Ok(packet) => Ok(Some(packet)),
             Err(Errno::EAGAIN) => Ok(None),
             Err(_) => Err(ServiceError::GuardDied),
@@ -211,14 +208,14 @@ impl Work {
     /// Has the guard take the events of a space, and acts on them.
     pub(super) fn read_events(&mut self, id: u64) -> Result<(), ServiceError> {
         loop {
-            self.takeover.desk.clear();
-            self.tell_guard(&Note::Read { id })?;
+            self.takeover.event_page.clear();
+            self.tell_guard(&GuardMessage::Read { id })?;
             if self.hear_events(id)? {
                 break;
             }
         }
-        while let Some((notes, descriptors)) = self.state.early.pop_front() {
-            self.act(notes, descriptors)?;
+        while let Some((messages, descriptors)) = self.state.early.pop_front() {
+            self.act(messages, descriptors)?;
         }
         Ok(())
     }
@@ -232,11 +229,11 @@ impl Work {
                 Err(_) => {
                     let taken = self.takeover.taken(id)?;
                     self.act(taken, Vec::new())?;
-                    self.have_another_guard()?;
+                    self.respawn_guard()?;
                     return Ok(false);
                 }
             };
-            if matches!(packet.0.first(), Some(Note::Events { .. })) {
+            if matches!(packet.0.first(), Some(GuardMessage::Events { .. })) {
                 self.act(packet.0, packet.1)?;
                 return Ok(true);
             }
@@ -245,49 +242,49 @@ impl Work {
     }
 
     /// Tells the guard something, or the one that takes over from it.
-    pub(super) fn tell_guard(&mut self, note: &Note) -> Result<(), ServiceError> {
-        while send(&*self.shared.guard(), std::slice::from_ref(note), &[]).is_err() {
-            self.have_another_guard()?;
+    pub(super) fn tell_guard(&mut self, message: &GuardMessage) -> Result<(), ServiceError> {
+        while send(&*self.shared.guard(), std::slice::from_ref(message), &[]).is_err() {
+            self.respawn_guard()?;
         }
         Ok(())
     }
 
-    fn act(&mut self, notes: Vec<Note>, descriptors: Vec<OwnedFd>) -> Result<(), ServiceError> {
+    fn act(&mut self, messages: Vec<GuardMessage>, descriptors: Vec<OwnedFd>) -> Result<(), ServiceError> {
         let mut descriptors = descriptors.into_iter();
-        for note in notes {
-            if note.is_history() {
-                self.state.happened.push(note.clone());
+        for message in messages {
+            if message.is_history() {
+                self.state.event_log.push(message.clone());
             }
-            match note {
-                Note::Space { id, pid, parent } => {
+            match message {
+                GuardMessage::Space { id, pid, parent } => {
                     let fd = descriptors.next().ok_or(ServiceError::GuardDied)?;
                     self.take_space(id, pid, parent, fd)?;
                 }
-                Note::Ghost { id, pid, parent } => {
+                GuardMessage::Ghost { id, pid, parent } => {
                     self.state.handed += usize::from(parent.is_none());
                     let space = self.first(pid, parent)?;
                     self.state.ghosts.insert(id, space);
                 }
-                Note::Fault { id, address } => self.fault(id, address)?,
-                Note::Remap { id, from, to, bytes } => {
+                GuardMessage::Fault { id, address } => self.fault(id, address)?,
+                GuardMessage::Remap { id, from, to, bytes } => {
                     self.state.progress.changes += 1;
                     let moved = from..from.saturating_add(bytes);
                     self.change(id, moved, |space| space.remap(from, to, bytes));
                 }
-                Note::Remove { id, range } => {
+                GuardMessage::Remove { id, range } => {
                     self.state.progress.changes += 1;
                     self.change(id, range.clone(), |space| space.remove(range));
                 }
-                Note::Unmap { id, range } => {
+                GuardMessage::Unmap { id, range } => {
                     self.state.progress.changes += 1;
                     self.change(id, range.clone(), |space| space.unmap(range));
                 }
-                Note::Finished { zombies } => {
+                GuardMessage::Finished { zombies } => {
                     (self.state.progress.restored, self.state.progress.zombies) = (true, zombies);
                     self.store.tasks_run();
                     self.all_is_mapped();
                 }
-                Note::Broken => return Err(ServiceError::RestoreBroke),
+                GuardMessage::Broken => return Err(ServiceError::RestoreBroke),
                 _ => {}
             }
         }
@@ -334,7 +331,7 @@ impl Work {
         let uffd = Uffd::new(fd).map_err(system("prepare a userfaultfd"))?;
         // Threads that waited under a service before us fault again.
         uffd.wake_all().map_err(system("wake waiting threads"))?;
-        self.state.spaces.insert(id, Served { pid, uffd, space, waiting: BTreeMap::new() });
+        self.state.spaces.insert(id, ServedSpace { pid, uffd, space, waiting: BTreeMap::new() });
         Ok(())
     }
 
@@ -352,14 +349,14 @@ impl Work {
     }
 
     /// A space has ended, or lacks nothing any more: both descriptors of it are closed.
-    pub(super) fn let_go(&mut self, id: u64) -> Result<(), ServiceError> {
+    pub(super) fn close_space(&mut self, id: u64) -> Result<(), ServiceError> {
         self.state.spaces.remove(&id);
-        self.tell_guard(&Note::Gone { id })
+        self.tell_guard(&GuardMessage::Gone { id })
     }
 
     /// Closing descriptors early keeps a process that forks often from using them all up. That a task has ended is seen when a
     /// page of it is filled, or here while none can come.
-    fn let_go_of_the_complete(&mut self) -> Result<(), ServiceError> {
+    fn close_complete_spaces(&mut self) -> Result<(), ServiceError> {
         if !self.state.mapped {
             return Ok(());
         }
@@ -370,10 +367,10 @@ impl Work {
             shared.any(|(index, shared)| shared.space.missing() > 0 && space.windows.shows(index))
         };
         let has_all = |space: &Space| space.missing() == 0 && !lacks_shared(space);
-        let needs_none = |served: &Served| has_all(&served.space) || none_comes && !served.uffd.lives();
-        let complete = |(id, served): (&u64, &Served)| needs_none(served).then_some(*id);
+        let needs_none = |served: &ServedSpace| has_all(&served.space) || none_comes && !served.uffd.lives();
+        let complete = |(id, served): (&u64, &ServedSpace)| needs_none(served).then_some(*id);
         let complete: Vec<u64> = self.state.spaces.iter().filter_map(complete).collect();
-        complete.into_iter().try_for_each(|id| self.let_go(id))
+        complete.into_iter().try_for_each(|id| self.close_space(id))
     }
 
     /// Changes a space; who waits for a page of `range` looks again.
@@ -419,133 +416,6 @@ impl Work {
         }
     }
 
-    /// Without a connection nothing is asked: when there is one, all threads that wait are woken, and fault again.
-    pub(super) fn ask(&mut self, request: Request) {
-        if let Some(requests) = &self.state.requests {
-            // When the link has just ended, it says so next.
-            let _ = requests.send(request);
-        }
-    }
-
-    /// Takes what the link brought: one batch, so that events come first again.
-    fn hear(&mut self) -> Result<bool, ServiceError> {
-        let Some(heard) = self.inbox.take() else { return Ok(false) };
-        if !matches!(heard, Heard::Lost(_)) {
-            self.state.heard = Instant::now();
-            if std::mem::take(&mut self.state.silent) {
-                let _ = self.tell.send(Event::SourceBack);
-            }
-        }
-        match heard {
-            Heard::Connected(requests) => {
-                self.state.requests = Some(requests);
-                for served in self.state.spaces.values_mut() {
-                    // Faults before there was a connection were not asked for either.
-                    served.space.reconnected();
-                    let woken = served.uffd.wake_all();
-                    woken.map_err(|source| ServiceError::System { what: "wake waiting threads", source })?;
-                }
-                for shared in &mut self.state.shared {
-                    shared.space.reconnected();
-                    shared.woken();
-                }
-            }
-            Heard::Batch(batch) if self.state.requests.is_some() => self.take_batch(&batch)?,
-            // Of a connection that was refused: it is asked for anew.
-            Heard::Batch(_) => {}
-            Heard::Lost(error) => {
-                if self.state.requests.take().is_some() || !matches!(error, WireError::Lost(_)) {
-                    let _ = self.tell.send(Event::ConnectionLost(error));
-                }
-                self.state.pace = Pace::new();
-            }
-        }
-        Ok(true)
-    }
-
-    /// Ends the connection to a source that breaks the protocol. The link makes another.
-    fn refuse(&mut self, why: &'static str) {
-        self.state.requests = None;
-        let _ = self.tell.send(Event::ConnectionLost(WireError::Broken(why)));
-        self.breaker.cut();
-    }
-
-    fn take_batch(&mut self, batch: &Batch) -> Result<(), ServiceError> {
-        if self.state.kept() > LATER_MAX * page_size() {
-            self.refuse("more pages than were asked for");
-            return Ok(());
-        }
-        let progress = &mut self.state.progress;
-        progress.wire_bytes += batch.wire_bytes;
-        // A service that began anew was told only that they are restored.
-        if self.shared.released() || progress.restored {
-            progress.late_root =
-                blake3::Hasher::new().update(&progress.late_root).update(batch.hash.as_bytes()).finalize().into();
-        }
-        let now = Instant::now();
-        for entry in &batch.entries {
-            let (pid, image, pages) = (entry.pid, entry.address, u64::from(entry.pages));
-            let pushed = self.state.pace.arrived(pid, image, pages, now);
-            let origin = if pushed > 0 && pages > 1 { Origin::Push } else { self.origin(pid, image, pushed) };
-            let content = match &entry.content {
-                Content::Bytes(range) => Some(&batch.bytes[range.clone()]),
-                Content::Zero => None,
-                Content::Same => {
-                    self.is_the_same(pid, image, pages)?;
-                    continue;
-                }
-                Content::Unreadable => {
-                    return Err(ServiceError::Lost { pid, address: image, pages: entry.pages });
-                }
-            };
-            self.fill_all(0, pid, image, pages, content, origin)?;
-        }
-        Ok(())
-    }
-
-    /// A single page may be a hurried one: a thread waits for it then.
-    fn origin(&self, pid: i32, image: u64, pushed: u64) -> Origin {
-        let mut spaces = self.state.spaces.values().filter(|served| served.pid == pid);
-        let awaited = spaces
-            .any(|served| served.space.locate(image, 1).iter().any(|run| served.waiting.contains_key(&run.current)));
-        let awaited =
-            awaited || self.shared_at(pid, image).is_some_and(|index| self.state.shared[index].is_awaited(image));
-        if awaited || pushed == 0 { Origin::Fault } else { Origin::Push }
-    }
-
-    /// Asks for pages that nobody waits for yet, as many as the link carries. Until all is mapped, what comes might have no place yet:
-    /// then only whether shared memory that came ahead holds still.
-    fn ask_ahead(&mut self) {
-        if self.state.requests.is_none() {
-            return;
-        }
-        let kept = self.state.kept() / page_size();
-        let ids: Vec<u64> = if self.state.mapped { self.state.spaces.keys().copied().collect() } else { Vec::new() };
-        for id in ids {
-            while self.state.pace.allows(kept)
-                && let Some(served) = self.state.spaces.get_mut(&id)
-                && let Some(run) = served.space.next_push(PUSH)
-            {
-                let pid = served.pid;
-                self.push(pid, run, false);
-            }
-        }
-        let watched = self.shared_is_watched();
-        for index in 0..self.state.shared.len() {
-            while self.state.pace.allows(kept)
-                && let Some(run) = self.state.shared[index].next_push(watched)
-            {
-                let pid = self.state.shared[index].mapped.home;
-                self.push(pid, run, self.store.had(pid, run.image, run.pages));
-            }
-        }
-    }
-
-    fn push(&mut self, pid: i32, run: Run, had: bool) {
-        self.state.pace.asked(pid, run.image, run.pages, Instant::now());
-        self.ask(Request::Push { pid, address: run.image, pages: run.pages, had });
-    }
-
     /// Whether tasks wait for missing pages of shared memory. Those that run were not let go before.
     pub(super) fn shared_is_watched(&self) -> bool {
         self.state.watched || self.state.progress.restored
@@ -568,20 +438,9 @@ impl Work {
     fn finish(&mut self) -> Result<(), ServiceError> {
         self.ask(Request::Done);
         self.breaker.retire();
-        self.tell_guard(&Note::Done)?;
+        self.tell_guard(&GuardMessage::Done)?;
         self.state.spaces.clear();
         self.state.progress.finished = true;
         Ok(())
-    }
-
-    fn check_source(&mut self) {
-        let quiet = self.state.heard.elapsed();
-        if quiet > self.stale && self.state.requests.is_some() {
-            self.breaker.cut();
-        }
-        if quiet > self.silence && !self.state.silent && self.state.progress.missing > 0 {
-            self.state.silent = true;
-            let _ = self.tell.send(Event::SourceSilent);
-        }
     }
 }
