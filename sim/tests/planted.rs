@@ -3,10 +3,15 @@
 //!
 //! `cargo test --workspace --features godwit-sim/planted --test planted -- --nocapture` prints by which seeds.
 
+use std::sync::{Mutex, PoisonError};
+
 use godwit_protocol::planted::{Bug, plant};
 use godwit_sim::campaign::run;
 use godwit_sim::shrink::shrink;
 use godwit_sim::{Faults, Plan};
+
+/// A bug is planted in the whole process, and `cargo test` runs tests as threads of one: they take turns.
+static PLANTING: Mutex<()> = Mutex::new(());
 
 /// Seeds after which a bug counts as not caught.
 const PATIENCE: usize = 2_000;
@@ -24,9 +29,9 @@ const fn known_seed(bug: Bug) -> u64 {
     }
 }
 
-/// One test, since a bug is planted in the whole process.
 #[test]
 fn every_planted_bug_is_caught() {
+    let _planting = PLANTING.lock().unwrap_or_else(PoisonError::into_inner);
     let (mut missed, mut broken) = (Vec::new(), Vec::new());
     for bug in Bug::ALL {
         plant(Some(bug));
@@ -52,10 +57,7 @@ fn every_planted_bug_is_caught() {
 
 #[test]
 fn a_failing_run_is_made_smaller() {
-    // The other test plants its own: this one needs a process of its own, as `cargo nextest` gives it.
-    if std::env::var_os("NEXTEST").is_none() {
-        return;
-    }
+    let _planting = PLANTING.lock().unwrap_or_else(PoisonError::into_inner);
     plant(Some(Bug::CrashThaws));
     let mut plans = (0..).take(PATIENCE).map(|seed| Plan { sites: 7, containers: 6, ..Plan::new(seed, Faults::ALL) });
     let plan = plans.find(|plan| !run(plan).violations.is_empty()).expect("the bug is caught");

@@ -72,9 +72,8 @@ fn run(program: &str, arguments: &[&Path]) {
 
 /// `count` files come while the container runs, and as many when it stands.
 fn check(count: usize) {
-    if !nix::unistd::geteuid().is_root() || !Path::new("/dev/loop-control").exists() {
-        return;
-    }
+    assert!(nix::unistd::geteuid().is_root(), "this test needs root, to mount a file system");
+    assert!(Path::new("/dev/loop-control").exists(), "this test needs loop devices: /dev/loop-control is missing");
     let (disk, source) = (Disk::new(), tempfile::tempdir().unwrap());
     let write = |folder: &str| {
         fs::create_dir(source.path().join(folder)).unwrap();

@@ -64,8 +64,9 @@ impl Sites {
     }
 }
 
-fn is_root() -> bool {
-    nix::unistd::geteuid().is_root()
+#[track_caller]
+fn require_root() {
+    assert!(nix::unistd::geteuid().is_root(), "this test needs root, for device nodes, trusted attributes or mounts");
 }
 
 /// What containers do to their files.
@@ -278,9 +279,8 @@ proptest! {
             1..6,
         ),
     ) {
-        if is_root() {
-            check(if is_overlay { Form::Overlay } else { Form::Plain }, &rounds);
-        }
+        require_root();
+        check(if is_overlay { Form::Overlay } else { Form::Plain }, &rounds);
     }
 }
 
@@ -326,9 +326,8 @@ proptest! {
     fn a_connection_may_break_at_any_byte_of_any_round(
         rounds in proptest::collection::vec((proptest::collection::vec(ops(), 0..24), prop_oneof![0u64..3_000, 0u64..1_000_000]), 1..5),
     ) {
-        if is_root() {
-            check_broken(&rounds);
-        }
+        require_root();
+        check_broken(&rounds);
     }
 }
 
@@ -352,9 +351,7 @@ fn odd_names_and_deep_paths_arrive() {
 
 #[test]
 fn an_overlays_marks_travel_and_its_other_attributes_do_not() {
-    if !is_root() {
-        return; // whiteouts are device nodes
-    }
+    require_root();
     let sites = Sites::new();
     fs::create_dir(sites.root().join("opaque")).unwrap();
     xattr::set(sites.root().join("opaque"), "trusted.overlay.opaque", b"y").unwrap();
@@ -378,9 +375,7 @@ fn an_overlays_marks_travel_and_its_other_attributes_do_not() {
 
 #[test]
 fn a_layer_that_refers_to_one_below_is_refused() {
-    if !is_root() {
-        return;
-    }
+    require_root();
     let sites = Sites::new();
     fs::create_dir(sites.root().join("moved")).unwrap();
     xattr::set(sites.root().join("moved"), "trusted.overlay.redirect", b"/old").unwrap();
@@ -577,9 +572,7 @@ fn writes_through_a_mapping_are_not_missed() {
 
 #[test]
 fn writes_through_a_mapping_in_an_overlay_are_not_missed() {
-    if !is_root() {
-        return; // mounts
-    }
+    require_root();
     let (sites, lower, merged) = (Sites::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let overlay = Mount::overlay(lower.path(), sites.root(), &sites.target.path().join("work"), merged.path());
     fs::write(overlay.0.join("mapped"), bytes(64 << 10, 1)).unwrap();
@@ -715,9 +708,8 @@ proptest! {
         rounds in proptest::collection::vec(proptest::collection::vec(ops(), 0..24), 1..6),
         raw in 0usize..4,
     ) {
-        if is_root() {
-            check_mounted(&rounds, raw);
-        }
+        require_root();
+        check_mounted(&rounds, raw);
     }
 }
 
@@ -749,9 +741,7 @@ impl Drop for Mount {
 
 #[test]
 fn a_full_disk_is_named_and_what_arrived_is_kept() {
-    if !is_root() {
-        return; // mounts
-    }
+    require_root();
     let sites = Sites::new();
     for index in 0..12 {
         fs::write(sites.root().join(format!("f{index}")), bytes(700_000, index)).unwrap();

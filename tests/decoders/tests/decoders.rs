@@ -3,12 +3,16 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use godwit_decoders::TARGETS;
 use proptest::prelude::*;
 
-fn corpus(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(name)
+/// Lists a directory, which must not be empty.
+fn entries(directory: &Path) -> Result<Vec<PathBuf>> {
+    let listed = fs::read_dir(directory).with_context(|| format!("list {}", directory.display()))?;
+    let paths = listed.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
+    ensure!(!paths.is_empty(), "{} is empty", directory.display());
+    Ok(paths)
 }
 
 #[test]
@@ -22,13 +26,16 @@ fn what_sites_say_sign_and_keep_is_taken() {
     }
 }
 
+/// `corpus/TARGET/` holds malformed inputs and any that fuzzing finds. Files named `refused-*` must be refused.
 #[test]
-fn what_fuzzing_found_breaks_no_promise_any_more() -> Result<()> {
-    for target in TARGETS {
-        let Ok(found) = fs::read_dir(corpus(target.name)) else { continue };
-        for file in found {
-            let path = file.context("list what was found")?.path();
-            (target.decoder)(&fs::read(&path).with_context(|| format!("read {}", path.display()))?);
+fn no_input_of_the_corpus_breaks_a_promise() -> Result<()> {
+    for directory in entries(&Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus"))? {
+        let target = TARGETS.into_iter().find(|target| directory.ends_with(target.name));
+        let target = target.with_context(|| format!("{} names no target", directory.display()))?;
+        for file in entries(&directory)? {
+            let taken = (target.decoder)(&fs::read(&file).with_context(|| format!("read {}", file.display()))?);
+            let must_refuse = file.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"refused-"));
+            ensure!(!(taken && must_refuse), "{} is taken", file.display());
         }
     }
     Ok(())
