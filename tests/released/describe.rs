@@ -1,0 +1,174 @@
+//! Describes interfaces as sets of lines. The generator ran these functions against the release, so their output must keep
+//! its form.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use godwit::chunks::wire::{Answer, Place, Refused};
+use godwit_ledger::block::{Committed, Height, precommit_bytes, validators_hash};
+use godwit_ledger::frames::Framing;
+use godwit_ledger::genesis::Genesis;
+use godwit_ledger::proof::records_root;
+use godwit_ledger::record::record_id;
+use godwit_ledger::state::State;
+use godwit_ledger::sync::snapshot::chunk_hash;
+use godwit_ledger::testing::site;
+use godwit_net::metrics::{Channel, Metrics};
+use godwit_net::{Protocol, Refusal};
+use godwit_protocol::manifest::Manifest;
+use godwit_protocol::{Hash, MeshId, OfferId, RecordId};
+use serde_json::{Value, from_value, json};
+use tokio_util::bytes::BytesMut;
+use tokio_util::codec::Encoder;
+
+/// The mesh for which the golden samples are signed.
+pub const MESH: MeshId = MeshId([0xee; 32]);
+
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+pub fn state(state: &State) -> Value {
+    json!({
+        "mesh": state.mesh(),
+        "height": state.height(),
+        "tip": state.tip(),
+        "root": state.root(),
+        "membership_epoch": state.membership_epoch(),
+        "validators": state.validators(),
+        "members": state.members().collect::<Vec<_>>(),
+        "containers": state.containers().collect::<Vec<_>>(),
+    })
+}
+
+/// Hashes, ids, protocol names and frames that are computed from fixed input. `sample` gives a type's first golden value.
+pub fn derived(sample: &dyn Fn(&str) -> Value) -> Result<BTreeSet<String>> {
+    let genesis: Genesis = from_value(sample("Genesis"))?;
+    let Committed { block, .. } = from_value(sample("Committed"))?;
+    let manifest: Manifest = from_value(sample("Manifest"))?;
+    let message = |pointer: &str| sample("state::Auction").pointer(pointer).cloned().unwrap_or_default();
+    let bid: godwit_protocol::bid::Bid = from_value(message("/bids/0/1"))?;
+    let bids = [1, 2, 3, 4].map(|n| (site(n), bid));
+    let tied =
+        godwit_protocol::auction::close(&Hash([1; 32]), &OfferId([2; 32]), &from_value(message("/body"))?, &bids);
+    let mut stream = BytesMut::new();
+    godwit_net::framing(16).encode(b"abc".as_slice(), &mut stream)?;
+    let mut lines = BTreeSet::from([
+        format!("mesh id {}", genesis.mesh()),
+        format!("header hash {}", block.header.hash()),
+        format!("record id {}", record_id(&MESH, &block.records[0])?),
+        format!("records root {}", records_root(&[1, 2, 3].map(|n| RecordId([n; 32])))),
+        format!("validators hash {}", validators_hash(&[site(0), site(1)])),
+        format!("precommit {}", hex(&precommit_bytes(&MESH, Height(7), 2, Hash([1; 32]), site(0)))),
+        format!("snapshot chunk hash {}", chunk_hash(b"abc")),
+        format!("manifest root {}", manifest.root()?),
+        format!("manifest chunk size {}", godwit_protocol::manifest::CHUNK),
+        format!("layer chunk size {}", godwit_layer::CHUNK),
+        format!("tied award {}", hex(&godwit_protocol::encode(&tied)?)),
+        format!("peer id {}", godwit_net::identity::peer_of(&site(0))?),
+        format!("stream frame {}", hex(&stream)),
+        format!("raw blocks {}", hex(&godwit::api::raw::join(&[vec![1], vec![2, 3]]))),
+    ]);
+    for (name, kind) in [("wal", godwit_ledger::wal::KIND), ("journal", godwit::journal::KIND)] {
+        let framing = Framing::new(kind, [7; 16]);
+        lines.insert(format!("{name} file {} {}", hex(&framing.header()), hex(&framing.frame(b"abc")?)));
+    }
+    let chunk = Answer::Chunk(Place { file: 1, chunk: 2 }, vec![5; 3].into());
+    for answer in [Answer::Refused(Refused::NoSuchChunk), Answer::Manifest(vec![1, 0].into()), chunk] {
+        let again = Answer::decode(answer.encode())? == answer;
+        lines.insert(format!("pull answer {} decodes {again}", hex(&answer.encode())));
+    }
+    let protocols =
+        [Protocol::Ledger, Protocol::Word, Protocol::Report, Protocol::Pull, Protocol::Pages, Protocol::Packet];
+    lines.extend(protocols.iter().enumerate().map(|(index, one)| format!("stream {index} {}", one.name(&MESH))));
+    Ok(lines)
+}
+
+/// The network's metrics after one event of each kind. A family without samples is not exported.
+pub fn network_metrics() -> Result<String> {
+    use Channel::*;
+    use Refusal::*;
+    let (metrics, mut registry, mut text) = (Metrics::default(), Default::default(), String::new());
+    metrics.register(&mut registry);
+    for channel in [Ledger, Word, Report, Pull, Packet, Record, Capacity] {
+        metrics.receive(channel, 1);
+        metrics.send(channel, 1);
+        metrics.drop_frame(channel);
+    }
+    for refusal in [
+        Stranger,
+        TooManyConnections,
+        WrongMesh,
+        RoleChanging,
+        TooManyStreams,
+        BadFrame,
+        Oversized,
+        Malformed,
+        Forged,
+        NotMember,
+        Replayed,
+        Overload,
+        NotItsOwn,
+        TooOften,
+        NotOffered,
+        CorruptChunk,
+        BadManifest,
+        Flood,
+    ] {
+        metrics.refuse(refusal);
+    }
+    prometheus_client::encoding::text::encode(&mut text, &registry)?;
+    Ok(text)
+}
+
+/// Commands with their aliases, and arguments with their names, variables, values and defaults.
+pub fn commands(command: &clap::Command, parent: &str) -> BTreeSet<String> {
+    let path = format!("{parent} {}", command.get_name()).trim().to_owned();
+    let mut lines = BTreeSet::from([path.clone()]);
+    lines.extend(command.get_all_aliases().map(|alias| format!("{path} alias {alias}")));
+    let mut position = 0;
+    for argument in command.get_arguments() {
+        position += usize::from(argument.is_positional());
+        let name = match (argument.get_long(), argument.get_short()) {
+            (Some(long), _) => format!("--{long}"),
+            (None, Some(short)) => format!("-{short}"),
+            (None, None) => format!("#{position}"),
+        };
+        let action = argument.get_action();
+        let mut facts = vec![if action.takes_values() { "value" } else { "switch" }.to_owned()];
+        facts.extend(matches!(action, clap::ArgAction::Append).then(|| "repeats".to_owned()));
+        facts.extend(argument.is_global_set().then(|| "global".to_owned()));
+        facts.extend(argument.is_required_set().then(|| "required".to_owned()));
+        facts.extend(argument.get_short().map(|short| format!("short -{short}")));
+        facts.extend(argument.get_all_aliases().into_iter().flatten().map(|alias| format!("alias --{alias}")));
+        facts.extend(argument.get_env().map(|variable| format!("env {}", variable.display())));
+        facts.extend(argument.get_default_values().iter().map(|value| format!("default {}", value.display())));
+        if action.takes_values() {
+            facts.extend(argument.get_possible_values().iter().map(|value| format!("accepts {}", value.get_name())));
+        }
+        lines.extend(facts.iter().map(|fact| format!("{path} {name} {fact}")));
+    }
+    lines.extend(command.get_subcommands().flat_map(|inner| commands(inner, &path)));
+    lines
+}
+
+/// The path and JSON type of every field in a sequence of JSON values. A null has only its path.
+pub fn fields(text: &str) -> Result<BTreeSet<String>> {
+    let mut lines = BTreeSet::new();
+    for value in serde_json::Deserializer::from_str(text).into_iter() {
+        add_fields(&value?, "$", &mut lines);
+    }
+    Ok(lines)
+}
+
+fn add_fields(value: &Value, path: &str, lines: &mut BTreeSet<String>) {
+    match value {
+        Value::Null => {}
+        Value::Bool(_) => drop(lines.insert(format!("{path} boolean"))),
+        Value::Number(_) => drop(lines.insert(format!("{path} number"))),
+        Value::String(_) => drop(lines.insert(format!("{path} string"))),
+        Value::Array(items) => items.iter().for_each(|item| add_fields(item, &format!("{path}[]"), lines)),
+        Value::Object(map) => map.iter().for_each(|(key, item)| add_fields(item, &format!("{path}.{key}"), lines)),
+    }
+    lines.insert(path.to_owned());
+}
