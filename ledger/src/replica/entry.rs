@@ -173,3 +173,6 @@ pub(crate) fn is_logged(entry: &[u8], message: &super::LedgerMessage) -> bool {
         _ => false,
     }
 }
+
+#[cfg(test)]
+mod released;

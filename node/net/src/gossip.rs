@@ -279,3 +279,6 @@ const fn acceptance(what: Refusal) -> MessageAcceptance {
         _ => MessageAcceptance::Reject,
     }
 }
+
+#[cfg(test)]
+mod released;

@@ -394,6 +394,9 @@ impl Unbatcher {
 }
 
 #[cfg(test)]
+mod released;
+
+#[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 

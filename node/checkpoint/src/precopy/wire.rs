@@ -371,4 +371,7 @@ fn place(from: &mut &[u8]) -> Result<Place, WireError> {
 }
 
 #[cfg(test)]
+mod released;
+
+#[cfg(test)]
 mod tests;

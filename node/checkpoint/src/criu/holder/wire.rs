@@ -144,6 +144,9 @@ pub(super) fn text(path: &Path) -> Result<String, Error> {
 }
 
 #[cfg(test)]
+mod released;
+
+#[cfg(test)]
 mod tests {
     use prost::Message;
 
