@@ -370,4 +370,7 @@ fn place(from: &mut &[u8]) -> Result<PageId, WireError> {
 }
 
 #[cfg(test)]
+mod released;
+
+#[cfg(test)]
 mod tests;
