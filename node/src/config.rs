@@ -1,7 +1,7 @@
-//! Configuration: a TOML file, `GODWIT_*` variables and flags, in rising order of weight, become one validated
-//! [`Config`]. A key has one name everywhere: `gossip_ms`, `GODWIT_GOSSIP_MS`, `--set gossip_ms=5000`.
+//! Loads the site's settings into one validated [`Config`]. Flags override `GODWIT_*` variables, which override the
+//! TOML file. A setting has one name everywhere: `gossip_ms`, `GODWIT_GOSSIP_MS`, `--set gossip_ms=5000`.
 //!
-//! Invariant: whatever is wrong stops the program at start and is named with its place, its key and what to do.
+//! Invariant: an invalid setting stops the program at start, with an error that names its source, its key and a remedy.
 
 mod keys;
 mod layers;
@@ -30,12 +30,12 @@ use parse::Engine;
 /// Where the configuration is looked for unless `--config` names another file.
 pub const DEFAULT_FILE: &str = "/etc/godwit/godwit.toml";
 
-/// What a site is told by its operator, checked.
+/// The validated settings of a site.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Where ledger, journal and chunks are kept.
     pub data_dir: PathBuf,
-    /// Where sockets and state of containers that move are kept: in memory.
+    /// The tmpfs directory for the sockets and checkpoints of migrating containers.
     pub run_dir: PathBuf,
     /// The mesh's genesis.
     pub genesis: PathBuf,
@@ -45,7 +45,7 @@ pub struct Config {
     pub net: Net,
     /// The local API.
     pub api: Api,
-    /// When containers leave and may come.
+    /// Thresholds for offering and accepting containers.
     pub limits: Limits,
     /// How long this site waits for the other side of a handoff, by its own clock.
     pub patience: Timeouts,
@@ -59,11 +59,11 @@ pub struct Config {
     pub criu: PathBuf,
     /// The factor for all deadlines. `patience` and `offer_window` already include it.
     pub deadline_scale: u32,
-    /// Containers that ended with the machine are started again.
+    /// Whether containers are started again after a reboot.
     pub revive: bool,
-    /// What it writes of itself.
+    /// Logging.
     pub log: Log,
-    /// Things that look wrong and are not: unknown `GODWIT_*` variables.
+    /// Warnings about unknown `GODWIT_*` variables.
     pub warnings: Vec<String>,
 }
 
@@ -95,7 +95,7 @@ pub struct Api {
     pub loopback: Option<(SocketAddr, PathBuf)>,
 }
 
-/// What the site writes of itself, to standard error.
+/// Settings of the site's log on standard error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Log {
     /// As text or as JSON.
@@ -185,9 +185,8 @@ impl Api {
             (Some(listen), Some(token)) => Some((listen, token)),
             (None, _) => None,
             (Some(_), None) => {
-                return Err(
-                    layers.refuse("api_listen", "`api_token_file` to be set too: every local user reaches loopback")
-                );
+                return Err(layers
+                    .refuse("api_listen", "`api_token_file` to be set too: every local user can connect to loopback"));
             }
         };
         Ok(Self { socket: layers.get("api_socket", parse::path)?, loopback })
@@ -206,7 +205,7 @@ fn limits(layers: &Layers) -> Result<Limits, BadConfig> {
         margin: Dbm(layers.get("client_margin_db", parse::integer(0, 60))?),
     };
     if limits.hysteresis >= limits.cpu.min(limits.memory) {
-        let expected = "less than `cpu_threshold` and `memory_threshold`, or the site is never relieved";
+        let expected = "less than `cpu_threshold` and `memory_threshold`, or an overload would never end";
         return Err(layers.refuse("hysteresis", expected));
     }
     Ok(limits)

@@ -1,4 +1,4 @@
-//! The network's metrics.
+//! The network's Prometheus metrics: traffic by channel, refusals, dropped frames and peers.
 
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::counter::Counter;
@@ -48,12 +48,16 @@ impl Metrics {
     /// Makes the metrics appear under `godwit_net_...`.
     pub fn register(&self, registry: &mut Registry) {
         let net = registry.sub_registry_with_prefix("godwit_net");
-        net.register("refused", "What came from outside and was refused, by reason", self.refused.clone());
-        net.register_with_unit("received", "Payload received", Unit::Bytes, self.received.clone());
-        net.register_with_unit("sent", "Payload sent", Unit::Bytes, self.sent.clone());
-        net.register("dropped", "Frames given up because a peer does not keep up or is away", self.dropped.clone());
-        net.register("peers", "Members connected", self.peers.clone());
-        net.register_with_unit("relayed", "What went through this site as a relay", Unit::Bytes, self.relayed.clone());
+        net.register("refused", "Inbound connections, streams and messages refused, by reason", self.refused.clone());
+        net.register_with_unit("received", "Payload bytes received, by channel", Unit::Bytes, self.received.clone());
+        net.register_with_unit("sent", "Payload bytes sent, by channel", Unit::Bytes, self.sent.clone());
+        net.register(
+            "dropped",
+            "Frames dropped because a peer is slow or disconnected, by channel",
+            self.dropped.clone(),
+        );
+        net.register("peers", "Members connected to this site", self.peers.clone());
+        net.register_with_unit("relayed", "Bytes relayed between other members", Unit::Bytes, self.relayed.clone());
     }
 
     /// Counts a refusal.

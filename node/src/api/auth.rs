@@ -1,4 +1,4 @@
-//! The bearer token that guards the API on loopback, where every local user could connect.
+//! Bearer-token authentication for the loopback listener, to which every local user can connect.
 
 use std::fs::File;
 use std::io::Read;
@@ -35,7 +35,7 @@ pub enum BadToken {
         source: std::io::Error,
     },
     /// Others could read it.
-    #[error("the token file {0} can be read by others (mode {1:03o}); `chmod 600` it")]
+    #[error("the token file {0} is accessible to other users (mode {1:03o}); `chmod 600` it")]
     Open(PathBuf, u32),
     /// It can be guessed, or is no token at all.
     #[error("the token file {0} holds {1} characters; a token is one line of {SHORTEST} to {LONGEST}")]

@@ -1,4 +1,4 @@
-//! Extractors whose refusals are [`ApiProblem`]s, so that every answer of the API has one shape.
+//! Axum extractors that reject with an [`ApiProblem`], so that every error response has the same shape.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Why a request was not carried out, in words for the person who made it.
+//! The body of the API's error responses, and its mapping to HTTP statuses.
 
 use axum::Json;
 use axum::http::StatusCode;
@@ -8,21 +8,32 @@ use utoipa::ToSchema;
 
 use crate::error::chain;
 
-/// What went wrong and what to do about it. The body of every answer that is not a success.
+/// The body of an error response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema, thiserror::Error)]
 #[error("{error}")]
 #[schema(as = Fault)]
 pub struct ApiProblem {
-    /// The sort of failure; decides the HTTP status.
+    /// The class of the error, which determines the HTTP status.
     pub kind: Kind,
-    /// What went wrong.
+    /// The error and its causes, in one line.
     pub error: String,
-    /// What the person who asked can do about it, if anything.
+    /// What the caller can do about it, if anything.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remedy: Option<String>,
 }
 
-/// The sort of failure.
+/// The class of an error.
+///
+/// - `invalid` (400): the request is malformed.
+/// - `unauthorized` (401): the bearer token is missing or wrong.
+/// - `not-found` (404): no such route or object.
+/// - `method` (405): the route does not support the method.
+/// - `conflict` (409): the current state forbids the request, or a name is ambiguous.
+/// - `too-large` (413): the body exceeds the limit.
+/// - `media-type` (415): the body is not declared as JSON.
+/// - `failed` (500): the operation failed at the site.
+/// - `unavailable` (503): the site is starting, stopping or overloaded.
+/// - `timeout` (504): the request timed out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {

@@ -1,7 +1,7 @@
-//! The local HTTP API: all that an operator, the CLI or a dashboard can ask of a site.
+//! The site's local HTTP API, used by the CLI, scripts and dashboards.
 //!
-//! A request becomes an [`request::ApiRequest`] that carries the place for its typed answer; the site's own loop answers it. The
-//! API decides nothing, and holds nothing but the site's end of that channel.
+//! Each route sends an [`request::ApiRequest`] with a typed reply channel to the site's event loop. The API makes no
+//! decisions and holds no state besides that channel.
 //!
 //! It listens on a UNIX socket that only its owner can open and, if configured, on loopback behind a bearer token.
 //! Invariant: it never listens on an address that another machine can reach.

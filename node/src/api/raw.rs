@@ -1,4 +1,4 @@
-//! Several blocks in one body: each is its length in four bytes, little-endian, and its canonical bytes.
+//! The framing of `/v1/blocks/raw`: each block is a four-byte little-endian length followed by its canonical bytes.
 
 /// The blocks as one body.
 #[must_use]

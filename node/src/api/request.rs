@@ -1,7 +1,7 @@
-//! The seam between the API and the site: what can be asked, and where the answer goes.
+//! The channels between the API and the site's event loop: requests, replies and notices.
 //!
-//! The site's loop receives [`ApiRequest`]s from a bounded channel. Each variant carries its own [`Reply`], so an answer of the
-//! wrong type does not compile, and whatever takes long can take its `Reply` along into a task of its own.
+//! The loop receives [`ApiRequest`]s from a bounded channel. Each variant carries its own [`Reply`], so a reply of the
+//! wrong type does not compile, and a slow operation can move its `Reply` into a task.
 
 use std::time::Duration;
 
@@ -128,61 +128,61 @@ pub enum ApiRequest {
 pub struct Reply<T>(oneshot::Sender<Result<T, ApiProblem>>);
 
 impl<T> Reply<T> {
-    /// Answers. Whoever asked may have gone; that is its own affair.
+    /// Sends the reply; it is dropped if the caller has disconnected.
     pub fn send(self, answer: Result<T, ApiProblem>) {
         drop(self.0.send(answer));
     }
 
-    /// Until whoever asked has gone, so that long work for it can stop.
+    /// Resolves when the caller has disconnected, so that work on its request can stop.
     pub async fn abandoned(&mut self) {
         self.0.closed().await;
     }
 }
 
-/// What happens at the site, as it happens.
+/// An event of `GET /v1/events`; `kind` names its variant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub enum Notice {
-    /// A committed block had this effect.
+    /// A committed record changed the ledger's state.
     Committed {
-        /// The block.
+        /// The block's height.
         height: u64,
-        /// Its time, in ms since the Unix epoch.
+        /// The block's time, in ms since the Unix epoch.
         #[schema(value_type = u64)]
         time: Time,
-        /// The effect.
+        /// The state change.
         #[schema(value_type = Object)]
         event: Box<Event>,
     },
     /// A step of a handoff at this site.
     Step {
-        /// Which handoff.
+        /// The handoff's offer id.
         #[schema(value_type = String)]
         offer: OfferId,
         /// The step.
         step: StepView,
     },
-    /// Long work advances.
+    /// Progress of an image pull or a transfer.
     Progress {
-        /// What it is for: an image reference, or an offer's id.
+        /// The image reference or offer id.
         subject: String,
-        /// What is being done, for example `pull layer 3 of 7`.
+        /// The current task, for example `pull layer 3 of 7`.
         task: String,
-        /// Bytes done.
+        /// Bytes transferred.
         done: u64,
-        /// Bytes in all; 0 while unknown.
+        /// Total bytes; 0 while unknown.
         total: u64,
     },
-    /// Something needs the operator.
+    /// A problem that needs the operator.
     Alert {
-        /// What is wrong.
+        /// The problem.
         problem: String,
-        /// What to do.
+        /// The suggested fix, if any.
         remedy: Option<String>,
     },
-    /// The reader was too slow and missed this many notices.
+    /// The reader was too slow and missed events.
     Missed {
-        /// How many.
+        /// The number of missed events.
         notices: u64,
     },
 }
@@ -236,18 +236,18 @@ impl SiteHandle {
         self.asks.try_send(ask(Reply(answer))).map_err(|refused| match refused {
             mpsc::error::TrySendError::Full(_) => {
                 ApiProblem::new(Kind::Unavailable, format!("the site has {ASKS_MAX} requests waiting"))
-                    .remedy("try again in a moment; if it persists, look at the site's log and its load")
+                    .remedy("try again in a moment; if it persists, check the site's log and load")
             }
             mpsc::error::TrySendError::Closed(_) => ApiProblem::new(Kind::Unavailable, "the site is stopping"),
         })?;
         match tokio::time::timeout(wait, answered).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(_)) => {
-                Err(ApiProblem::new(Kind::Unavailable, "the site dropped the request, it is probably stopping"))
+                Err(ApiProblem::new(Kind::Unavailable, "the site dropped the request; it is probably stopping"))
             }
             Err(_) => {
                 Err(ApiProblem::new(Kind::Timeout, format!("no answer from the site within {} s", wait.as_secs()))
-                    .remedy("it may still be carried out: look again before you repeat it"))
+                    .remedy("the request may still complete: check before you repeat it"))
             }
         }
     }

@@ -1,4 +1,4 @@
-//! People name containers, sites and offers by name or by the beginning of an id.
+//! Resolves a name or an id prefix to one container, site, offer or record.
 
 use std::fmt::Display;
 
@@ -31,19 +31,16 @@ pub fn one<I: Display + Copy>(what: &str, text: &str, candidates: &[Candidate<I>
     };
     match fitting.as_slice() {
         [only] => Ok(only.id),
-        [] => Err(ApiProblem::new(
-            Kind::NotFound,
-            format!("no {what} is named `{text}` or has an id that begins with it"),
-        )
-        .remedy(format!("list what there is: {}", listing(what)))),
+        [] => Err(ApiProblem::new(Kind::NotFound, format!("no {what} has the name or id prefix `{text}`"))
+            .remedy(format!("list them with {}", listing(what)))),
         several => {
             let ids: Vec<_> = several.iter().take(LISTED).map(|c| short(&c.id)).collect();
             let more = if several.len() > LISTED { ", …" } else { "" };
             Err(ApiProblem::new(
                 Kind::Conflict,
-                format!("`{text}` fits {} {what}s: {}{more}", several.len(), ids.join(", ")),
+                format!("`{text}` matches {} {what}s: {}{more}", several.len(), ids.join(", ")),
             )
-            .remedy("give more of the id"))
+            .remedy("give a longer id prefix"))
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The routes: each turns a request into one [`ApiRequest`] and its answer into JSON.
+//! The API's routes and their OpenAPI document. Each route turns an HTTP request into an [`ApiRequest`].
 
 #![allow(unused_qualifications)] // `utoipa::path` qualifies the parameter types that it is given
 
@@ -107,17 +107,17 @@ async fn no_such_route() -> ApiProblem {
 }
 
 async fn no_such_method() -> ApiProblem {
-    ApiProblem::new(Kind::Method, "this route does not have this method")
+    ApiProblem::new(Kind::Method, "this route does not support this method")
         .remedy("GET /v1/openapi.json lists all routes")
 }
 
-/// The site at a glance.
+/// Get the site's status.
 #[utoipa::path(get, path = "/v1/status", responses((status = OK, body = StatusView), (status = "default", body = ApiProblem)))]
 async fn status(State(api): State<Api>) -> Answer<StatusView> {
     api.site.ask(ANSWER_WAIT, ApiRequest::Status).await.map(Json)
 }
 
-/// Whether the site is well: 200, or 503 with what is wrong.
+/// Get the site's health: status 200 if it is healthy, 503 if it has problems.
 #[utoipa::path(get, path = "/v1/health", responses(
     (status = OK, body = HealthView), (status = SERVICE_UNAVAILABLE, body = HealthView), (status = "default", body = ApiProblem)
 ))]
@@ -127,20 +127,20 @@ async fn health(State(api): State<Api>) -> Result<(StatusCode, Json<HealthView>)
     Ok((status, Json(health)))
 }
 
-/// All sites of the mesh.
+/// List the sites of the mesh with their last gossiped capacity.
 #[utoipa::path(get, path = "/v1/sites", responses((status = OK, body = Vec<SiteView>), (status = "default", body = ApiProblem)))]
 async fn sites(State(api): State<Api>) -> Answer<Vec<SiteView>> {
     api.site.ask(ANSWER_WAIT, ApiRequest::Sites).await.map(Json)
 }
 
-/// The membership in force.
+/// Get the current membership.
 #[utoipa::path(get, path = "/v1/members", responses((status = OK, body = MembersView), (status = "default", body = ApiProblem)))]
 async fn members(State(api): State<Api>) -> Answer<MembersView> {
     api.site.ask(ANSWER_WAIT, ApiRequest::Members).await.map(Json)
 }
 
-/// Append a membership change that carries enough approvals.
-#[utoipa::path(post, path = "/v1/members", request_body(content = Object, description = "A change with its approvals"),
+/// Submit a membership change that a quorum of validators has approved.
+#[utoipa::path(post, path = "/v1/members", request_body(content = Object, description = "The `proposal` and its `approvals`"),
     responses((status = OK, body = Appended), (status = "default", body = ApiProblem)))]
 async fn submit_membership(State(api): State<Api>, Body(change): Body<Membership>) -> Answer<Appended> {
     let record =
@@ -148,15 +148,15 @@ async fn submit_membership(State(api): State<Api>, Body(change): Body<Membership
     Ok(Json(Appended { record }))
 }
 
-/// Sign a membership change as this site.
-#[utoipa::path(post, path = "/v1/approvals", request_body(content = Object, description = "A membership epoch and a change"),
-    responses((status = OK, body = Object, description = "The signed change"), (status = "default", body = ApiProblem)))]
+/// Sign a membership proposal with this site's key.
+#[utoipa::path(post, path = "/v1/approvals", request_body(content = Object, description = "The membership `epoch` and the `change`"),
+    responses((status = OK, body = Object, description = "The signed proposal"), (status = "default", body = ApiProblem)))]
 async fn approve(State(api): State<Api>, Body(proposal): Body<Proposal>) -> Answer<Signed<Proposal>> {
     api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Approve(Box::new(proposal), reply)).await.map(Json)
 }
 
-/// Append that a container comes back from a site that is gone, with enough approvals; at the site that it left.
-#[utoipa::path(post, path = "/v1/reclaims", request_body(content = Object, description = "An offer with its approvals"),
+/// Submit an approved reclaim, which returns a container from a lost target. Call it at the source.
+#[utoipa::path(post, path = "/v1/reclaims", request_body(content = Object, description = "The `offer` and its `approvals`"),
     responses((status = OK, body = Appended), (status = "default", body = ApiProblem)))]
 async fn submit_reclaim(State(api): State<Api>, Body(reclaim): Body<Reclaim>) -> Answer<Appended> {
     let message = Box::new(Message::Reclaim(reclaim));
@@ -164,9 +164,9 @@ async fn submit_reclaim(State(api): State<Api>, Body(reclaim): Body<Reclaim>) ->
     Ok(Json(Appended { record }))
 }
 
-/// Consent to that as this site.
-#[utoipa::path(post, path = "/v1/reclaims/approvals", request_body(content = Object, description = "An offer and an epoch"),
-    responses((status = OK, body = Object, description = "The signed consent"), (status = "default", body = ApiProblem)))]
+/// Sign a reclaim proposal with this site's key.
+#[utoipa::path(post, path = "/v1/reclaims/approvals", request_body(content = Object, description = "The `offer` and the container's `epoch`"),
+    responses((status = OK, body = Object, description = "The signed proposal"), (status = "default", body = ApiProblem)))]
 async fn approve_reclaim(
     State(api): State<Api>,
     Body(consent): Body<ReclaimApproval>,
@@ -178,12 +178,12 @@ async fn approve_reclaim(
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 struct Scope {
-    /// Only those that this site owns.
+    /// List only the containers that this site owns.
     #[serde(default)]
     local: bool,
 }
 
-/// The containers of the mesh.
+/// List the containers of the mesh.
 #[utoipa::path(get, path = "/v1/containers", params(Scope),
     responses((status = OK, body = Vec<ContainerView>), (status = "default", body = ApiProblem)))]
 async fn containers(State(api): State<Api>, Params(scope): Params<Scope>) -> Answer<Vec<ContainerView>> {
@@ -192,7 +192,7 @@ async fn containers(State(api): State<Api>, Params(scope): Params<Scope>) -> Ans
     Ok(Json(containers))
 }
 
-/// Take an image from an archive on the site's machine.
+/// Load an image from an archive on the site's machine.
 #[utoipa::path(post, path = "/v1/images", request_body = LoadImage,
     responses((status = CREATED, body = ImageView), (status = "default", body = ApiProblem)))]
 async fn load_image(
@@ -206,7 +206,7 @@ async fn load_image(
     Ok((StatusCode::CREATED, Json(image)))
 }
 
-/// Run a container on this site.
+/// Run a container on this site and register it in the mesh.
 #[utoipa::path(post, path = "/v1/containers", request_body = Deploy,
     responses((status = CREATED, body = ContainerView), (status = "default", body = ApiProblem)))]
 async fn deploy(
@@ -218,7 +218,7 @@ async fn deploy(
     Ok((StatusCode::CREATED, Json(container)))
 }
 
-/// What types cannot say of a deployment.
+/// Validates the parts of a deployment that its types cannot.
 fn check(deploy: &Deploy) -> Result<(), ApiProblem> {
     let refuse = |error: String| Err(ApiProblem::new(Kind::Invalid, error));
     if deploy.image.as_str().trim().is_empty() {
@@ -232,23 +232,25 @@ fn check(deploy: &Deploy) -> Result<(), ApiProblem> {
     if let Some(port) = deploy.ports.iter().find(|port| port.host == 0 || port.container == 0) {
         return refuse(format!("port {}:{}: ports are 1 to 65535", port.host, port.container));
     }
-    // To `docker run` that is a folder of the host; the engine would make a volume of that name.
+    // To `docker run` that is a directory of the host; the engine would make a volume of that name.
     if let Some(volume) = deploy.volumes.iter().find(|volume| volume.as_str().contains(':')) {
         return refuse(format!(
-            "volume `{volume}`: host folders cannot travel; name the path inside the container: -v /data"
+            "volume `{volume}`: host directories cannot be migrated; name the path inside the container: -v /data"
         ));
     }
     if let Some(volume) = deploy.volumes.iter().find(|volume| !is_volume(volume.as_str())) {
-        return refuse(format!("volume `{volume}`: a folder in the container, such as /var/lib/redis"));
+        return refuse(format!(
+            "volume `{volume}`: expected an absolute path in the container, such as /var/lib/redis"
+        ));
     }
     match deploy.env.iter().find(|variable| variable.as_str().split_once('=').is_none_or(|(key, _)| key.is_empty())) {
-        Some(variable) => refuse(format!("`{variable}` is no environment variable of the form KEY=VALUE")),
+        Some(variable) => refuse(format!("`{variable}` is not an environment variable of the form KEY=VALUE")),
         None => Ok(()),
     }
 }
 
-/// One container, by name, id or a unique beginning of it.
-#[utoipa::path(get, path = "/v1/containers/{container}", params(("container" = String, Path)),
+/// Get one container.
+#[utoipa::path(get, path = "/v1/containers/{container}", params(("container" = String, Path, description = "Container name, id or unique id prefix.")),
     responses((status = OK, body = ContainerView), (status = "default", body = ApiProblem)))]
 async fn container(State(api): State<Api>, PathParam(name): PathParam) -> Answer<ContainerView> {
     let containers = api.site.ask(ANSWER_WAIT, ApiRequest::Containers).await?;
@@ -261,13 +263,13 @@ async fn container(State(api): State<Api>, PathParam(name): PathParam) -> Answer
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 struct Removal {
-    /// Even while it runs.
+    /// Remove the container even if it is running.
     #[serde(default)]
     force: bool,
 }
 
-/// Remove a container of this site and retire it.
-#[utoipa::path(delete, path = "/v1/containers/{container}", params(("container" = String, Path), Removal),
+/// Remove a container of this site and retire it in the ledger.
+#[utoipa::path(delete, path = "/v1/containers/{container}", params(("container" = String, Path, description = "Container name, id or unique id prefix."), Removal),
     responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
 async fn remove(
     State(api): State<Api>,
@@ -279,8 +281,8 @@ async fn remove(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Run a container of this site that has ended once more, from its beginning and with its files.
-#[utoipa::path(post, path = "/v1/containers/{container}/start", params(("container" = String, Path)),
+/// Start a stopped container of this site from its entrypoint, with its files.
+#[utoipa::path(post, path = "/v1/containers/{container}/start", params(("container" = String, Path, description = "Container name, id or unique id prefix.")),
     responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
 async fn start(State(api): State<Api>, PathParam(name): PathParam) -> Result<StatusCode, ApiProblem> {
     let container = api.container(&name).await?;
@@ -289,7 +291,7 @@ async fn start(State(api): State<Api>, PathParam(name): PathParam) -> Result<Sta
 }
 
 /// Stop a container of this site.
-#[utoipa::path(post, path = "/v1/containers/{container}/stop", params(("container" = String, Path)),
+#[utoipa::path(post, path = "/v1/containers/{container}/stop", params(("container" = String, Path, description = "Container name, id or unique id prefix.")),
     responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
 async fn stop(State(api): State<Api>, PathParam(name): PathParam) -> Result<StatusCode, ApiProblem> {
     let container = api.container(&name).await?;
@@ -301,15 +303,15 @@ async fn stop(State(api): State<Api>, PathParam(name): PathParam) -> Result<Stat
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 struct LogParams {
-    /// At most this many of the last lines.
+    /// Return only this many of the last lines.
     tail: Option<u32>,
-    /// Go on with what it writes from now on.
+    /// Keep streaming new output.
     #[serde(default)]
     follow: bool,
 }
 
-/// The output of a container of this site, one JSON object a line.
-#[utoipa::path(get, path = "/v1/containers/{container}/logs", params(("container" = String, Path), LogParams),
+/// Stream the log of a container of this site, one JSON object per line.
+#[utoipa::path(get, path = "/v1/containers/{container}/logs", params(("container" = String, Path, description = "Container name, id or unique id prefix."), LogParams),
     responses((status = OK, body = LogItem, content_type = "application/x-ndjson"), (status = "default", body = ApiProblem)))]
 async fn logs(
     State(api): State<Api>,
@@ -321,8 +323,8 @@ async fn logs(
     Ok(stream::log_lines(lines, api.stopping))
 }
 
-/// Offer a container of this site to the others.
-#[utoipa::path(post, path = "/v1/containers/{container}/migrate", params(("container" = String, Path)), request_body = Migrate,
+/// Offer a container of this site for migration.
+#[utoipa::path(post, path = "/v1/containers/{container}/migrate", params(("container" = String, Path, description = "Container name, id or unique id prefix.")), request_body = Migrate,
     responses((status = ACCEPTED, body = Offered), (status = "default", body = ApiProblem)))]
 async fn migrate(
     State(api): State<Api>,
@@ -338,7 +340,7 @@ async fn migrate(
     Ok((StatusCode::ACCEPTED, Json(Offered { offer })))
 }
 
-/// Empty this site and accept nothing, or end that. Asked again, it says what is still here.
+/// Start or stop draining this site. Repeat the request to see which containers remain.
 #[utoipa::path(post, path = "/v1/drain", request_body = Drain,
     responses((status = OK, body = Draining), (status = "default", body = ApiProblem)))]
 async fn drain(State(api): State<Api>, Body(Drain { on }): Body<Drain>) -> Answer<Draining> {
@@ -346,14 +348,14 @@ async fn drain(State(api): State<Api>, Body(Drain { on }): Body<Drain>) -> Answe
     Ok(Json(Draining { on, containers }))
 }
 
-/// Open offers and those that ended lately, newest first.
+/// List open and recently ended offers, newest first.
 #[utoipa::path(get, path = "/v1/offers", responses((status = OK, body = Vec<OfferView>), (status = "default", body = ApiProblem)))]
 async fn offers(State(api): State<Api>) -> Answer<Vec<OfferView>> {
     api.site.ask(ANSWER_WAIT, ApiRequest::Offers).await.map(Json)
 }
 
-/// One offer, by id or a unique beginning of it.
-#[utoipa::path(get, path = "/v1/offers/{offer}", params(("offer" = String, Path)),
+/// Get one offer.
+#[utoipa::path(get, path = "/v1/offers/{offer}", params(("offer" = String, Path, description = "Offer id or unique id prefix.")),
     responses((status = OK, body = OfferView), (status = "default", body = ApiProblem)))]
 async fn offer(State(api): State<Api>, PathParam(name): PathParam) -> Answer<OfferView> {
     let offers = api.site.ask(ANSWER_WAIT, ApiRequest::Offers).await?;
@@ -362,8 +364,8 @@ async fn offer(State(api): State<Api>, PathParam(name): PathParam) -> Answer<Off
     found.map(Json).ok_or_else(|| ApiProblem::new(Kind::NotFound, format!("offer {id} is gone")))
 }
 
-/// One handoff, step by step.
-#[utoipa::path(get, path = "/v1/offers/{offer}/timeline", params(("offer" = String, Path)),
+/// Get the steps of one handoff.
+#[utoipa::path(get, path = "/v1/offers/{offer}/timeline", params(("offer" = String, Path, description = "Offer id or unique id prefix.")),
     responses((status = OK, body = TimelineView), (status = "default", body = ApiProblem)))]
 async fn timeline(State(api): State<Api>, PathParam(name): PathParam) -> Answer<TimelineView> {
     let offer = api.offer(&name).await?;
@@ -374,9 +376,9 @@ async fn timeline(State(api): State<Api>, PathParam(name): PathParam) -> Answer<
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 struct Range {
-    /// The first height; the most recent blocks if absent.
+    /// The first height.
     from: Option<u64>,
-    /// How many at most, 1 to 256.
+    /// The most blocks to return, 1 to 256; 20 by default.
     #[serde(default = "default_most")]
     most: u16,
 }
@@ -385,8 +387,10 @@ fn default_most() -> u16 {
     20
 }
 
-/// Committed blocks in order of height, from 1 if `from` is absent, as they are stored: each is its length in four bytes,
-/// little-endian, and its canonical bytes. There are fewer than `most` if they are large; an empty body is the end.
+/// Download committed blocks in their stored encoding.
+///
+/// Blocks come in order of height, from 1 if `from` is absent. Each is a four-byte little-endian length followed by its
+/// canonical bytes. Fewer than `most` are returned if they are large; an empty body marks the end of the chain.
 #[utoipa::path(get, path = "/v1/blocks/raw", params(Range),
     responses((status = OK, body = Vec<u8>, content_type = "application/octet-stream"), (status = "default", body = ApiProblem)))]
 async fn raw_blocks(
@@ -399,8 +403,8 @@ async fn raw_blocks(
     Ok(octets(raw::join(&blocks)))
 }
 
-/// The proof of one record, by id or a unique beginning of it, as a file for `godwit verify`.
-#[utoipa::path(get, path = "/v1/records/{record}/proof", params(("record" = String, Path)),
+/// Download the proof of one record, as a file for `godwit verify`.
+#[utoipa::path(get, path = "/v1/records/{record}/proof", params(("record" = String, Path, description = "Record id or unique id prefix.")),
     responses((status = OK, body = Vec<u8>, content_type = "application/octet-stream"), (status = "default", body = ApiProblem)))]
 async fn proof(State(api): State<Api>, PathParam(name): PathParam) -> Result<Response, ApiProblem> {
     let record = api.record(&name).await?;
@@ -418,7 +422,7 @@ fn check_most(most: u16) -> Result<(), ApiProblem> {
     Err(ApiProblem::new(Kind::Invalid, format!("`most` is 1 to {BLOCKS_MAX}, not {most}")))
 }
 
-/// Committed blocks in order of height.
+/// List committed blocks in order of height; the newest ones if `from` is absent.
 #[utoipa::path(get, path = "/v1/blocks", params(Range),
     responses((status = OK, body = Vec<BlockView>), (status = "default", body = ApiProblem)))]
 async fn blocks(State(api): State<Api>, Params(Range { from, most }): Params<Range>) -> Answer<Vec<BlockView>> {
@@ -433,14 +437,14 @@ async fn blocks(State(api): State<Api>, Params(Range { from, most }): Params<Ran
     api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Log { from: Height(from), most, reply }).await.map(Json)
 }
 
-/// What happens, as it happens: server-sent events whose data is a `Notice`.
+/// Stream the site's events as server-sent events, each with a `Notice` as its data.
 #[utoipa::path(get, path = "/v1/events",
     responses((status = OK, body = Notice, content_type = "text/event-stream"), (status = "default", body = ApiProblem)))]
 async fn events(State(api): State<Api>) -> Response {
     stream::events(api.site.notices(), api.stopping)
 }
 
-/// Metrics in the OpenMetrics text format.
+/// Get the metrics in the OpenMetrics text format.
 #[utoipa::path(get, path = "/metrics",
     responses((status = OK, body = String, content_type = "application/openmetrics-text"), (status = "default", body = ApiProblem)))]
 async fn metrics(State(api): State<Api>) -> Result<Response, ApiProblem> {
@@ -450,7 +454,7 @@ async fn metrics(State(api): State<Api>) -> Result<Response, ApiProblem> {
     Ok(([(CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")], text).into_response())
 }
 
-/// This description.
+/// Get the OpenAPI document of this API.
 #[utoipa::path(get, path = "/v1/openapi.json", responses((status = OK, body = Object)))]
 async fn openapi() -> Json<utoipa::openapi::OpenApi> {
     Json(described().into_openapi())
@@ -489,8 +493,8 @@ impl Api {
     }
 }
 
-/// One of this site's before those of others, who may give theirs any name. Fewer digits of an id than are shown may
-/// be the name of one that has left.
+/// Resolves a container, preferring this site's own: other sites can give theirs any name. An id prefix shorter than
+/// the displayed one gets no such preference, since it may be the name of a container that has left.
 fn container_named(name: &str, containers: &[ContainerView]) -> Result<ContainerId, ApiProblem> {
     if let Ok(id) = name.parse() {
         return Ok(id);

@@ -1,4 +1,4 @@
-//! Listening: on a UNIX socket of mode 0600, and on loopback behind a token if configured.
+//! Binds and serves the API's listeners: a UNIX socket of mode 0600 and, if configured, loopback with a token.
 
 use std::fs::Permissions;
 use std::io;
@@ -34,8 +34,8 @@ const DRAIN_WAIT: Duration = Duration::from_secs(3);
 /// Why the API cannot listen.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
-    /// The socket's folder.
-    #[error("create the folder of the API socket {path}")]
+    /// The socket's directory cannot be created.
+    #[error("create the directory of the API socket {path}")]
     Folder {
         /// The socket.
         path: PathBuf,
@@ -44,10 +44,10 @@ pub enum ServeError {
         source: io::Error,
     },
     /// Another site uses the socket.
-    #[error("another godwit answers at {0}: stop it, or set another `api_socket`")]
+    #[error("another godwit is listening on {0}: stop it, or set another `api_socket`")]
     InUse(PathBuf),
     /// Something else is in the socket's place.
-    #[error("{0} exists and is no socket: remove it, or set another `api_socket`")]
+    #[error("{0} exists and is not a socket: remove it, or set another `api_socket`")]
     NoSocket(PathBuf),
     /// The socket itself.
     #[error("listen on the API socket {path}")]
@@ -59,7 +59,7 @@ pub enum ServeError {
         source: io::Error,
     },
     /// An address that other machines can reach.
-    #[error("the API does not listen on {0}: `api_listen` must be a loopback address such as 127.0.0.1:4180")]
+    #[error("the API must not listen on {0}: `api_listen` must be a loopback address such as 127.0.0.1:4180")]
     NotLoopback(SocketAddr),
     /// The token for loopback.
     #[error(transparent)]

@@ -1,4 +1,4 @@
-//! What the API streams: notices as server-sent events, log lines as JSON lines.
+//! Streaming responses: notices as server-sent events, and container logs as JSON lines.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -40,7 +40,7 @@ fn event(notice: Notice) -> Result<Event, axum::Error> {
 /// Log lines, one JSON object a line, until the container's output ends, the reader goes or the site stops.
 pub fn log_lines(lines: mpsc::Receiver<LogItem>, stopping: CancellationToken) -> Response {
     let lines = ReceiverStream::new(lines).take_until(stopping.clone().cancelled_owned());
-    let cut = LogItem::Cut(ApiProblem::new(Kind::Unavailable, "the site is stopping: the log may go on"));
+    let cut = LogItem::Cut(ApiProblem::new(Kind::Unavailable, "the site is stopping: the log may be incomplete"));
     let cut = stream::iter([cut]).filter(move |_| ready(stopping.is_cancelled()));
     ([(CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(json_lines(lines.chain(cut)))).into_response()
 }

@@ -1,4 +1,4 @@
-//! The API against a fake site, over real sockets.
+//! Tests of the API against a fake site, over real sockets.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
@@ -207,7 +207,7 @@ async fn a_bad_deployment_is_refused_by_what_is_wrong_with_it() {
         ("ports", json!([{ "host": 0, "container": 80 }]), "1 to 65535"),
         ("ports", json!([{ "host": 80, "container": 80, "address": "127.0.0.1" }]), "address"),
         ("volumes", json!(["data"]), "/var/lib/redis"),
-        ("volumes", json!(["/srv/data:/data"]), "host folders cannot travel"),
+        ("volumes", json!(["/srv/data:/data"]), "host directories cannot be migrated"),
         ("clients", json!(["abc"]), "hexadecimal"),
         ("colour", json!("red"), "colour"),
     ];

@@ -1,4 +1,4 @@
-//! What needs the validators' consent, on its way: a file that travels between operators and gathers their approvals.
+//! Proposal files, which operators pass around to collect the validators' signatures.
 
 use std::collections::BTreeMap;
 
@@ -13,11 +13,11 @@ use super::error::CliError;
 use super::input::read_text;
 use super::output::Out;
 
-/// What operators hand to each other.
+/// A proposal and the approvals collected so far.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, bound(deserialize = "T: Deserialize<'de>"))]
 pub struct PendingApproval<T: Signable> {
-    /// For people. What counts is the proposal, and whoever approves it is told in words what that says.
+    /// A description for readers. It is not signed: `approve` describes the proposal itself.
     pub what: String,
     /// The mesh.
     pub mesh: MeshId,
@@ -28,7 +28,7 @@ pub struct PendingApproval<T: Signable> {
 }
 
 impl<T: Signable<Author = SiteId> + DeserializeOwned + PartialEq> PendingApproval<T> {
-    /// Reads files, or `-` for standard input, that all hold the same proposal; its approvals together.
+    /// Reads copies of one proposal from files, or `-` for standard input, and merges their approvals.
     pub fn read(sources: &[String]) -> Result<Self, CliError> {
         let mut found: Option<Self> = None;
         for source in sources {
@@ -39,11 +39,13 @@ impl<T: Signable<Author = SiteId> + DeserializeOwned + PartialEq> PendingApprova
                     Some(known) if (known.mesh, &known.proposal) == (pending.mesh, &pending.proposal) => {
                         known.approvals.extend(pending.approvals);
                     }
-                    Some(_) => return Err(bad(source, "it is about something else, or of another epoch".to_owned())),
+                    Some(_) => {
+                        return Err(bad(source, "it holds a different proposal, or one of another epoch".to_owned()));
+                    }
                 }
             }
         }
-        let mut pending = found.ok_or_else(|| bad("FILE", "there is no proposal in it".to_owned()))?;
+        let mut pending = found.ok_or_else(|| bad("FILE", "it holds no proposal".to_owned()))?;
         // A copy that went round twice brings an approval twice, which the ledger would refuse.
         let approvals: BTreeMap<SiteId, Signed<T>> =
             pending.approvals.into_iter().map(|approval| (approval.author, approval)).collect();
@@ -51,16 +53,16 @@ impl<T: Signable<Author = SiteId> + DeserializeOwned + PartialEq> PendingApprova
         Ok(pending)
     }
 
-    /// Prints it with what a validator has signed, for the next one or for the record.
+    /// Adds a validator's approval and prints the file, for the next validator or for `submit`.
     pub fn approved(mut self, what: String, approval: Signed<T>, needed: u32, out: Out) -> Result<(), CliError> {
         self.approvals.retain(|known| known.author != approval.author);
         self.approvals.push(approval);
         let has = self.approvals.len();
-        out.remark(&format!("approved: {what}\n{has} of the {needed} approvals that it needs are in this file"));
+        out.remark(&format!("approved: {what}\nthis file has {has} of the {needed} required approvals"));
         out.json_line(&Self { what, ..self })
     }
 
-    /// What a record takes, if the approvals are as many as it needs.
+    /// The proposal and its approvals, if there are at least `needed`.
     pub fn enough(self, needed: u32) -> Result<(T, List<Signed<T>, MAX_VALIDATORS>), CliError> {
         let has = self.approvals.len();
         if has < needed as usize {
@@ -72,7 +74,7 @@ impl<T: Signable<Author = SiteId> + DeserializeOwned + PartialEq> PendingApprova
 }
 
 pub fn bad(what: &str, reason: String) -> CliError {
-    let remedy = "`godwit member --help` and `godwit reclaim --help` show how a proposal goes round".to_owned();
+    let remedy = "`godwit member --help` and `godwit reclaim --help` show how to collect approvals".to_owned();
     CliError::Input { what: what.chars().take(80).collect(), reason, remedy }
 }
 

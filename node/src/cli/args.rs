@@ -1,4 +1,4 @@
-//! What can be typed.
+//! The global flags and the list of commands. Each command's arguments are in its module under `commands`.
 
 use std::path::PathBuf;
 
@@ -13,25 +13,25 @@ use super::settings::SettingArgs;
 use crate::runtime::migration::helpers;
 
 const EXAMPLES: &str = "\
-A mesh of four sites:
+Create a mesh of four sites:
   each site:    godwit init --name porto            prints the site's member line
   one site:     godwit genesis create --name harbour --out genesis.toml porto.json faro.json lagos.json sines.json
   each site:    copy genesis.toml to /etc/godwit/genesis.toml; godwit doctor; godwit run
-A container:
+Run a container and migrate it:
   godwit deploy --memory 128m --cpus 0.5 redis:7
   godwit ps
   godwit migrate redis --wait
 
 `godwit COMMAND --help` shows examples of each command.";
 
-/// Godwit moves running containers between edge sites without stopping them, and without a central cloud.
+/// Godwit live-migrates containers between edge sites, without a central cloud.
 #[derive(Debug, Parser)]
 #[command(name = "godwit", version, after_help = EXAMPLES, disable_help_subcommand = true, max_term_width = 100)]
 pub struct Cli {
-    /// The site's API: the path of its socket, or http://127.0.0.1:PORT [default: the configured socket]
+    /// The site's API: a socket path, or http://127.0.0.1:PORT [default: the configured socket]
     #[arg(long, global = true, env = "GODWIT_API", value_name = "SOCKET|URL")]
     pub api: Option<Endpoint>,
-    /// The file with the API's token, for an http:// API [or the variable GODWIT_API_TOKEN]
+    /// File with the bearer token for an http:// API; GODWIT_API_TOKEN can hold the token instead
     #[arg(long, global = true, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
     /// Print JSON instead of tables
@@ -40,7 +40,7 @@ pub struct Cli {
     /// The configuration file [default: /etc/godwit/godwit.toml]
     #[arg(long, short = 'c', global = true, env = "GODWIT_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// What to do
+    /// The command to run
     #[command(subcommand)]
     pub command: Command,
 }
@@ -49,20 +49,20 @@ pub struct Cli {
 #[derive(Debug, Subcommand)]
 #[allow(missing_docs)] // fields are documented as the help that they become
 pub enum Command {
-    /// Make this site's key and configuration, and print its member line for the founder
+    /// Create this site's key and configuration, and print its member line
     Init(init::InitArgs),
-    /// Found a mesh, or look at one's founding document
+    /// Create or inspect the genesis file that founds a mesh
     #[command(subcommand)]
     Genesis(genesis::GenesisCommand),
-    /// Check the configuration, or print an example of one
+    /// Validate the configuration, or print an example
     Config(config::ConfigArgs),
     /// Run the site in the foreground, until SIGTERM or Ctrl-C
     #[command(after_help = run::EXAMPLES)]
     Run(SettingArgs),
-    /// Hold the dump of a container, for the site that starts this
+    /// Hold a container's CRIU dump open; started by the site
     #[command(name = helpers::HOLD, hide = true)]
     HoldDump { socket: PathBuf },
-    /// Guard what a restored container still lacks, for the site that starts this
+    /// Guard the missing pages of a restored container during post-copy; started by the site
     #[command(name = helpers::GUARD, hide = true)]
     GuardPages {
         control: PathBuf,
@@ -74,72 +74,72 @@ pub enum Command {
     },
     /// Check this machine: engine, CRIU, kernel, clock, ports, permissions, disk
     Doctor(doctor::DoctorArgs),
-    /// Stop this site's containers and undo its changes to the host, before Godwit is uninstalled
+    /// Stop this site's containers and undo its changes to the host, before uninstalling
     #[command(after_help = host::TEARDOWN_EXAMPLES)]
     Teardown(SettingArgs),
-    /// Switch IP forwarding on; godwit-forwarding.service runs this before Docker starts
+    /// Enable IP forwarding; godwit-forwarding.service runs this before Docker starts
     #[command(hide = true)]
     EnableForwarding,
-    /// Show the site at a glance
+    /// Show this site's role, ledger height, peers and containers
     #[command(after_help = status::STATUS_EXAMPLES)]
     Status,
-    /// Say what is wrong with the site, and what to do
+    /// List this site's problems and their remedies
     #[command(after_help = status::HEALTH_EXAMPLES)]
     Health,
     /// List the sites of the mesh with their capacity
     #[command(after_help = status::SITES_EXAMPLES)]
     Sites,
-    /// Take an image from an archive: of `docker save`, or an OCI layout in a tar file
+    /// Load an image from a `docker save` archive or an OCI layout in a tar file
     Load(deploy::LoadArgs),
-    /// Run a container on this site and bring it into the mesh
+    /// Run a container on this site and register it in the mesh
     Deploy(deploy::DeployArgs),
     /// List the containers of the mesh
     #[command(visible_alias = "list")]
     Ps(containers::PsArgs),
-    /// Start containers of this site that have ended
+    /// Start stopped containers of this site
     Start(containers::StartArgs),
-    /// Stop containers of this site, until `start`; they stay registered until `rm`
+    /// Stop containers of this site; they stay registered until `rm`
     Stop(containers::StopArgs),
-    /// Remove containers of this site from engine and mesh
+    /// Remove containers of this site from the engine and the mesh
     Rm(containers::RmArgs),
-    /// Print what a container of this site writes
+    /// Print the log of a container of this site
     Logs(containers::LogsArgs),
-    /// List open offers and those that ended lately
+    /// List open and recently ended offers
     #[command(after_help = migrate::OFFERS_EXAMPLES)]
     Offers,
-    /// Offer a container of this site to the others, who bid for it
+    /// Migrate a container of this site to the site that wins the bidding for it
     Migrate(migrate::MigrateArgs),
-    /// Let all containers go and accept none, for maintenance
+    /// Migrate all containers away and accept no new ones, for maintenance
     Drain(migrate::DrainArgs),
-    /// Show one handoff step by step, with durations
+    /// Show the steps of one handoff with their durations
     Timeline(migrate::TimelineArgs),
-    /// Print the ledger, readable
+    /// Print the ledger's blocks and records
     Log(log::LogArgs),
-    /// Print what happens at the site, as it happens, as JSON lines
+    /// Stream the site's events as JSON lines
     #[command(after_help = log::EVENTS_EXAMPLES)]
     Events,
-    /// Verify a ledger: hash chain, certificates, signatures, replay of the state
+    /// Verify a ledger's hash chain, certificates and signatures, and replay its state
     Audit(audit::AuditArgs),
-    /// Make a proof of one record, for somebody who has no copy of the ledger
+    /// Write a proof of one record that can be verified without the ledger
     Prove(proof::ProveArgs),
-    /// Verify a proof of one record, with no copy of the ledger and no site
+    /// Verify a proof of one record offline
     Verify(proof::VerifyArgs),
-    /// Write the ledger's records as JSON Lines, CSV or Parquet
+    /// Export the ledger's records as JSON Lines, CSV or Parquet
     Export(export::ExportArgs),
-    /// Keep a verified copy of the ledger, without a vote: an observer's program
+    /// Keep a verified copy of the ledger as a non-voting observer
     Follow(follow::FollowArgs),
-    /// Move a damaged ledger aside, so that the site fetches it again from the others
+    /// Move a damaged ledger aside, so that the site fetches it again from its peers
     Rebuild(rebuild::RebuildArgs),
-    /// The mesh's members: list, and change by the approval of the validators
+    /// List the members, or change the membership with the validators' approval
     #[command(subcommand)]
     Member(member::MemberCommand),
-    /// Take a container back from a site that took it over and is gone for good, by the approval of the validators
+    /// Take a container back from a permanently lost target, with the validators' approval
     #[command(subcommand)]
     Reclaim(reclaim::ReclaimCommand),
-    /// A vehicle's or device's side
+    /// Act as a vehicle or device that reports signal strength
     #[command(subcommand)]
     Client(client::ClientCommand),
-    /// Print a completion script for a shell
+    /// Print a shell completion script
     Completions(host::CompletionsArgs),
     /// Write a man page for each command
     Man(host::ManArgs),

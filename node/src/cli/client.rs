@@ -1,4 +1,4 @@
-//! The API's client: over the site's UNIX socket, or over loopback HTTP with a token.
+//! HTTP client for a site's API, over its UNIX socket or over loopback with a bearer token.
 
 use std::path::Path;
 use std::time::Duration;
@@ -34,7 +34,7 @@ impl ApiClient {
     pub fn new(endpoint: Option<Endpoint>, config: Option<&Path>, token: Option<&Path>) -> Result<Self, CliError> {
         let endpoint = match endpoint {
             Some(endpoint) => endpoint,
-            // No other one if that cannot be read: it may be another site's.
+            // No fallback if the file cannot be read: the default socket may be another site's.
             None => Endpoint::Socket(Config::api_socket(config, std::env::vars())?),
         };
         let token = match token {
@@ -63,7 +63,7 @@ impl ApiClient {
         read(response, path).await
     }
 
-    /// Whether the site is well. One that is not answers in the same way, but with the status of an error.
+    /// The site's health. An unhealthy site sends the same body with status 503.
     pub async fn health(&self) -> Result<HealthView, ApiError> {
         #[derive(Deserialize)]
         #[serde(untagged)]
@@ -97,7 +97,7 @@ impl ApiClient {
         self.send(method, path, query, None::<&()>).await.map(drop)
     }
 
-    /// What happens at the site, from the moment this returns.
+    /// Subscribes to the site's events; none after the return is missed.
     pub async fn notices(&self) -> Result<impl Stream<Item = Result<Notice, ApiError>> + Unpin + use<>, ApiError> {
         let response = self.send(Method::GET, &["v1", "events"], &[], None::<&()>).await?;
         let data = |line: Result<String, ApiError>| async move {

@@ -1,4 +1,4 @@
-//! What a command can fail with, and how it is told.
+//! The errors of commands, with their remedies and their printed form.
 
 use std::io;
 use std::path::PathBuf;
@@ -55,11 +55,11 @@ pub enum CliError {
         /// What to do.
         remedy: String,
     },
-    /// The work was done and its result is bad: a failed check, a ledger that does not verify, a handoff that ended.
+    /// The command ran and its result is negative: a failed check, a ledger that does not verify, an aborted handoff.
     #[error("{0}")]
     Verdict(String),
     /// A container did not move.
-    #[error("the container stayed: {why}")]
+    #[error("the container was not migrated: {why}")]
     Stayed {
         /// Why.
         why: String,
@@ -114,7 +114,7 @@ impl CliError {
         }
     }
 
-    /// Whether the reader of our output has gone.
+    /// Whether the reader of standard output closed the pipe.
     #[must_use]
     pub fn is_broken_pipe(&self) -> bool {
         matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::BrokenPipe)
@@ -124,7 +124,7 @@ impl CliError {
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
-    /// Nobody answers there.
+    /// The connection failed.
     #[error("cannot reach the site at {endpoint}")]
     Unreachable {
         /// Where.
@@ -138,8 +138,8 @@ pub enum ApiError {
     /// The site refused it.
     #[error("{0}")]
     Refused(ApiProblem),
-    /// The answer broke off or makes no sense.
-    #[error("read the site's answer to {what}")]
+    /// The response is truncated or malformed.
+    #[error("read the site's response to {what}")]
     Answer {
         /// To which request.
         what: String,
@@ -147,8 +147,8 @@ pub enum ApiError {
         #[source]
         source: reqwest::Error,
     },
-    /// A line of a stream makes no sense.
-    #[error("the site's {what} are not understood: {reason}")]
+    /// A line of a stream is malformed.
+    #[error("cannot parse the site's {what}: {reason}")]
     Stream {
         /// Of which stream.
         what: &'static str,
@@ -163,17 +163,17 @@ impl ApiError {
     pub fn remedy(&self) -> Option<String> {
         match self {
             Self::Unreachable { io: Some(io::ErrorKind::PermissionDenied), .. } => {
-                Some("only the socket's owner may use it: try as that user, with sudo for root".to_owned())
+                Some("only the socket's owner may connect: run as that user, or with sudo".to_owned())
             }
             Self::Unreachable { endpoint: Endpoint::Socket(_), .. } => {
-                Some("is `godwit run` running? `--api` or GODWIT_API names another socket".to_owned())
+                Some("is `godwit run` running? `--api` or GODWIT_API selects another socket".to_owned())
             }
             Self::Unreachable { .. } => {
                 Some("is `godwit run` running, with `api_listen` set to this address?".to_owned())
             }
             Self::Refused(problem) => problem.remedy.clone(),
             Self::Answer { .. } | Self::Stream { .. } => {
-                Some("look at the site's log; do `godwit --version` and the site's version agree?".to_owned())
+                Some("check the site's log, and that `godwit --version` matches the site's version".to_owned())
             }
         }
     }

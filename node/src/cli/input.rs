@@ -1,4 +1,4 @@
-//! How people write quantities. A refusal says what would have been right.
+//! Parsers for command-line values and input files. Each error shows a valid form.
 
 use std::fs::File;
 use std::io::Read;
@@ -10,7 +10,7 @@ use godwit_protocol::{Bytes, Dbm, MilliCpu, Millis};
 use super::error::CliError;
 use crate::api::view::{Port, Transport};
 
-/// Member lines in one file: as many founders as a genesis takes, each with 8 addresses.
+/// The largest input file. It fits the member lines of the most founders a genesis takes, each with 8 addresses.
 const TEXT_MAX: u64 = 2 * 1024 * 1024;
 
 /// A decimal number as so many thousandths: `1.5` is 1500. No floating point, so that `0.1` is 100.
@@ -74,7 +74,9 @@ pub fn port(text: &str) -> Result<Port, String> {
     match ports.split(':').collect::<Vec<_>>().as_slice() {
         [both] => Ok(Port { host: number(both)?, container: number(both)?, protocol }),
         [host, container] => Ok(Port { host: number(host)?, container: number(container)?, protocol }),
-        [_, _, _] => Err("no address: the next site has others; expected HOST:CONTAINER[/tcp|/udp]".to_owned()),
+        [_, _, _] => {
+            Err("no address is allowed, since each site has its own; expected HOST:CONTAINER[/tcp|/udp]".to_owned())
+        }
         _ => Err(expected()),
     }
 }
@@ -85,7 +87,7 @@ pub fn variable(text: &str) -> Result<String, String> {
     }
     match std::env::var(text) {
         Ok(value) => Ok(format!("{text}={value}")),
-        Err(_) => Err("expected KEY=VALUE; this shell has no such variable to take the value from".to_owned()),
+        Err(_) => Err("expected KEY=VALUE; the variable is not set in this environment".to_owned()),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Where a command takes the ledger from: a copy on disk, or a live site.
+//! Reads a ledger's blocks from a directory on disk or from a running site's API.
 
 use std::path::{Path, PathBuf};
 
@@ -16,10 +16,10 @@ use crate::api::raw;
 use crate::api::routes::BLOCKS_MAX;
 use crate::api::view::StatusView;
 
-/// Answers of a live site that wait to be looked at, of 4 MB at most: the next one travels meanwhile.
+/// Pages of at most 4 MB that are buffered, so that the next one downloads while one is processed.
 const PAGES_MAX: usize = 2;
 
-/// Why a block cannot be had.
+/// Any error in reading or writing blocks.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Where a ledger is.
@@ -27,10 +27,10 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 #[group(required = true, multiple = false)]
 #[allow(missing_docs)]
 pub struct SourceArgs {
-    /// A site's data folder, or a copy of it
+    /// A site's data directory, or a copy of it
     #[arg(value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// The running site's
+    /// Read the ledger of the running site
     #[arg(long)]
     pub live: bool,
 }
@@ -77,7 +77,7 @@ impl LedgerSource {
         }
     }
 
-    /// That it begins with block 1: what it does not hold cannot be verified.
+    /// Fails unless the ledger starts at block 1: missing blocks cannot be verified.
     pub fn require_genesis_base(&self) -> Result<(), CliError> {
         let base = self.base()?;
         if base <= Height(1) {
@@ -85,12 +85,12 @@ impl LedgerSource {
         }
         Err(CliError::Input {
             what: "the copy".to_owned(),
-            reason: format!("it begins at block {base}: it keeps no older ones, or began with a fetched state"),
+            reason: format!("it begins at block {base}: older blocks were pruned, or it started from a snapshot"),
             remedy: "audit the copy of a site with `retain = \"all\"`, or one made by `godwit follow`".to_owned(),
         })
     }
 
-    /// Hands the bytes of the blocks from a height on to `look`, in order. It blocks the thread.
+    /// Passes the encoded blocks from a height on to `consume`, in order. Blocks the thread.
     pub fn blocks<T>(
         self,
         from: u64,
@@ -109,7 +109,7 @@ impl LedgerSource {
     }
 }
 
-/// Opens a site's data folder, a copy of it, or the ledger in it by itself. Nothing in it is believed.
+/// Opens the ledger in a data directory or a copy of it, or a ledger directory itself. Its content is untrusted.
 ///
 /// # Errors
 /// If there is no ledger.
@@ -120,7 +120,7 @@ pub fn archive(dir: &Path) -> Result<Archive, CliError> {
     Archive::open(&ledger).map_err(|error| CliError::Part {
         what: "open the ledger",
         source: error.into(),
-        remedy: Some("name a site's data folder, or a copy of its folder `ledger`".to_owned()),
+        remedy: Some("name a site's data directory, or a copy of its `ledger` directory".to_owned()),
     })
 }
 
@@ -146,14 +146,14 @@ fn pages(api: ApiClient, from: u64) -> mpsc::Receiver<Result<Vec<Vec<u8>>, ApiEr
 fn after(next: u64, page: &[Vec<u8>]) -> u64 {
     let last = page.last().and_then(|block| decode::<Committed>(block).ok());
     let claimed = last.map_or(0, |last| last.block.header.height.0.saturating_add(1));
-    // What is no block, or lies about its height, is for whoever looks at it.
+    // A malformed block, or one with a false height, is left for the consumer to reject.
     claimed.max(next.saturating_add(page.len() as u64))
 }
 
 async fn page(api: &ApiClient, from: u64) -> Result<Vec<Vec<u8>>, ApiError> {
     let query = [("from", from.to_string()), ("most", BLOCKS_MAX.to_string())];
     let body = api.bytes(&["v1", "blocks", "raw"], &query).await?;
-    raw::split(&body).ok_or_else(|| ApiError::Stream { what: "blocks", reason: "they break off".to_owned() })
+    raw::split(&body).ok_or_else(|| ApiError::Stream { what: "blocks", reason: "the response is truncated".to_owned() })
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The site's own log, to standard error.
+//! Sets up `tracing` output to standard error.
 
 use std::io::IsTerminal;
 

@@ -1,10 +1,10 @@
-//! The command line: what an operator types, and what comes back.
+//! The `godwit` command line: parses the arguments, runs one command and reports its error.
 //!
-//! Commands that concern a running site are requests to its API; `init`, `genesis`, `config`, `doctor`, `audit`, `verify`,
-//! `export` and `rebuild` work on files; `run` is the site itself, `follow` an auditor's; `client` is a vehicle's or
-//! device's side.
+//! Commands that concern a running site call its API. `init`, `genesis`, `config`, `doctor`, `audit`, `verify`,
+//! `export` and `rebuild` work on files. `run` is the site's daemon, `follow` an observer, and `client` acts as a
+//! vehicle or device.
 //!
-//! Invariant: standard output carries what was asked for and nothing else; progress and errors go to standard error.
+//! Invariant: standard output carries only the command's result; progress and errors go to standard error.
 
 mod approvals;
 mod args;
@@ -39,8 +39,8 @@ use commands::{
 };
 use output::Out;
 
-/// For how long a site that has ended waits for what its threads are at. A handoff may wait for its other side for minutes; it
-/// goes on from what is written down.
+/// How long the process waits for its threads after the command returns. A handoff may wait minutes for its peer; it
+/// resumes from the journal at the next start.
 const SHUTDOWN_WAIT: Duration = Duration::from_secs(1);
 
 /// Parses the arguments, runs the command, prints what failed. Exit codes: 0, 1 for a failure, 2 for wrong usage.
@@ -53,11 +53,11 @@ pub fn main() -> ExitCode {
     }
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(source) => return failed(&CliError::Io { what: "start the runtime".to_owned(), source }, json),
+        Err(source) => return failed(&CliError::Io { what: "start the async runtime".to_owned(), source }, json),
     };
     let ended = match runtime.block_on(run(cli)) {
         Ok(()) => ExitCode::SUCCESS,
-        // Whoever read our output has seen enough, as `head` does.
+        // The reader closed the pipe, as `head` does.
         Err(failure) if failure.is_broken_pipe() => ExitCode::SUCCESS,
         Err(failure) => failed(&failure, json),
     };
@@ -65,7 +65,7 @@ pub fn main() -> ExitCode {
     ended
 }
 
-/// Helpers do one thing in one thread, as small as they can be.
+/// Runs a hidden helper command, single-threaded and without the async runtime to keep the process small.
 fn helper(command: &Command) -> Option<ExitCode> {
     let ended = match command {
         Command::HoldDump { socket } => {

@@ -8,44 +8,44 @@ use super::error::CliError;
 use super::input;
 use crate::config::{Config, Setting};
 
-/// Settings that may be given by flags as well.
+/// Flags that override settings.
 #[derive(Args, Clone, Debug, Default)]
 #[allow(missing_docs)]
 pub struct SettingArgs {
-    /// Any setting; repeat it for several
+    /// Override any setting; repeatable
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = input::setting)]
     pub set: Vec<(String, String)>,
-    /// The data folder
+    /// The data directory
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// The mesh's genesis
+    /// The mesh's genesis file
     #[arg(long, value_name = "FILE")]
     pub genesis: Option<PathBuf>,
-    /// The site's key
+    /// The site's key file
     #[arg(long, value_name = "FILE")]
     pub key: Option<PathBuf>,
-    /// Where to listen; repeat it for several
+    /// Address to listen on; repeatable
     #[arg(long, value_name = "MULTIADDR")]
     pub listen: Vec<String>,
-    /// A site to connect to first; repeat it for several
+    /// Bootstrap peer to connect to; repeatable
     #[arg(long = "peer", value_name = "MULTIADDR")]
     pub peers: Vec<String>,
     /// The IPv4 address to which other sites route this site's containers
     #[arg(long, value_name = "IPV4")]
     pub address: Option<String>,
-    /// Your name for the network that the site is on
+    /// Label of the network that this site is on
     #[arg(long, value_name = "LABEL")]
     pub network: Option<String>,
-    /// What is logged
+    /// Log filter, such as info,godwit_net=debug
     #[arg(long, value_name = "FILTER")]
     pub log: Option<String>,
-    /// text or json
+    /// Log format: text or json
     #[arg(long, value_name = "FORMAT")]
     pub log_format: Option<String>,
 }
 
 impl SettingArgs {
-    /// As settings of the configuration. Paths count from the current folder.
+    /// The flags as settings. Relative paths are resolved against the current directory.
     #[must_use]
     pub fn settings(&self) -> Vec<Setting> {
         let path = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone()).display().to_string();

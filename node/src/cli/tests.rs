@@ -1,4 +1,4 @@
-//! What can be typed, what is printed, and the commands against a fake site.
+//! Tests of argument parsing, of printed output, and of the commands against a fake site.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -228,8 +228,8 @@ from 2026-11-22 04:15:07.123 UTC
   48 ms      +48 ms  award           faro of 2 bidders
 1.448 s    +1.400 s  receipt  faro   epoch 2
 
-measured by the target: stood still for 215 ms (commit 15 ms, send 200 ms)
-from the award until it lacked nothing: 900 ms
+measured by the target: downtime 215 ms (commit 15 ms, send 200 ms)
+from the award to the end of the transfer: 900 ms
 moved 1.5 MiB
 ";
     assert_eq!(migrate::timeline_table(&fake::timeline()), expected);
@@ -374,7 +374,7 @@ async fn health_is_told_in_words_and_a_problem_is_a_failure() {
     let mut health = fake::health();
     assert_eq!(status::health_text(&health), "FAIL  the clock is not disciplined\n      start chrony\n");
     health.notes = std::mem::take(&mut health.problems);
-    let well = "ok    the site is well\nwarn  the clock is not disciplined\n      start chrony\n";
+    let well = "ok    the site is healthy\nwarn  the clock is not disciplined\n      start chrony\n";
     assert_eq!(status::health_text(&health), well);
 }
 
@@ -470,7 +470,7 @@ async fn a_proof_is_written_by_a_site_and_verified_without_it() {
     }
     let other = format!("godwit verify {} --mesh {}", file.display(), "5f".repeat(32));
     let refused = run(parse(&other).unwrap()).await.unwrap_err().text(false);
-    assert!(refused.contains("it is of mesh"), "{refused}");
+    assert!(refused.contains("it belongs to mesh"), "{refused}");
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! All settings: name, default and meaning. The example file, the refusal of unknown keys and the remedies come from here.
+//! The table of settings, from which the defaults, the example file, the remedies and the reference page are made.
 
 use std::fmt::Write;
 
@@ -18,142 +18,173 @@ const fn key(name: &'static str, default: &'static str, help: &'static str) -> K
 
 /// All of them, in the order of the example file.
 pub const KEYS: &[Key] = &[
-    key("data_dir", r#""/var/lib/godwit""#, "Folder for the ledger, the journal and what travels."),
+    key("data_dir", r#""/var/lib/godwit""#, "Directory for the ledger, the journal and the files of migrations."),
     key(
         "run_dir",
         r#""/run/godwit""#,
-        "Folder in memory (tmpfs) for the sockets and the state of containers that move, with a path of at most 40 bytes.",
+        "Directory on a tmpfs for the sockets and checkpoints of migrating containers. Its path has at most 40 \
+         bytes.",
     ),
-    key("genesis", r#""/etc/godwit/genesis.toml""#, "The document that founds the mesh: the same on all sites."),
-    key("key", r#""/etc/godwit/site.key""#, "The site's secret key, mode 600. `godwit init` makes it."),
+    key("genesis", r#""/etc/godwit/genesis.toml""#, "The mesh's genesis file, identical on all sites."),
+    key("key", r#""/etc/godwit/site.key""#, "The site's secret key file, mode 600. `godwit init` creates it."),
     key(
         "listen",
         r#"["/ip4/0.0.0.0/udp/4101/quic-v1", "/ip4/0.0.0.0/tcp/4101"]"#,
-        "Multiaddresses on which other sites reach this one, over QUIC or TCP.",
+        "Multiaddresses to listen on for other sites, over QUIC or TCP.",
     ),
     key(
         "peers",
         "[]",
-        "Multiaddresses of sites to connect to first, for example \"/ip4/192.0.2.7/udp/4101/quic-v1\". \
-         Members' addresses in the ledger are tried too.",
+        "Multiaddresses of bootstrap peers, for example \"/ip4/192.0.2.7/udp/4101/quic-v1\". The members' addresses \
+         in the ledger are dialled too.",
     ),
-    key("mdns", "true", "Look for sites on the local network by multicast DNS."),
+    key("mdns", "true", "Discover sites on the local network by multicast DNS."),
     key(
         "reachable",
         r#""auto""#,
-        "Whether other sites can connect to this one at the addresses of `listen`: true, false (it is behind a router that \
-         translates addresses and forwards nothing to it), or \"auto\" to have other sites try. If they cannot, others relay for it.",
+        "Whether other sites can dial the `listen` addresses: true, false (behind NAT without port forwarding), or \
+         \"auto\" to have peers probe them. Other members relay for an unreachable site.",
     ),
     key(
         "relay_mbit",
         "200",
-        "What this site relays at most between members that cannot reach each other, if it can be reached itself, in Mbit/s, 0 \
-         to 100000; 0 for nothing.",
+        "Bandwidth limit for relaying between members that cannot reach each other, in Mbit/s, 0 to 100000. 0 \
+         disables relaying. Only a reachable site relays.",
     ),
     key(
         "address",
         r#""auto""#,
-        "The IPv4 address to which other sites route this site's containers; \"auto\" takes that of the default route.",
+        "The IPv4 address to which other sites route this site's containers. \"auto\" uses the source address of \
+         the default route.",
     ),
     key(
         "network",
         r#""""#,
-        "Your name for the network that this site is on, at most 64 bytes. Sites of one name prefer each other.",
+        "Label of the network that this site is on, at most 64 bytes. Sites with the same label prefer each other \
+         as targets.",
     ),
-    key("gossip_ms", "5000", "How often the site tells its capacity at least, in ms, 100 to 10000."),
+    key("gossip_ms", "5000", "Longest interval between this site's capacity announcements, in ms, 100 to 10000."),
     key(
         "cpu_threshold",
         "500",
-        "Above this use of the processors the site offers containers, in thousandths, 1 to 1000.",
+        "CPU use above which the site offers containers, in thousandths, 1 to 1000. The site also declines a \
+         container that could take it above this.",
     ),
-    key("memory_threshold", "500", "As above, for memory."),
-    key("hysteresis", "50", "So far below its threshold a use must fall before the site is content, in thousandths."),
-    key("overload_ms", "3000", "So long a threshold must be passed before containers are offered, in ms."),
-    key("dwell_ms", "30000", "A container that arrived stays at least this long, in ms."),
+    key(
+        "memory_threshold",
+        "500",
+        "Memory use above which the site offers containers, in thousandths, 1 to 1000. The site also declines a \
+         container that could take it above this.",
+    ),
+    key(
+        "hysteresis",
+        "50",
+        "How far use must fall below its threshold to end an overload, in thousandths. Must be less than both \
+         thresholds.",
+    ),
+    key(
+        "overload_ms",
+        "3000",
+        "How long use must exceed a threshold before the site offers containers, in ms, 0 to 3600000.",
+    ),
+    key("dwell_ms", "30000", "Minimum time that a container stays after it arrives, in ms, 0 to 86400000."),
     key(
         "retry_ms",
         "30000",
-        "So long after a fruitless offer a container is not offered again, in ms; longer after several in a row.",
+        "Delay before a container is offered again after a failed offer, in ms, 0 to 86400000. It grows with \
+         consecutive failures.",
     ),
-    key("offer_window_ms", "1000", "How long sites may bid at most, in ms, 50 to 60000."),
+    key("offer_window_ms", "1000", "Longest time for bidding on this site's offers, in ms, 50 to 60000."),
     key(
         "client_threshold_dbm",
         "-95",
-        "Below this signal of the serving site, in dBm, a container may follow its client to another site.",
+        "Signal strength of the serving site below which a container may follow its client to another site, in dBm, \
+         -140 to 0.",
     ),
-    key("client_margin_db", "6", "By so much another site's signal must be better, in dB."),
+    key("client_margin_db", "6", "How much stronger the other site's signal must be, in dB, 0 to 60."),
     key(
         "ready_timeout_ms",
         "30000",
-        "How long a source waits for a winner that neither is ready nor says that it prepares, in ms.",
+        "How long a source waits for a winner that is not ready and reports no progress, in ms, 100 to 3600000.",
     ),
     key(
         "prepare_timeout_ms",
         "1200000",
-        "How long a source waits for a winner to be ready, whatever the winner says meanwhile, in ms.",
+        "How long a source waits for a winner to become ready even if it reports progress, in ms, 1000 to 86400000.",
     ),
-    key("ready_fresh_ms", "2000", "A source freezes only if the winner's `Ready` was committed less long ago, in ms."),
+    key(
+        "ready_fresh_ms",
+        "2000",
+        "A source freezes the container only if the winner's `Ready` record is younger than this, in ms, 100 to \
+         60000.",
+    ),
     key(
         "yield_timeout_ms",
         "120000",
-        "How long a target that is ready waits for the frozen container's checkpoint, in ms.",
+        "How long a ready target waits for the frozen container's checkpoint, in ms, 100 to 3600000.",
     ),
     key(
         "receipt_timeout_ms",
         "15000",
-        "How long a source that has yielded waits for the receipt after the target last took something of the checkpoint, \
-         before it aborts, in ms.",
+        "How long a source that has yielded waits for the receipt before it aborts, counted from the target's last \
+         read of the checkpoint, in ms, 100 to 3600000.",
     ),
     key(
         "slowest_link_mbit",
         "16",
-        "The slowest link to another site that a source waits for, in Mbit/s: a target that needs longer for the checkpoint \
-         is given up, too.",
+        "The slowest link that a source allows for, in Mbit/s, 1 to 100000. It gives up on a target that fetches \
+         the checkpoint more slowly.",
     ),
-    key("again_ms", "5000", "After this long without an answer a site says its word to the ledger again, in ms."),
+    key("again_ms", "5000", "Resubmit an uncommitted record after this many milliseconds, 100 to 600000."),
     key(
         "deadline_scale",
         "1",
-        "Multiplies every deadline of this site, 1 to 100: the built-in ones, `offer_window_ms`, `ready_fresh_ms` and the \
-         `_timeout_ms` settings. Raise it where moves time out on a slow or emulated machine.",
+        "Factor for every deadline of this site, 1 to 100: the built-in ones, `offer_window_ms`, `ready_fresh_ms` \
+         and the `_timeout_ms` settings. Raise it if migrations time out on a slow or emulated machine.",
     ),
     key(
         "retain",
         r#""all""#,
-        "How many of the ledger's newest blocks are kept, 4096 or more, or \"all\". An archive, which keeps all, can be \
-         audited from genesis; another site can be from its first block on. A site that keeps all fetches all: one that does \
-         not is back sooner after a long absence.",
+        "Number of newest blocks to keep, at least 4096, or \"all\". A site that keeps all is an archive: it can be \
+         audited from genesis, and fetches every block that it missed. Any other site holds only its newest blocks, \
+         and catches up sooner after a long absence.",
     ),
     key(
         "engine",
         r#""docker""#,
-        "What runs containers: \"docker\", or \"runc\", which needs no daemon. Containers stay with the engine that has them.",
+        "The container engine: \"docker\", or \"runc\", which needs no daemon. Existing containers stay with the \
+         engine that created them.",
     ),
-    key("docker", r#""unix:///var/run/docker.sock""#, "Docker's socket, for the engine \"docker\"."),
+    key("docker", r#""unix:///var/run/docker.sock""#, "Docker's socket, for the \"docker\" engine."),
     key(
         "criu",
         r#""auto""#,
-        "The absolute path of CRIU 4.2 or newer. \"auto\" takes the one that Godwit's package brings, or else `criu` in the PATH.",
+        "Absolute path of CRIU 4.2 or newer. \"auto\" uses the one in Godwit's package, or else `criu` in PATH.",
     ),
     key(
         "revive",
         "true",
-        "After a restart of the machine the site starts its containers again, from their beginning, but for those that \
-         `godwit stop` has stopped.",
+        "Start this site's containers again from their entrypoints after a reboot, except those stopped by `godwit \
+         stop`.",
     ),
-    key("api_socket", r#""/run/godwit/api.sock""#, "The socket of the local API, for the owner only (mode 600)."),
+    key(
+        "api_socket",
+        r#""/run/godwit/api.sock""#,
+        "UNIX socket of the local API, accessible only to its owner (mode 600).",
+    ),
     key(
         "api_listen",
         r#""""#,
-        "A loopback address for the API as well, for example \"127.0.0.1:4180\"; empty for none.",
+        "Also serve the API on this loopback address, for example \"127.0.0.1:4180\". Requires `api_token_file`. \
+         Empty disables it.",
     ),
-    key("api_token_file", r#""""#, "The file with the token that the API asks for on loopback, mode 600."),
+    key("api_token_file", r#""""#, "File with the bearer token for `api_listen`, mode 600."),
     key(
         "log",
         r#""info,arc_malachitebft_core_consensus=warn""#,
-        "What is logged, for example \"info,godwit_net=debug\".",
+        "Log filter in the syntax of `tracing`, for example \"info,godwit_net=debug\".",
     ),
-    key("log_format", r#""text""#, "\"text\" or \"json\"."),
+    key("log_format", r#""text""#, "Log format: \"text\" or \"json\"."),
 ];
 
 /// What a key is for.
@@ -187,8 +218,8 @@ fn common_letters(a: &str, b: &str) -> usize {
 #[must_use]
 pub fn example(given: &[(&str, String)]) -> String {
     let mut text = String::from(
-        "# Godwit's configuration. Every setting is here at its default, commented out.\n\
-         # A setting can also be given as a variable (GODWIT_GOSSIP_MS=5000) or a flag (--set gossip_ms=5000).\n",
+        "# Godwit's configuration. Every setting is listed, commented out at its default.\n\
+         # An environment variable (GODWIT_GOSSIP_MS=5000) or a flag (--set gossip_ms=5000) overrides this file.\n",
     );
     for key in KEYS {
         let comment = wrapped(key.help);

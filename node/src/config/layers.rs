@@ -1,4 +1,4 @@
-//! Where settings come from, and which of them wins.
+//! Merges defaults, the file, environment variables and flags, and remembers the source of each value for errors.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -80,7 +80,7 @@ pub enum BadConfig {
         expected: String,
     },
     /// The address is to be guessed and there is no default route.
-    #[error("address: cannot be guessed, since there is no default route")]
+    #[error("address: cannot be detected, because there is no default route")]
     NoAddress,
 }
 
@@ -93,7 +93,7 @@ impl BadConfig {
                 format!("`godwit init --config {}` writes one", path.display())
             }
             Self::Read { .. } => "make it readable for the user that runs godwit".to_owned(),
-            Self::Syntax { .. } => "mend that line; `godwit config --example` prints a valid file".to_owned(),
+            Self::Syntax { .. } => "fix that line; `godwit config --example` prints a valid file".to_owned(),
             Self::Unknown { key, .. } => match nearest(key) {
                 Some(near) => format!("did you mean `{near}`? {}", help(near).unwrap_or_default()),
                 None => "remove it; `godwit config --example` prints every setting".to_owned(),
@@ -167,7 +167,7 @@ impl Layers {
             let key = key.to_ascii_lowercase();
             if self.put(&key, Value::String(value), Source::Variable(name.clone())).is_err() {
                 let near = nearest(&key).map(|near| format!(", did you mean GODWIT_{}?", near.to_uppercase()));
-                self.warnings.push(format!("variable {name} is no setting{}", near.unwrap_or_default()));
+                self.warnings.push(format!("variable {name} is not a setting{}", near.unwrap_or_default()));
             }
         }
     }

@@ -1,6 +1,6 @@
-//! One function for each sort of value. A refusal is the words after "expected".
+//! Parsers for setting values. An error is the text that follows "expected" in the message.
 //!
-//! Variables and flags come as text, so every function takes text as well as its TOML type.
+//! Variables and flags arrive as strings, so every parser accepts a string as well as its TOML type.
 
 use std::fmt::Display;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -30,7 +30,7 @@ where
     move |value| {
         let number = value.as_integer().or_else(|| text(value)?.parse().ok());
         let number = number.and_then(|number| T::try_from(number).ok());
-        number.filter(|n| (least..=most).contains(n)).ok_or_else(|| format!("a whole number from {least} to {most}"))
+        number.filter(|n| (least..=most).contains(n)).ok_or_else(|| format!("an integer from {least} to {most}"))
     }
 }
 
@@ -68,9 +68,9 @@ pub(super) fn auto_or_path(value: &Value) -> Result<Option<PathBuf>, String> {
     path(value).map(Some).map_err(|expected| format!("\"auto\" or {expected}"))
 }
 
-/// A folder whose sockets have names that the system takes.
+/// A directory short enough for the paths of the UNIX sockets in it.
 pub(super) fn socket_dir(value: &Value) -> Result<PathBuf, String> {
-    let expected = || "an absolute path of at most 40 bytes: the names of sockets in it are limited".to_owned();
+    let expected = || "an absolute path of at most 40 bytes, because UNIX socket paths are limited".to_owned();
     path(value).ok().filter(|path| Place::fits(path)).ok_or_else(expected)
 }
 
@@ -99,7 +99,7 @@ pub(super) fn engine(value: &Value) -> Result<Engine, String> {
 
 pub(super) fn label(value: &Value) -> Result<Text<64>, String> {
     let fitting = text(value).filter(|text| !text.chars().any(char::is_control));
-    fitting.and_then(|text| Text::new(text).ok()).ok_or_else(|| "a text of at most 64 bytes".to_owned())
+    fitting.and_then(|text| Text::new(text).ok()).ok_or_else(|| "a string of at most 64 bytes".to_owned())
 }
 
 pub(super) fn address(value: &Value) -> Result<Option<Ipv4Addr>, String> {
@@ -151,7 +151,7 @@ fn multiaddresses(value: &Value) -> Result<Vec<Multiaddr>, String> {
         return Err(format!("at most {LIST_MAX} multiaddresses"));
     }
     let parse =
-        |text: &&str| text.parse().ok().filter(reachable).ok_or_else(|| format!("{}; `{text}` is none", expected()));
+        |text: &&str| text.parse().ok().filter(reachable).ok_or_else(|| format!("{}; `{text}` is not one", expected()));
     texts.iter().map(parse).collect()
 }
 

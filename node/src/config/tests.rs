@@ -1,4 +1,4 @@
-//! A bad configuration is refused by the name of its key and of its place.
+//! Tests of the defaults, of precedence, and that errors name the key and its source.
 
 use super::*;
 
@@ -71,7 +71,7 @@ fn a_list_is_given_with_commas_where_there_is_no_toml() {
 #[test]
 fn an_unknown_variable_warns_and_suggests() {
     let config = load("", &[("GODWIT_GOSIP_MS", "1"), ("GODWIT_API", "x"), ("PATH", "/bin")], &[]).unwrap();
-    assert_eq!(config.warnings, ["variable GODWIT_GOSIP_MS is no setting, did you mean GODWIT_GOSSIP_MS?"]);
+    assert_eq!(config.warnings, ["variable GODWIT_GOSIP_MS is not a setting, did you mean GODWIT_GOSSIP_MS?"]);
 }
 
 #[test]

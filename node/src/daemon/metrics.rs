@@ -1,4 +1,4 @@
-//! The daemon's metrics. The network registers its own.
+//! The daemon's Prometheus metrics: ledger height, offers, containers, misbehaviour and downtime.
 
 use godwit_protocol::Event;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -7,19 +7,19 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-/// What of its sort.
+/// The `kind` label.
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 pub struct Kind {
     kind: &'static str,
 }
 
-/// Of a standstill.
+/// The `part` label: a phase of the downtime.
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 pub struct Part {
     part: &'static str,
 }
 
-/// The site's own figures. Clones share them.
+/// The daemon's metrics. Clones share their values.
 #[derive(Clone, Debug, Default)]
 pub struct Metrics {
     /// Height of the last committed block.
@@ -28,13 +28,13 @@ pub struct Metrics {
     pub open_offers: Gauge,
     /// Containers that this site owns.
     pub containers: Gauge,
-    /// Members' words that a correct member does not say.
+    /// Protocol violations by members.
     pub misbehaviour: Family<Kind, Counter>,
     /// Records of this site that had no effect.
     pub refused: Family<Kind, Counter>,
     /// How offers ended.
     pub offers: Family<Kind, Counter>,
-    /// The parts of the containers' standstill, in ms, summed up over the handoffs counted as `done`.
+    /// Downtime by phase, in ms, summed over the handoffs counted as `done`.
     pub standstill_ms: Family<Part, Counter>,
 }
 
@@ -45,23 +45,32 @@ impl Metrics {
         // Shown from the start, so that its absence is not taken for zero.
         drop(self.misbehaviour.get_or_create(&Kind { kind: "equivocation" }));
         registry.register("ledger_height", "Height of the last committed block", self.height.clone());
-        registry.register("offers_open", "Offers that have not ended", self.open_offers.clone());
+        registry.register("offers_open", "Open offers in the mesh", self.open_offers.clone());
         registry.register("containers", "Containers that this site owns", self.containers.clone());
         registry.register(
             "misbehaviour",
-            "Words of members that a correct member does not say, by kind",
+            "Protocol violations by members, such as equivocation, by kind",
             self.misbehaviour.clone(),
         );
-        registry.register("records_refused", "Records of this site that had no effect, by kind", self.refused.clone());
-        registry.register("offers_ended", "How the mesh's offers ended", self.offers.clone());
+        registry.register(
+            "records_refused",
+            "Records of this site that the ledger refused, by record kind",
+            self.refused.clone(),
+        );
+        registry.register(
+            "offers_ended",
+            "Finished offers in the mesh, by outcome: done, ended or returned",
+            self.offers.clone(),
+        );
         registry.register(
             "standstill_ms",
-            "Standstill of the containers that were handed over, by its parts",
+            "Total downtime of the mesh's completed handoffs in milliseconds, by phase: freeze, collect, send, pull, \
+             commit or switch",
             self.standstill_ms.clone(),
         );
     }
 
-    /// A member said what a correct member does not say.
+    /// Counts a protocol violation by a member.
     pub fn misbehave(&self, kind: &'static str) {
         self.misbehaviour.get_or_create(&Kind { kind }).inc();
     }

@@ -9,7 +9,14 @@ use utoipa::ToSchema;
 
 use crate::api::error::ApiProblem;
 
-/// Where a container stands.
+/// The state of a container.
+///
+/// - `running`: it runs at its owner. For another site's container this is inferred from the ledger.
+/// - `moving`: it runs and has an open offer.
+/// - `frozen`: it is frozen in a handoff.
+/// - `stopped`: it was stopped.
+/// - `failed`: its owner cannot run it; see that site's health.
+/// - `unknown`: its site or that site's engine does not respond, or has not reported yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum ContainerState {
@@ -17,7 +24,7 @@ pub enum ContainerState {
     Running,
     /// It runs and is offered.
     Moving,
-    /// It stands still in a handoff.
+    /// It is frozen in a handoff.
     Frozen,
     /// It was stopped.
     Stopped,
@@ -30,80 +37,80 @@ pub enum ContainerState {
 /// A container of the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ContainerView {
-    /// Its id in the whole mesh.
+    /// The container's mesh-wide id.
     #[schema(value_type = String)]
     pub container: ContainerId,
-    /// For people.
+    /// The container's name.
     pub name: String,
-    /// The image by the name it was deployed by.
+    /// The image reference given at deployment.
     pub image: String,
-    /// The image by content.
+    /// The image's id.
     #[schema(value_type = String)]
     pub image_id: ImageId,
-    /// The site that owns it.
+    /// Id of the site that owns the container.
     #[schema(value_type = String)]
     pub owner: SiteId,
-    /// That site's name.
+    /// The owner's name.
     pub owner_name: String,
-    /// Whether that is the site that answers.
+    /// Whether this site is the owner.
     pub local: bool,
-    /// How often it has changed owners, plus one.
+    /// Number of ownership changes, plus one.
     #[schema(value_type = u64)]
     pub epoch: Epoch,
-    /// Where it stands.
+    /// The container's state.
     pub state: ContainerState,
-    /// Its own address.
+    /// The container's IPv4 address.
     #[schema(value_type = String)]
     pub address: Address,
-    /// Its own IPv6 address.
+    /// The container's IPv6 address.
     #[serde(default)]
     #[schema(value_type = Option<String>)]
     pub address_v6: Option<Ipv6Addr>,
-    /// Whether its state moves.
+    /// `stateful` or `stateless`.
     #[schema(value_type = String)]
     pub kind: Kind,
-    /// How its state moves.
+    /// The migration mode: `hybrid`, `pre-copy`, `post-copy`, `stop-and-copy` or `restart`.
     #[schema(value_type = String)]
     pub mode: Mode,
-    /// Processor time it may use, in thousandths of a core.
+    /// CPU limit, in thousandths of a core.
     #[schema(value_type = u32)]
     pub cpu_m: MilliCpu,
-    /// Memory it may use.
+    /// Memory limit.
     #[schema(value_type = u64)]
     pub memory_bytes: Bytes,
-    /// GPUs it needs.
+    /// Number of GPUs that the container needs.
     pub gpu: u16,
-    /// The longest delay its users tolerate.
+    /// The delay that the container's users tolerate.
     #[schema(value_type = u64)]
     pub max_delay_ms: Millis,
-    /// The longest standstill in a move; 0 is any.
+    /// Downtime limit for a migration; 0 means no limit.
     #[schema(value_type = u64)]
     pub max_downtime_ms: Millis,
-    /// For how long after a move it may depend on its source; 0 is any.
+    /// How long the container may depend on its source after a migration; 0 means no limit.
     #[schema(value_type = u64)]
     pub max_dependency_ms: Millis,
-    /// Measured use; only of a running container of the site that answers.
+    /// Measured use; only for a running container of this site.
     pub usage: Option<UsageView>,
-    /// Whose signal reports may move it.
+    /// Ids of the clients whose signal reports may trigger a migration.
     #[schema(value_type = Vec<String>)]
     pub clients: Vec<ClientId>,
-    /// The open offer, if there is one.
+    /// Id of the container's open offer, if any.
     #[schema(value_type = Option<String>)]
     pub offer: Option<OfferId>,
 }
 
-/// What a container uses now.
+/// A container's current resource use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct UsageView {
-    /// Processor time in thousandths of a core.
+    /// CPU use, in thousandths of a core.
     #[schema(value_type = u32)]
     pub cpu_m: MilliCpu,
-    /// Memory.
+    /// Memory use.
     #[schema(value_type = u64)]
     pub memory_bytes: Bytes,
 }
 
-/// One of the objects that a log is sent as.
+/// One object of a log stream: a line, or a final error if the log was cut short.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(untagged)]
 pub enum LogItem {
@@ -113,16 +120,16 @@ pub enum LogItem {
     Cut(ApiProblem),
 }
 
-/// A line that a container wrote.
+/// One line of a container's output.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LogLine {
-    /// Where it wrote it.
+    /// The stream that the line was written to.
     pub stream: Stream,
-    /// The line without its end; bytes that are not UTF-8 are replaced.
+    /// The line without its terminator; invalid UTF-8 is replaced.
     pub line: String,
 }
 
-/// A container's output.
+/// An output stream of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Stream {

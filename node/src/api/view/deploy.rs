@@ -20,31 +20,31 @@ pub const MAX_ENV: usize = 256;
 /// The most arguments given at deployment.
 pub const MAX_ARGUMENTS: usize = 256;
 
-/// A container to run.
+/// A request to run a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Deploy {
-    /// The image's reference.
+    /// The image reference.
     #[schema(value_type = String, example = "docker.io/library/redis:7")]
     pub image: Text<255>,
-    /// A name for people; made from the image's if absent.
+    /// The container's name; derived from the image's name if absent.
     #[serde(default)]
     #[schema(value_type = Option<String>)]
     pub name: Option<Text<63>>,
-    /// Processor time it may use, in thousandths of a core.
+    /// CPU limit, in thousandths of a core.
     #[schema(value_type = u32, example = 500)]
     pub cpu_m: MilliCpu,
-    /// Memory it may use.
+    /// Memory limit.
     #[schema(value_type = u64, example = 268_435_456)]
     pub memory_bytes: Bytes,
-    /// GPUs it needs.
+    /// Number of GPUs that the container needs.
     #[serde(default)]
     pub gpu: u16,
-    /// Ports published at the site where it runs. Its own address is reachable in the mesh without any.
+    /// Ports to publish at the site that runs the container. Its own address is reachable in the mesh without any.
     #[serde(default)]
     #[schema(value_type = Vec<Port>)]
     pub ports: List<Port, MAX_PORTS>,
-    /// Folders that are volumes, beside those that the image declares: they move with it.
+    /// Directories to make volumes, in addition to those that the image declares. They migrate with the container.
     #[serde(default)]
     #[schema(value_type = Vec<String>, example = json!(["/var/lib/redis"]))]
     pub volumes: List<Text<4096>, MAX_VOLUMES>,
@@ -52,30 +52,31 @@ pub struct Deploy {
     #[serde(default)]
     #[schema(value_type = Vec<String>)]
     pub env: List<Text<4096>, MAX_ENV>,
-    /// Arguments instead of the image's own.
+    /// Arguments that replace the image's `CMD`.
     #[serde(default)]
     #[schema(value_type = Vec<String>)]
     pub command: List<Text<4096>, MAX_ARGUMENTS>,
-    /// Whether its state moves.
+    /// `stateful`, the default, or `stateless`.
     #[serde(default = "stateful")]
     #[schema(value_type = String, example = "stateful")]
     pub kind: Kind,
-    /// How its state moves: `stop-and-copy`, `pre-copy`, `post-copy` or `hybrid`, the default; `restart` for a stateless one.
+    /// The migration mode: `hybrid`, the default, `pre-copy`, `post-copy` or `stop-and-copy`; `restart` for a stateless
+    /// container.
     #[serde(default)]
     #[schema(value_type = Option<String>, example = "hybrid")]
     pub mode: Option<Mode>,
-    /// The longest delay its users tolerate.
+    /// The delay that the container's users tolerate.
     #[schema(value_type = u64, example = 100)]
     pub max_delay_ms: Millis,
-    /// The longest standstill in a move; a site that predicts a longer one does not take it. 0 is any.
+    /// Downtime limit for a migration; a site that predicts more declines. 0 means no limit.
     #[serde(default)]
     #[schema(value_type = u64)]
     pub max_downtime_ms: Millis,
-    /// For how long after a move it may depend on its source; an operator is told when it is longer. 0 is any.
+    /// The operator is alerted if the container depends on its source for longer after a migration. 0 means no limit.
     #[serde(default)]
     #[schema(value_type = u64)]
     pub max_dependency_ms: Millis,
-    /// Whose signal reports may move it.
+    /// Ids of the clients whose signal reports may trigger a migration.
     #[serde(default)]
     #[schema(value_type = Vec<String>)]
     pub clients: List<ClientId, 16>,
@@ -89,16 +90,16 @@ fn stateful() -> Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Port {
-    /// The port at the site, on all of its addresses: the next site has others.
+    /// The port on all addresses of the site. No address can be given, since each site has its own.
     pub host: u16,
     /// The port in the container.
     pub container: u16,
-    /// Of what.
+    /// The transport protocol; `tcp` by default.
     #[serde(default)]
     pub protocol: Transport,
 }
 
-/// A port's transport.
+/// The transport protocol of a port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Transport {
@@ -109,25 +110,25 @@ pub enum Transport {
     Udp,
 }
 
-/// An image to take from an archive on the site's machine.
+/// A request to load an image from an archive on the site's machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LoadImage {
-    /// The archive's absolute path: as `docker save` writes it, or an OCI layout in a tar file.
+    /// Absolute path of a `docker save` archive, or of an OCI layout in a tar file.
     #[schema(value_type = String, example = "/root/redis.tar")]
     pub archive: PathBuf,
-    /// What it is to be called; as the archive says if absent.
+    /// The image's name; taken from the archive if absent.
     #[serde(default)]
     #[schema(value_type = Option<String>)]
     pub name: Option<Text<255>>,
 }
 
-/// An image that is at the site.
+/// An image stored at the site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ImageView {
-    /// Its id: the digest of its configuration.
+    /// The image's id: the digest of its configuration.
     #[schema(value_type = String)]
     pub image: ImageId,
-    /// What it is called.
+    /// The image's names.
     pub names: Vec<String>,
 }

@@ -7,57 +7,57 @@ use utoipa::ToSchema;
 /// A committed block.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BlockView {
-    /// Its height.
+    /// The block's height.
     pub height: u64,
-    /// Its time, in ms since the Unix epoch.
+    /// The block's time, in ms since the Unix epoch.
     #[schema(value_type = u64)]
     pub time: Time,
-    /// Hash of its header.
+    /// Hash of the block's header.
     #[schema(value_type = String)]
     pub hash: Hash,
-    /// Hash of the header before.
+    /// Hash of the previous block's header.
     #[schema(value_type = String)]
     pub parent: Hash,
-    /// Root of the state after it.
+    /// State root after the block.
     #[schema(value_type = String)]
     pub state_root: Hash,
-    /// Who built it.
+    /// Id of the site that proposed the block.
     #[schema(value_type = String)]
     pub proposer: SiteId,
-    /// That site's name.
+    /// The proposer's name.
     pub proposer_name: String,
-    /// The round in which it was decided.
+    /// The consensus round that decided the block.
     pub round: u32,
-    /// Validators whose precommit the certificate at this site holds.
+    /// Number of precommits in this site's certificate for the block.
     pub signers: u32,
-    /// What it holds, in order.
+    /// The block's records, in order.
     pub records: Vec<RecordView>,
 }
 
 /// A record in a block.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RecordView {
-    /// Its id.
+    /// The record's id.
     #[schema(value_type = String)]
     pub record: RecordId,
-    /// Who appended it.
+    /// Id of the site that signed the record.
     #[schema(value_type = String)]
     pub author: SiteId,
-    /// That site's name.
+    /// The author's name.
     pub author_name: String,
-    /// Its kind: register, offer, bid and so on.
+    /// The record's kind, such as `register`, `offer` or `bid`.
     pub kind: String,
-    /// One line for people.
+    /// A one-line description, as free text.
     pub summary: String,
-    /// All of it.
+    /// The record's whole message.
     #[schema(value_type = Object)]
     pub message: Message,
 }
 
-/// The record that was appended.
+/// The record that a request submitted to the ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Appended {
-    /// Its id.
+    /// The record's id.
     #[schema(value_type = String)]
     pub record: RecordId,
 }

@@ -1,6 +1,7 @@
-//! What the API shows and takes: plain data with units in the names, JSON on the wire.
+//! The JSON bodies of the API's requests and responses, with units in the field names.
 //!
-//! Fields are added, never renamed: scripts read them.
+//! Invariant: fields are added but never renamed, because scripts read them. The doc comments become the OpenAPI
+//! document.
 
 mod container;
 mod deploy;

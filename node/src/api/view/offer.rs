@@ -7,24 +7,31 @@ use godwit_protocol::{Bytes, ContainerId, Millis, OfferId, PerMille, SiteId, Tim
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// A container is to move.
+/// A request to migrate a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Migrate {
-    /// A site that the operator would like: its name, its id or a unique beginning of it. It weighs in the score.
+    /// The preferred target, by name, id or unique id prefix. The preference raises that site's score.
     #[serde(default)]
     pub prefer: Option<String>,
 }
 
-/// The offer that was made.
+/// The offer that a migration request opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Offered {
-    /// Its id.
+    /// The offer's id.
     #[schema(value_type = String)]
     pub offer: OfferId,
 }
 
-/// Where an offer stands.
+/// The state of an offer.
+///
+/// - `bidding`: sites are bidding.
+/// - `awarded`: the winner is preparing.
+/// - `ready`: the winner is ready, and the source freezes and yields the container.
+/// - `received`: the winner owns the container.
+/// - `done`: the handoff is complete.
+/// - `ended`: the offer ended without a change of owner, or the container was reclaimed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum OfferState {
@@ -42,108 +49,108 @@ pub enum OfferState {
     Ended,
 }
 
-/// An offer.
+/// An offer of a container for migration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct OfferView {
-    /// Its id.
+    /// The offer's id.
     #[schema(value_type = String)]
     pub offer: OfferId,
-    /// What is offered.
+    /// Id of the offered container.
     #[schema(value_type = String)]
     pub container: ContainerId,
     /// The container's name.
     pub container_name: String,
-    /// Who offers.
+    /// Id of the offering site.
     #[schema(value_type = String)]
     pub source: SiteId,
-    /// That site's name.
+    /// The source's name.
     pub source_name: String,
-    /// Why, in a word: overload, mobility, drain or manual.
+    /// The offer's reason: `overload`, `mobility`, `drain` or `manual`.
     pub why: String,
-    /// Where it stands.
+    /// The offer's state.
     pub state: OfferState,
-    /// The attempt that is on; 0 before the award.
+    /// Number of the current attempt; 0 before the award.
     pub attempt: u32,
-    /// Whose attempt it is.
+    /// Id of the current attempt's target.
     #[schema(value_type = Option<String>)]
     pub winner: Option<SiteId>,
-    /// That site's name.
+    /// The winner's name.
     pub winner_name: Option<String>,
     /// Bids, best first once awarded.
     pub bids: Vec<BidView>,
     /// Sites that declined.
     pub declines: Vec<DeclineView>,
-    /// When it was committed.
+    /// When the offer was committed, in ms since the Unix epoch.
     #[schema(value_type = u64)]
     pub opened: Time,
-    /// When bidding ends at the latest.
+    /// When bidding ends at the latest, in ms since the Unix epoch.
     #[schema(value_type = u64)]
     pub closes: Time,
-    /// Why it ended, if it ended without success.
+    /// Why the offer failed, if it did.
     pub ended: Option<String>,
 }
 
-/// A bid.
+/// A site's bid for an offer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BidView {
-    /// Who bid.
+    /// The bidder's id.
     #[schema(value_type = String)]
     pub site: SiteId,
-    /// That site's name.
+    /// The bidder's name.
     pub name: String,
-    /// Larger is better; as all replicas compute it.
+    /// The score that every replica computes; higher is better.
     pub score: i64,
-    /// How loaded the bidder would be, in thousandths.
+    /// The bidder's load with the container, in thousandths.
     #[schema(value_type = u16)]
     pub load_per_mille: PerMille,
-    /// Whether it is on the source's network.
+    /// Whether the bidder has the source's network label.
     pub same_network: bool,
-    /// The standstill it predicts.
+    /// The downtime that the bidder predicts.
     #[schema(value_type = u64)]
     pub predicted_downtime_ms: Millis,
-    /// The time that it predicts from the award until the container lacks nothing.
+    /// The time that the bidder predicts from the award to the end of the transfer.
     #[schema(value_type = u64)]
     pub predicted_total_ms: Millis,
 }
 
-/// A refusal to bid.
+/// A site's refusal to bid.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DeclineView {
-    /// Who declined.
+    /// Id of the site that declined.
     #[schema(value_type = String)]
     pub site: SiteId,
     /// That site's name.
     pub name: String,
-    /// Why.
+    /// The reason for the decline.
     #[schema(value_type = Object)]
     pub reason: Reason,
 }
 
-/// One handoff, step by step.
+/// The steps and durations of one handoff.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TimelineView {
-    /// The offer.
+    /// The offer's id.
     #[schema(value_type = String)]
     pub offer: OfferId,
-    /// The container.
+    /// The container's id.
     #[schema(value_type = String)]
     pub container: ContainerId,
-    /// Its name.
+    /// The container's name.
     pub container_name: String,
     /// The source's name.
     pub source_name: String,
-    /// The name of the site that has it, or is to have it.
+    /// The target's name; null before the award.
     pub target_name: Option<String>,
-    /// Where the offer stands.
+    /// The offer's state.
     pub state: OfferState,
-    /// In order of time. Steps of the ledger carry block time; this site's own steps its own clock.
+    /// The steps in order of time. Ledger steps carry block time; local steps carry this site's clock.
     pub steps: Vec<StepView>,
-    /// The standstill in its parts, once `Done` is committed, by name in milliseconds.
+    /// The parts of the downtime by name, in ms; null until the handoff is done.
     pub downtime_ms: Option<BTreeMap<String, u64>>,
-    /// From the award until the container lacked nothing, once `Done` is committed.
+    /// Time from the award to the end of the transfer; null until the handoff is done.
     #[schema(value_type = Option<u64>)]
     pub total_ms: Option<Millis>,
-    /// Bytes that travelled, once `Done` is committed.
+    /// Bytes transferred; null until the handoff is done.
     #[schema(value_type = Option<u64>)]
     pub bytes: Option<Bytes>,
 }
@@ -151,16 +158,16 @@ pub struct TimelineView {
 /// One step of a handoff.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StepView {
-    /// What happened: offer, bid, award, ready, freeze, yield, receipt, resume, done and so on.
+    /// The step's name, such as `offer`, `bid`, `award`, `ready`, `freeze`, `yield`, `receipt`, `resume` or `done`.
     pub name: String,
-    /// When, in ms since the Unix epoch.
+    /// The step's time, in ms since the Unix epoch.
     #[schema(value_type = u64)]
     pub at_ms: Time,
-    /// Who did it, by name.
+    /// Name of the site that performed the step.
     pub site: String,
-    /// More, for people.
+    /// Details, as free text.
     pub detail: String,
-    /// Since the step before.
+    /// Time since the previous step.
     #[schema(value_type = u64)]
     pub since_previous_ms: Millis,
 }

@@ -5,65 +5,65 @@ use godwit_protocol::{Address, ContainerId, Hash, MeshId, Millis, SiteId, Time};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The site at a glance.
+/// The status of this site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StatusView {
-    /// Its key.
+    /// The site's id, which is its public key.
     #[schema(value_type = String)]
     pub site: SiteId,
-    /// Its name in the membership; empty if it is no member.
+    /// The site's name; empty if it is not a member.
     pub name: String,
-    /// What it may do in the mesh; absent if it is no member (yet, or any more).
+    /// `validator`, `member` or `observer`; null if the site is not a member.
     #[schema(value_type = Option<String>)]
     pub role: Option<Role>,
-    /// The version of the program.
+    /// The program's version.
     pub version: String,
-    /// How long it has been running.
+    /// Time since the site started.
     #[schema(value_type = u64)]
     pub uptime_ms: Millis,
-    /// The mesh.
+    /// The mesh's id.
     #[schema(value_type = String)]
     pub mesh: MeshId,
     /// The mesh's name.
     pub mesh_name: String,
     /// Height of the last committed block.
     pub height: u64,
-    /// Hash of its header; zeros at genesis.
+    /// Hash of the last block's header; zeros at genesis.
     #[schema(value_type = String)]
     pub tip: Hash,
-    /// Root of the state after it: equal on all sites at equal heights.
+    /// State root after the last block; equal on all sites at the same height.
     #[schema(value_type = String)]
     pub state_root: Hash,
-    /// Its time.
+    /// Time of the last block, in ms since the Unix epoch.
     #[schema(value_type = u64)]
     pub block_time: Time,
-    /// Members of the mesh.
+    /// Number of members.
     pub members: u32,
-    /// Validators among them.
+    /// Number of validators.
     pub validators: u32,
-    /// Members connected to this site.
+    /// Number of members connected to this site.
     pub peers: u32,
-    /// Containers that this site owns.
+    /// Number of containers that this site owns.
     pub containers: u32,
-    /// Open offers in the mesh.
+    /// Number of open offers in the mesh.
     pub open_offers: u32,
-    /// Whether an operator empties it.
+    /// Whether the site is draining.
     pub draining: bool,
-    /// Whether it is a validator that does not vote, since it may have forgotten what it said.
+    /// Whether the site is a validator that does not vote because it may have lost the record of its votes.
     #[serde(default)]
     pub abstains: bool,
-    /// The first block that it keeps.
+    /// Height of the oldest block that the site keeps.
     #[serde(default = "first_height")]
     pub base: u64,
-    /// Where other sites route its containers' traffic.
+    /// The IPv4 address to which other sites route this site's containers.
     #[schema(value_type = String)]
     pub address: Address,
-    /// The multiaddresses it listens on.
+    /// The multiaddresses that the site listens on.
     pub listening: Vec<String>,
-    /// Whether other sites can connect to these; absent while that is not known.
+    /// Whether other sites can dial those addresses; null while unknown.
     #[serde(default)]
     pub reachable: Option<bool>,
-    /// The names of the sites that relay for it, if others cannot connect to it.
+    /// Names of the sites that relay for this site if it cannot be dialled.
     #[serde(default)]
     pub relays: Vec<String>,
 }
@@ -72,57 +72,58 @@ const fn first_height() -> u64 {
     1
 }
 
-/// Whether the site is well.
+/// The health of this site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct HealthView {
-    /// No problems.
+    /// True if there are no problems.
     pub healthy: bool,
-    /// What is wrong, with what to do about it.
+    /// The site's problems.
     pub problems: Vec<Problem>,
-    /// What is no fault of the site, and may need the operator: containers that are stopped.
+    /// Conditions that are not faults but may need the operator, such as stopped containers.
     #[serde(default)]
     pub notes: Vec<Problem>,
 }
 
-/// Something that needs the operator.
+/// A condition that needs the operator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Problem {
-    /// What is wrong.
+    /// The condition.
     pub problem: String,
-    /// What to do.
+    /// The suggested fix, if any.
     pub remedy: Option<String>,
 }
 
-/// A member and its last capacity.
+/// A member, as this site sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SiteView {
-    /// Its key.
+    /// The member's id, which is its public key.
     #[schema(value_type = String)]
     pub site: SiteId,
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// What it may do.
+    /// `validator`, `member` or `observer`.
     #[schema(value_type = String)]
     pub role: Role,
-    /// Whether it is the site that answers.
+    /// Whether the member is this site.
     pub local: bool,
-    /// Whether this site is connected to it.
+    /// Whether this site is connected to the member.
     pub connected: bool,
-    /// The name of the site that relays this connection; absent if it is direct.
+    /// Name of the site that relays the connection; null if it is direct.
     #[serde(default)]
     pub relay: Option<String>,
-    /// Containers that it owns.
+    /// Number of containers that the member owns.
     pub containers: u32,
-    /// How packets for its containers get there from the site that answers; absent for that one, and until it was heard of.
+    /// The route to the member's containers; null for this site, and before the member's first gossip.
     #[serde(default)]
     pub route: Option<RouteView>,
-    /// The last block that it has, by its last gossip; absent if none came.
+    /// The member's ledger height in its last gossip; null without gossip.
     pub height: Option<u64>,
-    /// Its last gossip; absent if none came.
+    /// The member's last gossiped capacity; null without gossip.
     pub capacity: Option<CapacityView>,
 }
 
-/// How packets get to another site.
+/// The route of container traffic to another site: `direct` by the kernel, when both sites are on one network, or
+/// through the `tunnel` inside the mesh's connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum RouteView {
@@ -132,70 +133,70 @@ pub enum RouteView {
     Tunnel,
 }
 
-/// What a site said of its resources.
+/// The resources that a site last gossiped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CapacityView {
-    /// How old it is.
+    /// Age of the gossip.
     #[schema(value_type = u64)]
     pub age_ms: Millis,
-    /// Too old to count on.
+    /// Whether the gossip is too old to rely on.
     pub stale: bool,
-    /// Where traffic for its containers goes.
+    /// The IPv4 address to which the site's containers are routed.
     #[schema(value_type = String)]
     pub address: Address,
-    /// Its operator's network label.
+    /// The site's network label.
     pub network: String,
-    /// Processors in thousandths of a core.
+    /// CPU, in thousandths of a core.
     pub cpu_m: ShareView,
-    /// Memory.
+    /// Memory, in bytes.
     pub memory_bytes: ShareView,
     /// GPUs.
     pub gpu: ShareView,
-    /// False while it is drained.
+    /// Whether the site accepts containers; false while it drains or has no engine.
     pub accepting: bool,
 }
 
-/// How much there is, is used and is promised.
+/// The total, used and reserved amounts of one resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ShareView {
-    /// All of it.
+    /// The site's total.
     pub total: u64,
     /// Measured use.
     pub used: u64,
-    /// Promised to containers that are on their way.
+    /// Reserved for incoming containers.
     pub reserved: u64,
 }
 
-/// The membership in force.
+/// The current membership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MembersView {
-    /// The number of changes so far: an approval names it.
+    /// Number of membership changes so far. An approval is valid for one epoch.
     pub epoch: u64,
     /// Signatures that a change needs: more than two thirds of the validators.
     pub approvals_needed: u32,
-    /// Everybody.
+    /// All members, each with `site`, `role`, `name` and `addresses`.
     #[schema(value_type = Vec<Object>)]
     pub members: Vec<Member>,
-    /// Those that contradicted themselves and only vote, until they are removed or put back.
+    /// Ids of the members suspended for equivocation. They can only vote until they are removed or readmitted.
     #[schema(value_type = Vec<String>)]
     pub suspended: Vec<SiteId>,
 }
 
-/// The site is to be emptied.
+/// A request to start or stop draining.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Drain {
-    /// False ends it.
+    /// True starts draining, false stops it.
     pub on: bool,
 }
 
-/// What a drain does.
+/// The progress of a drain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Draining {
-    /// Whether it is on.
+    /// Whether the site is draining.
     pub on: bool,
-    /// What is still here: containers that the site owns, those that have left it and still lack memory, and those that
-    /// may come to it.
+    /// Ids of the remaining containers: those that the site owns, those that left it and are still in post-copy, and
+    /// those that may still arrive.
     #[schema(value_type = Vec<String>)]
     pub containers: Vec<ContainerId>,
 }

@@ -1,4 +1,4 @@
-//! `audit`.
+//! `godwit audit`: verifies a ledger from its genesis and names the first bad block.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -26,16 +26,16 @@ Examples:
   godwit audit --live
   godwit audit --checkpoint 4711:0f3c...9a /var/lib/godwit
 
-Names the first bad block, with exit code 1, if there is one. An audit prints the tip: the last block's hash, by which a
-later one can be told what was verified before. Up to such a checkpoint certificates are not verified again.")]
+Names the first bad block and exits with 1 if there is one. Otherwise it prints the tip, the hash of the last block.
+Pass the height and tip as `--checkpoint` to a later audit to skip the certificates up to that block.")]
 #[allow(missing_docs)] // flattened fields have no help
 pub struct AuditArgs {
     #[command(flatten)]
     pub source: SourceArgs,
-    /// The genesis that you trust [default: the configured one]
+    /// The trusted genesis file [default: the configured one]
     #[arg(long, value_name = "FILE")]
     pub genesis: Option<PathBuf>,
-    /// A block that you trust, by its height and hash
+    /// A trusted block, by height and hash
     #[arg(long, value_name = "HEIGHT:HASH")]
     pub checkpoint: Option<Checkpoint>,
 }
@@ -55,7 +55,7 @@ pub enum Audited {
     },
 }
 
-/// An honest ledger, and what it took to see that.
+/// The figures of a ledger that verified, and the audit's speed.
 #[derive(Debug, Serialize)]
 pub struct AuditSummary {
     /// The ledger in figures.
@@ -105,7 +105,7 @@ pub async fn audit(
     }
 }
 
-/// Verifies blocks from height 1 on; tells `progress` how far it is, and since when.
+/// Verifies blocks from height 1 on, and reports the position and elapsed time to `progress`.
 pub fn audit_blocks<B, E>(
     genesis: &Genesis,
     checkpoint: Option<Checkpoint>,
@@ -133,7 +133,7 @@ fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// So many in a second.
+/// The rate of `count` over `span`, per second.
 pub fn per_second(count: u64, span: Duration) -> u64 {
     count.saturating_mul(1000) / millis(span).max(1)
 }

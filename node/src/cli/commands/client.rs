@@ -1,4 +1,4 @@
-//! `client`: a vehicle's or device's side.
+//! `godwit client`: creates a client key and sends signed signal reports, as a vehicle or device would.
 
 use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
@@ -29,25 +29,25 @@ const SIGNALS_MAX: usize = 16;
 #[derive(Debug, Subcommand)]
 #[allow(missing_docs)]
 pub enum ClientCommand {
-    /// Make a client's key and print its id, for `godwit deploy --client`
+    /// Create a client key and print its id, for `godwit deploy --client`
     #[command(after_help = "Examples:\n  godwit client init --key car-7.key")]
     Init {
-        /// The key file to make
+        /// The key file to create
         #[arg(long, value_name = "FILE", default_value = "client.key")]
         key: PathBuf,
     },
-    /// Report the signal that the client receives from sites
+    /// Report the signal strength that the client receives from sites
     #[command(after_help = "\
 Examples:
   godwit client report --key car-7.key --genesis genesis.toml --signal porto=-101 --signal faro=-72
   godwit client report --key car-7.key --genesis genesis.toml --trace drive.txt
 
-A trace has one report a line: milliseconds since its start, then SITE=DBM for each site heard:
+A trace has one report per line: milliseconds since its start, then SITE=DBM for each site in range:
   0    porto=-60 faro=-110
   1000 porto=-75 faro=-95
   2000 porto=-99 faro=-71
 
-A site that joined the mesh after its founding is named by its whole id: `godwit member list --json` at any site.")]
+Name a site that is not in the genesis by its full id, which `godwit member list --json` shows at any site.")]
     Report(ReportArgs),
 }
 
@@ -55,22 +55,22 @@ A site that joined the mesh after its founding is named by its whole id: `godwit
 #[derive(Args, Debug)]
 #[allow(missing_docs)]
 pub struct ReportArgs {
-    /// The client's key
+    /// The client's key file
     #[arg(long, value_name = "FILE", default_value = "client.key")]
     pub key: PathBuf,
-    /// The mesh's genesis: its id, and its sites' names and addresses
+    /// The mesh's genesis file, for the mesh id and the sites' names and addresses
     #[arg(long, value_name = "FILE", default_value = "/etc/godwit/genesis.toml")]
     pub genesis: PathBuf,
-    /// The mesh's id, to be compared with the genesis
+    /// The expected mesh id; fail if the genesis has another
     #[arg(long, value_name = "ID")]
     pub mesh: Option<MeshId>,
-    /// A site to report to instead of the genesis' ones; repeat it for several
+    /// Report to this address instead of those in the genesis; repeatable
     #[arg(long = "to", value_name = "MULTIADDR")]
     pub to: Vec<Multiaddr>,
-    /// A site and its signal at the client in dBm; repeat it for several
+    /// A site and its signal strength at the client, in dBm; repeatable
     #[arg(long = "signal", value_name = "SITE=DBM", value_parser = input::signal, allow_hyphen_values = true)]
     pub signals: Vec<(String, Dbm)>,
-    /// A trace to report in its own time: a file, or - for standard input, which is read to its end first
+    /// Replay a trace in real time: a file, or - for standard input, which is read to its end first
     #[arg(long, value_name = "FILE", conflicts_with = "signals", required_unless_present = "signals")]
     pub trace: Option<PathBuf>,
 }
@@ -86,7 +86,7 @@ pub async fn run(command: ClientCommand, out: Out) -> Result<(), CliError> {
 /// `godwit client init`.
 fn init(file: &Path, out: Out) -> Result<(), CliError> {
     let client = ClientId::from(key::write_new(file)?.verifying_key());
-    out.remark(&format!("made the key {}; the client's id, for `godwit deploy --client`:", file.display()));
+    out.remark(&format!("created the key {}; the client's id, for `godwit deploy --client`:", file.display()));
     if out.json { out.json_line(&serde_json::json!({ "client": client })) } else { out.text(&format!("{client}\n")) }
 }
 
@@ -119,7 +119,7 @@ async fn report(args: &ReportArgs, out: Out) -> Result<(), CliError> {
             Ok(answer) => answer,
             // The site may have gone, and another may answer.
             Err(lost) => {
-                out.remark(&format!("connecting again: {}", chain(&lost)));
+                out.remark(&format!("reconnecting: {}", chain(&lost)));
                 client = connect(&key, mesh, &sites(&report.body.signals)).await?;
                 client.send(&report).await.map_err(|lost| part("report", lost.into()))?
             }
@@ -149,7 +149,8 @@ async fn connect(key: &SigningKey, mesh: MeshId, sites: &[Multiaddr]) -> Result<
 }
 
 fn part(what: &'static str, source: Box<dyn std::error::Error + Send + Sync>) -> CliError {
-    let remedy = "does a site run at these addresses, and was a container deployed with `--client` and this key's id?";
+    let remedy =
+        "check that a site runs at these addresses, and that a container was deployed with this key's id as `--client`";
     CliError::Part { what, source, remedy: Some(remedy.to_owned()) }
 }
 
@@ -164,7 +165,9 @@ fn signed(mesh: &MeshId, key: &SigningKey, at: Time, signals: Vec<Signal>) -> Re
 fn mesh(args: &ReportArgs, genesis: &Genesis) -> Result<MeshId, CliError> {
     let mesh = genesis.mesh();
     match args.mesh {
-        Some(given) if given != mesh => Err(bad("--mesh", format!("{} founds mesh {mesh}", args.genesis.display()))),
+        Some(given) if given != mesh => {
+            Err(bad("--mesh", format!("{} is the genesis of mesh {mesh}", args.genesis.display())))
+        }
         _ => Ok(mesh),
     }
 }
@@ -194,7 +197,7 @@ fn trace(text: &str, genesis: &Genesis) -> Result<Vec<TraceEntry>, CliError> {
         let after = words.next().and_then(|word| word.parse().ok()).map(Millis);
         let after = after.ok_or_else(|| at("it does not begin with milliseconds".to_owned()))?;
         if trace.last().is_some_and(|before| before.after > after) {
-            return Err(at("its time is before the line's above".to_owned()));
+            return Err(at("its time is earlier than the previous line's".to_owned()));
         }
         let named: Vec<_> = words.map(input::signal).collect::<Result<_, _>>().map_err(at)?;
         trace.push(TraceEntry { after, signals: signals(&named, genesis)? });
@@ -207,12 +210,12 @@ fn signals(named: &[(String, Dbm)], genesis: &Genesis) -> Result<Vec<Signal>, Cl
     for (name, dbm) in named {
         let site = site(name, genesis)?;
         if signals.iter().any(|signal| signal.site == site) {
-            return Err(bad(name, "it is heard twice in one report".to_owned()));
+            return Err(bad(name, "it occurs twice in one report".to_owned()));
         }
         signals.push(Signal { site, dbm: *dbm });
     }
     if signals.is_empty() || signals.len() > SIGNALS_MAX {
-        return Err(bad("the report", format!("{} sites are heard, where 1 to {SIGNALS_MAX} fit", signals.len())));
+        return Err(bad("the report", format!("it names {} sites; expected 1 to {SIGNALS_MAX}", signals.len())));
     }
     Ok(signals)
 }
@@ -233,14 +236,14 @@ fn site(name: &str, genesis: &Genesis) -> Result<SiteId, CliError> {
         [] => Err(CliError::Input {
             what: name.to_owned(),
             reason: "the genesis has no site of this name or id".to_owned(),
-            remedy: "name a site that joined later by its whole id: `godwit member list --json` at any site".to_owned(),
+            remedy: "name a site that joined later by its full id: `godwit member list --json` at any site".to_owned(),
         }),
-        _ => Err(bad(name, "it fits several sites: give more of the id".to_owned())),
+        _ => Err(bad(name, "it matches several sites: give a longer id prefix".to_owned())),
     }
 }
 
 fn bad(what: &str, reason: String) -> CliError {
-    let remedy = "`godwit client report --help` shows how signals and traces are written".to_owned();
+    let remedy = "`godwit client report --help` shows the syntax of signals and traces".to_owned();
     CliError::Input { what: what.to_owned(), reason, remedy }
 }
 
@@ -306,7 +309,7 @@ mod tests {
         let later = SiteId([0xc4; 32]);
         assert_eq!(site(&later.to_string(), &genesis()).unwrap(), later);
         let refused = site("tavira", &genesis()).unwrap_err().text(false);
-        assert!(refused.contains("by its whole id"), "{refused}");
+        assert!(refused.contains("by its full id"), "{refused}");
     }
 
     #[test]

@@ -17,7 +17,7 @@ Examples:
   godwit config --example > /etc/godwit/godwit.toml")]
 #[allow(missing_docs)] // flattened fields have no help
 pub struct ConfigArgs {
-    /// Print a file with every setting, commented out at its default
+    /// Print a configuration file with every setting commented out at its default
     #[arg(long)]
     pub example: bool,
     #[command(flatten)]

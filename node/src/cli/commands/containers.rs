@@ -14,7 +14,7 @@ use crate::cli::output::table::{bytes, cores, or_dash, short, span, table};
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:\n  godwit ps\n  godwit ps --local --json")]
 pub struct PsArgs {
-    /// Only those of this site
+    /// List only this site's containers
     #[arg(long)]
     pub local: bool,
 }
@@ -24,7 +24,7 @@ pub async fn ps(api: &ApiClient, args: &PsArgs, out: Out) -> Result<(), CliError
     let containers: Vec<ContainerView> = api.get(&["v1", "containers"], &[("local", args.local.to_string())]).await?;
     out.show(&containers, |containers| containers_table(containers))?;
     if containers.iter().any(|container| !container.local && container.state == ContainerState::Running) {
-        out.remark("a container at another site shows as running while that site answers; `godwit ps` there shows if it has stopped");
+        out.remark("a container at another site is listed as running while that site responds; `godwit ps` there shows whether it has stopped");
     }
     Ok(())
 }
@@ -89,9 +89,9 @@ pub(in crate::cli) fn state(state: ContainerState) -> &'static str {
 Examples:
   godwit start cam
 
-They run from their beginning, with the files that they had.")]
+A container restarts from its entrypoint and keeps its files.")]
 pub struct StartArgs {
-    /// Name, id or a unique beginning of it
+    /// Container name, id or unique id prefix
     #[arg(required = true, value_name = "CONTAINER")]
     pub containers: Vec<String>,
 }
@@ -109,7 +109,7 @@ pub async fn start(api: &ApiClient, args: &StartArgs, out: Out) -> Result<(), Cl
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:\n  godwit stop cam")]
 pub struct StopArgs {
-    /// Name, id or a unique beginning of it
+    /// Container name, id or unique id prefix
     #[arg(required = true, value_name = "CONTAINER")]
     pub containers: Vec<String>,
 }
@@ -127,10 +127,10 @@ pub async fn stop(api: &ApiClient, args: &StopArgs, out: Out) -> Result<(), CliE
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:\n  godwit rm cam\n  godwit rm --force 3fa9 77c1")]
 pub struct RmArgs {
-    /// Name, id or a unique beginning of it
+    /// Container name, id or unique id prefix
     #[arg(required = true, value_name = "CONTAINER")]
     pub containers: Vec<String>,
-    /// Even while it runs
+    /// Remove a container even if it is running
     #[arg(long, short)]
     pub force: bool,
 }
@@ -155,12 +155,12 @@ fn done(out: Out, container: &str, what: &str) -> Result<(), CliError> {
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:\n  godwit logs --tail 20 cam\n  godwit logs --follow cam")]
 pub struct LogsArgs {
-    /// Name, id or a unique beginning of it
+    /// Container name, id or unique id prefix
     pub container: String,
-    /// Only so many of the last lines
+    /// Print only the last LINES lines
     #[arg(long, short = 'n', value_name = "LINES")]
     pub tail: Option<u32>,
-    /// Go on with what it writes from now on
+    /// Keep printing new output
     #[arg(long, short)]
     pub follow: bool,
 }

@@ -22,9 +22,9 @@ Examples:
   godwit load redis.tar
   skopeo copy docker://redis:7 docker-archive:redis.tar:redis:7 && godwit load redis.tar")]
 pub struct LoadArgs {
-    /// The archive, on the site's machine
+    /// The archive's path on the site's machine
     pub archive: PathBuf,
-    /// What to call it [default: as the archive says]
+    /// The image's name [default: the name in the archive]
     #[arg(long)]
     pub name: Option<String>,
 }
@@ -46,63 +46,63 @@ Examples:
   godwit deploy --stateless --memory 64m nginx:1.29
   godwit deploy --client 5f0c...e1 --max-delay 50ms driving-assistant:1")]
 pub struct DeployArgs {
-    /// The image's reference
+    /// The image reference
     pub image: String,
-    /// Arguments instead of the image's own
+    /// Arguments that replace the image's CMD
     #[arg(last = true, value_name = "CMD")]
     pub command: Vec<String>,
-    /// A name for people [default: made from the image's]
+    /// The container's name [default: derived from the image's name]
     #[arg(long)]
     pub name: Option<String>,
-    /// Processors that it may use, down to a thousandth; a site takes it only if it stays below its `cpu_threshold`
+    /// CPU limit in cores, in steps of 0.001; a site bids only if it would stay below its `cpu_threshold`
     #[arg(long, default_value = "1", value_name = "CORES", value_parser = input::cpus)]
     pub cpus: MilliCpu,
-    /// Memory that it may use: 256m, 1g, 1.5g
+    /// Memory limit, such as 256m, 1g or 1.5g
     #[arg(long, short, default_value = "256m", value_name = "SIZE", value_parser = input::bytes)]
     pub memory: Bytes,
-    /// GPUs that it needs
+    /// Number of GPUs that the container needs
     #[arg(long, default_value_t = 0, value_name = "N")]
     pub gpu: u16,
-    /// Publish a port at the site where it runs, on all of its addresses: HOST:CONTAINER[/tcp|/udp]
+    /// Publish a port on all addresses of the site that runs the container: HOST:CONTAINER[/tcp|/udp]
     #[arg(long = "publish", short = 'p', value_name = "PORT", value_parser = input::port)]
     pub ports: Vec<Port>,
-    /// A folder in the container that is a volume, beside those that the image declares: /var/lib/redis
+    /// Make a directory in the container a volume, in addition to those that the image declares
     #[arg(long = "volume", short = 'v', value_name = "PATH")]
     pub volumes: Vec<String>,
-    /// An environment variable; KEY alone takes this shell's value
+    /// Set an environment variable; KEY alone takes the value from this environment
     #[arg(long = "env", short = 'e', value_name = "KEY=VALUE", value_parser = input::variable)]
     pub env: Vec<String>,
-    /// Nothing of its state needs to survive a move
+    /// Restart the container at the target instead of migrating its state
     #[arg(long, conflicts_with = "mode")]
     pub stateless: bool,
-    /// How its memory moves
+    /// How the container's memory is migrated
     #[arg(long, value_enum, default_value_t, value_name = "MODE")]
     pub mode: MoveMode,
-    /// The longest standstill in a move: a site that predicts a longer one does not take it [default: any]
+    /// Downtime limit for a migration; a site that predicts more declines [default: no limit]
     #[arg(long, default_value = "0ms", hide_default_value = true, value_name = "TIME", value_parser = input::span)]
     pub max_downtime: Millis,
-    /// For how long after a move it may depend on its source: an operator is told when it is longer [default: any]
+    /// Alert the operator if the container depends on its source for longer after a migration [default: no limit]
     #[arg(long, default_value = "0ms", hide_default_value = true, value_name = "TIME", value_parser = input::span)]
     pub max_dependency: Millis,
-    /// The longest delay that its users tolerate: of the containers on a full site the most tolerant leaves first
+    /// The delay that the container's users tolerate; an overloaded site offers the most tolerant container first
     #[arg(long, default_value = "100ms", value_name = "TIME", value_parser = input::span)]
     pub max_delay: Millis,
-    /// A client whose signal reports may move it; those of a container cannot be changed later
+    /// Id of a client whose signal reports may trigger a migration; repeatable, and fixed after deployment
     #[arg(long = "client", value_name = "KEY")]
     pub clients: Vec<ClientId>,
 }
 
-/// How the memory of a stateful container moves.
+/// How the memory of a stateful container is migrated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum MoveMode {
-    /// While it runs; the last of it when it runs at its new site: the shortest standstill
+    /// Pre-copy, then post-copy for the rest: the shortest downtime
     #[default]
     Hybrid,
-    /// While it runs; the last of it while it stands: nothing depends on the source after the switch
+    /// Copy while it runs, and the rest while it is frozen: no dependency on the source after the switch
     PreCopy,
-    /// When it runs at its new site: the soonest away
+    /// Resume at the target first, then copy: leaves the source soonest
     PostCopy,
-    /// While it stands: nothing of it travels twice, and nothing depends on the source after the switch
+    /// Copy while it is frozen: each page is sent once, with no dependency on the source after the switch
     StopAndCopy,
 }
 
@@ -140,22 +140,22 @@ pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), C
     out.show(&container, |container| {
         format!("{}  {}  at {}\n", container.container, container.name, container.address)
     })?;
-    // Else it would be found out when it has to go.
+    // Warn at deployment, not at the first failed migration.
     let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await.unwrap_or_default();
     if is_too_large(container.cpu_m, &sites) {
         out.remark(
-            "warning: it may have to stay here. It asks for half of any other site's processors or more, and a site \
-             takes nothing that could bring it above its `cpu_threshold`, half if not set: deploy it with fewer \
-             `--cpus`, or raise that setting there",
+            "warning: this container may not be able to migrate. It requests at least half of every other site's CPUs, \
+             and a site declines a container that could take it above its `cpu_threshold` (half by default): deploy \
+             with fewer `--cpus`, or raise that setting at the other sites",
         );
     }
     Ok(())
 }
 
-/// Whether no other site that is heard would take a container of so many processors, unless its threshold was raised.
+/// Whether every other site with known capacity would decline this CPU limit at the default threshold.
 pub(in crate::cli) fn is_too_large(cpu: MilliCpu, sites: &[SiteView]) -> bool {
     let mut others = sites.iter().filter(|site| !site.local).filter_map(|site| site.capacity.as_ref()).peekable();
-    // Each does something besides.
+    // Exactly half is too much: every site has some load of its own.
     others.peek().is_some() && others.all(|has| u64::from(cpu.0) * 2 >= has.cpu_m.total)
 }
 
@@ -185,16 +185,16 @@ fn request(args: DeployArgs) -> Result<Deploy, CliError> {
 /// A text of the wire, which has no control characters.
 fn plain<const MAX: usize>(text: &str, what: &str) -> Result<Text<MAX>, CliError> {
     if text.chars().any(char::is_control) {
-        let reason = "it has a control character, such as a line break".to_owned();
+        let reason = "it contains a control character, such as a line break".to_owned();
         return Err(CliError::Input {
             what: what.to_owned(),
             reason,
-            remedy: "put it into the image, or a file".to_owned(),
+            remedy: "put the value into the image or a file".to_owned(),
         });
     }
     Text::new(text).map_err(|long| too_long(what, long))
 }
 
 fn too_long(what: &str, long: TooLong) -> CliError {
-    CliError::Input { what: what.to_owned(), reason: long.to_string(), remedy: "make it shorter".to_owned() }
+    CliError::Input { what: what.to_owned(), reason: long.to_string(), remedy: "shorten it".to_owned() }
 }

@@ -1,6 +1,6 @@
-//! `export`: the ledger's records as flat rows, for analysis.
+//! `godwit export`: writes the ledger's records as flat rows, for analysis.
 //!
-//! Non-goal: verification. A row says what the copy says; `godwit audit` says whether that is so.
+//! Non-goal: verification, which is the job of `godwit audit`.
 
 mod columns;
 mod rows;
@@ -25,21 +25,21 @@ Examples:
   godwit export --from 1000 --to 2000 --out records.csv /var/lib/godwit
   godwit export --format parquet --out records.parquet ./copy-of-faro
 
-It verifies nothing: see `godwit audit`.")]
+The export is not verified: run `godwit audit` first.")]
 #[allow(missing_docs)] // flattened fields have no help
 pub struct ExportArgs {
     #[command(flatten)]
     pub source: SourceArgs,
-    /// What to write [default: by the file's name, else jsonl]
+    /// The output format [default: from the file's extension, else jsonl]
     #[arg(long, value_name = "FORMAT")]
     pub format: Option<Format>,
-    /// The first height
+    /// The first height to export
     #[arg(long, value_name = "HEIGHT", default_value_t = 1)]
     pub from: u64,
-    /// The last height [default: the last there is]
+    /// The last height to export [default: the newest]
     #[arg(long, value_name = "HEIGHT")]
     pub to: Option<u64>,
-    /// The file to write; one that exists is replaced [default: standard output]
+    /// The file to write or replace [default: standard output]
     #[arg(long, short, value_name = "FILE")]
     pub out: Option<PathBuf>,
 }
@@ -47,11 +47,11 @@ pub struct ExportArgs {
 /// What is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// JSON Lines: an object a record, its message in full
+    /// JSON Lines: one object per record, with its whole message
     Jsonl,
-    /// Comma-separated values with a heading, the message as JSON in the last column
+    /// CSV with a header row, and the message as JSON in the last column
     Csv,
-    /// Apache Parquet, the message as JSON in the last column
+    /// Apache Parquet, with the message as JSON in the last column
     Parquet,
 }
 
@@ -78,8 +78,8 @@ pub async fn export(
         None if format == Format::Parquet => {
             return Err(CliError::Input {
                 what: "--format parquet".to_owned(),
-                reason: "a Parquet file is written to a file".to_owned(),
-                remedy: "name it: `--out FILE`".to_owned(),
+                reason: "Parquet cannot be written to standard output".to_owned(),
+                remedy: "pass `--out FILE`".to_owned(),
             });
         }
         None => Box::new(BufWriter::new(std::io::stdout())),
@@ -88,7 +88,7 @@ pub async fn export(
     let source = LedgerSource::open(&args.source, 1, api)?;
     let base = source.base()?.0;
     if base > args.from.max(1) {
-        out.remark(&format!("from block {base} on: older ones are not kept there"));
+        out.remark(&format!("starting at block {base}: this ledger has no older blocks"));
     }
     let bar = out.progress("export");
     let shown = bar.clone();

@@ -1,4 +1,4 @@
-//! `follow`.
+//! `godwit follow`: runs an observer that keeps a verified copy of the ledger.
 
 use std::path::Path;
 
@@ -21,10 +21,11 @@ Examples:
   godwit follow -c ./auditor/godwit.toml --until 4711
   godwit audit ./auditor/data
 
-The validators must admit its member line first: `godwit member --help`. It needs no container engine. Ctrl-C ends it.")]
+The validators must admit the observer's member line first: see `godwit member --help`. It needs no container engine.
+Ctrl-C stops it.")]
 #[allow(missing_docs)] // flattened fields have no help
 pub struct FollowArgs {
-    /// End once the block of this height is there
+    /// Exit once the block at this height is stored
     #[arg(long, value_name = "HEIGHT")]
     pub until: Option<u64>,
     #[command(flatten)]
@@ -42,10 +43,10 @@ pub async fn follow(args: &FollowArgs, config: Option<&Path>, out: Out) -> Resul
     out.show(&followed?, followed_text)
 }
 
-/// Follows the ledger until it is told to stop by a signal, or has the block of this height.
+/// Follows the ledger until a signal stops it or the block at height `until` is stored.
 ///
 /// # Errors
-/// What kept it from starting, or ended it.
+/// The error that prevented the start or stopped the observer.
 pub async fn follow_ledger(
     config: Config,
     until: Option<u64>,

@@ -20,19 +20,19 @@ use crate::storage::genesis;
 /// `godwit genesis`.
 #[derive(Debug, Subcommand)]
 pub enum GenesisCommand {
-    /// Found a mesh from its sites' member lines
+    /// Create a genesis file from the member lines of the founding sites
     #[command(after_help = "\
 Examples:
   godwit genesis create --name harbour --out genesis.toml porto.json faro.json lagos.json sines.json
   cat *.json | godwit genesis create --name harbour --network 10.90.0.0/16 --out genesis.toml -
 
-A member is a file with the line that `godwit init` printed, such a line itself, or - for standard input.
-Four validators tolerate one that fails or lies; n tolerate fewer than n/3. At most 31 validate.")]
+MEMBER is a file with the line that `godwit init` printed, the line itself, or - for standard input.
+n validators tolerate fewer than n/3 that crash or lie, so four tolerate one. A mesh has at most 31 validators.")]
     Create(CreateArgs),
-    /// Check a founding document and print its mesh and members
+    /// Validate a genesis file and print its mesh and members
     #[command(after_help = "Examples:\n  godwit genesis show /etc/godwit/genesis.toml")]
     Show {
-        /// The document
+        /// The genesis file
         #[arg(default_value = "/etc/godwit/genesis.toml")]
         file: PathBuf,
     },
@@ -42,19 +42,19 @@ Four validators tolerate one that fails or lies; n tolerate fewer than n/3. At m
 #[derive(Args, Debug)]
 #[allow(missing_docs)]
 pub struct CreateArgs {
-    /// Files with member lines, member lines, or - for standard input
+    /// Files with member lines, the lines themselves, or - for standard input
     #[arg(required = true, value_name = "MEMBER")]
     pub members: Vec<String>,
     /// The mesh's name
     #[arg(long)]
     pub name: String,
-    /// The range of the containers' addresses; no site's own network may overlap it
+    /// The address range for containers; it must not overlap any site's own network
     #[arg(long, value_name = "IPV4/PREFIX", default_value = "10.77.0.0/16", value_parser = input::range)]
     pub network: (std::net::Ipv4Addr, u8),
-    /// How far the validators' clocks may differ, in ms
+    /// The largest clock skew between validators, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 500, value_parser = clap::value_parser!(u64).range(1..=60_000))]
     pub clock_bound_ms: u64,
-    /// The file to write, as JSON if it ends in .json [default: print it]
+    /// The file to write, as JSON if it ends in .json [default: standard output]
     #[arg(long, short, value_name = "FILE")]
     pub out: Option<PathBuf>,
 }
@@ -86,7 +86,7 @@ fn create(args: &CreateArgs, out: Out) -> Result<(), CliError> {
     let refused = |what: &str, reason: String| CliError::Input {
         what: what.to_owned(),
         reason,
-        remedy: "`godwit genesis create --help` shows how".to_owned(),
+        remedy: "see `godwit genesis create --help`".to_owned(),
     };
     let genesis = Genesis {
         name: Text::new(&args.name).map_err(|long| refused("--name", long.to_string()))?,
@@ -99,8 +99,8 @@ fn create(args: &CreateArgs, out: Out) -> Result<(), CliError> {
     genesis.check().map_err(|bad| refused("the genesis", bad.to_string()))?;
     if let few @ (2 | 3) = validators(&genesis) {
         out.remark(&format!(
-            "warning: {few} validators decide only while all of them are up, and if one is lost for good, so is the \
-             mesh. Found it with four: one can be any small Linux machine without Docker"
+            "warning: {few} validators commit only while all of them are up, and losing one permanently loses the \
+             mesh. Use four: one can be any small Linux machine without Docker"
         ));
     }
     match &args.out {
@@ -162,5 +162,5 @@ pub(in crate::cli) fn read_members(source: &str) -> Result<Vec<Member>, CliError
         .take(MAX_FOUNDERS + 1)
         .collect::<Result<_, _>>()
         .map_err(|error| bad(error.to_string()))?;
-    if members.is_empty() { Err(bad("there is none".to_owned())) } else { Ok(members) }
+    if members.is_empty() { Err(bad("no member line found".to_owned())) } else { Ok(members) }
 }

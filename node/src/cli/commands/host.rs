@@ -1,4 +1,4 @@
-//! Commands that set up and clear the host, mostly for the package: `man`, `enable-forwarding`, `teardown`.
+//! `godwit man`, `completions`, `enable-forwarding` and `teardown`: host setup and cleanup, mostly for the package.
 
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ use crate::storage::genesis;
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:\n  godwit man /usr/local/share/man/man1")]
 pub struct ManArgs {
-    /// Where to write them
+    /// The directory to write the pages to
     pub directory: PathBuf,
 }
 
@@ -39,7 +39,7 @@ Examples:
   godwit completions bash > /etc/bash_completion.d/godwit
   godwit completions zsh > ~/.zfunc/_godwit")]
 pub struct CompletionsArgs {
-    /// Which shell
+    /// The shell to generate the script for
     pub shell: Shell,
 }
 
@@ -52,7 +52,7 @@ pub fn completions(args: &CompletionsArgs, mut command: clap::Command, out: Out)
 
 /// `godwit enable-forwarding`.
 pub fn enable_forwarding() -> Result<(), CliError> {
-    network::enable_forwarding().map_err(failed("switch forwarding on"))
+    network::enable_forwarding().map_err(failed("enable IP forwarding"))
 }
 
 /// The end of `godwit teardown --help`.
@@ -61,7 +61,7 @@ Examples:
   godwit teardown
 
 Stop godwit first. This removes the site's firewall rules and routes, and what `godwit doctor --fix` added to Docker's
-configuration. The containers lose their memory; their files, the ledger and the key stay.";
+configuration. The containers lose their memory; their files, the ledger and the key are kept.";
 
 /// `godwit teardown`.
 pub async fn teardown(config: Option<&Path>, settings: &SettingArgs, out: Out) -> Result<(), CliError> {
@@ -70,7 +70,8 @@ pub async fn teardown(config: Option<&Path>, settings: &SettingArgs, out: Out) -
         return Err(CliError::Input {
             what: "tear down the site".to_owned(),
             reason: "godwit is running".to_owned(),
-            remedy: "move its containers away (godwit drain), then stop it (systemctl disable --now godwit)".to_owned(),
+            remedy: "migrate its containers away (godwit drain), then stop it (systemctl disable --now godwit)"
+                .to_owned(),
         });
     }
     // A machine without a genesis never ran a site.

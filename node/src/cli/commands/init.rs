@@ -28,33 +28,34 @@ Examples:
   godwit init --name porto --address 192.0.2.7 --network harbour-lan > porto.json
   godwit -c ./site/godwit.toml init --key ./site/site.key --data-dir ./site/data
 
-Keeps what exists and is safe to run twice. Give the printed line to whoever runs `godwit genesis create`.")]
+Existing files are kept, so it is safe to run twice. Pass the printed member line to `godwit genesis create`, or to
+`godwit member admit` for an existing mesh.")]
 pub struct InitArgs {
-    /// The site's name in the mesh [default: the host's name]
+    /// The site's name in the mesh [default: the host name]
     #[arg(long)]
     pub name: Option<String>,
-    /// What the site is to do in the mesh: validator, member or observer [default: validator]
+    /// The site's role: validator, member or observer [default: validator]
     #[arg(long, value_parser = input::role)]
     pub role: Option<Role>,
     /// The IPv4 address at which other sites reach this one [default: that of the default route]
     #[arg(long, value_name = "IPV4")]
     pub address: Option<Ipv4Addr>,
-    /// Where to listen; repeat it for several
+    /// Address to listen on; repeatable
     #[arg(long, value_name = "MULTIADDR")]
     pub listen: Vec<Multiaddr>,
-    /// Your name for the network that the site is on
+    /// Label of the network that this site is on
     #[arg(long, value_name = "LABEL")]
     pub network: Option<String>,
-    /// The key file to make
+    /// The key file to create
     #[arg(long, value_name = "FILE")]
     pub key: Option<PathBuf>,
-    /// The data folder
+    /// The data directory
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Where the mesh's genesis will be
+    /// The path that the mesh's genesis file will have
     #[arg(long, value_name = "FILE")]
     pub genesis: Option<PathBuf>,
-    /// Let the API listen on loopback too, and make a token for it beside the key
+    /// Also serve the API on loopback, and create a token file beside the configuration
     #[arg(long, value_name = "127.0.0.1:PORT")]
     pub api_listen: Option<std::net::SocketAddr>,
 }
@@ -77,21 +78,24 @@ pub fn init(args: &InitArgs, config: Option<&Path>, out: Out) -> Result<(), CliE
         key::read(&config.key)?
     } else {
         let new = key::write_new(&config.key)?;
-        out.remark(&format!("made the key {}: keep it secret, and a copy of it safe", config.key.display()));
+        out.remark(&format!("created the key {}: keep it secret and back it up", config.key.display()));
         new
     };
     if let Some((_, token)) = &config.api.loopback
         && !token.exists()
     {
         Token::write_new(token).map_err(CliError::file("write the token", token))?;
-        out.remark(&format!("made the API's token {}", token.display()));
+        out.remark(&format!("created the API token {}", token.display()));
     }
     let line = file.with_file_name("member.json");
     let before = read_members(&line.display().to_string()).ok().and_then(|members| members.into_iter().next());
     let member = member_of(args, &config, site_key.verifying_key().into(), before)?;
     let text = serde_json::to_string(&member).map_err(|error| CliError::file("write", &line)(error.into()))?;
     std::fs::write(&line, text + "\n").map_err(CliError::file("write", &line))?;
-    out.remark(&format!("site {}\nits member line, for whoever founds or governs the mesh:", member.site));
+    out.remark(&format!(
+        "site {}\nits member line, for `godwit genesis create` or `godwit member admit`:",
+        member.site
+    ));
     out.json_line(&member)
 }
 
@@ -133,13 +137,13 @@ fn quoted(text: &str) -> String {
 }
 
 fn absolute(path: &Path) -> Result<PathBuf, CliError> {
-    std::path::absolute(path).map_err(CliError::file("find the place of", path))
+    std::path::absolute(path).map_err(CliError::file("resolve the path", path))
 }
 
 /// Refuses what the configuration would refuse before it is written.
 fn check(given: &[(&'static str, String)]) -> Result<(), CliError> {
-    let dir =
-        tempfile::tempdir().map_err(|source| CliError::Io { what: "make a scratch folder".to_owned(), source })?;
+    let dir = tempfile::tempdir()
+        .map_err(|source| CliError::Io { what: "create a temporary directory".to_owned(), source })?;
     let scratch = dir.path().join("godwit.toml");
     std::fs::write(&scratch, example(given)).map_err(CliError::file("write", &scratch))?;
     Config::load(Some(&scratch), [], &[])?;
@@ -170,7 +174,7 @@ fn refuse_changes(args: &InitArgs, file: &Path) -> Result<(), CliError> {
         None => Ok(()),
         Some((flag, _)) => Err(CliError::Input {
             what: flag.to_string(),
-            reason: format!("the configuration {} exists", file.display()),
+            reason: format!("the configuration {} already exists", file.display()),
             remedy: "change the setting in that file, or name another with `--config`".to_owned(),
         }),
     }
@@ -185,12 +189,12 @@ fn member_of(args: &InitArgs, config: &Config, site: SiteId, before: Option<Memb
         (None, Some(before)) => before.name.to_string(),
         (None, None) => nix::unistd::gethostname()
             .map(|name| name.to_string_lossy().into_owned())
-            .map_err(|error| CliError::Io { what: "read the host's name".to_owned(), source: error.into() })?,
+            .map_err(|error| CliError::Io { what: "read the host name".to_owned(), source: error.into() })?,
     };
     let refused = |what: &str, reason: String| CliError::Input {
         what: what.to_owned(),
         reason,
-        remedy: "choose a shorter one".to_owned(),
+        remedy: "use a shorter value".to_owned(),
     };
     let addresses: Vec<Text<255>> = config
         .net

@@ -1,4 +1,4 @@
-//! `log`, `events`.
+//! `godwit log` and `events`: print the ledger's blocks and stream the site's events.
 
 use clap::Args;
 use futures::StreamExt;
@@ -19,13 +19,13 @@ Examples:
   godwit log --follow
   godwit log --json | jq -c '.[].records[]'")]
 pub struct LogArgs {
-    /// The first height [default: so that the last blocks are shown]
+    /// The first height to print [default: show the newest blocks]
     #[arg(long, value_name = "HEIGHT")]
     pub from: Option<u64>,
-    /// How many blocks
+    /// The number of blocks to print, 1 to 256
     #[arg(long, short = 'n', value_name = "BLOCKS", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=256))]
     pub most: u16,
-    /// Go on with blocks as they are committed
+    /// Keep printing blocks as they are committed
     #[arg(long, short)]
     pub follow: bool,
 }

@@ -1,4 +1,4 @@
-//! `offers`, `migrate`, `drain`, `timeline`.
+//! `godwit offers`, `migrate`, `drain` and `timeline`: start migrations and show their progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,7 +31,7 @@ pub async fn offers(api: &ApiClient, out: Out) -> Result<(), CliError> {
     Ok(())
 }
 
-/// The containers that stayed when they were last offered, by what would let them go.
+/// One line for each remedy, naming the containers whose last offer failed for that reason.
 pub(in crate::cli) fn stayed(offers: &[OfferView]) -> Vec<String> {
     let (mut seen, mut by_remedy) = (BTreeSet::new(), BTreeMap::<String, Vec<&str>>::new());
     // The newest come first.
@@ -43,7 +43,7 @@ pub(in crate::cli) fn stayed(offers: &[OfferView]) -> Vec<String> {
     by_remedy.into_iter().map(|(advice, names)| format!("{} stayed: {advice}", names.join(", "))).collect()
 }
 
-/// What would let a container go that stayed, as far as those tell that declined it.
+/// The remedies for a failed offer, derived from its declines.
 fn remedies(offer: &OfferView) -> Option<String> {
     if offer.bids.is_empty() && offer.declines.is_empty() {
         return Some("no other site answered: `godwit sites` shows which are up".to_owned());
@@ -56,15 +56,15 @@ fn remedies(offer: &OfferView) -> Option<String> {
 fn remedy(reason: &Reason) -> Option<&'static str> {
     Some(match reason {
         Reason::Cpu => {
-            "a site takes nothing that could bring it above its `cpu_threshold`, half of its processors if not set: \
+            "a site declines a container that could take it above its `cpu_threshold` (half of its CPUs by default): \
              deploy the container with fewer `--cpus`, or raise that setting at the other sites"
         }
         Reason::Memory => {
-            "a site takes nothing that could bring it above its `memory_threshold`, half of its memory if not set: \
+            "a site declines a container that could take it above its `memory_threshold` (half by default): \
              deploy the container with less `--memory`, or raise that setting at the other sites"
         }
-        Reason::Draining => "a site that is drained takes nothing: `godwit drain --off` there ends it",
-        Reason::Criu | Reason::GpuState => "`godwit doctor` at the other sites says what they lack",
+        Reason::Draining => "a draining site declines all containers: run `godwit drain --off` there",
+        Reason::Criu | Reason::GpuState => "`godwit doctor` at the other sites shows what they lack",
         _ => return None,
     })
 }
@@ -108,14 +108,14 @@ Examples:
   godwit migrate cam
   godwit migrate cam --prefer faro --wait
 
-Nobody names the destination: a preference weighs in the score, after a moving client's signal.")]
+The bids decide the target. `--prefer` raises a site's score, but weighs less than a moving client's signal.")]
 pub struct MigrateArgs {
-    /// Name, id or a unique beginning of it
+    /// Container name, id or unique id prefix
     pub container: String,
-    /// A site that you would like: name, id or a unique beginning of it
+    /// The preferred target: site name, id or unique id prefix
     #[arg(long, value_name = "SITE")]
     pub prefer: Option<String>,
-    /// Follow the handoff to its end and print its timeline
+    /// Wait for the handoff to end and print its timeline
     #[arg(long, short)]
     pub wait: bool,
 }
@@ -128,7 +128,7 @@ pub async fn migrate(api: &ApiClient, args: MigrateArgs, out: Out) -> Result<(),
     let offered: Offered = api.post(&["v1", "containers", &container, "migrate"], &Migrate { prefer }).await?;
     if !wait {
         return out.show(&offered, |offered| {
-            format!("offered as {}; `godwit timeline {}` shows how it goes\n", offered.offer, short(&offered.offer))
+            format!("offered as {}; `godwit timeline {}` shows the progress\n", offered.offer, short(&offered.offer))
         });
     }
     let bar = out.progress(&format!("offer {}", short(&offered.offer)));
@@ -157,7 +157,7 @@ async fn follow(
             Notice::Committed { event, .. } if event.offer() == Some(offer) => match *event {
                 Event::Closed { .. } => return Ok(None),
                 Event::Ended { reason, .. } => return Ok(Some(why(&reason))),
-                Event::Returned { .. } => return Ok(Some("it was taken back after its receipt".to_owned())),
+                Event::Returned { .. } => return Ok(Some("it was reclaimed after the receipt".to_owned())),
                 event => bar.set_message(stage(&event)),
             },
             Notice::Step { offer: about, step } if about == offer => bar.set_message(step.name),
@@ -182,12 +182,12 @@ async fn follow(
 fn stage(event: &Event) -> String {
     match event {
         Event::Opened { .. } => "bidding",
-        Event::BidPlaced { .. } => "bids come in",
+        Event::BidPlaced { .. } => "receiving bids",
         Event::Awarded { .. } => "awarded",
-        Event::Passed { .. } => "the next runner-up is on",
+        Event::Passed { .. } => "awarded to the next bidder",
         Event::Readied { .. } => "ready",
         Event::Received { .. } => "received",
-        _ => "goes on",
+        _ => "in progress",
     }
     .to_owned()
 }
@@ -196,7 +196,7 @@ fn why(reason: &EndReason) -> String {
     match reason {
         EndReason::NoBids => "no site bid for it".to_owned(),
         EndReason::NoneLeft(last) => format!("all bidders gave up, the last one: {}", say(last)),
-        EndReason::Aborted(why) => format!("the source ended the offer: {}", say(why)),
+        EndReason::Aborted(why) => format!("the source aborted the offer: {}", say(why)),
     }
 }
 
@@ -207,9 +207,10 @@ Examples:
   godwit drain
   godwit drain --off
 
-Repeat it until it says that nothing runs there any more: what does loses its memory if the machine is restarted.")]
+Repeat the command until it reports that nothing runs here. A container that is still here loses its memory if the
+machine reboots.")]
 pub struct DrainArgs {
-    /// End it
+    /// Stop draining and accept containers again
     #[arg(long)]
     pub off: bool,
 }
@@ -234,7 +235,7 @@ pub async fn drain(api: &ApiClient, args: &DrainArgs, out: Out) -> Result<(), Cl
     Ok(())
 }
 
-/// The last offer of each of these containers, unless it came here by that.
+/// The last offer of each of these containers, unless that offer brought it here.
 pub(in crate::cli) fn last_offers(left: &[ContainerView], mut offers: Vec<OfferView>) -> Vec<OfferView> {
     let mut unseen: BTreeSet<_> = left.iter().map(|container| container.container).collect();
     // The newest come first.
@@ -242,8 +243,8 @@ pub(in crate::cli) fn last_offers(left: &[ContainerView], mut offers: Vec<OfferV
     offers
 }
 
-/// What is still at a site that is drained, and how far it is on its way. What does not run has nothing to lose, and
-/// stays; but one that ended before all of its memory had come is whole at its source alone.
+/// Lists the containers left on a draining site, with their offers. A stopped container has no memory to lose and
+/// stays, unless it stopped during post-copy: then only its source has its complete state.
 pub(in crate::cli) fn drain_text(left: &[ContainerView], offers: &[OfferView]) -> String {
     let lacks = |left: &ContainerView| {
         offers.iter().any(|offer| offer.container == left.container && offer.state == OfferState::Received)
@@ -269,7 +270,7 @@ pub(in crate::cli) fn drain_text(left: &[ContainerView], offers: &[OfferView]) -
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:\n  godwit offers\n  godwit timeline 9c1f")]
 pub struct TimelineArgs {
-    /// The offer's id or a unique beginning of it
+    /// Offer id or unique id prefix
     pub offer: String,
 }
 
@@ -280,7 +281,7 @@ pub async fn timeline(api: &ApiClient, offer: &str, out: Out) -> Result<(), CliE
 }
 
 pub(in crate::cli) fn timeline_table(timeline: &TimelineView) -> String {
-    let target = timeline.target_name.as_deref().unwrap_or("nobody yet");
+    let target = timeline.target_name.as_deref().unwrap_or("(no target yet)");
     let mut text = format!(
         "offer {}: {} from {} to {target}, {}\n",
         short(&timeline.offer),
@@ -302,10 +303,10 @@ pub(in crate::cli) fn timeline_table(timeline: &TimelineView) -> String {
     if let Some(downtime) = &timeline.downtime_ms {
         let parts: Vec<_> = downtime.iter().map(|(name, ms)| format!("{name} {ms} ms")).collect();
         let total = span(Millis(downtime.values().sum()));
-        text.push_str(&format!("\nmeasured by the target: stood still for {total} ({})\n", parts.join(", ")));
+        text.push_str(&format!("\nmeasured by the target: downtime {total} ({})\n", parts.join(", ")));
     }
     if let Some(total) = timeline.total_ms {
-        text.push_str(&format!("from the award until it lacked nothing: {}\n", span(total)));
+        text.push_str(&format!("from the award to the end of the transfer: {}\n", span(total)));
     }
     if let Some(moved) = timeline.bytes {
         text.push_str(&format!("moved {}\n", bytes(moved)));

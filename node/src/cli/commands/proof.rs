@@ -1,4 +1,4 @@
-//! `prove`, `verify`: one record, shown to somebody who has no copy of the ledger.
+//! `godwit prove` and `verify`: write and check a proof of one record, which needs no copy of the ledger.
 
 use std::fs::File;
 use std::io::{IsTerminal, Read, Write};
@@ -30,12 +30,12 @@ Examples:
   godwit prove 9c1f > receipt.proof
   godwit prove --dir ./copy-of-faro --genesis genesis.toml --out receipt.proof 9c1f")]
 pub struct ProveArgs {
-    /// The record's id or a unique beginning of it
+    /// Record id or unique id prefix
     pub record: String,
-    /// Take it from a site's data folder, or a copy of it, instead of the running site
+    /// Read a site's data directory, or a copy of it, instead of the running site
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// The mesh's genesis, for --dir [default: the configured one]
+    /// The mesh's genesis file, for --dir [default: the configured one]
     #[arg(long, value_name = "FILE", requires = "dir")]
     pub genesis: Option<PathBuf>,
     /// The file to write [default: standard output]
@@ -52,7 +52,7 @@ pub async fn prove(
     if args.out.is_none() && std::io::stdout().is_terminal() {
         return Err(CliError::Input {
             what: "prove".to_owned(),
-            reason: "a proof is no text for a terminal".to_owned(),
+            reason: "a proof is binary, and standard output is a terminal".to_owned(),
             remedy: "write it to a file: `--out FILE`, or `> FILE`".to_owned(),
         });
     }
@@ -60,9 +60,9 @@ pub async fn prove(
         Some(dir) => from_copy(dir, &args.record, &trusted_genesis(args.genesis.as_deref(), config)?)?,
         None => api()?.bytes(&["v1", "records", &args.record, "proof"], &[]).await?,
     };
-    // Nobody should carry a file to an auditor that proves nothing.
+    // Verify the proof before an auditor has to.
     let proved = Bundle::from_bytes(&bytes).and_then(|bundle| bundle.check());
-    proved.map_err(|bad| CliError::Verdict(format!("the ledger does not prove it: {}", chain(&bad))))?;
+    proved.map_err(|bad| CliError::Verdict(format!("the proof made from this ledger is invalid: {}", chain(&bad))))?;
     match &args.out {
         Some(file) => std::fs::write(file, &bytes).map_err(CliError::file("write the proof", file)),
         None => {
@@ -77,7 +77,7 @@ fn from_copy(dir: &Path, record: &str, genesis: &Genesis) -> Result<Vec<u8>, Cli
     let failed = |source: Box<dyn std::error::Error + Send + Sync>| CliError::Part {
         what: "prove the record",
         source,
-        remedy: Some("`godwit audit` says whether the copy is sound".to_owned()),
+        remedy: Some("`godwit audit` checks whether the copy is intact".to_owned()),
     };
     let archive = archive(dir)?;
     let id: RecordId = match record.parse() {
@@ -105,19 +105,19 @@ Examples:
   godwit verify --mesh 5f0c...e1 receipt.proof
   godwit verify receipt.proof
 
-Exit code 1 if it proves nothing. Without a genesis or the mesh's id, compare the id that it prints.")]
+Exits with 1 if the proof is invalid. Without `--genesis` or `--mesh`, compare the printed mesh id with one that you trust.")]
 pub struct VerifyArgs {
-    /// The proof, or - for standard input
+    /// The proof file, or - for standard input
     pub file: PathBuf,
-    /// The genesis that you trust
+    /// The trusted genesis file
     #[arg(long, value_name = "FILE", conflicts_with = "mesh")]
     pub genesis: Option<PathBuf>,
-    /// The id of the mesh that you trust
+    /// The trusted mesh id
     #[arg(long, value_name = "ID")]
     pub mesh: Option<MeshId>,
 }
 
-/// What a proof shows, and to whom.
+/// The output of `godwit verify`.
 #[derive(Serialize)]
 pub(in crate::cli) struct VerifiedProof {
     verdict: &'static str,
@@ -135,7 +135,8 @@ pub(in crate::cli) struct VerifiedProof {
 /// `godwit verify`.
 pub fn verify(args: &VerifyArgs, out: Out) -> Result<(), CliError> {
     let bytes = read(&args.file)?;
-    let bad = |reason: String| CliError::Verdict(format!("verify: {} proves nothing: {reason}", args.file.display()));
+    let bad =
+        |reason: String| CliError::Verdict(format!("verify: {} is not a valid proof: {reason}", args.file.display()));
     let bundle = Bundle::from_bytes(&bytes).map_err(|error| bad(chain(&error)))?;
     let proved = bundle.check().map_err(|error| bad(chain(&error)))?;
     let wanted = match &args.genesis {
@@ -143,7 +144,7 @@ pub fn verify(args: &VerifyArgs, out: Out) -> Result<(), CliError> {
         None => args.mesh,
     };
     if let Some(wanted) = wanted.filter(|wanted| *wanted != proved.mesh) {
-        return Err(bad(format!("it is of mesh {}, not of {wanted}", proved.mesh)));
+        return Err(bad(format!("it belongs to mesh {}, not to {wanted}", proved.mesh)));
     }
     out.show(&describe(&bundle.genesis, proved, wanted), proof_text)
 }
@@ -200,8 +201,8 @@ pub(in crate::cli) fn proof_text(proof: &VerifiedProof) -> String {
         format!("{verdict}\n")
     } else {
         format!(
-            "{verdict}, in the mesh that the file itself names. Compare the mesh's id above with one that you have from \
-             elsewhere,\nor let `--mesh ID` or `--genesis FILE` do it: whoever made the file could have founded a mesh for it.\n"
+            "{verdict}, for the mesh that the file itself names. Compare the mesh's id above with one that you \
+             trust,\nor pass `--mesh ID` or `--genesis FILE`: the file's author could have created a mesh for it.\n"
         )
     });
     text

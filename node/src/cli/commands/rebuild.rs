@@ -1,4 +1,4 @@
-//! `rebuild`: a damaged ledger is moved aside, and fetched again.
+//! `godwit rebuild`: moves a damaged ledger aside, so that the site fetches it again at its next start.
 
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -24,13 +24,15 @@ Examples:
   godwit rebuild
   godwit rebuild --yes --json
 
-For a site that does not start because its ledger or write-ahead log is damaged or lost, and for one whose data folder was
-lost as a whole: before its next `godwit run`. The site must not be running. Nothing is deleted: what is damaged goes to
-the folder `aside`. A validator then follows without voting until a block is committed that was built after this moment:
-on the blocks before it, it may have voted and does not remember. If too few others vote meanwhile, the ledger stands
-still: bring them back first.")]
+Use it when the site does not start because its ledger or write-ahead log is damaged or missing, and before the next
+`godwit run` when the whole data directory was lost. The site must be stopped. Nothing is deleted: the damaged files
+move to the directory `aside`.
+
+A validator then abstains until a block built after this moment is committed, because it may have voted on earlier
+blocks and has no record of those votes. If too few other validators are up meanwhile, the ledger halts: bring them
+back first.")]
 pub struct RebuildArgs {
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     pub yes: bool,
 }
@@ -50,7 +52,7 @@ pub async fn rebuild(args: &RebuildArgs, config: Option<&Path>, out: Out) -> Res
     let founded = genesis::read(&config.genesis)?.founded;
     // The clock decides on which blocks this site does not vote.
     let clock = doctor::site::clock().await;
-    let wrong = if now() < founded { "it is before the mesh was founded".to_owned() } else { clock.found };
+    let wrong = if now() < founded { "it shows a time before the mesh's genesis".to_owned() } else { clock.found };
     if clock.verdict == Verdict::Fail || now() < founded {
         return Err(CliError::Input {
             what: "this machine's clock".to_owned(),
@@ -85,7 +87,7 @@ fn text(done: &RebuildSummary) -> String {
         ("old ledger", aside),
         ("votes", format!("after the first block that was built after {} UTC", moment(done.votes_after_ms))),
     ]);
-    text.push_str("now start the site: it fetches the ledger by itself\n");
+    text.push_str("start the site: it fetches the ledger from its peers\n");
     text
 }
 
@@ -94,8 +96,8 @@ fn confirmed(question: &str) -> Result<bool, CliError> {
     if !std::io::stdin().is_terminal() {
         return Err(CliError::Input {
             what: "rebuild".to_owned(),
-            reason: "nobody is there to confirm it".to_owned(),
-            remedy: "give --yes".to_owned(),
+            reason: "cannot ask for confirmation: standard input is not a terminal".to_owned(),
+            remedy: "pass --yes".to_owned(),
         });
     }
     eprint!("{question} Type yes: ");

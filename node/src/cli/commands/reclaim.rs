@@ -1,4 +1,4 @@
-//! `reclaim`: a container comes back from a site that took it over and is gone for good, if enough validators consent.
+//! `godwit reclaim`: returns a container to its source when the target is permanently lost, with a quorum's approval.
 
 use clap::{Args, Subcommand};
 use godwit_protocol::record::abort::{Reclaim, ReclaimApproval};
@@ -14,33 +14,34 @@ use crate::cli::output::Out;
 #[derive(Debug, Subcommand)]
 #[allow(missing_docs)] // fields are documented as the help that they become
 pub enum ReclaimCommand {
-    /// Propose that a container come back to the site that it left
+    /// Propose to return a container to the source of its handoff
     #[command(after_help = "\
 Examples:
   godwit reclaim propose redis > proposal.json
 
-For a container whose new site was lost before it said that all of it had arrived. If that site may come back, wait for it:
-it goes on where it stood. Prints a proposal for the operators of the validators: each runs `godwit reclaim approve` on it.")]
+Use it when the target was lost after its receipt and before it reported the handoff done. If the target may return,
+wait for it: the handoff then continues. Prints a proposal, on which the operator of each validator runs
+`godwit reclaim approve`.")]
     Propose {
-        /// Name, id or a unique beginning of it
+        /// Container name, id or unique id prefix
         container: String,
-        /// Even if the site that has it answers
+        /// Proceed even if the target still responds
         #[arg(long)]
         force: bool,
     },
-    /// Sign a proposal as this site, which must be a validator
+    /// Sign a proposal with this site's key; the site must be a validator
     #[command(after_help = "\
 Examples:
   godwit reclaim approve proposal.json > porto.json
   godwit reclaim approve porto.json > porto-faro.json")]
     Approve(ReclaimArgs),
-    /// Have it done, at the site that the container left
+    /// Submit an approved proposal; run it at the container's source
     #[command(after_help = "\
 Examples:
   godwit reclaim submit porto.json faro.json sines.json
   godwit reclaim submit porto-faro-sines.json
 
-The container runs there again, as it was when it left. The ledger keeps that something may have been lost.")]
+The container resumes at the source in the state in which it left. The ledger records a possible loss of state.")]
     Submit(ReclaimArgs),
 }
 
@@ -48,10 +49,10 @@ The container runs there again, as it was when it left. The ledger keeps that so
 #[derive(Args, Debug)]
 #[allow(missing_docs)]
 pub struct ReclaimArgs {
-    /// Files with one and the same proposal, or - for standard input
+    /// Copies of one proposal, or - for standard input
     #[arg(required = true, value_name = "FILE")]
     pub files: Vec<String>,
-    /// Even if the site that has it answers
+    /// Proceed even if the target still responds
     #[arg(long)]
     pub force: bool,
 }
@@ -68,12 +69,12 @@ pub async fn run(api: &ApiClient, command: ReclaimCommand, out: Out) -> Result<(
 /// `godwit reclaim propose`.
 async fn propose(api: &ApiClient, container: &str, force: bool, out: Out) -> Result<(), CliError> {
     let found: ContainerView = api.get(&["v1", "containers", container], &[]).await?;
-    let offer = found.offer.ok_or_else(|| bad(container, "it is not on its way anywhere".to_owned()))?;
+    let offer = found.offer.ok_or_else(|| bad(container, "it has no handoff in progress".to_owned()))?;
     let proposal = ReclaimApproval { offer, epoch: found.epoch };
     let (what, source) = review(api, &proposal, force, out).await?;
     let status: StatusView = api.get(&["v1", "status"], &[]).await?;
     out.remark(&format!(
-        "proposed: {what}\nhave {} validators approve it: `godwit reclaim approve FILE`, then `submit` at {source} what they print",
+        "proposed: {what}\nhave {} validators approve it: `godwit reclaim approve FILE`, then `submit` their output at {source}",
         members(api).await?.approvals_needed
     ));
     out.json_line(&PendingApproval { what, mesh: status.mesh, proposal, approvals: Vec::new() })
@@ -96,7 +97,7 @@ async fn submit(api: &ApiClient, sources: &[String], force: bool, out: Out) -> R
     out.show(&appended, |appended| format!("appended as {}: {what}\n", appended.record))
 }
 
-/// What it does, in words, and the site that the container comes back to; refused while the other one answers.
+/// Describes a reclaim and returns the source's name. Without `force`, fails while the target responds.
 async fn review(
     api: &ApiClient,
     proposal: &ReclaimApproval,
@@ -107,7 +108,7 @@ async fn review(
     let (OfferState::Received, Some(winner), Some(name)) = (offer.state, offer.winner, &offer.winner_name) else {
         return Err(bad(
             &offer.container_name,
-            "no other site has taken it over without saying that it runs".to_owned(),
+            "its handoff is not between the target's receipt and completion".to_owned(),
         ));
     };
     let what = format!(
@@ -115,14 +116,14 @@ async fn review(
         offer.container_name, offer.source_name
     );
     let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
-    // A connection to a site that was cut off stays open for minutes; what it says of itself is soon forgotten.
+    // A connection to a site that was cut off stays open for minutes; its capacity gossip expires sooner.
     if sites.iter().any(|site| site.site == winner && (site.local || site.capacity.is_some())) {
         if !force {
-            let remedy = "see what keeps it from finishing, or say --force if you know better".to_owned();
-            return Err(CliError::Input { what, reason: format!("{name} answers: it is not gone"), remedy });
+            let remedy = "find out why it does not finish the handoff, or pass --force".to_owned();
+            return Err(CliError::Input { what, reason: format!("{name} still responds"), remedy });
         }
-        out.remark(&format!("warning, overruled by --force: {name} answers"));
+        out.remark(&format!("warning, overridden by --force: {name} still responds"));
     }
-    out.remark(&format!("make sure that {name} is off: until it hears of this, a copy may go on there"));
+    out.remark(&format!("make sure that {name} is off: until it learns of the reclaim, a second copy may run there"));
     Ok((what, offer.source_name))
 }

@@ -24,15 +24,15 @@ pub async fn run(config: Option<&Path>, settings: &SettingArgs) -> Result<(), Cl
     run_daemon(config).await
 }
 
-/// Runs the site until it is told to stop by a signal.
+/// Runs the site until a signal stops it.
 ///
 /// # Errors
-/// What kept it from starting, or ended it.
+/// The error that prevented the start or stopped the site.
 pub async fn run_daemon(config: Config) -> Result<(), CliError> {
     let failed = |error: anyhow::Error| CliError::Part {
         what: "run the site",
         remedy: crate::daemon::is_loss(&error).then(|| {
-            "`godwit rebuild` moves the damaged ledger aside and lets this site fetch it again from the others"
+            "`godwit rebuild` moves the damaged ledger aside and lets this site fetch it again from its peers"
                 .to_owned()
         }),
         source: error.into(),

@@ -24,7 +24,7 @@ pub(in crate::cli) fn status_table(status: &StatusView) -> String {
     fields(&[
         ("site", format!("{} ({})", status.site, or_dash(Some(status.name.clone())))),
         ("mesh", format!("{} ({})", status.mesh, status.mesh_name)),
-        ("role", role.unwrap_or_else(|| "no member of this mesh".to_owned())),
+        ("role", role.unwrap_or_else(|| "not a member of this mesh".to_owned())),
         (
             "votes",
             if status.abstains { "not yet: its ledger was rebuilt (see `godwit health`)" } else { "as its role says" }
@@ -60,7 +60,7 @@ Examples:
   godwit health
   godwit health --json | jq -r '.problems[].problem'
 
-Exit code 1 if something is wrong.";
+Exits with 1 if the site has a problem.";
 
 /// `godwit health`.
 pub async fn health(api: &ApiClient, out: Out) -> Result<(), CliError> {
@@ -78,7 +78,7 @@ pub(in crate::cli) fn health_text(health: &HealthView) -> String {
     let notes = health.notes.iter().map(|note| (Verdict::Warn, note));
     let told: String =
         problems.chain(notes).map(|(verdict, it)| finding(verdict, &it.problem, it.remedy.as_deref())).collect();
-    if health.problems.is_empty() { finding(Verdict::Pass, "the site is well", None) + &told } else { told }
+    if health.problems.is_empty() { finding(Verdict::Pass, "the site is healthy", None) + &told } else { told }
 }
 
 /// The end of `godwit sites --help`.

@@ -1,4 +1,4 @@
-//! Standard output: tables for people, JSON for programs.
+//! Prints results to standard output as text or JSON, and remarks and progress to standard error.
 
 pub mod table;
 

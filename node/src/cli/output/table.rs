@@ -1,10 +1,10 @@
-//! Aligned tables, and quantities as people read them.
+//! Formats aligned tables, sizes, durations and timestamps.
 
 use console::{measure_text_width, style};
 use godwit_protocol::{Bytes, MilliCpu, Millis, PerMille, Time};
 use time::UtcDateTime;
 
-/// Where a column's cells stand.
+/// A column's alignment.
 #[derive(Clone, Copy)]
 pub enum Align {
     /// For words.

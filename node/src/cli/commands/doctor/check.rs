@@ -35,7 +35,7 @@ pub enum Verdict {
     Fail,
 }
 
-/// What was found, and below it what to do.
+/// Formats a finding, with its remedy on the next line.
 pub fn finding(verdict: Verdict, found: &str, remedy: Option<&str>) -> String {
     let mark = match verdict {
         Verdict::Pass => console::style("ok  ").green(),

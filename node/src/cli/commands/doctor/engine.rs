@@ -13,7 +13,7 @@ use crate::runtime::lazy::EngineKind;
 /// Checks of the container engine, CRIU and the kernel.
 pub async fn engine_checks(config: &Config) -> Vec<CheckResult> {
     let found = runtime::doctor::checks(&config.engine, &config.criu, &config.data_dir).await;
-    let told = |check: runtime::Check| CheckResult {
+    let convert = |check: runtime::Check| CheckResult {
         name: check.name,
         verdict: match (check.ok, check.remedy.is_empty()) {
             (true, true) => Verdict::Pass,
@@ -23,10 +23,11 @@ pub async fn engine_checks(config: &Config) -> Vec<CheckResult> {
         found: check.found,
         remedy: Some(check.remedy).filter(|remedy| !remedy.is_empty()),
     };
-    found.into_iter().map(told).collect()
+    found.into_iter().map(convert).collect()
 }
 
-/// Tells Docker of our OCI runtime, and that containers are to outlive it; what came of it, for people.
+/// Registers the OCI runtime with Docker and enables live-restore, or installs runc's drop-in. Returns a message for
+/// the operator.
 pub async fn register_runtime(config: &Config) -> Result<&'static str, CliError> {
     let EngineKind::Docker(socket) = &config.engine else {
         let failed = |cause: runtime::ErrorKind| CliError::Part {
@@ -37,26 +38,26 @@ pub async fn register_runtime(config: &Config) -> Result<&'static str, CliError>
         return Ok(if runtime::systemd::install_runc_drop_in().await.map_err(failed)? {
             "installed the systemd drop-in for the runc engine; restart godwit if it runs"
         } else {
-            "the engine runc needs no configuration"
+            "the runc engine needs no configuration"
         });
     };
     let program = daemon_config::program().ok_or_else(|| CliError::Input {
         what: daemon_config::PROGRAM.to_owned(),
-        reason: "it is neither beside godwit nor in the search path".to_owned(),
+        reason: "not found beside godwit or in PATH".to_owned(),
         remedy: daemon_config::INSTALL.to_owned(),
     })?;
     let live_restore = runtime::doctor::lacks_live_restore(socket).await;
     let registered = daemon_config::register(Path::new(daemon_config::DAEMON_FILE), &program, live_restore);
     let failed = |cause| CliError::Input {
-        what: "tell Docker of godwit's runtime".to_owned(),
+        what: "register godwit's runtime with Docker".to_owned(),
         reason: chain(&cause),
-        remedy: format!("see that {} is valid and can be written: run as root", daemon_config::DAEMON_FILE),
+        remedy: format!("check that {} is valid and writable; run as root", daemon_config::DAEMON_FILE),
     };
     Ok(match registered.map_err(failed)? {
-        daemon_config::Registered::Already => "Docker's configuration has all that is needed",
-        daemon_config::Registered::Reloaded => "Docker's configuration was changed, and Docker reads it again",
+        daemon_config::Registered::Already => "Docker is already configured",
+        daemon_config::Registered::Reloaded => "updated Docker's configuration and reloaded Docker",
         daemon_config::Registered::AtRestart => {
-            "Docker's configuration was changed, and no Docker runs: systemctl start docker"
+            "updated Docker's configuration; Docker is not running: systemctl start docker"
         }
     })
 }

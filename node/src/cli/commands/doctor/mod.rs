@@ -21,10 +21,11 @@ Examples:
   godwit doctor --fix
   godwit doctor --json | jq '.[] | select(.verdict == \"fail\")'
 
-Says for each failure what to do. Exit code 1 if something failed.")]
+Prints a remedy for each failure. Exits with 1 if a check fails.")]
 #[allow(missing_docs)] // flattened fields have no help
 pub struct DoctorArgs {
-    /// First tell Docker of godwit's OCI runtime, and to let containers outlive it, in /etc/docker/daemon.json; for the runc engine, install its systemd drop-in
+    /// First register Godwit's OCI runtime and enable live-restore in /etc/docker/daemon.json; for the runc engine,
+    /// install the systemd drop-in
     #[arg(long)]
     pub fix: bool,
     #[command(flatten)]

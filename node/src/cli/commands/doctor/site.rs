@@ -1,4 +1,4 @@
-//! What `godwit doctor` checks besides the container engine: files, ports, clock.
+//! Checks of the site's key, genesis, directories, ports and clock.
 
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use std::os::unix::fs::MetadataExt;
@@ -26,7 +26,7 @@ use crate::storage::{genesis, key};
 /// The clock's programs answer at once.
 const PROGRAM_WAIT: Duration = Duration::from_secs(5);
 
-/// Key and genesis, the data folder, the ports, the clock.
+/// Runs all checks of this module.
 pub async fn checks(config: &Config) -> Vec<CheckResult> {
     let site = key::read(&config.key).map(|key| SiteId::from(key.verifying_key()));
     let mut checks = vec![
@@ -63,7 +63,7 @@ fn check_genesis(config: &Config, site: Option<SiteId>) -> CheckResult {
     }
 }
 
-/// Whether this user can write there, or where it will be made.
+/// Checks that this user can write to the directory, or to its nearest existing ancestor.
 fn writable(name: &str, dir: &Path) -> CheckResult {
     let Some(there) = dir.ancestors().find(|path| path.exists()) else {
         return CheckResult::new(name, false, format!("{} has no parent", dir.display()), "set another `data_dir`");
@@ -73,7 +73,7 @@ fn writable(name: &str, dir: &Path) -> CheckResult {
     let remedy = format!("run as the owner of {} (user id {owner}), or set another `data_dir`", there.display());
     match probe {
         Ok(_) if there == dir => CheckResult::new(name, true, dir.display().to_string(), ""),
-        Ok(_) => CheckResult::new(name, true, format!("{} will be made", dir.display()), ""),
+        Ok(_) => CheckResult::new(name, true, format!("{} will be created", dir.display()), ""),
         Err(error) => CheckResult::new(name, false, format!("{}: {error}", there.display()), remedy),
     }
 }
@@ -110,7 +110,7 @@ fn port(listen: &Multiaddr, held: &[Multiaddr]) -> CheckResult {
         (Some(ip), [_, Protocol::Tcp(port), ..]) => TcpListener::bind(SocketAddr::new(ip, *port)).map(drop),
         _ => Err(std::io::Error::other("not the address of an interface")),
     };
-    let remedy = "stop what holds it (`ss -tulpn` shows it; a running godwit does), or set another `listen`";
+    let remedy = "stop the process that holds it (see `ss -tulpn`; it may be godwit), or set another `listen`";
     match bound {
         Ok(()) => CheckResult::new(name, true, "free", ""),
         Err(_) if held.iter().any(|other| other.iter().skip(1).eq(listen.iter().skip(1))) => {
@@ -130,7 +130,7 @@ pub async fn clock() -> CheckResult {
         return CheckResult::new(
             name,
             disciplined,
-            if disciplined { "disciplined by chrony" } else { "chrony is not in step" },
+            if disciplined { "disciplined by chrony" } else { "chrony is not synchronised" },
             remedy,
         );
     }
@@ -140,9 +140,9 @@ pub async fn clock() -> CheckResult {
         None => CheckResult {
             name: name.to_owned(),
             verdict: Verdict::Warn,
-            found: "neither chronyc nor timedatectl answers, so nothing is known of it".to_owned(),
+            found: "unknown: neither chronyc nor timedatectl responds".to_owned(),
             remedy: Some(
-                "make sure that something disciplines the clock, the host of a container or a virtual machine"
+                "make sure that the clock is synchronised; in a container or virtual machine the host may do that"
                     .to_owned(),
             ),
         },
@@ -179,7 +179,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(writable("data", dir.path()).verdict, Verdict::Pass);
         let below = writable("data", &dir.path().join("a/b"));
-        assert!(below.verdict == Verdict::Pass && below.found.contains("will be made"), "{below:?}");
+        assert!(below.verdict == Verdict::Pass && below.found.contains("will be created"), "{below:?}");
         assert_eq!(writable("data", Path::new("/proc/1/none")).verdict, Verdict::Fail);
     }
 }

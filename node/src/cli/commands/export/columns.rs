@@ -1,4 +1,4 @@
-//! Rows as an Apache Parquet file.
+//! Writes rows as an Apache Parquet file.
 
 use std::io::Write;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Blocks to rows, and rows to lines of JSON or CSV.
+//! Flattens blocks into rows, and writes rows as JSON Lines or CSV.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Write};
@@ -131,7 +131,7 @@ impl RowExporter {
 }
 
 fn read_error(source: BoxError) -> CliError {
-    let remedy = Some("`godwit audit` says where it is damaged".to_owned());
+    let remedy = Some("`godwit audit` names the first damaged block".to_owned());
     CliError::Part { what: "read the ledger", source, remedy }
 }
 

@@ -1,4 +1,4 @@
-//! Each form holds the same rows.
+//! Tests that every export format holds the same rows.
 
 use std::io::Write;
 use std::sync::{Arc, Mutex};

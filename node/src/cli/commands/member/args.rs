@@ -8,75 +8,75 @@ use clap::{Args, Subcommand};
 #[derive(Debug, Subcommand)]
 #[allow(missing_docs)] // fields are documented as the help that they become
 pub enum MemberCommand {
-    /// List the members and how many approvals a change needs
+    /// List the members and the number of approvals that a change needs
     #[command(after_help = "Examples:\n  godwit member list")]
     List,
-    /// Propose to admit a site, or to change the name or addresses of one
+    /// Propose to admit a site, or to change a member's name or addresses
     #[command(after_help = "\
 Examples:
   godwit member admit lagos.json > proposal.json
 
-Prints a proposal for the operators of the validators: each runs `godwit member approve` on it. A site that is to validate
-is best admitted as member first, and promoted once it has caught up.")]
+Prints a proposal, on which the operator of each validator runs `godwit member approve`. Admit a future validator as a
+member first, and promote it once it has caught up.")]
     Admit {
         /// A file with the line that `godwit init` printed, the line itself, or - for standard input
         #[arg(value_name = "MEMBER")]
         member: String,
-        /// Even if too few of those that would validate are connected to this site
+        /// Proceed even if this site is not connected to a quorum of the resulting validators
         #[arg(long)]
         force: bool,
     },
-    /// Propose that a member validate, or that an observer be a member
+    /// Propose to promote an observer to member, or a member to validator
     #[command(after_help = "Examples:\n  godwit member promote lagos > proposal.json")]
     Promote(ProposeArgs),
-    /// Propose that a validator be a member only, or a member an observer
+    /// Propose to demote a validator to member, or a member to observer
     #[command(after_help = "\
 Examples:
   godwit member demote faro > proposal.json
 
-An observer begins no offers. Whoever stole a site's key can keep one open at all times, and with it the key in force:
-make the site an observer, wait until its offers have ended, `godwit member rotate`, and promote it again.")]
+An observer cannot open offers. A thief with a site's key can block its rotation by always keeping an offer open: demote
+the site to observer, wait until its offers have ended, run `godwit member rotate`, and promote it again.")]
     Demote(ProposeArgs),
-    /// Propose that a member leave the mesh
+    /// Propose to remove a member from the mesh
     #[command(after_help = "\
 Examples:
   godwit member remove faro > proposal.json
   godwit member remove 0f3c...9a > proposal.json
 
-Let it drain first: whatever containers it owns stay its own, and nobody can move them. If it will not return, remove it
-once more by its whole id, the `owner` in `godwit ps --json`: then they leave the mesh, too.")]
+Drain the site first: it keeps the containers that it owns, and they cannot be migrated. If it will not return, remove it
+a second time by its full id (`owner` in `godwit ps --json`) to retire those containers.")]
     Remove(ProposeArgs),
-    /// Propose to put a member back that was suspended because it contradicted itself
+    /// Propose to readmit a member that was suspended for equivocation
     #[command(after_help = "\
 Examples:
   godwit member readmit faro > proposal.json
 
-Find out first why it did: two machines with one key, or a data folder restored from a copy, would do it again.")]
+Find the cause first: two machines with one key, or a data directory restored from a backup, would equivocate again.")]
     Readmit(ProposeArgs),
-    /// Make this site a new key, and propose that it take the old one's place
+    /// Create a new key for this site and propose that it replace the old one
     #[command(after_help = "\
 Examples:
   godwit member rotate > proposal.json
   godwit member rotate --finish
 
-Runs on the site itself, and makes the new key beside the old one. Once the change is in force the site starts anew with
-the new key. If it was down at that moment nobody knows it any more under the old one: `--finish`, then start it.")]
+Run it on the site itself; it writes the new key beside the old one. When the change commits, the site restarts with the
+new key. If the site was down at that moment, its peers reject the old key: run `--finish`, then start it.")]
     Rotate(RotateArgs),
-    /// Sign a proposal as this site, which must be a validator
+    /// Sign a proposal with this site's key; the site must be a validator
     #[command(after_help = "\
 Examples:
   godwit member approve proposal.json > porto.json
   godwit member approve porto.json > porto-faro.json
 
-Says in words what the proposal does, and prints it with this site's approval added to those that it has.")]
+Describes the proposal, and prints it with this site's approval added.")]
     Approve(ApprovalArgs),
-    /// Append a change that enough validators have approved
+    /// Submit a proposal that enough validators have approved
     #[command(after_help = "\
 Examples:
   godwit member submit porto.json faro.json sines.json
   godwit member submit porto-faro-sines.json
 
-Takes copies that were approved one by one, or one that went round.")]
+Accepts several copies that were approved separately, or one copy that carries all approvals.")]
     Submit(ApprovalArgs),
 }
 
@@ -84,10 +84,10 @@ Takes copies that were approved one by one, or one that went round.")]
 #[derive(Args, Debug)]
 #[allow(missing_docs)]
 pub struct ProposeArgs {
-    /// Name, id or a unique beginning of it
+    /// Site name, id or unique id prefix
     #[arg(value_name = "SITE")]
     pub site: String,
-    /// Even if too few of those that would validate are connected to this site
+    /// Proceed even if this site is not connected to a quorum of the resulting validators
     #[arg(long)]
     pub force: bool,
 }
@@ -96,13 +96,13 @@ pub struct ProposeArgs {
 #[derive(Args, Debug)]
 #[allow(missing_docs)]
 pub struct RotateArgs {
-    /// The site's key [default: the configured one]
+    /// The site's key file [default: the configured one]
     #[arg(long, value_name = "FILE")]
     pub key: Option<PathBuf>,
-    /// Even if too few of the validators are connected to this site
+    /// Proceed even if this site is not connected to a quorum of the validators
     #[arg(long)]
     pub force: bool,
-    /// Put the new key in the old one's place now, while the site is down
+    /// Replace the old key file with the new one, while the site is stopped
     #[arg(long, conflicts_with = "force")]
     pub finish: bool,
 }
@@ -111,10 +111,10 @@ pub struct RotateArgs {
 #[derive(Args, Debug)]
 #[allow(missing_docs)]
 pub struct ApprovalArgs {
-    /// Files with one and the same proposal, or - for standard input
+    /// Copies of one proposal, or - for standard input
     #[arg(required = true, value_name = "FILE")]
     pub files: Vec<String>,
-    /// Even if too few of those that would validate are connected to this site
+    /// Proceed even if this site is not connected to a quorum of the resulting validators
     #[arg(long)]
     pub force: bool,
 }

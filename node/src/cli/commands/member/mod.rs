@@ -1,4 +1,4 @@
-//! `member`: how the membership changes, by the signatures of its validators.
+//! `godwit member`: proposes, approves and submits membership changes, which a quorum of validators must sign.
 
 mod args;
 mod preview;
@@ -49,13 +49,13 @@ async fn list(api: &ApiClient, out: Out) -> Result<(), CliError> {
         let mut text = members_table(&members.members);
         let called = |site: &SiteId| members.members.iter().find(|m| m.site == *site).map(|m| m.name.to_string());
         for name in members.suspended.iter().filter_map(called) {
-            text.push_str(&format!("\n{name} contradicted itself and is suspended: remove it, or readmit it\n"));
+            text.push_str(&format!("\n{name} is suspended for equivocation: remove or readmit it\n"));
         }
         format!("{text}\nepoch {}; a change needs {} approvals\n", members.epoch, members.approvals_needed)
     })
 }
 
-/// What a verb wants of the member that it names.
+/// The change that a subcommand makes to an existing member.
 #[derive(Clone, Copy, Debug)]
 enum MemberAction {
     /// Become a member, or from that a validator.
@@ -75,11 +75,11 @@ impl MemberAction {
             (Self::Remove, _) => return Ok(Change::Remove(member.site)),
             (Self::Readmit, _) if !is_suspended => return Err("it is not suspended"),
             (Self::Readmit, role) => role,
-            (Self::Promote, Role::Validator) => return Err("it is a validator"),
+            (Self::Promote, Role::Validator) => return Err("it is already a validator"),
             (Self::Promote, Role::Member) => Role::Validator,
             (Self::Promote, Role::Observer) | (Self::Demote, Role::Validator) => Role::Member,
             (Self::Demote, Role::Member) => Role::Observer,
-            (Self::Demote, Role::Observer) => return Err("it is an observer"),
+            (Self::Demote, Role::Observer) => return Err("it is already an observer"),
         };
         Ok(Change::Put(Member { role, ..member.clone() }))
     }
@@ -89,7 +89,7 @@ impl MemberAction {
 async fn admit(api: &ApiClient, source: &str, force: bool, out: Out) -> Result<(), CliError> {
     let member = match read_members(source)?.as_slice() {
         [member] => member.clone(),
-        several => return Err(bad(source, format!("{} members, where one is admitted at a time", several.len()))),
+        several => return Err(bad(source, format!("it holds {} members; admit one at a time", several.len()))),
     };
     propose(api, Change::Put(member), force, out).await
 }
@@ -97,7 +97,7 @@ async fn admit(api: &ApiClient, source: &str, force: bool, out: Out) -> Result<(
 /// `godwit member promote`, `demote`, `remove`, `readmit`.
 async fn change(api: &ApiClient, action: MemberAction, args: &ProposeArgs, out: Out) -> Result<(), CliError> {
     let change = match (action, args.site.parse::<SiteId>()) {
-        // Who has left is not among the members, and may still own containers.
+        // A removed site is not among the members, but may still own containers.
         (MemberAction::Remove, Ok(site)) => Change::Remove(site),
         _ => {
             let members = members(api).await?;
@@ -117,7 +117,7 @@ async fn rotate(api: &ApiClient, config: Option<&Path>, args: &RotateArgs, out: 
         None => Config::load(config, std::env::vars(), &[])?.key,
     };
     if SiteId::from(key::read(&path)?.verifying_key()) != status.site {
-        let reason = format!("it is not the key of the site that answers, {}", status.site.short());
+        let reason = format!("it is not the key of the running site {}", status.site.short());
         return Err(bad(&path.display().to_string(), reason));
     }
     let next = key::next_of(&path);
@@ -126,12 +126,12 @@ async fn rotate(api: &ApiClient, config: Option<&Path>, args: &RotateArgs, out: 
         key::read(&next)?
     } else {
         let new = key::write_new(&next)?;
-        out.remark(&format!("made the new key {}: keep it secret, and a copy of it safe", next.display()));
+        out.remark(&format!("created the new key {}: keep it secret and back it up", next.display()));
         new
     };
     let rotation = Signed::sign(&status.mesh, &new, Rotation { old: status.site })
         .map_err(|source| CliError::Encode { what: "the rotation", source })?;
-    out.remark("leave both where they are: once the change is in force, the site starts anew with the new one");
+    out.remark("leave both key files in place: when the change commits, the site restarts with the new key");
     propose(api, Change::Rotate(rotation.into_signed()), args.force, out).await
 }
 
@@ -171,7 +171,7 @@ async fn propose(api: &ApiClient, change: Change, force: bool, out: Out) -> Resu
     let status: StatusView = api.get(&["v1", "status"], &[]).await?;
     let what = review(api, &change, &members, force, out).await?;
     out.remark(&format!(
-        "proposed: {what}\nhave {} validators approve it: `godwit member approve FILE`, then `submit` what they print",
+        "proposed: {what}\nhave {} validators approve it: `godwit member approve FILE`, then `submit` their output",
         members.approvals_needed
     ));
     let proposal = Proposal { epoch: members.epoch, change };
@@ -182,7 +182,7 @@ pub(in crate::cli) async fn members(api: &ApiClient) -> Result<MembersView, CliE
     Ok(api.get(&["v1", "members"], &[]).await?)
 }
 
-/// What a change does, in words; refused if the mesh could not go on after it, as far as the asked site sees.
+/// Describes a change and prints its warnings. Without `force`, fails if this site sees no quorum after it.
 async fn review(
     api: &ApiClient,
     change: &Change,
@@ -196,9 +196,9 @@ async fn review(
         out.remark(&format!("warning: {warning}"));
     }
     match preview.fatal {
-        Some(reason) if force => out.remark(&format!("warning, overruled by --force: {reason}")),
+        Some(reason) if force => out.remark(&format!("warning, overridden by --force: {reason}")),
         Some(reason) => {
-            let remedy = "bring the missing sites back first, or say --force if you know better".to_owned();
+            let remedy = "bring the missing sites back first, or pass --force".to_owned();
             return Err(CliError::Input { what: preview.what, reason, remedy });
         }
         None => {}

@@ -1,4 +1,4 @@
-//! What a change of the membership leads to, for whoever is to approve it.
+//! Describes a membership change to the operator who approves it, and checks that a quorum remains.
 
 use godwit_ledger::block::is_quorum;
 use godwit_protocol::SiteId;
@@ -8,15 +8,15 @@ use crate::api::view::{MembersView, SiteView};
 use crate::cli::approvals::bad;
 use crate::cli::error::CliError;
 
-/// Blocks by which a site may be behind without being told of: what it fetches in one go.
+/// Blocks by which a site may lag without a warning: one fetch batch.
 const LAG_MAX: u64 = 64;
 
-/// What a change leads to, as the asked site sees the mesh.
+/// The consequences of a change, from the local site's view of the mesh.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangePreview {
     /// The change in words.
     pub what: String,
-    /// Why the mesh could not go on after it.
+    /// Why the mesh could not commit after the change.
     pub fatal: Option<String>,
     /// What an operator should know before.
     pub warnings: Vec<String>,
@@ -44,7 +44,7 @@ impl ChangePreview {
                 match known(&member.site) {
                     None => format!("admit {who} as {role}"),
                     Some(now) if now.role != member.role => format!("make {who}, now {}, {role}", self::role(now.role)),
-                    Some(now) if now == member => format!("put {who} back in all its rights as {role}"),
+                    Some(now) if now == member => format!("readmit {who} as {role}"),
                     Some(_) => format!("change the name or the addresses of {who}"),
                 }
             }
@@ -53,14 +53,14 @@ impl ChangePreview {
             }
             Change::Remove(site) => {
                 after.retain(|validator| validator != site);
-                format!("let {} go: it leaves the mesh with all its rights", name(site))
+                format!("remove {} from the mesh", name(site))
             }
             Change::Rotate(rotation) => {
                 let (old, new) = (rotation.body.old, rotation.author);
                 for validator in after.iter_mut().filter(|validator| **validator == old) {
                     *validator = new;
                 }
-                format!("let {} go on under the new key {}", name(&old), new.short())
+                format!("rotate the key of {} to {}", name(&old), new.short())
             }
         };
         // A new key connects once it is in force, as the site that has it does now.
@@ -77,7 +77,7 @@ impl ChangePreview {
             now => format!("; then {now} validate, of which {} must agree", now * 2 / 3 + 1),
         };
         if matches!(after.len(), 2 | 3) && after.len() < before {
-            warnings.push(format!("{} validators go on only while all of them are up", after.len()));
+            warnings.push(format!("{} validators commit only while all of them are up", after.len()));
         }
         Self { what: description + &validators, fatal: fatal(after.len(), present), warnings }
     }
@@ -85,16 +85,13 @@ impl ChangePreview {
 
 fn fatal(validators: usize, present: usize) -> Option<String> {
     if validators == 0 {
-        return Some("it leaves nobody to decide".to_owned());
+        return Some("it leaves no validator".to_owned());
     }
     if validators > MAX_VALIDATORS {
-        return Some(format!("it makes {validators} validators; there may be {MAX_VALIDATORS}"));
+        return Some(format!("it makes {validators} validators; the limit is {MAX_VALIDATORS}"));
     }
-    (!is_quorum(present, validators)).then(|| {
-        format!(
-            "of the {validators} that would validate, this site sees {present}: too few to decide anything after it"
-        )
-    })
+    (!is_quorum(present, validators))
+        .then(|| format!("of the {validators} that would validate, this site sees {present}: too few for a quorum"))
 }
 
 fn not_caught_up(member: &Member, sites: &[SiteView]) -> Option<String> {
@@ -103,9 +100,7 @@ fn not_caught_up(member: &Member, sites: &[SiteView]) -> Option<String> {
     match sites.iter().find(|view| view.site == member.site) {
         None => Some(format!("{name} has no copy of the ledger yet: admit it as member first, then promote it")),
         Some(view) if !view.connected && !view.local => Some(format!("{name} is not connected to this site")),
-        Some(SiteView { height: None, .. }) => {
-            Some(format!("{name} has not said yet how far its copy of the ledger is"))
-        }
+        Some(SiteView { height: None, .. }) => Some(format!("{name} has not reported its ledger height yet")),
         Some(SiteView { height: Some(height), .. }) if height + LAG_MAX < here => {
             Some(format!("{name} has not caught up: it is at block {height}, this site at {here}"))
         }
@@ -130,8 +125,8 @@ pub fn find_member(members: &MembersView, name: &str) -> Result<Member, CliError
         if by_name.is_empty() { members.members.iter().filter(|member| fits(&member.site)).collect() } else { by_name };
     match found.as_slice() {
         [one] => Ok((*one).clone()),
-        [] => Err(bad(name, "no member has this name or an id that begins so".to_owned())),
-        _ => Err(bad(name, "it fits several members: give more of the id".to_owned())),
+        [] => Err(bad(name, "no member has this name or id prefix".to_owned())),
+        _ => Err(bad(name, "it matches several members: give a longer id prefix".to_owned())),
     }
 }
 
@@ -191,18 +186,12 @@ mod tests {
                 Change::Put(member(5, Role::Validator)),
                 format!("make site-5 ({}), now a member, a validator; then 5 validate, of which 4 must agree", site(5)),
             ),
-            (
-                Change::Put(member(4, Role::Validator)),
-                format!("put site-4 ({}) back in all its rights as a validator", site(4)),
-            ),
+            (Change::Put(member(4, Role::Validator)), format!("readmit site-4 ({}) as a validator", site(4))),
             (
                 Change::Remove(member(4, Role::Validator).site),
-                format!(
-                    "let site-4 ({}) go: it leaves the mesh with all its rights; then 3 validate, of which 3 must agree",
-                    site(4)
-                ),
+                format!("remove site-4 ({}) from the mesh; then 3 validate, of which 3 must agree", site(4)),
             ),
-            (Change::Rotate(rotation), format!("let site-2 ({}) go on under the new key {}", site(2), site(9))),
+            (Change::Rotate(rotation), format!("rotate the key of site-2 ({}) to {}", site(2), site(9))),
         ] {
             let preview = preview(change, |_| {});
             assert_eq!((preview.what.as_str(), preview.fatal), (words.as_str(), None));
@@ -224,7 +213,7 @@ mod tests {
         assert!(preview(gone.clone(), |sites| sites[3].connected = false).fatal.is_some(), "2 of 3");
         let calm = preview(gone, |_| {});
         assert!(calm.fatal.is_none() && calm.warnings[0].contains("only while all of them are up"));
-        assert_eq!(fatal(0, 0).as_deref(), Some("it leaves nobody to decide"));
+        assert_eq!(fatal(0, 0).as_deref(), Some("it leaves no validator"));
         assert!(fatal(32, 32).is_some() && fatal(31, 21).is_none());
     }
 
@@ -235,7 +224,7 @@ mod tests {
         assert_eq!(warning(|_| {}), "");
         assert_eq!(warning(|sites| sites[4].height = Some(936)), "");
         assert!(warning(|sites| sites[4].height = Some(935)).contains("at block 935, this site at 1000"));
-        assert!(warning(|sites| sites[4].height = None).contains("has not said yet"));
+        assert!(warning(|sites| sites[4].height = None).contains("has not reported"));
         assert!(warning(|sites| sites[4].connected = false).contains("not connected"));
         assert!(warning(|sites| sites.truncate(4)).contains("admit it as member first"));
     }
