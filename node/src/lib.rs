@@ -15,6 +15,8 @@ pub mod runtime;
 pub mod storage;
 
 mod compat;
+#[cfg(test)]
+mod reference;
 mod volume;
 
 #[doc(hidden)]

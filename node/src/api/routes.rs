@@ -102,6 +102,11 @@ fn described() -> OpenApiRouter<Api> {
         .routes(routes!(openapi))
 }
 
+/// The OpenAPI document of all routes.
+pub(crate) fn document() -> utoipa::openapi::OpenApi {
+    described().into_openapi()
+}
+
 async fn no_such_route() -> ApiProblem {
     ApiProblem::new(Kind::NotFound, "no such route").remedy("GET /v1/openapi.json lists all routes")
 }
@@ -457,7 +462,7 @@ async fn metrics(State(api): State<Api>) -> Result<Response, ApiProblem> {
 /// Get the OpenAPI document of this API.
 #[utoipa::path(get, path = "/v1/openapi.json", responses((status = OK, body = Object)))]
 async fn openapi() -> Json<utoipa::openapi::OpenApi> {
-    Json(described().into_openapi())
+    Json(document())
 }
 
 impl Api {

@@ -96,3 +96,16 @@ impl Metrics {
         self.offers.get_or_create(&Kind { kind: ended }).inc();
     }
 }
+
+#[cfg(test)]
+impl Metrics {
+    /// Creates one series in each labelled family, so that the generated reference sees its labels.
+    pub fn create_sample_series(&self) {
+        // Without `..`, so that a new metric has to be considered here.
+        let Self { height: _, open_offers: _, containers: _, misbehaviour, refused, offers, standstill_ms } = self;
+        for family in [misbehaviour, refused, offers] {
+            family.get_or_create(&Kind { kind: "sample" }).inc();
+        }
+        standstill_ms.get_or_create(&Part { part: "sample" }).inc();
+    }
+}

@@ -21,7 +21,7 @@ mod history;
 mod inbound;
 mod lifecycle;
 mod load;
-mod metrics;
+pub(crate) mod metrics;
 pub mod observer;
 mod replica;
 mod routing;
