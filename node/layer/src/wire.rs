@@ -243,6 +243,9 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, SessionError> {
 }
 
 #[cfg(test)]
+mod released;
+
+#[cfg(test)]
 mod tests {
     use super::*;
     use proptest::prelude::*;

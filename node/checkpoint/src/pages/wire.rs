@@ -366,6 +366,9 @@ impl Unbatcher {
 }
 
 #[cfg(test)]
+mod released;
+
+#[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
