@@ -46,15 +46,24 @@ pub mod runtime {
     pub use crate::runtime::engine::docker::daemon_config as register;
     pub use crate::runtime::engine::{docker, runc};
     pub use crate::runtime::image::manifest;
-    pub use crate::runtime::logs::transfer as replay;
-    pub use crate::runtime::migration::{
-        dump as depart, file_sync as files, helpers as helper, restore as arrive, work_dir as place,
-    };
+    pub use crate::runtime::migration::{file_sync as files, helpers as helper, restore as arrive, work_dir as place};
     pub use crate::runtime::network::tunnel;
     pub use crate::runtime::{ErrorKind as Cause, ListedContainer as Found, NextHop as Way};
 
+    pub mod depart {
+        pub use crate::runtime::migration::dump::*;
+        pub use crate::runtime::migration::preflight::*;
+        pub use crate::runtime::migration::process::Init;
+    }
+
+    pub mod replay {
+        pub use crate::runtime::logs::output::Output;
+        pub use crate::runtime::logs::transfer::*;
+    }
+
     pub mod late {
-        pub use crate::runtime::lazy::{EngineKind as Choice, LazyRuntime as Late};
+        pub use crate::runtime::config::EngineKind as Choice;
+        pub use crate::runtime::lazy::LazyRuntime as Late;
     }
 }
 

@@ -19,7 +19,7 @@ use godwit_protocol::record::offer::MAX_WINDOW;
 use godwit_protocol::{Address, Dbm, Millis, PerMille};
 use libp2p::Multiaddr;
 
-use crate::runtime::lazy::EngineKind;
+use crate::runtime::config::EngineKind;
 
 pub use keys::{KEYS, example};
 pub use layers::{BadConfig, Setting, Source};

@@ -12,7 +12,7 @@ use nix::mount::{MsFlags, mount};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use procfs::{Current, Meminfo};
 
-use crate::runtime::migration::file_sync::free_bytes;
+use crate::runtime::disk::free_bytes;
 
 /// Mounts the tmpfs if it is needed.
 pub(super) fn mount_if_needed(run_dir: &Path) -> io::Result<()> {

@@ -34,9 +34,10 @@ use super::{Host, Sources, Step, checkpoint_space, load};
 use crate::clock::now;
 use crate::config::Config;
 use crate::error::chain;
-use crate::runtime::lazy::{EngineKind, LazyRuntime};
+use crate::runtime::config::{Config as RuntimeConfig, EngineKind};
+use crate::runtime::lazy::LazyRuntime;
 use crate::runtime::network::tunnel::Tunnel;
-use crate::runtime::{Range, Runtime, containers};
+use crate::runtime::{Range, Runtime};
 use crate::storage::genesis;
 use crate::storage::journal::Journal;
 use crate::storage::layout::{BEGUN, ENGINE, HANDOFFS, IMAGES, JOURNAL, ORIGINS};
@@ -187,9 +188,9 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
 }
 
 /// What the container engine needs to know of the site and its mesh.
-pub(crate) fn engine_config(config: &Config, genesis: &Genesis, tunnel: Tunnel) -> containers::Config {
+pub(crate) fn engine_config(config: &Config, genesis: &Genesis, tunnel: Tunnel) -> RuntimeConfig {
     let mesh = genesis.mesh();
-    containers::Config {
+    RuntimeConfig {
         state: config.data_dir.join(ENGINE),
         run: config.run_dir.clone(),
         criu: config.criu.clone(),

@@ -11,22 +11,14 @@ use godwit_protocol::{Address, ContainerId, ImageId, Millis};
 use tokio::sync::Mutex;
 use tracing::{info, warn};
 
-use super::containers::{Config, Containers};
+use super::config::{Config, EngineKind};
+use super::containers::Containers;
 use super::engine::docker::DockerRuntime;
 use super::engine::runc::Runc;
 use super::{
     Answer, Check, Deploy, Deployed, Description, Error, Filled, Frozen, Layered, ListedContainer, LogStream, Logs,
     NextHop, Resumed, Runtime, Spec, State, Usage, doctor,
 };
-
-/// Which engine, and where it is.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum EngineKind {
-    /// Docker, at this socket.
-    Docker(PathBuf),
-    /// Runc, without a daemon.
-    Runc,
-}
 
 /// The engine, when it answers.
 #[derive(Debug)]

@@ -9,14 +9,10 @@ use godwit_protocol::container::{Image, Kind};
 use godwit_protocol::{Address, Bytes, ContainerId, MilliCpu};
 use serde::{Deserialize, Serialize};
 
-use super::error::ErrorKind;
 pub use crate::volume::is_volume;
 
-/// The file in the folder that travels.
-pub const FILE: &str = "spec.json";
-
 /// Larger than any command line and environment that Linux would start (2 MiB with quotes) need be.
-const MAX_FILE: u64 = 4 * 1024 * 1024;
+pub(super) const MAX_FILE: u64 = 4 * 1024 * 1024;
 
 /// A container has few ports, and each takes a rule in the firewall of every site it visits.
 const MAX_PORTS: usize = 64;
@@ -138,21 +134,6 @@ pub enum BadSpec {
     Json(#[from] serde_json::Error),
 }
 
-impl Port {
-    /// Whether nothing listens there on this site.
-    pub(super) fn check_free(&self) -> Result<(), ErrorKind> {
-        let any = (Ipv4Addr::UNSPECIFIED, self.site);
-        let free = match self.protocol {
-            Protocol::Tcp => TcpListener::bind(any).map(drop),
-            Protocol::Udp => UdpSocket::bind(any).map(drop),
-        };
-        match free {
-            Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => Err(ErrorKind::PortTaken(self.site)),
-            _ => Ok(()),
-        }
-    }
-}
-
 impl Deploy {
     /// The host name in the container.
     #[must_use]
@@ -225,33 +206,6 @@ impl Spec {
         spec.deploy.check()?;
         Ok(spec)
     }
-
-    /// Writes `spec.json`, readable by its owner alone: environments hold secrets.
-    pub(super) fn write(&self, dir: &Path) -> Result<(), ErrorKind> {
-        use std::os::unix::fs::OpenOptionsExt;
-        let path = dir.join(FILE);
-        let mut options = File::options();
-        options.write(true).create(true).truncate(true).mode(0o600);
-        let json = self.to_json()?;
-        let write = |mut file: File| file.write_all(json.as_bytes()).and_then(|()| file.sync_all());
-        options.open(&path).and_then(write).map_err(ErrorKind::io("write", &path))
-    }
-
-    /// Reads the `spec.json` of a container.
-    pub(super) fn read(dir: &Path, container: ContainerId) -> Result<Self, ErrorKind> {
-        let path = dir.join(FILE);
-        let file = File::open(&path).map_err(ErrorKind::io("open", &path))?;
-        let mut json = String::new();
-        file.take(MAX_FILE + 1).read_to_string(&mut json).map_err(ErrorKind::io("read", &path))?;
-        if json.len() as u64 > MAX_FILE {
-            return Err(BadSpec::TooLong.into());
-        }
-        let spec = Self::from_json(&json)?;
-        if spec.deploy.container != container {
-            return Err(BadSpec::WrongContainer { expected: container, found: spec.deploy.container }.into());
-        }
-        Ok(spec)
-    }
 }
 
 #[cfg(test)]
@@ -277,15 +231,6 @@ pub(super) mod tests {
             kind: Kind::Stateful,
         };
         Spec { image: Image { id: ImageId([3; 32]), reference: Text::clipped(&deploy.image) }, deploy }
-    }
-
-    #[test]
-    fn a_specification_is_read_back_from_its_folder() {
-        let folder = tempfile::tempdir().unwrap();
-        spec().write(folder.path()).unwrap();
-        assert_eq!(Spec::read(folder.path(), ContainerId([7; 16])).unwrap(), spec());
-        let other = Spec::read(folder.path(), ContainerId([8; 16]));
-        assert!(matches!(other, Err(ErrorKind::Spec(BadSpec::WrongContainer { .. }))));
     }
 
     #[test]

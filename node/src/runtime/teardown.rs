@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
+use super::config::EngineKind;
 use super::engine::runc::{apparmor, conmon};
-use super::lazy::EngineKind;
-use super::network::{BRIDGE, OURS, iptables, nft, nft_says};
+use super::network::netlink::OURS;
+use super::network::{BRIDGE, iptables, nft};
 use super::{Error, ErrorKind, Range, Runtime, State};
 use crate::monitor::platform::said;
 
@@ -30,9 +31,9 @@ pub(crate) async fn stop_containers(runtime: &dyn Runtime) -> Result<usize, Erro
 /// Docker's network stays for as long as stopped containers belong to it.
 pub(crate) async fn clear_kernel(engine: &EngineKind, range: Range) -> Result<(), ErrorKind> {
     iptables::close(range).await;
-    let tables = nft_says(&["list", "tables"], "").await?;
+    let tables = nft::run(&["list", "tables"], "").await?;
     let ours = tables.lines().filter(|line| line.split(' ').nth(2).is_some_and(|name| name.starts_with("godwit")));
-    nft(&ours.map(|table| format!("delete {table}\n")).collect::<String>()).await?;
+    nft::apply(&ours.map(|table| format!("delete {table}\n")).collect::<String>()).await?;
 
     let protocol = u8::from(OURS).to_string();
     for family in ["-4", "-6"] {

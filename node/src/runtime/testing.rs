@@ -9,7 +9,7 @@ use std::sync::mpsc;
 use std::thread;
 
 use super::Range;
-use super::network::{BRIDGE, ipv6, setting};
+use super::network::{BRIDGE, ipv6, sysctl};
 
 pub const RANGE: Range =
     Range { network: Ipv4Addr::new(10, 50, 0, 0), prefix: 16, six: Ipv6Addr::new(0xfd00, 0x67, 0, 0, 0, 0, 0, 0) };
@@ -69,7 +69,7 @@ pub fn become_site() {
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("root may make a network namespace");
     // Before there are devices, which take the defaults.
     for (name, value) in [("ip_forward", "1"), ("conf/all/rp_filter", "0"), ("conf/default/rp_filter", "0")] {
-        setting(&format!("net/ipv4/{name}"), value).expect("it is this namespace's own");
+        sysctl::set(&format!("net/ipv4/{name}"), value).expect("it is this namespace's own");
     }
     ip(&format!("link add {BRIDGE} type bridge"));
     ip(&format!("link set {BRIDGE} address 02:00:00:00:00:01 up"));
@@ -96,6 +96,6 @@ pub fn connect(client: &Namespace, container: &Namespace) {
         in_namespace_of(namespace, &format!("route add default via {gateway}"));
     }
     for (name, value) in [("ip_forward", "1"), ("conf/all/rp_filter", "0"), ("conf/c0/rp_filter", "0")] {
-        setting(&format!("net/ipv4/{name}"), value).expect("it is this namespace's own");
+        sysctl::set(&format!("net/ipv4/{name}"), value).expect("it is this namespace's own");
     }
 }

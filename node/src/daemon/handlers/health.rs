@@ -18,7 +18,7 @@ use crate::daemon::committed::suspended_remedy;
 use crate::daemon::history::History;
 use crate::daemon::replica::{ABSTAINS, UNAWARE};
 use crate::daemon::{Host, LoopCommand};
-use crate::runtime::migration::file_sync::free_bytes;
+use crate::runtime::disk::free_bytes;
 use crate::runtime::{Check, State};
 
 /// Whoever lives gossips every ten seconds at least: by then a site that has just started has heard him.

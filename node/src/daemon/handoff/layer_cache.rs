@@ -14,7 +14,7 @@ use godwit_protocol::ImageId;
 use godwit_protocol::bounded::List;
 use godwit_protocol::handoff::manifest::{File, Manifest};
 
-use crate::runtime::migration::file_sync::free_bytes;
+use crate::runtime::disk::free_bytes;
 
 /// Some images of usual size. Never more than what is still free on the disk.
 const SIZE_MAX: u64 = 4 << 30;

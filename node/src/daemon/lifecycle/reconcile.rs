@@ -127,16 +127,17 @@ mod tests {
 
     use super::*;
     use crate::api::error::Kind;
-    use crate::runtime::lazy::{EngineKind, LazyRuntime};
+    use crate::runtime::Range;
+    use crate::runtime::config::{Config as RuntimeConfig, EngineKind};
+    use crate::runtime::lazy::LazyRuntime;
     use crate::runtime::network::tunnel::Tunnel;
-    use crate::runtime::{Range, containers};
     use godwit_protocol::MeshId;
 
     #[tokio::test]
     async fn what_broke_off_is_known_to_the_next_life_and_what_was_done_is_not() {
         let root = tempfile::tempdir().unwrap();
         let mesh = MeshId([1; 32]);
-        let engine = containers::Config {
+        let engine = RuntimeConfig {
             state: root.path().join("engine"),
             run: root.path().join("run"),
             criu: "criu".into(),

@@ -19,7 +19,7 @@ use godwit_checkpoint::precopy;
 use godwit_protocol::ContainerId;
 use serde::{Deserialize, Serialize};
 
-use super::read_at_most;
+use crate::runtime::disk::read_at_most;
 use crate::runtime::engine::Container;
 use crate::runtime::logs::Follower;
 use crate::runtime::logs::transfer::{self, Replay};

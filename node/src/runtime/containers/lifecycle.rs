@@ -8,11 +8,13 @@ use godwit_protocol::bounded::Text;
 use godwit_protocol::container::{Image, Kind};
 use godwit_protocol::{Bytes, ContainerId, MilliCpu};
 
-use super::{Containers, on_thread, target};
+use super::{Containers, spec_dir};
 use crate::monitor::milli_cpu;
+use crate::runtime::blocking::on_thread;
+use crate::runtime::disk::tree_size;
 use crate::runtime::engine::{Container, Engine};
-use crate::runtime::migration::dump::{self, Init};
-use crate::runtime::migration::file_sync::tree_size;
+use crate::runtime::migration::process::Init;
+use crate::runtime::migration::{dump, preflight};
 use crate::runtime::{
     Deploy, Deployed, Description, Error, ErrorKind, ListedContainer, LogStream, Logs, NextHop, Spec, State, Usage,
 };
@@ -149,7 +151,7 @@ impl<E: Engine> Containers<E> {
         if spec.deploy.kind == Kind::Stateful {
             // Else all of it would travel first, again and again.
             let limit = spec.deploy.memory;
-            on_thread(move || dump::can_leave(Init::of(pid)?, limit)).await?;
+            on_thread(move || preflight::can_leave(Init::of(pid)?, limit)).await?;
         }
         let image = Bytes(self.engine.image_size(spec.image.id).await?);
         let (mut memory, mut layer) = (Bytes(0), Bytes(0));
@@ -162,7 +164,7 @@ impl<E: Engine> Containers<E> {
         on_thread(move || {
             std::fs::create_dir_all(&dir).map_err(ErrorKind::io("make", &dir))?;
             if written.deploy.kind == Kind::Stateful {
-                target::write_stdio(&dir, &engine.stdio(&found)?)?;
+                spec_dir::write_stdio(&dir, &engine.stdio(&found)?)?;
             }
             written.write(&dir)
         })
@@ -175,7 +177,7 @@ impl<E: Engine> Containers<E> {
 mod tests {
     use super::*;
     use crate::runtime::containers::testing::containers;
-    use crate::runtime::migration::dump::tests::with_open;
+    use crate::runtime::migration::preflight::tests::with_open;
     use crate::runtime::spec::tests::spec;
 
     #[tokio::test]

@@ -2,8 +2,13 @@
 //! ([`source`]), and where their packets go. An [`Engine`] does what only it can.
 
 mod checkpoint_dir;
+mod freeze;
+mod frozen_flag;
 mod lifecycle;
+mod pending_start;
+mod postcopy;
 mod source;
+mod spec_dir;
 mod target;
 #[cfg(test)]
 mod testing;
@@ -24,8 +29,8 @@ use godwit_protocol::container::Mode;
 use godwit_protocol::{Address, ContainerId, ImageId, MeshId, Millis};
 use serde::de::DeserializeOwned;
 
+use super::config::EngineKind;
 use super::engine::{Container, Engine};
-use super::lazy::EngineKind;
 use super::migration::file_sync::{Incoming, Outgoing};
 use super::migration::work_dir::Place;
 use super::network::tunnel::Tunnel;
@@ -34,35 +39,12 @@ use super::{
     Answer, Check, Deploy, Deployed, Description, Error, ErrorKind, Filled, Frozen, Layered, ListedContainer,
     LogStream, Logs, Resumed, Runtime, Spec, State, Usage, doctor,
 };
+use pending_start::Entrance;
 use source::Ahead;
-pub(crate) use source::SPACE as CHECKPOINT_SPACE;
-use target::Entrance;
 
-/// What the engine knows by heart: longer and it hangs.
-const QUICK: Duration = Duration::from_secs(20);
-/// Creating a container or asking it to end, on a busy machine with a slow disk.
-const SLOW: Duration = Duration::from_secs(120);
-/// An image of 10 GB over a link of 50 Mbit/s takes half an hour.
-pub(super) const TRANSFER: Duration = Duration::from_secs(3600);
-/// Capturing or restoring 16 GB at 30 MB/s, the slowest disk worth an edge site.
-const MOVE: Duration = Duration::from_secs(600);
-
-/// Where things are.
-#[derive(Clone, Debug)]
-pub struct Config {
-    /// A folder on disk for what must be known after a restart of the machine.
-    pub state: PathBuf,
-    /// A folder in memory for what moves, with a short path: there are sockets in it.
-    pub run: PathBuf,
-    /// The CRIU program.
-    pub criu: PathBuf,
-    /// Which mesh's containers these are.
-    pub mesh: MeshId,
-    /// The mesh's container addresses.
-    pub range: Range,
-    /// To sites on other networks.
-    pub tunnel: Tunnel,
-}
+use super::blocking::{MOVE, QUICK, SLOW, TRANSFER, within};
+pub use super::config::Config;
+pub(crate) use freeze::SPACE as CHECKPOINT_SPACE;
 
 /// The containers that an engine has.
 pub struct Containers<E> {
@@ -142,87 +124,6 @@ impl<E: Engine> Containers<E> {
         self.waited_for.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Holds a flag for each container that is frozen.
-    fn frozen(&self) -> PathBuf {
-        self.config.state.join("frozen")
-    }
-
-    /// Says on disk that a container may run elsewhere.
-    fn frozen_flag(&self, container: ContainerId) -> PathBuf {
-        self.frozen().join(container.to_string())
-    }
-
-    /// Whether a container was frozen and has not run here since.
-    fn is_frozen(&self, container: ContainerId) -> bool {
-        self.frozen_flag(container).exists()
-    }
-
-    fn set_frozen(&self, container: ContainerId, frozen: bool) -> Result<(), ErrorKind> {
-        let flag = self.frozen_flag(container);
-        let folder = flag.parent().unwrap_or(&self.config.state);
-        let set = || match frozen {
-            true => {
-                fs::create_dir_all(folder)?;
-                File::create(&flag)?.sync_all()?;
-                File::open(folder)?.sync_all()
-            }
-            false => match fs::remove_file(&flag) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-                _ => Ok(()),
-            },
-        };
-        set().map_err(ErrorKind::io("mark", &flag))
-    }
-
-    /// Before a container stands still: its flag says whose packets wait from then on, also after a restart of godwit.
-    fn mark_frozen(&self, deploy: &Deploy) -> Result<(), ErrorKind> {
-        self.set_frozen(deploy.container, true)?;
-        let flag = self.frozen_flag(deploy.container);
-        // Not synced: a machine that restarts has lost the connections, too.
-        fs::write(&flag, deploy.address.to_string()).map_err(ErrorKind::io("mark", &flag))
-    }
-
-    /// The address in a frozen container's flag.
-    fn marked(&self, container: ContainerId) -> Option<Address> {
-        Some(Address(fs::read_to_string(self.frozen_flag(container)).ok()?.parse().ok()?))
-    }
-
-    /// Flags of earlier versions say no address.
-    async fn complete_flags(&self) {
-        for container in named_in(&self.frozen()) {
-            if self.marked(container).is_none()
-                && let Ok(Some(found)) = self.find(container).await
-                && let Ok(spec) = found.spec()
-                && let Err(cause) = self.mark_frozen(&spec.deploy)
-            {
-                tracing::warn!(%container, %cause, "packets reach it while it stands still");
-            }
-        }
-    }
-
-    /// Which way packets for an address go that belong there by the ledger. To a container that stands still here they do not: the
-    /// kernel would acknowledge what no other copy will ever have. Whoever lets it go on lets them in.
-    fn way(&self, address: Address, way: NextHop) -> NextHop {
-        let enters = |container| {
-            let entering = Container::entering(&self.place(container)).ok().flatten();
-            let spec = entering.and_then(|found| found.spec().ok());
-            spec.is_some_and(|spec| spec.deploy.address == address)
-        };
-        let stands = || {
-            named_in(&self.frozen()).into_iter().any(|container| self.marked(container) == Some(address))
-                // As `Place` has them.
-                || named_in(&self.config.run.join("containers")).into_iter().any(enters)
-        };
-        let waits = way == NextHop::Here && stands();
-        let mut waited_for = self.waited_for();
-        if waits {
-            waited_for.insert(address);
-            return NextHop::Nowhere;
-        }
-        waited_for.remove(&address);
-        way
-    }
-
     /// The engine's container with this id in the mesh, if there is one.
     async fn find(&self, container: ContainerId) -> Result<Option<Container>, ErrorKind> {
         // The engine would not answer before it has started it.
@@ -240,53 +141,6 @@ impl<E: Engine> Containers<E> {
     async fn expect(&self, container: ContainerId) -> Result<Container, ErrorKind> {
         self.find(container).await?.ok_or(ErrorKind::Absent)
     }
-}
-
-/// The containers that have something in a folder under their ids.
-fn named_in(folder: &Path) -> Vec<ContainerId> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
-}
-
-/// An operation with a deadline and a name.
-async fn within<T>(
-    operation: &'static str,
-    container: Option<ContainerId>,
-    deadline: Duration,
-    work: impl Future<Output = Result<T, ErrorKind>>,
-) -> Result<T, Error> {
-    let deadline = scaled(deadline);
-    let result = tokio::time::timeout(deadline, work).await.unwrap_or(Err(ErrorKind::Deadline(deadline)));
-    result.map_err(|cause| Error { operation, container, cause })
-}
-
-/// Files are read and written on threads of their own.
-pub(super) async fn on_thread<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, ErrorKind> + Send + 'static,
-) -> Result<T, ErrorKind> {
-    tokio::task::spawn_blocking(work).await?
-}
-
-/// As JSON, for a later life of this process or another site: whole or not at all, whenever this one ends.
-pub(super) fn write_json(path: &Path, value: &impl serde::Serialize) -> Result<(), ErrorKind> {
-    let beside = path.with_extension("new");
-    let written = serde_json::to_vec(value).map_err(io::Error::from).and_then(|json| fs::write(&beside, json));
-    written.and_then(|()| fs::rename(&beside, path)).map_err(ErrorKind::io("write", path))
-}
-
-/// What an earlier life of this process has written, if it has.
-pub(super) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, ErrorKind> {
-    match fs::read(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        read => read.and_then(|json| Ok(serde_json::from_slice(&json)?)).map(Some).map_err(ErrorKind::io("read", path)),
-    }
-}
-
-/// A file that another site has sent, unless it is longer than that: holes do not travel, so it may claim any length.
-fn read_at_most(path: &Path, most: u64) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    File::open(path)?.take(most + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > most { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(bytes) }
 }
 
 impl<E: Engine> Runtime for Containers<E> {
@@ -410,48 +264,6 @@ impl<E: Engine> Runtime for Containers<E> {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::testing::containers;
-    use super::*;
-    use crate::runtime::spec::tests::spec;
-
-    #[tokio::test]
-    async fn packets_for_a_frozen_container_wait_until_it_goes_on_and_no_others_do() {
-        let dir = tempfile::tempdir().unwrap();
-        let containers = containers(dir.path(), State::Running);
-        let deploy = spec().deploy;
-        let way = |way| containers.way(deploy.address, way);
-        assert_eq!(way(NextHop::Here), NextHop::Here);
-        containers.mark_frozen(&deploy).unwrap();
-        assert_eq!((way(NextHop::Here), way(NextHop::Tunnel)), (NextHop::Nowhere, NextHop::Tunnel));
-        assert_eq!(containers.way(Address([10, 50, 0, 11].into()), NextHop::Here), NextHop::Here);
-        containers.set_frozen(deploy.container, false).unwrap();
-        assert_eq!(way(NextHop::Here), NextHop::Here);
-    }
-
-    #[tokio::test]
-    async fn packets_wait_for_a_container_that_an_earlier_version_has_frozen() {
-        let dir = tempfile::tempdir().unwrap();
-        let containers = containers(dir.path(), State::Running);
-        let deploy = spec().deploy;
-        containers.set_frozen(deploy.container, true).unwrap();
-        assert_eq!(containers.marked(deploy.container), None);
-        containers.complete_flags().await;
-        assert_eq!(containers.way(deploy.address, NextHop::Here), NextHop::Nowhere);
-    }
-
-    #[tokio::test]
-    async fn packets_wait_for_a_container_that_came_and_may_not_run_yet() {
-        let dir = tempfile::tempdir().unwrap();
-        let containers = containers(dir.path(), State::Prepared);
-        let deploy = spec().deploy;
-        let place = containers.place(deploy.container);
-        place.make().unwrap();
-        let awaited = place.root().join(godwit_oci::AWAITED);
-        write_json(&awaited, &containers.engine.found).unwrap();
-        assert_eq!(containers.way(deploy.address, NextHop::Here), NextHop::Nowhere);
-        fs::remove_file(awaited).unwrap();
-        assert_eq!(containers.way(deploy.address, NextHop::Here), NextHop::Here);
-    }
+fn millis(since: Instant) -> Millis {
+    Millis(since.elapsed().as_millis().try_into().unwrap_or(u64::MAX))
 }

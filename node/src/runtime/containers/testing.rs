@@ -10,10 +10,10 @@ use std::sync::Mutex;
 use futures::stream::BoxStream;
 use godwit_protocol::{Bytes, ContainerId, ImageId, MeshId};
 
-use super::{Config, Containers};
+use super::Containers;
+use crate::runtime::config::{Config, EngineKind};
 use crate::runtime::engine::{Busy, Container, Engine, Starting};
-use crate::runtime::lazy::EngineKind;
-use crate::runtime::logs::transfer::Output;
+use crate::runtime::logs::output::Output;
 use crate::runtime::network::tunnel::Tunnel;
 use crate::runtime::network::{Range, Routes};
 use crate::runtime::spec::tests::spec;

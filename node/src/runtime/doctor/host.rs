@@ -4,7 +4,8 @@ use std::path::Path;
 
 use super::{Check, DEADLINE};
 use crate::monitor::platform::said;
-use crate::runtime::network::{BRIDGE, conntrack, notrack_rules, packet_buffer, tunnel};
+use crate::runtime::network::setup::notrack_rules;
+use crate::runtime::network::{BRIDGE, conntrack, packet_buffer, tunnel};
 
 /// Below this the next container may not fit.
 const MIN_FREE: u64 = 2 << 30;

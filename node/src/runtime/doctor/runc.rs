@@ -6,12 +6,12 @@ use std::path::Path;
 use super::host::{MEMORY_CONTROLLER, own_status};
 use super::{Check, DEADLINE};
 use crate::monitor::platform::said;
-use crate::runtime::engine::docker::daemon_config;
 use crate::runtime::engine::runc::apparmor;
+use crate::runtime::oci_runtime;
 
 /// What the engine without a daemon is made of.
 pub(super) async fn checks() -> Vec<Check> {
-    let runtime = daemon_config::program();
+    let runtime = oci_runtime::program();
     let found = runtime.as_ref().map_or_else(|| "it is not there".to_owned(), |path| path.display().to_string());
     let free = own_status("NoNewPrivs:").as_deref() == Some("0");
     let systems = fs::read_to_string("/proc/filesystems").unwrap_or_default();
@@ -22,7 +22,7 @@ pub(super) async fn checks() -> Vec<Check> {
         program("runc", "install runc 1.1 or newer (apt-get install runc)").await,
         program("conmon", "install conmon 2.1 or newer (apt-get install conmon)").await,
         program("ip", "install iproute2 (apt-get install iproute2)").await,
-        Check::new("godwit's runtime", runtime.is_some(), found, daemon_config::INSTALL),
+        Check::new("godwit's runtime", runtime.is_some(), found, oci_runtime::INSTALL),
         Check::new(
             "new privileges",
             free,

@@ -7,6 +7,7 @@ pub mod runc;
 use std::fs::File;
 use std::future::Future;
 use std::io;
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -17,9 +18,9 @@ use procfs::process::Process;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 
-use super::logs::transfer::Output;
+use super::logs::output::Output;
 use super::migration::file_sync::Place as Tree;
-use super::{ErrorKind, Layered, LogLine, Logs, Spec, State};
+use super::{ErrorKind, Layered, LogLine, Logs, Port, Protocol, Spec, State};
 use crate::error::chain;
 
 /// The answer of an engine that was asked to start a container whose images are still to come.
@@ -229,4 +230,19 @@ pub fn without_mptcp() -> Option<(&'static str, &'static str)> {
 
 fn not_overlay() -> ErrorKind {
     ErrorKind::Unsupported("the engine keeps layers neither with overlay2 nor with containerd's overlayfs".into())
+}
+
+impl Port {
+    /// Whether nothing listens there on this site.
+    fn check_free(&self) -> Result<(), ErrorKind> {
+        let any = (Ipv4Addr::UNSPECIFIED, self.site);
+        let free = match self.protocol {
+            Protocol::Tcp => TcpListener::bind(any).map(drop),
+            Protocol::Udp => UdpSocket::bind(any).map(drop),
+        };
+        match free {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => Err(ErrorKind::PortTaken(self.site)),
+            _ => Ok(()),
+        }
+    }
 }

@@ -3,6 +3,7 @@
 //! whichever engine has written it.
 
 pub(super) mod flush;
+pub mod output;
 pub mod transfer;
 
 use std::collections::VecDeque;

@@ -20,8 +20,7 @@ use godwit_oci::link::{Link, Listener, RuntimeStatus, SiteCommand};
 
 use super::helpers;
 use super::work_dir::Place;
-use crate::runtime::ErrorKind;
-use crate::runtime::engine::docker::daemon_config;
+use crate::runtime::{ErrorKind, oci_runtime};
 
 /// The engine makes namespaces, network and mounts: half a second, on a busy machine many.
 const PREPARING: Duration = Duration::from_secs(60);
@@ -474,7 +473,7 @@ fn ask(link: &mut Option<(Link, RuntimeStatus)>, order: &SiteCommand, patience: 
         // What it has done is unknown.
         Err(broken) => {
             *link = None;
-            Err(ErrorKind::Program { program: daemon_config::PROGRAM, reason: crate::error::chain(&broken) })
+            Err(ErrorKind::Program { program: oci_runtime::PROGRAM, reason: crate::error::chain(&broken) })
         }
     }
 }

@@ -89,7 +89,7 @@ mod tests {
             nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
             ip("link set lo up");
             let publish = "table ip t { chain c { type nat hook output priority -100; tcp dport 8080 dnat to 127.0.0.3:80; }; }\n";
-            tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(nft(publish)).unwrap();
+            tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(nft::apply(publish)).unwrap();
             let [dialled, server]: [SocketAddrV4; 2] = ["127.0.0.2:8080", "127.0.0.3:80"].map(|it| it.parse().unwrap());
             let _listener = TcpListener::bind(server).unwrap();
             let (through, _direct) = (TcpStream::connect(dialled).unwrap(), TcpStream::connect(server).unwrap());

@@ -5,7 +5,8 @@
 //! therefore dropped while the way to their sender does not lead to the bridge that they come from. Of one that runs they are sent
 //! again.
 
-use super::{BRIDGE, nft};
+use super::interface::BRIDGE;
+use super::nft;
 use crate::runtime::error::ErrorKind;
 
 /// Sets the rule, in place of an earlier life's.
@@ -18,7 +19,7 @@ pub(in crate::runtime) async fn keep() -> Result<(), ErrorKind> {
          iifname {BRIDGE} tcp flags & (fin | rst) != 0 fib saddr . iif oif missing drop\n\
          }}; }}\n"
     );
-    nft(&rules).await
+    nft::apply(&rules).await
 }
 
 #[cfg(test)]

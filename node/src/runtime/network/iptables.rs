@@ -8,7 +8,10 @@ use std::process::Output;
 use godwit_deadline::scaled;
 use tokio::process::Command;
 
-use super::{BRIDGE, FIREWALL_DEADLINE, Range, packet_buffer};
+use super::interface::BRIDGE;
+use super::nft::FIREWALL_DEADLINE;
+use super::packet_buffer;
+use super::range::Range;
 use crate::runtime::error::ErrorKind;
 
 /// Where Docker wants what an operator says of forwarded packets: before all rules of its own.

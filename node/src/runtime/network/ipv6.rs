@@ -10,7 +10,9 @@ use rtnetlink::packet_route::neighbour::NeighbourFlags;
 use rtnetlink::packet_route::route::RouteType;
 use rtnetlink::{Handle, RouteMessageBuilder};
 
-use super::{BRIDGE, LASTING, OURS, PASSING, remove, replace, setting};
+use super::interface::BRIDGE;
+use super::netlink::{LASTING, OURS, PASSING, remove, replace};
+use super::sysctl;
 use crate::runtime::error::ErrorKind;
 
 /// Whether new devices have IPv6: `net.ipv6.conf.all.disable_ipv6` takes it from them, while the kernel still has it.
@@ -24,7 +26,7 @@ pub(in crate::runtime) fn forward() -> Result<(), ErrorKind> {
         return Ok(());
     }
     keep_routers()?;
-    setting("net/ipv6/conf/all/forwarding", "1")
+    sysctl::set("net/ipv6/conf/all/forwarding", "1")
 }
 
 /// Has the bridge answer neighbour discovery for containers that run elsewhere.
@@ -32,8 +34,8 @@ pub(in crate::runtime) fn open() -> Result<(), ErrorKind> {
     if !is_here() {
         return Ok(());
     }
-    setting(&format!("net/ipv6/conf/{BRIDGE}/proxy_ndp"), "1")?;
-    setting(&format!("net/ipv6/neigh/{BRIDGE}/proxy_delay"), "0")
+    sysctl::set(&format!("net/ipv6/conf/{BRIDGE}/proxy_ndp"), "1")?;
+    sysctl::set(&format!("net/ipv6/neigh/{BRIDGE}/proxy_delay"), "0")
 }
 
 /// To be called before this machine begins to forward: it would forget the routers that it has heard of, with its own default route,
@@ -46,7 +48,7 @@ fn keep_routers() -> Result<(), ErrorKind> {
             fs::read_to_string(interface.path().join(what)).is_ok_and(|found| found.trim() == value)
         };
         if name != BRIDGE && is("forwarding", "0") && is("accept_ra", "1") {
-            setting(&format!("net/ipv6/conf/{}/accept_ra", name.to_string_lossy()), "2")?;
+            sysctl::set(&format!("net/ipv6/conf/{}/accept_ra", name.to_string_lossy()), "2")?;
         }
     }
     Ok(())

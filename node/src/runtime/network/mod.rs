@@ -19,15 +19,21 @@
 //! are. A connection that arrives with its container begins in the middle: only what looks like a beginning (a SYN, a
 //! datagram to a well-known port) is masqueraded, or a reply would come from an address its client never spoke to.
 
+mod arp;
 pub(super) mod conntrack;
 pub(super) mod fin_rst_filter;
+pub(super) mod interface;
 pub(super) mod iptables;
 pub(super) mod ipv6;
 pub(super) mod netlink;
+pub(super) mod nft;
 pub(super) mod packet_buffer;
 pub(super) mod port_forward;
+mod range;
 pub(super) mod reply_routing;
+pub(super) mod setup;
 pub(super) mod syn_hold;
+pub(super) mod sysctl;
 pub mod tunnel;
 
 use std::collections::BTreeMap;
@@ -60,38 +66,17 @@ use tokio::sync::Mutex;
 
 use super::Port;
 use super::error::ErrorKind;
+use netlink::{LASTING, OURS, PASSING, remove, replace, route};
 use packet_buffer::Hold;
 use port_forward::Doors;
 use tunnel::Tunnel;
 
+pub use interface::{BRIDGE, is_neighbour, mac};
+pub use range::Range;
+pub(crate) use setup::enable_forwarding;
+
 #[doc(hidden)]
 pub use crate::compat::network::*;
-
-/// The bridge on every site.
-pub const BRIDGE: &str = "godwit0";
-
-/// Marks routes as ours (any number the kernel and the usual routing daemons do not use), so that no others are touched.
-pub(super) const OURS: RouteProtocol = RouteProtocol::Other(0x67);
-
-/// The metric of a route that lasts.
-pub(super) const LASTING: u32 = 100;
-
-/// The metric of a route into a device that goes with this process: it goes before the other.
-pub(super) const PASSING: u32 = 50;
-
-/// The firewall waits for its lock; longer than this and something is stuck.
-pub(super) const FIREWALL_DEADLINE: Duration = Duration::from_secs(15);
-
-/// The mesh's range of container addresses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Range {
-    /// Its first address.
-    pub network: Ipv4Addr,
-    /// The length of its prefix.
-    pub prefix: u8,
-    /// The network of their IPv6 addresses, whose prefix has 64 bits.
-    pub six: Ipv6Addr,
-}
 
 /// Where packets for an address go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,104 +92,6 @@ pub enum NextHop {
     Nowhere,
 }
 
-impl Range {
-    /// The range of a mesh. Its IPv6 network is a local one (RFC 4193), of a number that the mesh's own draws.
-    #[must_use]
-    pub fn of(mesh: &MeshId, network: Ipv4Addr, prefix: u8) -> Self {
-        let [a, b, c, d, e, ..] = mesh.0;
-        let six = Ipv6Addr::from([0xfd, a, b, c, d, e, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
-        Self { network, prefix, six }
-    }
-
-    /// A container's IPv6 address. It ends in the other one, which is drawn from its id: so it is as unique, and written down
-    /// nowhere.
-    #[must_use]
-    pub fn six(&self, address: Ipv4Addr) -> Ipv6Addr {
-        Ipv6Addr::from_bits(self.six.to_bits() | u128::from(address.to_bits()))
-    }
-
-    /// The IPv4 address of whoever has this one in the mesh, if it can be a container's.
-    #[must_use]
-    pub fn four(&self, address: IpAddr) -> Option<Ipv4Addr> {
-        let four = match address {
-            IpAddr::V4(four) => four,
-            IpAddr::V6(six) => Ipv4Addr::from_bits(u32::try_from(six.to_bits() ^ self.six.to_bits()).ok()?),
-        };
-        self.admits(four).then_some(four)
-    }
-
-    /// The address of every site's bridge: the first after the network's own.
-    #[must_use]
-    pub fn gateway(&self) -> Ipv4Addr {
-        Ipv4Addr::from_bits(self.network.to_bits().saturating_add(1))
-    }
-
-    /// Whether a container may have the address.
-    #[must_use]
-    pub fn admits(&self, address: Ipv4Addr) -> bool {
-        let size = 1_u64 << (32 - u32::from(self.prefix.min(32)));
-        let offset = u64::from(address.to_bits()).checked_sub(u64::from(self.network.to_bits()));
-        offset.is_some_and(|offset| (2..size - 1).contains(&offset))
-    }
-
-    /// Whether the address is in the range, be it a container's, every bridge's or nobody's.
-    #[must_use]
-    pub fn holds(&self, address: IpAddr) -> bool {
-        match address {
-            IpAddr::V4(four) => (four.to_bits() ^ self.network.to_bits()) & self.mask() == 0,
-            IpAddr::V6(six) => (six.to_bits() ^ self.six.to_bits()) >> 64 == 0,
-        }
-    }
-
-    fn mask(&self) -> u32 {
-        u32::MAX.checked_shl(32 - u32::from(self.prefix.min(32))).unwrap_or(0)
-    }
-}
-
-impl std::fmt::Display for Range {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}/{}", self.network, self.prefix)
-    }
-}
-
-/// Whether this machine is on a network with the address, so that it can be a next hop.
-#[must_use]
-pub fn is_neighbour(address: Ipv4Addr) -> bool {
-    !interfaces_to(address).is_empty()
-}
-
-/// The names of the interfaces by which this machine is on a network with the address. Tunnels such as WireGuard's, on
-/// which nobody asks by ARP, know no next hops: they choose who gets a packet by its own destination.
-fn interfaces_to(address: Ipv4Addr) -> Vec<String> {
-    let Ok(interfaces) = nix::ifaddrs::getifaddrs() else { return Vec::new() };
-    let on = |interface: &InterfaceAddress| {
-        let of = |address: Option<SockaddrStorage>| Some(address?.as_sockaddr_in()?.ip().to_bits());
-        let (own, mask) = (of(interface.address)?, of(interface.netmask)?);
-        Some(own & mask == address.to_bits() & mask && !interface.flags.contains(InterfaceFlags::IFF_NOARP))
-    };
-    interfaces.filter(|interface| on(interface) == Some(true)).map(|interface| interface.interface_name).collect()
-}
-
-/// Clients on the network that this site shares with another would be told to send there themselves, and go on with it
-/// when that site is down. An interface tells them unless its own setting and that of all forbid it.
-fn keep_clients(site: Ipv4Addr) {
-    for interface in interfaces_to(site) {
-        // An address can have a label: its interface's name with something behind.
-        let interface = interface.split(':').next().unwrap_or_default();
-        if let Err(error) = setting(&format!("net/ipv4/conf/{interface}/send_redirects"), "0") {
-            tracing::debug!(%error, "network.redirects");
-        }
-    }
-}
-
-/// The MAC address that goes with a container's address: the same on every site, so that neighbours need not ask again. It is
-/// the one that older engines give by themselves.
-#[must_use]
-pub fn mac(address: Address) -> String {
-    let [a, b, c, d] = address.0.octets();
-    format!("02:42:{a:02x}:{b:02x}:{c:02x}:{d:02x}")
-}
-
 /// The kernel's routes for the mesh's addresses.
 #[derive(Clone, Debug)]
 pub struct Routes {
@@ -214,7 +101,7 @@ pub struct Routes {
     tunnel: Option<u32>,
     doors: Doors,
     waiting: Arc<Mutex<Waiting>>,
-    /// For [announcements](announce), if there can be any. To close such a socket takes milliseconds.
+    /// For [announcements](arp::announce), if there can be any. To close such a socket takes milliseconds.
     announcer: Arc<nix::Result<OwnedFd>>,
 }
 
@@ -333,7 +220,7 @@ impl Routes {
         let set = match way {
             NextHop::Here => self.remove(route(address, LASTING)).await,
             NextHop::Via(site) => {
-                keep_clients(site);
+                sysctl::keep_clients(site);
                 self.replace(route(address, LASTING).gateway(site)).await
             }
             NextHop::Nowhere | NextHop::Tunnel => {
@@ -366,7 +253,7 @@ impl Routes {
             tell(address, self.doors.close(address).await);
         }
         if let NextHop::Via(_) | NextHop::Tunnel = way
-            && let Err(error) = announce(&self.announcer, address.0)
+            && let Err(error) = arp::announce(&self.announcer, address.0)
         {
             // Without a container on the bridge there is nobody to tell, and the bridge is down.
             tracing::debug!(%address, %error, "network.announce");
@@ -445,52 +332,12 @@ fn tell(address: Address, done: Result<(), ErrorKind>) {
     }
 }
 
-pub(super) async fn replace<T>(handle: &Handle, route: RouteMessageBuilder<T>) -> Result<(), rtnetlink::Error> {
-    handle.route().add(route.build()).replace().execute().await
-}
-
-/// Nothing to do if there is none.
-pub(super) async fn remove<T>(handle: &Handle, route: RouteMessageBuilder<T>) -> Result<(), rtnetlink::Error> {
-    let route = route.kind(RouteType::Unspec).scope(RouteScope::NoWhere).build();
-    match handle.route().del(route).execute().await {
-        Err(rtnetlink::Error::NetlinkError(error)) if error.raw_code() == -nix::libc::ESRCH => Ok(()),
-        other => other,
-    }
-}
-
-/// A route for all packets, in a table of ours.
-pub(super) fn everything(family: packet_route::AddressFamily, table: u32) -> RouteMessageBuilder<IpAddr> {
-    let mut route = RouteMessageBuilder::<IpAddr>::new().table_id(table).protocol(OURS);
-    route.get_mut().header.address_family = family;
-    route
-}
-
-/// Packets with this bit in their mark have routes in a table of their own. The rule that says so has the table's number, too.
-pub(super) async fn by_mark(
-    handle: &Handle,
-    family: packet_route::AddressFamily,
-    table: u32,
-    mark: u32,
-) -> Result<(), rtnetlink::Error> {
-    let mut rule = handle.rule().add().table_id(table).priority(table).fw_mark(mark).action(RuleAction::ToTable);
-    rule.message_mut().header.family = family;
-    rule.message_mut().attributes.extend([RuleAttribute::FwMask(mark), RuleAttribute::Protocol(OURS)]);
-    match rule.execute().await {
-        Err(rtnetlink::Error::NetlinkError(error)) if error.raw_code() == -nix::libc::EEXIST => Ok(()),
-        other => other,
-    }
-}
-
-pub(super) fn route(address: Address, metric: u32) -> RouteMessageBuilder<Ipv4Addr> {
-    RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(address.0, 32).protocol(OURS).priority(metric)
-}
-
 /// The device where packets wait, with what it takes that they are let through when they come out of it again.
 async fn open_hold(handle: &Handle, range: Range) -> io::Result<Hold> {
     let hold = Hold::open()?;
     // They come from anywhere, this host's own addresses among it.
     accept_any_source(handle, range, packet_buffer::DEVICE, hold.index()?).await.map_err(io::Error::other)?;
-    setting(&format!("net/ipv4/conf/{}/accept_local", packet_buffer::DEVICE), "1").map_err(io::Error::other)?;
+    sysctl::set(&format!("net/ipv4/conf/{}/accept_local", packet_buffer::DEVICE), "1").map_err(io::Error::other)?;
     Ok(hold)
 }
 
@@ -517,198 +364,16 @@ fn ours(route: &RouteMessage, range: Range, tunnel: Option<u32>) -> Option<(Addr
     Some((Address(to), way))
 }
 
-/// Tells everybody on the bridge that it answers for the address now: a gratuitous ARP request (RFC 5227, section 3).
-fn announce(socket: &nix::Result<OwnedFd>, address: Ipv4Addr) -> io::Result<()> {
-    let socket = socket.as_ref().map_err(|errno| *errno)?;
-    let index = nix::net::if_::if_nametoindex(BRIDGE)?;
-    let own = own_mac()?;
-    let small = |constant: i32| u16::try_from(constant).map_err(io::Error::other);
-    let to = nix::libc::sockaddr_ll {
-        sll_family: small(nix::libc::AF_PACKET)?,
-        sll_protocol: small(nix::libc::ETH_P_ARP)?.to_be(),
-        sll_ifindex: i32::try_from(index).map_err(io::Error::other)?,
-        sll_hatype: 0,
-        sll_pkttype: 0,
-        sll_halen: 6,
-        sll_addr: [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0, 0],
-    };
-    let size = u32::try_from(size_of_val(&to)).map_err(io::Error::other)?;
-    // SAFETY: `to` is a `sockaddr_ll` of that size, which `LinkAddr` copies before this statement ends.
-    #[allow(unsafe_code)]
-    let to = unsafe { LinkAddr::from_raw((&raw const to).cast(), Some(size)) };
-    let to = to.ok_or_else(|| io::Error::other("no link address"))?;
-    sendto(socket.as_raw_fd(), &arp_request(own, address), &to, MsgFlags::empty())?;
-    Ok(())
-}
-
-/// Ethernet and IPv4; who has the address? I have it.
-fn arp_request(own: [u8; 6], address: Ipv4Addr) -> [u8; 28] {
-    let mut packet = [0; 28];
-    packet[..8].copy_from_slice(&[0, 1, 8, 0, 6, 4, 0, 1]);
-    packet[8..14].copy_from_slice(&own);
-    packet[14..18].copy_from_slice(&address.octets());
-    packet[24..].copy_from_slice(&address.octets());
-    packet
-}
-
-/// The bridge's own address.
-fn own_mac() -> io::Result<[u8; 6]> {
-    let mut interfaces = nix::ifaddrs::getifaddrs()?.filter(|interface| interface.interface_name == BRIDGE);
-    let own = interfaces.find_map(|interface| interface.address?.as_link_addr()?.addr());
-    own.ok_or_else(|| io::Error::other("it has none"))
-}
-
-/// What the firewall and the kernel must let through; safe to repeat. `chain` is where a site's own rules for what it forwards
-/// belong.
-///
-/// # Errors
-/// [`ErrorKind::Network`] says what is refused.
-pub(super) async fn open_ways(range: Range, chain: &str) -> Result<(), ErrorKind> {
-    enable_forwarding()?;
-    own_connections()?;
-    // Loose: while routes move, packets come and go on different ways.
-    for interface in ["all", BRIDGE] {
-        setting(&format!("net/ipv4/conf/{interface}/rp_filter"), "0")?;
-    }
-    neighbours(range).await?;
-    // Not every kernel looks up routes for its firewall (NFT_FIB_INET).
-    if let Err(error) = fin_rst_filter::keep().await {
-        tracing::warn!(%error, "a copy that is killed before it may run ends the connections of its container");
-    }
-    ipv6::open()?;
-    setting(&format!("net/ipv4/conf/{BRIDGE}/proxy_arp"), "1")?;
-    setting(&format!("net/ipv4/neigh/{BRIDGE}/proxy_delay"), "0")?;
-    if let Err(error) = untrack_held_packets().await {
-        tracing::warn!(%error, "packets that were held during a move pass connection tracking twice");
-    }
-    iptables::open(range, chain).await
-}
-
-/// Exempts packets that come out of the hold device from connection tracking, which they passed on their way in.
-pub(super) fn notrack_rules() -> String {
-    let chain = format!("inet {BRIDGE} held");
-    format!(
-        "add table inet {BRIDGE}; add chain {chain} {{ type filter hook prerouting priority raw; }}; flush chain {chain}; \
-         add rule {chain} iifname {} notrack",
-        packet_buffer::DEVICE
-    )
-}
-
-/// Kernels lack one or the other: NVIDIA's for Jetson has no `raw` table for iptables.
-async fn untrack_held_packets() -> Result<(), ErrorKind> {
-    match nft(&format!("{}\n", notrack_rules())).await {
-        Err(_) => iptables::untrack_held_packets().await,
-        done => done,
-    }
-}
-
-/// Switches on forwarding of IPv4 and IPv6. Docker with its nftables backend leaves that to the host, and without it neither
-/// creates the mesh's network nor restores it after a reboot.
-pub(crate) fn enable_forwarding() -> Result<(), ErrorKind> {
-    setting("net/ipv4/ip_forward", "1")?;
-    ipv6::forward()
-}
-
 /// Lets a TUN device pass packets from any source, whatever udev does to it afterwards.
 ///
 /// For each new device udev applies systemd's default, the loose reverse path filter. On a device without an address that
 /// acts as the strict one, so the device gets the gateway's address, which this host has anyway.
 async fn accept_any_source(handle: &Handle, range: Range, name: &str, index: u32) -> Result<(), ErrorKind> {
-    setting(&format!("net/ipv4/conf/{name}/rp_filter"), "0")?;
+    sysctl::set(&format!("net/ipv4/conf/{name}/rp_filter"), "0")?;
     let mut address = handle.address().add(index, range.gateway().into(), 32).replace();
     // With this scope it is never chosen as a source address.
     address.message_mut().header.scope = AddressScope::Host;
     address.execute().await.map_err(|error| ErrorKind::Network(format!("give {name} an address: {error}")))
-}
-
-/// Frames that containers send each other go through this host.
-async fn neighbours(range: Range) -> Result<(), ErrorKind> {
-    let own = own_mac().map_err(|error| ErrorKind::Network(format!("find out the address of {BRIDGE}: {error}")))?;
-    // Nobody wants to be told of a shorter way.
-    for interface in ["all", BRIDGE] {
-        setting(&format!("net/ipv4/conf/{interface}/send_redirects"), "0")?;
-    }
-    match nft(&frames(range, own, &format!("ibrname != {BRIDGE}"))).await {
-        // Not every kernel tells bridges apart (NFT_BRIDGE_META). Uplinks and virtual machines are no containers.
-        Err(_) => nft(&frames(range, own, "iifkind != veth")).await,
-        done => done,
-    }
-}
-
-/// Has the firewall take rules, all or none.
-pub(super) async fn nft(rules: &str) -> Result<(), ErrorKind> {
-    nft_says(&["-f", "-"], rules).await.map(drop)
-}
-
-/// What the firewall answers.
-pub(super) async fn nft_says(arguments: &[&str], input: &str) -> Result<String, ErrorKind> {
-    let mut command = Command::new("nft");
-    command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-    let run = async {
-        let mut nft = command.spawn()?;
-        if let Some(mut stdin) = nft.stdin.take() {
-            stdin.write_all(input.as_bytes()).await?;
-        }
-        nft.wait_with_output().await
-    };
-    let ran = tokio::time::timeout(scaled(FIREWALL_DEADLINE), run)
-        .await
-        .map_err(|_| ErrorKind::Deadline(scaled(FIREWALL_DEADLINE)))?;
-    let output = ran.map_err(|error| ErrorKind::Network(format!("run nft: {error}; install nftables")))?;
-    if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
-    }
-    Err(ErrorKind::Network(format!("nft: {}", String::from_utf8_lossy(&output.stderr).trim())))
-}
-
-/// In place of an earlier one: the containers' [addresses](mac) become the bridge's own. Only they themselves can say, over IPv6,
-/// that they are still there. What comes from `elsewhere` is left alone: this host's routers may be on another bridge.
-///
-/// A container that claimed its neighbour's address would get what is for that one. So whatever it says by ARP (RFC
-/// 826) or neighbour discovery (RFC 4861, section 4), the MAC address that goes with the claimed one is put in: an
-/// honest one has said the same. It has no other option to send, and is no router. `meta` sees through an empty VLAN
-/// tag, as the host does.
-fn frames(range: Range, own: [u8; 6], elsewhere: &str) -> String {
-    let own = own.map(|byte| format!("{byte:02x}")).join(":");
-    let mask = range.mask();
-    let [a, b, c, d] = mask.to_be_bytes();
-    let first = mac(Address(Ipv4Addr::from_bits(range.network.to_bits() & mask)));
-    let containers = format!("ether daddr & ff:ff:{a:02x}:{b:02x}:{c:02x}:{d:02x} == {first}");
-    let (six, becomes) = (range.six, format!("meta pkttype set host ether daddr set {own}"));
-    let six_network = six.to_bits() >> 64;
-    format!(
-        "table bridge {BRIDGE}\ndelete table bridge {BRIDGE}\ntable bridge {BRIDGE} {{\n\
-         chain frames {{\ntype filter hook prerouting priority dstnat; policy accept;\n\
-         meta {elsewhere} accept\n\
-         meta protocol arp arp saddr ip {range} @nh,64,16 set 0x0242 @nh,80,32 set @nh,112,32\n\
-         meta protocol ip6 icmpv6 type {{ nd-router-solicit, nd-router-advert, nd-redirect }} drop\n\
-         ip6 length > 32 icmpv6 type {{ nd-neighbor-solicit, nd-neighbor-advert }} drop\n\
-         ip6 saddr {six}/64 icmpv6 type nd-neighbor-solicit @th,208,16 set 0x0242 @th,224,32 set @nh,160,32\n\
-         meta protocol ip6 icmpv6 type nd-neighbor-advert @th,64,64 {six_network:#x} \
-         @th,208,16 set 0x0242 @th,224,32 set @th,160,32\n\
-         {containers} ether type ip {becomes}\n\
-         icmpv6 type {{ nd-neighbor-solicit, nd-neighbor-advert }} accept\n\
-         {containers} ip6 daddr {six}/64 {becomes}\n}}\n}}\n"
-    )
-}
-
-/// Containers that are made from now on have a table of connections of their own, as large as a machine with 8 GB has one. What
-/// looks for all connections of a container, as a move does several times, looks into every bucket: with the table of the host,
-/// which is theirs otherwise, 10 ms each on a large one.
-fn own_connections() -> Result<(), ErrorKind> {
-    let name = "net/ipv4/tcp_child_ehash_entries";
-    let found = std::fs::read_to_string(Path::new("/proc/sys").join(name)).unwrap_or_default();
-    // Kernels before 6.1 have no such parameter, and an operator may have chosen.
-    if found.trim() == "0" { setting(name, "65536") } else { Ok(()) }
-}
-
-/// Sets a kernel parameter unless it is set; in a container they may be read-only and yet right.
-pub(super) fn setting(name: &str, value: &str) -> Result<(), ErrorKind> {
-    let path = Path::new("/proc/sys").join(name);
-    if std::fs::read_to_string(&path).is_ok_and(|found| found.trim() == value) {
-        return Ok(());
-    }
-    std::fs::write(&path, value).map_err(|e| ErrorKind::Network(format!("set {name} to {value}: {e}")))
 }
 
 #[cfg(test)]
@@ -721,99 +386,11 @@ mod tests {
     use super::*;
     use crate::runtime::testing::{Namespace, RANGE, become_site, connect, in_namespace_of, inside, ip};
 
-    #[test]
-    fn the_range_admits_containers_but_no_gateway_and_no_broadcast() {
-        assert_eq!(RANGE.gateway(), Ipv4Addr::new(10, 50, 0, 1));
-        let admitted = |a, b| RANGE.admits(Ipv4Addr::new(10, 50, a, b));
-        assert!(!admitted(0, 0) && !admitted(0, 1) && admitted(0, 2) && admitted(255, 254) && !admitted(255, 255));
-        assert!(!RANGE.admits(Ipv4Addr::new(10, 51, 0, 2)) && !RANGE.admits(Ipv4Addr::new(10, 49, 0, 2)));
-        let all = Range { network: Ipv4Addr::UNSPECIFIED, prefix: 0, ..RANGE };
-        assert!(all.admits(Ipv4Addr::new(255, 255, 255, 254)) && !all.admits(Ipv4Addr::BROADCAST));
-    }
-
-    #[test]
-    fn the_range_holds_all_its_addresses_and_no_others() {
-        let holds = |address: &str| RANGE.holds(address.parse().unwrap());
-        assert!(["10.50.0.1", "10.50.255.255", "fd00:67::1"].into_iter().all(holds));
-        assert!(!["10.51.0.0", "10.49.255.255", "fd00:67:0:1::", "fe80::1"].into_iter().any(holds));
-    }
-
-    #[test]
-    fn an_ipv6_address_is_local_and_of_one_container_of_one_mesh() {
-        let range = Range::of(&MeshId([0xab; 32]), RANGE.network, RANGE.prefix);
-        let (container, six) = (Ipv4Addr::new(10, 50, 0, 2), "fdab:abab:abab::a32:2".parse::<Ipv6Addr>().unwrap());
-        assert_eq!(range.six(container), six);
-        assert!(six.is_unique_local());
-        assert_eq!((range.four(six.into()), range.four(container.into())), (Some(container), Some(container)));
-        for other in ["fdab:abab:abab::a32:1", "fdab:abab:abab::1:a32:2", "fdab:abab:abac::a32:2", "10.51.0.2"] {
-            assert_eq!(range.four(other.parse().unwrap()), None, "{other}");
-        }
-    }
-
-    #[test]
-    fn a_mac_address_is_local_and_tells_containers_apart() {
-        assert_eq!(mac(Address(Ipv4Addr::new(10, 50, 0, 10))), "02:42:0a:32:00:0a");
-    }
-
-    #[test]
-    fn an_announcement_asks_for_the_address_it_has() {
-        let own = [2, 0x42, 10, 50, 0, 1];
-        let packet = arp_request(own, Ipv4Addr::new(10, 50, 0, 10));
-        let expected = [
-            &[0, 1, 8, 0, 6, 4, 0, 1][..],
-            &[2, 0x42, 10, 50, 0, 1, 10, 50, 0, 10],
-            &[0, 0, 0, 0, 0, 0, 10, 50, 0, 10],
-        ];
-        assert_eq!(packet.as_slice(), expected.concat());
-    }
-
     #[tokio::test]
     async fn an_address_outside_the_range_gets_no_route() {
         let routes = Routes::open(RANGE).unwrap();
         let refused = routes.set(Address(Ipv4Addr::new(8, 8, 8, 8)), NextHop::Nowhere).await;
         assert!(matches!(refused, Err(ErrorKind::Route { .. })), "{refused:?}");
-    }
-
-    #[test]
-    fn frames_for_all_containers_of_the_range_and_no_others_are_this_hosts() {
-        let rules = frames(RANGE, [2, 0, 0, 0, 0, 1], "iifkind != veth");
-        assert!(rules.contains("ether daddr & ff:ff:ff:ff:00:00 == 02:42:0a:32:00:00 ether type ip"), "{rules}");
-        assert!(rules.contains("ether daddr set 02:00:00:00:00:01"), "{rules}");
-        let odd = Range { network: Ipv4Addr::new(10, 50, 16, 0), prefix: 20, ..RANGE };
-        let rules = frames(odd, [2, 0, 0, 0, 0, 1], "iifkind != veth");
-        assert!(rules.contains("& ff:ff:ff:ff:f0:00 == 02:42:0a:32:10:00 "), "{rules}");
-    }
-
-    /// As root: in a network namespace of its own.
-    #[test]
-    fn a_host_hears_its_routers_on_another_bridge_than_the_containers() {
-        // This thread becomes the site.
-        std::thread::spawn(|| {
-            become_site();
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-            runtime.block_on(neighbours(RANGE)).expect("nftables is there");
-            let cable = DeviceBuilder::new().name("u0").layer(Layer::L2).build_sync().expect("root may make a device");
-            ip("link add uplink type bridge");
-            ip("link set u0 master uplink up");
-            ip("link set uplink up");
-
-            // A router says to all that it is one (RFC 4861, section 4.2).
-            let mut frame = vec![0x33, 0x33, 0, 0, 0, 1, 2, 0, 0, 0, 0, 9, 0x86, 0xdd, 0x60, 0, 0, 0, 0, 16, 58, 255];
-            for address in ["fe80::9", "ff02::1"] {
-                frame.extend(address.parse::<Ipv6Addr>().expect("an address").octets());
-            }
-            frame.extend([134, 0, 0x35, 0x1f, 64, 0, 7, 8, 0, 0, 0, 0, 0, 0, 0, 0]);
-            // The bridge takes a while to come up.
-            let is_heard = (0..500).any(|_| {
-                cable.send(&frame).expect("sent");
-                std::thread::sleep(Duration::from_millis(20));
-                let routes = std::fs::read_to_string("/proc/thread-self/net/ipv6_route").expect("Linux");
-                routes.contains("fe800000000000000000000000000009")
-            });
-            assert!(is_heard);
-        })
-        .join()
-        .expect("as promised");
     }
 
     /// As root: in a network namespace of its own.
@@ -827,7 +404,7 @@ mod tests {
             ip("link set c1 up");
             ip("addr add 192.0.2.1/24 dev c0 label c0:site");
             let redirects = "net/ipv4/conf/c0/send_redirects";
-            setting(redirects, "1").expect("it is this namespace's own");
+            sysctl::set(redirects, "1").expect("it is this namespace's own");
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
             runtime.block_on(async {
                 let routes = Routes::open(RANGE).expect("netlink");
@@ -843,28 +420,11 @@ mod tests {
 
     /// As root: in a network namespace of its own.
     #[test]
-    fn a_site_at_the_other_end_of_a_tunnel_is_no_next_hop() {
-        std::thread::spawn(|| {
-            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("root may make a network namespace");
-            ip("link add c0 type veth peer name c1");
-            ip("addr add 10.8.0.2/24 dev c0");
-            let site = Ipv4Addr::new(10, 8, 0, 3);
-            assert!(is_neighbour(site));
-            // As WireGuard has it.
-            ip("link set c0 arp off");
-            assert!(!is_neighbour(site));
-        })
-        .join()
-        .expect("as promised");
-    }
-
-    /// As root: in a network namespace of its own.
-    #[test]
     fn where_ipv6_is_switched_off_the_tunnel_and_those_who_wait_do_without_it() {
         // This thread becomes the site.
         std::thread::spawn(|| {
             become_site();
-            setting("net/ipv6/conf/all/disable_ipv6", "1").expect("it is this namespace's own");
+            sysctl::set("net/ipv6/conf/all/disable_ipv6", "1").expect("it is this namespace's own");
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
             runtime.block_on(async {
                 let (tunnel, _leaving) = Tunnel::new();
@@ -873,33 +433,7 @@ mod tests {
                 routes.set(address, NextHop::Tunnel).await.expect("routed");
                 assert_eq!(routes.all().await.expect("listed"), [(address, NextHop::Tunnel)]);
                 routes.keep_new(address).await;
-                nft_says(&["list", "chain", "ip", BRIDGE, "knock"], "").await.expect("they wait");
-            });
-        })
-        .join()
-        .expect("as promised");
-    }
-
-    /// As root: in a network namespace of its own.
-    #[test]
-    fn packets_for_containers_pass_whether_or_not_docker_keeps_a_firewall() {
-        // This thread becomes the site.
-        std::thread::spawn(|| {
-            become_site();
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-            runtime.block_on(async {
-                let open = async || {
-                    let chain = chain_beside_docker().await.expect("iptables is there");
-                    open_ways(RANGE, chain).await.expect("it takes the rules");
-                    let rules = iptables("iptables", &["-S", chain]).await.expect("iptables is there");
-                    assert!(String::from_utf8_lossy(&rules.stdout).contains("-d 10.50.0.0/16 -j ACCEPT"), "{rules:?}");
-                    chain
-                };
-                assert_eq!(open().await, "FORWARD");
-                for docker in [&["-N", DOCKER_CHAIN][..], &["-I", "FORWARD", "-j", DOCKER_CHAIN]] {
-                    assert!(iptables("iptables", docker).await.expect("iptables is there").status.success());
-                }
-                assert_eq!(open().await, DOCKER_CHAIN);
+                nft::run(&["list", "chain", "ip", BRIDGE, "knock"], "").await.expect("they wait");
             });
         })
         .join()
@@ -918,7 +452,7 @@ mod tests {
                 let routes = Routes::open(RANGE).expect("netlink").with_tunnel(&tunnel).await;
                 routes.set(Address(Ipv4Addr::new(10, 50, 0, 2)), NextHop::Nowhere).await.expect("held");
                 for device in [tunnel::DEVICE, packet_buffer::DEVICE] {
-                    setting(&format!("net/ipv4/conf/{device}/rp_filter"), "2").expect("it is this namespace's own");
+                    sysctl::set(&format!("net/ipv4/conf/{device}/rp_filter"), "2").expect("it is this namespace's own");
                     ip(&format!("route get 10.50.0.3 from 198.51.100.7 iif {device}"));
                 }
             });
@@ -943,7 +477,7 @@ mod tests {
                 let routes = Routes::open(RANGE).expect("netlink");
                 let before = sockets();
                 assert_eq!(before.len(), 1);
-                announce(&routes.announcer, Ipv4Addr::new(10, 50, 0, 2)).expect("said");
+                arp::announce(&routes.announcer, Ipv4Addr::new(10, 50, 0, 2)).expect("said");
                 assert_eq!(sockets(), before);
             });
         })
@@ -973,95 +507,6 @@ mod tests {
                 container.send_to(&[1], outside.local_addr().expect("bound")).expect("sent");
                 let (_, sender) = outside.recv_from(&mut [0]).expect("it arrives");
                 assert_eq!(sender.ip(), IpAddr::from(seen), "from port {from} to port {to}");
-            }
-        })
-        .join()
-        .expect("as promised");
-    }
-
-    /// A container on its bridge.
-    fn plug(number: u8) -> Namespace {
-        let (namespace, ..) = Namespace::with_socket();
-        let address = Ipv4Addr::new(10, 50, 0, number);
-        ip(&format!("link add k{number} type veth peer name c{number} netns {}", namespace.thread));
-        ip(&format!("link set k{number} master {BRIDGE} up"));
-        in_namespace_of(&namespace, &format!("link set c{number} address {} up", mac(Address(address))));
-        in_namespace_of(&namespace, &format!("addr add {address}/16 dev c{number}"));
-        in_namespace_of(&namespace, &format!("addr add {}/64 dev c{number} nodad", RANGE.six(address)));
-        namespace
-    }
-
-    /// A container's socket.
-    fn listen(container: &Namespace, address: IpAddr) -> UdpSocket {
-        let bound = inside(container, move || UdpSocket::bind((address, 7777)).expect("it has the address"));
-        let socket = bound.join().expect("bound");
-        socket.set_read_timeout(Some(Duration::from_secs(10))).expect("set");
-        socket
-    }
-
-    /// Two containers on a site's bridge. As root: in network namespaces of its own.
-    #[test]
-    fn what_a_neighbour_sends_waits_while_a_container_stands_still() {
-        // This thread becomes the site.
-        std::thread::spawn(|| {
-            become_site();
-            let (first, second) = (plug(2), plug(3));
-            let neighbour = listen(&first, [10, 50, 0, 2].into());
-            let container = listen(&second, [10, 50, 0, 3].into());
-            neighbour.connect("10.50.0.3:7777").expect("a route");
-            let hear = || {
-                let mut byte = [0];
-                container.recv(&mut byte).map(|_| byte[0])
-            };
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-            runtime.block_on(async {
-                let routes = Routes::open(RANGE).expect("netlink");
-                for _ in 0..2 {
-                    neighbours(RANGE).await.expect("nftables is there");
-                }
-                let address = Address(Ipv4Addr::new(10, 50, 0, 3));
-                neighbour.send(&[1]).expect("sent");
-                assert_eq!(hear().expect("it runs"), 1);
-                routes.set(address, NextHop::Nowhere).await.expect("held");
-                neighbour.send(&[2]).expect("sent");
-                tokio::time::sleep(Duration::from_millis(100)).await;
-                container.set_nonblocking(true).expect("set");
-                assert!(hear().is_err(), "it stands still");
-                container.set_nonblocking(false).expect("set");
-                routes.set(address, NextHop::Here).await.expect("released");
-                assert_eq!(hear().expect("it was held"), 2);
-                assert_eq!(neighbour.take_error().expect("asked").map(|error| error.to_string()), None);
-            });
-        })
-        .join()
-        .expect("as promised");
-    }
-
-    /// As above, but one gives itself the other's addresses.
-    #[test]
-    fn a_container_that_claims_its_neighbours_address_does_not_get_its_packets() {
-        // This thread becomes the site.
-        std::thread::spawn(|| {
-            become_site();
-            let (thief, owner) = (plug(2), plug(3));
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-            runtime.block_on(neighbours(RANGE)).expect("nftables is there");
-            let (site, own) = (RANGE.gateway(), Ipv4Addr::new(10, 50, 0, 3));
-            let four = (IpAddr::from(site), IpAddr::from(own), "16");
-            let six = (IpAddr::from(RANGE.six(site)), IpAddr::from(RANGE.six(own)), "64 nodad");
-            for (site, own, prefix) in [four, six] {
-                let sender = UdpSocket::bind((site, 7777)).expect("it has the address");
-                let container = listen(&owner, own);
-                let reach = || {
-                    sender.send_to(&[1], (own, 7777)).expect("sent");
-                    container.recv(&mut [0]).expect("nobody else gets it");
-                };
-                reach();
-                in_namespace_of(&thief, &format!("addr add {own}/{prefix} dev c2"));
-                listen(&thief, own).send_to(&[2], (site, 7777)).expect("sent");
-                // The site has its time to believe it.
-                std::thread::sleep(Duration::from_millis(100));
-                reach();
             }
         })
         .join()

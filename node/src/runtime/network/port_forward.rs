@@ -18,7 +18,7 @@ use godwit_protocol::Address;
 use tokio::sync::Mutex;
 
 use super::conntrack::{self, Connection};
-use super::{nft, nft_says};
+use super::nft;
 use crate::runtime::error::ErrorKind;
 use crate::runtime::{Port, Protocol};
 
@@ -46,7 +46,7 @@ struct Door {
 impl Doors {
     /// Those of an earlier life.
     pub async fn find() -> Result<Self, ErrorKind> {
-        let chains = nft_says(&["list", "chains", "ip"], "").await?;
+        let chains = nft::run(&["list", "chains", "ip"], "").await?;
         let doors = chains.split_whitespace().filter_map(Door::named).collect();
         Ok(Self(Arc::new(Mutex::new(doors))))
     }
@@ -66,7 +66,7 @@ impl Doors {
         let taken = |door: &Door| ports.iter().any(|port| Door::of(address, port).is_at(door));
         close(&mut doors, taken).await?;
         let rules = ports.iter().map(|port| rules(address, port, &through(&connections, address, port)));
-        nft(&(table() + &rules.collect::<String>())).await?;
+        nft::apply(&(table() + &rules.collect::<String>())).await?;
         doors.extend(ports.iter().map(|port| Door::of(address, port)));
         Ok(())
     }
@@ -77,7 +77,7 @@ impl Doors {
             let door = Door::of(address, port);
             format!("insert rule ip {TABLE} {door} socket wildcard {{ 0, 1 }} accept\n")
         };
-        nft(&ports.iter().map(rule).collect::<String>()).await
+        nft::apply(&ports.iter().map(rule).collect::<String>()).await
     }
 
     /// The container is here again, or has left the mesh.
@@ -107,7 +107,7 @@ async fn close(doors: &mut BTreeSet<Door>, which: impl Fn(&Door) -> bool) -> Res
         let containers = closed.iter().map(|container| forget("go", &container.to_string(), &back(*container)));
         table() + &ports.chain(containers).collect::<String>()
     };
-    nft(&rules).await?;
+    nft::apply(&rules).await?;
     *doors = open;
     Ok(())
 }
@@ -244,10 +244,10 @@ mod tests {
                 let doors = Doors::find().await.expect("listed");
                 assert_eq!(doors.0.lock().await.len(), 1_101);
                 doors.close(CONTAINER).await.expect("closed");
-                let left = nft_says(&["list", "ruleset"], "").await.expect("nftables is there");
+                let left = nft::run(&["list", "ruleset"], "").await.expect("nftables is there");
                 assert!(left.contains("dnat to 10.50.0.4:80") && !left.contains("10.50.0.3"), "{left}");
                 doors.close(other).await.expect("closed");
-                assert_eq!(nft_says(&["list", "ruleset"], "").await.expect("nftables is there"), "");
+                assert_eq!(nft::run(&["list", "ruleset"], "").await.expect("nftables is there"), "");
             });
         })
         .join()

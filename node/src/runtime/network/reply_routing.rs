@@ -18,9 +18,10 @@ use rtnetlink::Handle;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::route::RouteType;
 
-use super::{
-    BRIDGE, LASTING, PASSING, Range, by_mark, everything, ipv6, nft, packet_buffer, remove, replace, route, tunnel,
-};
+use super::interface::BRIDGE;
+use super::netlink::{LASTING, PASSING, by_mark, everything, remove, replace, route};
+use super::range::Range;
+use super::{ipv6, nft, packet_buffer, tunnel};
 use crate::runtime::error::ErrorKind;
 
 /// The bit of a packet's and a connection's mark. Others that mark packets (Docker, Kubernetes, Tailscale) use lower ones.
@@ -34,7 +35,7 @@ pub(in crate::runtime) async fn open(handle: &Handle, range: Range, device: u32)
     let four = (AddressFamily::Inet, "ip", IpAddr::V4(range.network), range.prefix);
     let six = (AddressFamily::Inet6, "ip6", IpAddr::V6(range.six), 64);
     for (family, name, network, prefix) in [four].into_iter().chain(ipv6::is_here().then_some(six)) {
-        nft(&rules(name, &format!("{network}/{prefix}"))).await?;
+        nft::apply(&rules(name, &format!("{network}/{prefix}"))).await?;
         let failed = |error: rtnetlink::Error| ErrorKind::Network(format!("routes into the tunnel: {error}"));
         let all = || everything(family, TABLE);
         let here = all().destination_prefix(network, prefix).map_err(|error| ErrorKind::Network(error.to_string()))?;

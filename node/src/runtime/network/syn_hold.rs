@@ -17,9 +17,11 @@ use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::sys::protocols::NETLINK_SOCK_DIAG;
 use rtnetlink::sys::{Socket, SocketAddr};
 
-use super::{BRIDGE, PASSING, by_mark, everything, ipv6, netlink, nft, packet_buffer, replace};
+use super::interface::BRIDGE;
+use super::netlink::{self, PASSING, by_mark, everything, replace};
+use super::{ipv6, nft, packet_buffer};
+use crate::runtime::blocking::in_namespace;
 use crate::runtime::error::ErrorKind;
-use crate::runtime::namespace;
 
 /// The bit of a packet's mark, beside [that of replies](super::reply_routing).
 const MARK: u32 = 0x0200_0000;
@@ -48,8 +50,8 @@ pub(in crate::runtime) async fn wait(handle: &Handle, device: u32, addresses: [I
         elements.push(format!("add element {ip} {BRIDGE} knock {{ {address} }}\n"));
     }
     // Apart: who replaces a rule is kept some 15 ms, until the kernel has freed the old one. No client is to wait for that.
-    nft(&all_rules).await?;
-    nft(&elements.concat()).await
+    nft::apply(&all_rules).await?;
+    nft::apply(&elements.concat()).await
 }
 
 /// For one family of addresses, as nftables names it and their type.
@@ -85,7 +87,7 @@ pub(in crate::runtime) fn let_in(pid: u32) {
 
 /// Asks the kernel about the sockets of a process's network namespace (sock_diag(7)). Its list in `/proc` takes four times as long.
 fn sockets_of(pid: u32) -> io::Result<Socket> {
-    namespace::inside(pid, "net", || {
+    in_namespace(pid, "net", || {
         let socket = Socket::new(NETLINK_SOCK_DIAG)?;
         socket.connect(&SocketAddr::new(0, 0))?;
         Ok(socket)

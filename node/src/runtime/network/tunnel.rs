@@ -11,11 +11,10 @@
 //!
 //! Invariant: nothing waits here. What its carrier does not take at once is dropped, as any packet may be.
 
-use std::fmt;
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{fmt, io};
 
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrStorage, sendto, socket};
 use tokio::sync::mpsc;
@@ -190,7 +189,7 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::runtime::network::{BRIDGE, NextHop, Routes, nft_says};
+    use crate::runtime::network::{BRIDGE, NextHop, Routes, nft};
     use crate::runtime::testing::{Namespace, RANGE, become_site, in_namespace_of, ip};
     use crate::runtime::{Port, Protocol};
 
@@ -358,7 +357,7 @@ mod tests {
                 // As after a restart.
                 let routes = Routes::open(RANGE).expect("netlink").with_tunnel(&near).await;
                 routes.set(CONTAINER, NextHop::Here).await.expect("routed");
-                let tables = nft_says(&["list", "chains"], "").await.expect("nftables is there");
+                let tables = nft::run(&["list", "chains"], "").await.expect("nftables is there");
                 assert!(!tables.contains("8080"), "{tables}");
             });
         })

@@ -7,8 +7,8 @@ use crate::cli::error::CliError;
 use crate::config::Config;
 use crate::error::chain;
 use crate::runtime;
+use crate::runtime::config::EngineKind;
 use crate::runtime::engine::docker::daemon_config;
-use crate::runtime::lazy::EngineKind;
 
 /// Checks of the container engine, CRIU and the kernel.
 pub async fn engine_checks(config: &Config) -> Vec<CheckResult> {

@@ -15,7 +15,7 @@ use godwit_protocol::container::Kind;
 
 use super::{DockerRuntime, LABEL_CONTAINER, LABEL_MESH, LABEL_SPEC};
 use crate::runtime::engine::{Container, without_mptcp};
-use crate::runtime::network::{self, BRIDGE, iptables, ipv6};
+use crate::runtime::network::{self, BRIDGE, iptables, ipv6, setup};
 use crate::runtime::{Deploy, ErrorKind, Port, Range, Spec};
 
 /// The engine's name for the mesh's network.
@@ -88,7 +88,7 @@ impl DockerRuntime {
         if !routes_directly(&self.find_network().await?) {
             iptables::allow_direct_routing(range).await;
         }
-        network::open_ways(range, iptables::chain_beside_docker().await?).await
+        setup::open_ways(range, iptables::chain_beside_docker().await?).await
     }
 
     /// Whether no container is on the network. One that has ended would not start on another of that name.

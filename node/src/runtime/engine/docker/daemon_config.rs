@@ -10,6 +10,8 @@ use serde_json::{Value, json};
 
 use super::RUNTIME;
 use crate::runtime::ErrorKind;
+pub(crate) use crate::runtime::oci_runtime::INSTALL;
+pub use crate::runtime::oci_runtime::{PROGRAM, program};
 
 /// Docker's configuration, where its packages look for it.
 pub const DAEMON_FILE: &str = "/etc/docker/daemon.json";
@@ -19,22 +21,6 @@ const PID_FILES: [&str; 2] = ["/run/docker.pid", "/var/run/docker.pid"];
 
 /// The setting by which containers outlive the daemon.
 const LIVE_RESTORE: &str = "live-restore";
-
-/// The program's name.
-pub const PROGRAM: &str = "godwit-runtime";
-
-/// What to do if it is missing.
-pub(crate) const INSTALL: &str =
-    "install Godwit again: its package and `cargo install` both put godwit-runtime beside godwit";
-
-/// Our OCI runtime: beside this program, as both are installed, or in the search path.
-#[must_use]
-pub fn program() -> Option<PathBuf> {
-    let beside = std::env::current_exe().ok().and_then(|own| Some(own.parent()?.join(PROGRAM)));
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let found = beside.into_iter().chain(std::env::split_paths(&path).map(|folder| folder.join(PROGRAM)));
-    found.into_iter().find(|program| program.is_file())
-}
 
 /// What was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

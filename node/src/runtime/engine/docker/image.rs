@@ -12,8 +12,9 @@ use godwit_protocol::{ImageId, LayerId};
 use tokio::io::AsyncWriteExt;
 use tokio_util::io::ReaderStream;
 
-use super::{DockerRuntime, Store, free_bytes, on_thread};
-use crate::runtime::migration::file_sync::tree_size;
+use super::{DockerRuntime, Store};
+use crate::runtime::blocking::on_thread;
+use crate::runtime::disk::{free_bytes, tree_size};
 use crate::runtime::{ErrorKind, Layered, image};
 
 /// Beside an image's own size, for its configuration and its archives' headers.

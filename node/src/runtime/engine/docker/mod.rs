@@ -34,10 +34,11 @@ use godwit_deadline::scaled;
 use godwit_protocol::{Bytes, ContainerId, ImageId};
 
 use super::{Busy, Container, Engine, Starting};
-use crate::runtime::containers::{Config, TRANSFER, on_thread};
+use crate::runtime::blocking::{TRANSFER, on_thread};
+use crate::runtime::config::Config;
+use crate::runtime::disk::free_bytes;
 use crate::runtime::logs::flush;
-use crate::runtime::logs::transfer::Output;
-use crate::runtime::migration::file_sync::free_bytes;
+use crate::runtime::logs::output::Output;
 use crate::runtime::migration::work_dir::Place;
 use crate::runtime::{ErrorKind, Layered, LogLine, Logs, Spec};
 pub use create::RUNTIME;

@@ -6,7 +6,8 @@ use bollard::{API_DEFAULT_VERSION, Docker};
 use godwit_protocol::MeshId;
 
 use super::{DockerRuntime, Store};
-use crate::runtime::containers::{Config, TRANSFER};
+use crate::runtime::blocking::TRANSFER;
+use crate::runtime::config::Config;
 use crate::runtime::network::tunnel::Tunnel;
 use crate::runtime::testing::RANGE;
 

@@ -13,7 +13,7 @@ use nix::unistd::Pid;
 use serde::Deserialize;
 
 use super::DockerRuntime;
-use crate::runtime::containers::read_json;
+use crate::runtime::disk::read_json;
 use crate::runtime::{ErrorKind, State};
 
 /// Where containerd keeps what a container is started from: the engine's own containerd, or the machine's.

@@ -10,6 +10,7 @@ use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use serde_json::{Value, json};
 
 use super::images::Run;
+use crate::runtime::disk::write_json;
 use crate::runtime::engine::without_mptcp;
 use crate::runtime::{Deploy, ErrorKind};
 
@@ -54,7 +55,7 @@ impl Bundle<'_> {
             let path = self.folder.join(name);
             fs::write(&path, text).map_err(ErrorKind::io("write", &path))?;
         }
-        super::write_json(&self.folder.join("config.json"), &self.config()?)
+        write_json(&self.folder.join("config.json"), &self.config()?)
     }
 
     fn config(&self) -> Result<Value, ErrorKind> {

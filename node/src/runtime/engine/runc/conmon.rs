@@ -11,8 +11,7 @@ use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, Command};
 
-use crate::runtime::ErrorKind;
-use crate::runtime::engine::docker::daemon_config;
+use crate::runtime::{ErrorKind, oci_runtime};
 
 /// The pipe on which it answers is its third descriptor: the first ones it closes.
 const START: &str = r#"exec 3>&1 >/dev/null; exec "$@""#;
@@ -54,7 +53,7 @@ impl Conmon {
     pub fn start(id: &str, folder: &Path, records: &Path, waits: bool) -> Result<Self, ErrorKind> {
         let missing = |program, reason: String| ErrorKind::Program { program, reason };
         let runtime =
-            daemon_config::program().ok_or_else(|| missing(daemon_config::PROGRAM, "it is not installed".into()))?;
+            oci_runtime::program().ok_or_else(|| missing(oci_runtime::PROGRAM, "it is not installed".into()))?;
         let mut command = Command::new("sh");
         command.args(["-c", START, "sh", "conmon", "--full-attach", "--cid", id, "--cuuid", id, "--runtime"]);
         command.arg(runtime).arg("--runtime-arg=--root").arg(format!("--runtime-arg={}", records.display()));

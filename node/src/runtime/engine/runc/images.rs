@@ -22,9 +22,10 @@ use godwit_protocol::{ImageId, LayerId};
 use serde::Deserialize;
 
 use super::archive::Archive;
-use super::{CONTAINER, folders, keep_json, layer};
+use super::container_dir::CONTAINER;
+use super::layer;
+use crate::runtime::disk::{folders, free_bytes, keep_json, sync};
 use crate::runtime::engine::Container;
-use crate::runtime::migration::file_sync::{free_bytes, sync};
 use crate::runtime::{ErrorKind, Layered, image};
 
 /// What an image takes besides its layers.

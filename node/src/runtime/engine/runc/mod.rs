@@ -17,6 +17,7 @@ pub(in crate::runtime) mod apparmor;
 mod archive;
 mod bundle;
 pub(in crate::runtime) mod conmon;
+mod container_dir;
 mod images;
 mod layer;
 mod logs;
@@ -42,38 +43,26 @@ use procfs::process::Process;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
-use super::docker::daemon_config;
 use super::{Busy, Container, Engine, Starting};
 use crate::monitor::cgroup::Cgroup;
-use crate::runtime::containers::{Config, on_thread, write_json};
+use crate::runtime::blocking::on_thread;
+use crate::runtime::config::Config;
+use crate::runtime::disk::{folders, keep_json, write_json};
 use crate::runtime::logs::flush;
-use crate::runtime::logs::transfer::Output;
+use crate::runtime::logs::output::Output;
 use crate::runtime::migration::work_dir::Place;
-use crate::runtime::{Deploy, ErrorKind, Layered, LogLine, Logs, Spec, State};
+use crate::runtime::{Deploy, ErrorKind, Layered, LogLine, Logs, Spec, State, oci_runtime};
 use archive::Archive;
 use bundle::Bundle;
 use conmon::Conmon;
+use container_dir::{CONTAINER, LOOK, RAN, clear, tidy};
 use images::Images;
 
 /// How long a container may take to end when it is asked to.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// Conmon notes how a container ended within milliseconds.
-const NOTING: Duration = Duration::from_secs(1);
-
 /// Our OCI runtime tells runc of the process that it has restored within milliseconds, or gives up after ten seconds.
 const ADOPTING: Duration = Duration::from_secs(12);
-
-/// As often it is looked whether something has ended.
-const LOOK: Duration = Duration::from_millis(5);
-
-/// The code of a container whose end nobody has seen, as after a restart of the machine.
-const UNSEEN: i64 = 255;
-
-const CONTAINER: &str = "container.json";
-
-/// How a container had ended when it was started again.
-const RAN: &str = "ran";
 
 /// The backend.
 #[derive(Clone)]
@@ -84,25 +73,6 @@ pub struct Runc {
     containers: PathBuf,
     /// Runc's records.
     records: PathBuf,
-}
-
-/// What matters of runc's record.
-#[derive(Deserialize)]
-struct Record {
-    init_process_pid: i32,
-    /// In clock ticks since the machine was started: it tells the process from another that was given its number.
-    init_process_start: u64,
-}
-
-impl Record {
-    fn read(folder: &Path) -> Option<Self> {
-        serde_json::from_slice(&fs::read(folder.join("state.json")).ok()?).ok()
-    }
-
-    fn is_alive(&self) -> bool {
-        let stat = Process::new(self.init_process_pid).and_then(|process| process.stat());
-        stat.is_ok_and(|stat| stat.starttime == self.init_process_start && !['Z', 'X'].contains(&stat.state))
-    }
 }
 
 impl Runc {
@@ -131,44 +101,6 @@ impl Runc {
 
     fn folder(&self, id: &str) -> PathBuf {
         self.containers.join(id)
-    }
-
-    /// A container of this engine and what has become of it, as the files say.
-    fn look(&self, id: &str) -> Result<Container, ErrorKind> {
-        let (folder, record) = (self.folder(id), self.records.join(id));
-        let json = fs::read(folder.join(CONTAINER)).map_err(|_| ErrorKind::Absent)?;
-        let mut found: Container =
-            serde_json::from_slice(&json).map_err(|error| ErrorKind::io("read", &folder)(error.into()))?;
-        // All of the site's state may have moved since.
-        found.upper = Some(folder.join("upper"));
-        found.merged = Some(folder.join("rootfs"));
-        found.log = folder.join(conmon::LOG);
-        for (number, (_, path)) in found.volumes.iter_mut().enumerate() {
-            *path = volume(&folder, number);
-        }
-        let known = Record::read(&record);
-        if let Some(Record { init_process_pid, init_process_start }) = &known {
-            found.started_at = format!("{init_process_pid} {init_process_start}");
-        }
-        let code = |file: &str| Some(fs::read_to_string(folder.join(file)).ok()?.trim().parse().unwrap_or(UNSEEN));
-        // Runc's own process waits at the fifo until the container is started, or restored.
-        if !folder.join(conmon::PID).exists() || record.join("exec.fifo").exists() {
-            if let Some(code) = code(RAN) {
-                found.state = State::Ended { code };
-            }
-            return Ok(found);
-        }
-        if let Some(alive) = known.filter(Record::is_alive) {
-            found.state = State::Running;
-            found.pid = u32::try_from(alive.init_process_pid).ok();
-            return Ok(found);
-        }
-        let until = Instant::now() + scaled(NOTING);
-        while !folder.join(conmon::EXIT).exists() && conmon::runs(&folder) && Instant::now() < until {
-            std::thread::sleep(LOOK);
-        }
-        found.state = State::Ended { code: code(conmon::EXIT).unwrap_or(UNSEEN) };
-        Ok(found)
     }
 
     async fn all(&self) -> Result<Vec<Container>, ErrorKind> {
@@ -202,39 +134,6 @@ impl Runc {
             }
         }
         deploy.ports.iter().try_for_each(crate::runtime::Port::check_free)
-    }
-
-    /// Makes what a container is on disk.
-    fn make(&self, id: &str, spec: &Spec) -> Result<(), ErrorKind> {
-        let (folder, image) = (self.folder(id), self.images.get(spec.image.id)?);
-        // Files of an earlier one would be among its own.
-        clear(&folder)?;
-        for name in ["upper", "work", "rootfs", "volumes"] {
-            let path = folder.join(name);
-            fs::create_dir_all(&path).map_err(ErrorKind::io("make", &path))?;
-        }
-        let declared = image.run.volumes.iter().flat_map(|volumes| volumes.keys());
-        let named: BTreeSet<&String> = declared.chain(&spec.deploy.volumes).collect();
-        if !named.is_empty() {
-            mount::mount(&folder, &self.images.folders(&image))?;
-            let fill = |(number, at): (usize, &&String)| mount::fill(&folder, at, &volume(&folder, number));
-            let filled = named.iter().enumerate().try_for_each(fill);
-            mount::unmount(&folder)?;
-            filled?;
-        }
-        let container = Container {
-            id: id.to_owned(),
-            state: State::Prepared,
-            pid: None,
-            started_at: String::new(),
-            // Where they are, `look` says.
-            upper: None,
-            merged: None,
-            volumes: named.into_iter().map(|at| (at.clone(), PathBuf::new())).collect(),
-            log: PathBuf::new(),
-            spec: Some(spec.to_json()?),
-        };
-        keep_json(&folder.join(CONTAINER), &container)
     }
 
     /// All that a start takes but the container's processes.
@@ -443,8 +342,8 @@ impl Engine for Runc {
     }
 
     async fn can_enter(&self) -> Result<(), ErrorKind> {
-        let missing = || ErrorKind::Program { program: daemon_config::PROGRAM, reason: "it is not installed".into() };
-        daemon_config::program().map(drop).ok_or_else(missing)
+        let missing = || ErrorKind::Program { program: oci_runtime::PROGRAM, reason: "it is not installed".into() };
+        oci_runtime::program().map(drop).ok_or_else(missing)
     }
 
     async fn enter(&self, found: &Container) -> Result<Starting, ErrorKind> {
@@ -540,40 +439,6 @@ fn number(id: &str) -> Result<ContainerId, ErrorKind> {
     id.parse().map_err(|_| ErrorKind::Absent)
 }
 
-fn folders(containers: &Path) -> Result<Vec<PathBuf>, ErrorKind> {
-    let entries = fs::read_dir(containers).map_err(ErrorKind::io("look into", containers))?;
-    Ok(entries.flatten().map(|entry| entry.path()).collect())
-}
-
-/// Clears away what was half made or half removed. What stays keeps no site from its work.
-fn tidy(containers: &Path) -> Result<(), ErrorKind> {
-    for folder in folders(containers)?.into_iter().filter(|folder| !folder.join(CONTAINER).exists()) {
-        if let Err(cause) = clear(&folder) {
-            tracing::warn!(%cause, "a container's folder stays");
-        }
-    }
-    Ok(())
-}
-
-/// Removes a container's folder, and first of all what says that there is a container.
-fn clear(folder: &Path) -> Result<(), ErrorKind> {
-    let _ = fs::remove_file(folder.join(CONTAINER));
-    mount::unmount(folder)?;
-    mount::remove(folder)
-}
-
-/// Where a volume is in its container's folder.
-fn volume(folder: &Path, number: usize) -> PathBuf {
-    folder.join("volumes").join(number.to_string())
-}
-
-/// As JSON, in place of what was there, and on disk when this returns.
-fn keep_json(path: &Path, value: &impl Serialize) -> Result<(), ErrorKind> {
-    let json = serde_json::to_vec(value).map_err(io::Error::from);
-    let kept = json.and_then(|json| replace(path, &json).map_err(|error| error.source));
-    kept.map(drop).map_err(ErrorKind::io("write", path))
-}
-
 /// It knows signals for real-time use, such as `SIGRTMIN+3`, by their numbers alone.
 fn known_to_runc(signal: &str) -> String {
     const RTMIN: u8 = 34;
@@ -587,9 +452,10 @@ mod tests {
     use nix::mount::MsFlags;
     use nix::sched::{CloneFlags, unshare};
 
+    use super::container_dir::UNSEEN;
     use super::testing::{apart, lose_power};
     use super::*;
-    use crate::runtime::migration::file_sync;
+    use crate::runtime::disk;
     use crate::runtime::network::tunnel::Tunnel;
     use crate::runtime::spec::tests::spec;
     use crate::runtime::testing::RANGE;
@@ -657,7 +523,7 @@ mod tests {
                 let (engine, id) = (engine(disk), spec().deploy.container.to_string());
                 let folder = engine.folder(&id);
                 made(&folder, &spec());
-                file_sync::sync(&[disk.to_owned()]).unwrap();
+                disk::sync(&[disk.to_owned()]).unwrap();
                 // So does our OCI runtime.
                 fs::write(folder.join(conmon::PID), "1").unwrap();
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

@@ -12,7 +12,7 @@ use nix::errno::Errno;
 use nix::net::if_::if_nametoindex;
 use tokio::process::Command;
 
-use crate::runtime::network::{self, BRIDGE, Range, ipv6};
+use crate::runtime::network::{self, BRIDGE, Range, ipv6, nft, setup};
 use crate::runtime::{ErrorKind, Port};
 
 /// Lets packets for containers through where there is no chain for what operators want.
@@ -30,7 +30,7 @@ pub async fn open(range: Range) -> Result<(), ErrorKind> {
     if ipv6::is_here() {
         run("ip", &format!("addr replace {}/64 dev {BRIDGE} nodad", range.six(gateway.0))).await?;
     }
-    network::open_ways(range, CHAIN).await
+    setup::open_ways(range, CHAIN).await
 }
 
 /// Connects the network that a process is in, unless that is done.
@@ -75,12 +75,12 @@ pub async fn unplug(container: ContainerId) -> Result<(), ErrorKind> {
     {
         return Err(cause);
     }
-    network::nft(&format!("table ip {0}\ndelete table ip {0}\n", table(container))).await
+    nft::apply(&format!("table ip {0}\ndelete table ip {0}\n", table(container))).await
 }
 
 /// A table for each container, which is replaced and removed as a whole.
 async fn publish(container: ContainerId, address: Address, ports: &[Port]) -> Result<(), ErrorKind> {
-    network::nft(&rules(container, address, ports)).await
+    nft::apply(&rules(container, address, ports)).await
 }
 
 fn rules(container: ContainerId, address: Address, ports: &[Port]) -> String {

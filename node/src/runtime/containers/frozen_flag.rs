@@ -1,0 +1,151 @@
+//! The flag file that marks a container as frozen, and the rule that holds packets for such a container.
+//!
+//! The flag is on disk from before the freeze until the container runs here again or is removed. While it exists, another copy may run
+//! elsewhere.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use godwit_protocol::{Address, ContainerId};
+
+use super::Containers;
+use crate::runtime::engine::{Container, Engine};
+use crate::runtime::{Deploy, ErrorKind, NextHop};
+
+impl<E: Engine> Containers<E> {
+    /// Holds a flag for each container that is frozen.
+    fn frozen(&self) -> PathBuf {
+        self.config.state.join("frozen")
+    }
+
+    /// Says on disk that a container may run elsewhere.
+    fn frozen_flag(&self, container: ContainerId) -> PathBuf {
+        self.frozen().join(container.to_string())
+    }
+
+    /// Whether a container was frozen and has not run here since.
+    pub(super) fn is_frozen(&self, container: ContainerId) -> bool {
+        self.frozen_flag(container).exists()
+    }
+
+    pub(super) fn set_frozen(&self, container: ContainerId, frozen: bool) -> Result<(), ErrorKind> {
+        let flag = self.frozen_flag(container);
+        let folder = flag.parent().unwrap_or(&self.config.state);
+        let set = || match frozen {
+            true => {
+                fs::create_dir_all(folder)?;
+                File::create(&flag)?.sync_all()?;
+                File::open(folder)?.sync_all()
+            }
+            false => match fs::remove_file(&flag) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+                _ => Ok(()),
+            },
+        };
+        set().map_err(ErrorKind::io("mark", &flag))
+    }
+
+    /// Before a container stands still: its flag says whose packets wait from then on, also after a restart of godwit.
+    pub(super) fn mark_frozen(&self, deploy: &Deploy) -> Result<(), ErrorKind> {
+        self.set_frozen(deploy.container, true)?;
+        let flag = self.frozen_flag(deploy.container);
+        // Not synced: a machine that restarts has lost the connections, too.
+        fs::write(&flag, deploy.address.to_string()).map_err(ErrorKind::io("mark", &flag))
+    }
+
+    /// The address in a frozen container's flag.
+    fn marked(&self, container: ContainerId) -> Option<Address> {
+        Some(Address(fs::read_to_string(self.frozen_flag(container)).ok()?.parse().ok()?))
+    }
+
+    /// Flags of earlier versions say no address.
+    pub(super) async fn complete_flags(&self) {
+        for container in named_in(&self.frozen()) {
+            if self.marked(container).is_none()
+                && let Ok(Some(found)) = self.find(container).await
+                && let Ok(spec) = found.spec()
+                && let Err(cause) = self.mark_frozen(&spec.deploy)
+            {
+                tracing::warn!(%container, %cause, "packets reach it while it stands still");
+            }
+        }
+    }
+
+    /// Which way packets for an address go that belong there by the ledger. To a container that stands still here they do not: the
+    /// kernel would acknowledge what no other copy will ever have. Whoever lets it go on lets them in.
+    pub(super) fn way(&self, address: Address, way: NextHop) -> NextHop {
+        let enters = |container| {
+            let entering = Container::entering(&self.place(container)).ok().flatten();
+            let spec = entering.and_then(|found| found.spec().ok());
+            spec.is_some_and(|spec| spec.deploy.address == address)
+        };
+        let stands = || {
+            named_in(&self.frozen()).into_iter().any(|container| self.marked(container) == Some(address))
+                // As `Place` has them.
+                || named_in(&self.config.run.join("containers")).into_iter().any(enters)
+        };
+        let waits = way == NextHop::Here && stands();
+        let mut waited_for = self.waited_for();
+        if waits {
+            waited_for.insert(address);
+            return NextHop::Nowhere;
+        }
+        waited_for.remove(&address);
+        way
+    }
+}
+
+/// The containers that have something in a folder under their ids.
+fn named_in(folder: &Path) -> Vec<ContainerId> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::State;
+    use crate::runtime::containers::testing::containers;
+    use crate::runtime::disk::write_json;
+    use crate::runtime::spec::tests::spec;
+
+    #[tokio::test]
+    async fn packets_for_a_frozen_container_wait_until_it_goes_on_and_no_others_do() {
+        let dir = tempfile::tempdir().unwrap();
+        let containers = containers(dir.path(), State::Running);
+        let deploy = spec().deploy;
+        let way = |way| containers.way(deploy.address, way);
+        assert_eq!(way(NextHop::Here), NextHop::Here);
+        containers.mark_frozen(&deploy).unwrap();
+        assert_eq!((way(NextHop::Here), way(NextHop::Tunnel)), (NextHop::Nowhere, NextHop::Tunnel));
+        assert_eq!(containers.way(Address([10, 50, 0, 11].into()), NextHop::Here), NextHop::Here);
+        containers.set_frozen(deploy.container, false).unwrap();
+        assert_eq!(way(NextHop::Here), NextHop::Here);
+    }
+
+    #[tokio::test]
+    async fn packets_wait_for_a_container_that_an_earlier_version_has_frozen() {
+        let dir = tempfile::tempdir().unwrap();
+        let containers = containers(dir.path(), State::Running);
+        let deploy = spec().deploy;
+        containers.set_frozen(deploy.container, true).unwrap();
+        assert_eq!(containers.marked(deploy.container), None);
+        containers.complete_flags().await;
+        assert_eq!(containers.way(deploy.address, NextHop::Here), NextHop::Nowhere);
+    }
+
+    #[tokio::test]
+    async fn packets_wait_for_a_container_that_came_and_may_not_run_yet() {
+        let dir = tempfile::tempdir().unwrap();
+        let containers = containers(dir.path(), State::Prepared);
+        let deploy = spec().deploy;
+        let place = containers.place(deploy.container);
+        place.make().unwrap();
+        let awaited = place.root().join(godwit_oci::AWAITED);
+        write_json(&awaited, &containers.engine.found).unwrap();
+        assert_eq!(containers.way(deploy.address, NextHop::Here), NextHop::Nowhere);
+        fs::remove_file(awaited).unwrap();
+        assert_eq!(containers.way(deploy.address, NextHop::Here), NextHop::Here);
+    }
+}

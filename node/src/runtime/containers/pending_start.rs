@@ -1,0 +1,344 @@
+//! Starts a container in its engine before its checkpoint exists: `godwit-runtime` blocks inside the engine's start call.
+//!
+//! Meanwhile the engine has the container locked and answers no query about it. The last inspect result is therefore saved in the
+//! work directory, as [`AWAITED`], and read from there.
+
+use std::fs;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError};
+use std::time::{Duration, Instant};
+
+use godwit_checkpoint::criu::packed;
+use godwit_checkpoint::pages::{self, Connection};
+use godwit_checkpoint::precopy;
+use godwit_deadline::scaled;
+use godwit_oci::AWAITED;
+use godwit_oci::external::Seen;
+use godwit_oci::settings::Settings;
+use godwit_protocol::container::Kind;
+use godwit_protocol::{Bytes, ContainerId, Hash};
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+use super::checkpoint_dir::{self, IMAGES, JSON_MAX, Mark};
+use super::{Containers, millis, spec_dir};
+use crate::runtime::blocking::{QUICK, on_thread};
+use crate::runtime::disk::{self, read_at_most, read_json, write_json};
+use crate::runtime::engine::{Container, Engine, Starting};
+use crate::runtime::logs::transfer::{self, Ahead, Replay};
+use crate::runtime::migration::file_sync::{self, Incoming, Syncing, follow_log};
+use crate::runtime::migration::restore::{Arrival, News};
+use crate::runtime::migration::work_dir::Place;
+use crate::runtime::{ErrorKind, Filled, Resumed, Spec, State};
+
+/// An engine whose container's runtime has ended clears its network away: a second, on a busy machine many.
+const ENDING: Duration = Duration::from_secs(30);
+
+/// A container that the engine is being asked to start.
+pub(super) struct Entrance {
+    pub arrival: Arrival,
+    /// What has come of its memory while it runs at the source.
+    ahead: std::sync::Mutex<Option<precopy::Receiver>>,
+    /// What it has written there is said once more.
+    log: std::sync::Mutex<Option<Ahead>>,
+    /// Its files, once they are all here.
+    syncing: std::sync::Mutex<Option<Syncing>>,
+    /// How many bytes travelled for its memory, and for its files.
+    pub ahead_bytes: AtomicU64,
+    /// The engine's answer; none after a restart of godwit, when another has asked.
+    started: Mutex<Option<Starting>>,
+}
+
+impl Entrance {
+    pub(super) fn new(arrival: Arrival) -> Arc<Self> {
+        let (ahead, log, syncing) = Default::default();
+        Arc::new(Self { arrival, ahead, log, syncing, ahead_bytes: AtomicU64::new(0), started: Mutex::default() })
+    }
+
+    pub(super) fn ahead(&self) -> std::sync::MutexGuard<'_, Option<precopy::Receiver>> {
+        self.ahead.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn log(&self) -> std::sync::MutexGuard<'_, Option<Ahead>> {
+        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn syncing(&self) -> std::sync::MutexGuard<'_, Option<Syncing>> {
+        self.syncing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Its programs go on where they stood: what they had been told to be on disk is there.
+    pub(super) fn release(&self, found: &Container) -> Result<(), ErrorKind> {
+        let began = Instant::now();
+        match self.syncing().take() {
+            Some(syncing) => syncing.wait()?,
+            // An earlier life of godwit has laid them out.
+            None => disk::sync(&found.folders())?,
+        }
+        tracing::debug!(synced = ?began.elapsed(), "containers.released");
+        self.arrival.release()
+    }
+
+    /// For what it has written elsewhere; none once it is restored.
+    pub(super) fn replay(
+        &self,
+        engine: &impl Engine,
+        found: &Container,
+        place: &Place,
+    ) -> Result<Option<Replay>, ErrorKind> {
+        let Some(output) = self.arrival.output()? else { return Ok(None) };
+        Replay::new(engine.replay_to(found, output)?, place.root()).map(Some)
+    }
+}
+
+impl Container {
+    /// What was known of a container before the engine locked it.
+    pub(super) fn entering(place: &Place) -> Result<Option<Self>, ErrorKind> {
+        read_json(&place.root().join(AWAITED))
+    }
+
+    /// Our OCI runtime sees it, too: from here on the container is not started from its beginning.
+    fn enters(&self, place: &Place) -> Result<(), ErrorKind> {
+        write_json(&place.root().join(AWAITED), self)
+    }
+
+    /// From here on the engine is asked again.
+    pub(super) fn entered(place: &Place) {
+        let _ = fs::remove_file(place.root().join(AWAITED));
+    }
+}
+
+impl<E: Engine> Containers<E> {
+    /// Has the engine start a container that was created, as far as it goes without images.
+    pub(super) async fn enter(&self, container: ContainerId, stdio: &[String; 3]) -> Result<Arc<Entrance>, ErrorKind> {
+        let stdio = stdio.clone();
+        if let Some(entrance) = self.entrance(container).await? {
+            let waits = Arc::clone(&entrance);
+            on_thread(move || waits.arrival.expect(&stdio)).await?;
+            self.connect(container, &self.expect(container).await?, &entrance).await?;
+            return Ok(entrance);
+        }
+        let found = self.expect(container).await?;
+        let place = self.arrives_at(container);
+        let (at, known) = (place.clone(), found.clone());
+        let settings = Settings { criu: self.config.criu.clone(), deadline_scale: godwit_deadline::scale() };
+        let arrival = on_thread(move || {
+            let arrival = Arrival::open(at.clone())?;
+            arrival.begin();
+            settings.write(at.root()).map_err(ErrorKind::io("write the runtime's settings in", at.root()))?;
+            // It never ran: what it has logged is from a restore that failed.
+            transfer::begin_again(&known.log, at.root())?;
+            known.enters(&at)?;
+            Ok(arrival)
+        })
+        .await?;
+        let mut starting = match self.engine.enter(&found).await {
+            Ok(starting) => starting,
+            Err(cause) => {
+                Container::entered(&place);
+                return Err(cause);
+            }
+        };
+        let entrance = Entrance::new(arrival);
+        let waits = Arc::clone(&entrance);
+        let prepared = tokio::select! {
+            biased;
+            refused = &mut starting => {
+                Container::entered(&place);
+                return Err(match refused? {
+                    Ok(()) => ErrorKind::Runtime { reason: "the engine started it without asking for images".into() },
+                    Err(cause) => cause,
+                });
+            }
+            prepared = on_thread(move || waits.arrival.expect(&stdio)) => prepared,
+        };
+        *entrance.started.lock().await = Some(starting);
+        if let Err(cause) = prepared {
+            self.leave_entrance(container, &entrance).await;
+            return Err(cause);
+        }
+        self.entrances().insert(container, Arc::clone(&entrance));
+        self.connect(container, &found, &entrance).await?;
+        Ok(entrance)
+    }
+
+    /// It has a network once it is prepared.
+    async fn connect(
+        &self,
+        container: ContainerId,
+        found: &Container,
+        entrance: &Arc<Entrance>,
+    ) -> Result<(), ErrorKind> {
+        let Some(holder) = entrance.arrival.holder() else { return Ok(()) };
+        let connected = self.engine.connect(found, holder).await;
+        if connected.is_err() {
+            self.leave_entrance(container, entrance).await;
+        }
+        connected
+    }
+
+    /// The container that waits in our OCI runtime, if it does; also since an earlier life of godwit.
+    pub(super) async fn entrance(&self, container: ContainerId) -> Result<Option<Arc<Entrance>>, ErrorKind> {
+        if let Some(entrance) = self.entrances().get(&container) {
+            return Ok(Some(Arc::clone(entrance)));
+        }
+        let place = self.arrives_at(container);
+        let Some(known) = Container::entering(&place)? else { return Ok(None) };
+        let (at, log) = (place.clone(), known.log.clone());
+        let (arrival, awaited) = on_thread(move || {
+            let arrival = Arrival::open(at.clone())?;
+            let mut awaited = arrival.is_awaited();
+            if arrival.is_ready_or_held() && !transfer::is_settled(&log, at.root())? {
+                // What that life told the engine last is lost, or has still to come.
+                arrival.give_up();
+                awaited = false;
+            }
+            Ok((arrival, awaited))
+        })
+        .await?;
+        if !awaited {
+            // An engine that is late has still to call the runtime, which without the note would start the container from its
+            // beginning. It answers nothing about the container before that call has ended.
+            let answer = timeout(scaled(QUICK), self.engine.inspect(&known.id)).await;
+            match answer.unwrap_or(Err(ErrorKind::Deadline(scaled(QUICK)))) {
+                Ok(_) | Err(ErrorKind::Absent) => Container::entered(&place),
+                Err(cause) => return Err(cause),
+            }
+            return Ok(None);
+        }
+        let entrance = Entrance::new(arrival);
+        self.entrances().insert(container, Arc::clone(&entrance));
+        Ok(Some(entrance))
+    }
+
+    /// Calls the runtime off. The engine may be asked about the container again when its own call has ended.
+    pub(super) async fn leave_entrance(&self, container: ContainerId, entrance: &Arc<Entrance>) {
+        self.entrances().remove(&container);
+        let ends = Arc::clone(entrance);
+        if let Err(cause) = on_thread(move || {
+            // The engine waits until nobody can write to its container's output.
+            drop(ends.log().take());
+            ends.arrival.cancel();
+            Ok(())
+        })
+        .await
+        {
+            tracing::warn!(%container, %cause, "containers.guard_stays");
+        }
+        // Else the note stays, and `entrance` looks again.
+        if timeout(scaled(ENDING), self.engine_answered(container, entrance)).await.is_ok() {
+            Container::entered(&self.place(container));
+        }
+    }
+
+    pub(super) async fn engine_answered(&self, container: ContainerId, entrance: &Entrance) {
+        let Some(started) = entrance.started.lock().await.take() else { return };
+        match started.await {
+            Ok(Ok(())) => {}
+            Ok(Err(cause)) => tracing::info!(%container, %cause, "containers.start_refused"),
+            Err(error) => tracing::warn!(%container, %error, "containers.start_lost"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::containers::testing::containers;
+    use crate::runtime::spec::tests::spec;
+    use godwit_oci::link::{Link, Order, Said};
+    use godwit_oci::{LOCK, SOCKET};
+    use std::fs::File;
+    use std::pin::pin;
+    use std::process::Command;
+    use std::thread;
+    use tokio::sync::oneshot;
+
+    /// More than all takes but the engine's answer, which does not come.
+    const SOON: Duration = Duration::from_millis(500);
+
+    #[tokio::test]
+    async fn a_container_stays_awaited_for_as_long_as_its_engine_starts_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut containers = containers(dir.path(), State::Prepared);
+        let container = spec().deploy.container;
+        let place = containers.place(container);
+        place.make().unwrap();
+        // An earlier life has asked for it, and no runtime calls.
+        containers.engine.found.enters(&place).unwrap();
+        File::create(place.root().join(LOCK)).unwrap();
+        containers.engine.is_starting = true;
+        assert!(timeout(SOON, containers.entrance(container)).await.is_err());
+        assert!(Container::entering(&place).unwrap().is_some());
+        containers.engine.is_starting = false;
+        assert!(containers.entrance(container).await.unwrap().is_none());
+        assert!(Container::entering(&place).unwrap().is_none());
+    }
+
+    #[tokio::test]
+    async fn a_container_stays_awaited_until_its_engine_knows_that_its_runtime_has_failed() {
+        let dir = tempfile::tempdir().unwrap();
+        let containers = containers(dir.path(), State::Prepared);
+        let container = spec().deploy.container;
+        let place = containers.place(container);
+        let (at, (speaks, spoken)) = (place.clone(), oneshot::channel());
+        let runtime = thread::spawn(move || {
+            while Container::entering(&at).unwrap().is_none() {
+                thread::sleep(Duration::from_millis(1));
+            }
+            File::create(at.root().join(LOCK)).unwrap();
+            let mut site = Link::call(&at.root().join(SOCKET), None).unwrap();
+            site.say(&Said::Failed { why: "no CRIU".into() }).unwrap();
+            speaks.send(()).unwrap();
+        });
+        let stdio = ["/dev/null"; 3].map(str::to_owned);
+        let mut enters = pin!(containers.enter(container, &stdio));
+        // The runtime finds nobody when this has ended.
+        tokio::select! {
+            _ = &mut enters => panic!("its engine has not answered"),
+            spoken = spoken => spoken.unwrap(),
+        }
+        assert!(timeout(SOON, enters).await.is_err());
+        runtime.join().unwrap();
+        assert!(Container::entering(&place).unwrap().is_some());
+    }
+
+    #[tokio::test]
+    async fn a_container_that_an_earlier_life_has_restored_is_kept_only_if_its_log_is_settled() {
+        for (logged, is_kept) in [("", true), ("t stdout F nobody has seen this written\n", false)] {
+            let dir = tempfile::tempdir().unwrap();
+            let containers = containers(dir.path(), State::Prepared);
+            let container = spec().deploy.container;
+            let place = containers.place(container);
+            place.make().unwrap();
+            containers.engine.found.enters(&place).unwrap();
+            fs::write(&containers.engine.found.log, logged).unwrap();
+            let runtime = thread::spawn(move || {
+                let mut site = Link::call(&place.root().join(SOCKET), None).unwrap();
+                site.say(&Said::Held { pid: 1 }).unwrap();
+                site.hear::<Order>(None).ok()
+            });
+            assert_eq!(containers.entrance(container).await.unwrap().is_some(), is_kept, "{logged:?}");
+            drop(containers);
+            assert_eq!(runtime.join().unwrap(), (!is_kept).then_some(Order::Cancel));
+        }
+    }
+
+    /// Written by one version, and read by the next when a site is upgraded meanwhile.
+    #[test]
+    fn what_is_known_of_a_container_that_enters_outlives_an_upgrade() {
+        let dir = tempfile::tempdir().unwrap();
+        let place = Place::of(dir.path(), spec().deploy.container);
+        place.make().unwrap();
+        let written = r#"{"id":"ab","state":"prepared","pid":null,"started_at":"","upper":"/upper","merged":null,
+            "volumes":[["/data","/volume"]],"log":"/log","spec":"{}"}"#;
+        fs::write(place.root().join(AWAITED), written).unwrap();
+        let found = Container::entering(&place).unwrap().unwrap();
+        assert_eq!((found.id.as_str(), found.state), ("ab", State::Prepared));
+        assert_eq!(found.volumes, [("/data".to_owned(), PathBuf::from("/volume"))]);
+        fs::write(place.root().join(AWAITED), "{}").unwrap();
+        assert!(matches!(Container::entering(&place), Err(ErrorKind::Io { .. })));
+    }
+}

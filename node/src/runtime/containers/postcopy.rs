@@ -1,0 +1,248 @@
+//! Post-copy at the target: waits until a restored container has all its pages, and pauses it while its source is unreachable.
+
+use std::fs;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError};
+use std::time::{Duration, Instant};
+
+use godwit_checkpoint::criu::packed;
+use godwit_checkpoint::pages::{self, Connection};
+use godwit_checkpoint::precopy;
+use godwit_deadline::scaled;
+use godwit_oci::AWAITED;
+use godwit_oci::external::Seen;
+use godwit_oci::settings::Settings;
+use godwit_protocol::container::Kind;
+use godwit_protocol::{Bytes, ContainerId, Hash};
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+use super::checkpoint_dir::{self, IMAGES, JSON_MAX, Mark};
+use super::pending_start::Entrance;
+use super::{Containers, millis, spec_dir};
+use crate::runtime::blocking::{QUICK, on_thread};
+use crate::runtime::disk::{self, read_at_most, read_json, write_json};
+use crate::runtime::engine::{Container, Engine, Starting};
+use crate::runtime::logs::transfer::{self, Ahead, Replay};
+use crate::runtime::migration::file_sync::{self, Incoming, Syncing, follow_log};
+use crate::runtime::migration::restore::{Arrival, News};
+use crate::runtime::migration::work_dir::Place;
+use crate::runtime::{ErrorKind, Filled, Resumed, Spec, State};
+
+/// An engine that does not answer is asked again this often.
+const AGAIN: Duration = Duration::from_secs(1);
+
+impl<E: Engine> Containers<E> {
+    /// Until the container that runs here lacks nothing, and what came of its files is on disk.
+    pub(super) async fn fill_from(
+        &self,
+        container: ContainerId,
+        dir: PathBuf,
+        pages: PathBuf,
+    ) -> Result<Filled, ErrorKind> {
+        let Some(found) = self.find(container).await? else {
+            // Somebody has removed it, as `docker rm --force` does. It needs no page any more, unless it was for one that will
+            // never come.
+            let filled = self.give_pages(container, dir, pages, None, |_| ()).await?;
+            self.entrances().remove(&container);
+            self.arrives_at(container).clear();
+            return Ok(filled);
+        };
+        if found.spec()?.deploy.kind == Kind::Stateless {
+            return Ok(Filled::default());
+        }
+        if found.state == State::Prepared {
+            return self.complete(container).await;
+        }
+        let (place, cgroups) = (self.arrives_at(container), cgroups_of(&found));
+        let (engine, handle, known) = (self.engine.clone(), tokio::runtime::Handle::current(), found.clone());
+        let silent = move |news| handle.block_on(stand(&engine, &known, news));
+        let filled = self.give_pages(container, dir, pages, found.pid, silent).await;
+        if found.pid.is_some_and(|first| ran_out_of_memory(first, &cgroups)) {
+            // Its source has what it lacked, and keeps it, however often this is asked.
+            let lost = place.lost();
+            fs::write(&lost, "").map_err(ErrorKind::io("write", &lost))?;
+            return Err(ErrorKind::PagesLost);
+        }
+        let filled = match filled {
+            Ok(filled) => filled,
+            Err(cause) => match self.engine.inspect(&found.id).await?.state {
+                State::Running => return Err(cause),
+                // Its source keeps what it has of it.
+                _ if place.lost().exists() => return Err(ErrorKind::PagesLost),
+                // By itself: it needs no page any more.
+                state => {
+                    tracing::warn!(%container, ?state, %cause, "containers.ended_before_it_was_whole");
+                    Filled::default()
+                }
+            },
+        };
+        // Its source deletes its copy next, and the log with it.
+        let folders = found.folders();
+        on_thread(move || disk::sync(&folders)).await?;
+        let entrance = self.entrances().remove(&container);
+        if let Some(entrance) = entrance {
+            self.engine_answered(container, &entrance).await;
+        }
+        self.engine.settle(&found.id).await?;
+        place.clear();
+        Ok(filled)
+    }
+
+    /// Gives a container, whose first process is `first`, the pages that it lacks; `news` is told of its source.
+    async fn give_pages(
+        &self,
+        container: ContainerId,
+        dir: PathBuf,
+        pages: PathBuf,
+        first: Option<u32>,
+        news: impl FnMut(News) + Send + 'static,
+    ) -> Result<Filled, ErrorKind> {
+        let (known, place) = (self.entrances().get(&container).cloned(), self.arrives_at(container));
+        on_thread(move || {
+            let entrance = match known {
+                Some(entrance) => entrance,
+                None => Entrance::new(Arrival::open(place)?),
+            };
+            let filled = entrance.arrival.fill(&dir.join(IMAGES), &pages, first, news)?;
+            let bytes = filled.wire_bytes + entrance.ahead_bytes.load(Ordering::Relaxed);
+            Ok(Filled { bytes: Bytes(bytes), late_root: Hash(filled.late_root) })
+        })
+        .await
+    }
+
+    /// What is held here is given all that it lacks. What travels for it is counted when it runs.
+    async fn complete(&self, container: ContainerId) -> Result<Filled, ErrorKind> {
+        let entrance = self.entrance(container).await?.ok_or(ErrorKind::NotRunning)?;
+        on_thread(move || entrance.arrival.complete()).await?;
+        Ok(Filled::default())
+    }
+}
+
+/// Half a state serves nobody: without its source the container stands, and the engine says so.
+async fn stand(engine: &impl Engine, found: &Container, news: News) {
+    let id = found.id.as_str();
+    while let Err(cause) = engine.pause(id, news == News::SourceSilent).await {
+        tracing::warn!(container = id, ?news, %cause, "containers.pages");
+        if news == News::SourceSilent {
+            return;
+        }
+        // Nobody else has it go on. An engine that says that it does has answered.
+        if !cause.is_unclear() {
+            return thaw(&cgroups_of(found));
+        }
+        tokio::time::sleep(AGAIN).await;
+    }
+    tracing::warn!(container = id, ?news, "containers.pages");
+}
+
+/// Who waits for a page inside a system call cannot be frozen. An engine that has given up on that takes the container
+/// for one that runs, and runc may have left its cgroup to be frozen.
+fn thaw(cgroups: &[PathBuf]) {
+    for cgroup in cgroups {
+        // By the version of cgroups: there is one of them at most.
+        let _ = fs::write(cgroup.join("cgroup.freeze"), "0");
+        let _ = fs::write(cgroup.join("freezer.state"), "THAWED");
+    }
+}
+
+/// Of a container that runs.
+fn cgroups_of(found: &Container) -> Vec<PathBuf> {
+    let seen = found.pid.and_then(|first| Seen::by(first.cast_signed()).ok());
+    seen.map_or_else(Vec::new, |seen| seen.cgroups())
+}
+
+/// Whether a container's first process has ended, and the kernel has killed in its cgroups for want of memory. They say
+/// so until the engine clears them away.
+fn ran_out_of_memory(first: u32, cgroups: &[PathBuf]) -> bool {
+    // By the version of cgroups.
+    let files = cgroups.iter().flat_map(|cgroup| ["memory.events", "memory.oom_control"].map(|file| cgroup.join(file)));
+    let has_killed = |said: String| said.lines().any(|line| line.starts_with("oom_kill ") && line != "oom_kill 0");
+    // Whoever is ending has no program any more.
+    let has_ended = fs::read_link(format!("/proc/{first}/exe")).is_err();
+    has_ended && files.filter_map(|file| fs::read_to_string(file).ok()).any(has_killed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::containers::testing::containers;
+    use crate::runtime::spec::tests::spec;
+    use godwit_oci::link::{Link, Order, Said};
+    use godwit_oci::{LOCK, SOCKET};
+    use std::fs::File;
+    use std::pin::pin;
+    use std::process::Command;
+    use std::thread;
+    use tokio::sync::oneshot;
+
+    /// As root.
+    #[tokio::test]
+    async fn a_container_that_its_engine_has_frozen_without_knowing_it_goes_on() {
+        let ours = Seen::by(std::process::id().cast_signed()).unwrap().cgroups();
+        // Of version 2 there is one.
+        let ours = ours.iter().find(|cgroup| cgroup.starts_with("/sys/fs/cgroup/freezer")).unwrap_or(&ours[0]);
+        let cgroup = ours.join(format!("godwit-test-{}", std::process::id()));
+        fs::create_dir(&cgroup).unwrap();
+        let mut first = Command::new("sleep").arg("60").spawn().unwrap();
+        fs::write(cgroup.join("cgroup.procs"), first.id().to_string()).unwrap();
+        let freezers = [("cgroup.freeze", "1"), ("freezer.state", "FROZEN")].map(|(file, to)| (cgroup.join(file), to));
+        let (freezer, frozen) = freezers.iter().find(|(file, _)| file.exists()).unwrap();
+        fs::write(freezer, frozen).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let mut engine = containers(dir.path(), State::Running).engine;
+        engine.found.pid = Some(first.id());
+        stand(&engine, &engine.found, News::SourceBack).await;
+        let state = fs::read_to_string(freezer).unwrap();
+        // Else it could not be ended.
+        thaw(std::slice::from_ref(&cgroup));
+        first.kill().unwrap();
+        first.wait().unwrap();
+        fs::remove_dir(&cgroup).unwrap();
+        assert!(["0", "THAWED"].contains(&state.trim()), "{state}");
+    }
+
+    #[test]
+    fn a_container_that_was_killed_for_want_of_memory_has_not_ended_by_itself() {
+        let dir = tempfile::tempdir().unwrap();
+        let cgroups = [dir.path().to_owned()];
+        let said = [("memory.events", "oom 1\noom_kill"), ("memory.oom_control", "oom_kill_disable 0\noom_kill")];
+        for (file, said) in said {
+            let say = |kills: u32| fs::write(dir.path().join(file), format!("{said} {kills}\n")).unwrap();
+            let mut first = Command::new("sleep").arg("60").spawn().unwrap();
+            say(1);
+            assert!(!ran_out_of_memory(first.id(), &cgroups), "another was killed, and it goes on");
+            first.kill().unwrap();
+            first.wait().unwrap();
+            assert!(ran_out_of_memory(first.id(), &cgroups), "{file}");
+            say(0);
+            assert!(!ran_out_of_memory(first.id(), &cgroups), "somebody has ended it");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_container_that_was_removed_lacks_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut containers = containers(dir.path(), State::Running);
+        containers.engine.is_gone = true;
+        let filled = containers.fill_from(spec().deploy.container, PathBuf::new(), PathBuf::new()).await;
+        assert!(filled.is_ok(), "{filled:?}");
+    }
+
+    #[tokio::test]
+    async fn a_container_that_lost_pages_is_not_whole_after_a_restart_of_the_machine_but_once_it_is_stopped() {
+        let dir = tempfile::tempdir().unwrap();
+        let containers = containers(dir.path(), State::Ended { code: 137 });
+        let container = spec().deploy.container;
+        let place = containers.arrives_at(container);
+        place.make().unwrap();
+        File::create(place.lost()).unwrap();
+        fs::remove_dir_all(place.root()).unwrap();
+        let fill = || containers.fill_from(container, PathBuf::new(), PathBuf::new());
+        assert!(matches!(fill().await, Err(ErrorKind::PagesLost)));
+        containers.stop_found(container).await.unwrap();
+        assert!(!matches!(fill().await, Err(ErrorKind::PagesLost)));
+    }
+}

@@ -1,0 +1,74 @@
+//! The directory from which a target prepares a container: its `spec.json`, and the names of its standard streams.
+
+use std::fs::File;
+use std::io::{Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use godwit_protocol::ContainerId;
+
+use super::checkpoint_dir::JSON_MAX;
+use crate::runtime::disk::{read_at_most, write_json};
+use crate::runtime::spec::MAX_FILE;
+use crate::runtime::{BadSpec, ErrorKind, Spec};
+
+/// The file in the folder that travels.
+const FILE: &str = "spec.json";
+
+impl Spec {
+    /// Writes `spec.json`, readable by its owner alone: environments hold secrets.
+    pub(super) fn write(&self, dir: &Path) -> Result<(), ErrorKind> {
+        let path = dir.join(FILE);
+        let mut options = File::options();
+        options.write(true).create(true).truncate(true).mode(0o600);
+        let json = self.to_json()?;
+        let write = |mut file: File| file.write_all(json.as_bytes()).and_then(|()| file.sync_all());
+        options.open(&path).and_then(write).map_err(ErrorKind::io("write", &path))
+    }
+
+    /// Reads the `spec.json` of a container.
+    pub(super) fn read(dir: &Path, container: ContainerId) -> Result<Self, ErrorKind> {
+        let path = dir.join(FILE);
+        let file = File::open(&path).map_err(ErrorKind::io("open", &path))?;
+        let mut json = String::new();
+        file.take(MAX_FILE + 1).read_to_string(&mut json).map_err(ErrorKind::io("read", &path))?;
+        if json.len() as u64 > MAX_FILE {
+            return Err(BadSpec::TooLong.into());
+        }
+        let spec = Self::from_json(&json)?;
+        if spec.deploy.container != container {
+            return Err(BadSpec::WrongContainer { expected: container, found: spec.deploy.container }.into());
+        }
+        Ok(spec)
+    }
+}
+
+/// The container's streams at the source, in the folder that it is prepared from.
+const STDIO: &str = "stdio.json";
+
+/// Writes what a target must know of the streams of a container that runs here.
+pub(super) fn write_stdio(dir: &Path, stdio: &[String; 3]) -> Result<(), ErrorKind> {
+    write_json(&dir.join(STDIO), stdio)
+}
+
+/// Reads what [`write_stdio`] wrote at the source.
+pub(super) fn read_stdio(dir: &Path) -> Result<[String; 3], ErrorKind> {
+    let path = dir.join(STDIO);
+    let stdio = read_at_most(&path, JSON_MAX).map_err(ErrorKind::io("read", &path))?;
+    serde_json::from_slice(&stdio).map_err(|e| ErrorKind::io("read", &path)(e.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::spec::tests::spec;
+
+    #[test]
+    fn a_specification_is_read_back_from_its_folder() {
+        let folder = tempfile::tempdir().unwrap();
+        spec().write(folder.path()).unwrap();
+        assert_eq!(Spec::read(folder.path(), ContainerId([7; 16])).unwrap(), spec());
+        let other = Spec::read(folder.path(), ContainerId([8; 16]));
+        assert!(matches!(other, Err(ErrorKind::Spec(BadSpec::WrongContainer { .. }))));
+    }
+}

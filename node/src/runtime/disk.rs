@@ -1,0 +1,87 @@
+//! File helpers: JSON files that are replaced atomically, bounded reads, disk usage and `syncfs`. All calls block.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use godwit_ledger::wal::replace;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::error::ErrorKind;
+
+/// As JSON, for a later life of this process or another site: whole or not at all, whenever this one ends.
+pub(super) fn write_json(path: &Path, value: &impl Serialize) -> Result<(), ErrorKind> {
+    let beside = path.with_extension("new");
+    let written = serde_json::to_vec(value).map_err(io::Error::from).and_then(|json| fs::write(&beside, json));
+    written.and_then(|()| fs::rename(&beside, path)).map_err(ErrorKind::io("write", path))
+}
+
+/// As JSON, in place of what was there, and on disk when this returns.
+pub(super) fn keep_json(path: &Path, value: &impl Serialize) -> Result<(), ErrorKind> {
+    let json = serde_json::to_vec(value).map_err(io::Error::from);
+    let kept = json.and_then(|json| replace(path, &json).map_err(|error| error.source));
+    kept.map(drop).map_err(ErrorKind::io("write", path))
+}
+
+/// What an earlier life of this process has written, if it has.
+pub(super) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, ErrorKind> {
+    match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => read.and_then(|json| Ok(serde_json::from_slice(&json)?)).map(Some).map_err(ErrorKind::io("read", path)),
+    }
+}
+
+/// A file that another site has sent, unless it is longer than that: holes do not travel, so it may claim any length.
+pub(super) fn read_at_most(path: &Path, most: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(most + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > most { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(bytes) }
+}
+
+pub(super) fn folders(dir: &Path) -> Result<Vec<PathBuf>, ErrorKind> {
+    let entries = fs::read_dir(dir).map_err(ErrorKind::io("look into", dir))?;
+    Ok(entries.flatten().map(|entry| entry.path()).collect())
+}
+
+/// What a tree takes on disk; what cannot be read counts nothing, as this is an estimate of a tree in use.
+pub(super) fn tree_size(root: &Path) -> u64 {
+    let mut open = vec![root.to_owned()];
+    let mut sum = 0;
+    while let Some(folder) = open.pop() {
+        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+            match entry.metadata() {
+                Ok(meta) if meta.is_dir() => open.push(entry.path()),
+                Ok(meta) => sum += meta.blocks() * 512,
+                Err(_) => {}
+            }
+        }
+    }
+    sum
+}
+
+/// Brings all that was written to the file systems of these folders to their disks.
+///
+/// # Errors
+/// [`ErrorKind::Io`]: something that was written there may be lost.
+pub(super) fn sync(folders: &[PathBuf]) -> Result<(), ErrorKind> {
+    let mut synced = BTreeSet::new();
+    folders.iter().try_for_each(|path| {
+        let mut sync = || {
+            let folder = File::open(path)?;
+            if synced.insert(folder.metadata()?.dev()) {
+                nix::unistd::syncfs(&folder)?;
+            }
+            Ok(())
+        };
+        sync().map_err(ErrorKind::io("sync", path))
+    })
+}
+
+/// What a file system has room for.
+pub(crate) fn free_bytes(path: &Path) -> Result<u64, ErrorKind> {
+    let stat = nix::sys::statvfs::statvfs(path).map_err(|e| ErrorKind::io("measure", path)(e.into()))?;
+    Ok(stat.blocks_available().saturating_mul(stat.fragment_size()))
+}

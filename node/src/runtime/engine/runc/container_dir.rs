@@ -1,0 +1,156 @@
+//! Creates and removes a container's directory, and derives the container's state from the files in it.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use futures::stream::BoxStream;
+use godwit_deadline::scaled;
+use godwit_ledger::wal::replace;
+use godwit_protocol::{Address, Bytes, ContainerId, ImageId};
+use procfs::process::Process;
+use serde::{Deserialize, Serialize};
+use tokio::process::Command;
+
+use super::{Runc, conmon, mount};
+use crate::monitor::cgroup::Cgroup;
+use crate::runtime::blocking::on_thread;
+use crate::runtime::config::Config;
+use crate::runtime::disk::{folders, keep_json, write_json};
+use crate::runtime::engine::{Busy, Container, Engine, Starting};
+use crate::runtime::logs::flush;
+use crate::runtime::logs::output::Output;
+use crate::runtime::migration::work_dir::Place;
+use crate::runtime::{Deploy, ErrorKind, Layered, LogLine, Logs, Spec, State, oci_runtime};
+
+/// Conmon notes how a container ended within milliseconds.
+const NOTING: Duration = Duration::from_secs(1);
+
+/// As often it is looked whether something has ended.
+pub(super) const LOOK: Duration = Duration::from_millis(5);
+
+/// The code of a container whose end nobody has seen, as after a restart of the machine.
+pub(super) const UNSEEN: i64 = 255;
+
+pub(super) const CONTAINER: &str = "container.json";
+
+/// How a container had ended when it was started again.
+pub(super) const RAN: &str = "ran";
+
+/// What matters of runc's record.
+#[derive(Deserialize)]
+struct Record {
+    init_process_pid: i32,
+    /// In clock ticks since the machine was started: it tells the process from another that was given its number.
+    init_process_start: u64,
+}
+
+impl Record {
+    fn read(folder: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(folder.join("state.json")).ok()?).ok()
+    }
+
+    fn is_alive(&self) -> bool {
+        let stat = Process::new(self.init_process_pid).and_then(|process| process.stat());
+        stat.is_ok_and(|stat| stat.starttime == self.init_process_start && !['Z', 'X'].contains(&stat.state))
+    }
+}
+
+impl Runc {
+    /// A container of this engine and what has become of it, as the files say.
+    pub(super) fn look(&self, id: &str) -> Result<Container, ErrorKind> {
+        let (folder, record) = (self.folder(id), self.records.join(id));
+        let json = fs::read(folder.join(CONTAINER)).map_err(|_| ErrorKind::Absent)?;
+        let mut found: Container =
+            serde_json::from_slice(&json).map_err(|error| ErrorKind::io("read", &folder)(error.into()))?;
+        // All of the site's state may have moved since.
+        found.upper = Some(folder.join("upper"));
+        found.merged = Some(folder.join("rootfs"));
+        found.log = folder.join(conmon::LOG);
+        for (number, (_, path)) in found.volumes.iter_mut().enumerate() {
+            *path = volume(&folder, number);
+        }
+        let known = Record::read(&record);
+        if let Some(Record { init_process_pid, init_process_start }) = &known {
+            found.started_at = format!("{init_process_pid} {init_process_start}");
+        }
+        let code = |file: &str| Some(fs::read_to_string(folder.join(file)).ok()?.trim().parse().unwrap_or(UNSEEN));
+        // Runc's own process waits at the fifo until the container is started, or restored.
+        if !folder.join(conmon::PID).exists() || record.join("exec.fifo").exists() {
+            if let Some(code) = code(RAN) {
+                found.state = State::Ended { code };
+            }
+            return Ok(found);
+        }
+        if let Some(alive) = known.filter(Record::is_alive) {
+            found.state = State::Running;
+            found.pid = u32::try_from(alive.init_process_pid).ok();
+            return Ok(found);
+        }
+        let until = Instant::now() + scaled(NOTING);
+        while !folder.join(conmon::EXIT).exists() && conmon::runs(&folder) && Instant::now() < until {
+            std::thread::sleep(LOOK);
+        }
+        found.state = State::Ended { code: code(conmon::EXIT).unwrap_or(UNSEEN) };
+        Ok(found)
+    }
+
+    /// Makes what a container is on disk.
+    pub(super) fn make(&self, id: &str, spec: &Spec) -> Result<(), ErrorKind> {
+        let (folder, image) = (self.folder(id), self.images.get(spec.image.id)?);
+        // Files of an earlier one would be among its own.
+        clear(&folder)?;
+        for name in ["upper", "work", "rootfs", "volumes"] {
+            let path = folder.join(name);
+            fs::create_dir_all(&path).map_err(ErrorKind::io("make", &path))?;
+        }
+        let declared = image.run.volumes.iter().flat_map(|volumes| volumes.keys());
+        let named: BTreeSet<&String> = declared.chain(&spec.deploy.volumes).collect();
+        if !named.is_empty() {
+            mount::mount(&folder, &self.images.folders(&image))?;
+            let fill = |(number, at): (usize, &&String)| mount::fill(&folder, at, &volume(&folder, number));
+            let filled = named.iter().enumerate().try_for_each(fill);
+            mount::unmount(&folder)?;
+            filled?;
+        }
+        let container = Container {
+            id: id.to_owned(),
+            state: State::Prepared,
+            pid: None,
+            started_at: String::new(),
+            // Where they are, `look` says.
+            upper: None,
+            merged: None,
+            volumes: named.into_iter().map(|at| (at.clone(), PathBuf::new())).collect(),
+            log: PathBuf::new(),
+            spec: Some(spec.to_json()?),
+        };
+        keep_json(&folder.join(CONTAINER), &container)
+    }
+}
+
+/// Clears away what was half made or half removed. What stays keeps no site from its work.
+pub(super) fn tidy(containers: &Path) -> Result<(), ErrorKind> {
+    for folder in folders(containers)?.into_iter().filter(|folder| !folder.join(CONTAINER).exists()) {
+        if let Err(cause) = clear(&folder) {
+            tracing::warn!(%cause, "a container's folder stays");
+        }
+    }
+    Ok(())
+}
+
+/// Removes a container's folder, and first of all what says that there is a container.
+pub(super) fn clear(folder: &Path) -> Result<(), ErrorKind> {
+    let _ = fs::remove_file(folder.join(CONTAINER));
+    mount::unmount(folder)?;
+    mount::remove(folder)
+}
+
+/// Where a volume is in its container's folder.
+fn volume(folder: &Path, number: usize) -> PathBuf {
+    folder.join("volumes").join(number.to_string())
+}

@@ -1,0 +1,190 @@
+//! The source's side of file synchronisation: sends rounds of changes, then collects the last ones after the freeze.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, BufWriter, Read, Write};
+use std::net::Shutdown;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError, TryRecvError};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use godwit_deadline::scaled;
+use godwit_layer::{Base, Form, LayerError, Limits, Moment, Receiver, Scanner, Sender, SessionError, changes};
+
+use super::{LOG, Place, micros};
+use crate::error::chain;
+use crate::runtime::ErrorKind;
+use crate::runtime::disk::{free_bytes, tree_size};
+use crate::runtime::logs::Follower;
+use crate::runtime::logs::transfer::{self, Ahead, Replay};
+
+/// Between two rounds, at least and at most: four times as long as the scan took, so that moving takes a fifth of its threads.
+const PAUSE_MIN: Duration = Duration::from_millis(200);
+
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// The last round while the container runs tells of a few hundred milliseconds.
+const LAST_ROUND: Duration = Duration::from_secs(10);
+
+/// Whoever opens a stream says at once what it is about.
+const OPENING: Duration = Duration::from_secs(5);
+
+/// What may travel while the container stands, if nothing of it came ahead: half a second at 1 Gbit/s.
+pub(super) const WHOLE_MAX: u64 = 64 << 20;
+
+/// The trees of a running container, and its log, that are sent ahead.
+#[derive(Debug, Default)]
+pub struct Outgoing(Vec<Sending>);
+
+#[derive(Debug)]
+struct Sending {
+    stop: mpsc::Sender<()>,
+    ended: mpsc::Receiver<Result<Kept, SessionError>>,
+    stream: UnixStream,
+}
+
+/// What a target knows.
+enum Kept {
+    Tree {
+        index: usize,
+        scanner: Scanner,
+        base: Option<Base>,
+    },
+    /// All before the next line.
+    Log(Follower),
+}
+
+/// A tree whose container is about to stand.
+pub struct Still {
+    place: Place,
+    scanner: Scanner,
+    base: Option<Base>,
+}
+
+impl Outgoing {
+    /// A stream on which one of the trees is sent or the log, whichever the other side asks for.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Io`].
+    pub fn add(&mut self, places: Vec<Place>, log: PathBuf) -> Result<UnixStream, ErrorKind> {
+        let make = || {
+            let (ours, theirs) = UnixStream::pair()?;
+            let (stop, stopped) = mpsc::channel();
+            let (end, ended) = mpsc::channel();
+            let stream = theirs.try_clone()?;
+            let send = move || {
+                let ended = send(&theirs, &places, log, &stopped);
+                // What is kept of it for its end would keep the target waiting.
+                let _ = theirs.shutdown(Shutdown::Both);
+                drop(end.send(ended));
+            };
+            thread::Builder::new().name("files-source".into()).spawn(send)?;
+            Ok((ours, Sending { stop, ended, stream }))
+        };
+        let (ours, sending) = make().map_err(ErrorKind::io("make a socket for files of", Path::new("/proc")))?;
+        // Those of earlier attempts have ended.
+        self.0.retain(|earlier| matches!(earlier.ended.try_recv(), Err(TryRecvError::Empty)));
+        self.0.push(sending);
+        Ok(ours)
+    }
+
+    /// Has the targets brought up to date once more, and leaves them as they are then; the log goes on after what they have.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Files`] if that takes too long, or too much has not come ahead; [`ErrorKind::Layer`] says what cannot travel.
+    pub fn stop(self, places: Vec<Place>, log: PathBuf) -> Result<(Vec<Still>, Follower), ErrorKind> {
+        let mut trees: Vec<Option<(Scanner, Option<Base>)>> = places.iter().map(|_| None).collect();
+        let mut log = Follower::new(log);
+        for sending in &self.0 {
+            // One that has ended by itself hears nothing.
+            let _ = sending.stop.send(());
+        }
+        let until = Instant::now() + scaled(LAST_ROUND);
+        for sending in &self.0 {
+            match sending.ended.recv_timeout(until.saturating_duration_since(Instant::now())) {
+                // The last one counts: its target is the one that is still there.
+                Ok(Ok(Kept::Tree { index, scanner, base })) => trees[index] = Some((scanner, base)),
+                Ok(Ok(Kept::Log(sent))) => log = sent,
+                Ok(Err(SessionError::Layer(error))) => return Err(error.into()),
+                Ok(Err(error)) => tracing::info!(error = chain(&error), "files were not sent ahead"),
+                Err(_) => return Err(ErrorKind::Files("they change faster than they travel".into())),
+            }
+        }
+        let still = trees.into_iter().zip(places).map(|(kept, place)| match kept {
+            Some((scanner, base)) => Ok(Still { place, scanner, base }),
+            None => Still::unsent(place),
+        });
+        Ok((still.collect::<Result<_, ErrorKind>>()?, log))
+    }
+}
+
+impl Drop for Outgoing {
+    fn drop(&mut self) {
+        for sending in &self.0 {
+            let _ = sending.stream.shutdown(Shutdown::Both);
+        }
+    }
+}
+
+/// Until it is to stop, or the other side is gone.
+fn send(stream: &UnixStream, places: &[Place], log: PathBuf, stop: &mpsc::Receiver<()>) -> Result<Kept, SessionError> {
+    let mut which = [0];
+    stream.set_read_timeout(Some(scaled(OPENING)))?;
+    (&mut &*stream).read_exact(&mut which)?;
+    stream.set_read_timeout(None)?;
+    if which[0] == LOG {
+        return transfer::send(stream, Follower::new(log), stop).map(Kept::Log);
+    }
+    let index = usize::from(which[0]);
+    let place = places.get(index).ok_or(SessionError::Broken("the container has no such tree"))?;
+    let mut scanner = Scanner::open(&place.path, place.form, Limits::default())?;
+    let mut sender = Sender::open(stream, stream, &[])?;
+    let mut is_last = false;
+    loop {
+        let began = Instant::now();
+        let tree = scanner.scan(Moment::Running)?.tree;
+        let pause = (began.elapsed() * 4).clamp(PAUSE_MIN, PAUSE_MAX);
+        let sent = sender.round(&scanner, &tree)?;
+        tracing::debug!(index, sent.changes, sent.bytes, sent.lacking, "files.round");
+        if is_last {
+            return Ok(Kept::Tree { index, base: sender.base().cloned(), scanner });
+        }
+        is_last = match stop.recv_timeout(pause) {
+            Err(RecvTimeoutError::Timeout) => false,
+            Ok(()) => true,
+            Err(RecvTimeoutError::Disconnected) => return Err(SessionError::Broken("it is not sent any more")),
+        };
+    }
+}
+
+impl Still {
+    /// Nothing of it came ahead.
+    pub(super) fn unsent(place: Place) -> Result<Self, ErrorKind> {
+        let mut scanner = Scanner::open(&place.path, place.form, Limits::default())?;
+        let data = scanner.scan(Moment::Running)?.tree.data();
+        if data > WHOLE_MAX {
+            return Err(ErrorKind::Files(format!("{data} bytes did not come ahead, and would stop it for long")));
+        }
+        Ok(Self { place, scanner, base: None })
+    }
+
+    /// Writes what its target lacks, now that the container stands, and says what that took.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Layer`], [`ErrorKind::Session`].
+    pub fn collect(&mut self, into: &Path) -> Result<(), ErrorKind> {
+        let began = Instant::now();
+        let scanned = self.scanner.scan(Moment::Stopped)?;
+        let scan_us = micros(began);
+        let file = File::create(into).map_err(ErrorKind::io("make", into))?;
+        let sent = changes(self.base.as_ref(), &self.scanner, &scanned.tree, BufWriter::with_capacity(1 << 20, file))?;
+        let (path, read) = (self.place.path.display(), scanned.bytes_read);
+        tracing::info!(%path, scan_us, all_us = micros(began), read, sent.changes, sent.bytes, "files.collected");
+        Ok(())
+    }
+}

@@ -1,0 +1,73 @@
+//! Names and addresses of network interfaces: the bridge, containers' MAC addresses, and directly connected networks.
+
+use std::io;
+use std::net::Ipv4Addr;
+
+use godwit_protocol::Address;
+use nix::ifaddrs::InterfaceAddress;
+use nix::net::if_::InterfaceFlags;
+use nix::sys::socket::SockaddrStorage;
+
+/// The bridge on every site.
+pub const BRIDGE: &str = "godwit0";
+
+/// The bridge's own address.
+pub(super) fn own_mac() -> io::Result<[u8; 6]> {
+    let mut interfaces = nix::ifaddrs::getifaddrs()?.filter(|interface| interface.interface_name == BRIDGE);
+    let own = interfaces.find_map(|interface| interface.address?.as_link_addr()?.addr());
+    own.ok_or_else(|| io::Error::other("it has none"))
+}
+
+/// The MAC address that goes with a container's address: the same on every site, so that neighbours need not ask again. It is
+/// the one that older engines give by themselves.
+#[must_use]
+pub fn mac(address: Address) -> String {
+    let [a, b, c, d] = address.0.octets();
+    format!("02:42:{a:02x}:{b:02x}:{c:02x}:{d:02x}")
+}
+
+/// Whether this machine is on a network with the address, so that it can be a next hop.
+#[must_use]
+pub fn is_neighbour(address: Ipv4Addr) -> bool {
+    !interfaces_to(address).is_empty()
+}
+
+/// The names of the interfaces by which this machine is on a network with the address. Tunnels such as WireGuard's, on
+/// which nobody asks by ARP, know no next hops: they choose who gets a packet by its own destination.
+pub(super) fn interfaces_to(address: Ipv4Addr) -> Vec<String> {
+    let Ok(interfaces) = nix::ifaddrs::getifaddrs() else { return Vec::new() };
+    let on = |interface: &InterfaceAddress| {
+        let of = |address: Option<SockaddrStorage>| Some(address?.as_sockaddr_in()?.ip().to_bits());
+        let (own, mask) = (of(interface.address)?, of(interface.netmask)?);
+        Some(own & mask == address.to_bits() & mask && !interface.flags.contains(InterfaceFlags::IFF_NOARP))
+    };
+    interfaces.filter(|interface| on(interface) == Some(true)).map(|interface| interface.interface_name).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::testing::ip;
+
+    #[test]
+    fn a_mac_address_is_local_and_tells_containers_apart() {
+        assert_eq!(mac(Address(Ipv4Addr::new(10, 50, 0, 10))), "02:42:0a:32:00:0a");
+    }
+
+    /// As root: in a network namespace of its own.
+    #[test]
+    fn a_site_at_the_other_end_of_a_tunnel_is_no_next_hop() {
+        std::thread::spawn(|| {
+            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("root may make a network namespace");
+            ip("link add c0 type veth peer name c1");
+            ip("addr add 10.8.0.2/24 dev c0");
+            let site = Ipv4Addr::new(10, 8, 0, 3);
+            assert!(is_neighbour(site));
+            // As WireGuard has it.
+            ip("link set c0 arp off");
+            assert!(!is_neighbour(site));
+        })
+        .join()
+        .expect("as promised");
+    }
+}
