@@ -46,19 +46,37 @@ pub mod runtime {
     pub use crate::runtime::engine::docker::daemon_config as register;
     pub use crate::runtime::engine::{docker, runc};
     pub use crate::runtime::image::manifest;
-    pub use crate::runtime::migration::{file_sync as files, helpers as helper, restore as arrive, work_dir as place};
+    pub use crate::runtime::migration::helpers as helper;
     pub use crate::runtime::network::tunnel;
     pub use crate::runtime::{ErrorKind as Cause, ListedContainer as Found, NextHop as Way};
 
+    pub mod arrive {
+        pub use crate::runtime::migration::restore::{PendingRestore as Arrival, SourceEvent as News};
+    }
+
     pub mod depart {
-        pub use crate::runtime::migration::dump::*;
-        pub use crate::runtime::migration::preflight::*;
+        pub use crate::runtime::migration::dump::{
+            PreparedDump as Departure, dismiss, is_held, kill as end, output_pipes as output, pack_prefetch as along,
+            resume as let_go, serve_pages as pages, start_precopy as ahead,
+        };
+        pub use crate::runtime::migration::preflight::{
+            CheckedFiles as Known, await_no_foreign_processes as alone, check as can_leave,
+            check_databases as databases,
+        };
         pub use crate::runtime::migration::process::Init;
+    }
+
+    pub mod files {
+        pub use crate::runtime::migration::file_sync::{FinalSync as Still, SyncRoot as Place, *};
+    }
+
+    pub mod place {
+        pub use crate::runtime::migration::work_dir::WorkDir as Place;
     }
 
     pub mod replay {
         pub use crate::runtime::logs::output::Output;
-        pub use crate::runtime::logs::transfer::*;
+        pub use crate::runtime::logs::transfer::{LiveImport as Ahead, *};
     }
 
     pub mod late {
@@ -67,6 +85,27 @@ pub mod runtime {
     }
 }
 
+pub mod engine {
+    pub use crate::runtime::engine::UsageCounters as Busy;
+}
+
 pub mod network {
+    use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
     pub use crate::runtime::network::NextHop as Way;
+
+    #[doc(hidden)]
+    impl crate::runtime::Range {
+        #[deprecated(note = "renamed to `to_ipv6`")]
+        #[must_use]
+        pub fn six(&self, address: Ipv4Addr) -> Ipv6Addr {
+            self.to_ipv6(address)
+        }
+
+        #[deprecated(note = "renamed to `to_ipv4`")]
+        #[must_use]
+        pub fn four(&self, address: IpAddr) -> Option<Ipv4Addr> {
+            self.to_ipv4(address)
+        }
+    }
 }

@@ -14,7 +14,7 @@ use toml::Value;
 use tracing_subscriber::EnvFilter;
 
 use super::LogFormat;
-use crate::runtime::migration::work_dir::Place;
+use crate::runtime::migration::work_dir::WorkDir;
 
 /// Addresses in one list; the ledger's members have at most 8.
 const LIST_MAX: usize = 64;
@@ -71,7 +71,7 @@ pub(super) fn auto_or_path(value: &Value) -> Result<Option<PathBuf>, String> {
 /// A folder whose sockets have names that the system takes.
 pub(super) fn socket_dir(value: &Value) -> Result<PathBuf, String> {
     let expected = || "an absolute path of at most 40 bytes: the names of sockets in it are limited".to_owned();
-    path(value).ok().filter(|path| Place::fits(path)).ok_or_else(expected)
+    path(value).ok().filter(|path| WorkDir::fits(path)).ok_or_else(expected)
 }
 
 pub(super) fn optional_path(value: &Value) -> Result<Option<PathBuf>, String> {

@@ -20,7 +20,7 @@ pub(super) fn write_json(path: &Path, value: &impl Serialize) -> Result<(), Erro
 }
 
 /// As JSON, in place of what was there, and on disk when this returns.
-pub(super) fn keep_json(path: &Path, value: &impl Serialize) -> Result<(), ErrorKind> {
+pub(super) fn write_json_synced(path: &Path, value: &impl Serialize) -> Result<(), ErrorKind> {
     let json = serde_json::to_vec(value).map_err(io::Error::from);
     let kept = json.and_then(|json| replace(path, &json).map_err(|error| error.source));
     kept.map(drop).map_err(ErrorKind::io("write", path))
@@ -41,7 +41,7 @@ pub(super) fn read_at_most(path: &Path, most: u64) -> io::Result<Vec<u8>> {
     if bytes.len() as u64 > most { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(bytes) }
 }
 
-pub(super) fn folders(dir: &Path) -> Result<Vec<PathBuf>, ErrorKind> {
+pub(super) fn list_dir(dir: &Path) -> Result<Vec<PathBuf>, ErrorKind> {
     let entries = fs::read_dir(dir).map_err(ErrorKind::io("look into", dir))?;
     Ok(entries.flatten().map(|entry| entry.path()).collect())
 }
@@ -50,8 +50,8 @@ pub(super) fn folders(dir: &Path) -> Result<Vec<PathBuf>, ErrorKind> {
 pub(super) fn tree_size(root: &Path) -> u64 {
     let mut open = vec![root.to_owned()];
     let mut sum = 0;
-    while let Some(folder) = open.pop() {
-        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+    while let Some(directory) = open.pop() {
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             match entry.metadata() {
                 Ok(meta) if meta.is_dir() => open.push(entry.path()),
                 Ok(meta) => sum += meta.blocks() * 512,
@@ -70,9 +70,9 @@ pub(super) fn sync(folders: &[PathBuf]) -> Result<(), ErrorKind> {
     let mut synced = BTreeSet::new();
     folders.iter().try_for_each(|path| {
         let mut sync = || {
-            let folder = File::open(path)?;
-            if synced.insert(folder.metadata()?.dev()) {
-                nix::unistd::syncfs(&folder)?;
+            let directory = File::open(path)?;
+            if synced.insert(directory.metadata()?.dev()) {
+                nix::unistd::syncfs(&directory)?;
             }
             Ok(())
         };

@@ -23,18 +23,18 @@ use super::{
 /// The engine, when it answers.
 #[derive(Debug)]
 pub struct LazyRuntime {
-    choice: EngineKind,
+    kind: EngineKind,
     config: Config,
     engine: Mutex<Option<Arc<dyn Runtime>>>,
     /// What was asked for while there was no engine to make the network that routes lead to.
-    ways: Mutex<BTreeMap<Address, NextHop>>,
+    next_hops: Mutex<BTreeMap<Address, NextHop>>,
 }
 
 impl LazyRuntime {
     /// Connects with the first request.
     #[must_use]
-    pub fn new(choice: EngineKind, config: Config) -> Self {
-        Self { choice, config, engine: Mutex::new(None), ways: Mutex::default() }
+    pub fn new(kind: EngineKind, config: Config) -> Self {
+        Self { kind, config, engine: Mutex::new(None), next_hops: Mutex::default() }
     }
 
     async fn get(&self) -> Result<Arc<dyn Runtime>, Error> {
@@ -43,18 +43,18 @@ impl LazyRuntime {
             return Ok(Arc::clone(engine));
         }
         let config = self.config.clone();
-        let connected: Arc<dyn Runtime> = match &self.choice {
+        let connected: Arc<dyn Runtime> = match &self.kind {
             EngineKind::Docker(socket) => {
                 let docker = DockerRuntime::connect(socket.clone(), config.clone());
-                Arc::new(Containers::open(self.choice.clone(), config, docker).await?)
+                Arc::new(Containers::open(self.kind.clone(), config, docker).await?)
             }
             EngineKind::Runc => {
                 Arc::new(Containers::open(EngineKind::Runc, config.clone(), Runc::connect(config)).await?)
             }
         };
-        info!(engine = ?self.choice, "connected to the container engine");
-        for (address, way) in self.ways.lock().await.iter() {
-            if let Err(error) = connected.route(*address, *way).await {
+        info!(engine = ?self.kind, "connected to the container engine");
+        for (address, next_hop) in self.next_hops.lock().await.iter() {
+            if let Err(error) = connected.route(*address, *next_hop).await {
                 warn!(%address, %error, "a route is not set");
             }
         }
@@ -103,18 +103,18 @@ impl Runtime for LazyRuntime {
         release(container: ContainerId) -> ();
     }
 
-    fn route(&self, address: Address, way: NextHop) -> Answer<'_, ()> {
+    fn route(&self, address: Address, next_hop: NextHop) -> Answer<'_, ()> {
         Box::pin(async move {
-            self.ways.lock().await.insert(address, way);
+            self.next_hops.lock().await.insert(address, next_hop);
             // Without an engine there is no network yet; the way is set when there is.
             match self.engine.lock().await.clone() {
-                Some(engine) => engine.route(address, way).await,
+                Some(engine) => engine.route(address, next_hop).await,
                 None => Ok(()),
             }
         })
     }
 
     fn checks(&self) -> BoxFuture<'_, Vec<Check>> {
-        Box::pin(doctor::checks(&self.choice, &self.config.criu, &self.config.state))
+        Box::pin(doctor::checks(&self.kind, &self.config.criu, &self.config.state))
     }
 }

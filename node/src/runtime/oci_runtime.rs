@@ -14,6 +14,6 @@ pub(crate) const INSTALL: &str =
 pub fn program() -> Option<PathBuf> {
     let beside = std::env::current_exe().ok().and_then(|own| Some(own.parent()?.join(PROGRAM)));
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let found = beside.into_iter().chain(std::env::split_paths(&path).map(|folder| folder.join(PROGRAM)));
+    let found = beside.into_iter().chain(std::env::split_paths(&path).map(|directory| directory.join(PROGRAM)));
     found.into_iter().find(|program| program.is_file())
 }

@@ -7,7 +7,7 @@ use futures::future::join_all;
 
 use super::config::EngineKind;
 use super::engine::runc::{apparmor, conmon};
-use super::network::netlink::OURS;
+use super::network::netlink::PROTOCOL;
 use super::network::{BRIDGE, iptables, nft};
 use super::{Error, ErrorKind, Range, Runtime, State};
 use crate::monitor::platform::said;
@@ -35,7 +35,7 @@ pub(crate) async fn clear_kernel(engine: &EngineKind, range: Range) -> Result<()
     let ours = tables.lines().filter(|line| line.split(' ').nth(2).is_some_and(|name| name.starts_with("godwit")));
     nft::apply(&ours.map(|table| format!("delete {table}\n")).collect::<String>()).await?;
 
-    let protocol = u8::from(OURS).to_string();
+    let protocol = u8::from(PROTOCOL).to_string();
     for family in ["-4", "-6"] {
         ip(&[family, "route", "flush", "table", "all", "protocol", &protocol]).await;
         ip(&[family, "rule", "flush", "protocol", &protocol]).await;

@@ -74,7 +74,7 @@ pub fn become_site() {
     ip(&format!("link add {BRIDGE} type bridge"));
     ip(&format!("link set {BRIDGE} address 02:00:00:00:00:01 up"));
     ip(&format!("addr add 10.50.0.1/16 dev {BRIDGE}"));
-    ip(&format!("addr add {}/64 dev {BRIDGE} nodad", RANGE.six(RANGE.gateway())));
+    ip(&format!("addr add {}/64 dev {BRIDGE} nodad", RANGE.to_ipv6(RANGE.gateway())));
     ipv6::forward().and_then(|()| ipv6::open()).expect("it is this namespace's own");
 }
 

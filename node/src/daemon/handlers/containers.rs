@@ -33,7 +33,7 @@ impl Host {
             epoch: known.epoch,
             state,
             address: register.address,
-            address_v6: Some(self.context.range.six(register.address.0)),
+            address_v6: Some(self.context.range.to_ipv6(register.address.0)),
             kind: register.profile.kind,
             mode: register.profile.mode,
             cpu_m: register.profile.cpu,

@@ -176,7 +176,7 @@ impl Places {
     }
 
     fn container(&self, address: IpAddr) -> Option<&Place> {
-        self.containers.get(&self.range.four(address)?)
+        self.containers.get(&self.range.to_ipv4(address)?)
     }
 
     fn container_at(&mut self, address: Ipv4Addr, site: SiteId) {
@@ -370,9 +370,9 @@ mod tests {
             packet
         };
         let client = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 9);
-        assert_eq!(places.onward(&six(client, RANGE.six(THERE))), Onward::To(OTHER));
-        assert!(admitted(&mut places, &six(client, RANGE.six(HERE)), GATEWAY));
-        assert_eq!(places.onward(&six(RANGE.six(HERE), client)), Onward::To(GATEWAY));
+        assert_eq!(places.onward(&six(client, RANGE.to_ipv6(THERE))), Onward::To(OTHER));
+        assert!(admitted(&mut places, &six(client, RANGE.to_ipv6(HERE)), GATEWAY));
+        assert_eq!(places.onward(&six(RANGE.to_ipv6(HERE), client)), Onward::To(GATEWAY));
         assert!(!admitted(&mut places, &six(client, client), GATEWAY));
     }
 
@@ -390,8 +390,8 @@ mod tests {
     fn no_other_site_reaches_the_services_of_this_one() {
         let mut places = places();
         let (gateway, everybody) = (RANGE.gateway(), Ipv4Addr::new(10, 50, 255, 255));
-        for to in [IpAddr::from(gateway), RANGE.six(gateway).into(), everybody.into()] {
-            for from in [IpAddr::from(THERE), RANGE.six(THERE).into(), CLIENT.into()] {
+        for to in [IpAddr::from(gateway), RANGE.to_ipv6(gateway).into(), everybody.into()] {
+            for from in [IpAddr::from(THERE), RANGE.to_ipv6(THERE).into(), CLIENT.into()] {
                 let header = Header { from, to, protocol: TCP, ports: [5, 22] };
                 assert!(!places.admit(header, OTHER), "{header:?}");
             }

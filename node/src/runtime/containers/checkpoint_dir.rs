@@ -23,14 +23,14 @@ use crate::runtime::disk::read_at_most;
 use crate::runtime::engine::Container;
 use crate::runtime::logs::Follower;
 use crate::runtime::logs::transfer::{self, Replay};
-use crate::runtime::migration::file_sync::{self, Incoming, Still, Syncing};
+use crate::runtime::migration::file_sync::{self, FinalSync, Incoming, Syncing};
 use crate::runtime::{ErrorKind, Frozen};
 
 /// CRIU's images.
 pub(super) const IMAGES: &str = "images";
-const AHEAD: &str = "ahead";
+const PRECOPY_SUMMARY: &str = "ahead";
 /// Pages that go along.
-const ALONG: &str = "along";
+const PREFETCH: &str = "along";
 const LOG: &str = "log";
 const COMPLETE: &str = "frozen.json";
 
@@ -41,7 +41,7 @@ const PAGES_MAX: u64 = 16 << 20;
 
 /// What a frozen container says of itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Mark {
+pub(super) struct CheckpointInfo {
     pub container: ContainerId,
     /// Where its volumes are mounted, in their order.
     pub volumes: Vec<String>,
@@ -51,7 +51,7 @@ pub(super) struct Mark {
     pub frozen: Frozen,
 }
 
-impl Mark {
+impl CheckpointInfo {
     /// Completes a folder.
     pub fn write(&self, dir: &Path) -> Result<(), ErrorKind> {
         let (path, beside) = (dir.join(COMPLETE), dir.join(format!("{COMPLETE}.new")));
@@ -85,21 +85,21 @@ pub(super) fn begin(dir: &Path) -> Result<(), ErrorKind> {
 }
 
 /// Which pages that were sent ahead are still what they were.
-pub(super) fn tell_ahead(dir: &Path, told: &precopy::Final) -> Result<(), ErrorKind> {
-    let path = dir.join(AHEAD);
+pub(super) fn write_precopy_summary(dir: &Path, told: &precopy::Final) -> Result<(), ErrorKind> {
+    let path = dir.join(PRECOPY_SUMMARY);
     fs::write(&path, told.encode()).map_err(ErrorKind::io("write", &path))
 }
 
 /// Pages that are likely to be touched first.
-pub(super) fn keep_along(dir: &Path, pages: &[u8]) -> Result<(), ErrorKind> {
-    let path = dir.join(ALONG);
+pub(super) fn write_prefetch(dir: &Path, pages: &[u8]) -> Result<(), ErrorKind> {
+    let path = dir.join(PREFETCH);
     fs::write(&path, pages).map_err(ErrorKind::io("write", &path))
 }
 
 /// The pages that are here before they are asked for: those that came along, and those that came ahead.
-pub(super) fn pages_here(dir: &Path, ahead: Option<precopy::Receiver>) -> Result<Box<dyn Store>, ErrorKind> {
-    let ahead = keep_ahead(dir, ahead);
-    let path = dir.join(ALONG);
+pub(super) fn local_pages(dir: &Path, ahead: Option<precopy::Receiver>) -> Result<Box<dyn Store>, ErrorKind> {
+    let ahead = valid_precopied_pages(dir, ahead);
+    let path = dir.join(PREFETCH);
     match read_at_most(&path, PAGES_MAX) {
         Ok(pages) => Ok(prefetch::unpack(&pages, ahead)?),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(ahead),
@@ -108,9 +108,9 @@ pub(super) fn pages_here(dir: &Path, ahead: Option<precopy::Receiver>) -> Result
 }
 
 /// Of those that were received ahead, the ones that are what the frozen container has; none if that cannot be told.
-fn keep_ahead(dir: &Path, received: Option<precopy::Receiver>) -> Box<dyn Store> {
+fn valid_precopied_pages(dir: &Path, received: Option<precopy::Receiver>) -> Box<dyn Store> {
     let kept = received.map(|received| {
-        let path = dir.join(AHEAD);
+        let path = dir.join(PRECOPY_SUMMARY);
         let told = read_at_most(&path, PAGES_MAX).map_err(ErrorKind::io("read", &path))?;
         let shared = shared::read(&dir.join(IMAGES)).map_err(ServiceError::Image)?;
         Ok::<_, ErrorKind>(received.finish(&precopy::Final::decode(&told)?, &shared)?)
@@ -126,7 +126,7 @@ fn keep_ahead(dir: &Path, received: Option<precopy::Receiver>) -> Box<dyn Store>
 }
 
 /// Everything but memory into the folder. The container stands.
-pub(super) fn collect(trees: Vec<Still>, log: Follower, dir: &Path) -> Result<(), ErrorKind> {
+pub(super) fn collect(trees: Vec<FinalSync>, log: Follower, dir: &Path) -> Result<(), ErrorKind> {
     for (index, mut tree) in trees.into_iter().enumerate() {
         tree.collect(&changes_of(dir, index))?;
     }
@@ -135,9 +135,9 @@ pub(super) fn collect(trees: Vec<Still>, log: Follower, dir: &Path) -> Result<()
 
 /// The folder's changes and the rest of the log into a prepared container. What was before that came ahead. The container may run
 /// when its files are on disk.
-pub(super) fn lay(
+pub(super) fn apply(
     dir: &Path,
-    mark: &Mark,
+    mark: &CheckpointInfo,
     container: &Container,
     ahead: Option<Incoming>,
     replay: &mut Replay,
@@ -163,18 +163,18 @@ mod tests {
     use super::*;
     use godwit_protocol::Millis;
 
-    fn mark() -> Mark {
+    fn mark() -> CheckpointInfo {
         let frozen = Frozen { stop_ms: Millis(1), copy_ms: Millis(2) };
-        Mark { container: ContainerId([1; 16]), volumes: vec!["/data".into()], stdio: None, frozen }
+        CheckpointInfo { container: ContainerId([1; 16]), volumes: vec!["/data".into()], stdio: None, frozen }
     }
 
     #[test]
     fn a_mark_is_read_back_for_its_own_container_alone() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(matches!(Mark::read(dir.path(), mark().container), Err(ErrorKind::Incomplete(_))));
+        assert!(matches!(CheckpointInfo::read(dir.path(), mark().container), Err(ErrorKind::Incomplete(_))));
         mark().write(dir.path()).unwrap();
-        assert_eq!(Mark::read(dir.path(), mark().container).unwrap(), mark());
-        assert!(matches!(Mark::read(dir.path(), ContainerId([2; 16])), Err(ErrorKind::Incomplete(_))));
+        assert_eq!(CheckpointInfo::read(dir.path(), mark().container).unwrap(), mark());
+        assert!(matches!(CheckpointInfo::read(dir.path(), ContainerId([2; 16])), Err(ErrorKind::Incomplete(_))));
     }
 
     #[test]
@@ -183,9 +183,9 @@ mod tests {
         mark().write(dir.path()).unwrap();
         let mut file = File::options().append(true).open(dir.path().join(COMPLETE)).unwrap();
         file.write_all(&vec![b' '; 4 << 20]).unwrap();
-        assert!(matches!(Mark::read(dir.path(), mark().container), Err(ErrorKind::Incomplete(_))));
-        File::create(dir.path().join(ALONG)).unwrap().set_len(PAGES_MAX + 1).unwrap();
-        assert!(matches!(pages_here(dir.path(), None), Err(ErrorKind::Io { .. })));
+        assert!(matches!(CheckpointInfo::read(dir.path(), mark().container), Err(ErrorKind::Incomplete(_))));
+        File::create(dir.path().join(PREFETCH)).unwrap().set_len(PAGES_MAX + 1).unwrap();
+        assert!(matches!(local_pages(dir.path(), None), Err(ErrorKind::Io { .. })));
     }
 
     #[test]

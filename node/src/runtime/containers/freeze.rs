@@ -13,17 +13,17 @@ use godwit_protocol::{Address, ContainerId, Millis};
 use oci_spec::runtime::Spec as Bundle;
 use serde::{Deserialize, Serialize};
 
-use super::checkpoint_dir::{self, IMAGES, Mark};
-use super::source::{Ahead, Leaving};
+use super::checkpoint_dir::{self, CheckpointInfo, IMAGES};
+use super::source::{FreezeRecord, Precopy};
 use super::{Containers, millis};
 use crate::error::chain;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::disk::{free_bytes, read_json, write_json};
 use crate::runtime::engine::{Container, Engine};
-use crate::runtime::migration::dump::{self, Departure};
+use crate::runtime::migration::dump::{self, PreparedDump};
 use crate::runtime::migration::preflight;
 use crate::runtime::migration::process::Init;
-use crate::runtime::migration::work_dir::Place;
+use crate::runtime::migration::work_dir::WorkDir;
 use crate::runtime::network::syn_hold;
 use crate::runtime::{ErrorKind, Frozen, NextHop, Resumed, Spec, State};
 
@@ -37,9 +37,9 @@ impl<E: Engine> Containers<E> {
     pub(super) async fn freeze_into(&self, container: ContainerId, dir: PathBuf) -> Result<Frozen, ErrorKind> {
         let found = self.expect(container).await?;
         let spec = found.spec()?;
-        if found.state != State::Running || Leaving::read(&self.place(container))?.is_some() {
+        if found.state != State::Running || FreezeRecord::read(&self.work_dir(container))?.is_some() {
             // Asked once more for what is done already, for example after a restart of godwit.
-            return Mark::read(&dir, container).map(|mark| mark.frozen).map_err(|_| ErrorKind::NotRunning);
+            return CheckpointInfo::read(&dir, container).map(|mark| mark.frozen).map_err(|_| ErrorKind::NotRunning);
         }
         match spec.deploy.kind {
             Kind::Stateless => self.freeze_stateless(&found, &spec, dir).await,
@@ -55,14 +55,14 @@ impl<E: Engine> Containers<E> {
     async fn freeze_stateless(&self, found: &Container, spec: &Spec, dir: PathBuf) -> Result<Frozen, ErrorKind> {
         let (container, started) = (spec.deploy.container, Instant::now());
         self.mark_frozen(&spec.deploy)?;
-        self.hold(spec.deploy.address).await?;
+        self.hold_packets(spec.deploy.address).await?;
         // The engine forgets them with its last process.
-        self.routes.keep_open(spec.deploy.address, &spec.deploy.ports).await;
+        self.routes.forward_ports(spec.deploy.address, &spec.deploy.ports).await;
         self.engine.stop(found).await?;
         let frozen = Frozen { stop_ms: millis(started), copy_ms: Millis(0) };
         on_thread(move || {
             checkpoint_dir::begin(&dir)?;
-            Mark { container, volumes: Vec::new(), stdio: None, frozen }.write(&dir)
+            CheckpointInfo { container, volumes: Vec::new(), stdio: None, frozen }.write(&dir)
         })
         .await?;
         Ok(frozen)
@@ -70,38 +70,38 @@ impl<E: Engine> Containers<E> {
 
     async fn freeze_stateful(&self, found: Container, spec: &Spec, dir: PathBuf) -> Result<Frozen, ErrorKind> {
         let container = spec.deploy.container;
-        let place = self.place(container);
+        let work_dir = self.work_dir(container);
         let pid = found.pid.ok_or(ErrorKind::NotRunning)?;
         // Before the last round of its files: what is written meanwhile would travel while it stands.
         let limit = spec.deploy.memory;
         let (init, mut known_files) = on_thread(move || {
             let init = Init::of(pid)?;
-            Ok((init, preflight::can_leave(init, limit)?))
+            Ok((init, preflight::check(init, limit)?))
         })
         .await?;
         // All of this while it runs.
-        let (criu, folder, known) = (self.config.criu.clone(), dir.clone(), found.clone());
-        let (at, engine) = (place.clone(), self.engine.clone());
+        let (criu, directory, known) = (self.config.criu.clone(), dir.clone(), found.clone());
+        let (at, engine) = (work_dir.clone(), self.engine.clone());
         let (outgoing, trees) = (self.outgoing().remove(&container).unwrap_or_default(), found.trees()?);
         let log = found.log.clone();
         let (trees, log) = on_thread(move || outgoing.stop(trees, log)).await?;
-        let (departure, stdio, output, bundle, external) = on_thread(move || {
-            checkpoint_dir::begin(&folder)?;
-            check_space(&folder)?;
-            preflight::alone(init)?;
+        let (prepared, stdio, output, bundle, external) = on_thread(move || {
+            checkpoint_dir::begin(&directory)?;
+            check_space(&directory)?;
+            preflight::await_no_foreign_processes(init)?;
             let stdio = engine.stdio(&known)?;
-            let output = dump::output(init, &stdio)?;
+            let output = dump::output_pipes(init, &stdio)?;
             let bundle = Bundle::load(engine.bundle(&known)?).map_err(|error| ErrorKind::Unsupported(chain(&error)))?;
-            let dump = dump_of(&bundle, init, folder.join(IMAGES), at.work())?;
-            let departure = Departure::ready(&at, &criu, &dump)?;
-            Leaving { init, started_at: known.started_at }.write(&at)?;
-            Ok((departure, stdio, output, bundle, dump.external))
+            let dump = dump_of(&bundle, init, directory.join(IMAGES), at.work())?;
+            let prepared = PreparedDump::ready(&at, &criu, &dump)?;
+            FreezeRecord { init, started_at: known.started_at }.write(&at)?;
+            Ok((prepared, stdio, output, bundle, dump.external))
         })
         .await?;
 
-        let ahead = self.departures().remove(&container);
+        let ahead = self.precopies().remove(&container);
         let copying = on_thread(move || match ahead {
-            Some(Ahead::Copying(sender)) => {
+            Some(Precopy::Running(sender)) => {
                 sender.pause();
                 Ok(Some(sender))
             }
@@ -110,24 +110,24 @@ impl<E: Engine> Containers<E> {
         .await?;
         // A disk takes its time.
         self.mark_frozen(&spec.deploy)?;
-        self.routes.keep_new(spec.deploy.address).await;
+        self.routes.hold_syns(spec.deploy.address).await;
         on_thread(move || {
-            syn_hold::let_in(init.pid);
+            syn_hold::await_handshakes(init.pid);
             Ok(())
         })
         .await?;
         let started = Instant::now();
-        self.hold(spec.deploy.address).await?;
-        let folder = dir.clone();
+        self.hold_packets(spec.deploy.address).await?;
+        let directory = dir.clone();
         let captured = on_thread(move || {
-            departure.capture()?;
+            prepared.capture()?;
             let captured = started.elapsed();
             let mut may_leave = Ok(());
             let told = std::thread::scope(|scope| {
                 // A database may have been opened since, and a file made in memory. To look at all that is open takes a
                 // while, and the rest does not wait for it.
                 scope.spawn(|| {
-                    let looked = preflight::databases(init, &mut known_files);
+                    let looked = preflight::check_databases(init, &mut known_files);
                     may_leave = looked.and_then(|()| still_left_out(&bundle, init, &external));
                 });
                 scope.spawn(|| {
@@ -136,10 +136,10 @@ impl<E: Engine> Containers<E> {
                         tracing::warn!(%container, %error, "the last that it wrote may be missing from its log");
                     }
                 });
-                let told = copying.map_or(Ok(None), |sender| tell(sender, &folder))?;
+                let told = copying.map_or(Ok(None), |sender| tell(sender, &directory))?;
                 let compared = started.elapsed();
-                send_along(init, &folder, told.as_ref().map(|(told, _)| told));
-                let images = folder.join(IMAGES);
+                send_along(init, &directory, told.as_ref().map(|(told, _)| told));
+                let images = directory.join(IMAGES);
                 packed::pack(&images).map_err(ErrorKind::io("pack the images in", &images))?;
                 tracing::debug!(?captured, ?compared, packed = ?started.elapsed(), "containers.captured");
                 Ok(told.map(|(_, tail)| tail))
@@ -150,14 +150,14 @@ impl<E: Engine> Containers<E> {
         let stop_ms = millis(started);
         let collected = match captured {
             Ok(told) => {
-                self.departures().extend(told.map(|tail| (container, Ahead::Told(tail))));
-                let folder = dir.clone();
+                self.precopies().extend(told.map(|tail| (container, Precopy::Finished(tail))));
+                let directory = dir.clone();
                 on_thread(move || {
                     let began = Instant::now();
-                    checkpoint_dir::collect(trees, log, &folder)?;
+                    checkpoint_dir::collect(trees, log, &directory)?;
                     let frozen = Frozen { stop_ms, copy_ms: millis(began) };
                     let volumes = found.volumes.iter().map(|(at, _)| at.clone()).collect();
-                    Mark { container, volumes, stdio: Some(stdio), frozen }.write(&folder)?;
+                    CheckpointInfo { container, volumes, stdio: Some(stdio), frozen }.write(&directory)?;
                     Ok(frozen)
                 })
                 .await
@@ -184,7 +184,7 @@ fn tell(sender: precopy::Sender, dir: &Path) -> Result<Option<(precopy::Final, p
         Ok((told, tail)) => {
             let (copied, valid) = (progress.copied, told.bytes());
             tracing::info!(rounds = progress.rounds, copied, valid, "memory was sent ahead");
-            checkpoint_dir::tell_ahead(dir, &told)?;
+            checkpoint_dir::write_precopy_summary(dir, &told)?;
             Ok(Some((told, tail)))
         }
         Err(error) => {
@@ -197,7 +197,7 @@ fn tell(sender: precopy::Sender, dir: &Path) -> Result<Option<(precopy::Final, p
 /// Puts pages that are likely to be touched first beside the images; without them the handoff goes on, slower.
 fn send_along(init: Init, dir: &Path, told: Option<&precopy::Final>) {
     if let Err(cause) =
-        dump::along(init, &dir.join(IMAGES), told).and_then(|pages| checkpoint_dir::keep_along(dir, &pages))
+        dump::pack_prefetch(init, &dir.join(IMAGES), told).and_then(|pages| checkpoint_dir::write_prefetch(dir, &pages))
     {
         tracing::info!(%cause, "no pages go along");
     }

@@ -31,12 +31,12 @@ impl<E: Engine> Containers<E> {
 
     pub(super) fn set_frozen(&self, container: ContainerId, frozen: bool) -> Result<(), ErrorKind> {
         let flag = self.frozen_flag(container);
-        let folder = flag.parent().unwrap_or(&self.config.state);
+        let directory = flag.parent().unwrap_or(&self.config.state);
         let set = || match frozen {
             true => {
-                fs::create_dir_all(folder)?;
+                fs::create_dir_all(directory)?;
                 File::create(&flag)?.sync_all()?;
-                File::open(folder)?.sync_all()
+                File::open(directory)?.sync_all()
             }
             false => match fs::remove_file(&flag) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -74,9 +74,9 @@ impl<E: Engine> Containers<E> {
 
     /// Which way packets for an address go that belong there by the ledger. To a container that stands still here they do not: the
     /// kernel would acknowledge what no other copy will ever have. Whoever lets it go on lets them in.
-    pub(super) fn way(&self, address: Address, way: NextHop) -> NextHop {
+    pub(super) fn next_hop(&self, address: Address, next_hop: NextHop) -> NextHop {
         let enters = |container| {
-            let entering = Container::entering(&self.place(container)).ok().flatten();
+            let entering = Container::read_awaited(&self.work_dir(container)).ok().flatten();
             let spec = entering.and_then(|found| found.spec().ok());
             spec.is_some_and(|spec| spec.deploy.address == address)
         };
@@ -85,20 +85,20 @@ impl<E: Engine> Containers<E> {
                 // As `Place` has them.
                 || named_in(&self.config.run.join("containers")).into_iter().any(enters)
         };
-        let waits = way == NextHop::Here && stands();
-        let mut waited_for = self.waited_for();
+        let waits = next_hop == NextHop::Here && stands();
+        let mut held_addresses = self.held_addresses();
         if waits {
-            waited_for.insert(address);
+            held_addresses.insert(address);
             return NextHop::Nowhere;
         }
-        waited_for.remove(&address);
-        way
+        held_addresses.remove(&address);
+        next_hop
     }
 }
 
 /// The containers that have something in a folder under their ids.
-fn named_in(folder: &Path) -> Vec<ContainerId> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+fn named_in(directory: &Path) -> Vec<ContainerId> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
 
@@ -115,13 +115,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let containers = containers(dir.path(), State::Running);
         let deploy = spec().deploy;
-        let way = |way| containers.way(deploy.address, way);
-        assert_eq!(way(NextHop::Here), NextHop::Here);
+        let next_hop = |next_hop| containers.next_hop(deploy.address, next_hop);
+        assert_eq!(next_hop(NextHop::Here), NextHop::Here);
         containers.mark_frozen(&deploy).unwrap();
-        assert_eq!((way(NextHop::Here), way(NextHop::Tunnel)), (NextHop::Nowhere, NextHop::Tunnel));
-        assert_eq!(containers.way(Address([10, 50, 0, 11].into()), NextHop::Here), NextHop::Here);
+        assert_eq!((next_hop(NextHop::Here), next_hop(NextHop::Tunnel)), (NextHop::Nowhere, NextHop::Tunnel));
+        assert_eq!(containers.next_hop(Address([10, 50, 0, 11].into()), NextHop::Here), NextHop::Here);
         containers.set_frozen(deploy.container, false).unwrap();
-        assert_eq!(way(NextHop::Here), NextHop::Here);
+        assert_eq!(next_hop(NextHop::Here), NextHop::Here);
     }
 
     #[tokio::test]
@@ -132,7 +132,7 @@ mod tests {
         containers.set_frozen(deploy.container, true).unwrap();
         assert_eq!(containers.marked(deploy.container), None);
         containers.complete_flags().await;
-        assert_eq!(containers.way(deploy.address, NextHop::Here), NextHop::Nowhere);
+        assert_eq!(containers.next_hop(deploy.address, NextHop::Here), NextHop::Nowhere);
     }
 
     #[tokio::test]
@@ -140,12 +140,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let containers = containers(dir.path(), State::Prepared);
         let deploy = spec().deploy;
-        let place = containers.place(deploy.container);
-        place.make().unwrap();
-        let awaited = place.root().join(godwit_oci::AWAITED);
+        let work_dir = containers.work_dir(deploy.container);
+        work_dir.make().unwrap();
+        let awaited = work_dir.root().join(godwit_oci::AWAITED);
         write_json(&awaited, &containers.engine.found).unwrap();
-        assert_eq!(containers.way(deploy.address, NextHop::Here), NextHop::Nowhere);
+        assert_eq!(containers.next_hop(deploy.address, NextHop::Here), NextHop::Nowhere);
         fs::remove_file(awaited).unwrap();
-        assert_eq!(containers.way(deploy.address, NextHop::Here), NextHop::Here);
+        assert_eq!(containers.next_hop(deploy.address, NextHop::Here), NextHop::Here);
     }
 }

@@ -35,11 +35,11 @@ impl<E: Engine> Containers<E> {
             let _ = self.remove_found(spec.deploy.container).await;
             return Err(error);
         }
-        self.routes.has_ports(&spec.deploy.ports).await;
+        self.routes.claim_ports(&spec.deploy.ports).await;
         Ok(Deployed { engine_id, image })
     }
 
-    pub(super) async fn start_anew(&self, container: ContainerId) -> Result<(), ErrorKind> {
+    pub(super) async fn restart(&self, container: ContainerId) -> Result<(), ErrorKind> {
         let found = self.expect(container).await?;
         match found.state {
             // To its engine it runs.
@@ -47,7 +47,7 @@ impl<E: Engine> Containers<E> {
             State::Running => Err(ErrorKind::StillRunning),
             State::Ended { .. } => {
                 self.engine.start(&found).await?;
-                self.runs_here(&found.spec()?).await
+                self.mark_running(&found.spec()?).await
             }
             // It is on its way here.
             State::Prepared | State::Absent => Err(ErrorKind::Frozen),
@@ -60,14 +60,14 @@ impl<E: Engine> Containers<E> {
             _ if self.is_frozen(container) => Err(ErrorKind::Frozen),
             State::Running => self.engine.stop(&found).await,
             // Pages that it lost are given up with that: whoever asks has looked whether its source still has them.
-            State::Ended { .. } => self.arrives_at(container).forget_loss(),
+            State::Ended { .. } => self.target_work_dir(container).forget_loss(),
             // It is on its way here, and would run when it may.
             State::Prepared | State::Absent => Err(ErrorKind::NotRunning),
         }
     }
 
     /// Removes a container that does not move, and frees its address for another.
-    pub(super) async fn remove_for_good(&self, container: ContainerId) -> Result<(), ErrorKind> {
+    pub(super) async fn remove_and_free_address(&self, container: ContainerId) -> Result<(), ErrorKind> {
         let spec = self.find(container).await?.and_then(|found| found.spec().ok());
         if self.is_frozen(container) {
             return Err(ErrorKind::Frozen);
@@ -95,7 +95,7 @@ impl<E: Engine> Containers<E> {
         self.set_frozen(container, false)?;
         // Nobody waits for its packets any more.
         match found.and_then(|found| found.spec().ok()).map(|spec| spec.deploy.address) {
-            Some(address) if self.waited_for().remove(&address) => self.routes.set(address, NextHop::Here).await,
+            Some(address) if self.held_addresses().remove(&address) => self.routes.set(address, NextHop::Here).await,
             _ => Ok(()),
         }
     }
@@ -103,7 +103,7 @@ impl<E: Engine> Containers<E> {
     pub(super) async fn list_found(&self) -> Result<Vec<ListedContainer>, ErrorKind> {
         let mut found = Vec::new();
         for (container, id) in self.engine.ids(None).await? {
-            let inspected = match Container::entering(&self.place(container))? {
+            let inspected = match Container::read_awaited(&self.work_dir(container))? {
                 Some(entering) => Ok(entering),
                 None => self.engine.inspect(&id).await,
             };
@@ -128,10 +128,10 @@ impl<E: Engine> Containers<E> {
     pub(super) async fn usage_of_all(&self) -> Result<Vec<Usage>, ErrorKind> {
         let busy = self.engine.usage().await?;
         let now = Instant::now();
-        let mut before = self.before.lock().unwrap_or_else(|e| e.into_inner());
-        before.retain(|container, _| busy.iter().any(|running| running.container == *container));
+        let mut cpu_samples = self.cpu_samples.lock().unwrap_or_else(|e| e.into_inner());
+        cpu_samples.retain(|container, _| busy.iter().any(|running| running.container == *container));
         let usage = busy.into_iter().map(|running| {
-            let cpu = match before.insert(running.container, (now, running.cpu_time)) {
+            let cpu = match cpu_samples.insert(running.container, (now, running.cpu_time)) {
                 Some((then, earlier)) => milli_cpu(running.cpu_time.saturating_sub(earlier), now.duration_since(then)),
                 None => MilliCpu(0),
             };
@@ -142,7 +142,7 @@ impl<E: Engine> Containers<E> {
 
     pub(super) async fn describe_into(&self, container: ContainerId, dir: PathBuf) -> Result<Description, ErrorKind> {
         // What an earlier target was sent.
-        self.forget_ahead(container).await?;
+        self.stop_precopy(container).await?;
         let found = self.expect(container).await?;
         if found.state != State::Running {
             return Err(ErrorKind::NotRunning);
@@ -151,7 +151,7 @@ impl<E: Engine> Containers<E> {
         if spec.deploy.kind == Kind::Stateful {
             // Else all of it would travel first, again and again.
             let limit = spec.deploy.memory;
-            on_thread(move || preflight::can_leave(Init::of(pid)?, limit)).await?;
+            on_thread(move || preflight::check(Init::of(pid)?, limit)).await?;
         }
         let image = Bytes(self.engine.image_size(spec.image.id).await?);
         let (mut memory, mut layer) = (Bytes(0), Bytes(0));
@@ -192,7 +192,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let containers = containers(dir.path(), state);
             containers.set_frozen(container, is_frozen).unwrap();
-            let refused = containers.start_anew(container).await.unwrap_err();
+            let refused = containers.restart(container).await.unwrap_err();
             assert_eq!(refused.to_string(), why.to_string());
         }
     }

@@ -32,15 +32,15 @@ use serde::de::DeserializeOwned;
 use super::config::EngineKind;
 use super::engine::{Container, Engine};
 use super::migration::file_sync::{Incoming, Outgoing};
-use super::migration::work_dir::Place;
+use super::migration::work_dir::WorkDir;
 use super::network::tunnel::Tunnel;
 use super::network::{NextHop, Range, Routes};
 use super::{
     Answer, Check, Deploy, Deployed, Description, Error, ErrorKind, Filled, Frozen, Layered, ListedContainer,
     LogStream, Logs, Resumed, Runtime, Spec, State, Usage, doctor,
 };
-use pending_start::Entrance;
-use source::Ahead;
+use pending_start::PendingStart;
+use source::Precopy;
 
 use super::blocking::{MOVE, QUICK, SLOW, TRANSFER, within};
 pub use super::config::Config;
@@ -48,22 +48,22 @@ pub(crate) use freeze::SPACE as CHECKPOINT_SPACE;
 
 /// The containers that an engine has.
 pub struct Containers<E> {
-    choice: EngineKind,
+    kind: EngineKind,
     engine: E,
     config: Config,
     routes: Routes,
     /// Containers that wait in our OCI runtime.
-    entrances: Mutex<HashMap<ContainerId, Arc<Entrance>>>,
+    pending_starts: Mutex<HashMap<ContainerId, Arc<PendingStart>>>,
     /// Containers whose memory is sent ahead, or was.
-    departures: Mutex<HashMap<ContainerId, Ahead>>,
+    precopies: Mutex<HashMap<ContainerId, Precopy>>,
     /// Files of containers that leave, kept up to date at their targets.
     outgoing: Mutex<HashMap<ContainerId, Outgoing>>,
     /// Files of containers that arrive.
     incoming: Mutex<HashMap<ContainerId, Incoming>>,
     /// Processor time of each container at the last question.
-    before: Mutex<HashMap<ContainerId, (Instant, Duration)>>,
+    cpu_samples: Mutex<HashMap<ContainerId, (Instant, Duration)>>,
     /// Addresses that belong here by the ledger, and whose packets wait for a container that stands still.
-    waited_for: Mutex<HashSet<Address>>,
+    held_addresses: Mutex<HashSet<Address>>,
 }
 
 impl<E> std::fmt::Debug for Containers<E> {
@@ -78,38 +78,48 @@ impl<E: Engine> Containers<E> {
     /// # Errors
     /// What `connect` says; [`ErrorKind::Network`] without the kernel's routes.
     pub async fn open(
-        choice: EngineKind,
+        kind: EngineKind,
         config: Config,
         connect: impl Future<Output = Result<E, ErrorKind>>,
     ) -> Result<Self, Error> {
         within("connect to the engine", None, SLOW, async {
             fs::create_dir_all(&config.state).map_err(ErrorKind::io("make", &config.state))?;
             let routes = Routes::open(config.range)?.with_tunnel(&config.tunnel).await;
-            let (entrances, departures, before) = (Mutex::default(), Mutex::default(), Mutex::default());
+            let (pending_starts, precopies, cpu_samples) = (Mutex::default(), Mutex::default(), Mutex::default());
             let (outgoing, incoming) = (Mutex::default(), Mutex::default());
             let engine = connect.await?;
             // Now, and not while the first container that moves stands still. `doctor` says what is wrong, if anything is.
             let criu = Criu::at(&config.criu);
             drop(tokio::task::spawn_blocking(move || criu.look_at_kernel(Instant::now() + scaled(QUICK))));
-            let waited_for = Mutex::default();
-            let containers =
-                Self { choice, engine, config, routes, entrances, departures, outgoing, incoming, before, waited_for };
+            let held_addresses = Mutex::default();
+            let containers = Self {
+                kind,
+                engine,
+                config,
+                routes,
+                pending_starts,
+                precopies,
+                outgoing,
+                incoming,
+                cpu_samples,
+                held_addresses,
+            };
             containers.complete_flags().await;
             Ok(containers)
         })
         .await
     }
 
-    fn place(&self, container: ContainerId) -> Place {
-        Place::of(&self.config.run, container)
+    fn work_dir(&self, container: ContainerId) -> WorkDir {
+        WorkDir::of(&self.config.run, container)
     }
 
-    fn entrances(&self) -> MutexGuard<'_, HashMap<ContainerId, Arc<Entrance>>> {
-        self.entrances.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pending_starts(&self) -> MutexGuard<'_, HashMap<ContainerId, Arc<PendingStart>>> {
+        self.pending_starts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn departures(&self) -> MutexGuard<'_, HashMap<ContainerId, Ahead>> {
-        self.departures.lock().unwrap_or_else(PoisonError::into_inner)
+    fn precopies(&self) -> MutexGuard<'_, HashMap<ContainerId, Precopy>> {
+        self.precopies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn outgoing(&self) -> MutexGuard<'_, HashMap<ContainerId, Outgoing>> {
@@ -120,14 +130,14 @@ impl<E: Engine> Containers<E> {
         self.incoming.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn waited_for(&self) -> MutexGuard<'_, HashSet<Address>> {
-        self.waited_for.lock().unwrap_or_else(PoisonError::into_inner)
+    fn held_addresses(&self) -> MutexGuard<'_, HashSet<Address>> {
+        self.held_addresses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The engine's container with this id in the mesh, if there is one.
     async fn find(&self, container: ContainerId) -> Result<Option<Container>, ErrorKind> {
         // The engine would not answer before it has started it.
-        if let Some(entering) = Container::entering(&self.place(container))? {
+        if let Some(entering) = Container::read_awaited(&self.work_dir(container))? {
             return Ok(Some(entering));
         }
         let Some((_, id)) = self.engine.ids(Some(container)).await?.into_iter().next() else { return Ok(None) };
@@ -159,7 +169,7 @@ impl<E: Engine> Runtime for Containers<E> {
     }
 
     fn start(&self, container: ContainerId) -> Answer<'_, ()> {
-        Box::pin(within("start", Some(container), SLOW, self.start_anew(container)))
+        Box::pin(within("start", Some(container), SLOW, self.restart(container)))
     }
 
     fn stop(&self, container: ContainerId) -> Answer<'_, ()> {
@@ -167,7 +177,7 @@ impl<E: Engine> Runtime for Containers<E> {
     }
 
     fn remove(&self, container: ContainerId) -> Answer<'_, ()> {
-        Box::pin(within("remove", Some(container), SLOW, self.remove_for_good(container)))
+        Box::pin(within("remove", Some(container), SLOW, self.remove_and_free_address(container)))
     }
 
     fn logs(&self, container: ContainerId, logs: Logs) -> Answer<'_, LogStream> {
@@ -207,7 +217,7 @@ impl<E: Engine> Runtime for Containers<E> {
     }
 
     fn files(&self, container: ContainerId) -> Answer<'_, UnixStream> {
-        Box::pin(within("send the files of", Some(container), QUICK, self.files_of(container)))
+        Box::pin(within("send the files of", Some(container), QUICK, self.serve_files(container)))
     }
 
     fn freeze(&self, container: ContainerId, dir: PathBuf) -> Answer<'_, Frozen> {
@@ -215,19 +225,19 @@ impl<E: Engine> Runtime for Containers<E> {
     }
 
     fn left(&self, container: ContainerId) -> Answer<'_, Option<Millis>> {
-        Box::pin(std::future::ready(Ok(self.left_of(container))))
+        Box::pin(std::future::ready(Ok(self.precopy_time_remaining(container))))
     }
 
     fn ahead(&self, container: ContainerId, mode: Mode) -> Answer<'_, UnixStream> {
-        Box::pin(within("send the memory of", Some(container), QUICK, self.ahead_of(container, mode)))
+        Box::pin(within("send the memory of", Some(container), QUICK, self.start_precopy(container, mode)))
     }
 
     fn receive(&self, container: ContainerId, source: PathBuf) -> Answer<'_, ()> {
-        Box::pin(within("receive the memory of", Some(container), TRANSFER, self.receive_from(container, source)))
+        Box::pin(within("receive the memory of", Some(container), TRANSFER, self.receive_memory(container, source)))
     }
 
     fn pages(&self, container: ContainerId) -> Answer<'_, UnixStream> {
-        Box::pin(within("serve the memory of", Some(container), QUICK, self.pages_of(container)))
+        Box::pin(within("serve the memory of", Some(container), QUICK, self.serve_pages(container)))
     }
 
     fn restore(&self, container: ContainerId, dir: PathBuf, pages: PathBuf) -> Answer<'_, ()> {
@@ -240,7 +250,7 @@ impl<E: Engine> Runtime for Containers<E> {
 
     fn fill(&self, container: ContainerId, dir: PathBuf, pages: PathBuf) -> Answer<'_, Filled> {
         // Its source may be silent for days. Whoever gave up and asked again would find somebody at work on it.
-        Box::pin(within("fill", Some(container), Duration::MAX, self.fill_from(container, dir, pages)))
+        Box::pin(within("fill", Some(container), Duration::MAX, self.complete_postcopy(container, dir, pages)))
     }
 
     fn thaw(&self, container: ContainerId) -> Answer<'_, Resumed> {
@@ -248,19 +258,19 @@ impl<E: Engine> Runtime for Containers<E> {
     }
 
     fn discard(&self, container: ContainerId, elsewhere: bool) -> Answer<'_, ()> {
-        Box::pin(within("discard", Some(container), SLOW, self.discard_entered(container, elsewhere)))
+        Box::pin(within("discard", Some(container), SLOW, self.discard_prepared(container, elsewhere)))
     }
 
     fn release(&self, container: ContainerId) -> Answer<'_, ()> {
         Box::pin(within("release", Some(container), SLOW, self.release_ended(container)))
     }
 
-    fn route(&self, address: Address, way: NextHop) -> Answer<'_, ()> {
-        Box::pin(within("route", None, QUICK, self.routes.set_by(address, move || self.way(address, way))))
+    fn route(&self, address: Address, next_hop: NextHop) -> Answer<'_, ()> {
+        Box::pin(within("route", None, QUICK, self.routes.set_by(address, move || self.next_hop(address, next_hop))))
     }
 
     fn checks(&self) -> BoxFuture<'_, Vec<Check>> {
-        Box::pin(doctor::checks(&self.choice, &self.config.criu, &self.config.state))
+        Box::pin(doctor::checks(&self.kind, &self.config.criu, &self.config.state))
     }
 }
 

@@ -22,46 +22,46 @@ use godwit_protocol::{Bytes, ContainerId, Hash};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::checkpoint_dir::{self, IMAGES, JSON_MAX, Mark};
+use super::checkpoint_dir::{self, CheckpointInfo, IMAGES, JSON_MAX};
 use super::{Containers, millis, spec_dir};
 use crate::runtime::blocking::{QUICK, on_thread};
 use crate::runtime::disk::{self, read_at_most, read_json, write_json};
 use crate::runtime::engine::{Container, Engine, Starting};
-use crate::runtime::logs::transfer::{self, Ahead, Replay};
+use crate::runtime::logs::transfer::{self, LiveImport, Replay};
 use crate::runtime::migration::file_sync::{self, Incoming, Syncing, follow_log};
-use crate::runtime::migration::restore::{Arrival, News};
-use crate::runtime::migration::work_dir::Place;
+use crate::runtime::migration::restore::{PendingRestore, SourceEvent};
+use crate::runtime::migration::work_dir::WorkDir;
 use crate::runtime::{ErrorKind, Filled, Resumed, Spec, State};
 
 /// An engine whose container's runtime has ended clears its network away: a second, on a busy machine many.
 const ENDING: Duration = Duration::from_secs(30);
 
 /// A container that the engine is being asked to start.
-pub(super) struct Entrance {
-    pub arrival: Arrival,
+pub(super) struct PendingStart {
+    pub restore: PendingRestore,
     /// What has come of its memory while it runs at the source.
-    ahead: std::sync::Mutex<Option<precopy::Receiver>>,
+    precopy: std::sync::Mutex<Option<precopy::Receiver>>,
     /// What it has written there is said once more.
-    log: std::sync::Mutex<Option<Ahead>>,
+    log: std::sync::Mutex<Option<LiveImport>>,
     /// Its files, once they are all here.
     syncing: std::sync::Mutex<Option<Syncing>>,
     /// How many bytes travelled for its memory, and for its files.
-    pub ahead_bytes: AtomicU64,
+    pub precopy_bytes: AtomicU64,
     /// The engine's answer; none after a restart of godwit, when another has asked.
     started: Mutex<Option<Starting>>,
 }
 
-impl Entrance {
-    pub(super) fn new(arrival: Arrival) -> Arc<Self> {
-        let (ahead, log, syncing) = Default::default();
-        Arc::new(Self { arrival, ahead, log, syncing, ahead_bytes: AtomicU64::new(0), started: Mutex::default() })
+impl PendingStart {
+    pub(super) fn new(restore: PendingRestore) -> Arc<Self> {
+        let (precopy, log, syncing) = Default::default();
+        Arc::new(Self { restore, precopy, log, syncing, precopy_bytes: AtomicU64::new(0), started: Mutex::default() })
     }
 
-    pub(super) fn ahead(&self) -> std::sync::MutexGuard<'_, Option<precopy::Receiver>> {
-        self.ahead.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn precopy(&self) -> std::sync::MutexGuard<'_, Option<precopy::Receiver>> {
+        self.precopy.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn log(&self) -> std::sync::MutexGuard<'_, Option<Ahead>> {
+    pub(super) fn log(&self) -> std::sync::MutexGuard<'_, Option<LiveImport>> {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -78,7 +78,7 @@ impl Entrance {
             None => disk::sync(&found.folders())?,
         }
         tracing::debug!(synced = ?began.elapsed(), "containers.released");
-        self.arrival.release()
+        self.restore.release()
     }
 
     /// For what it has written elsewhere; none once it is restored.
@@ -86,82 +86,86 @@ impl Entrance {
         &self,
         engine: &impl Engine,
         found: &Container,
-        place: &Place,
+        work_dir: &WorkDir,
     ) -> Result<Option<Replay>, ErrorKind> {
-        let Some(output) = self.arrival.output()? else { return Ok(None) };
-        Replay::new(engine.replay_to(found, output)?, place.root()).map(Some)
+        let Some(output) = self.restore.output()? else { return Ok(None) };
+        Replay::new(engine.replay_to(found, output)?, work_dir.root()).map(Some)
     }
 }
 
 impl Container {
     /// What was known of a container before the engine locked it.
-    pub(super) fn entering(place: &Place) -> Result<Option<Self>, ErrorKind> {
-        read_json(&place.root().join(AWAITED))
+    pub(super) fn read_awaited(work_dir: &WorkDir) -> Result<Option<Self>, ErrorKind> {
+        read_json(&work_dir.root().join(AWAITED))
     }
 
     /// Our OCI runtime sees it, too: from here on the container is not started from its beginning.
-    fn enters(&self, place: &Place) -> Result<(), ErrorKind> {
-        write_json(&place.root().join(AWAITED), self)
+    fn mark_awaited(&self, work_dir: &WorkDir) -> Result<(), ErrorKind> {
+        write_json(&work_dir.root().join(AWAITED), self)
     }
 
     /// From here on the engine is asked again.
-    pub(super) fn entered(place: &Place) {
-        let _ = fs::remove_file(place.root().join(AWAITED));
+    pub(super) fn clear_awaited(work_dir: &WorkDir) {
+        let _ = fs::remove_file(work_dir.root().join(AWAITED));
     }
 }
 
 impl<E: Engine> Containers<E> {
     /// Has the engine start a container that was created, as far as it goes without images.
-    pub(super) async fn enter(&self, container: ContainerId, stdio: &[String; 3]) -> Result<Arc<Entrance>, ErrorKind> {
+    pub(super) async fn begin_start(
+        &self,
+        container: ContainerId,
+        stdio: &[String; 3],
+    ) -> Result<Arc<PendingStart>, ErrorKind> {
         let stdio = stdio.clone();
-        if let Some(entrance) = self.entrance(container).await? {
-            let waits = Arc::clone(&entrance);
-            on_thread(move || waits.arrival.expect(&stdio)).await?;
-            self.connect(container, &self.expect(container).await?, &entrance).await?;
-            return Ok(entrance);
+        if let Some(pending) = self.pending_start(container).await? {
+            let waits = Arc::clone(&pending);
+            on_thread(move || waits.restore.expect(&stdio)).await?;
+            self.connect(container, &self.expect(container).await?, &pending).await?;
+            return Ok(pending);
         }
         let found = self.expect(container).await?;
-        let place = self.arrives_at(container);
-        let (at, known) = (place.clone(), found.clone());
+        let work_dir = self.target_work_dir(container);
+        let (at, known) = (work_dir.clone(), found.clone());
         let settings = Settings { criu: self.config.criu.clone(), deadline_scale: godwit_deadline::scale() };
-        let arrival = on_thread(move || {
-            let arrival = Arrival::open(at.clone())?;
-            arrival.begin();
+        let restore = on_thread(move || {
+            let restore = PendingRestore::open(at.clone())?;
+            restore.begin();
             settings.write(at.root()).map_err(ErrorKind::io("write the runtime's settings in", at.root()))?;
             // It never ran: what it has logged is from a restore that failed.
             transfer::begin_again(&known.log, at.root())?;
-            known.enters(&at)?;
-            Ok(arrival)
+            known.mark_awaited(&at)?;
+            Ok(restore)
         })
         .await?;
         let mut starting = match self.engine.enter(&found).await {
             Ok(starting) => starting,
             Err(cause) => {
-                Container::entered(&place);
+                Container::clear_awaited(&work_dir);
                 return Err(cause);
             }
         };
-        let entrance = Entrance::new(arrival);
-        let waits = Arc::clone(&entrance);
+        let pending = PendingStart::new(restore);
+        let waits = Arc::clone(&pending);
         let prepared = tokio::select! {
             biased;
             refused = &mut starting => {
-                Container::entered(&place);
+                Container::clear_awaited(&work_dir);
                 return Err(match refused? {
                     Ok(()) => ErrorKind::Runtime { reason: "the engine started it without asking for images".into() },
                     Err(cause) => cause,
                 });
             }
-            prepared = on_thread(move || waits.arrival.expect(&stdio)) => prepared,
+            prepared = on_thread(move || waits.restore.expect(&stdio)) => prepared,
         };
-        *entrance.started.lock().await = Some(starting);
+        *pending.started.lock().await = Some(starting);
         if let Err(cause) = prepared {
-            self.leave_entrance(container, &entrance).await;
+            self.cancel_start(container, &pending).await;
             return Err(cause);
         }
-        self.entrances().insert(container, Arc::clone(&entrance));
-        self.connect(container, &found, &entrance).await?;
-        Ok(entrance)
+        self.pending_starts().insert(container, Arc::clone(&pending));
+        self.connect(container, &found, &pending).await?;
+        Ok(pending)
     }
 
     /// It has a network once it is prepared.
@@ -169,33 +173,33 @@ impl<E: Engine> Containers<E> {
         &self,
         container: ContainerId,
         found: &Container,
-        entrance: &Arc<Entrance>,
+        pending: &Arc<PendingStart>,
     ) -> Result<(), ErrorKind> {
-        let Some(holder) = entrance.arrival.holder() else { return Ok(()) };
+        let Some(holder) = pending.restore.holder() else { return Ok(()) };
         let connected = self.engine.connect(found, holder).await;
         if connected.is_err() {
-            self.leave_entrance(container, entrance).await;
+            self.cancel_start(container, pending).await;
         }
         connected
     }
 
     /// The container that waits in our OCI runtime, if it does; also since an earlier life of godwit.
-    pub(super) async fn entrance(&self, container: ContainerId) -> Result<Option<Arc<Entrance>>, ErrorKind> {
-        if let Some(entrance) = self.entrances().get(&container) {
-            return Ok(Some(Arc::clone(entrance)));
+    pub(super) async fn pending_start(&self, container: ContainerId) -> Result<Option<Arc<PendingStart>>, ErrorKind> {
+        if let Some(pending) = self.pending_starts().get(&container) {
+            return Ok(Some(Arc::clone(pending)));
         }
-        let place = self.arrives_at(container);
-        let Some(known) = Container::entering(&place)? else { return Ok(None) };
-        let (at, log) = (place.clone(), known.log.clone());
-        let (arrival, awaited) = on_thread(move || {
-            let arrival = Arrival::open(at.clone())?;
-            let mut awaited = arrival.is_awaited();
-            if arrival.is_ready_or_held() && !transfer::is_settled(&log, at.root())? {
+        let work_dir = self.target_work_dir(container);
+        let Some(known) = Container::read_awaited(&work_dir)? else { return Ok(None) };
+        let (at, log) = (work_dir.clone(), known.log.clone());
+        let (restore, awaited) = on_thread(move || {
+            let restore = PendingRestore::open(at.clone())?;
+            let mut awaited = restore.is_awaited();
+            if restore.is_ready_or_held() && !transfer::is_settled(&log, at.root())? {
                 // What that life told the engine last is lost, or has still to come.
-                arrival.give_up();
+                restore.give_up();
                 awaited = false;
             }
-            Ok((arrival, awaited))
+            Ok((restore, awaited))
         })
         .await?;
         if !awaited {
@@ -203,38 +207,38 @@ impl<E: Engine> Containers<E> {
             // beginning. It answers nothing about the container before that call has ended.
             let answer = timeout(scaled(QUICK), self.engine.inspect(&known.id)).await;
             match answer.unwrap_or(Err(ErrorKind::Deadline(scaled(QUICK)))) {
-                Ok(_) | Err(ErrorKind::Absent) => Container::entered(&place),
+                Ok(_) | Err(ErrorKind::Absent) => Container::clear_awaited(&work_dir),
                 Err(cause) => return Err(cause),
             }
             return Ok(None);
         }
-        let entrance = Entrance::new(arrival);
-        self.entrances().insert(container, Arc::clone(&entrance));
-        Ok(Some(entrance))
+        let pending = PendingStart::new(restore);
+        self.pending_starts().insert(container, Arc::clone(&pending));
+        Ok(Some(pending))
     }
 
     /// Calls the runtime off. The engine may be asked about the container again when its own call has ended.
-    pub(super) async fn leave_entrance(&self, container: ContainerId, entrance: &Arc<Entrance>) {
-        self.entrances().remove(&container);
-        let ends = Arc::clone(entrance);
+    pub(super) async fn cancel_start(&self, container: ContainerId, pending: &Arc<PendingStart>) {
+        self.pending_starts().remove(&container);
+        let ends = Arc::clone(pending);
         if let Err(cause) = on_thread(move || {
             // The engine waits until nobody can write to its container's output.
             drop(ends.log().take());
-            ends.arrival.cancel();
+            ends.restore.cancel();
             Ok(())
         })
         .await
         {
             tracing::warn!(%container, %cause, "containers.guard_stays");
         }
-        // Else the note stays, and `entrance` looks again.
-        if timeout(scaled(ENDING), self.engine_answered(container, entrance)).await.is_ok() {
-            Container::entered(&self.place(container));
+        // Else the note stays, and `pending_start` looks again.
+        if timeout(scaled(ENDING), self.await_engine(container, pending)).await.is_ok() {
+            Container::clear_awaited(&self.work_dir(container));
         }
     }
 
-    pub(super) async fn engine_answered(&self, container: ContainerId, entrance: &Entrance) {
-        let Some(started) = entrance.started.lock().await.take() else { return };
+    pub(super) async fn await_engine(&self, container: ContainerId, pending: &PendingStart) {
+        let Some(started) = pending.started.lock().await.take() else { return };
         match started.await {
             Ok(Ok(())) => {}
             Ok(Err(cause)) => tracing::info!(%container, %cause, "containers.start_refused"),
@@ -264,17 +268,17 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut containers = containers(dir.path(), State::Prepared);
         let container = spec().deploy.container;
-        let place = containers.place(container);
-        place.make().unwrap();
+        let work_dir = containers.work_dir(container);
+        work_dir.make().unwrap();
         // An earlier life has asked for it, and no runtime calls.
-        containers.engine.found.enters(&place).unwrap();
-        File::create(place.root().join(LOCK)).unwrap();
+        containers.engine.found.mark_awaited(&work_dir).unwrap();
+        File::create(work_dir.root().join(LOCK)).unwrap();
         containers.engine.is_starting = true;
-        assert!(timeout(SOON, containers.entrance(container)).await.is_err());
-        assert!(Container::entering(&place).unwrap().is_some());
+        assert!(timeout(SOON, containers.pending_start(container)).await.is_err());
+        assert!(Container::read_awaited(&work_dir).unwrap().is_some());
         containers.engine.is_starting = false;
-        assert!(containers.entrance(container).await.unwrap().is_none());
-        assert!(Container::entering(&place).unwrap().is_none());
+        assert!(containers.pending_start(container).await.unwrap().is_none());
+        assert!(Container::read_awaited(&work_dir).unwrap().is_none());
     }
 
     #[tokio::test]
@@ -282,10 +286,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let containers = containers(dir.path(), State::Prepared);
         let container = spec().deploy.container;
-        let place = containers.place(container);
-        let (at, (speaks, spoken)) = (place.clone(), oneshot::channel());
+        let work_dir = containers.work_dir(container);
+        let (at, (speaks, spoken)) = (work_dir.clone(), oneshot::channel());
         let runtime = thread::spawn(move || {
-            while Container::entering(&at).unwrap().is_none() {
+            while Container::read_awaited(&at).unwrap().is_none() {
                 thread::sleep(Duration::from_millis(1));
             }
             File::create(at.root().join(LOCK)).unwrap();
@@ -294,7 +298,7 @@ mod tests {
             speaks.send(()).unwrap();
         });
         let stdio = ["/dev/null"; 3].map(str::to_owned);
-        let mut enters = pin!(containers.enter(container, &stdio));
+        let mut enters = pin!(containers.begin_start(container, &stdio));
         // The runtime finds nobody when this has ended.
         tokio::select! {
             _ = &mut enters => panic!("its engine has not answered"),
@@ -302,7 +306,7 @@ mod tests {
         }
         assert!(timeout(SOON, enters).await.is_err());
         runtime.join().unwrap();
-        assert!(Container::entering(&place).unwrap().is_some());
+        assert!(Container::read_awaited(&work_dir).unwrap().is_some());
     }
 
     #[tokio::test]
@@ -311,16 +315,16 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let containers = containers(dir.path(), State::Prepared);
             let container = spec().deploy.container;
-            let place = containers.place(container);
-            place.make().unwrap();
-            containers.engine.found.enters(&place).unwrap();
+            let work_dir = containers.work_dir(container);
+            work_dir.make().unwrap();
+            containers.engine.found.mark_awaited(&work_dir).unwrap();
             fs::write(&containers.engine.found.log, logged).unwrap();
             let runtime = thread::spawn(move || {
-                let mut site = Link::call(&place.root().join(SOCKET), None).unwrap();
+                let mut site = Link::call(&work_dir.root().join(SOCKET), None).unwrap();
                 site.say(&Said::Held { pid: 1 }).unwrap();
                 site.hear::<Order>(None).ok()
             });
-            assert_eq!(containers.entrance(container).await.unwrap().is_some(), is_kept, "{logged:?}");
+            assert_eq!(containers.pending_start(container).await.unwrap().is_some(), is_kept, "{logged:?}");
             drop(containers);
             assert_eq!(runtime.join().unwrap(), (!is_kept).then_some(Order::Cancel));
         }
@@ -330,15 +334,15 @@ mod tests {
     #[test]
     fn what_is_known_of_a_container_that_enters_outlives_an_upgrade() {
         let dir = tempfile::tempdir().unwrap();
-        let place = Place::of(dir.path(), spec().deploy.container);
-        place.make().unwrap();
+        let work_dir = WorkDir::of(dir.path(), spec().deploy.container);
+        work_dir.make().unwrap();
         let written = r#"{"id":"ab","state":"prepared","pid":null,"started_at":"","upper":"/upper","merged":null,
             "volumes":[["/data","/volume"]],"log":"/log","spec":"{}"}"#;
-        fs::write(place.root().join(AWAITED), written).unwrap();
-        let found = Container::entering(&place).unwrap().unwrap();
+        fs::write(work_dir.root().join(AWAITED), written).unwrap();
+        let found = Container::read_awaited(&work_dir).unwrap().unwrap();
         assert_eq!((found.id.as_str(), found.state), ("ab", State::Prepared));
         assert_eq!(found.volumes, [("/data".to_owned(), PathBuf::from("/volume"))]);
-        fs::write(place.root().join(AWAITED), "{}").unwrap();
-        assert!(matches!(Container::entering(&place), Err(ErrorKind::Io { .. })));
+        fs::write(work_dir.root().join(AWAITED), "{}").unwrap();
+        assert!(matches!(Container::read_awaited(&work_dir), Err(ErrorKind::Io { .. })));
     }
 }

@@ -19,16 +19,15 @@ use godwit_protocol::{Bytes, ContainerId, Hash};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::checkpoint_dir::{self, IMAGES, JSON_MAX, Mark};
-use super::pending_start::Entrance;
+use super::checkpoint_dir::{self, CheckpointInfo, IMAGES, JSON_MAX};
+use super::pending_start::PendingStart;
 use super::{Containers, millis, spec_dir};
 use crate::runtime::blocking::{QUICK, on_thread};
 use crate::runtime::disk::{self, read_at_most, read_json, write_json};
 use crate::runtime::engine::{Container, Engine, Starting};
-use crate::runtime::logs::transfer::{self, Ahead, Replay};
 use crate::runtime::migration::file_sync::{self, Incoming, Syncing, follow_log};
-use crate::runtime::migration::restore::{Arrival, News};
-use crate::runtime::migration::work_dir::Place;
+use crate::runtime::migration::restore::{PendingRestore, SourceEvent};
+use crate::runtime::migration::work_dir::WorkDir;
 use crate::runtime::{ErrorKind, Filled, Resumed, Spec, State};
 
 /// An engine that does not answer is asked again this often.
@@ -36,7 +35,7 @@ const AGAIN: Duration = Duration::from_secs(1);
 
 impl<E: Engine> Containers<E> {
     /// Until the container that runs here lacks nothing, and what came of its files is on disk.
-    pub(super) async fn fill_from(
+    pub(super) async fn complete_postcopy(
         &self,
         container: ContainerId,
         dir: PathBuf,
@@ -45,9 +44,9 @@ impl<E: Engine> Containers<E> {
         let Some(found) = self.find(container).await? else {
             // Somebody has removed it, as `docker rm --force` does. It needs no page any more, unless it was for one that will
             // never come.
-            let filled = self.give_pages(container, dir, pages, None, |_| ()).await?;
-            self.entrances().remove(&container);
-            self.arrives_at(container).clear();
+            let filled = self.fetch_pages(container, dir, pages, None, |_| ()).await?;
+            self.pending_starts().remove(&container);
+            self.target_work_dir(container).clear();
             return Ok(filled);
         };
         if found.spec()?.deploy.kind == Kind::Stateless {
@@ -56,13 +55,13 @@ impl<E: Engine> Containers<E> {
         if found.state == State::Prepared {
             return self.complete(container).await;
         }
-        let (place, cgroups) = (self.arrives_at(container), cgroups_of(&found));
+        let (work_dir, cgroups) = (self.target_work_dir(container), cgroups_of(&found));
         let (engine, handle, known) = (self.engine.clone(), tokio::runtime::Handle::current(), found.clone());
-        let silent = move |news| handle.block_on(stand(&engine, &known, news));
-        let filled = self.give_pages(container, dir, pages, found.pid, silent).await;
+        let silent = move |news| handle.block_on(pause_or_unpause(&engine, &known, news));
+        let filled = self.fetch_pages(container, dir, pages, found.pid, silent).await;
         if found.pid.is_some_and(|first| ran_out_of_memory(first, &cgroups)) {
             // Its source has what it lacked, and keeps it, however often this is asked.
-            let lost = place.lost();
+            let lost = work_dir.lost();
             fs::write(&lost, "").map_err(ErrorKind::io("write", &lost))?;
             return Err(ErrorKind::PagesLost);
         }
@@ -71,7 +70,7 @@ impl<E: Engine> Containers<E> {
             Err(cause) => match self.engine.inspect(&found.id).await?.state {
                 State::Running => return Err(cause),
                 // Its source keeps what it has of it.
-                _ if place.lost().exists() => return Err(ErrorKind::PagesLost),
+                _ if work_dir.lost().exists() => return Err(ErrorKind::PagesLost),
                 // By itself: it needs no page any more.
                 state => {
                     tracing::warn!(%container, ?state, %cause, "containers.ended_before_it_was_whole");
@@ -82,32 +81,32 @@ impl<E: Engine> Containers<E> {
         // Its source deletes its copy next, and the log with it.
         let folders = found.folders();
         on_thread(move || disk::sync(&folders)).await?;
-        let entrance = self.entrances().remove(&container);
-        if let Some(entrance) = entrance {
-            self.engine_answered(container, &entrance).await;
+        let pending = self.pending_starts().remove(&container);
+        if let Some(pending) = pending {
+            self.await_engine(container, &pending).await;
         }
         self.engine.settle(&found.id).await?;
-        place.clear();
+        work_dir.clear();
         Ok(filled)
     }
 
     /// Gives a container, whose first process is `first`, the pages that it lacks; `news` is told of its source.
-    async fn give_pages(
+    async fn fetch_pages(
         &self,
         container: ContainerId,
         dir: PathBuf,
         pages: PathBuf,
         first: Option<u32>,
-        news: impl FnMut(News) + Send + 'static,
+        news: impl FnMut(SourceEvent) + Send + 'static,
     ) -> Result<Filled, ErrorKind> {
-        let (known, place) = (self.entrances().get(&container).cloned(), self.arrives_at(container));
+        let (known, work_dir) = (self.pending_starts().get(&container).cloned(), self.target_work_dir(container));
         on_thread(move || {
-            let entrance = match known {
-                Some(entrance) => entrance,
-                None => Entrance::new(Arrival::open(place)?),
+            let pending = match known {
+                Some(pending) => pending,
+                None => PendingStart::new(PendingRestore::open(work_dir)?),
             };
-            let filled = entrance.arrival.fill(&dir.join(IMAGES), &pages, first, news)?;
-            let bytes = filled.wire_bytes + entrance.ahead_bytes.load(Ordering::Relaxed);
+            let filled = pending.restore.fill(&dir.join(IMAGES), &pages, first, news)?;
+            let bytes = filled.wire_bytes + pending.precopy_bytes.load(Ordering::Relaxed);
             Ok(Filled { bytes: Bytes(bytes), late_root: Hash(filled.late_root) })
         })
         .await
@@ -115,18 +114,18 @@ impl<E: Engine> Containers<E> {
 
     /// What is held here is given all that it lacks. What travels for it is counted when it runs.
     async fn complete(&self, container: ContainerId) -> Result<Filled, ErrorKind> {
-        let entrance = self.entrance(container).await?.ok_or(ErrorKind::NotRunning)?;
-        on_thread(move || entrance.arrival.complete()).await?;
+        let pending = self.pending_start(container).await?.ok_or(ErrorKind::NotRunning)?;
+        on_thread(move || pending.restore.complete()).await?;
         Ok(Filled::default())
     }
 }
 
 /// Half a state serves nobody: without its source the container stands, and the engine says so.
-async fn stand(engine: &impl Engine, found: &Container, news: News) {
+async fn pause_or_unpause(engine: &impl Engine, found: &Container, news: SourceEvent) {
     let id = found.id.as_str();
-    while let Err(cause) = engine.pause(id, news == News::SourceSilent).await {
+    while let Err(cause) = engine.pause(id, news == SourceEvent::SourceSilent).await {
         tracing::warn!(container = id, ?news, %cause, "containers.pages");
-        if news == News::SourceSilent {
+        if news == SourceEvent::SourceSilent {
             return;
         }
         // Nobody else has it go on. An engine that says that it does has answered.
@@ -194,7 +193,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut engine = containers(dir.path(), State::Running).engine;
         engine.found.pid = Some(first.id());
-        stand(&engine, &engine.found, News::SourceBack).await;
+        pause_or_unpause(&engine, &engine.found, SourceEvent::SourceBack).await;
         let state = fs::read_to_string(freezer).unwrap();
         // Else it could not be ended.
         thaw(std::slice::from_ref(&cgroup));
@@ -227,7 +226,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut containers = containers(dir.path(), State::Running);
         containers.engine.is_gone = true;
-        let filled = containers.fill_from(spec().deploy.container, PathBuf::new(), PathBuf::new()).await;
+        let filled = containers.complete_postcopy(spec().deploy.container, PathBuf::new(), PathBuf::new()).await;
         assert!(filled.is_ok(), "{filled:?}");
     }
 
@@ -236,11 +235,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let containers = containers(dir.path(), State::Ended { code: 137 });
         let container = spec().deploy.container;
-        let place = containers.arrives_at(container);
-        place.make().unwrap();
-        File::create(place.lost()).unwrap();
-        fs::remove_dir_all(place.root()).unwrap();
-        let fill = || containers.fill_from(container, PathBuf::new(), PathBuf::new());
+        let work_dir = containers.target_work_dir(container);
+        work_dir.make().unwrap();
+        File::create(work_dir.lost()).unwrap();
+        fs::remove_dir_all(work_dir.root()).unwrap();
+        let fill = || containers.complete_postcopy(container, PathBuf::new(), PathBuf::new());
         assert!(matches!(fill().await, Err(ErrorKind::PagesLost)));
         containers.stop_found(container).await.unwrap();
         assert!(!matches!(fill().await, Err(ErrorKind::PagesLost)));

@@ -1,7 +1,7 @@
 //! Out of this engine: freeze, thaw when it came to nothing, release.
 //!
 //! The engine learns of none of it: to it a frozen container runs, until it is released and has ended by a signal. So what
-//! is frozen is written down beside the container's sockets, [`Leaving`], and asked for before the engine is.
+//! is frozen is written down beside the container's sockets, [`FreezeRecord`], and asked for before the engine is.
 
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -16,77 +16,77 @@ use godwit_protocol::{Address, ContainerId, Millis};
 use oci_spec::runtime::Spec as Bundle;
 use serde::{Deserialize, Serialize};
 
-use super::checkpoint_dir::{self, IMAGES, Mark};
+use super::checkpoint_dir::{self, CheckpointInfo, IMAGES};
 use super::{Containers, millis};
 use crate::error::chain;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::disk::{free_bytes, read_json, write_json};
 use crate::runtime::engine::{Container, Engine};
-use crate::runtime::migration::dump::{self, Departure};
+use crate::runtime::migration::dump::{self, PreparedDump};
 use crate::runtime::migration::process::Init;
-use crate::runtime::migration::work_dir::Place;
+use crate::runtime::migration::work_dir::WorkDir;
 use crate::runtime::network::syn_hold;
 use crate::runtime::{ErrorKind, Frozen, NextHop, Resumed, Spec, State};
 
 /// What has been sent of a container's memory.
-pub(super) enum Ahead {
+pub(super) enum Precopy {
     /// It runs.
-    Copying(precopy::Sender),
+    Running(precopy::Sender),
     /// It is frozen, and the last of what was sent is on its way.
-    Told(precopy::Tail),
+    Finished(precopy::Tail),
 }
 
 /// Written before a container is stopped; gone when it runs again or is no more.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Leaving {
+pub(super) struct FreezeRecord {
     pub init: Init,
     /// In the engine's words: another run has another start.
     pub started_at: String,
 }
 
-impl Leaving {
+impl FreezeRecord {
     const FILE: &str = "leaving.json";
 
-    pub fn read(place: &Place) -> Result<Option<Self>, ErrorKind> {
-        read_json(&place.root().join(Self::FILE))
+    pub fn read(work_dir: &WorkDir) -> Result<Option<Self>, ErrorKind> {
+        read_json(&work_dir.root().join(Self::FILE))
     }
 
-    pub fn write(&self, place: &Place) -> Result<(), ErrorKind> {
-        write_json(&place.root().join(Self::FILE), self)
+    pub fn write(&self, work_dir: &WorkDir) -> Result<(), ErrorKind> {
+        write_json(&work_dir.root().join(Self::FILE), self)
     }
 }
 
 impl<E: Engine> Containers<E> {
     /// A stream on which the memory of a running container is sent ahead, in place of an earlier one.
-    pub(super) async fn ahead_of(&self, container: ContainerId, mode: Mode) -> Result<UnixStream, ErrorKind> {
+    pub(super) async fn start_precopy(&self, container: ContainerId, mode: Mode) -> Result<UnixStream, ErrorKind> {
         let found = self.expect(container).await?;
         if self.is_frozen(container) {
             return Err(ErrorKind::Frozen);
         }
-        let earlier = self.departures().remove(&container);
+        let earlier = self.precopies().remove(&container);
         let pid = found.pid.ok_or(ErrorKind::NotRunning)?;
         let ahead = move || {
             // Its end takes a while.
             drop(earlier);
-            dump::ahead(Init::of(pid)?, mode)
+            dump::start_precopy(Init::of(pid)?, mode)
         };
         let (stream, sender) = on_thread(ahead).await?;
-        self.departures().insert(container, Ahead::Copying(sender));
+        self.precopies().insert(container, Precopy::Running(sender));
         Ok(stream)
     }
 
     /// How long it would take to look once more and send what the target still lacks of memory that was sent ahead, as of the
     /// last look.
-    pub(super) fn left_of(&self, container: ContainerId) -> Option<Millis> {
-        let departures = self.departures();
-        let Some(Ahead::Copying(sender)) = departures.get(&container) else { return None };
+    pub(super) fn precopy_time_remaining(&self, container: ContainerId) -> Option<Millis> {
+        let precopies = self.precopies();
+        let Some(Precopy::Running(sender)) = precopies.get(&container) else { return None };
         let progress = sender.progress();
         let look = Millis(progress.look.as_millis().try_into().unwrap_or(u64::MAX));
         (progress.link > 0).then(|| look.plus(Millis(progress.remaining.saturating_mul(1000) / progress.link)))
     }
 
     /// A stream on which one of the trees of a running container is sent, and kept up to date.
-    pub(super) async fn files_of(&self, container: ContainerId) -> Result<UnixStream, ErrorKind> {
+    pub(super) async fn serve_files(&self, container: ContainerId) -> Result<UnixStream, ErrorKind> {
         let found = self.expect(container).await?;
         if self.is_frozen(container) {
             return Err(ErrorKind::Frozen);
@@ -98,8 +98,8 @@ impl<E: Engine> Containers<E> {
     }
 
     /// Nothing of it is sent any more. That takes a while.
-    pub(super) async fn forget_ahead(&self, container: ContainerId) -> Result<(), ErrorKind> {
-        let (ahead, files) = (self.departures().remove(&container), self.outgoing().remove(&container));
+    pub(super) async fn stop_precopy(&self, container: ContainerId) -> Result<(), ErrorKind> {
+        let (ahead, files) = (self.precopies().remove(&container), self.outgoing().remove(&container));
         on_thread(move || {
             drop((ahead, files));
             Ok(())
@@ -108,37 +108,37 @@ impl<E: Engine> Containers<E> {
     }
 
     pub(super) async fn thaw_from(&self, container: ContainerId) -> Result<Resumed, ErrorKind> {
-        self.forget_ahead(container).await?;
-        let place = self.place(container);
+        self.stop_precopy(container).await?;
+        let work_dir = self.work_dir(container);
         let Some(found) = self.find(container).await? else {
             // Somebody has removed it, to whom it had stopped: `docker system prune` does.
             self.set_frozen(container, false)?;
-            place.clear();
+            work_dir.clear();
             return Err(ErrorKind::Absent);
         };
         let spec = found.spec()?;
         let started = Instant::now();
-        let leaving = Leaving::read(&place);
-        let same_run = |leaving: &Leaving| leaving.started_at == found.started_at;
-        match (found.state, leaving) {
+        let record = FreezeRecord::read(&work_dir);
+        let same_run = |record: &FreezeRecord| record.started_at == found.started_at;
+        match (found.state, record) {
             (State::Prepared | State::Absent, _) => return Err(ErrorKind::NotRunning),
             // Held, or about to be; or it was let go already.
-            (_, Ok(Some(leaving))) if same_run(&leaving) => {
-                let at = place.clone();
-                if let Err(cause) = on_thread(move || dump::let_go(&at, leaving.init)).await {
+            (_, Ok(Some(record))) if same_run(&record) => {
+                let at = work_dir.clone();
+                if let Err(cause) = on_thread(move || dump::resume(&at, record.init)).await {
                     if matches!(cause, ErrorKind::StateLost { .. }) {
                         // Nothing is left to go on from: it may be started from its beginning.
                         self.set_frozen(container, false)?;
-                        place.clear();
+                        work_dir.clear();
                     }
                     return Err(cause);
                 }
             }
-            (State::Running, leaving) => {
-                let at = place.clone();
+            (State::Running, record) => {
+                let at = work_dir.clone();
                 if !on_thread(move || dump::dismiss(&at)).await? {
                     // If that cannot be read, nobody knows whether it stands.
-                    leaving?;
+                    record?;
                 }
             }
             (State::Ended { .. }, _) if spec.deploy.kind == Kind::Stateless && self.is_frozen(container) => {
@@ -150,57 +150,57 @@ impl<E: Engine> Containers<E> {
                 return Err(ErrorKind::AlreadyRan { code });
             }
         }
-        self.runs_here(&spec).await?;
-        place.clear();
+        self.mark_running(&spec).await?;
+        work_dir.clear();
         Ok(Resumed { copy_ms: Millis(0), start_ms: millis(started) })
     }
 
     pub(super) async fn release_ended(&self, container: ContainerId) -> Result<(), ErrorKind> {
-        let place = self.place(container);
+        let work_dir = self.work_dir(container);
         let found = self.find(container).await?;
-        let leaving = Leaving::read(&place)?;
+        let record = FreezeRecord::read(&work_dir)?;
         let runs = found.as_ref().is_some_and(|found| found.state == State::Running);
         // One that is marked as frozen was started by somebody since: a second copy.
-        if runs && leaving.is_none() && !self.is_frozen(container) {
+        if runs && record.is_none() && !self.is_frozen(container) {
             return Err(ErrorKind::StillRunning);
         }
         let deploy = found.and_then(|found| found.spec().ok()).map(|spec| spec.deploy);
         if let Some(deploy) = &deploy {
-            self.routes.keep_open(deploy.address, &deploy.ports).await;
+            self.routes.forward_ports(deploy.address, &deploy.ports).await;
         }
-        if let Some(leaving) = leaving {
-            let at = place.clone();
-            on_thread(move || dump::end(&at, leaving.init)).await?;
+        if let Some(record) = record {
+            let at = work_dir.clone();
+            on_thread(move || dump::kill(&at, record.init)).await?;
         }
-        self.forget_ahead(container).await?;
+        self.stop_precopy(container).await?;
         self.remove_found(container).await?;
         if let Some(deploy) = &deploy {
-            self.routes.give_way(deploy.address, &deploy.ports).await;
+            self.routes.prefer_local_listeners(deploy.address, &deploy.ports).await;
         }
-        place.clear();
+        work_dir.clear();
         Ok(())
     }
 
     /// A stream on which the memory of a frozen container is served.
-    pub(super) async fn pages_of(&self, container: ContainerId) -> Result<UnixStream, ErrorKind> {
-        let leaving = Leaving::read(&self.place(container))?.ok_or(ErrorKind::NotRunning)?;
-        let sent = match self.departures().get(&container) {
-            Some(Ahead::Told(tail)) => tail.sent(),
+    pub(super) async fn serve_pages(&self, container: ContainerId) -> Result<UnixStream, ErrorKind> {
+        let record = FreezeRecord::read(&self.work_dir(container))?.ok_or(ErrorKind::NotRunning)?;
+        let sent = match self.precopies().get(&container) {
+            Some(Precopy::Finished(tail)) => tail.sent(),
             _ => Arc::default(),
         };
-        on_thread(move || dump::pages(leaving.init, sent)).await
+        on_thread(move || dump::serve_pages(record.init, sent)).await
     }
 
     /// It is frozen no more, and packets reach it again.
-    pub(super) async fn runs_here(&self, spec: &Spec) -> Result<(), ErrorKind> {
+    pub(super) async fn mark_running(&self, spec: &Spec) -> Result<(), ErrorKind> {
         // First: a route that is set by the flag after this one would have them wait again, and nobody would let them in.
         let unmarked = self.set_frozen(spec.deploy.container, false);
         self.routes.set(spec.deploy.address, NextHop::Here).await?;
-        self.routes.has_ports(&spec.deploy.ports).await;
+        self.routes.claim_ports(&spec.deploy.ports).await;
         unmarked
     }
 
-    pub(super) async fn hold(&self, address: Address) -> Result<(), ErrorKind> {
+    pub(super) async fn hold_packets(&self, address: Address) -> Result<(), ErrorKind> {
         self.routes.set(address, NextHop::Nowhere).await
     }
 }
@@ -231,13 +231,13 @@ mod tests {
     #[test]
     fn what_is_known_of_a_container_that_leaves_outlives_an_upgrade() {
         let dir = tempfile::tempdir().unwrap();
-        let place = Place::of(dir.path(), spec().deploy.container);
-        place.make().unwrap();
+        let work_dir = WorkDir::of(dir.path(), spec().deploy.container);
+        work_dir.make().unwrap();
         let written = r#"{"init":{"pid":4711,"started":123456},"started_at":"2026-11-22T04:12:56Z"}"#;
-        fs::write(place.root().join(Leaving::FILE), written).unwrap();
-        let leaving = Leaving::read(&place).unwrap().unwrap();
-        assert_eq!(leaving.init, Init { pid: 4711, started: 123_456 });
-        assert_eq!(leaving.started_at, "2026-11-22T04:12:56Z");
+        fs::write(work_dir.root().join(FreezeRecord::FILE), written).unwrap();
+        let record = FreezeRecord::read(&work_dir).unwrap().unwrap();
+        assert_eq!(record.init, Init { pid: 4711, started: 123_456 });
+        assert_eq!(record.started_at, "2026-11-22T04:12:56Z");
     }
 
     #[tokio::test]
@@ -245,12 +245,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let containers = containers(dir.path(), State::Running);
         let container = spec().deploy.container;
-        let place = containers.place(container);
-        place.make().unwrap();
-        fs::write(place.root().join(Leaving::FILE), "{}").unwrap();
+        let work_dir = containers.work_dir(container);
+        work_dir.make().unwrap();
+        fs::write(work_dir.root().join(FreezeRecord::FILE), "{}").unwrap();
         let thawed = containers.thaw_from(container).await;
-        assert!(matches!(&thawed, Err(ErrorKind::Io { path, .. }) if path.ends_with(Leaving::FILE)), "{thawed:?}");
-        assert!(place.root().exists());
+        assert!(matches!(&thawed, Err(ErrorKind::Io { path, .. }) if path.ends_with(FreezeRecord::FILE)), "{thawed:?}");
+        assert!(work_dir.root().exists());
     }
 
     #[tokio::test]

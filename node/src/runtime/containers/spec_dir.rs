@@ -65,10 +65,10 @@ mod tests {
 
     #[test]
     fn a_specification_is_read_back_from_its_folder() {
-        let folder = tempfile::tempdir().unwrap();
-        spec().write(folder.path()).unwrap();
-        assert_eq!(Spec::read(folder.path(), ContainerId([7; 16])).unwrap(), spec());
-        let other = Spec::read(folder.path(), ContainerId([8; 16]));
+        let directory = tempfile::tempdir().unwrap();
+        spec().write(directory.path()).unwrap();
+        assert_eq!(Spec::read(directory.path(), ContainerId([7; 16])).unwrap(), spec());
+        let other = Spec::read(directory.path(), ContainerId([8; 16]));
         assert!(matches!(other, Err(ErrorKind::Spec(BadSpec::WrongContainer { .. }))));
     }
 }

@@ -23,16 +23,16 @@ use godwit_protocol::{Bytes, ContainerId, Hash};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::checkpoint_dir::{self, IMAGES, JSON_MAX, Mark};
-use super::pending_start::Entrance;
+use super::checkpoint_dir::{self, CheckpointInfo, IMAGES, JSON_MAX};
+use super::pending_start::PendingStart;
 use super::{Containers, millis, spec_dir};
 use crate::runtime::blocking::{QUICK, on_thread};
 use crate::runtime::disk::{self, read_at_most, read_json, write_json};
 use crate::runtime::engine::{Container, Engine, Starting};
-use crate::runtime::logs::transfer::{self, Ahead, Replay};
+use crate::runtime::logs::transfer::{self, LiveImport, Replay};
 use crate::runtime::migration::file_sync::{self, Incoming, Syncing, follow_log};
-use crate::runtime::migration::restore::{Arrival, News};
-use crate::runtime::migration::work_dir::Place;
+use crate::runtime::migration::restore::{PendingRestore, SourceEvent};
+use crate::runtime::migration::work_dir::WorkDir;
 use crate::runtime::{ErrorKind, Filled, Resumed, Spec, State};
 
 /// For how long memory is received ahead at most: 16 GB at 1 Gbit/s, several times.
@@ -45,8 +45,8 @@ const LAST_PAGES: Duration = Duration::from_millis(50);
 const KILLED: i64 = 137;
 
 impl<E: Engine> Containers<E> {
-    pub(super) fn arrives_at(&self, container: ContainerId) -> Place {
-        Place::arriving(&self.config.run, &self.config.state, container)
+    pub(super) fn target_work_dir(&self, container: ContainerId) -> WorkDir {
+        WorkDir::arriving(&self.config.run, &self.config.state, container)
     }
 
     pub(super) async fn prepare_from(
@@ -57,7 +57,7 @@ impl<E: Engine> Containers<E> {
     ) -> Result<Spec, ErrorKind> {
         let spec = Spec::read(&dir, container)?;
         // What an earlier life has begun may be given up by this, and its layer unmounted: all below sees it as it is then.
-        self.entrance(container).await?;
+        self.pending_start(container).await?;
         let is_new = match self.find(container).await? {
             None => true,
             Some(Container { state: State::Running, .. }) => return Err(ErrorKind::StillRunning),
@@ -76,14 +76,14 @@ impl<E: Engine> Containers<E> {
             let found = self.expect(container).await?;
             if found.merged.is_some() && found.upper().is_none() {
                 // Where this layer is can be seen only once it is mounted.
-                self.enter(container, &stdio).await?;
+                self.begin_start(container, &stdio).await?;
             }
             // From its start on the layer is mounted, and what lies there belongs to the kernel: files come before, if they can.
             self.receive_files(container, files.clone()).await?;
-            let entrance = self.enter(container, &stdio).await?;
-            if let Err(cause) = self.receive_log(container, Arc::clone(&entrance), files).await {
+            let pending = self.begin_start(container, &stdio).await?;
+            if let Err(cause) = self.receive_log(container, Arc::clone(&pending), files).await {
                 // Its engine has it in part, and begins again.
-                self.leave_entrance(container, &entrance).await;
+                self.cancel_start(container, &pending).await;
                 return Err(cause);
             }
             let merged = self.expect(container).await?.merged()?.clone();
@@ -96,7 +96,7 @@ impl<E: Engine> Containers<E> {
 
     /// Its files come into their places until little changes at the source, and are kept up to date from then on.
     async fn receive_files(&self, container: ContainerId, source: PathBuf) -> Result<(), ErrorKind> {
-        let is_mounted = self.entrance(container).await?.is_some();
+        let is_mounted = self.pending_start(container).await?.is_some();
         let (found, earlier) = (self.expect(container).await?, self.incoming().remove(&container));
         let mut files = on_thread(move || {
             drop(earlier);
@@ -114,28 +114,28 @@ impl<E: Engine> Containers<E> {
     async fn receive_log(
         &self,
         container: ContainerId,
-        entrance: Arc<Entrance>,
+        pending: Arc<PendingStart>,
         source: PathBuf,
     ) -> Result<(), ErrorKind> {
-        let (engine, found, place) = (self.engine.clone(), self.expect(container).await?, self.place(container));
+        let (engine, found, work_dir) = (self.engine.clone(), self.expect(container).await?, self.work_dir(container));
         on_thread(move || {
             // An earlier call has begun with it; after a restart the rest of it comes when the container stands.
-            if entrance.log().is_some() || transfer::is_begun(place.root()) {
+            if pending.log().is_some() || transfer::is_begun(work_dir.root()) {
                 return Ok(());
             }
-            let Some(replay) = entrance.replay(&engine, &found, &place)? else { return Ok(()) };
-            let (ahead, settling) = follow_log(replay, &source)?;
+            let Some(replay) = pending.replay(&engine, &found, &work_dir)? else { return Ok(()) };
+            let (precopy, settling) = follow_log(replay, &source)?;
             // From here on a discard ends it.
-            *entrance.log() = Some(ahead);
+            *pending.log() = Some(precopy);
             settling.wait()
         })
         .await
     }
 
     /// Receives memory of the container that still runs at the source, until that says that waiting longer would gain nothing.
-    pub(super) async fn receive_from(&self, container: ContainerId, source: PathBuf) -> Result<(), ErrorKind> {
+    pub(super) async fn receive_memory(&self, container: ContainerId, source: PathBuf) -> Result<(), ErrorKind> {
         // A stateless container does not wait.
-        let Some(entrance) = self.entrance(container).await? else { return Ok(()) };
+        let Some(pending) = self.pending_start(container).await? else { return Ok(()) };
         let most = self.expect(container).await?.spec()?.deploy.memory.0;
         on_thread(move || {
             let limits = precopy::Limits { bytes: most, patience: LAST_PAGES };
@@ -144,7 +144,7 @@ impl<E: Engine> Containers<E> {
             let receiver = precopy::Receiver::start(connection, limits)?;
             let settled = receiver.wait(scaled(PRECOPY));
             if settled? {
-                *entrance.ahead() = Some(receiver);
+                *pending.precopy() = Some(receiver);
             }
             Ok(())
         })
@@ -158,14 +158,14 @@ impl<E: Engine> Containers<E> {
         dir: PathBuf,
         pages: PathBuf,
     ) -> Result<(), ErrorKind> {
-        self.entrance(container).await?;
+        self.pending_start(container).await?;
         let found = self.expect(container).await?;
         let spec = found.spec()?;
         if found.state != State::Prepared {
             return Ok(());
         }
         // Before the source can know that it is ours: what it sends on then would go back and forth until it is dropped.
-        self.hold(spec.deploy.address).await?;
+        self.hold_packets(spec.deploy.address).await?;
         if spec.deploy.kind == Kind::Stateless {
             return Ok(());
         }
@@ -178,33 +178,33 @@ impl<E: Engine> Containers<E> {
         container: ContainerId,
         dir: PathBuf,
         pages: PathBuf,
-    ) -> Result<Arc<Entrance>, ErrorKind> {
-        let mark = Mark::read(&dir, container)?;
+    ) -> Result<Arc<PendingStart>, ErrorKind> {
+        let mark = CheckpointInfo::read(&dir, container)?;
         let stdio = mark.stdio.clone().ok_or_else(|| ErrorKind::Incomplete(dir.clone()))?;
-        let entrance = self.enter(container, &stdio).await?;
-        let (engine, restores, known) = (self.engine.clone(), Arc::clone(&entrance), found.clone());
-        let (files, place) = (self.incoming().remove(&container), self.place(container));
+        let pending = self.begin_start(container, &stdio).await?;
+        let (engine, restores, known) = (self.engine.clone(), Arc::clone(&pending), found.clone());
+        let (files, work_dir) = (self.incoming().remove(&container), self.work_dir(container));
         let restored = on_thread(move || {
             let began = Instant::now();
-            restores.ahead_bytes.fetch_add(files.as_ref().map_or(0, Incoming::bytes), Ordering::Relaxed);
+            restores.precopy_bytes.fetch_add(files.as_ref().map_or(0, Incoming::bytes), Ordering::Relaxed);
             let log = restores.log().take();
-            let mut replay = match log.map(Ahead::stop).transpose()? {
+            let mut replay = match log.map(LiveImport::stop).transpose()? {
                 Some(replay) => Some(replay),
-                None => restores.replay(&engine, &known, &place)?,
+                None => restores.replay(&engine, &known, &work_dir)?,
             };
             if let Some(replay) = &mut replay {
-                restores.ahead_bytes.fetch_add(replay.bytes(), Ordering::Relaxed);
-                *restores.syncing() = Some(checkpoint_dir::lay(&dir, &mark, &known, files, replay)?);
+                restores.precopy_bytes.fetch_add(replay.bytes(), Ordering::Relaxed);
+                *restores.syncing() = Some(checkpoint_dir::apply(&dir, &mark, &known, files, replay)?);
             }
             let laid = began.elapsed();
-            let ahead = restores.ahead().take();
-            let travelled = ahead.as_ref().map_or(0, |ahead| ahead.progress().0);
-            restores.ahead_bytes.fetch_add(travelled, Ordering::Relaxed);
-            let store = checkpoint_dir::pages_here(&dir, ahead)?;
+            let precopy = restores.precopy().take();
+            let travelled = precopy.as_ref().map_or(0, |precopy| precopy.progress().0);
+            restores.precopy_bytes.fetch_add(travelled, Ordering::Relaxed);
+            let store = checkpoint_dir::local_pages(&dir, precopy)?;
             let kept = began.elapsed();
             let images = dir.join(IMAGES);
             packed::unpack(&images).map_err(ErrorKind::io("unpack the images in", &images))?;
-            restores.arrival.restore(&images, &pages, store)?;
+            restores.restore.restore(&images, &pages, store)?;
             // The engine had all that time for it.
             replay.map_or(Ok(()), Replay::written)?;
             tracing::debug!(?laid, ?kept, restored = ?began.elapsed(), "containers.restored");
@@ -212,9 +212,9 @@ impl<E: Engine> Containers<E> {
         })
         .await;
         match restored {
-            Ok(()) => Ok(entrance),
+            Ok(()) => Ok(pending),
             Err(cause) => {
-                self.leave_entrance(container, &entrance).await;
+                self.cancel_start(container, &pending).await;
                 Err(cause)
             }
         }
@@ -227,10 +227,10 @@ impl<E: Engine> Containers<E> {
         pages: PathBuf,
     ) -> Result<Resumed, ErrorKind> {
         // What an earlier life has let run is the engine's by now.
-        self.entrance(container).await?;
+        self.pending_start(container).await?;
         let Some(found) = self.find(container).await? else {
             // One that ran, and that somebody has removed since, is not to be given back.
-            let ran = self.place(container).ran().exists();
+            let ran = self.work_dir(container).ran().exists();
             return Err(if ran { ErrorKind::AlreadyRan { code: KILLED } } else { ErrorKind::Absent });
         };
         let spec = found.spec()?;
@@ -248,22 +248,22 @@ impl<E: Engine> Containers<E> {
             self.let_packets_in(&spec).await?;
             return Ok(Resumed { start_ms: millis(started), ..Resumed::default() });
         }
-        self.hold(spec.deploy.address).await?;
-        let entrance = self.restored(&found, container, dir, pages).await?;
+        self.hold_packets(spec.deploy.address).await?;
+        let pending = self.restored(&found, container, dir, pages).await?;
         let copy_ms = millis(started);
-        let (releases, known) = (Arc::clone(&entrance), found.clone());
+        let (releases, known) = (Arc::clone(&pending), found.clone());
         if let Err(cause) = on_thread(move || releases.release(&known)).await {
             match cause {
                 // It may run. Whoever asks again finds out, as after a restart.
-                ErrorKind::Deadline(_) => drop(self.entrances().remove(&container)),
-                _ => self.leave_entrance(container, &entrance).await,
+                ErrorKind::Deadline(_) => drop(self.pending_starts().remove(&container)),
+                _ => self.cancel_start(container, &pending).await,
             }
             return Err(cause);
         }
         // It runs, whatever goes wrong below: from here on the engine is asked, which answers as soon as the runtime has told it.
-        let place = self.place(container);
-        Container::entered(&place);
-        let _ = fs::write(place.ran(), "");
+        let work_dir = self.work_dir(container);
+        Container::clear_awaited(&work_dir);
+        let _ = fs::write(work_dir.ran(), "");
         self.let_packets_in(&spec).await?;
         self.engine.adopt(&found.id).await;
         let start_ms = godwit_protocol::Millis(millis(started).0.saturating_sub(copy_ms.0));
@@ -273,22 +273,22 @@ impl<E: Engine> Containers<E> {
     /// Of a container that runs. If that fails, the restore has not: [`ErrorKind::Deadline`] has whoever resumes it ask again.
     async fn let_packets_in(&self, spec: &Spec) -> Result<(), ErrorKind> {
         let began = Instant::now();
-        self.runs_here(spec).await.map_err(|cause| {
+        self.mark_running(spec).await.map_err(|cause| {
             tracing::warn!(container = %spec.deploy.container, %cause, "containers.not_reached");
             ErrorKind::Deadline(began.elapsed())
         })
     }
 
-    pub(super) async fn discard_entered(&self, container: ContainerId, elsewhere: bool) -> Result<(), ErrorKind> {
-        let place = self.arrives_at(container);
+    pub(super) async fn discard_prepared(&self, container: ContainerId, elsewhere: bool) -> Result<(), ErrorKind> {
+        let work_dir = self.target_work_dir(container);
         let files = self.incoming().remove(&container);
         on_thread(move || {
             drop(files);
             Ok(())
         })
         .await?;
-        while let Some(entrance) = self.entrance(container).await? {
-            self.leave_entrance(container, &entrance).await;
+        while let Some(pending) = self.pending_start(container).await? {
+            self.cancel_start(container, &pending).await;
         }
         match self.find(container).await?.map(|found| found.state) {
             Some(State::Running) if !elsewhere => return Err(ErrorKind::StillRunning),
@@ -297,8 +297,8 @@ impl<E: Engine> Containers<E> {
         }
         on_thread(move || {
             // One that was to guard a restore which died with its site waits for hours.
-            pages::dismiss(&place.guard());
-            place.clear();
+            pages::dismiss(&work_dir.guard());
+            work_dir.clear();
             Ok(())
         })
         .await

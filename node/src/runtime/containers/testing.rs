@@ -12,7 +12,7 @@ use godwit_protocol::{Bytes, ContainerId, ImageId, MeshId};
 
 use super::Containers;
 use crate::runtime::config::{Config, EngineKind};
-use crate::runtime::engine::{Busy, Container, Engine, Starting};
+use crate::runtime::engine::{Container, Engine, Starting, UsageCounters};
 use crate::runtime::logs::output::Output;
 use crate::runtime::network::tunnel::Tunnel;
 use crate::runtime::network::{Range, Routes};
@@ -29,37 +29,37 @@ pub struct Idle {
 }
 
 /// The container of [`spec`], whose address is not one of this mesh: no test touches the machine's routes.
-pub fn containers(folder: &Path, state: State) -> Containers<Idle> {
+pub fn containers(directory: &Path, state: State) -> Containers<Idle> {
     let range = Range { network: Ipv4Addr::new(192, 0, 2, 0), prefix: 24, six: Ipv6Addr::UNSPECIFIED };
     let found = Container {
         id: "here".into(),
         state,
         pid: None,
         started_at: String::new(),
-        upper: Some(folder.join("upper")),
-        merged: Some(folder.join("merged")),
+        upper: Some(directory.join("upper")),
+        merged: Some(directory.join("merged")),
         volumes: Vec::new(),
-        log: folder.join("log"),
+        log: directory.join("log"),
         spec: Some(spec().to_json().unwrap()),
     };
     Containers {
-        choice: EngineKind::Runc,
+        kind: EngineKind::Runc,
         engine: Idle { found, is_starting: false, is_gone: false },
         config: Config {
-            state: folder.join("state"),
-            run: folder.to_owned(),
+            state: directory.join("state"),
+            run: directory.to_owned(),
             criu: PathBuf::new(),
             mesh: MeshId([1; 32]),
             range,
             tunnel: Tunnel::new().0,
         },
         routes: Routes::open(range).unwrap(),
-        entrances: Mutex::default(),
-        departures: Mutex::default(),
+        pending_starts: Mutex::default(),
+        precopies: Mutex::default(),
         outgoing: Mutex::default(),
         incoming: Mutex::default(),
-        before: Mutex::default(),
-        waited_for: Mutex::default(),
+        cpu_samples: Mutex::default(),
+        held_addresses: Mutex::default(),
     }
 }
 
@@ -125,7 +125,7 @@ impl Engine for Idle {
         connect(&Container, u32) -> ();
         settle(&str) -> ();
         logs(&Container, Logs) -> BoxStream<'static, Result<LogLine, ErrorKind>>;
-        usage() -> Vec<Busy>;
+        usage() -> Vec<UsageCounters>;
         memory_of(&str) -> Bytes;
     }
 }

@@ -106,7 +106,7 @@ fn tunnel() -> Check {
 
 pub(super) fn disk(name: &str, path: &Path, remedy: &str) -> Check {
     // A folder that is still to be made will be on the disk of the one it is made in.
-    let existing = path.ancestors().find(|folder| folder.exists()).unwrap_or(Path::new("/"));
+    let existing = path.ancestors().find(|directory| directory.exists()).unwrap_or(Path::new("/"));
     match nix::sys::statvfs::statvfs(existing) {
         Ok(stat) => {
             let free = stat.blocks_available().saturating_mul(stat.fragment_size());

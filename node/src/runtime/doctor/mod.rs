@@ -47,8 +47,8 @@ impl Check {
 }
 
 /// The engine, CRIU, the kernel, permissions, and the disk that holds `state`.
-pub async fn checks(choice: &EngineKind, criu: &Path, state: &Path) -> Vec<Check> {
-    let (mut checks, full) = match choice {
+pub async fn checks(kind: &EngineKind, criu: &Path, state: &Path) -> Vec<Check> {
+    let (mut checks, full) = match kind {
         EngineKind::Docker(socket) => (docker::checks(socket).await, PRUNE),
         EngineKind::Runc => (runc::checks().await, "free space, or use a larger disk"),
     };

@@ -19,9 +19,12 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 
 use super::logs::output::Output;
-use super::migration::file_sync::Place as Tree;
+use super::migration::file_sync::SyncRoot;
 use super::{ErrorKind, Layered, LogLine, Logs, Port, Protocol, Spec, State};
 use crate::error::chain;
+
+#[doc(hidden)]
+pub use crate::compat::engine::*;
 
 /// The answer of an engine that was asked to start a container whose images are still to come.
 pub type Starting = JoinHandle<Result<(), ErrorKind>>;
@@ -137,7 +140,7 @@ pub trait Engine: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<BoxStream<'static, Result<LogLine, ErrorKind>>, ErrorKind>> + Send;
 
     /// What the running containers use.
-    fn usage(&self) -> impl Future<Output = Result<Vec<Busy>, ErrorKind>> + Send;
+    fn usage(&self) -> impl Future<Output = Result<Vec<UsageCounters>, ErrorKind>> + Send;
 
     /// The memory of one that runs, without page cache.
     fn memory_of(&self, id: &str) -> impl Future<Output = Result<Bytes, ErrorKind>> + Send;
@@ -145,7 +148,7 @@ pub trait Engine: Clone + Send + Sync + 'static {
 
 /// What one running container has used so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Busy {
+pub struct UsageCounters {
     /// Which.
     pub container: ContainerId,
     /// Of the processors, since it was started.
@@ -207,10 +210,10 @@ impl Container {
     ///
     /// # Errors
     /// [`ErrorKind::Unsupported`] if its root file system is no overlay.
-    pub fn trees(&self) -> Result<Vec<Tree>, ErrorKind> {
+    pub fn trees(&self) -> Result<Vec<SyncRoot>, ErrorKind> {
         let upper = self.upper().ok_or_else(not_overlay)?;
-        let layer = Tree { path: upper, form: Form::Overlay };
-        let volumes = self.volumes.iter().map(|(_, path)| Tree { path: path.clone(), form: Form::Plain });
+        let layer = SyncRoot { path: upper, form: Form::Overlay };
+        let volumes = self.volumes.iter().map(|(_, path)| SyncRoot { path: path.clone(), form: Form::Plain });
         Ok([layer].into_iter().chain(volumes).collect())
     }
 

@@ -206,7 +206,7 @@ mod tests {
     }
 
     /// An image of these layers in a folder.
-    fn folder(layers: &[&[u8]]) -> (tempfile::TempDir, ImageId) {
+    fn directory(layers: &[&[u8]]) -> (tempfile::TempDir, ImageId) {
         let dir = tempfile::tempdir().unwrap();
         let ids: Vec<String> = layers.iter().map(|layer| format!("sha256:{}", LayerId(sha256(layer)))).collect();
         let configuration = serde_json::json!({ "os": "linux", "rootfs": { "type": "layers", "diff_ids": ids } });
@@ -230,7 +230,7 @@ mod tests {
 
     #[test]
     fn an_image_survives_an_archive_and_nothing_else_comes_with_it() {
-        let (from, image) = folder(&[b"base", b"", b"top", b""]);
+        let (from, image) = directory(&[b"base", b"", b"top", b""]);
         fs::write(from.path().join("stray"), "another image").unwrap();
         let mut archive = Vec::new();
         pack(image, from.path(), &mut archive).unwrap();
@@ -245,7 +245,7 @@ mod tests {
 
     #[test]
     fn a_layer_that_was_packed_is_what_was_packed() {
-        let (dir, image) = folder(&[b"base", b"top"]);
+        let (dir, image) = directory(&[b"base", b"top"]);
         let name = |layer: &[u8]| LayerId(sha256(layer)).to_string();
         let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         gzip.write_all(b"base").unwrap();
@@ -262,7 +262,7 @@ mod tests {
 
     #[test]
     fn layers_that_the_engine_has_may_lack_in_its_archive_and_not_in_what_is_saved() {
-        let (dir, image) = folder(&[b"base", b"top"]);
+        let (dir, image) = directory(&[b"base", b"top"]);
         let base = LayerId(sha256(b"base"));
         fs::remove_file(dir.path().join(base.to_string())).unwrap();
         let mut archive = Vec::new();
@@ -274,7 +274,7 @@ mod tests {
 
     #[test]
     fn another_image_or_layer_is_refused_by_name() {
-        let (dir, image) = folder(&[b"base"]);
+        let (dir, image) = directory(&[b"base"]);
         let base = LayerId(sha256(b"base"));
         fs::write(dir.path().join(base.to_string()), "BASE").unwrap();
         assert!(why(check(image, &[base].into(), dir.path())).contains("something else"));
@@ -287,7 +287,7 @@ mod tests {
             fs::write(dir.path().join(image.to_string()), nonsense).unwrap();
             why(layers(image, dir.path()));
         }
-        let (deep, image) = folder(&[&b"x"[..]; MAX_LAYERS + 1]);
+        let (deep, image) = directory(&[&b"x"[..]; MAX_LAYERS + 1]);
         assert!(why(layers(image, deep.path())).contains("129 layers"));
     }
 

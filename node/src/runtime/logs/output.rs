@@ -19,7 +19,7 @@ use crate::runtime::{ErrorKind, logs};
 const WRITING: Duration = Duration::from_micros(500);
 
 /// For how long an engine may take to write down what it was told.
-pub(super) const PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const ENGINE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Where an engine takes what a container has written elsewhere, and the log that comes of it.
 #[derive(Debug)]
@@ -69,10 +69,19 @@ impl Output {
         let mut log = Follower::new(log.to_owned());
         // What is there was said in an earlier life.
         let last = last_of(&mut log)?;
-        Ok(Self { to, log, last, due: 0, begun: [false; 2], is_error: false, turns: 0, patience: scaled(PATIENCE) })
+        Ok(Self {
+            to,
+            log,
+            last,
+            due: 0,
+            begun: [false; 2],
+            is_error: false,
+            turns: 0,
+            patience: scaled(ENGINE_TIMEOUT),
+        })
     }
 
-    pub(super) fn say(&mut self, logged: &Logged) -> io::Result<()> {
+    pub(super) fn write_logged(&mut self, logged: &Logged) -> io::Result<()> {
         if logged.line.stderr != self.is_error && matches!(self.to, To::Streams(_)) {
             self.turn()?;
         }

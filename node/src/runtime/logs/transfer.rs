@@ -29,7 +29,7 @@ use std::time::{Duration, Instant};
 use godwit_deadline::scaled;
 use godwit_layer::SessionError;
 
-use super::output::{Output, PATIENCE, last_of};
+use super::output::{ENGINE_TIMEOUT, Output, last_of};
 use super::{Follower, Logged, flush};
 use crate::runtime::{ErrorKind, logs};
 
@@ -112,20 +112,20 @@ fn write_line(to: &mut impl Write, line: &[u8]) -> io::Result<()> {
 
 /// How far an engine has written down what it was told.
 #[derive(Debug, Default)]
-struct Said {
+struct ImportProgress {
     /// The last line of that as the source's engine has written it; empty before the first.
-    told: Vec<u8>,
+    source_line: Vec<u8>,
     /// The same line in the log here.
     written: Vec<u8>,
 }
 
-impl Said {
+impl ImportProgress {
     const FILE: &str = "said";
 
-    fn read(place: &Path) -> Self {
-        let lines = fs::read(place.join(Self::FILE)).unwrap_or_default();
+    fn read(work_dir: &Path) -> Self {
+        let lines = fs::read(work_dir.join(Self::FILE)).unwrap_or_default();
         let mut lines = lines.split(|byte| *byte == b'\n').map(<[u8]>::to_vec);
-        Self { told: lines.next().unwrap_or_default(), written: lines.next().unwrap_or_default() }
+        Self { source_line: lines.next().unwrap_or_default(), written: lines.next().unwrap_or_default() }
     }
 
     /// Whether a log ends there.
@@ -134,17 +134,17 @@ impl Said {
         Ok(last == self.written)
     }
 
-    fn write(&self, place: &Path) -> io::Result<()> {
-        let (file, beside) = (place.join(Self::FILE), place.join("said.new"));
-        fs::write(&beside, [self.told.as_slice(), b"\n", &self.written].concat())?;
+    fn write(&self, work_dir: &Path) -> io::Result<()> {
+        let (file, beside) = (work_dir.join(Self::FILE), work_dir.join("said.new"));
+        fs::write(&beside, [self.source_line.as_slice(), b"\n", &self.written].concat())?;
         fs::rename(beside, file)
     }
 }
 
 /// Whether a history has begun to be said here.
 #[must_use]
-pub fn is_begun(place: &Path) -> bool {
-    !Said::read(place).told.is_empty()
+pub fn is_begun(work_dir: &Path) -> bool {
+    !ImportProgress::read(work_dir).source_line.is_empty()
 }
 
 /// Whether the log of a container that waits since an earlier life ends where that life knew it written. If not, more may be on its
@@ -152,20 +152,20 @@ pub fn is_begun(place: &Path) -> bool {
 ///
 /// # Errors
 /// [`ErrorKind::Io`].
-pub fn is_settled(log: &Path, place: &Path) -> Result<bool, ErrorKind> {
-    Ok(!place.join(DUE).exists() && Said::read(place).is_all_of(log)?)
+pub fn is_settled(log: &Path, work_dir: &Path) -> Result<bool, ErrorKind> {
+    Ok(!work_dir.join(DUE).exists() && ImportProgress::read(work_dir).is_all_of(log)?)
 }
 
 /// An engine that is about to start a container anew has no log of it: what it had written down is kept, for [`Replay::new`].
 ///
 /// # Errors
 /// [`ErrorKind::Io`].
-pub fn begin_again(log: &Path, place: &Path) -> Result<(), ErrorKind> {
-    let (said, again) = (Said::read(place), place.join(AGAIN));
+pub fn begin_again(log: &Path, work_dir: &Path) -> Result<(), ErrorKind> {
+    let (progress, again) = (ImportProgress::read(work_dir), work_dir.join(AGAIN));
     // Else it began again before, and has not come as far as it was.
-    if !said.told.is_empty() && (!again.exists() || said.is_all_of(log)?) {
+    if !progress.source_line.is_empty() && (!again.exists() || progress.is_all_of(log)?) {
         let beside = again.with_extension("new");
-        keep_until(&said.written, log, &beside)
+        keep_until(&progress.written, log, &beside)
             .and_then(|()| fs::rename(&beside, &again))
             .map_err(ErrorKind::io("keep the log in", &again))?;
     }
@@ -194,7 +194,7 @@ pub struct Replay {
     /// The last line that was said, as the source's engine has written it; empty before the first.
     last: Vec<u8>,
     /// Where it is noted what is written down, for a later life of this process.
-    place: PathBuf,
+    work_dir: PathBuf,
     /// What has come while the container ran.
     bytes: u64,
 }
@@ -204,18 +204,19 @@ impl Replay {
     ///
     /// # Errors
     /// [`ErrorKind::Io`].
-    pub fn new(mut output: Output, place: &Path) -> Result<Self, ErrorKind> {
-        let (said, again) = (Said::read(place), place.join(AGAIN));
+    pub fn new(mut output: Output, work_dir: &Path) -> Result<Self, ErrorKind> {
+        let (progress, again) = (ImportProgress::read(work_dir), work_dir.join(AGAIN));
         // Else all of it is there.
-        if output.last != said.written && again.exists() {
+        if output.last != progress.written && again.exists() {
             let mut say = || {
                 let mut lines = BufReader::new(File::open(&again)?).split(b'\n');
-                lines.try_for_each(|line| Logged::parse(&line?).map_or(Ok(()), |logged| output.say(&logged)))?;
+                lines
+                    .try_for_each(|line| Logged::parse(&line?).map_or(Ok(()), |logged| output.write_logged(&logged)))?;
                 output.finish()
             };
             say().map_err(ErrorKind::io("log once more what is in", &again))?;
         }
-        Ok(Self { output, last: said.told, place: place.to_owned(), bytes: 0 })
+        Ok(Self { output, last: progress.source_line, work_dir: work_dir.to_owned(), bytes: 0 })
     }
 
     /// How many bytes have come while the container ran.
@@ -233,15 +234,16 @@ impl Replay {
         self.output.turns = 0;
         let open = || File::open(from).map(|file| BufReader::new(file).split(b'\n'));
         let mut say = || {
-            File::create(self.place.join(DUE))?;
+            File::create(self.work_dir.join(DUE))?;
             let mut lines = open()?;
             if !self.last.is_empty() {
-                let said = open()?.enumerate().filter(|(_, line)| line.as_ref().is_ok_and(|line| *line == self.last));
-                if let Some((last, _)) = said.last() {
+                let progress =
+                    open()?.enumerate().filter(|(_, line)| line.as_ref().is_ok_and(|line| *line == self.last));
+                if let Some((last, _)) = progress.last() {
                     lines.nth(last);
                 }
             }
-            lines.try_for_each(|line| self.say(line?))?;
+            lines.try_for_each(|line| self.write_logged(line?))?;
             self.output.finish()
         };
         say().map_err(ErrorKind::io("log once more what is in", from))
@@ -255,9 +257,9 @@ impl Replay {
         self.settle().map_err(ErrorKind::Log)
     }
 
-    fn say(&mut self, line: Vec<u8>) -> io::Result<()> {
+    fn write_logged(&mut self, line: Vec<u8>) -> io::Result<()> {
         if let Some(logged) = Logged::parse(&line) {
-            self.output.say(&logged)?;
+            self.output.write_logged(&logged)?;
             self.last = line;
         }
         Ok(())
@@ -267,8 +269,8 @@ impl Replay {
     fn settle(&mut self) -> io::Result<()> {
         self.output.finish()?;
         self.output.written()?;
-        Said { told: self.last.clone(), written: self.output.last.clone() }.write(&self.place)?;
-        [AGAIN, DUE].into_iter().try_for_each(|note| match fs::remove_file(self.place.join(note)) {
+        ImportProgress { source_line: self.last.clone(), written: self.output.last.clone() }.write(&self.work_dir)?;
+        [AGAIN, DUE].into_iter().try_for_each(|note| match fs::remove_file(self.work_dir.join(note)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         })
@@ -292,7 +294,7 @@ impl Replay {
             }
             bytes += line.len() + 1;
             self.bytes += line.len() as u64 + 1;
-            self.say(line).map_err(Broken::Engine)?;
+            self.write_logged(line).map_err(Broken::Engine)?;
         }
     }
 }
@@ -314,12 +316,12 @@ impl From<SessionError> for Broken {
 
 /// A history that comes while the container runs at the source.
 #[derive(Debug)]
-pub struct Ahead {
+pub struct LiveImport {
     stream: UnixStream,
     ended: mpsc::Receiver<Result<Replay, ErrorKind>>,
 }
 
-impl Ahead {
+impl LiveImport {
     /// Follows the log that the source serves on `stream`.
     ///
     /// # Errors
@@ -354,11 +356,11 @@ impl Ahead {
     pub fn stop(self) -> Result<Replay, ErrorKind> {
         // The other side may have done so.
         let _ = self.stream.shutdown(Shutdown::Both);
-        self.ended.recv_timeout(scaled(PATIENCE)).map_err(|_| ErrorKind::Deadline(scaled(PATIENCE)))?
+        self.ended.recv_timeout(scaled(ENGINE_TIMEOUT)).map_err(|_| ErrorKind::Deadline(scaled(ENGINE_TIMEOUT)))?
     }
 }
 
-impl Drop for Ahead {
+impl Drop for LiveImport {
     fn drop(&mut self) {
         let _ = self.stream.shutdown(Shutdown::Both);
     }
@@ -391,11 +393,11 @@ fn follow(
 ) -> Broken {
     let (mut from, mut count) = (BufReader::new(stream), 0);
     loop {
-        let told = replay.batch(&mut from).and_then(|bytes| {
+        let source_line = replay.batch(&mut from).and_then(|bytes| {
             (&mut &*stream).write_all(&[0]).map_err(SessionError::from)?;
             Ok(bytes)
         });
-        match told {
+        match source_line {
             Ok(bytes) => {
                 count += 1;
                 if bytes < BATCH || count == BATCHES_MAX {
@@ -421,7 +423,7 @@ mod tests {
 
     /// Two ends of one container's log.
     struct Sites {
-        folder: tempfile::TempDir,
+        directory: tempfile::TempDir,
         source: File,
         /// The target's disk: what its engine is told then, it loses.
         full: Arc<AtomicBool>,
@@ -429,13 +431,13 @@ mod tests {
 
     impl Sites {
         fn new() -> Self {
-            let folder = tempfile::tempdir().unwrap();
-            let source = File::create(folder.path().join("log")).unwrap();
-            Self { folder, source, full: Arc::default() }
+            let directory = tempfile::tempdir().unwrap();
+            let source = File::create(directory.path().join("log")).unwrap();
+            Self { directory, source, full: Arc::default() }
         }
 
         fn path(&self, name: &str) -> PathBuf {
-            self.folder.path().join(name)
+            self.directory.path().join(name)
         }
 
         /// As Docker logs it.
@@ -459,20 +461,20 @@ mod tests {
             let pipes = [("output", "stdout"), ("errors", "stderr")].map(|(name, stream)| {
                 let (read, write) = io::pipe().unwrap();
                 let append = |name| File::options().create(true).append(true).open(self.path(name)).unwrap();
-                let (mut said, mut log, full) = (append(name), append(ENGINE), Arc::clone(&self.full));
+                let (mut progress, mut log, full) = (append(name), append(ENGINE), Arc::clone(&self.full));
                 thread::spawn(move || {
                     for line in BufReader::new(read).lines().map_while(Result::ok) {
                         if full.load(Relaxed) {
                             continue;
                         }
-                        writeln!(said, "{line}").unwrap();
+                        writeln!(progress, "{line}").unwrap();
                         let line = serde_json::json!({"log": line + "\n", "stream": stream, "time": "t"});
                         log.write_all(format!("{line}\n").as_bytes()).unwrap();
                     }
                 });
                 File::from(OwnedFd::from(write))
             });
-            Replay::new(Output::streams(pipes, &self.path(ENGINE)).unwrap(), self.folder.path()).unwrap()
+            Replay::new(Output::streams(pipes, &self.path(ENGINE)).unwrap(), self.directory.path()).unwrap()
         }
 
         fn follow(&self) -> Follower {
@@ -481,10 +483,10 @@ mod tests {
 
         /// The engine starts its container anew.
         fn begin_again(&self) {
-            begin_again(&self.path(ENGINE), self.folder.path()).unwrap();
+            begin_again(&self.path(ENGINE), self.directory.path()).unwrap();
             assert!(!self.path(ENGINE).exists());
-            for said in ["output", "errors"] {
-                fs::remove_file(self.path(said)).unwrap();
+            for progress in ["output", "errors"] {
+                fs::remove_file(self.path(progress)).unwrap();
             }
         }
 
@@ -498,15 +500,15 @@ mod tests {
 
         /// All numbers up to `end` were said at the target, once and in their order.
         fn check(&self, end: u32) {
-            let said = |name| fs::read_to_string(self.path(name)).unwrap();
+            let progress = |name| fs::read_to_string(self.path(name)).unwrap();
             let lines = |errors: bool| {
                 (0..end)
                     .filter(|number| number.is_multiple_of(10) == errors)
                     .map(|n| format!("{n}\n"))
                     .collect::<String>()
             };
-            assert_eq!(said("output"), lines(false));
-            assert_eq!(said("errors"), lines(true));
+            assert_eq!(progress("output"), lines(false));
+            assert_eq!(progress("errors"), lines(true));
         }
     }
 
@@ -523,7 +525,7 @@ mod tests {
         sites.write(30_000..60_000);
         let (ours, theirs) = UnixStream::pair().unwrap();
         let (stop, source) = serve(sites.follow(), theirs);
-        let (ahead, settling) = Ahead::start(sites.replay(), ours).unwrap();
+        let (ahead, settling) = LiveImport::start(sites.replay(), ours).unwrap();
         settling.wait().unwrap();
         sites.check(60_000);
         sites.turn();
@@ -542,10 +544,10 @@ mod tests {
         sites.write(0..100);
         let (ours, theirs) = UnixStream::pair().unwrap();
         let (_stop, _source) = serve(sites.follow(), theirs);
-        let (_ahead, settling) = Ahead::start(sites.replay(), ours).unwrap();
+        let (_ahead, settling) = LiveImport::start(sites.replay(), ours).unwrap();
         settling.wait().unwrap();
-        let [said, written] = [ENGINE, "log"].map(|log| fs::read_to_string(sites.path(log)).unwrap());
-        assert_eq!(said, written);
+        let [progress, written] = [ENGINE, "log"].map(|log| fs::read_to_string(sites.path(log)).unwrap());
+        assert_eq!(progress, written);
     }
 
     #[test]
@@ -554,7 +556,7 @@ mod tests {
         let pipes = ["output", "errors"].map(|name| File::create(dir.path().join(name)).unwrap());
         let mut output = Output::streams(pipes, &dir.path().join(ENGINE)).unwrap();
         for line in [&b"t stderr F one"[..], b"t stdout F two"] {
-            output.say(&Logged::parse(line).unwrap()).unwrap();
+            output.write_logged(&Logged::parse(line).unwrap()).unwrap();
         }
         assert_eq!(fs::read_to_string(dir.path().join("errors")).unwrap(), "one\n");
     }
@@ -565,7 +567,7 @@ mod tests {
         sites.write(0..10);
         let (ours, theirs) = UnixStream::pair().unwrap();
         let (stop, source) = serve(sites.follow(), theirs);
-        let (ahead, settling) = Ahead::start(sites.replay(), ours).unwrap();
+        let (ahead, settling) = LiveImport::start(sites.replay(), ours).unwrap();
         settling.wait().unwrap();
         drop((ahead, stop));
         assert!(source.join().unwrap().is_none());
@@ -600,14 +602,14 @@ mod tests {
             let log = fs::read(sites.path(ENGINE)).unwrap();
             let logged = log.split(|byte| *byte == b'\n').filter_map(Logged::parse);
             assert_eq!(logged.flat_map(|logged| logged.line.bytes).collect::<Vec<_>>(), b"one\ntw");
-            assert!(is_settled(&sites.path(ENGINE), sites.folder.path()).unwrap());
+            assert!(is_settled(&sites.path(ENGINE), sites.directory.path()).unwrap());
         }
     }
 
     #[test]
     fn what_an_engine_lost_it_is_told_again() {
         let mut sites = Sites::new();
-        let settled = |sites: &Sites| is_settled(&sites.path(ENGINE), sites.folder.path()).unwrap();
+        let settled = |sites: &Sites| is_settled(&sites.path(ENGINE), sites.directory.path()).unwrap();
         sites.write(0..10);
         sites.stand(sites.follow(), sites.replay());
         assert!(settled(&sites));
@@ -639,7 +641,7 @@ mod tests {
         replay.rest(&sites.path("kept")).unwrap();
         replay.output.written().unwrap();
         drop(replay);
-        assert!(!is_settled(&sites.path(ENGINE), sites.folder.path()).unwrap());
+        assert!(!is_settled(&sites.path(ENGINE), sites.directory.path()).unwrap());
         sites.begin_again();
         sites.stand(sites.follow(), sites.replay());
         sites.check(20);
@@ -654,7 +656,7 @@ mod tests {
         keep(sites.follow(), &sites.path("kept")).unwrap();
         sites.full.store(true, Relaxed);
         sites.replay().rest(&sites.path("kept")).unwrap();
-        assert!(!is_settled(&sites.path(ENGINE), sites.folder.path()).unwrap());
+        assert!(!is_settled(&sites.path(ENGINE), sites.directory.path()).unwrap());
     }
 
     #[test]
@@ -666,7 +668,7 @@ mod tests {
         let (_stop, source) = serve(sites.follow(), theirs);
         let mut replay = sites.replay();
         replay.output.patience = Duration::ZERO;
-        let (_ahead, settling) = Ahead::start(replay, ours).unwrap();
+        let (_ahead, settling) = LiveImport::start(replay, ours).unwrap();
         assert!(matches!(settling.wait(), Err(ErrorKind::Log(_))));
         assert!(source.join().unwrap().is_none(), "the source keeps all of it");
     }
@@ -675,7 +677,7 @@ mod tests {
     fn a_line_without_an_end_is_refused() {
         let sites = Sites::new();
         let (ours, mut theirs) = UnixStream::pair().unwrap();
-        let (ahead, settling) = Ahead::start(sites.replay(), ours).unwrap();
+        let (ahead, settling) = LiveImport::start(sites.replay(), ours).unwrap();
         let endless = vec![b'x'; usize::try_from(LINE_MAX).unwrap() + 1];
         // It hangs up before it has read all of it.
         let _ = theirs.write_all(&endless);

@@ -2,7 +2,7 @@
 //! it lies, and they are let go or ended.
 //!
 //! Who holds them is a process of its own ([`holder`](godwit_checkpoint::criu::holder)): nobody's death lets them run. Its
-//! socket in the container's [`Place`] is how a site that was restarted finds it again.
+//! socket in the container's [`WorkDir`] is how a site that was restarted finds it again.
 //!
 //! All calls block.
 
@@ -31,9 +31,9 @@ use procfs::process::Process;
 use serde::{Deserialize, Serialize};
 
 use super::helpers;
-use super::preflight::has_objects;
+use super::preflight::has_sysv_objects;
 use super::process::{Init, by_descriptor, descriptors, find};
-use super::work_dir::Place;
+use super::work_dir::WorkDir;
 use crate::runtime::ErrorKind;
 use crate::runtime::blocking::in_namespace;
 
@@ -48,32 +48,32 @@ const SETTLING: Duration = Duration::from_secs(10);
 
 /// A holder with a CRIU that waits for its request.
 #[derive(Debug)]
-pub struct Departure {
+pub struct PreparedDump {
     holder: Holder,
     /// Of the container. It has no System V objects that would have to travel.
-    without_objects: Option<u32>,
+    without_sysv_objects: Option<u32>,
 }
 
-impl Departure {
+impl PreparedDump {
     /// Starts both, and has CRIU do what it can while the container runs, right before that is captured.
     ///
     /// # Errors
     /// [`ErrorKind::Frozen`] if a dump of this container is held already; [`ErrorKind::Checkpoint`] if one of them does not start.
-    pub fn ready(place: &Place, criu: &Path, dump: &Dump) -> Result<Self, ErrorKind> {
-        place.make()?;
-        let socket = place.holder();
+    pub fn ready(work_dir: &WorkDir, criu: &Path, dump: &Dump) -> Result<Self, ErrorKind> {
+        work_dir.make()?;
+        let socket = work_dir.holder();
         if let Ok(mut holder) = Holder::connect(&socket) {
             match holder.status(soon(SETTLING))? {
                 Status::Held { .. } | Status::Killed { .. } => return Err(ErrorKind::Frozen),
                 Status::Idle | Status::Committed | Status::Aborted => holder.quit(soon(SETTLING))?,
             }
         }
-        let without_objects = (!has_objects(dump.pid)?).then_some(dump.pid);
-        let shared = NAMESPACES.into_iter().filter(|name| *name != IPC || without_objects.is_some());
+        let without_sysv_objects = (!has_sysv_objects(dump.pid)?).then_some(dump.pid);
+        let shared = NAMESPACES.into_iter().filter(|name| *name != IPC || without_sysv_objects.is_some());
         let criu = Criu::at(criu).in_namespaces(shared.map(|name| format!("/proc/{}/ns/{name}", dump.pid)));
         let mut holder = Holder::start(helpers::hold(&socket), &socket, &criu, soon(STARTING))?;
         holder.ready(dump, soon(CAPTURING))?;
-        Ok(Self { holder, without_objects })
+        Ok(Self { holder, without_sysv_objects })
     }
 
     /// Captures the container and holds it: it stands when this returns, and its images are complete but for its memory.
@@ -82,7 +82,7 @@ impl Departure {
     /// [`ErrorKind::Criu`] says what cannot be captured; the container runs on.
     pub fn capture(mut self) -> Result<(), ErrorKind> {
         match self.holder.hold(soon(CAPTURING)) {
-            Ok(_) if self.without_objects.map_or(Ok(false), has_objects)? => {
+            Ok(_) if self.without_sysv_objects.map_or(Ok(false), has_sysv_objects)? => {
                 self.holder.abort(soon(SETTLING))?;
                 Err(ErrorKind::Criu {
                     reason: "it made System V objects as it was captured; the next time they travel".into(),
@@ -100,8 +100,8 @@ impl Departure {
 
 /// Whether the container is captured and held.
 #[must_use]
-pub fn is_held(place: &Place) -> bool {
-    let status = Holder::connect(&place.holder()).and_then(|mut holder| holder.status(soon(SETTLING)));
+pub fn is_held(work_dir: &WorkDir) -> bool {
+    let status = Holder::connect(&work_dir.holder()).and_then(|mut holder| holder.status(soon(SETTLING)));
     matches!(status, Ok(Status::Held { .. } | Status::Killed { .. }))
 }
 
@@ -109,8 +109,8 @@ pub fn is_held(place: &Place) -> bool {
 ///
 /// # Errors
 /// [`ErrorKind::StateLost`] if its processes are gone.
-pub fn let_go(place: &Place, init: Init) -> Result<(), ErrorKind> {
-    if let Ok(mut holder) = Holder::connect(&place.holder()) {
+pub fn resume(work_dir: &WorkDir, init: Init) -> Result<(), ErrorKind> {
+    if let Ok(mut holder) = Holder::connect(&work_dir.holder()) {
         // A holder that is still capturing answers when it has.
         match holder.status(soon(CAPTURING + SETTLING))? {
             Status::Held { .. } => abort(&mut holder),
@@ -140,8 +140,8 @@ fn abort(holder: &mut Holder) {
 ///
 /// # Errors
 /// [`ErrorKind::Checkpoint`] if it does not answer.
-pub fn dismiss(place: &Place) -> Result<bool, ErrorKind> {
-    let Ok(mut holder) = Holder::connect(&place.holder()) else { return Ok(false) };
+pub fn dismiss(work_dir: &WorkDir) -> Result<bool, ErrorKind> {
+    let Ok(mut holder) = Holder::connect(&work_dir.holder()) else { return Ok(false) };
     // One that is still capturing answers when it has.
     if let Status::Held { .. } = holder.status(soon(CAPTURING + SETTLING))? {
         abort(&mut holder);
@@ -154,8 +154,8 @@ pub fn dismiss(place: &Place) -> Result<bool, ErrorKind> {
 ///
 /// # Errors
 /// [`ErrorKind::Checkpoint`] if it hangs in the kernel: right to ask again.
-pub fn end(place: &Place, init: Init) -> Result<(), ErrorKind> {
-    if let Ok(mut holder) = Holder::connect(&place.holder()) {
+pub fn kill(work_dir: &WorkDir, init: Init) -> Result<(), ErrorKind> {
+    if let Ok(mut holder) = Holder::connect(&work_dir.holder()) {
         if let Status::Held { .. } | Status::Killed { .. } = holder.status(soon(SETTLING))? {
             holder.commit(soon(SETTLING))?;
         }
@@ -173,7 +173,7 @@ pub fn end(place: &Place, init: Init) -> Result<(), ErrorKind> {
 ///
 /// # Errors
 /// [`ErrorKind::NotRunning`] if its processes are gone.
-pub fn pages(init: Init, sent: Arc<precopy::Sent>) -> Result<UnixStream, ErrorKind> {
+pub fn serve_pages(init: Init, sent: Arc<precopy::Sent>) -> Result<UnixStream, ErrorKind> {
     let tasks = tasks(init)?.into_iter().map(|(image, pid)| (image, Pid::from_raw(pid)));
     let server = Server::new(tasks).after(sent);
     let (ours, theirs) = UnixStream::pair().map_err(ErrorKind::io("make a socket for pages of", Path::new("/proc")))?;
@@ -193,7 +193,7 @@ pub fn pages(init: Init, sent: Arc<precopy::Sent>) -> Result<UnixStream, ErrorKi
 ///
 /// # Errors
 /// [`ErrorKind::NotRunning`] if its processes are gone, [`ErrorKind::Along`].
-pub fn along(init: Init, images: &Path, told: Option<&precopy::Final>) -> Result<Vec<u8>, ErrorKind> {
+pub fn pack_prefetch(init: Init, images: &Path, told: Option<&precopy::Final>) -> Result<Vec<u8>, ErrorKind> {
     let none = precopy::Valid::new();
     Ok(prefetch::pack(images, &tasks(init)?, told.map_or(&none, precopy::Final::valid))?)
 }
@@ -212,7 +212,7 @@ fn tasks(init: Init) -> Result<Vec<(i32, i32)>, ErrorKind> {
 ///
 /// # Errors
 /// [`ErrorKind::Ahead`].
-pub fn ahead(init: Init, mode: Mode) -> Result<(UnixStream, precopy::Sender), ErrorKind> {
+pub fn start_precopy(init: Init, mode: Mode) -> Result<(UnixStream, precopy::Sender), ErrorKind> {
     let root = i32::try_from(init.pid).map_err(|_| ErrorKind::NotRunning)?;
     let (ours, theirs) = UnixStream::pair().map_err(ErrorKind::io("make a socket for pages of", Path::new("/proc")))?;
     let connection =
@@ -226,7 +226,7 @@ pub fn ahead(init: Init, mode: Mode) -> Result<(UnixStream, precopy::Sender), Er
 ///
 /// # Errors
 /// [`ErrorKind::Checkpoint`] if its processes are gone.
-pub fn output(init: Init, stdio: &[String; 3]) -> Result<Vec<File>, ErrorKind> {
+pub fn output_pipes(init: Init, stdio: &[String; 3]) -> Result<Vec<File>, ErrorKind> {
     let tree = Tree::of(init.pid)?;
     let open = |name: &String| {
         descriptors(&tree).find_map(|descriptor| {

@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use super::helpers;
 use super::process::{Init, by_descriptor, descriptors, find};
-use super::work_dir::Place;
+use super::work_dir::WorkDir;
 use crate::runtime::ErrorKind;
 use crate::runtime::blocking::in_namespace;
 
@@ -43,20 +43,20 @@ const LOOK: Duration = Duration::from_millis(10);
 const SQLITE: &[u8; 16] = b"SQLite format 3\0";
 
 /// Files that a container may write to and that were looked into, by device and inode: none is read twice.
-pub type Known = BTreeSet<(u64, u64)>;
+pub type CheckedFiles = BTreeSet<(u64, u64)>;
 
 /// Refuses a container that would lose something by a move, as far as that shows while it runs. `memory` is its limit.
 ///
 /// # Errors
-/// Those of [`alone`] and [`databases`]; [`ErrorKind::Unsupported`] if it would take more memory than it may, or speaks Multipath
+/// Those of [`await_no_foreign_processes`] and [`check_databases`]; [`ErrorKind::Unsupported`] if it would take more memory than it may, or speaks Multipath
 /// TCP.
-pub fn can_leave(init: Init, memory: Bytes) -> Result<Known, ErrorKind> {
-    alone(init)?;
+pub fn check(init: Init, memory: Bytes) -> Result<CheckedFiles, ErrorKind> {
+    await_no_foreign_processes(init)?;
     godwit_checkpoint::criu::watched(init.pid)?;
-    fits(init, memory)?;
-    speaks_plainly(init)?;
-    let mut known = Known::new();
-    databases(init, &mut known)?;
+    check_memory(init, memory)?;
+    check_no_mptcp(init)?;
+    let mut known = CheckedFiles::new();
+    check_databases(init, &mut known)?;
     Ok(known)
 }
 
@@ -65,7 +65,7 @@ pub fn can_leave(init: Init, memory: Bytes) -> Result<Known, ErrorKind> {
 ///
 /// # Errors
 /// [`ErrorKind::Database`] names the file.
-pub fn databases(init: Init, known: &mut Known) -> Result<(), ErrorKind> {
+pub fn check_databases(init: Init, known: &mut CheckedFiles) -> Result<(), ErrorKind> {
     for descriptor in descriptors(&Tree::of(init.pid)?) {
         // For most, connections above all, this one system call is enough: the container may stand.
         let is_new = |file: fs::Metadata| file.is_file() && !known.contains(&(file.dev(), file.ino()));
@@ -85,7 +85,7 @@ pub fn databases(init: Init, known: &mut Known) -> Result<(), ErrorKind> {
 
 /// Refuses a container that speaks Multipath TCP, as programs in Go do where they can: CRIU captures none of it. Containers
 /// are created without it; this one is from before.
-fn speaks_plainly(init: Init) -> Result<(), ErrorKind> {
+fn check_no_mptcp(init: Init) -> Result<(), ErrorKind> {
     let protocol = |descriptor: DirEntry| xattr::get_deref(descriptor.path(), "system.sockprotoname").ok().flatten();
     if descriptors(&Tree::of(init.pid)?).filter_map(protocol).any(|name| name.starts_with(b"MPTCP")) {
         return Err(ErrorKind::Unsupported(
@@ -117,10 +117,10 @@ fn beginning(found: &File) -> io::Result<[u8; SQLITE.len()]> {
 
 /// Refuses a container whose processes would outgrow its limit if each had its own copy of what they share since a
 /// fork: after a move it has. Who starts a program shares all memory with it for a moment (vfork(2)); this waits.
-fn fits(init: Init, limit: Bytes) -> Result<(), ErrorKind> {
+fn check_memory(init: Init, limit: Bytes) -> Result<(), ErrorKind> {
     let until = Instant::now() + scaled(CHECKING);
     loop {
-        let needed = apart(init)?;
+        let needed = unshared_memory(init)?;
         if needed <= limit {
             return Ok(());
         }
@@ -136,7 +136,7 @@ fn fits(init: Init, limit: Bytes) -> Result<(), ErrorKind> {
 }
 
 /// What the processes of a container take if each has its own copy of what is not shared for good.
-fn apart(init: Init) -> Result<Bytes, ErrorKind> {
+fn unshared_memory(init: Init) -> Result<Bytes, ErrorKind> {
     let tree = Tree::of(init.pid)?;
     // Who has ended meanwhile takes nothing.
     let status = |pid: u32| Process::new(pid.cast_signed()).and_then(|process| process.status()).ok();
@@ -154,7 +154,7 @@ fn apart(init: Init) -> Result<Bytes, ErrorKind> {
 ///
 /// # Errors
 /// [`ErrorKind::Unsupported`] names who stays.
-pub fn alone(init: Init) -> Result<(), ErrorKind> {
+pub fn await_no_foreign_processes(init: Init) -> Result<(), ErrorKind> {
     let until = Instant::now() + scaled(CHECKING);
     let its_own = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/pid"));
     loop {
@@ -179,7 +179,7 @@ pub fn alone(init: Init) -> Result<(), ErrorKind> {
 }
 
 /// Whether a container has shared memory, semaphores or messages of System V, by any process of it.
-pub(super) fn has_objects(pid: u32) -> Result<bool, ErrorKind> {
+pub(super) fn has_sysv_objects(pid: u32) -> Result<bool, ErrorKind> {
     let looked = in_namespace(pid, IPC, || {
         // A line each, below one that names the columns.
         let lists = ["shm", "sem", "msg"].map(|kind| fs::read_to_string(format!("/proc/sysvipc/{kind}")));
@@ -220,7 +220,7 @@ pub(in crate::runtime) mod tests {
                 .spawn()
                 .unwrap();
             let made = BufReader::new(server.stdout.take().unwrap()).lines().next().unwrap().unwrap();
-            let told = speaks_plainly(Init::of(server.id()).unwrap());
+            let told = check_no_mptcp(Init::of(server.id()).unwrap());
             drop(server.stdin.take());
             server.wait().unwrap();
             // Not every kernel has it.
@@ -236,7 +236,7 @@ pub(in crate::runtime) mod tests {
         let looked = |content: &[u8], redirection: &str| {
             fs::write(&file, content).unwrap();
             let (init, _container) = with_open(&file, redirection);
-            databases(init, &mut Known::new())
+            check_databases(init, &mut CheckedFiles::new())
         };
         let refused = looked(SQLITE, "<>");
         assert!(matches!(&refused, Err(ErrorKind::Database(at)) if at.ends_with("app.db")), "{refused:?}");
@@ -279,11 +279,11 @@ pub(in crate::runtime) mod tests {
         let mut says = BufReader::new(container.stdout.take().unwrap()).lines();
         says.next().unwrap().unwrap();
         let init = Init::of(container.id()).unwrap();
-        let limit = Bytes(2 * apart(init).unwrap().0);
-        fits(init, limit).unwrap();
+        let limit = Bytes(2 * unshared_memory(init).unwrap().0);
+        check_memory(init, limit).unwrap();
         container.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
         says.by_ref().take(3).for_each(|line| drop(line.unwrap()));
-        let refused = fits(init, limit);
+        let refused = check_memory(init, limit);
         assert!(matches!(&refused, Err(ErrorKind::Unsupported(why)) if why.contains("--memory")), "{refused:?}");
         drop(container.stdin.take());
         container.wait().unwrap();
@@ -302,10 +302,10 @@ pub(in crate::runtime) mod tests {
                 .unwrap();
             let mut says = BufReader::new(container.stdout.take().unwrap()).lines();
             says.next().unwrap().unwrap();
-            assert!(!has_objects(container.id()).unwrap(), "before: {make}");
+            assert!(!has_sysv_objects(container.id()).unwrap(), "before: {make}");
             container.stdin.take().unwrap().write_all(b"\n").unwrap();
             says.next().unwrap().unwrap();
-            assert!(has_objects(container.id()).unwrap(), "{make}");
+            assert!(has_sysv_objects(container.id()).unwrap(), "{make}");
             container.kill().unwrap();
             container.wait().unwrap();
         }

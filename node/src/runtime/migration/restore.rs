@@ -2,7 +2,7 @@
 //! held when its images are here, runs when it may, and is given the pages that it lacks.
 //!
 //! The runtime's process waits inside the engine's call, and a guard's process holds what lacks pages: both outlive the
-//! site's and are found again by their sockets in the container's [`Place`].
+//! site's and are found again by their sockets in the container's [`WorkDir`].
 //!
 //! All calls block, each within its deadline.
 
@@ -19,7 +19,7 @@ use godwit_oci::SOCKET;
 use godwit_oci::link::{Link, Listener, RuntimeStatus, SiteCommand};
 
 use super::helpers;
-use super::work_dir::Place;
+use super::work_dir::WorkDir;
 use crate::runtime::{ErrorKind, oci_runtime};
 
 /// The engine makes namespaces, network and mounts: half a second, on a busy machine many.
@@ -59,38 +59,38 @@ const SOON: Duration = Duration::from_millis(1);
 const LOOK: Duration = Duration::from_millis(20);
 
 /// A container on its way in.
-pub struct Arrival {
-    place: Place,
+pub struct PendingRestore {
+    work_dir: WorkDir,
     listener: Listener,
     link: Mutex<Option<(Link, RuntimeStatus)>>,
     service: Mutex<Option<Service>>,
 }
 
-impl std::fmt::Debug for Arrival {
+impl std::fmt::Debug for PendingRestore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Arrival").field("place", &self.place).finish_non_exhaustive()
+        f.debug_struct("Arrival").field("place", &self.work_dir).finish_non_exhaustive()
     }
 }
 
 /// What the source says while the container runs here and lacks pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum News {
+pub enum SourceEvent {
     /// It is silent: the container should stand until it is back.
     SourceSilent,
     /// It is back.
     SourceBack,
 }
 
-impl Arrival {
+impl PendingRestore {
     /// Listens for the runtime, which may be waiting since an earlier life of this site.
     ///
     /// # Errors
     /// [`ErrorKind::Io`].
-    pub fn open(place: Place) -> Result<Self, ErrorKind> {
-        place.make()?;
-        let path = place.root().join(SOCKET);
+    pub fn open(work_dir: WorkDir) -> Result<Self, ErrorKind> {
+        work_dir.make()?;
+        let path = work_dir.root().join(SOCKET);
         let listener = Listener::at(&path).map_err(ErrorKind::io("listen at", &path))?;
-        Ok(Self { place, listener, link: Mutex::default(), service: Mutex::default() })
+        Ok(Self { work_dir, listener, link: Mutex::default(), service: Mutex::default() })
     }
 
     /// Waits until the container is prepared as far as it can be without its images. `stdio` names the standard streams that
@@ -101,15 +101,15 @@ impl Arrival {
     pub fn expect(&self, stdio: &[String; 3]) -> Result<(), ErrorKind> {
         let mut link = self.link();
         self.meet(&mut link, Instant::now() + scaled(PREPARING))?;
-        if let Some((_, RuntimeStatus::Prepared { .. })) = &*link {
-            let order = SiteCommand::Expect { stdio: stdio.clone(), work: self.place.work(), lazy: true };
+        if let Some((_, Said::Prepared { .. })) = &*link {
+            let order = Order::Expect { stdio: stdio.clone(), work: self.work_dir.work(), lazy: true };
             ask(&mut link, &order, scaled(PREPARING))?;
         }
         match &*link {
             // The guard is there before CRIU looks for it.
-            Some((_, RuntimeStatus::Ready { .. })) => self.start_guard(),
-            Some((_, RuntimeStatus::Held { .. })) => Ok(()),
-            _ => Err(out_of_step(&link)),
+            Some((_, Said::Ready { .. })) => self.start_guard(),
+            Some((_, Said::Held { .. })) => Ok(()),
+            _ => Err(unexpected_state(&link)),
         }
     }
 
@@ -132,7 +132,7 @@ impl Arrival {
     }
 
     fn lock(&self) -> PathBuf {
-        self.place.root().join(godwit_oci::LOCK)
+        self.work_dir.root().join(godwit_oci::LOCK)
     }
 
     /// Whether its engine may have been told its output, and it has not run: it is ready for its images, or restored.
@@ -181,7 +181,7 @@ impl Arrival {
                 other => other,
             })?;
         }
-        let Some((_, RuntimeStatus::Held { pid })) = &*link else { return Err(out_of_step(&link)) };
+        let Some((_, Said::Held { pid })) = &*link else { return Err(unexpected_state(&link)) };
         let progress = self.service().as_ref().map(Service::progress);
         tracing::debug!(?serves, held = ?began.elapsed(), ?progress, "arrive.held");
         self.protect(*pid)?;
@@ -195,17 +195,17 @@ impl Arrival {
     pub fn release(&self) -> Result<(), ErrorKind> {
         let mut link = self.link();
         match &*link {
-            Some((_, RuntimeStatus::Held { .. })) => {}
-            Some((_, RuntimeStatus::Running { .. })) => return Ok(()),
-            _ => return Err(out_of_step(&link)),
+            Some((_, Said::Held { .. })) => {}
+            Some((_, Said::Running { .. })) => return Ok(()),
+            _ => return Err(unexpected_state(&link)),
         }
         if let Some(service) = &*self.service() {
             service.tasks_may_run();
         }
         match ask(&mut link, &SiteCommand::Release, scaled(RELEASING)) {
             Ok(()) => match &*link {
-                Some((_, RuntimeStatus::Running { .. })) => Ok(()),
-                _ => Err(out_of_step(&link)),
+                Some((_, Said::Running { .. })) => Ok(()),
+                _ => Err(unexpected_state(&link)),
             },
             Err(ErrorKind::Runtime { reason }) => Err(ErrorKind::Criu { reason }),
             Err(_) => Err(ErrorKind::Deadline(scaled(RELEASING))),
@@ -222,23 +222,23 @@ impl Arrival {
         images: &Path,
         source: &Path,
         first: Option<u32>,
-        mut news: impl FnMut(News),
+        mut news: impl FnMut(SourceEvent),
     ) -> Result<Progress, ErrorKind> {
-        if self.place.lost().exists() {
+        if self.work_dir.lost().exists() {
             return Err(ErrorKind::PagesLost);
         }
-        let stands = self.place.stands();
-        let mut news = |what: News| {
+        let stands = self.work_dir.stands();
+        let mut news = |what: SourceEvent| {
             // Before it stands, and after it goes on: whoever ends in between leaves word of it.
-            if what == News::SourceSilent {
+            if what == SourceEvent::SourceSilent {
                 let _ = fs::write(&stands, "");
             }
             news(what);
-            if what == News::SourceBack {
+            if what == SourceEvent::SourceBack {
                 let _ = fs::remove_file(&stands);
             }
         };
-        if !self.take_up(images, source, first, &mut news)? {
+        if !self.ensure_service(images, source, first, &mut news)? {
             return Ok(Progress { finished: true, ..Progress::default() });
         }
         loop {
@@ -253,8 +253,8 @@ impl Arrival {
             // Before the wait: whoever gives the container up would hardly ever get it else.
             drop(service);
             match event {
-                Some(pages::Event::SourceSilent) => news(News::SourceSilent),
-                Some(pages::Event::SourceBack) => news(News::SourceBack),
+                Some(pages::Event::SourceSilent) => news(SourceEvent::SourceSilent),
+                Some(pages::Event::SourceBack) => news(SourceEvent::SourceBack),
                 Some(pages::Event::ConnectionLost(error)) => {
                     tracing::debug!(%error, "pages.reconnect");
                 }
@@ -264,27 +264,27 @@ impl Arrival {
         let ended = self.service().take().map(Service::wait);
         // The last page may have come before it was told that the source is back.
         if stands.exists() {
-            news(News::SourceBack);
+            news(SourceEvent::SourceBack);
         }
         Ok(ended.transpose()?.unwrap_or_default())
     }
 
     /// Has pages served, unless that is under way; false if none are missing.
-    fn take_up(
+    fn ensure_service(
         &self,
         images: &Path,
         source: &Path,
         first: Option<u32>,
-        news: &mut impl FnMut(News),
+        news: &mut impl FnMut(SourceEvent),
     ) -> Result<bool, ErrorKind> {
         if self.service().is_some() {
             return Ok(true);
         }
         // An earlier life had it stand. If its source is silent still, that is found out anew.
-        if self.place.stands().exists() {
-            news(News::SourceBack);
+        if self.work_dir.stands().exists() {
+            news(SourceEvent::SourceBack);
         }
-        if !self.place.guard().exists() {
+        if !self.work_dir.guard().exists() {
             return Ok(false);
         }
         self.serve(images, source, Box::new(MemoryStore::default()))?;
@@ -344,13 +344,13 @@ impl Arrival {
         if let Some(service) = self.service().take() {
             service.abandon();
         }
-        pages::dismiss(&self.place.guard());
+        pages::dismiss(&self.work_dir.guard());
     }
 
     /// What is left of an earlier try, whose runtime is gone, is no part of the next one.
     pub fn begin(&self) {
         let _ = fs::remove_file(self.lock());
-        pages::dismiss(&self.place.guard());
+        pages::dismiss(&self.work_dir.guard());
     }
 
     /// The runtime calls, and says where it stands.
@@ -360,7 +360,7 @@ impl Arrival {
         }
         loop {
             let called =
-                self.listener.accept(until).map_err(ErrorKind::io("listen at", &self.place.root().join(SOCKET)))?;
+                self.listener.accept(until).map_err(ErrorKind::io("listen at", &self.work_dir.root().join(SOCKET)))?;
             let mut met = called.ok_or_else(|| ErrorKind::Runtime { reason: "it does not answer".into() })?;
             match met.hear::<RuntimeStatus>(Some(scaled(CALLING))) {
                 Ok(RuntimeStatus::Failed { why }) => return Err(ErrorKind::Runtime { reason: why }),
@@ -376,7 +376,7 @@ impl Arrival {
 
     /// Unless there is one since an earlier life of this site. One that has died has left its socket, at which nobody answers.
     fn start_guard(&self) -> Result<(), ErrorKind> {
-        let guard = self.guard(Some(self.place.lazy_pages()));
+        let guard = self.guard(Some(self.work_dir.lazy_pages()));
         if pages::guard_at(&guard.control).is_some() {
             return Ok(());
         }
@@ -394,10 +394,10 @@ impl Arrival {
     fn guard(&self, criu: Option<PathBuf>) -> guard::Config {
         guard::Config {
             criu,
-            control: self.place.guard(),
+            control: self.work_dir.guard(),
             restore: scaled(GUARD_RESTORE),
             patience: scaled(GUARD_PATIENCE),
-            lost: self.place.lost(),
+            lost: self.work_dir.lost(),
         }
     }
 
@@ -411,9 +411,9 @@ impl Arrival {
         let another = self.guard(None);
         let options = pages::Options {
             images: images.to_owned(),
-            guard: self.place.guard(),
+            guard: self.work_dir.guard(),
             regard: Box::new(move || start_guard(&another)),
-            lost: self.place.lost(),
+            lost: self.work_dir.lost(),
             store,
             connect: Box::new(move || Connection::unix(UnixStream::connect(&source)?)),
             stale: scaled(STALE),
@@ -478,7 +478,7 @@ fn ask(link: &mut Option<(Link, RuntimeStatus)>, order: &SiteCommand, patience: 
     }
 }
 
-fn out_of_step(link: &Option<(Link, RuntimeStatus)>) -> ErrorKind {
+fn unexpected_state(link: &Option<(Link, Said)>) -> ErrorKind {
     let state = match link.as_ref().map(|(_, said)| said) {
         None => "it is not connected",
         Some(RuntimeStatus::Prepared { .. }) => "it has prepared the container",
@@ -500,10 +500,10 @@ mod tests {
     use super::*;
 
     /// In a thread, in place of a process of its own.
-    fn guarded(arrival: &Arrival) {
-        let guard = arrival.guard(Some(arrival.place.lazy_pages()));
+    fn guarded(arrival: &PendingRestore) {
+        let guard = arrival.guard(Some(arrival.work_dir.lazy_pages()));
         std::thread::spawn(move || guard::run(&guard));
-        while pages::guard_at(&arrival.place.guard()).is_none() {
+        while pages::guard_at(&arrival.work_dir.guard()).is_none() {
             std::thread::sleep(SOON);
         }
     }
@@ -511,27 +511,27 @@ mod tests {
     #[test]
     fn a_container_that_an_earlier_life_had_stand_goes_on() {
         let run = tempfile::tempdir().unwrap();
-        let place = Place::of(run.path(), ContainerId([1; 16]));
-        let arrival = Arrival::open(place.clone()).unwrap();
-        fs::write(place.stands(), "").unwrap();
+        let work_dir = WorkDir::of(run.path(), ContainerId([1; 16]));
+        let arrival = PendingRestore::open(work_dir.clone()).unwrap();
+        fs::write(work_dir.stands(), "").unwrap();
         let mut heard = Vec::new();
         arrival.fill(Path::new(""), Path::new(""), None, |news| heard.push(news)).unwrap();
-        assert_eq!(heard, [News::SourceBack]);
-        assert!(!place.stands().exists());
+        assert_eq!(heard, [SourceEvent::SourceBack]);
+        assert!(!work_dir.stands().exists());
     }
 
     /// As root: a guard talks to nobody else.
     #[test]
     fn a_container_that_stands_for_its_silent_source_does_not_go_on_because_somebody_asks_again() {
         let run = tempfile::tempdir().unwrap();
-        let place = Place::of(run.path(), ContainerId([1; 16]));
-        let arrival = Arrival::open(place.clone()).unwrap();
+        let work_dir = WorkDir::of(run.path(), ContainerId([1; 16]));
+        let arrival = PendingRestore::open(work_dir.clone()).unwrap();
         guarded(&arrival);
         let nowhere = Path::new("/nowhere");
         arrival.serve(run.path(), nowhere, Box::new(MemoryStore::default())).unwrap();
-        fs::write(place.stands(), "").unwrap();
+        fs::write(work_dir.stands(), "").unwrap();
         let mut heard = Vec::new();
-        assert!(arrival.take_up(run.path(), nowhere, None, &mut |news| heard.push(news)).unwrap());
+        assert!(arrival.ensure_service(run.path(), nowhere, None, &mut |news| heard.push(news)).unwrap());
         arrival.give_up();
         assert!(heard.is_empty(), "{heard:?}");
     }
@@ -540,11 +540,11 @@ mod tests {
     #[test]
     fn a_container_that_is_filled_after_a_restart_is_ended_when_its_pages_are_given_up() {
         let run = tempfile::tempdir().unwrap();
-        let arrival = Arrival::open(Place::of(run.path(), ContainerId([1; 16]))).unwrap();
+        let arrival = PendingRestore::open(WorkDir::of(run.path(), ContainerId([1; 16]))).unwrap();
         guarded(&arrival);
         let mut container = Command::new("sleep").arg("60").spawn().unwrap();
         let first = Some(container.id());
-        assert!(arrival.take_up(run.path(), Path::new("/nowhere"), first, &mut |_| ()).unwrap());
+        assert!(arrival.ensure_service(run.path(), Path::new("/nowhere"), first, &mut |_| ()).unwrap());
         arrival.give_up();
         assert_eq!(container.wait().unwrap().signal(), Some(9));
     }
@@ -552,12 +552,12 @@ mod tests {
     #[test]
     fn a_container_whose_runtime_goes_away_when_it_is_to_let_it_run_may_run() {
         let run = tempfile::tempdir().unwrap();
-        let place = Place::of(run.path(), ContainerId([1; 16]));
-        let arrival = Arrival::open(place.clone()).unwrap();
+        let work_dir = WorkDir::of(run.path(), ContainerId([1; 16]));
+        let arrival = PendingRestore::open(work_dir.clone()).unwrap();
         let runtime = std::thread::spawn(move || {
-            let mut site = Link::call(&place.root().join(SOCKET), None).unwrap();
-            site.say(&RuntimeStatus::Held { pid: 1 }).unwrap();
-            site.hear::<SiteCommand>(None).unwrap()
+            let mut site = Link::call(&work_dir.root().join(SOCKET), None).unwrap();
+            site.say(&Said::Held { pid: 1 }).unwrap();
+            site.hear::<Order>(None).unwrap()
         });
         assert!(arrival.is_awaited());
         let released = arrival.release();

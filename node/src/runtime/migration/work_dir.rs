@@ -18,12 +18,12 @@ const SOCKET_NAME_MAX: usize = 24;
 
 /// One container's folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct WorkDir {
     root: PathBuf,
     lost: PathBuf,
 }
 
-impl Place {
+impl WorkDir {
     /// Below `run`, which holds one folder for each container that moves.
     #[must_use]
     pub fn of(run: &Path, container: ContainerId) -> Self {
@@ -143,37 +143,39 @@ mod tests {
     #[test]
     fn the_usual_folder_has_room_for_all_names_of_sockets_and_a_deep_one_is_found_out() {
         let run = Path::new("/run/godwit");
-        assert!(Place::fits(run));
-        let place = Place::of(run, ContainerId([0xff; 16]));
-        for socket in [place.holder(), place.guard(), place.lazy_pages(), place.root().join(godwit_oci::SOCKET)] {
+        assert!(WorkDir::fits(run));
+        let work_dir = WorkDir::of(run, ContainerId([0xff; 16]));
+        for socket in
+            [work_dir.holder(), work_dir.guard(), work_dir.lazy_pages(), work_dir.root().join(godwit_oci::SOCKET)]
+        {
             assert!(socket.as_os_str().len() <= SOCKET_PATH_MAX, "{}", socket.display());
-            assert!(socket.as_os_str().len() - place.root().as_os_str().len() <= SOCKET_NAME_MAX);
+            assert!(socket.as_os_str().len() - work_dir.root().as_os_str().len() <= SOCKET_NAME_MAX);
         }
-        assert!(!Place::fits(Path::new("/a/folder/that/somebody/has/put/deep/below/others/of/his")));
+        assert!(!WorkDir::fits(Path::new("/a/folder/that/somebody/has/put/deep/below/others/of/his")));
     }
 
     #[test]
     fn it_is_for_the_owner_only_and_goes_whole() {
         use std::os::unix::fs::PermissionsExt;
         let run = tempfile::tempdir().unwrap();
-        let place = Place::of(run.path(), ContainerId([1; 16]));
-        place.make().unwrap();
-        place.make().unwrap();
-        assert_eq!(fs::metadata(place.root()).unwrap().permissions().mode() & 0o777, 0o700);
-        place.clear();
-        place.clear();
-        assert!(!place.root().exists());
+        let work_dir = WorkDir::of(run.path(), ContainerId([1; 16]));
+        work_dir.make().unwrap();
+        work_dir.make().unwrap();
+        assert_eq!(fs::metadata(work_dir.root()).unwrap().permissions().mode() & 0o777, 0o700);
+        work_dir.clear();
+        work_dir.clear();
+        assert!(!work_dir.root().exists());
     }
 
     #[test]
     fn the_loss_of_pages_outlives_a_restart_of_the_machine_and_not_the_handoff() {
         let (run, state) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let place = || Place::arriving(run.path(), state.path(), ContainerId([1; 16]));
-        place().make().unwrap();
-        fs::write(place().lost(), "").unwrap();
+        let work_dir = || WorkDir::arriving(run.path(), state.path(), ContainerId([1; 16]));
+        work_dir().make().unwrap();
+        fs::write(work_dir().lost(), "").unwrap();
         fs::remove_dir_all(run.path().join("containers")).unwrap();
-        assert!(place().lost().exists());
-        place().clear();
-        assert!(!place().lost().exists());
+        assert!(work_dir().lost().exists());
+        work_dir().clear();
+        assert!(!work_dir().lost().exists());
     }
 }

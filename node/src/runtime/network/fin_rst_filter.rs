@@ -10,7 +10,7 @@ use super::nft;
 use crate::runtime::error::ErrorKind;
 
 /// Sets the rule, in place of an earlier life's.
-pub(in crate::runtime) async fn keep() -> Result<(), ErrorKind> {
+pub(in crate::runtime) async fn install() -> Result<(), ErrorKind> {
     // Before connections are tracked: the end of one would be remembered.
     let rules = format!(
         "table inet {BRIDGE} {{ chain farewell {{ type filter hook prerouting priority raw; }}; }}\n\
@@ -58,7 +58,7 @@ mod tests {
             runtime.block_on(async {
                 let routes = Routes::open(RANGE).expect("netlink");
                 for _ in 0..2 {
-                    keep().await.expect("nftables is there");
+                    install().await.expect("nftables is there");
                 }
                 let address = Address("10.50.0.2".parse().expect("an address"));
                 let ((mut first, ended), (mut second, ends)) = (reach(), reach());

@@ -11,27 +11,27 @@ use rtnetlink::packet_route::route::RouteType;
 use rtnetlink::{Handle, RouteMessageBuilder};
 
 use super::interface::BRIDGE;
-use super::netlink::{LASTING, OURS, PASSING, remove, replace};
+use super::netlink::{METRIC_DEVICE, METRIC_PERSISTENT, PROTOCOL, remove, replace};
 use super::sysctl;
 use crate::runtime::error::ErrorKind;
 
 /// Whether new devices have IPv6: `net.ipv6.conf.all.disable_ipv6` takes it from them, while the kernel still has it.
-pub(in crate::runtime) fn is_here() -> bool {
+pub(in crate::runtime) fn is_enabled() -> bool {
     fs::read_to_string("/proc/sys/net/ipv6/conf/default/disable_ipv6").is_ok_and(|off| off.trim() == "0")
 }
 
 /// Switches forwarding on, without losing the machine's own routers.
 pub(in crate::runtime) fn forward() -> Result<(), ErrorKind> {
-    if !is_here() {
+    if !is_enabled() {
         return Ok(());
     }
-    keep_routers()?;
+    keep_accepting_ra()?;
     sysctl::set("net/ipv6/conf/all/forwarding", "1")
 }
 
 /// Has the bridge answer neighbour discovery for containers that run elsewhere.
 pub(in crate::runtime) fn open() -> Result<(), ErrorKind> {
-    if !is_here() {
+    if !is_enabled() {
         return Ok(());
     }
     sysctl::set(&format!("net/ipv6/conf/{BRIDGE}/proxy_ndp"), "1")?;
@@ -41,7 +41,7 @@ pub(in crate::runtime) fn open() -> Result<(), ErrorKind> {
 /// To be called before this machine begins to forward: it would forget the routers that it has heard of, with its own default route,
 /// and hear them no more. Where it hears them now it goes on (`accept_ra` in the kernel's ip-sysctl); on the containers' bridge it
 /// does not, where any of them could say that it is one.
-fn keep_routers() -> Result<(), ErrorKind> {
+fn keep_accepting_ra() -> Result<(), ErrorKind> {
     for interface in fs::read_dir("/proc/sys/net/ipv6/conf").into_iter().flatten().flatten() {
         let name = interface.file_name();
         let is = |what: &str, value: &str| {
@@ -55,23 +55,23 @@ fn keep_routers() -> Result<(), ErrorKind> {
 }
 
 /// Packets for a container go to the bridge if it is here, else into the device; if there is none, they vanish.
-pub(in crate::runtime) async fn lead(
+pub(in crate::runtime) async fn set_route(
     handle: &Handle,
     address: Ipv6Addr,
     is_here: bool,
     device: Option<u32>,
 ) -> Result<(), rtnetlink::Error> {
-    let way = |metric| {
-        RouteMessageBuilder::<Ipv6Addr>::new().destination_prefix(address, 128).protocol(OURS).priority(metric)
+    let route = |metric| {
+        RouteMessageBuilder::<Ipv6Addr>::new().destination_prefix(address, 128).protocol(PROTOCOL).priority(metric)
     };
     if is_here {
-        remove(handle, way(LASTING)).await?;
+        remove(handle, route(METRIC_PERSISTENT)).await?;
     } else {
-        replace(handle, way(LASTING).kind(RouteType::BlackHole)).await?;
+        replace(handle, route(METRIC_PERSISTENT).kind(RouteType::BlackHole)).await?;
     }
     match device {
-        Some(device) => replace(handle, way(PASSING).output_interface(device)).await?,
-        None => remove(handle, way(PASSING)).await?,
+        Some(device) => replace(handle, route(METRIC_DEVICE).output_interface(device)).await?,
+        None => remove(handle, route(METRIC_DEVICE)).await?,
     }
     // Without a bridge nobody asks.
     let Ok(bridge) = nix::net::if_::if_nametoindex(BRIDGE) else { return Ok(()) };

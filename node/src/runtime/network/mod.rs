@@ -66,9 +66,9 @@ use tokio::sync::Mutex;
 
 use super::Port;
 use super::error::ErrorKind;
-use netlink::{LASTING, OURS, PASSING, remove, replace, route};
-use packet_buffer::Hold;
-use port_forward::Doors;
+use netlink::{METRIC_DEVICE, METRIC_PERSISTENT, PROTOCOL, host_route, remove, replace};
+use packet_buffer::PacketBuffer;
+use port_forward::PortForwards;
 use tunnel::Tunnel;
 
 pub use interface::{BRIDGE, is_neighbour, mac};
@@ -99,27 +99,27 @@ pub struct Routes {
     range: Range,
     /// The index of the tunnel's device, if there is one.
     tunnel: Option<u32>,
-    doors: Doors,
-    waiting: Arc<Mutex<Waiting>>,
+    forwards: PortForwards,
+    buffer: Arc<Mutex<BufferState>>,
     /// For [announcements](arp::announce), if there can be any. To close such a socket takes milliseconds.
     announcer: Arc<nix::Result<OwnedFd>>,
 }
 
 /// Where packets wait. One way at a time is set, and its packets given back, before the next.
 #[derive(Debug)]
-enum Waiting {
+enum BufferState {
     /// None had to.
     NotYet,
-    Here(Hold),
+    Here(PacketBuffer),
     /// They cannot: they are dropped.
     Refused,
 }
 
-impl Waiting {
+impl BufferState {
     /// Where they can wait, if they can.
-    async fn open(&mut self, handle: &Handle, range: Range) -> Option<&Hold> {
+    async fn open(&mut self, handle: &Handle, range: Range) -> Option<&PacketBuffer> {
         if matches!(self, Self::NotYet) {
-            *self = match open_hold(handle, range).await {
+            *self = match open_packet_buffer(handle, range).await {
                 Ok(hold) => Self::Here(hold),
                 Err(error) => {
                     tracing::warn!(%error, "packets for containers that move cannot wait here and are dropped");
@@ -140,60 +140,60 @@ impl Routes {
         let (connection, handle, _) =
             rtnetlink::new_connection().map_err(|e| ErrorKind::Network(format!("open a netlink socket: {e}")))?;
         tokio::spawn(connection);
-        let waiting = Arc::new(Mutex::new(Waiting::NotYet));
+        let buffer = Arc::new(Mutex::new(BufferState::NotYet));
         let announcer = Arc::new(socket(AddressFamily::Packet, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None));
-        Ok(Self { handle, range, tunnel: None, doors: Doors::default(), waiting, announcer })
+        Ok(Self { handle, range, tunnel: None, forwards: PortForwards::default(), buffer, announcer })
     }
 
     /// Has packets for sites that are no next hops go through the tunnel. If there can be none, they are dropped.
     pub async fn with_tunnel(mut self, tunnel: &Tunnel) -> Self {
         match self.open_tunnel(tunnel).await {
-            Ok((device, doors)) => (self.tunnel, self.doors) = (Some(device), doors),
+            Ok((device, forwards)) => (self.tunnel, self.forwards) = (Some(device), forwards),
             Err(error) => tracing::warn!(%error, "containers at sites on other networks cannot be reached from here"),
         }
         self
     }
 
-    async fn open_tunnel(&self, tunnel: &Tunnel) -> Result<(u32, Doors), ErrorKind> {
+    async fn open_tunnel(&self, tunnel: &Tunnel) -> Result<(u32, PortForwards), ErrorKind> {
         let device = tunnel.open().map_err(|e| ErrorKind::Network(format!("make {}: {e}", tunnel::DEVICE)))?;
         accept_any_source(&self.handle, self.range, tunnel::DEVICE, device).await?;
         reply_routing::open(&self.handle, self.range, device).await?;
-        Ok((device, Doors::find().await?))
+        Ok((device, PortForwards::find().await?))
     }
 
     /// Published ports of a container that leaves lead to it from now on, wherever it is.
-    pub(super) async fn keep_open(&self, address: Address, ports: &[Port]) {
+    pub(super) async fn forward_ports(&self, address: Address, ports: &[Port]) {
         // Without a tunnel replies would not find the way back.
         if self.tunnel.is_some() {
-            tell(address, self.doors.open(address, ports).await);
+            warn_if_failed(address, self.forwards.open(address, ports).await);
         }
     }
 
     /// The engine has forgotten these ports of a container that has left: whoever wants them may have them.
-    pub(super) async fn give_way(&self, address: Address, ports: &[Port]) {
+    pub(super) async fn prefer_local_listeners(&self, address: Address, ports: &[Port]) {
         if self.tunnel.is_some() {
-            tell(address, self.doors.give_way(address, ports).await);
+            warn_if_failed(address, self.forwards.prefer_local_listeners(address, ports).await);
         }
     }
 
     /// A container here has these ports: they lead to no other any more.
-    pub(super) async fn has_ports(&self, ports: &[Port]) {
-        if let Err(error) = self.doors.close_ports(ports).await {
+    pub(super) async fn claim_ports(&self, ports: &[Port]) {
+        if let Err(error) = self.forwards.close_ports(ports).await {
             tracing::warn!(%error, "ports still lead to containers that have left, too");
         }
     }
 
     /// From now on who begins a connection to an address waits, for two seconds or until another way is set. Whatever else
     /// comes for it goes on. Without this, connections that are being made when it is stopped are lost.
-    pub(super) async fn keep_new(&self, address: Address) {
-        let addresses = [address.0.into(), self.range.six(address.0).into()];
+    pub(super) async fn hold_syns(&self, address: Address) {
+        let addresses = [address.0.into(), self.range.to_ipv6(address.0).into()];
         let kept = async {
-            let mut waiting = self.waiting.lock().await;
-            let Some(hold) = waiting.open(&self.handle, self.range).await else { return Ok(()) };
+            let mut buffer = self.buffer.lock().await;
+            let Some(hold) = buffer.open(&self.handle, self.range).await else { return Ok(()) };
             let device =
                 hold.index().map_err(|error| ErrorKind::Network(format!("find {}: {error}", packet_buffer::DEVICE)))?;
             hold.hold(address.0);
-            syn_hold::wait(&self.handle, device, addresses).await
+            syn_hold::install(&self.handle, device, addresses).await
         };
         if let Err(error) = kept.await {
             tracing::warn!(%address, %error, "connections that begin now are lost");
@@ -205,54 +205,56 @@ impl Routes {
     /// # Errors
     /// [`ErrorKind::Route`] for an address outside the range, a site that is not on a network of this one's, or without the
     /// permission.
-    pub async fn set(&self, address: Address, way: NextHop) -> Result<(), ErrorKind> {
-        self.set_by(address, move || way).await
+    pub async fn set(&self, address: Address, next_hop: NextHop) -> Result<(), ErrorKind> {
+        self.set_by(address, move || next_hop).await
     }
 
     /// As [`Self::set`]. Which way is asked when all earlier ones are set: what it depends on may change until then.
-    pub(super) async fn set_by(&self, address: Address, way: impl FnOnce() -> NextHop) -> Result<(), ErrorKind> {
+    pub(super) async fn set_by(&self, address: Address, next_hop: impl FnOnce() -> NextHop) -> Result<(), ErrorKind> {
         let failed = |reason: String| ErrorKind::Route { address, reason };
         if !self.range.admits(address.0) {
             return Err(failed(format!("not an address for containers in {}", self.range)));
         }
-        let mut waiting = self.waiting.lock().await;
-        let way = way();
-        let set = match way {
-            NextHop::Here => self.remove(route(address, LASTING)).await,
+        let mut buffer = self.buffer.lock().await;
+        let next_hop = next_hop();
+        let set = match next_hop {
+            NextHop::Here => self.remove(host_route(address, METRIC_PERSISTENT)).await,
             NextHop::Via(site) => {
-                sysctl::keep_clients(site);
-                self.replace(route(address, LASTING).gateway(site)).await
+                sysctl::disable_redirects(site);
+                self.replace(host_route(address, METRIC_PERSISTENT).gateway(site)).await
             }
             NextHop::Nowhere | NextHop::Tunnel => {
-                self.replace(route(address, LASTING).kind(RouteType::BlackHole)).await
+                self.replace(host_route(address, METRIC_PERSISTENT).kind(RouteType::BlackHole)).await
             }
         };
         set.map_err(|error| failed(error.to_string()))?;
-        let passing = match (way, self.tunnel) {
-            (NextHop::Nowhere, _) => self.wait(&mut waiting, address).await,
-            (NextHop::Tunnel, Some(device)) => self.replace(route(address, PASSING).output_interface(device)).await,
-            _ => self.remove(route(address, PASSING)).await,
+        let passing = match (next_hop, self.tunnel) {
+            (NextHop::Nowhere, _) => self.wait(&mut buffer, address).await,
+            (NextHop::Tunnel, Some(device)) => {
+                self.replace(host_route(address, METRIC_DEVICE).output_interface(device)).await
+            }
+            _ => self.remove(host_route(address, METRIC_DEVICE)).await,
         };
         passing.map_err(|error| failed(error.to_string()))?;
         if let Some(device) = self.tunnel {
-            let is_away = matches!(way, NextHop::Via(_) | NextHop::Tunnel);
-            let led = reply_routing::lead(&self.handle, address, is_away.then_some(device)).await;
+            let is_away = matches!(next_hop, NextHop::Via(_) | NextHop::Tunnel);
+            let led = reply_routing::set_route(&self.handle, address, is_away.then_some(device)).await;
             led.map_err(|error| failed(error.to_string()))?;
         }
-        if let Err(error) = self.lead_six(address, way, &waiting).await {
+        if let Err(error) = self.set_ipv6_route(address, next_hop, &buffer).await {
             tracing::warn!(%address, %error, "its IPv6 address leads nowhere");
         }
-        if let Waiting::Here(hold) = &*waiting
-            && way != NextHop::Nowhere
+        if let BufferState::Here(hold) = &*buffer
+            && next_hop != NextHop::Nowhere
         {
             let (packets, dropped) = hold.release(address.0).await;
             tracing::debug!(%address, packets, dropped, "network.released");
         }
-        tracing::debug!(%address, ?way, "network.route");
-        if way == NextHop::Here {
-            tell(address, self.doors.close(address).await);
+        tracing::debug!(%address, ?next_hop, "network.route");
+        if next_hop == NextHop::Here {
+            warn_if_failed(address, self.forwards.close(address).await);
         }
-        if let NextHop::Via(_) | NextHop::Tunnel = way
+        if let NextHop::Via(_) | NextHop::Tunnel = next_hop
             && let Err(error) = arp::announce(&self.announcer, address.0)
         {
             // Without a container on the bridge there is nobody to tell, and the bridge is down.
@@ -263,25 +265,25 @@ impl Routes {
 
     /// Sends packets for its IPv6 address that way. Next hops are known by their IPv4 addresses only: to all other sites they go
     /// through the tunnel.
-    async fn lead_six(&self, address: Address, way: NextHop, waiting: &Waiting) -> io::Result<()> {
-        if !ipv6::is_here() {
+    async fn set_ipv6_route(&self, address: Address, next_hop: NextHop, buffer: &BufferState) -> io::Result<()> {
+        if !ipv6::is_enabled() {
             return Ok(());
         }
-        let device = match (way, waiting) {
-            (NextHop::Nowhere, Waiting::Here(hold)) => Some(hold.index()?),
+        let device = match (next_hop, buffer) {
+            (NextHop::Nowhere, BufferState::Here(hold)) => Some(hold.index()?),
             (NextHop::Via(_) | NextHop::Tunnel, _) => self.tunnel,
             _ => None,
         };
-        let led = ipv6::lead(&self.handle, self.range.six(address.0), way == NextHop::Here, device).await;
+        let led = ipv6::set_route(&self.handle, self.range.to_ipv6(address.0), next_hop == NextHop::Here, device).await;
         led.map_err(io::Error::other)
     }
 
     /// Lets packets for an address wait, if they can.
-    async fn wait(&self, waiting: &mut Waiting, address: Address) -> Result<(), rtnetlink::Error> {
-        let Some(hold) = waiting.open(&self.handle, self.range).await else { return Ok(()) };
+    async fn wait(&self, buffer: &mut BufferState, address: Address) -> Result<(), rtnetlink::Error> {
+        let Some(hold) = buffer.open(&self.handle, self.range).await else { return Ok(()) };
         hold.hold(address.0);
         match hold.index() {
-            Ok(index) => self.replace(route(address, PASSING).output_interface(index)).await,
+            Ok(index) => self.replace(host_route(address, METRIC_DEVICE).output_interface(index)).await,
             Err(error) => {
                 tracing::warn!(%error, "packets for {address} are dropped");
                 Ok(())
@@ -312,56 +314,56 @@ impl Routes {
             .try_collect()
             .await
             .map_err(|e| ErrorKind::Network(format!("list routes: {e}")))?;
-        let mut ways: BTreeMap<Address, NextHop> = BTreeMap::new();
+        let mut next_hops: BTreeMap<Address, NextHop> = BTreeMap::new();
         for route in routes {
-            match ours(&route, self.range, self.tunnel) {
-                Some((address, NextHop::Tunnel)) => drop(ways.insert(address, NextHop::Tunnel)),
+            match parse_host_route(&route, self.range, self.tunnel) {
+                Some((address, NextHop::Tunnel)) => drop(next_hops.insert(address, NextHop::Tunnel)),
                 // Behind the way into the tunnel lies another.
-                Some((address, way)) => drop(ways.entry(address).or_insert(way)),
+                Some((address, next_hop)) => drop(next_hops.entry(address).or_insert(next_hop)),
                 None => {}
             }
         }
-        Ok(ways.into_iter().collect())
+        Ok(next_hops.into_iter().collect())
     }
 }
 
 /// Ports are worth a word, but no failure of what they are about.
-fn tell(address: Address, done: Result<(), ErrorKind>) {
+fn warn_if_failed(address: Address, done: Result<(), ErrorKind>) {
     if let Err(error) = done {
         tracing::warn!(%address, %error, "published ports do not lead where the container is");
     }
 }
 
 /// The device where packets wait, with what it takes that they are let through when they come out of it again.
-async fn open_hold(handle: &Handle, range: Range) -> io::Result<Hold> {
-    let hold = Hold::open()?;
+async fn open_packet_buffer(handle: &Handle, range: Range) -> io::Result<PacketBuffer> {
+    let hold = PacketBuffer::open()?;
     // They come from anywhere, this host's own addresses among it.
     accept_any_source(handle, range, packet_buffer::DEVICE, hold.index()?).await.map_err(io::Error::other)?;
     sysctl::set(&format!("net/ipv4/conf/{}/accept_local", packet_buffer::DEVICE), "1").map_err(io::Error::other)?;
     Ok(hold)
 }
 
-fn ours(route: &RouteMessage, range: Range, tunnel: Option<u32>) -> Option<(Address, NextHop)> {
+fn parse_host_route(route: &RouteMessage, range: Range, tunnel: Option<u32>) -> Option<(Address, NextHop)> {
     let header = &route.header;
-    if (header.protocol, header.destination_prefix_length, header.table) != (OURS, 32, RouteHeader::RT_TABLE_MAIN) {
+    if (header.protocol, header.destination_prefix_length, header.table) != (PROTOCOL, 32, RouteHeader::RT_TABLE_MAIN) {
         return None;
     }
-    let (mut to, mut way, mut device, mut passing) = (None, NextHop::Nowhere, None, false);
+    let (mut to, mut next_hop, mut device, mut passing) = (None, NextHop::Nowhere, None, false);
     for attribute in &route.attributes {
         match attribute {
             RouteAttribute::Destination(RouteAddress::Inet(address)) => to = Some(*address),
-            RouteAttribute::Gateway(RouteAddress::Inet(address)) => way = NextHop::Via(*address),
+            RouteAttribute::Gateway(RouteAddress::Inet(address)) => next_hop = NextHop::Via(*address),
             RouteAttribute::Oif(index) => device = Some(*index),
-            RouteAttribute::Priority(PASSING) => passing = true,
+            RouteAttribute::Priority(METRIC_DEVICE) => passing = true,
             _ => {}
         }
     }
     if passing {
-        way = NextHop::Tunnel;
+        next_hop = NextHop::Tunnel;
         tunnel.filter(|tunnel| device == Some(*tunnel))?;
     }
     let to = to.filter(|to| range.admits(*to))?;
-    Some((Address(to), way))
+    Some((Address(to), next_hop))
 }
 
 /// Lets a TUN device pass packets from any source, whatever udev does to it afterwards.
@@ -408,8 +410,8 @@ mod tests {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
             runtime.block_on(async {
                 let routes = Routes::open(RANGE).expect("netlink");
-                let way = NextHop::Via(Ipv4Addr::new(192, 0, 2, 2));
-                routes.set(Address(Ipv4Addr::new(10, 50, 0, 2)), way).await.expect("routed");
+                let next_hop = NextHop::Via(Ipv4Addr::new(192, 0, 2, 2));
+                routes.set(Address(Ipv4Addr::new(10, 50, 0, 2)), next_hop).await.expect("routed");
             });
             let found = std::fs::read_to_string(Path::new("/proc/sys").join(redirects)).expect("it is there");
             assert_eq!(found.trim(), "0");
@@ -432,7 +434,7 @@ mod tests {
                 let address = Address(Ipv4Addr::new(10, 50, 0, 2));
                 routes.set(address, NextHop::Tunnel).await.expect("routed");
                 assert_eq!(routes.all().await.expect("listed"), [(address, NextHop::Tunnel)]);
-                routes.keep_new(address).await;
+                routes.hold_syns(address).await;
                 nft::run(&["list", "chain", "ip", BRIDGE, "knock"], "").await.expect("they wait");
             });
         })

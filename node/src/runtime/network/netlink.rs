@@ -15,13 +15,13 @@ use rtnetlink::sys::Socket;
 use rtnetlink::{Handle, RouteMessageBuilder};
 
 /// Marks routes as ours (any number the kernel and the usual routing daemons do not use), so that no others are touched.
-pub(in crate::runtime) const OURS: RouteProtocol = RouteProtocol::Other(0x67);
+pub(in crate::runtime) const PROTOCOL: RouteProtocol = RouteProtocol::Other(0x67);
 
 /// The metric of a route that lasts.
-pub(super) const LASTING: u32 = 100;
+pub(super) const METRIC_PERSISTENT: u32 = 100;
 
 /// The metric of a route into a device that goes with this process: it goes before the other.
-pub(super) const PASSING: u32 = 50;
+pub(super) const METRIC_DEVICE: u32 = 50;
 
 pub(super) async fn replace<T>(handle: &Handle, route: RouteMessageBuilder<T>) -> Result<(), rtnetlink::Error> {
     handle.route().add(route.build()).replace().execute().await
@@ -37,14 +37,14 @@ pub(super) async fn remove<T>(handle: &Handle, route: RouteMessageBuilder<T>) ->
 }
 
 /// A route for all packets, in a table of ours.
-pub(super) fn everything(family: AddressFamily, table: u32) -> RouteMessageBuilder<IpAddr> {
-    let mut route = RouteMessageBuilder::<IpAddr>::new().table_id(table).protocol(OURS);
+pub(super) fn default_route(family: AddressFamily, table: u32) -> RouteMessageBuilder<IpAddr> {
+    let mut route = RouteMessageBuilder::<IpAddr>::new().table_id(table).protocol(PROTOCOL);
     route.get_mut().header.address_family = family;
     route
 }
 
 /// Packets with this bit in their mark have routes in a table of their own. The rule that says so has the table's number, too.
-pub(super) async fn by_mark(
+pub(super) async fn add_mark_rule(
     handle: &Handle,
     family: AddressFamily,
     table: u32,
@@ -52,15 +52,15 @@ pub(super) async fn by_mark(
 ) -> Result<(), rtnetlink::Error> {
     let mut rule = handle.rule().add().table_id(table).priority(table).fw_mark(mark).action(RuleAction::ToTable);
     rule.message_mut().header.family = family;
-    rule.message_mut().attributes.extend([RuleAttribute::FwMask(mark), RuleAttribute::Protocol(OURS)]);
+    rule.message_mut().attributes.extend([RuleAttribute::FwMask(mark), RuleAttribute::Protocol(PROTOCOL)]);
     match rule.execute().await {
         Err(rtnetlink::Error::NetlinkError(error)) if error.raw_code() == -nix::libc::EEXIST => Ok(()),
         other => other,
     }
 }
 
-pub(super) fn route(address: Address, metric: u32) -> RouteMessageBuilder<Ipv4Addr> {
-    RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(address.0, 32).protocol(OURS).priority(metric)
+pub(super) fn host_route(address: Address, metric: u32) -> RouteMessageBuilder<Ipv4Addr> {
+    RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(address.0, 32).protocol(PROTOCOL).priority(metric)
 }
 
 /// Sends a dump request on a connected socket, and passes each message of the answer to `each`.

@@ -31,13 +31,13 @@ const MTU: u16 = 65_535;
 const KERNEL_QUEUE: u32 = 4_096;
 
 /// The device, and what came out of it.
-pub(in crate::runtime) struct Hold {
+pub(in crate::runtime) struct PacketBuffer {
     device: Arc<AsyncDevice>,
     queues: Arc<Mutex<Queues>>,
     reader: JoinHandle<()>,
 }
 
-impl Hold {
+impl PacketBuffer {
     /// Makes the device, on the current tokio runtime.
     ///
     /// # Errors
@@ -77,13 +77,13 @@ impl Hold {
     }
 }
 
-impl fmt::Debug for Hold {
+impl fmt::Debug for PacketBuffer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Hold").field("queues", &self.queues).finish_non_exhaustive()
     }
 }
 
-impl Drop for Hold {
+impl Drop for PacketBuffer {
     fn drop(&mut self) {
         self.reader.abort();
     }
@@ -160,7 +160,7 @@ impl Queue {
     }
 }
 
-/// Which container a packet is for, by its IPv4 address; its [other one](crate::runtime::Range::six) ends in that (RFC 791, section 3.1; RFC
+/// Which container a packet is for, by its IPv4 address; its [other one](crate::runtime::Range::to_ipv6) ends in that (RFC 791, section 3.1; RFC
 /// 8200, section 3).
 fn destination(packet: &[u8]) -> Option<Ipv4Addr> {
     let at = match packet.first()? >> 4 {

@@ -33,28 +33,28 @@ const CONNECTIONS_MAX: usize = 16 * 1024;
 
 /// The ports that are kept open. Clones are the same.
 #[derive(Clone, Debug, Default)]
-pub(in crate::runtime) struct Doors(Arc<Mutex<BTreeSet<Door>>>);
+pub(in crate::runtime) struct PortForwards(Arc<Mutex<BTreeSet<PortForward>>>);
 
 /// A port of this site that leads to a container elsewhere.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Door {
+struct PortForward {
     to: Ipv4Addr,
     protocol: Protocol,
     port: u16,
 }
 
-impl Doors {
+impl PortForwards {
     /// Those of an earlier life.
     pub async fn find() -> Result<Self, ErrorKind> {
         let chains = nft::run(&["list", "chains", "ip"], "").await?;
-        let doors = chains.split_whitespace().filter_map(Door::named).collect();
-        Ok(Self(Arc::new(Mutex::new(doors))))
+        let forwards = chains.split_whitespace().filter_map(PortForward::named).collect();
+        Ok(Self(Arc::new(Mutex::new(forwards))))
     }
 
     /// Keeps a container's ports open, from before its engine forgets them. Repeated, it finds its work done.
     pub async fn open(&self, address: Address, ports: &[Port]) -> Result<(), ErrorKind> {
-        let mut doors = self.0.lock().await;
-        let new = |port: &&Port| !doors.contains(&Door::of(address, port));
+        let mut forwards = self.0.lock().await;
+        let new = |port: &&Port| !forwards.contains(&PortForward::of(address, port));
         let ports: Vec<Port> = ports.iter().filter(new).copied().collect();
         if ports.is_empty() {
             return Ok(());
@@ -63,37 +63,39 @@ impl Doors {
             tracing::warn!(%address, %error, "cannot list tracked connections: those through its ports resume when the client sends");
             Vec::new()
         });
-        let taken = |door: &Door| ports.iter().any(|port| Door::of(address, port).is_at(door));
-        close(&mut doors, taken).await?;
+        let taken = |forward: &PortForward| ports.iter().any(|port| PortForward::of(address, port).is_at(forward));
+        close(&mut forwards, taken).await?;
         let rules = ports.iter().map(|port| rules(address, port, &through(&connections, address, port)));
         nft::apply(&(table() + &rules.collect::<String>())).await?;
-        doors.extend(ports.iter().map(|port| Door::of(address, port)));
+        forwards.extend(ports.iter().map(|port| PortForward::of(address, port)));
         Ok(())
     }
 
     /// From now on whoever listens on one of these ports comes first. Not before the engine has let go of them: it listens, too.
-    pub async fn give_way(&self, address: Address, ports: &[Port]) -> Result<(), ErrorKind> {
+    pub async fn prefer_local_listeners(&self, address: Address, ports: &[Port]) -> Result<(), ErrorKind> {
         let rule = |port: &Port| {
-            let door = Door::of(address, port);
-            format!("insert rule ip {TABLE} {door} socket wildcard {{ 0, 1 }} accept\n")
+            let forward = PortForward::of(address, port);
+            format!("insert rule ip {TABLE} {forward} socket wildcard {{ 0, 1 }} accept\n")
         };
         nft::apply(&ports.iter().map(rule).collect::<String>()).await
     }
 
     /// The container is here again, or has left the mesh.
     pub async fn close(&self, address: Address) -> Result<(), ErrorKind> {
-        close(&mut *self.0.lock().await, |door| door.to == address.0).await
+        close(&mut *self.0.lock().await, |forward| forward.to == address.0).await
     }
 
     /// Another container here has these ports.
     pub async fn close_ports(&self, ports: &[Port]) -> Result<(), ErrorKind> {
-        let taken = |door: &Door| ports.iter().any(|port| (port.protocol, port.site) == (door.protocol, door.port));
+        let taken = |forward: &PortForward| {
+            ports.iter().any(|port| (port.protocol, port.site) == (forward.protocol, forward.port))
+        };
         close(&mut *self.0.lock().await, taken).await
     }
 }
 
-async fn close(doors: &mut BTreeSet<Door>, which: impl Fn(&Door) -> bool) -> Result<(), ErrorKind> {
-    let (closing, open): (BTreeSet<Door>, BTreeSet<Door>) = doors.iter().copied().partition(which);
+async fn close(forwards: &mut BTreeSet<PortForward>, which: impl Fn(&PortForward) -> bool) -> Result<(), ErrorKind> {
+    let (closing, open): (BTreeSet<PortForward>, BTreeSet<PortForward>) = forwards.iter().copied().partition(which);
     if closing.is_empty() {
         return Ok(());
     }
@@ -101,18 +103,18 @@ async fn close(doors: &mut BTreeSet<Door>, which: impl Fn(&Door) -> bool) -> Res
         // Naming a table makes it, if it is gone already.
         format!("table ip {TABLE}\ndelete table ip {TABLE}\n")
     } else {
-        let mut closed: BTreeSet<Ipv4Addr> = closing.iter().map(|door| door.to).collect();
-        closed.retain(|container| open.iter().all(|door| door.to != *container));
-        let ports = closing.iter().map(|door| forget("come", &door.key(), &door.to_string()));
+        let mut closed: BTreeSet<Ipv4Addr> = closing.iter().map(|forward| forward.to).collect();
+        closed.retain(|container| open.iter().all(|forward| forward.to != *container));
+        let ports = closing.iter().map(|forward| forget("come", &forward.key(), &forward.to_string()));
         let containers = closed.iter().map(|container| forget("go", &container.to_string(), &back(*container)));
         table() + &ports.chain(containers).collect::<String>()
     };
     nft::apply(&rules).await?;
-    *doors = open;
+    *forwards = open;
     Ok(())
 }
 
-impl Door {
+impl PortForward {
     fn of(address: Address, port: &Port) -> Self {
         Self { to: address.0, protocol: port.protocol, port: port.site }
     }
@@ -135,7 +137,7 @@ impl Door {
     }
 }
 
-impl fmt::Display for Door {
+impl fmt::Display for PortForward {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{PREFIX}{}-{}-{}", self.to, self.protocol, self.port)
     }
@@ -180,15 +182,15 @@ fn back(container: Ipv4Addr) -> String {
 
 /// Who comes in by a port is sent on, and what comes back of a connection that there was has its old address again.
 fn rules(address: Address, port: &Port, through: &[Connection]) -> String {
-    let (door, back, protocol) = (Door::of(address, port), back(address.0), port.protocol);
+    let (forward, back, protocol) = (PortForward::of(address, port), back(address.0), port.protocol);
     let mut known = String::new();
     for Connection { client, dialled, .. } in through {
         // Into memory.
         let _ = write!(known, "{} . {} : {} . {}, ", client.ip(), client.port(), dialled.ip(), dialled.port());
     }
     let (site, container) = (port.site, port.container);
-    let mut rules = lead("come", &door.key(), &door.to_string()) + &lead("go", &address.to_string(), &back);
-    let _ = writeln!(rules, "add rule ip {TABLE} {door} {protocol} dport {site} dnat to {address}:{container}");
+    let mut rules = lead("come", &forward.key(), &forward.to_string()) + &lead("go", &address.to_string(), &back);
+    let _ = writeln!(rules, "add rule ip {TABLE} {forward} {protocol} dport {site} dnat to {address}:{container}");
     if !known.is_empty() {
         let old = format!("snat ip to ip daddr . {protocol} dport map {{ {known} }}");
         let _ = writeln!(rules, "add rule ip {TABLE} {back} {protocol} sport {container} {old}");
@@ -205,11 +207,11 @@ mod tests {
 
     #[test]
     fn a_chain_is_named_by_its_door_and_no_other_is_taken_for_one() {
-        let door = Door::of(CONTAINER, &PORT);
-        assert_eq!(door.to_string(), "godwit-10.50.0.3-tcp-8080");
-        assert_eq!(Door::named(&door.to_string()), Some(door));
+        let forward = PortForward::of(CONTAINER, &PORT);
+        assert_eq!(forward.to_string(), "godwit-10.50.0.3-tcp-8080");
+        assert_eq!(PortForward::named(&forward.to_string()), Some(forward));
         for other in ["godwit0", "godwit-10.50.0.3-icmp-1", "godwit-10.50.0.3", "nat", "godwit-x-tcp-1"] {
-            assert_eq!(Door::named(other), None, "{other}");
+            assert_eq!(PortForward::named(other), None, "{other}");
         }
     }
 
@@ -236,17 +238,17 @@ mod tests {
             nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("root may make a network namespace");
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
             runtime.block_on(async {
-                let (doors, other) = (Doors::default(), Address(Ipv4Addr::new(10, 50, 0, 4)));
+                let (forwards, other) = (PortForwards::default(), Address(Ipv4Addr::new(10, 50, 0, 4)));
                 let many: Vec<Port> = (1..=1_100).map(|site| Port { site, ..PORT }).collect();
-                doors.open(CONTAINER, &many).await.expect("opened");
-                doors.open(other, &[PORT]).await.expect("opened");
+                forwards.open(CONTAINER, &many).await.expect("opened");
+                forwards.open(other, &[PORT]).await.expect("opened");
                 // As after a restart.
-                let doors = Doors::find().await.expect("listed");
-                assert_eq!(doors.0.lock().await.len(), 1_101);
-                doors.close(CONTAINER).await.expect("closed");
+                let forwards = PortForwards::find().await.expect("listed");
+                assert_eq!(forwards.0.lock().await.len(), 1_101);
+                forwards.close(CONTAINER).await.expect("closed");
                 let left = nft::run(&["list", "ruleset"], "").await.expect("nftables is there");
                 assert!(left.contains("dnat to 10.50.0.4:80") && !left.contains("10.50.0.3"), "{left}");
-                doors.close(other).await.expect("closed");
+                forwards.close(other).await.expect("closed");
                 assert_eq!(nft::run(&["list", "ruleset"], "").await.expect("nftables is there"), "");
             });
         })

@@ -28,13 +28,13 @@ impl Range {
     /// A container's IPv6 address. It ends in the other one, which is drawn from its id: so it is as unique, and written down
     /// nowhere.
     #[must_use]
-    pub fn six(&self, address: Ipv4Addr) -> Ipv6Addr {
+    pub fn to_ipv6(&self, address: Ipv4Addr) -> Ipv6Addr {
         Ipv6Addr::from_bits(self.six.to_bits() | u128::from(address.to_bits()))
     }
 
     /// The IPv4 address of whoever has this one in the mesh, if it can be a container's.
     #[must_use]
-    pub fn four(&self, address: IpAddr) -> Option<Ipv4Addr> {
+    pub fn to_ipv4(&self, address: IpAddr) -> Option<Ipv4Addr> {
         let four = match address {
             IpAddr::V4(four) => four,
             IpAddr::V6(six) => Ipv4Addr::from_bits(u32::try_from(six.to_bits() ^ self.six.to_bits()).ok()?),
@@ -102,11 +102,11 @@ mod tests {
     fn an_ipv6_address_is_local_and_of_one_container_of_one_mesh() {
         let range = Range::of(&MeshId([0xab; 32]), RANGE.network, RANGE.prefix);
         let (container, six) = (Ipv4Addr::new(10, 50, 0, 2), "fdab:abab:abab::a32:2".parse::<Ipv6Addr>().unwrap());
-        assert_eq!(range.six(container), six);
+        assert_eq!(range.to_ipv6(container), six);
         assert!(six.is_unique_local());
-        assert_eq!((range.four(six.into()), range.four(container.into())), (Some(container), Some(container)));
+        assert_eq!((range.to_ipv4(six.into()), range.to_ipv4(container.into())), (Some(container), Some(container)));
         for other in ["fdab:abab:abab::a32:1", "fdab:abab:abab::1:a32:2", "fdab:abab:abac::a32:2", "10.51.0.2"] {
-            assert_eq!(range.four(other.parse().unwrap()), None, "{other}");
+            assert_eq!(range.to_ipv4(other.parse().unwrap()), None, "{other}");
         }
     }
 }

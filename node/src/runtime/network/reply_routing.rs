@@ -19,7 +19,7 @@ use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::route::RouteType;
 
 use super::interface::BRIDGE;
-use super::netlink::{LASTING, PASSING, by_mark, everything, remove, replace, route};
+use super::netlink::{METRIC_DEVICE, METRIC_PERSISTENT, add_mark_rule, default_route, host_route, remove, replace};
 use super::range::Range;
 use super::{ipv6, nft, packet_buffer, tunnel};
 use crate::runtime::error::ErrorKind;
@@ -34,40 +34,40 @@ const TABLE: u32 = 103;
 pub(in crate::runtime) async fn open(handle: &Handle, range: Range, device: u32) -> Result<(), ErrorKind> {
     let four = (AddressFamily::Inet, "ip", IpAddr::V4(range.network), range.prefix);
     let six = (AddressFamily::Inet6, "ip6", IpAddr::V6(range.six), 64);
-    for (family, name, network, prefix) in [four].into_iter().chain(ipv6::is_here().then_some(six)) {
+    for (family, name, network, prefix) in [four].into_iter().chain(ipv6::is_enabled().then_some(six)) {
         nft::apply(&rules(name, &format!("{network}/{prefix}"))).await?;
         let failed = |error: rtnetlink::Error| ErrorKind::Network(format!("routes into the tunnel: {error}"));
-        let all = || everything(family, TABLE);
+        let all = || default_route(family, TABLE);
         let here = all().destination_prefix(network, prefix).map_err(|error| ErrorKind::Network(error.to_string()))?;
         // Containers that are here are found as always.
         let routes = [
             here.kind(RouteType::Throw),
-            all().priority(LASTING).kind(RouteType::BlackHole),
-            all().priority(PASSING).output_interface(device),
+            all().priority(METRIC_PERSISTENT).kind(RouteType::BlackHole),
+            all().priority(METRIC_DEVICE).output_interface(device),
         ];
         for route in routes {
             replace(handle, route).await.map_err(failed)?;
         }
-        by_mark(handle, family, TABLE, MARK).await.map_err(failed)?;
+        add_mark_rule(handle, family, TABLE, MARK).await.map_err(failed)?;
     }
     Ok(())
 }
 
 /// Marked packets for a container elsewhere go into this device; for one that is here, or waits here, they go as all others.
-pub(in crate::runtime) async fn lead(
+pub(in crate::runtime) async fn set_route(
     handle: &Handle,
     address: Address,
     device: Option<u32>,
 ) -> Result<(), rtnetlink::Error> {
-    let way = |metric| route(address, metric).table_id(TABLE);
+    let route = |metric| host_route(address, metric).table_id(TABLE);
     match device {
         Some(device) => {
-            replace(handle, way(LASTING).kind(RouteType::BlackHole)).await?;
-            replace(handle, way(PASSING).output_interface(device)).await
+            replace(handle, route(METRIC_PERSISTENT).kind(RouteType::BlackHole)).await?;
+            replace(handle, route(METRIC_DEVICE).output_interface(device)).await
         }
         None => {
-            remove(handle, way(PASSING)).await?;
-            remove(handle, way(LASTING)).await
+            remove(handle, route(METRIC_DEVICE)).await?;
+            remove(handle, route(METRIC_PERSISTENT)).await
         }
     }
 }

@@ -14,16 +14,16 @@ use crate::runtime::ErrorKind;
 ///
 /// # Errors
 /// [`ErrorKind::Network`] says what is refused.
-pub(in crate::runtime) async fn open_ways(range: Range, chain: &str) -> Result<(), ErrorKind> {
+pub(in crate::runtime) async fn configure_host(range: Range, chain: &str) -> Result<(), ErrorKind> {
     enable_forwarding()?;
-    sysctl::own_connections()?;
+    sysctl::enable_per_netns_tcp_table()?;
     // Loose: while routes move, packets come and go on different ways.
     for interface in ["all", BRIDGE] {
         sysctl::set(&format!("net/ipv4/conf/{interface}/rp_filter"), "0")?;
     }
-    neighbours(range).await?;
+    route_bridged_frames(range).await?;
     // Not every kernel looks up routes for its firewall (NFT_FIB_INET).
-    if let Err(error) = fin_rst_filter::keep().await {
+    if let Err(error) = fin_rst_filter::install().await {
         tracing::warn!(%error, "a copy that is killed before it may run ends the connections of its container");
     }
     ipv6::open()?;
@@ -61,7 +61,7 @@ pub(crate) fn enable_forwarding() -> Result<(), ErrorKind> {
 }
 
 /// Frames that containers send each other go through this host.
-async fn neighbours(range: Range) -> Result<(), ErrorKind> {
+async fn route_bridged_frames(range: Range) -> Result<(), ErrorKind> {
     let own = own_mac().map_err(|error| ErrorKind::Network(format!("find out the address of {BRIDGE}: {error}")))?;
     // Nobody wants to be told of a shorter way.
     for interface in ["all", BRIDGE] {
@@ -134,7 +134,7 @@ mod tests {
         std::thread::spawn(|| {
             become_site();
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-            runtime.block_on(neighbours(RANGE)).expect("nftables is there");
+            runtime.block_on(route_bridged_frames(RANGE)).expect("nftables is there");
             let cable = DeviceBuilder::new().name("u0").layer(Layer::L2).build_sync().expect("root may make a device");
             ip("link add uplink type bridge");
             ip("link set u0 master uplink up");
@@ -169,7 +169,7 @@ mod tests {
             runtime.block_on(async {
                 let open = async || {
                     let chain = chain_beside_docker().await.expect("iptables is there");
-                    open_ways(RANGE, chain).await.expect("it takes the rules");
+                    configure_host(RANGE, chain).await.expect("it takes the rules");
                     let rules = iptables("iptables", &["-S", chain]).await.expect("iptables is there");
                     assert!(String::from_utf8_lossy(&rules.stdout).contains("-d 10.50.0.0/16 -j ACCEPT"), "{rules:?}");
                     chain
@@ -193,7 +193,7 @@ mod tests {
         ip(&format!("link set k{number} master {BRIDGE} up"));
         in_namespace_of(&namespace, &format!("link set c{number} address {} up", mac(Address(address))));
         in_namespace_of(&namespace, &format!("addr add {address}/16 dev c{number}"));
-        in_namespace_of(&namespace, &format!("addr add {}/64 dev c{number} nodad", RANGE.six(address)));
+        in_namespace_of(&namespace, &format!("addr add {}/64 dev c{number} nodad", RANGE.to_ipv6(address)));
         namespace
     }
 
@@ -223,7 +223,7 @@ mod tests {
             runtime.block_on(async {
                 let routes = Routes::open(RANGE).expect("netlink");
                 for _ in 0..2 {
-                    neighbours(RANGE).await.expect("nftables is there");
+                    route_bridged_frames(RANGE).await.expect("nftables is there");
                 }
                 let address = Address(Ipv4Addr::new(10, 50, 0, 3));
                 neighbour.send(&[1]).expect("sent");
@@ -251,10 +251,10 @@ mod tests {
             become_site();
             let (thief, owner) = (plug(2), plug(3));
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-            runtime.block_on(neighbours(RANGE)).expect("nftables is there");
+            runtime.block_on(route_bridged_frames(RANGE)).expect("nftables is there");
             let (site, own) = (RANGE.gateway(), Ipv4Addr::new(10, 50, 0, 3));
             let four = (IpAddr::from(site), IpAddr::from(own), "16");
-            let six = (IpAddr::from(RANGE.six(site)), IpAddr::from(RANGE.six(own)), "64 nodad");
+            let six = (IpAddr::from(RANGE.to_ipv6(site)), IpAddr::from(RANGE.to_ipv6(own)), "64 nodad");
             for (site, own, prefix) in [four, six] {
                 let sender = UdpSocket::bind((site, 7777)).expect("it has the address");
                 let container = listen(&owner, own);

@@ -2,8 +2,8 @@
 //!
 //! What is captured of a container are connections that its programs have accepted. One that is still being made would be lost:
 //! its client believes in it, speaks, and is reset. The farther away clients are, the more of them there always are. So shortly
-//! before a container is stopped, whoever begins waits with his first packet ([`wait`]), as all packets do once it stands; and who
-//! has begun is let in first ([`let_in`]).
+//! before a container is stopped, whoever begins waits with his first packet ([`install`]), as all packets do once it stands; and who
+//! has begun is let in first ([`await_handshakes`]).
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ use rtnetlink::sys::protocols::NETLINK_SOCK_DIAG;
 use rtnetlink::sys::{Socket, SocketAddr};
 
 use super::interface::BRIDGE;
-use super::netlink::{self, PASSING, by_mark, everything, replace};
+use super::netlink::{self, METRIC_DEVICE, add_mark_rule, default_route, replace};
 use super::{ipv6, nft, packet_buffer};
 use crate::runtime::blocking::in_namespace;
 use crate::runtime::error::ErrorKind;
@@ -30,22 +30,22 @@ const MARK: u32 = 0x0200_0000;
 const TABLE: u32 = 102;
 
 /// The way to a client and back, and the program's time to accept him. Whoever takes longer is lost.
-const PATIENCE: Duration = Duration::from_millis(300);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(300);
 const LOOK: Duration = Duration::from_millis(1);
 
 /// First packets for the addresses go into the device from now on, for two seconds: by then the container stands, and all of them
 /// do, or it goes on.
-pub(in crate::runtime) async fn wait(handle: &Handle, device: u32, addresses: [IpAddr; 2]) -> Result<(), ErrorKind> {
+pub(in crate::runtime) async fn install(handle: &Handle, device: u32, addresses: [IpAddr; 2]) -> Result<(), ErrorKind> {
     let failed = |error: rtnetlink::Error| ErrorKind::Network(format!("routes for new connections: {error}"));
     let (mut all_rules, mut elements) = (String::new(), Vec::new());
-    for address in addresses.into_iter().filter(|address| address.is_ipv4() || ipv6::is_here()) {
+    for address in addresses.into_iter().filter(|address| address.is_ipv4() || ipv6::is_enabled()) {
         let (family, ip, kind) = match address {
             IpAddr::V4(_) => (AddressFamily::Inet, "ip", "ipv4_addr"),
             IpAddr::V6(_) => (AddressFamily::Inet6, "ip6", "ipv6_addr"),
         };
-        let all = everything(family, TABLE).priority(PASSING).output_interface(device);
+        let all = default_route(family, TABLE).priority(METRIC_DEVICE).output_interface(device);
         replace(handle, all).await.map_err(failed)?;
-        by_mark(handle, family, TABLE, MARK).await.map_err(failed)?;
+        add_mark_rule(handle, family, TABLE, MARK).await.map_err(failed)?;
         all_rules += &rules(ip, kind);
         elements.push(format!("add element {ip} {BRIDGE} knock {{ {address} }}\n"));
     }
@@ -69,10 +69,10 @@ fn rules(ip: &str, kind: &str) -> String {
 
 /// Waits until the programs in the network namespace of this process have accepted all connections that are being made, or for as
 /// long as that should take.
-pub(in crate::runtime) fn let_in(pid: u32) {
-    let until = Instant::now() + PATIENCE;
+pub(in crate::runtime) fn await_handshakes(pid: u32) {
+    let until = Instant::now() + HANDSHAKE_TIMEOUT;
     let waited = sockets_of(pid).and_then(|kernel| {
-        while is_knocking(&kernel)? {
+        while has_pending_handshakes(&kernel)? {
             if Instant::now() > until {
                 return Err(io::ErrorKind::TimedOut.into());
             }
@@ -95,8 +95,8 @@ fn sockets_of(pid: u32) -> io::Result<Socket> {
 }
 
 /// Whether a connection waits for the last word of its beginning, or for a program that has still to accept it.
-fn is_knocking(kernel: &Socket) -> io::Result<bool> {
-    let mut is_knocking = false;
+fn has_pending_handshakes(kernel: &Socket) -> io::Result<bool> {
+    let mut has_pending_handshakes = false;
     for (family, any) in [(AF_INET, SocketId::new_v4()), (AF_INET6, SocketId::new_v6())] {
         let states = StateFlags::LISTEN | StateFlags::SYN_RECV;
         let extensions = ExtensionFlags::empty();
@@ -104,14 +104,14 @@ fn is_knocking(kernel: &Socket) -> io::Result<bool> {
         netlink::dump(kernel, SockDiagMessage::InetRequest(request), |answer| {
             if let SockDiagMessage::InetResponse(socket) = answer {
                 // Of a socket that listens, the queue is of those to be accepted.
-                is_knocking |= socket.header.state != TCP_LISTEN || socket.header.recv_queue > 0;
+                has_pending_handshakes |= socket.header.state != TCP_LISTEN || socket.header.recv_queue > 0;
             }
         })?;
-        if is_knocking {
+        if has_pending_handshakes {
             break;
         }
     }
-    Ok(is_knocking)
+    Ok(has_pending_handshakes)
 }
 
 #[cfg(test)]
@@ -138,9 +138,9 @@ mod tests {
                 assert!(Command::new(program).args(arguments).status().expect("starts").success(), "{program}");
             };
             run("ip", &["link", "set", "lo", "up"]);
-            for address in ["127.0.0.1:0", "[::1]:0"].into_iter().take(if ipv6::is_here() { 2 } else { 1 }) {
+            for address in ["127.0.0.1:0", "[::1]:0"].into_iter().take(if ipv6::is_enabled() { 2 } else { 1 }) {
                 let kernel = sockets_of(thread).expect("answers");
-                let knocks = || is_knocking(&kernel).expect("answers");
+                let knocks = || has_pending_handshakes(&kernel).expect("answers");
                 let listener = TcpListener::bind(address).expect("listens");
                 let connect = || TcpStream::connect(listener.local_addr().expect("it has one")).expect("connected");
                 assert!(!knocks(), "nobody is there");
@@ -201,7 +201,7 @@ mod tests {
                 let routes = Routes::open(RANGE).expect("netlink");
                 let address = Address("10.50.0.2".parse().expect("an address"));
                 for round in 0..2 {
-                    routes.keep_new(address).await;
+                    routes.hold_syns(address).await;
                     let late = inside(&client, move || (reach(), again()));
                     tokio::time::sleep(Duration::from_millis(100)).await;
                     assert_eq!(echo(&mut early, round), round, "who has begun goes on");

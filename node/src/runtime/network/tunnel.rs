@@ -341,13 +341,13 @@ mod tests {
                 let routes = Routes::open(RANGE).expect("netlink").with_tunnel(&near).await;
                 tokio::spawn(join(from_far, near.clone()));
                 let ports = [Port { site: 8080, container: 7777, protocol: Protocol::Udp }];
-                routes.keep_open(CONTAINER, &ports).await;
+                routes.forward_ports(CONTAINER, &ports).await;
                 routes.set(CONTAINER, NextHop::Tunnel).await.expect("routed");
                 answered(&first);
 
                 let listener = UdpSocket::bind("0.0.0.0:8080").expect("nobody here has it");
                 listener.set_read_timeout(Some(Duration::from_secs(10))).expect("set");
-                routes.give_way(CONTAINER, &ports).await;
+                routes.prefer_local_listeners(CONTAINER, &ports).await;
                 second.send(&[3]).expect("sent");
                 assert_eq!(listener.recv(&mut [0]).expect("it comes first"), 1);
                 // Who was there before goes on.
@@ -370,8 +370,8 @@ mod tests {
     fn containers_at_two_sites_find_each_other_by_their_ipv6_addresses() {
         std::thread::spawn(|| {
             let ((near, from_near), (far, from_far)) = (Tunnel::new(), Tunnel::new());
-            let (own, gateway) = (RANGE.six(NEIGHBOUR.0), RANGE.six(RANGE.gateway()));
-            let there = RANGE.six(CONTAINER.0);
+            let (own, gateway) = (RANGE.to_ipv6(NEIGHBOUR.0), RANGE.to_ipv6(RANGE.gateway()));
+            let there = RANGE.to_ipv6(CONTAINER.0);
             let (container, _stop) = far_site(far, from_near, format!("{there}/64"), gateway.to_string());
             become_site();
             let (_neighbour, asking) = neighbour("k0", &format!("{own}/64"), &gateway.to_string());

@@ -51,7 +51,7 @@ impl DockerRuntime {
         // One that an earlier version has made, or an earlier mesh, is made anew while no container knows it.
         let is_old = |found: &NetworkInspect| {
             let is_ours = found.labels.as_ref().is_some_and(|labels| labels.contains_key(LABEL_MESH));
-            let lacks_six = ipv6::is_here() && found.enable_ipv6 != Some(true);
+            let lacks_six = ipv6::is_enabled() && found.enable_ipv6 != Some(true);
             is_ours && (!has_range(found, range) || lacks_six || self.api() >= GATEWAY_MODE && !routes_directly(found))
         };
         if found.as_ref().is_ok_and(is_old)
@@ -72,7 +72,7 @@ impl DockerRuntime {
                 }
             }
             Err(bollard::errors::Error::DockerResponseServerError { status_code: 404, .. }) => {
-                let has_six = ipv6::is_here();
+                let has_six = ipv6::is_enabled();
                 match self.docker.create_network(self.network(range, has_six)).await {
                     // Not every engine can have IPv6 there.
                     Err(error) if has_six => {
@@ -88,7 +88,7 @@ impl DockerRuntime {
         if !routes_directly(&self.find_network().await?) {
             iptables::allow_direct_routing(range).await;
         }
-        setup::open_ways(range, iptables::chain_beside_docker().await?).await
+        setup::configure_host(range, iptables::chain_beside_docker().await?).await
     }
 
     /// Whether no container is on the network. One that has ended would not start on another of that name.
@@ -119,7 +119,7 @@ impl DockerRuntime {
             ..IpamConfig::default()
         };
         let four = config(range.to_string(), range.gateway().to_string());
-        let six = config(format!("{}/64", range.six), range.six(range.gateway()).to_string());
+        let six = config(format!("{}/64", range.six), range.to_ipv6(range.gateway()).to_string());
         NetworkCreateRequest {
             name: NETWORK.into(),
             driver: Some("bridge".into()),
@@ -185,7 +185,7 @@ impl DockerRuntime {
         };
         let waits = knows_runtime && deploy.kind == Kind::Stateful;
         let is_annotated = waits && self.api() >= ANNOTATIONS;
-        let place = self.place(deploy.container).root().to_string_lossy().into_owned();
+        let work_dir = self.work_dir(deploy.container).root().to_string_lossy().into_owned();
         // The daemon's own options count where a container has none. Compressed, the older part would not travel.
         let logs = [("max-size", LOG_SIZE), ("max-file", LOG_FILES), ("compress", "false")];
         let logs = logs.map(|(key, value)| (key.into(), value.into()));
@@ -196,7 +196,7 @@ impl DockerRuntime {
             memory_swap: i64::try_from(deploy.memory.0).ok(),
             device_requests: (deploy.gpu > 0).then(|| vec![gpus]),
             runtime: waits.then(|| RUNTIME.to_owned()),
-            annotations: is_annotated.then(|| HashMap::from([(godwit_oci::ANNOTATION.to_owned(), place)])),
+            annotations: is_annotated.then(|| HashMap::from([(godwit_oci::ANNOTATION.to_owned(), work_dir)])),
             log_config: Some(HostConfigLogConfig { typ: Some("json-file".into()), config: Some(logs.into()) }),
             network_mode: Some(NETWORK.into()),
             port_bindings: Some(bindings),
@@ -208,7 +208,7 @@ impl DockerRuntime {
         let endpoint = EndpointSettings {
             ipam_config: Some(EndpointIpamConfig {
                 ipv4_address: Some(deploy.address.to_string()),
-                ipv6_address: has_six.then(|| self.config.range.six(deploy.address.0).to_string()),
+                ipv6_address: has_six.then(|| self.config.range.to_ipv6(deploy.address.0).to_string()),
                 ..EndpointIpamConfig::default()
             }),
             mac_address: (self.api() >= MAC_PER_NETWORK).then(|| network::mac(deploy.address)),
@@ -238,7 +238,7 @@ impl DockerRuntime {
         if self.api() >= ANNOTATIONS || link.is_symlink() {
             return Ok(());
         }
-        symlink(self.place(found.spec()?.deploy.container).root(), &link).map_err(ErrorKind::io("create", &link))
+        symlink(self.work_dir(found.spec()?.deploy.container).root(), &link).map_err(ErrorKind::io("create", &link))
     }
 
     /// Whether the engine was told of our OCI runtime.

@@ -112,8 +112,8 @@ fn with(before: &Value, program: &Path, live_restore: bool) -> Option<Value> {
 }
 
 fn write(daemon: &Path, content: &Value) -> std::io::Result<()> {
-    if let Some(folder) = daemon.parent() {
-        fs::create_dir_all(folder)?;
+    if let Some(directory) = daemon.parent() {
+        fs::create_dir_all(directory)?;
     }
     let beside = daemon.with_extension("json.godwit");
     let mut file = File::create(&beside)?;
@@ -162,8 +162,8 @@ mod tests {
 
     #[test]
     fn a_file_that_docker_would_not_read_is_left_alone() {
-        let folder = tempfile::tempdir().unwrap();
-        let daemon = folder.path().join("daemon.json");
+        let directory = tempfile::tempdir().unwrap();
+        let daemon = directory.path().join("daemon.json");
         for text in ["{", "[]", r#"{"runtimes": 7}"#] {
             fs::write(&daemon, text).unwrap();
             assert!(matches!(register(&daemon, Path::new(OURS), true), Err(ErrorKind::Unsupported(_))));

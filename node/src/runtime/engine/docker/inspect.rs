@@ -36,8 +36,8 @@ fn container(root: &Path, store: Store, id: &str, said: ContainerInspectResponse
     let id = said.id.unwrap_or_else(|| id.to_owned());
     let (upper, merged) = match (said.graph_driver, store) {
         (Some(mut driver), Store::Engine) if driver.name == "overlay2" => {
-            let mut folder = |name| driver.data.remove(name).map(PathBuf::from);
-            (folder("UpperDir"), folder("MergedDir"))
+            let mut directory = |name| driver.data.remove(name).map(PathBuf::from);
+            (directory("UpperDir"), directory("MergedDir"))
         }
         // Of containerd's the engine does not say where they are: this is where it mounts them. From version 29 on it
         // gives no `GraphDriver` for them.

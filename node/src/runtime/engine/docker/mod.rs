@@ -33,13 +33,13 @@ use futures::{StreamExt, TryStreamExt};
 use godwit_deadline::scaled;
 use godwit_protocol::{Bytes, ContainerId, ImageId};
 
-use super::{Busy, Container, Engine, Starting};
+use super::{Container, Engine, Starting, UsageCounters};
 use crate::runtime::blocking::{TRANSFER, on_thread};
 use crate::runtime::config::Config;
 use crate::runtime::disk::free_bytes;
 use crate::runtime::logs::flush;
 use crate::runtime::logs::output::Output;
-use crate::runtime::migration::work_dir::Place;
+use crate::runtime::migration::work_dir::WorkDir;
 use crate::runtime::{ErrorKind, Layered, LogLine, Logs, Spec};
 pub use create::RUNTIME;
 pub(in crate::runtime) use create::{GATEWAY_MODE, NETWORK, routes_directly};
@@ -89,8 +89,8 @@ impl DockerRuntime {
         Ok(runtime)
     }
 
-    fn place(&self, container: ContainerId) -> Place {
-        Place::of(&self.config.run, container)
+    fn work_dir(&self, container: ContainerId) -> WorkDir {
+        WorkDir::of(&self.config.run, container)
     }
 
     fn labels(&self, container: Option<ContainerId>) -> HashMap<String, Vec<String>> {
@@ -204,7 +204,7 @@ impl Engine for DockerRuntime {
     }
 
     async fn settle(&self, id: &str) -> Result<(), ErrorKind> {
-        self.written_down(id).await
+        self.persist_state(id).await
     }
 
     fn bundle(&self, found: &Container) -> Result<PathBuf, ErrorKind> {
@@ -233,7 +233,7 @@ impl Engine for DockerRuntime {
         Ok(lines.map_err(ErrorKind::from).boxed())
     }
 
-    async fn usage(&self) -> Result<Vec<Busy>, ErrorKind> {
+    async fn usage(&self) -> Result<Vec<UsageCounters>, ErrorKind> {
         self.usage_of_all().await
     }
 

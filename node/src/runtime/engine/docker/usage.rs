@@ -12,13 +12,13 @@ use tokio::time::timeout;
 
 use super::{DockerRuntime, LABEL_CONTAINER};
 use crate::runtime::ErrorKind;
-use crate::runtime::engine::Busy;
+use crate::runtime::engine::UsageCounters;
 
 /// The engine answers within milliseconds, unless the container's shim hangs: then never.
 const ANSWERING: Duration = Duration::from_secs(3);
 
 impl DockerRuntime {
-    pub(super) async fn usage_of_all(&self) -> Result<Vec<Busy>, ErrorKind> {
+    pub(super) async fn usage_of_all(&self) -> Result<Vec<UsageCounters>, ErrorKind> {
         let options = ListContainersOptionsBuilder::new().filters(&self.labels(None)).build();
         let running = self.docker.list_containers(Some(options)).await?.into_iter().filter_map(|summary| {
             let container: ContainerId = summary.labels?.get(LABEL_CONTAINER)?.parse().ok()?;
@@ -29,7 +29,11 @@ impl DockerRuntime {
         // One that ended meanwhile has no figures, and needs none. One that hangs must not keep back those of others.
         let usages = join_all(asked).await.into_iter().filter_map(|(container, stats)| {
             let stats = stats.ok()?.ok()?;
-            Some(Busy { container, cpu_time: cpu_time(&stats), memory: working_set(stats.memory_stats.as_ref()?) })
+            Some(UsageCounters {
+                container,
+                cpu_time: cpu_time(&stats),
+                memory: working_set(stats.memory_stats.as_ref()?),
+            })
         });
         Ok(usages.collect())
     }
@@ -91,7 +95,7 @@ mod tests {
         let listener = UnixListener::bind(&socket).unwrap();
         tokio::spawn(async move { axum::serve(listener, says).await });
         let found = engine(&socket).usage_of_all().await.unwrap();
-        assert_eq!(found, [Busy { container: answers, cpu_time: Duration::ZERO, memory: Bytes(100) }]);
+        assert_eq!(found, [UsageCounters { container: answers, cpu_time: Duration::ZERO, memory: Bytes(100) }]);
     }
 
     #[test]

@@ -28,7 +28,7 @@ const RECORDS: &str = "/run/containerd/runc";
 impl DockerRuntime {
     /// An engine whose disk was full when the container began to run lists it as created, and will have forgotten it when it
     /// is restarted itself: has it write down what it knows. Refused while the disk is still full: right to ask again.
-    pub(super) async fn written_down(&self, id: &str) -> Result<(), ErrorKind> {
+    pub(super) async fn persist_state(&self, id: &str) -> Result<(), ErrorKind> {
         let filters = HashMap::from([("id", vec![id])]);
         let options = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
         let listed = self.docker.list_containers(Some(options)).await?;
@@ -46,7 +46,7 @@ impl DockerRuntime {
 
 /// What containerd has started a container from.
 pub(super) fn bundle(id: &str) -> Result<PathBuf, ErrorKind> {
-    let bundles = BUNDLES.iter().map(|folder| Path::new(folder).join(id).join("config.json"));
+    let bundles = BUNDLES.iter().map(|directory| Path::new(directory).join(id).join("config.json"));
     bundles.into_iter().find(|config| config.exists()).ok_or_else(|| {
         ErrorKind::Unsupported(format!("containerd has its files elsewhere than in {} and {}", BUNDLES[0], BUNDLES[1]))
     })

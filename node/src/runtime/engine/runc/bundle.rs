@@ -30,7 +30,7 @@ pub struct Bundle<'a> {
     pub deploy: &'a Deploy,
     pub image: &'a Run,
     /// The container's folder: its `hosts`, `hostname` and `resolv.conf` are there.
-    pub folder: &'a Path,
+    pub directory: &'a Path,
     /// Its root file system, mounted.
     pub root: &'a Path,
     /// Where they are mounted, where they are.
@@ -52,10 +52,10 @@ impl Bundle<'_> {
         let (hostname, address) = (self.deploy.hostname(), self.deploy.address);
         let hosts = format!("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n{address}\t{hostname}\n");
         for (name, text) in [("hosts", hosts), ("hostname", format!("{hostname}\n")), ("resolv.conf", resolvers())] {
-            let path = self.folder.join(name);
+            let path = self.directory.join(name);
             fs::write(&path, text).map_err(ErrorKind::io("write", &path))?;
         }
-        write_json(&self.folder.join("config.json"), &self.config()?)
+        write_json(&self.directory.join("config.json"), &self.config()?)
     }
 
     fn config(&self) -> Result<Value, ErrorKind> {
@@ -76,7 +76,7 @@ impl Bundle<'_> {
             .iter()
             .map(|(at, from)| json!({ "destination": at, "source": from, "type": "bind", "options": ["rbind"] }));
         let files = ["resolv.conf", "hostname", "hosts"].map(|name| {
-            let (at, from) = (Path::new("/etc").join(name), self.folder.join(name));
+            let (at, from) = (Path::new("/etc").join(name), self.directory.join(name));
             json!({ "destination": at, "source": from, "type": "bind", "options": ["rbind", "rprivate"] })
         });
         if let Some(mounts) = config["mounts"].as_array_mut() {
@@ -213,12 +213,12 @@ mod tests {
         fs::write(root.path().join("etc/passwd"), "root:x:0:0::/:\nredis:x:999:1000::/data:\n").unwrap();
         fs::write(root.path().join("etc/group"), "root:x:0:\ndisk:x:6:redis,x\nredis:x:1000:\n").unwrap();
         let volumes = [("/data".to_owned(), PathBuf::from("/v/0"))];
-        let (root, folder) = (root.path(), root.path());
+        let (root, directory) = (root.path(), root.path());
         let cgroup = "/godwit/1".to_owned();
         let made = Bundle {
             deploy,
             image,
-            folder,
+            directory,
             root,
             volumes: &volumes,
             cgroup,
@@ -226,7 +226,7 @@ mod tests {
             apparmor: None,
         };
         made.write()?;
-        Ok(Config::load(folder.join("config.json")).unwrap())
+        Ok(Config::load(directory.join("config.json")).unwrap())
     }
 
     #[test]

@@ -50,25 +50,29 @@ impl Conmon {
     ///
     /// # Errors
     /// [`ErrorKind::Program`] if one of the programs is not there.
-    pub fn start(id: &str, folder: &Path, records: &Path, waits: bool) -> Result<Self, ErrorKind> {
+    pub fn start(id: &str, directory: &Path, records: &Path, waits: bool) -> Result<Self, ErrorKind> {
         let missing = |program, reason: String| ErrorKind::Program { program, reason };
         let runtime =
             oci_runtime::program().ok_or_else(|| missing(oci_runtime::PROGRAM, "it is not installed".into()))?;
         let mut command = Command::new("sh");
         command.args(["-c", START, "sh", "conmon", "--full-attach", "--cid", id, "--cuuid", id, "--runtime"]);
         command.arg(runtime).arg("--runtime-arg=--root").arg(format!("--runtime-arg={}", records.display()));
-        command.arg("--bundle").arg(folder).arg("--persist-dir").arg(folder);
-        command.arg("--container-pidfile").arg(folder.join(PID)).arg("--conmon-pidfile").arg(folder.join(OWN_PID));
+        command.arg("--bundle").arg(directory).arg("--persist-dir").arg(directory);
+        command
+            .arg("--container-pidfile")
+            .arg(directory.join(PID))
+            .arg("--conmon-pidfile")
+            .arg(directory.join(OWN_PID));
         command
             .arg("--log-path")
-            .arg(format!("k8s-file:{}", folder.join(LOG).display()))
+            .arg(format!("k8s-file:{}", directory.join(LOG).display()))
             .args(["--log-size-max", LOG_MAX]);
         if waits {
-            command.arg("--restore").arg(folder);
+            command.arg("--restore").arg(directory);
         }
         command.env("_OCI_SYNCPIPE", "3").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let process = command.spawn().map_err(|error| missing("conmon", error.to_string()))?;
-        Ok(Self { process, own_pid: folder.join(OWN_PID) })
+        Ok(Self { process, own_pid: directory.join(OWN_PID) })
     }
 
     /// Waits until the container is created or runs; its first process.
@@ -124,16 +128,16 @@ fn leave_service(own_pid: &Path) -> std::io::Result<()> {
 }
 
 /// Whether the folder's conmon runs. After a restart of the machine another process may have its number, even another conmon.
-pub fn runs(folder: &Path) -> bool {
-    let Ok(pid) = std::fs::read_to_string(folder.join(OWN_PID)) else { return false };
+pub fn runs(directory: &Path) -> bool {
+    let Ok(pid) = std::fs::read_to_string(directory.join(OWN_PID)) else { return false };
     let line = std::fs::read(format!("/proc/{}/cmdline", pid.trim())).unwrap_or_default();
-    line.split(|byte| *byte == 0).any(|argument| Some(OsStr::from_bytes(argument)) == folder.file_name())
+    line.split(|byte| *byte == 0).any(|argument| Some(OsStr::from_bytes(argument)) == directory.file_name())
 }
 
 /// Until the folder's conmon has ended, as it does when its container has; not longer than `most`.
-pub async fn ended(folder: &Path, most: Duration) -> bool {
+pub async fn ended(directory: &Path, most: Duration) -> bool {
     let ended = async {
-        while runs(folder) {
+        while runs(directory) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
@@ -155,10 +159,10 @@ mod tests {
         // A process that has only just begun has no arguments yet.
         conmon.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
         let [ours, others] = ["ours", "others"].map(|id| {
-            let folder = dir.path().join(id);
-            std::fs::create_dir(&folder).unwrap();
-            std::fs::write(folder.join(OWN_PID), conmon.id().to_string()).unwrap();
-            folder
+            let directory = dir.path().join(id);
+            std::fs::create_dir(&directory).unwrap();
+            std::fs::write(directory.join(OWN_PID), conmon.id().to_string()).unwrap();
+            directory
         });
         assert!(runs(&ours) && !runs(&others));
         conmon.wait().unwrap();

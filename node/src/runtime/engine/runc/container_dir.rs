@@ -20,11 +20,11 @@ use super::{Runc, conmon, mount};
 use crate::monitor::cgroup::Cgroup;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::config::Config;
-use crate::runtime::disk::{folders, keep_json, write_json};
-use crate::runtime::engine::{Busy, Container, Engine, Starting};
+use crate::runtime::disk::{list_dir, write_json, write_json_synced};
+use crate::runtime::engine::{Container, Engine, Starting, UsageCounters};
 use crate::runtime::logs::flush;
 use crate::runtime::logs::output::Output;
-use crate::runtime::migration::work_dir::Place;
+use crate::runtime::migration::work_dir::WorkDir;
 use crate::runtime::{Deploy, ErrorKind, Layered, LogLine, Logs, Spec, State, oci_runtime};
 
 /// Conmon notes how a container ended within milliseconds.
@@ -50,8 +50,8 @@ struct Record {
 }
 
 impl Record {
-    fn read(folder: &Path) -> Option<Self> {
-        serde_json::from_slice(&fs::read(folder.join("state.json")).ok()?).ok()
+    fn read(directory: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(directory.join("state.json")).ok()?).ok()
     }
 
     fn is_alive(&self) -> bool {
@@ -63,24 +63,24 @@ impl Record {
 impl Runc {
     /// A container of this engine and what has become of it, as the files say.
     pub(super) fn look(&self, id: &str) -> Result<Container, ErrorKind> {
-        let (folder, record) = (self.folder(id), self.records.join(id));
-        let json = fs::read(folder.join(CONTAINER)).map_err(|_| ErrorKind::Absent)?;
+        let (directory, record) = (self.directory(id), self.records.join(id));
+        let json = fs::read(directory.join(CONTAINER)).map_err(|_| ErrorKind::Absent)?;
         let mut found: Container =
-            serde_json::from_slice(&json).map_err(|error| ErrorKind::io("read", &folder)(error.into()))?;
+            serde_json::from_slice(&json).map_err(|error| ErrorKind::io("read", &directory)(error.into()))?;
         // All of the site's state may have moved since.
-        found.upper = Some(folder.join("upper"));
-        found.merged = Some(folder.join("rootfs"));
-        found.log = folder.join(conmon::LOG);
+        found.upper = Some(directory.join("upper"));
+        found.merged = Some(directory.join("rootfs"));
+        found.log = directory.join(conmon::LOG);
         for (number, (_, path)) in found.volumes.iter_mut().enumerate() {
-            *path = volume(&folder, number);
+            *path = volume(&directory, number);
         }
         let known = Record::read(&record);
         if let Some(Record { init_process_pid, init_process_start }) = &known {
             found.started_at = format!("{init_process_pid} {init_process_start}");
         }
-        let code = |file: &str| Some(fs::read_to_string(folder.join(file)).ok()?.trim().parse().unwrap_or(UNSEEN));
+        let code = |file: &str| Some(fs::read_to_string(directory.join(file)).ok()?.trim().parse().unwrap_or(UNSEEN));
         // Runc's own process waits at the fifo until the container is started, or restored.
-        if !folder.join(conmon::PID).exists() || record.join("exec.fifo").exists() {
+        if !directory.join(conmon::PID).exists() || record.join("exec.fifo").exists() {
             if let Some(code) = code(RAN) {
                 found.state = State::Ended { code };
             }
@@ -92,7 +92,7 @@ impl Runc {
             return Ok(found);
         }
         let until = Instant::now() + scaled(NOTING);
-        while !folder.join(conmon::EXIT).exists() && conmon::runs(&folder) && Instant::now() < until {
+        while !directory.join(conmon::EXIT).exists() && conmon::runs(&directory) && Instant::now() < until {
             std::thread::sleep(LOOK);
         }
         found.state = State::Ended { code: code(conmon::EXIT).unwrap_or(UNSEEN) };
@@ -101,20 +101,20 @@ impl Runc {
 
     /// Makes what a container is on disk.
     pub(super) fn make(&self, id: &str, spec: &Spec) -> Result<(), ErrorKind> {
-        let (folder, image) = (self.folder(id), self.images.get(spec.image.id)?);
+        let (directory, image) = (self.directory(id), self.images.get(spec.image.id)?);
         // Files of an earlier one would be among its own.
-        clear(&folder)?;
+        clear(&directory)?;
         for name in ["upper", "work", "rootfs", "volumes"] {
-            let path = folder.join(name);
+            let path = directory.join(name);
             fs::create_dir_all(&path).map_err(ErrorKind::io("make", &path))?;
         }
         let declared = image.run.volumes.iter().flat_map(|volumes| volumes.keys());
         let named: BTreeSet<&String> = declared.chain(&spec.deploy.volumes).collect();
         if !named.is_empty() {
-            mount::mount(&folder, &self.images.folders(&image))?;
-            let fill = |(number, at): (usize, &&String)| mount::fill(&folder, at, &volume(&folder, number));
+            mount::mount(&directory, &self.images.folders(&image))?;
+            let fill = |(number, at): (usize, &&String)| mount::fill(&directory, at, &volume(&directory, number));
             let filled = named.iter().enumerate().try_for_each(fill);
-            mount::unmount(&folder)?;
+            mount::unmount(&directory)?;
             filled?;
         }
         let container = Container {
@@ -129,14 +129,14 @@ impl Runc {
             log: PathBuf::new(),
             spec: Some(spec.to_json()?),
         };
-        keep_json(&folder.join(CONTAINER), &container)
+        write_json_synced(&directory.join(CONTAINER), &container)
     }
 }
 
 /// Clears away what was half made or half removed. What stays keeps no site from its work.
 pub(super) fn tidy(containers: &Path) -> Result<(), ErrorKind> {
-    for folder in folders(containers)?.into_iter().filter(|folder| !folder.join(CONTAINER).exists()) {
-        if let Err(cause) = clear(&folder) {
+    for directory in list_dir(containers)?.into_iter().filter(|directory| !directory.join(CONTAINER).exists()) {
+        if let Err(cause) = clear(&directory) {
             tracing::warn!(%cause, "a container's folder stays");
         }
     }
@@ -144,13 +144,13 @@ pub(super) fn tidy(containers: &Path) -> Result<(), ErrorKind> {
 }
 
 /// Removes a container's folder, and first of all what says that there is a container.
-pub(super) fn clear(folder: &Path) -> Result<(), ErrorKind> {
-    let _ = fs::remove_file(folder.join(CONTAINER));
-    mount::unmount(folder)?;
-    mount::remove(folder)
+pub(super) fn clear(directory: &Path) -> Result<(), ErrorKind> {
+    let _ = fs::remove_file(directory.join(CONTAINER));
+    mount::unmount(directory)?;
+    mount::remove(directory)
 }
 
 /// Where a volume is in its container's folder.
-fn volume(folder: &Path, number: usize) -> PathBuf {
-    folder.join("volumes").join(number.to_string())
+fn volume(directory: &Path, number: usize) -> PathBuf {
+    directory.join("volumes").join(number.to_string())
 }

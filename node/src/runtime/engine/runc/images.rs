@@ -24,7 +24,7 @@ use serde::Deserialize;
 use super::archive::Archive;
 use super::container_dir::CONTAINER;
 use super::layer;
-use crate::runtime::disk::{folders, free_bytes, keep_json, sync};
+use crate::runtime::disk::{free_bytes, list_dir, sync, write_json_synced};
 use crate::runtime::engine::Container;
 use crate::runtime::{ErrorKind, Layered, image};
 
@@ -85,9 +85,9 @@ impl Images {
     /// # Errors
     /// [`ErrorKind::Io`].
     pub fn open(root: PathBuf) -> Result<Self, ErrorKind> {
-        for folder in ["images", "layers"] {
-            let folder = root.join(folder);
-            fs::create_dir_all(&folder).map_err(ErrorKind::io("make", &folder))?;
+        for directory in ["images", "layers"] {
+            let directory = root.join(directory);
+            fs::create_dir_all(&directory).map_err(ErrorKind::io("make", &directory))?;
         }
         Ok(Self { root, loading: Arc::default() })
     }
@@ -123,8 +123,8 @@ impl Images {
     /// # Errors
     /// [`ErrorKind::Io`].
     pub fn all(&self) -> Result<Vec<Layered>, ErrorKind> {
-        let folder = self.root.join("images");
-        let files = fs::read_dir(&folder).map_err(ErrorKind::io("look into", &folder))?.flatten();
+        let directory = self.root.join("images");
+        let files = fs::read_dir(&directory).map_err(ErrorKind::io("look into", &directory))?.flatten();
         let ids = files.filter_map(|file| file.file_name().to_str()?.strip_suffix(".json")?.parse().ok());
         ids.map(|image| Ok(Layered { image, layers: self.get(image)?.digests().collect() })).collect()
     }
@@ -243,8 +243,8 @@ impl Images {
     ) -> Result<(), ErrorKind> {
         let layers = self.root.join("layers");
         let name = short(layer);
-        let folder = layers.join(&name);
-        if folder.exists() {
+        let directory = layers.join(&name);
+        if directory.exists() {
             return Ok(());
         }
         let packed = open()?;
@@ -274,8 +274,8 @@ impl Images {
         // Once a layer has its name nobody looks into it again, whatever a power cut has left of it.
         sync(&[layers])?;
         fs::rename(&keep, self.packed(&name))
-            .and_then(|()| fs::rename(&new, &folder))
-            .map_err(ErrorKind::io("keep", &folder))
+            .and_then(|()| fs::rename(&new, &directory))
+            .map_err(ErrorKind::io("keep", &directory))
     }
 
     /// Removes images that nobody needs, and all layers that are no image's but for those of one that is `coming`.
@@ -296,19 +296,19 @@ impl Images {
         let (layers, new) = (self.root.join("layers"), self.root.join("layers/new"));
         // Of an earlier try.
         let _ = fs::remove_dir_all(&new);
-        for packed in folders(&layers)? {
+        for packed in list_dir(&layers)? {
             let name = packed.file_name().and_then(|name| name.to_str()?.strip_suffix(".tar.zst"));
             let Some(name) = name.filter(|name| !kept.contains(*name)) else { continue };
-            let folder = layers.join(name);
+            let directory = layers.join(name);
             let remove = || {
-                if folder.exists() {
+                if directory.exists() {
                     // Under its own name half a layer would be taken for a whole one.
-                    fs::rename(&folder, &new)?;
+                    fs::rename(&directory, &new)?;
                     fs::remove_dir_all(&new)?;
                 }
                 fs::remove_file(&packed)
             };
-            remove().map_err(ErrorKind::io("remove", &folder))?;
+            remove().map_err(ErrorKind::io("remove", &directory))?;
         }
         Ok(())
     }
@@ -316,8 +316,8 @@ impl Images {
     /// The images of all containers here, whatever their mesh.
     fn with_container(&self) -> Result<BTreeSet<ImageId>, ErrorKind> {
         let mut images = BTreeSet::new();
-        for mesh in folders(&self.root.join("containers"))? {
-            for path in folders(&mesh)?.into_iter().map(|folder| folder.join(CONTAINER)) {
+        for mesh in list_dir(&self.root.join("containers"))? {
+            for path in list_dir(&mesh)?.into_iter().map(|directory| directory.join(CONTAINER)) {
                 let json = match fs::read(&path) {
                     // It is still being made, and has asked for its image just now.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
@@ -339,7 +339,7 @@ impl Images {
         let _one = self.loading.lock().unwrap_or_else(PoisonError::into_inner);
         let mut names = self.names();
         names.insert(full_name(name), image);
-        keep_json(&self.root.join("names.json"), &names)
+        write_json_synced(&self.root.join("names.json"), &names)
     }
 
     fn names(&self) -> BTreeMap<String, ImageId> {

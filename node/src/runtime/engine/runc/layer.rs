@@ -95,9 +95,9 @@ fn make(at: &Path, kind: SFlag, mode: u32, device: u64) -> io::Result<()> {
 }
 
 /// A folder of the layer, made if it is not there. A link on the way could lead anywhere.
-fn inside(root: &Path, folder: Option<&Path>) -> io::Result<PathBuf> {
+fn inside(root: &Path, directory: Option<&Path>) -> io::Result<PathBuf> {
     let mut at = root.to_owned();
-    for part in folder.into_iter().flat_map(Path::components) {
+    for part in directory.into_iter().flat_map(Path::components) {
         match part {
             Component::Normal(name) => at.push(name),
             Component::RootDir | Component::CurDir => continue,

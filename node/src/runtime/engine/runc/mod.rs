@@ -43,14 +43,14 @@ use procfs::process::Process;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
-use super::{Busy, Container, Engine, Starting};
+use super::{Container, Engine, Starting, UsageCounters};
 use crate::monitor::cgroup::Cgroup;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::config::Config;
-use crate::runtime::disk::{folders, keep_json, write_json};
+use crate::runtime::disk::{list_dir, write_json, write_json_synced};
 use crate::runtime::logs::flush;
 use crate::runtime::logs::output::Output;
-use crate::runtime::migration::work_dir::Place;
+use crate::runtime::migration::work_dir::WorkDir;
 use crate::runtime::{Deploy, ErrorKind, Layered, LogLine, Logs, Spec, State, oci_runtime};
 use archive::Archive;
 use bundle::Bundle;
@@ -99,15 +99,15 @@ impl Runc {
         Ok(Self { config, images, containers, records })
     }
 
-    fn folder(&self, id: &str) -> PathBuf {
+    fn directory(&self, id: &str) -> PathBuf {
         self.containers.join(id)
     }
 
     async fn all(&self) -> Result<Vec<Container>, ErrorKind> {
         let engine = self.clone();
         on_thread(move || {
-            let ids = folders(&engine.containers)?;
-            let found = ids.iter().filter_map(|folder| engine.look(folder.file_name()?.to_str()?).ok());
+            let ids = list_dir(&engine.containers)?;
+            let found = ids.iter().filter_map(|directory| engine.look(directory.file_name()?.to_str()?).ok());
             Ok(found.collect())
         })
         .await
@@ -141,19 +141,19 @@ impl Runc {
         self.end(&found.id).await?;
         let (engine, found) = (self.clone(), found.clone());
         on_thread(move || {
-            let (folder, spec) = (engine.folder(&found.id), found.spec()?);
-            let (image, place) =
-                (engine.images.get(spec.image.id)?, Place::of(&engine.config.run, spec.deploy.container));
-            mount::mount(&folder, &engine.images.folders(&image))?;
+            let (directory, spec) = (engine.directory(&found.id), found.spec()?);
+            let (image, work_dir) =
+                (engine.images.get(spec.image.id)?, WorkDir::of(&engine.config.run, spec.deploy.container));
+            mount::mount(&directory, &engine.images.folders(&image))?;
             fs::create_dir_all(&engine.records).map_err(ErrorKind::io("make", &engine.records))?;
             let bundle = Bundle {
                 deploy: &spec.deploy,
                 image: &image.run,
-                folder: &folder,
+                directory: &directory,
                 root: found.merged()?,
                 volumes: &found.volumes,
                 cgroup: cgroup(&found.id),
-                handoff: place.root(),
+                handoff: work_dir.root(),
                 apparmor: apparmor::is_loaded().then_some(apparmor::PROFILE),
             };
             bundle.write()
@@ -163,7 +163,7 @@ impl Runc {
 
     async fn run(&self, found: &Container) -> Result<(), ErrorKind> {
         self.ready(found).await?;
-        let conmon = Conmon::start(&found.id, &self.folder(&found.id), &self.records, false)?;
+        let conmon = Conmon::start(&found.id, &self.directory(&found.id), &self.records, false)?;
         let pid = conmon.answer().await?;
         self.connect(found, pid).await?;
         self.runc(&["start", &found.id]).await
@@ -171,21 +171,21 @@ impl Runc {
 
     /// Ends what runs of a container, and clears away what its last run has left but for its files and its log.
     async fn end(&self, id: &str) -> Result<(), ErrorKind> {
-        let folder = self.folder(id);
+        let directory = self.directory(id);
         if self.records.join(id).exists() {
             self.runc(&["delete", "--force", id]).await?;
         }
-        if !conmon::ended(&folder, scaled(GRACE)).await {
+        if !conmon::ended(&directory, scaled(GRACE)).await {
             return Err(ErrorKind::Program {
                 program: "conmon",
-                reason: format!("it does not end, at {}", folder.display()),
+                reason: format!("it does not end, at {}", directory.display()),
             });
         }
         network::unplug(number(id)?).await?;
         for name in [conmon::PID, conmon::EXIT] {
-            match fs::remove_file(folder.join(name)) {
+            match fs::remove_file(directory.join(name)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(ErrorKind::io("remove", &folder.join(name))(error));
+                    return Err(ErrorKind::io("remove", &directory.join(name))(error));
                 }
                 _ => {}
             }
@@ -218,19 +218,19 @@ impl Runc {
 impl Engine for Runc {
     async fn ids(&self, only: Option<ContainerId>) -> Result<Vec<(ContainerId, String)>, ErrorKind> {
         let found = match only {
-            Some(container) => vec![self.folder(&container.to_string())],
-            None => folders(&self.containers)?,
+            Some(container) => vec![self.directory(&container.to_string())],
+            None => list_dir(&self.containers)?,
         };
-        let id = |folder: PathBuf| {
-            let id = folder.file_name()?.to_str()?.to_owned();
-            Some((id.parse().ok()?, id)).filter(|_| folder.join(CONTAINER).exists())
+        let id = |directory: PathBuf| {
+            let id = directory.file_name()?.to_str()?.to_owned();
+            Some((id.parse().ok()?, id)).filter(|_| directory.join(CONTAINER).exists())
         };
         Ok(found.into_iter().filter_map(id).collect())
     }
 
     async fn inspect(&self, id: &str) -> Result<Container, ErrorKind> {
         // One that was let go on runs before runc knows of it. Whoever took it for one that never ran would restore it once more.
-        adopted(&self.folder(id)).await;
+        adopted(&self.directory(id)).await;
         let (engine, id) = (self.clone(), id.to_owned());
         on_thread(move || engine.look(&id)).await
     }
@@ -241,7 +241,7 @@ impl Engine for Runc {
         on_thread(move || {
             let made = engine.make(&id, &spec);
             if made.is_err() {
-                let _ = clear(&engine.folder(&id));
+                let _ = clear(&engine.directory(&id));
             }
             made.map(|()| id)
         })
@@ -251,7 +251,7 @@ impl Engine for Runc {
     async fn start(&self, found: &Container) -> Result<(), ErrorKind> {
         if let State::Ended { code } = found.state {
             // It ran before, and that must not be forgotten if this start fails, or ends with this process.
-            let ran = self.folder(&found.id).join(RAN);
+            let ran = self.directory(&found.id).join(RAN);
             fs::write(&ran, code.to_string()).map_err(ErrorKind::io("write", &ran))?;
         }
         let started = self.run(found).await;
@@ -283,8 +283,8 @@ impl Engine for Runc {
 
     async fn remove(&self, id: &str) -> Result<(), ErrorKind> {
         self.end(id).await?;
-        let folder = self.folder(id);
-        on_thread(move || clear(&folder)).await
+        let directory = self.directory(id);
+        on_thread(move || clear(&directory)).await
     }
 
     async fn clear(&self, _: &Container) -> Result<(), ErrorKind> {
@@ -299,10 +299,10 @@ impl Engine for Runc {
             found => return found,
         }
         // What holds no container is cleared away there when the site starts.
-        let folder =
+        let directory =
             tempfile::tempdir_in(&self.containers).map_err(ErrorKind::io("make a folder in", &self.containers))?;
-        let archive = folder.path().join("image.tar");
-        pull::pull(reference, folder.path(), &archive).await?;
+        let archive = directory.path().join("image.tar");
+        pull::pull(reference, directory.path(), &archive).await?;
         Ok(self.add_image(archive, Some(reference.to_owned())).await?.0)
     }
 
@@ -348,7 +348,7 @@ impl Engine for Runc {
 
     async fn enter(&self, found: &Container) -> Result<Starting, ErrorKind> {
         self.ready(found).await?;
-        let conmon = Conmon::start(&found.id, &self.folder(&found.id), &self.records, true)?;
+        let conmon = Conmon::start(&found.id, &self.directory(&found.id), &self.records, true)?;
         Ok(tokio::spawn(async move { conmon.answer().await.map(drop) }))
     }
 
@@ -363,10 +363,11 @@ impl Engine for Runc {
     }
 
     async fn adopt(&self, id: &str) {
-        let folder = self.folder(id);
-        adopted(&folder).await;
+        let directory = self.directory(id);
+        adopted(&directory).await;
         // After a loss of power nothing else says that it ran here: its source would go on with what it was.
-        let sync = move || File::open(&folder).and_then(|open| open.sync_all()).map_err(ErrorKind::io("sync", &folder));
+        let sync =
+            move || File::open(&directory).and_then(|open| open.sync_all()).map_err(ErrorKind::io("sync", &directory));
         if let Err(cause) = on_thread(sync).await {
             tracing::warn!(container = id, %cause, "a loss of power may undo what a container has done");
         }
@@ -378,7 +379,7 @@ impl Engine for Runc {
     }
 
     fn bundle(&self, found: &Container) -> Result<PathBuf, ErrorKind> {
-        Ok(self.folder(&found.id).join("config.json"))
+        Ok(self.directory(&found.id).join("config.json"))
     }
 
     fn records(&self, _: &Container) -> Result<PathBuf, ErrorKind> {
@@ -399,13 +400,13 @@ impl Engine for Runc {
         Ok(logs::stream(found.log.clone(), logs, runs))
     }
 
-    async fn usage(&self) -> Result<Vec<Busy>, ErrorKind> {
+    async fn usage(&self) -> Result<Vec<UsageCounters>, ErrorKind> {
         let running = self.all().await?.into_iter().filter(|found| found.state == State::Running);
         let busy = running.filter_map(|found| {
             let container = found.id.parse().ok()?;
             // One that ends meanwhile has no figures, and needs none.
             let cgroup = figures(&found.id).ok()?;
-            Some(Busy { container, cpu_time: cgroup.cpu_time().ok()?, memory: cgroup.memory_used().ok()? })
+            Some(UsageCounters { container, cpu_time: cgroup.cpu_time().ok()?, memory: cgroup.memory_used().ok()? })
         });
         Ok(busy.collect())
     }
@@ -417,9 +418,9 @@ impl Engine for Runc {
 }
 
 /// Until runc knows of the process that our OCI runtime has restored, which writes its number last.
-async fn adopted(folder: &Path) {
+async fn adopted(directory: &Path) {
     let until = Instant::now() + scaled(ADOPTING);
-    while !folder.join(conmon::PID).exists() && conmon::runs(folder) && Instant::now() < until {
+    while !directory.join(conmon::PID).exists() && conmon::runs(directory) && Instant::now() < until {
         tokio::time::sleep(LOOK).await;
     }
 }
@@ -461,8 +462,8 @@ mod tests {
     use crate::runtime::testing::RANGE;
 
     /// A container's folder, as `make` leaves it.
-    pub fn made(folder: &Path, spec: &Spec) {
-        fs::create_dir_all(folder).unwrap();
+    pub fn made(directory: &Path, spec: &Spec) {
+        fs::create_dir_all(directory).unwrap();
         let container = Container {
             id: spec.deploy.container.to_string(),
             state: State::Prepared,
@@ -474,7 +475,7 @@ mod tests {
             log: PathBuf::new(),
             spec: Some(spec.to_json().unwrap()),
         };
-        write_json(&folder.join(CONTAINER), &container).unwrap();
+        write_json(&directory.join(CONTAINER), &container).unwrap();
     }
 
     fn engine(root: &Path) -> Runc {
@@ -499,11 +500,11 @@ mod tests {
             runtime.block_on(async {
                 let dir = tempfile::tempdir().unwrap();
                 let (engine, id) = (engine(dir.path()), spec().deploy.container.to_string());
-                let folder = engine.folder(&id);
-                made(&folder, &spec());
+                let directory = engine.directory(&id);
+                made(&directory, &spec());
                 assert_eq!(engine.inspect(&id).await.unwrap().state, State::Prepared);
-                fs::write(folder.join(conmon::PID), "").unwrap();
-                fs::write(folder.join(conmon::EXIT), "3").unwrap();
+                fs::write(directory.join(conmon::PID), "").unwrap();
+                fs::write(directory.join(conmon::EXIT), "3").unwrap();
                 let found = engine.inspect(&id).await.unwrap();
                 assert_eq!(found.state, State::Ended { code: 3 });
                 engine.start(&found).await.expect_err("its image is not here");
@@ -521,11 +522,11 @@ mod tests {
         lose_power(
             |disk| {
                 let (engine, id) = (engine(disk), spec().deploy.container.to_string());
-                let folder = engine.folder(&id);
-                made(&folder, &spec());
+                let directory = engine.directory(&id);
+                made(&directory, &spec());
                 disk::sync(&[disk.to_owned()]).unwrap();
                 // So does our OCI runtime.
-                fs::write(folder.join(conmon::PID), "1").unwrap();
+                fs::write(directory.join(conmon::PID), "1").unwrap();
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
                 runtime.block_on(engine.adopt(&id));
             },
@@ -549,11 +550,11 @@ mod tests {
         made_by.make(&id, &spec).unwrap();
         fs::rename(&before, &after).unwrap();
         let engine = engine(&after);
-        let (found, folder) = (engine.look(&id).unwrap(), engine.folder(&id));
-        assert_eq!(found.folders(), ["volumes/0", "upper"].map(|name| folder.join(name)));
-        assert!(found.folders().iter().all(|folder| folder.is_dir()));
-        assert_eq!(found.merged().unwrap(), &folder.join("rootfs"));
-        assert_eq!(found.log, folder.join(conmon::LOG));
+        let (found, directory) = (engine.look(&id).unwrap(), engine.directory(&id));
+        assert_eq!(found.folders(), ["volumes/0", "upper"].map(|name| directory.join(name)));
+        assert!(found.folders().iter().all(|directory| directory.is_dir()));
+        assert_eq!(found.merged().unwrap(), &directory.join("rootfs"));
+        assert_eq!(found.log, directory.join(conmon::LOG));
     }
 
     /// As root: it mounts.
@@ -563,8 +564,8 @@ mod tests {
         let containers = dir.path().to_owned();
         apart(move || {
             let [stays, goes] = ["stays", "goes"].map(|name| containers.join(name));
-            for folder in [&stays, &goes] {
-                fs::create_dir(folder).unwrap();
+            for directory in [&stays, &goes] {
+                fs::create_dir(directory).unwrap();
             }
             let inside = stays.join("inside");
             fs::create_dir(&inside).unwrap();

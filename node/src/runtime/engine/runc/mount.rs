@@ -21,15 +21,15 @@ const POINT_FILES: [&str; 5] = [".dockerenv", "dev/console", "etc/hosts", "etc/h
 
 /// Mounts the root file system of the container in this folder, unless it is; `layers` is where those of its image are, and
 /// their names, the highest first.
-pub fn mount(folder: &Path, (layers, names): &(PathBuf, Vec<String>)) -> Result<(), ErrorKind> {
-    let target = folder.join("rootfs");
-    let failed = |error: io::Error| ErrorKind::io("mount", &folder.join("rootfs"))(error);
+pub fn mount(directory: &Path, (layers, names): &(PathBuf, Vec<String>)) -> Result<(), ErrorKind> {
+    let target = directory.join("rootfs");
+    let failed = |error: io::Error| ErrorKind::io("mount", &directory.join("rootfs"))(error);
     if is_mounted(&target).map_err(failed)? {
         return Ok(());
     }
     make_points(&layers.join(POINTS)).map_err(ErrorKind::io("make", layers))?;
     let lower = [POINTS.to_owned()].iter().chain(names).cloned().collect::<Vec<_>>().join(":");
-    let own = |name| folder.join(name).display().to_string();
+    let own = |name| directory.join(name).display().to_string();
     // With either feature the writable layer would refer to the image's files, and could not travel. Kernels differ in
     // their defaults.
     let options =
@@ -45,8 +45,8 @@ pub fn mount(folder: &Path, (layers, names): &(PathBuf, Vec<String>)) -> Result<
 }
 
 /// Unmounts it, also when something still uses it.
-pub fn unmount(folder: &Path) -> Result<(), ErrorKind> {
-    let target = folder.join("rootfs");
+pub fn unmount(directory: &Path) -> Result<(), ErrorKind> {
+    let target = directory.join("rootfs");
     while is_mounted(&target).unwrap_or(false) {
         umount2(&target, MntFlags::MNT_DETACH).map_err(|errno| ErrorKind::io("unmount", &target)(errno.into()))?;
     }
@@ -54,17 +54,17 @@ pub fn unmount(folder: &Path) -> Result<(), ErrorKind> {
 }
 
 /// Makes a volume, with what the image has in its place.
-pub fn fill(folder: &Path, at: &str, volume: &Path) -> Result<(), ErrorKind> {
+pub fn fill(directory: &Path, at: &str, volume: &Path) -> Result<(), ErrorKind> {
     fs::create_dir_all(volume).map_err(ErrorKind::io("make", volume))?;
-    let inside = open_inside(&folder.join("rootfs"), at.trim_start_matches('/'));
+    let inside = open_inside(&directory.join("rootfs"), at.trim_start_matches('/'));
     let Some(from) = inside.ok().filter(|file| file.metadata().is_ok_and(|meta| meta.is_dir())) else { return Ok(()) };
     copy(&from, volume).map_err(ErrorKind::io("fill", volume))
 }
 
 /// Removes a folder, if it is there. By a program: `remove_dir_all` calls itself for each folder in a folder, and a
 /// container can make more of them than its stack holds.
-pub fn remove(folder: &Path) -> Result<(), ErrorKind> {
-    run(Command::new("rm").args(["-rf", "--"]).arg(folder)).map_err(ErrorKind::io("remove", folder))
+pub fn remove(directory: &Path) -> Result<(), ErrorKind> {
+    run(Command::new("rm").args(["-rf", "--"]).arg(directory)).map_err(ErrorKind::io("remove", directory))
 }
 
 fn copy(from: &File, to: &Path) -> io::Result<()> {
@@ -93,8 +93,8 @@ fn make_points(layer: &Path) -> io::Result<()> {
     }
     let new = layer.with_extension("new");
     let _ = fs::remove_dir_all(&new);
-    for folder in POINT_FOLDERS {
-        fs::create_dir_all(new.join(folder))?;
+    for directory in POINT_FOLDERS {
+        fs::create_dir_all(new.join(directory))?;
     }
     for file in POINT_FILES {
         File::create(new.join(file))?;
@@ -115,9 +115,9 @@ mod tests {
     fn a_folder_is_removed_however_deep_a_container_has_made_it() {
         // A disk would take a minute.
         let dir = tempfile::tempdir_in("/dev/shm").unwrap();
-        let folder = dir.path().join("container");
-        fs::create_dir(&folder).unwrap();
-        let begins = folder.clone();
+        let directory = dir.path().join("container");
+        fs::create_dir(&directory).unwrap();
+        let begins = directory.clone();
         let made = std::thread::spawn(move || {
             // Its working directory is this thread's alone.
             unshare(CloneFlags::CLONE_FS).unwrap();
@@ -128,8 +128,8 @@ mod tests {
             }
         });
         made.join().unwrap();
-        remove(&folder).unwrap();
-        assert!(!folder.exists());
+        remove(&directory).unwrap();
+        assert!(!directory.exists());
     }
 
     /// As root: it mounts.
@@ -137,30 +137,30 @@ mod tests {
     fn a_root_file_system_has_all_layers_and_keeps_what_is_written_to_itself() {
         // Where temporary files are on an overlay, nothing can be mounted on them.
         let dir = tempfile::tempdir_in("/dev/shm").unwrap();
-        let (layers, folder) = (dir.path().join("layers"), dir.path().join("container"));
+        let (layers, directory) = (dir.path().join("layers"), dir.path().join("container"));
         for (layer, text) in [("low", "old"), ("high", "new")] {
             fs::create_dir_all(layers.join(layer).join("data")).unwrap();
             fs::write(layers.join(layer).join("data/file"), text).unwrap();
             fs::write(layers.join(layer).join(layer), "").unwrap();
         }
         for name in ["upper", "work", "rootfs"] {
-            fs::create_dir_all(folder.join(name)).unwrap();
+            fs::create_dir_all(directory.join(name)).unwrap();
         }
         let image = (layers.clone(), vec!["high".to_owned(), "low".to_owned()]);
         for _ in 0..2 {
-            mount(&folder, &image).unwrap();
+            mount(&directory, &image).unwrap();
         }
-        let root = folder.join("rootfs");
+        let root = directory.join("rootfs");
         assert_eq!(fs::read_to_string(root.join("data/file")).unwrap(), "new");
         assert!(root.join("low").exists() && root.join("etc/hosts").exists());
-        let volume = folder.join("volume");
-        fill(&folder, "/data", &volume).unwrap();
-        fill(&folder, "/absent", &folder.join("empty")).unwrap();
+        let volume = directory.join("volume");
+        fill(&directory, "/data", &volume).unwrap();
+        fill(&directory, "/absent", &directory.join("empty")).unwrap();
         assert_eq!(fs::read_to_string(volume.join("file")).unwrap(), "new");
         fs::write(root.join("own"), "").unwrap();
         for _ in 0..2 {
-            unmount(&folder).unwrap();
+            unmount(&directory).unwrap();
         }
-        assert!(!root.join("low").exists() && folder.join("upper/own").exists());
+        assert!(!root.join("low").exists() && directory.join("upper/own").exists());
     }
 }

@@ -27,10 +27,10 @@ pub async fn open(range: Range) -> Result<(), ErrorKind> {
     }
     run("ip", &format!("link set {BRIDGE} up")).await?;
     run("ip", &format!("addr replace {gateway}/{} dev {BRIDGE}", range.prefix)).await?;
-    if ipv6::is_here() {
-        run("ip", &format!("addr replace {}/64 dev {BRIDGE} nodad", range.six(gateway.0))).await?;
+    if ipv6::is_enabled() {
+        run("ip", &format!("addr replace {}/64 dev {BRIDGE} nodad", range.to_ipv6(gateway.0))).await?;
     }
-    setup::open_ways(range, CHAIN).await
+    setup::configure_host(range, CHAIN).await
 }
 
 /// Connects the network that a process is in, unless that is done.
@@ -41,36 +41,36 @@ pub async fn plug(
     range: Range,
     pid: u32,
 ) -> Result<(), ErrorKind> {
-    let cable = cable(container);
-    if interface(&cable).join("master").exists() {
+    let veth = veth(container);
+    if interface(&veth).join("master").exists() {
         return Ok(());
     }
     unplug(container).await?;
     let mac = network::mac(address);
-    run("ip", &format!("link add {cable} type veth peer name eth0 address {mac} netns {pid}")).await?;
+    run("ip", &format!("link add {veth} type veth peer name eth0 address {mac} netns {pid}")).await?;
     let inside = format!("--target {pid} --net ip");
     run("nsenter", &format!("{inside} addr add {address}/{} dev eth0", range.prefix)).await?;
     run("nsenter", &format!("{inside} link set eth0 up")).await?;
     run("nsenter", &format!("{inside} route add default via {}", range.gateway())).await?;
-    if ipv6::is_here() {
+    if ipv6::is_enabled() {
         // Nobody else has it, and a socket that comes with it cannot wait until that is found out.
-        run("nsenter", &format!("{inside} addr add {}/64 dev eth0 nodad", range.six(address.0))).await?;
-        run("nsenter", &format!("{inside} route add default via {}", range.six(range.gateway()))).await?;
+        run("nsenter", &format!("{inside} addr add {}/64 dev eth0 nodad", range.to_ipv6(address.0))).await?;
+        run("nsenter", &format!("{inside} route add default via {}", range.to_ipv6(range.gateway()))).await?;
     }
     if !ports.is_empty() {
         publish(container, address, ports).await?;
     }
-    run("ip", &format!("link set {cable} master {BRIDGE} up")).await
+    run("ip", &format!("link set {veth} master {BRIDGE} up")).await
 }
 
 /// What is left of a container's network, whose processes are gone; a kernel that still ends its connections keeps it for a
 /// while.
 pub async fn unplug(container: ContainerId) -> Result<(), ErrorKind> {
-    let cable = cable(container);
+    let veth = veth(container);
     // A cable that goes with its network loses its name a moment before its folder in /sys.
-    let is_there = || if_nametoindex(cable.as_str()) != Err(Errno::ENODEV);
+    let is_there = || if_nametoindex(veth.as_str()) != Err(Errno::ENODEV);
     if is_there()
-        && let Err(cause) = run("ip", &format!("link del {cable}")).await
+        && let Err(cause) = run("ip", &format!("link del {veth}")).await
         && is_there()
     {
         return Err(cause);
@@ -100,7 +100,7 @@ fn rules(container: ContainerId, address: Address, ports: &[Port]) -> String {
 }
 
 /// Names of interfaces have at most 15 letters.
-fn cable(container: ContainerId) -> String {
+fn veth(container: ContainerId) -> String {
     format!("gw{:.12}", container.to_string())
 }
 
@@ -146,7 +146,7 @@ mod tests {
             // That moment, made to last.
             apart("tmpfs");
             let container = ContainerId([0xab; 16]);
-            std::fs::create_dir_all(interface(&cable(container))).unwrap();
+            std::fs::create_dir_all(interface(&veth(container))).unwrap();
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(unplug(container)).unwrap();
         })
@@ -182,7 +182,7 @@ mod tests {
                     unplug(container).await.unwrap();
                 }
                 assert!(run("nft", &format!("list table ip {}", table(container))).await.is_err(), "it is gone");
-                assert!(run("ip", &format!("link show {}", cable(container))).await.is_err(), "it is gone");
+                assert!(run("ip", &format!("link show {}", veth(container))).await.is_err(), "it is gone");
             });
             inside.kill().unwrap();
             inside.wait().unwrap();

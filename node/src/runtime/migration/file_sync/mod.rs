@@ -22,7 +22,7 @@ use std::time::Instant;
 
 use godwit_layer::Form;
 
-pub use source::{Outgoing, Still};
+pub use source::{FinalSync, Outgoing};
 pub use target::{Incoming, Settling, Syncing, apply, follow_log};
 
 /// In place of a tree's number.
@@ -30,7 +30,7 @@ const LOG: u8 = u8::MAX;
 
 /// Where a tree lies on this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct SyncRoot {
     /// Its root; of an overlay the upper directory.
     pub path: PathBuf,
     /// What it is.
@@ -58,21 +58,21 @@ mod tests {
 
     /// A source's files, a target's, and a socket that leads from there to here.
     struct Sites {
-        folder: tempfile::TempDir,
+        directory: tempfile::TempDir,
         outgoing: Arc<Mutex<Outgoing>>,
     }
 
     impl Sites {
         fn new() -> Self {
-            let sites = Self { folder: tempfile::tempdir().unwrap(), outgoing: Arc::default() };
-            for place in sites.source().iter().chain(&sites.target()) {
-                fs::create_dir_all(&place.path).unwrap();
+            let sites = Self { directory: tempfile::tempdir().unwrap(), outgoing: Arc::default() };
+            for root in sites.source().iter().chain(&sites.target()) {
+                fs::create_dir_all(&root.path).unwrap();
             }
             let listener = UnixListener::bind(sites.socket()).unwrap();
-            let (outgoing, places, log) = (Arc::clone(&sites.outgoing), sites.source(), sites.log());
+            let (outgoing, roots, log) = (Arc::clone(&sites.outgoing), sites.source(), sites.log());
             thread::spawn(move || {
                 for there in listener.incoming().map_while(Result::ok) {
-                    let here = outgoing.lock().unwrap().add(places.clone(), log.clone()).unwrap();
+                    let here = outgoing.lock().unwrap().add(roots.clone(), log.clone()).unwrap();
                     let ends = [&here, &there].map(|end| end.try_clone().unwrap());
                     for (mut from, mut to) in
                         [(here, there), (ends[1].try_clone().unwrap(), ends[0].try_clone().unwrap())]
@@ -87,34 +87,34 @@ mod tests {
             sites
         }
 
-        fn places(&self, site: &str) -> Vec<Place> {
-            let place = |name| Place { path: self.folder.path().join(site).join(name), form: Form::Plain };
-            vec![place("layer"), place("volume")]
+        fn roots(&self, site: &str) -> Vec<SyncRoot> {
+            let root = |name| SyncRoot { path: self.directory.path().join(site).join(name), form: Form::Plain };
+            vec![root("layer"), root("volume")]
         }
 
-        fn source(&self) -> Vec<Place> {
-            self.places("source")
+        fn source(&self) -> Vec<SyncRoot> {
+            self.roots("source")
         }
 
-        fn target(&self) -> Vec<Place> {
-            self.places("target")
+        fn target(&self) -> Vec<SyncRoot> {
+            self.roots("target")
         }
 
         fn log(&self) -> PathBuf {
-            self.folder.path().join("log")
+            self.directory.path().join("log")
         }
 
         fn socket(&self) -> PathBuf {
-            self.folder.path().join("socket")
+            self.directory.path().join("socket")
         }
 
         fn file(&self, index: usize) -> PathBuf {
-            self.folder.path().join(format!("files-{index}"))
+            self.directory.path().join(format!("files-{index}"))
         }
 
         fn write(&self, name: &str, content: &[u8]) {
-            for place in self.source() {
-                fs::write(place.path.join(name), content).unwrap();
+            for root in self.source() {
+                fs::write(root.path.join(name), content).unwrap();
             }
         }
 
@@ -136,7 +136,7 @@ mod tests {
             apply(incoming, &self.target(), Path::new("/nowhere"), |index| self.file(index))?.wait()?;
             for (here, there) in self.source().iter().zip(self.target()) {
                 let limits = Limits::default();
-                let look = |place: &Place| godwit_layer::scan(&place.path, place.form, &limits).unwrap();
+                let look = |root: &SyncRoot| godwit_layer::scan(&root.path, root.form, &limits).unwrap();
                 assert_eq!(look(here), look(&there));
             }
             Ok((0..2).map(|index| fs::metadata(self.file(index)).unwrap().len()).sum())
@@ -201,19 +201,19 @@ mod tests {
 
     #[test]
     fn files_that_did_not_come_ahead_are_laid_where_their_overlay_is_mounted() {
-        let folder = tempfile::tempdir().unwrap();
-        let [source, upper, merged] = ["source", "upper", "merged"].map(|name| folder.path().join(name));
-        for folder in [&source, &upper, &merged] {
-            fs::create_dir(folder).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let [source, upper, merged] = ["source", "upper", "merged"].map(|name| directory.path().join(name));
+        for directory in [&source, &upper, &merged] {
+            fs::create_dir(directory).unwrap();
         }
         fs::write(source.join("f"), "f").unwrap();
-        let place = |path: &PathBuf| Place { path: path.clone(), form: Form::Overlay };
-        let last = folder.path().join("files-0");
-        Still::unsent(place(&source)).unwrap().collect(&last).unwrap();
-        let mut incoming = Incoming::start(vec![place(&upper)], None, &folder.path().join("nobody")).unwrap();
+        let root = |path: &PathBuf| SyncRoot { path: path.clone(), form: Form::Overlay };
+        let last = directory.path().join("files-0");
+        FinalSync::unsent(root(&source)).unwrap().collect(&last).unwrap();
+        let mut incoming = Incoming::start(vec![root(&upper)], None, &directory.path().join("nobody")).unwrap();
         incoming.settling().wait().unwrap();
         incoming.go_on(&merged);
-        apply(Some(incoming), &[place(&upper)], &merged, |_| last.clone()).unwrap().wait().unwrap();
+        apply(Some(incoming), &[root(&upper)], &merged, |_| last.clone()).unwrap().wait().unwrap();
         assert!(merged.join("f").exists() && !upper.join("f").exists());
     }
 

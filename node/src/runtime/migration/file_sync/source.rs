@@ -16,12 +16,12 @@ use std::time::{Duration, Instant};
 use godwit_deadline::scaled;
 use godwit_layer::{Base, Form, LayerError, Limits, Moment, Receiver, Scanner, Sender, SessionError, changes};
 
-use super::{LOG, Place, micros};
+use super::{LOG, SyncRoot, micros};
 use crate::error::chain;
 use crate::runtime::ErrorKind;
 use crate::runtime::disk::{free_bytes, tree_size};
 use crate::runtime::logs::Follower;
-use crate::runtime::logs::transfer::{self, Ahead, Replay};
+use crate::runtime::logs::transfer::{self, LiveImport, Replay};
 
 /// Between two rounds, at least and at most: four times as long as the scan took, so that moving takes a fifth of its threads.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
@@ -60,8 +60,8 @@ enum Kept {
 }
 
 /// A tree whose container is about to stand.
-pub struct Still {
-    place: Place,
+pub struct FinalSync {
+    root: SyncRoot,
     scanner: Scanner,
     base: Option<Base>,
 }
@@ -71,14 +71,14 @@ impl Outgoing {
     ///
     /// # Errors
     /// [`ErrorKind::Io`].
-    pub fn add(&mut self, places: Vec<Place>, log: PathBuf) -> Result<UnixStream, ErrorKind> {
+    pub fn add(&mut self, roots: Vec<SyncRoot>, log: PathBuf) -> Result<UnixStream, ErrorKind> {
         let make = || {
             let (ours, theirs) = UnixStream::pair()?;
             let (stop, stopped) = mpsc::channel();
             let (end, ended) = mpsc::channel();
             let stream = theirs.try_clone()?;
             let send = move || {
-                let ended = send(&theirs, &places, log, &stopped);
+                let ended = send(&theirs, &roots, log, &stopped);
                 // What is kept of it for its end would keep the target waiting.
                 let _ = theirs.shutdown(Shutdown::Both);
                 drop(end.send(ended));
@@ -97,8 +97,8 @@ impl Outgoing {
     ///
     /// # Errors
     /// [`ErrorKind::Files`] if that takes too long, or too much has not come ahead; [`ErrorKind::Layer`] says what cannot travel.
-    pub fn stop(self, places: Vec<Place>, log: PathBuf) -> Result<(Vec<Still>, Follower), ErrorKind> {
-        let mut trees: Vec<Option<(Scanner, Option<Base>)>> = places.iter().map(|_| None).collect();
+    pub fn stop(self, roots: Vec<SyncRoot>, log: PathBuf) -> Result<(Vec<FinalSync>, Follower), ErrorKind> {
+        let mut trees: Vec<Option<(Scanner, Option<Base>)>> = roots.iter().map(|_| None).collect();
         let mut log = Follower::new(log);
         for sending in &self.0 {
             // One that has ended by itself hears nothing.
@@ -115,9 +115,9 @@ impl Outgoing {
                 Err(_) => return Err(ErrorKind::Files("they change faster than they travel".into())),
             }
         }
-        let still = trees.into_iter().zip(places).map(|(kept, place)| match kept {
-            Some((scanner, base)) => Ok(Still { place, scanner, base }),
-            None => Still::unsent(place),
+        let still = trees.into_iter().zip(roots).map(|(kept, root)| match kept {
+            Some((scanner, base)) => Ok(FinalSync { root, scanner, base }),
+            None => FinalSync::unsent(root),
         });
         Ok((still.collect::<Result<_, ErrorKind>>()?, log))
     }
@@ -132,7 +132,12 @@ impl Drop for Outgoing {
 }
 
 /// Until it is to stop, or the other side is gone.
-fn send(stream: &UnixStream, places: &[Place], log: PathBuf, stop: &mpsc::Receiver<()>) -> Result<Kept, SessionError> {
+fn send(
+    stream: &UnixStream,
+    roots: &[SyncRoot],
+    log: PathBuf,
+    stop: &mpsc::Receiver<()>,
+) -> Result<Kept, SessionError> {
     let mut which = [0];
     stream.set_read_timeout(Some(scaled(OPENING)))?;
     (&mut &*stream).read_exact(&mut which)?;
@@ -141,8 +146,8 @@ fn send(stream: &UnixStream, places: &[Place], log: PathBuf, stop: &mpsc::Receiv
         return transfer::send(stream, Follower::new(log), stop).map(Kept::Log);
     }
     let index = usize::from(which[0]);
-    let place = places.get(index).ok_or(SessionError::Broken("the container has no such tree"))?;
-    let mut scanner = Scanner::open(&place.path, place.form, Limits::default())?;
+    let root = roots.get(index).ok_or(SessionError::Broken("the container has no such tree"))?;
+    let mut scanner = Scanner::open(&root.path, root.form, Limits::default())?;
     let mut sender = Sender::open(stream, stream, &[])?;
     let mut is_last = false;
     loop {
@@ -162,15 +167,15 @@ fn send(stream: &UnixStream, places: &[Place], log: PathBuf, stop: &mpsc::Receiv
     }
 }
 
-impl Still {
+impl FinalSync {
     /// Nothing of it came ahead.
-    pub(super) fn unsent(place: Place) -> Result<Self, ErrorKind> {
-        let mut scanner = Scanner::open(&place.path, place.form, Limits::default())?;
+    pub(super) fn unsent(root: SyncRoot) -> Result<Self, ErrorKind> {
+        let mut scanner = Scanner::open(&root.path, root.form, Limits::default())?;
         let data = scanner.scan(Moment::Running)?.tree.data();
         if data > WHOLE_MAX {
             return Err(ErrorKind::Files(format!("{data} bytes did not come ahead, and would stop it for long")));
         }
-        Ok(Self { place, scanner, base: None })
+        Ok(Self { root, scanner, base: None })
     }
 
     /// Writes what its target lacks, now that the container stands, and says what that took.
@@ -183,7 +188,7 @@ impl Still {
         let scan_us = micros(began);
         let file = File::create(into).map_err(ErrorKind::io("make", into))?;
         let sent = changes(self.base.as_ref(), &self.scanner, &scanned.tree, BufWriter::with_capacity(1 << 20, file))?;
-        let (path, read) = (self.place.path.display(), scanned.bytes_read);
+        let (path, read) = (self.root.path.display(), scanned.bytes_read);
         tracing::info!(%path, scan_us, all_us = micros(began), read, sent.changes, sent.bytes, "files.collected");
         Ok(())
     }

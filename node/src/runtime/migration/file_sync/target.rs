@@ -16,12 +16,12 @@ use std::time::{Duration, Instant};
 use godwit_deadline::scaled;
 use godwit_layer::{Base, Form, LayerError, Limits, Moment, Receiver, Scanner, Sender, SessionError, changes};
 
-use super::{LOG, Place, micros};
+use super::{LOG, SyncRoot, micros};
 use crate::error::chain;
 use crate::runtime::ErrorKind;
 use crate::runtime::disk::{free_bytes, tree_size};
 use crate::runtime::logs::Follower;
-use crate::runtime::logs::transfer::{self, Ahead, Replay};
+use crate::runtime::logs::transfer::{self, LiveImport, Replay};
 
 /// A round with less is as good as none: 8 ms at 1 Gbit/s.
 const LITTLE: u64 = 1 << 20;
@@ -42,12 +42,12 @@ const RESERVE: u64 = 64 << 20;
 
 /// The trees of a container that come ahead.
 #[derive(Debug, Default)]
-pub struct Incoming(Vec<Coming>);
+pub struct Incoming(Vec<Receiving>);
 
 #[derive(Debug)]
-struct Coming {
-    place: Place,
-    line: Arc<Line>,
+struct Receiving {
+    root: SyncRoot,
+    line: Arc<SourceLink>,
     settled: Option<mpsc::Receiver<Result<(), ErrorKind>>>,
     go_on: mpsc::Sender<Option<PathBuf>>,
     thread: Option<JoinHandle<Receiver>>,
@@ -57,9 +57,9 @@ struct Coming {
 
 /// The stream to the source, for as long as that is followed.
 #[derive(Debug, Default)]
-struct Line(Mutex<(Option<UnixStream>, bool)>);
+struct SourceLink(Mutex<(Option<UnixStream>, bool)>);
 
-impl Line {
+impl SourceLink {
     fn connect(&self, source: &Path, which: u8) -> io::Result<UnixStream> {
         let mut line = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if line.1 {
@@ -93,10 +93,10 @@ impl Incoming {
     ///
     /// # Errors
     /// [`ErrorKind::Layer`], [`ErrorKind::Io`].
-    pub fn start(places: Vec<Place>, merged: Option<&Path>, source: &Path) -> Result<Self, ErrorKind> {
-        let coming = places.into_iter().enumerate().map(|(index, place)| {
-            let receiver = open(&place, merged)?;
-            Coming::start(index, place, receiver, source)
+    pub fn start(roots: Vec<SyncRoot>, merged: Option<&Path>, source: &Path) -> Result<Self, ErrorKind> {
+        let coming = roots.into_iter().enumerate().map(|(index, root)| {
+            let receiver = open(&root, merged)?;
+            Receiving::start(index, root, receiver, source)
         });
         coming.collect::<Result<_, _>>().map(Self)
     }
@@ -111,7 +111,7 @@ impl Incoming {
     pub fn go_on(&self, merged: &Path) {
         for coming in &self.0 {
             // One that has ended by itself hears nothing.
-            let _ = coming.go_on.send((coming.place.form == Form::Overlay).then(|| merged.to_owned()));
+            let _ = coming.go_on.send((coming.root.form == Form::Overlay).then(|| merged.to_owned()));
         }
     }
 
@@ -159,13 +159,13 @@ impl Settling {
     }
 }
 
-impl Coming {
-    fn start(index: usize, place: Place, mut receiver: Receiver, source: &Path) -> Result<Self, ErrorKind> {
+impl Receiving {
+    fn start(index: usize, root: SyncRoot, mut receiver: Receiver, source: &Path) -> Result<Self, ErrorKind> {
         let which = u8::try_from(index).ok().filter(|which| *which != LOG);
         let which = which.ok_or_else(|| ErrorKind::Unsupported("more than 254 volumes".into()))?;
         let (settle, settled) = mpsc::channel();
         let (go_on, mounted) = mpsc::channel();
-        let (line, bytes) = (Arc::new(Line::default()), Arc::new(AtomicU64::new(0)));
+        let (line, bytes) = (Arc::new(SourceLink::default()), Arc::new(AtomicU64::new(0)));
         let (talk, count, source) = (Arc::clone(&line), Arc::clone(&bytes), source.to_owned());
         let name = source.clone();
         let follow = move || {
@@ -192,7 +192,7 @@ impl Coming {
         };
         let thread = thread::Builder::new().name("files-target".into()).spawn(follow);
         let thread = Some(thread.map_err(ErrorKind::io("start a thread for files from", &name))?);
-        Ok(Self { place, line, settled: Some(settled), go_on, thread, bytes })
+        Ok(Self { root, line, settled: Some(settled), go_on, thread, bytes })
     }
 }
 
@@ -250,19 +250,19 @@ impl Syncing {
 /// [`ErrorKind::Session`]: nothing of the container may run here.
 pub fn apply(
     incoming: Option<Incoming>,
-    places: &[Place],
+    roots: &[SyncRoot],
     merged: &Path,
     from: impl Fn(usize) -> PathBuf,
 ) -> Result<Syncing, ErrorKind> {
     let mut receivers = incoming.map(Incoming::stop).unwrap_or_default();
-    if receivers.len() != places.len() {
-        receivers = places.iter().map(|place| open(place, None)).collect::<Result<_, _>>()?;
+    if receivers.len() != roots.len() {
+        receivers = roots.iter().map(|root| open(root, None)).collect::<Result<_, _>>()?;
     }
     let mut syncing = Vec::new();
-    for (index, (mut receiver, place)) in receivers.into_iter().zip(places).enumerate() {
+    for (index, (mut receiver, root)) in receivers.into_iter().zip(roots).enumerate() {
         let path = from(index);
         let began = Instant::now();
-        if place.form == Form::Overlay {
+        if root.form == Form::Overlay {
             // One that follows its source has heard that it is; one that lost it early has not.
             receiver.mount(merged)?;
         }
@@ -284,20 +284,20 @@ pub fn apply(
 ///
 /// # Errors
 /// [`ErrorKind::Io`].
-pub fn follow_log(replay: Replay, source: &Path) -> Result<(Ahead, transfer::Settling), ErrorKind> {
+pub fn follow_log(replay: Replay, source: &Path) -> Result<(LiveImport, transfer::Settling), ErrorKind> {
     let connect = || {
         let mut stream = UnixStream::connect(source)?;
         stream.write_all(&[LOG])?;
-        Ahead::start(replay, stream)
+        LiveImport::start(replay, stream)
     };
     connect().map_err(ErrorKind::io("follow the log from", source))
 }
 
-fn open(place: &Place, merged: Option<&Path>) -> Result<Receiver, ErrorKind> {
-    let room = free_bytes(&place.path)?.saturating_sub(RESERVE).saturating_add(tree_size(&place.path));
+fn open(root: &SyncRoot, merged: Option<&Path>) -> Result<Receiver, ErrorKind> {
+    let room = free_bytes(&root.path)?.saturating_sub(RESERVE).saturating_add(tree_size(&root.path));
     let limits = Limits { data: room, reserve: RESERVE, ..Limits::default() };
-    let mut receiver = Receiver::open(&place.path, place.form, limits)?;
-    if let Some(merged) = merged.filter(|_| place.form == Form::Overlay) {
+    let mut receiver = Receiver::open(&root.path, root.form, limits)?;
+    if let Some(merged) = merged.filter(|_| root.form == Form::Overlay) {
         receiver.mount(merged)?;
     }
     Ok(receiver)
