@@ -43,6 +43,7 @@ pub mod cli {
 }
 
 pub mod runtime {
+    pub use super::runtime_trait::Runtime;
     pub use crate::runtime::engine::docker::daemon_config as register;
     pub use crate::runtime::engine::{docker, runc};
     pub use crate::runtime::image::manifest;
@@ -107,5 +108,72 @@ pub mod network {
         pub fn four(&self, address: IpAddr) -> Option<Ipv4Addr> {
             self.to_ipv4(address)
         }
+    }
+}
+
+/// The one trait that held all operations. Programs may still implement it, and call it on any `ContainerRuntime`.
+mod runtime_trait {
+    use std::os::unix::net::UnixStream;
+    use std::path::PathBuf;
+
+    use futures::future::BoxFuture;
+    use godwit_protocol::container::Mode;
+    use godwit_protocol::{Address, ContainerId, ImageId, Millis};
+
+    use crate::runtime::traits::{ContainerRuntime, ImageOps, LifecycleOps, MigrationOps, NetworkOps, StateOps};
+    use crate::runtime::{
+        Answer, Check, Deploy, Deployed, Description, Filled, Frozen, Layered, ListedContainer, LogStream, Logs,
+        NextHop, Resumed, Spec, State, Usage,
+    };
+
+    macro_rules! runtime {
+        ($($old:ident($($argument:ident: $kind:ty),*) -> $answer:ty = $new:path;)*) => {
+            pub trait Runtime: Send + Sync + std::fmt::Debug {
+                $(fn $old(&self, $($argument: $kind),*) -> Answer<'_, $answer>;)*
+
+                fn checks(&self) -> BoxFuture<'_, Vec<Check>>;
+            }
+
+            impl<T: ContainerRuntime> Runtime for T {
+                $(fn $old(&self, $($argument: $kind),*) -> Answer<'_, $answer> {
+                    $new(self, $($argument),*)
+                })*
+
+                fn checks(&self) -> BoxFuture<'_, Vec<Check>> {
+                    LifecycleOps::checks(self)
+                }
+            }
+        };
+    }
+
+    runtime! {
+        deploy(deploy: Deploy) -> Deployed = LifecycleOps::deploy;
+        list() -> Vec<ListedContainer> = LifecycleOps::list;
+        state(container: ContainerId) -> State = StateOps::state;
+        start(container: ContainerId) -> () = LifecycleOps::start;
+        stop(container: ContainerId) -> () = LifecycleOps::stop;
+        remove(container: ContainerId) -> () = LifecycleOps::remove;
+        logs(container: ContainerId, logs: Logs) -> LogStream = LifecycleOps::logs;
+        usage() -> Vec<Usage> = LifecycleOps::usage;
+        describe(container: ContainerId, dir: PathBuf) -> Description = MigrationOps::describe;
+        image_present(image: ImageId) -> bool = ImageOps::image_present;
+        images() -> Vec<Layered> = ImageOps::images;
+        save_image(image: ImageId, dir: PathBuf) -> () = ImageOps::save_image;
+        load_image(image: ImageId, dir: PathBuf) -> () = ImageOps::load_image;
+        add_image(archive: PathBuf, name: Option<String>) -> (ImageId, Vec<String>) = ImageOps::add_image;
+        prepare(container: ContainerId, dir: PathBuf, files: PathBuf) -> Spec = MigrationOps::prepare;
+        files(container: ContainerId) -> UnixStream = MigrationOps::files;
+        freeze(container: ContainerId, dir: PathBuf) -> Frozen = MigrationOps::freeze;
+        ahead(container: ContainerId, mode: Mode) -> UnixStream = MigrationOps::send_precopy;
+        left(container: ContainerId) -> Option<Millis> = MigrationOps::precopy_remaining;
+        receive(container: ContainerId, source: PathBuf) -> () = MigrationOps::receive_precopy;
+        pages(container: ContainerId) -> UnixStream = MigrationOps::pages;
+        restore(container: ContainerId, dir: PathBuf, pages: PathBuf) -> () = MigrationOps::restore;
+        resume(container: ContainerId, dir: PathBuf, pages: PathBuf) -> Resumed = MigrationOps::resume;
+        fill(container: ContainerId, dir: PathBuf, pages: PathBuf) -> Filled = MigrationOps::await_postcopy;
+        thaw(container: ContainerId) -> Resumed = MigrationOps::thaw;
+        discard(container: ContainerId, elsewhere: bool) -> () = MigrationOps::discard;
+        release(container: ContainerId) -> () = MigrationOps::release;
+        route(address: Address, way: NextHop) -> () = NetworkOps::route;
     }
 }

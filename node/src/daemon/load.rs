@@ -9,10 +9,14 @@ use tokio::sync::{mpsc, watch};
 use tracing::warn;
 
 use crate::monitor::SiteLoad;
-use crate::runtime::Runtime;
+use crate::runtime::traits::LifecycleOps;
 
 /// Joins the two with every sample, until nobody wants them any more. GPUs count only if the engine gives them to containers.
-pub fn watch(mut site: watch::Receiver<SiteLoad>, runtime: Arc<dyn Runtime>, gives_gpus: bool) -> mpsc::Receiver<Load> {
+pub fn watch(
+    mut site: watch::Receiver<SiteLoad>,
+    runtime: Arc<dyn LifecycleOps>,
+    gives_gpus: bool,
+) -> mpsc::Receiver<Load> {
     // One waits while the loop is busy: an older measurement is worth nothing.
     let (loads, receiver) = mpsc::channel(1);
     tokio::spawn(async move {

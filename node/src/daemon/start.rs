@@ -34,10 +34,11 @@ use super::{Host, Sources, Step, checkpoint_space, load};
 use crate::clock::now;
 use crate::config::Config;
 use crate::error::chain;
+use crate::runtime::Range;
 use crate::runtime::config::{Config as RuntimeConfig, EngineKind};
 use crate::runtime::lazy::LazyRuntime;
 use crate::runtime::network::tunnel::Tunnel;
-use crate::runtime::{Range, Runtime};
+use crate::runtime::traits::ContainerRuntime;
 use crate::storage::genesis;
 use crate::storage::journal::Journal;
 use crate::storage::layout::{BEGUN, ENGINE, HANDOFFS, IMAGES, JOURNAL, ORIGINS};
@@ -79,7 +80,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
     let engine = engine_config(&config, &founding, tunnel.clone());
     let range = engine.range;
     let gives_gpus = matches!(config.engine, EngineKind::Docker(_));
-    let runtime: Arc<dyn Runtime> = Arc::new(LazyRuntime::new(config.engine.clone(), engine));
+    let runtime: Arc<dyn ContainerRuntime> = Arc::new(LazyRuntime::new(config.engine.clone(), engine));
     let measured = monitor::watch(monitor::Scope::Auto).await.context("start the load monitor")?;
     let platform = monitor::platform(&config.criu).await;
     let gpu_state = gives_gpus && monitor::gpu::state(&config.criu).await.is_ok();
@@ -116,7 +117,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
     ledger.admit(&net, &mut history);
     ledger.admit_clients(&net);
     let packets = Packets::start(&net, range, &tunnel, leaving);
-    let mut routes = Routes::new(me, Arc::clone(&runtime), packets, config.data_dir.join(ORIGINS));
+    let mut routes = Routes::new(me, runtime.clone(), packets, config.data_dir.join(ORIGINS));
     for (id, known) in ledger.state().containers() {
         // The last one to come may not be written down yet.
         let origin = history.source_of(id).filter(|_| known.owner == me);
@@ -128,8 +129,8 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
     let (commands, received_commands) = mpsc::unbounded_channel();
     let (verified, records) = mpsc::unbounded_channel();
     let dirs = HandoffDirs { disk: config.data_dir.join(HANDOFFS), memory: config.run_dir.join(HANDOFFS) };
-    let images = Images::open(Arc::clone(&runtime), config.data_dir.join(IMAGES)).context("open the image store")?;
-    let tasks = Tasks::new(Arc::clone(&runtime), server, images, net.clone(), dirs, finished, advances);
+    let images = Images::open(runtime.clone(), config.data_dir.join(IMAGES)).context("open the image store")?;
+    let tasks = Tasks::new(runtime.clone(), server, images, net.clone(), dirs, finished, advances);
     let author = Author::new(ledger.state(), key.clone());
     let (handle, end) = api::request::channel();
     let loopback = config.api.loopback.as_ref().map(|(address, token)| (*address, token.as_path()));

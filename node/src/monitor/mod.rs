@@ -2,7 +2,7 @@
 //!
 //! If the site's cgroup has limits, they are the site's capacity and the cgroup's usage is the site's. Otherwise the
 //! whole machine counts. The engine reports the usage of each container: see
-//! [`Runtime::usage`](crate::runtime::Runtime::usage).
+//! [`LifecycleOps::usage`](crate::runtime::traits::LifecycleOps::usage).
 //!
 //! Reclaimable memory (page cache) does not count as used; otherwise every site would be full after a few hours.
 

@@ -15,9 +15,10 @@ use super::config::{Config, EngineKind};
 use super::containers::Containers;
 use super::engine::docker::DockerRuntime;
 use super::engine::runc::Runc;
+use super::traits::{ContainerRuntime, ImageOps, LifecycleOps, MigrationOps, NetworkOps, StateOps};
 use super::{
     Answer, Check, Deploy, Deployed, Description, Error, Filled, Frozen, Layered, ListedContainer, LogStream, Logs,
-    NextHop, Resumed, Runtime, Spec, State, Usage, doctor,
+    NextHop, Resumed, Spec, State, Usage, doctor,
 };
 
 /// The engine, when it answers.
@@ -25,7 +26,7 @@ use super::{
 pub struct LazyRuntime {
     kind: EngineKind,
     config: Config,
-    engine: Mutex<Option<Arc<dyn Runtime>>>,
+    engine: Mutex<Option<Arc<dyn ContainerRuntime>>>,
     /// What was asked for while there was no engine to make the network that routes lead to.
     next_hops: Mutex<BTreeMap<Address, NextHop>>,
 }
@@ -37,13 +38,13 @@ impl LazyRuntime {
         Self { kind, config, engine: Mutex::new(None), next_hops: Mutex::default() }
     }
 
-    async fn get(&self) -> Result<Arc<dyn Runtime>, Error> {
+    async fn get(&self) -> Result<Arc<dyn ContainerRuntime>, Error> {
         let mut engine = self.engine.lock().await;
         if let Some(engine) = engine.as_ref() {
             return Ok(Arc::clone(engine));
         }
         let config = self.config.clone();
-        let connected: Arc<dyn Runtime> = match &self.kind {
+        let connected: Arc<dyn ContainerRuntime> = match &self.kind {
             EngineKind::Docker(socket) => {
                 let docker = DockerRuntime::connect(socket.clone(), config.clone());
                 Arc::new(Containers::open(self.kind.clone(), config, docker).await?)
@@ -64,7 +65,7 @@ impl LazyRuntime {
 }
 
 /// Hands each request on, as soon as there is somebody to take it.
-macro_rules! hand_on {
+macro_rules! delegate {
     ($($name:ident($($argument:ident: $kind:ty),*) -> $answer:ty;)*) => {$(
         fn $name(&self, $($argument: $kind),*) -> Answer<'_, $answer> {
             Box::pin(async move { self.get().await?.$name($($argument),*).await })
@@ -72,37 +73,58 @@ macro_rules! hand_on {
     )*};
 }
 
-impl Runtime for LazyRuntime {
-    hand_on! {
+impl StateOps for LazyRuntime {
+    delegate! {
+        state(container: ContainerId) -> State;
+    }
+}
+
+impl LifecycleOps for LazyRuntime {
+    delegate! {
         deploy(deploy: Deploy) -> Deployed;
         list() -> Vec<ListedContainer>;
-        state(container: ContainerId) -> State;
         start(container: ContainerId) -> ();
         stop(container: ContainerId) -> ();
         remove(container: ContainerId) -> ();
         logs(container: ContainerId, logs: Logs) -> LogStream;
         usage() -> Vec<Usage>;
-        describe(container: ContainerId, dir: PathBuf) -> Description;
+    }
+
+    fn checks(&self) -> BoxFuture<'_, Vec<Check>> {
+        Box::pin(doctor::checks(&self.kind, &self.config.criu, &self.config.state))
+    }
+}
+
+impl ImageOps for LazyRuntime {
+    delegate! {
         image_present(image: ImageId) -> bool;
         images() -> Vec<Layered>;
         save_image(image: ImageId, dir: PathBuf) -> ();
         load_image(image: ImageId, dir: PathBuf) -> ();
         add_image(archive: PathBuf, name: Option<String>) -> (ImageId, Vec<String>);
+    }
+}
+
+impl MigrationOps for LazyRuntime {
+    delegate! {
+        describe(container: ContainerId, dir: PathBuf) -> Description;
         prepare(container: ContainerId, dir: PathBuf, files: PathBuf) -> Spec;
         files(container: ContainerId) -> UnixStream;
+        send_precopy(container: ContainerId, mode: Mode) -> UnixStream;
+        receive_precopy(container: ContainerId, source: PathBuf) -> ();
+        precopy_remaining(container: ContainerId) -> Option<Millis>;
         freeze(container: ContainerId, dir: PathBuf) -> Frozen;
-        ahead(container: ContainerId, mode: Mode) -> UnixStream;
-        left(container: ContainerId) -> Option<Millis>;
-        receive(container: ContainerId, source: PathBuf) -> ();
         pages(container: ContainerId) -> UnixStream;
         restore(container: ContainerId, dir: PathBuf, pages: PathBuf) -> ();
         resume(container: ContainerId, dir: PathBuf, pages: PathBuf) -> Resumed;
-        fill(container: ContainerId, dir: PathBuf, pages: PathBuf) -> Filled;
+        await_postcopy(container: ContainerId, dir: PathBuf, pages: PathBuf) -> Filled;
         thaw(container: ContainerId) -> Resumed;
         discard(container: ContainerId, elsewhere: bool) -> ();
         release(container: ContainerId) -> ();
     }
+}
 
+impl NetworkOps for LazyRuntime {
     fn route(&self, address: Address, next_hop: NextHop) -> Answer<'_, ()> {
         Box::pin(async move {
             self.next_hops.lock().await.insert(address, next_hop);
@@ -112,9 +134,5 @@ impl Runtime for LazyRuntime {
                 None => Ok(()),
             }
         })
-    }
-
-    fn checks(&self) -> BoxFuture<'_, Vec<Check>> {
-        Box::pin(doctor::checks(&self.kind, &self.config.criu, &self.config.state))
     }
 }

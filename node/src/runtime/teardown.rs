@@ -9,7 +9,8 @@ use super::config::EngineKind;
 use super::engine::runc::{apparmor, conmon};
 use super::network::netlink::PROTOCOL;
 use super::network::{BRIDGE, iptables, nft};
-use super::{Error, ErrorKind, Range, Runtime, State};
+use super::traits::LifecycleOps;
+use super::{Error, ErrorKind, Range, State};
 use crate::monitor::platform::said;
 
 /// `ip` answers at once.
@@ -20,7 +21,7 @@ const DEADLINE: Duration = Duration::from_secs(15);
 ///
 /// # Errors
 /// The first failure, after all containers were tried.
-pub(crate) async fn stop_containers(runtime: &dyn Runtime) -> Result<usize, Error> {
+pub(crate) async fn stop_containers(runtime: &dyn LifecycleOps) -> Result<usize, Error> {
     let running = runtime.list().await?.into_iter().filter(|found| found.state == State::Running);
     let stopped = join_all(running.map(|found| runtime.stop(found.spec.deploy.container))).await;
     let count = stopped.len();

@@ -18,11 +18,12 @@ use tokio::sync::{mpsc, oneshot};
 use super::{Fatal, Fate, Host, LoopCommand};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::request::ApiRequest;
-use crate::runtime::{self, ErrorKind, Runtime};
+use crate::runtime::traits::ContainerRuntime;
+use crate::runtime::{self, ErrorKind};
 
 /// What answering needs besides the host's own state.
 pub struct HandlerContext {
-    pub(in crate::daemon) runtime: Arc<dyn Runtime>,
+    pub(in crate::daemon) runtime: Arc<dyn ContainerRuntime>,
     pub(in crate::daemon) commands: mpsc::UnboundedSender<LoopCommand>,
     pub(in crate::daemon) config: Arc<crate::config::Config>,
     /// Of the mesh's containers.

@@ -18,11 +18,12 @@ use tracing::warn;
 
 use crate::chunks::{self, ManifestError, Part, PartKey, Progress, PublishError, Pull, PullError, Pulled};
 use crate::error::chain;
-use crate::runtime::{self, ErrorKind, Runtime};
+use crate::runtime::{self, ErrorKind};
 
 use super::dirs::HandoffDirs;
 use super::image_store::Images;
 use super::{Advance, Finished, streams};
+use crate::runtime::traits::MigrationOps;
 use streams::Which;
 
 /// How long a part is asked for that its source has not yet published: the engine takes minutes to write an image of some
@@ -31,7 +32,7 @@ const PUBLICATION: Duration = Duration::from_secs(600);
 
 /// What all workers share.
 pub(super) struct Context {
-    pub(super) runtime: Arc<dyn Runtime>,
+    pub(super) runtime: Arc<dyn MigrationOps>,
     pub(super) server: chunks::Server,
     pub(super) images: Arc<Images>,
     pub(super) net: Endpoint,

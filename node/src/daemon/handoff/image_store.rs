@@ -15,14 +15,15 @@ use super::context::{Failure, lock, make, remove};
 use super::layer_cache::LayerCache;
 use crate::chunks::manifest_of;
 use crate::error::chain;
-use crate::runtime::{self, ErrorKind, Runtime, image};
+use crate::runtime::traits::ImageOps;
+use crate::runtime::{self, ErrorKind, image};
 
 /// Broken transfers that are kept.
 pub(super) const BROKEN_MAX: usize = 2;
 
 /// What a site keeps of images, beside its engine.
 pub struct Images {
-    runtime: Arc<dyn Runtime>,
+    runtime: Arc<dyn ImageOps>,
     dir: PathBuf,
     pub(super) cache: LayerCache,
     /// An engine writes an image as a whole, which takes disk and processor: one at a time.
@@ -36,7 +37,7 @@ impl Images {
     ///
     /// # Errors
     /// When it cannot be made.
-    pub fn open(runtime: Arc<dyn Runtime>, dir: PathBuf) -> io::Result<Self> {
+    pub fn open(runtime: Arc<dyn ImageOps>, dir: PathBuf) -> io::Result<Self> {
         let cache = LayerCache::open(dir.join("shelf"))?;
         std::fs::create_dir_all(dir.join("coming"))?;
         Ok(Self { runtime, dir, cache, saving: Arc::default(), turns: Mutex::default() })

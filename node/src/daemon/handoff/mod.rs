@@ -32,7 +32,8 @@ use tracing::{info, warn};
 
 use crate::chunks::{self, Part, Progress};
 use crate::error::chain;
-use crate::runtime::{Runtime, Spec};
+use crate::runtime::Spec;
+use crate::runtime::traits::MigrationOps;
 use context::{Context, Failure};
 pub use dirs::HandoffDirs;
 use image_store::Images;
@@ -150,7 +151,7 @@ impl Tasks {
     /// asks for a few tasks a handoff.
     #[must_use]
     pub fn new(
-        runtime: Arc<dyn Runtime>,
+        runtime: Arc<dyn MigrationOps>,
         server: chunks::Server,
         images: Images,
         net: Endpoint,

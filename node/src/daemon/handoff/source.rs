@@ -47,7 +47,7 @@ impl Context {
             (Millis(0), Millis(0))
         } else {
             if mode == Mode::PreCopy && max_downtime > Millis(0) {
-                let left = self.runtime.left(container).await?;
+                let left = self.runtime.precopy_remaining(container).await?;
                 if let Some(left) = left.filter(|left| *left > max_downtime) {
                     return Err(Failure::TooMuchLeft { left, max_downtime });
                 }

@@ -28,7 +28,7 @@ use tracing::{debug, warn};
 
 use super::context::lock;
 use crate::chunks::{self, Part, PartKey};
-use crate::runtime::Runtime;
+use crate::runtime::traits::MigrationOps;
 
 /// On the way between socket and stream: a batch of pages and more.
 const BUFFER: usize = 256 * 1024;
@@ -99,7 +99,7 @@ impl Leaving {
 }
 
 /// Serves the memory of containers, each to the site that takes it over. To be called once for an endpoint.
-pub fn serve(net: &Endpoint, parts: &chunks::Server, leaving: &Leaving, runtime: &Arc<dyn Runtime>) {
+pub fn serve(net: &Endpoint, parts: &chunks::Server, leaving: &Leaving, runtime: &Arc<dyn MigrationOps>) {
     let (parts, leaving, runtime, refusals) = (parts.clone(), leaving.clone(), Arc::clone(runtime), net.refusals());
     net.serve(Protocol::Pages, move |site, stream| {
         let (parts, leaving, runtime, refusals) =
@@ -117,7 +117,7 @@ async fn serve_one(
     mut stream: PeerStream,
     parts: &chunks::Server,
     leaving: &Leaving,
-    runtime: &dyn Runtime,
+    runtime: &dyn MigrationOps,
     refusals: &Refusals,
 ) -> io::Result<()> {
     greet(&mut stream).await?;
@@ -136,7 +136,7 @@ async fn serve_one(
         return Ok(());
     };
     let memory = match which {
-        Which::Ahead => runtime.ahead(container, mode).await,
+        Which::Ahead => runtime.send_precopy(container, mode).await,
         Which::Late => runtime.pages(container).await,
         Which::Files => runtime.files(container).await,
     };

@@ -67,7 +67,7 @@ impl Context {
     /// Memory comes while the container runs at its source. What does not comes later.
     async fn receive_ahead(&self, offer: OfferId, container: ContainerId, source: SiteId) -> Result<(), Failure> {
         let (ahead, bridge) = self.open(offer, source, Which::Ahead)?;
-        if let Err(error) = self.unless_ended(offer, self.runtime.receive(container, ahead)).await? {
+        if let Err(error) = self.unless_ended(offer, self.runtime.receive_precopy(container, ahead)).await? {
             info!(offer = %offer.short(), error = chain(&error), "pre-copy failed: the memory is transferred later");
         }
         drop(bridge);
@@ -156,7 +156,7 @@ impl Context {
         source: SiteId,
     ) -> Result<Outcome, Failure> {
         self.bridge(offer, source)?;
-        let fill = self.runtime.fill(container, self.memory(offer), self.socket(offer));
+        let fill = self.runtime.await_postcopy(container, self.memory(offer), self.socket(offer));
         let filled = self.unless_ended(offer, fill).await??;
         lock(&self.bridges).remove(&offer);
         Ok(Outcome::Filled { bytes: filled.bytes, late_root: filled.late_root })

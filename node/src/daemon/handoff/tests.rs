@@ -5,10 +5,10 @@ use std::os::unix::net::UnixStream;
 use super::streams::Which;
 use super::*;
 use crate::chunks::PartKey;
-use crate::runtime::{self, ErrorKind, State};
+use crate::runtime::traits::{ImageOps, StateOps};
 use crate::runtime::{
-    Answer, Check, Deploy, Deployed, Description, Filled, Frozen, Layered, ListedContainer, LogStream, Logs, NextHop,
-    Resumed, Usage,
+    self, Answer, Check, Deploy, Deployed, Description, ErrorKind, Filled, Frozen, Layered, ListedContainer, LogStream,
+    Logs, NextHop, Resumed, State, Usage,
 };
 use futures::FutureExt;
 use godwit_net::testing::{Site, TCP, pair, soon};
@@ -45,33 +45,18 @@ macro_rules! silent {
         )*};
     }
 
-impl Runtime for Silent {
+impl StateOps for Silent {
     silent! {
-        deploy(Deploy) -> Deployed;
-        list() -> Vec<ListedContainer>;
         state(ContainerId) -> State;
-        start(ContainerId) -> ();
-        stop(ContainerId) -> ();
-        remove(ContainerId) -> ();
-        logs(ContainerId, Logs) -> LogStream;
-        usage() -> Vec<Usage>;
+    }
+}
+
+impl ImageOps for Silent {
+    silent! {
         image_present(ImageId) -> bool;
         images() -> Vec<Layered>;
         load_image(ImageId, PathBuf) -> ();
         add_image(PathBuf, Option<String>) -> (ImageId, Vec<String>);
-        prepare(ContainerId, PathBuf, PathBuf) -> Spec;
-        freeze(ContainerId, PathBuf) -> Frozen;
-        ahead(ContainerId, Mode) -> UnixStream;
-        left(ContainerId) -> Option<Millis>;
-        receive(ContainerId, PathBuf) -> ();
-        pages(ContainerId) -> UnixStream;
-        restore(ContainerId, PathBuf, PathBuf) -> ();
-        resume(ContainerId, PathBuf, PathBuf) -> Resumed;
-        fill(ContainerId, PathBuf, PathBuf) -> Filled;
-        thaw(ContainerId) -> Resumed;
-        discard(ContainerId, bool) -> ();
-        release(ContainerId) -> ();
-        route(Address, NextHop) -> ();
     }
 
     fn save_image(&self, image: ImageId, dir: PathBuf) -> Answer<'_, ()> {
@@ -81,6 +66,23 @@ impl Runtime for Silent {
             std::fs::write(dir.join(image.to_string()), CONFIGURATION).unwrap();
             Ok(())
         })
+    }
+}
+
+impl MigrationOps for Silent {
+    silent! {
+        prepare(ContainerId, PathBuf, PathBuf) -> Spec;
+        send_precopy(ContainerId, Mode) -> UnixStream;
+        receive_precopy(ContainerId, PathBuf) -> ();
+        precopy_remaining(ContainerId) -> Option<Millis>;
+        freeze(ContainerId, PathBuf) -> Frozen;
+        pages(ContainerId) -> UnixStream;
+        restore(ContainerId, PathBuf, PathBuf) -> ();
+        resume(ContainerId, PathBuf, PathBuf) -> Resumed;
+        await_postcopy(ContainerId, PathBuf, PathBuf) -> Filled;
+        thaw(ContainerId) -> Resumed;
+        discard(ContainerId, bool) -> ();
+        release(ContainerId) -> ();
     }
 
     fn describe(&self, _: ContainerId, _: PathBuf) -> Answer<'_, Description> {
@@ -92,17 +94,13 @@ impl Runtime for Silent {
     fn files(&self, _: ContainerId) -> Answer<'_, UnixStream> {
         Box::pin(ready(Ok(self.files.try_clone().unwrap())))
     }
-
-    fn checks(&self) -> BoxFuture<'_, Vec<Check>> {
-        Box::pin(pending())
-    }
 }
 
 /// The tasks of a site with such an engine, what that tells, and the container's end of its files.
 fn tasks_of(site: &Site, root: &Path) -> (Tasks, Arc<Notify>, UnixStream) {
     let (asked, (files, container)) = (Arc::new(Notify::new()), UnixStream::pair().unwrap());
-    let runtime: Arc<dyn Runtime> = Arc::new(Silent { asked: Arc::clone(&asked), writes: Notify::new(), files });
-    let images = Images::open(Arc::clone(&runtime), root.join("images")).unwrap();
+    let runtime: Arc<dyn MigrationOps> = Arc::new(Silent { asked: Arc::clone(&asked), writes: Notify::new(), files });
+    let images = Images::open(runtime.clone(), root.join("images")).unwrap();
     let dirs = HandoffDirs { disk: root.join("disk"), memory: root.join("memory") };
     let (server, net) = (chunks::Server::start(&site.net), site.net.clone());
     let (finished, advances) = (mpsc::unbounded_channel().0, mpsc::unbounded_channel().0);

@@ -16,7 +16,8 @@ use tokio::sync::{mpsc, oneshot};
 use tracing::{info, warn};
 
 use crate::daemon::{Host, LoopCommand};
-use crate::runtime::{ErrorKind, Runtime, State};
+use crate::runtime::traits::ContainerRuntime;
+use crate::runtime::{ErrorKind, State};
 use crate::storage::layout::{BEGUN, ENDED, HANDOFFS, RESTARTED, STOPPED};
 use crate::storage::markers::Markers;
 
@@ -41,7 +42,7 @@ struct Revival {
 }
 
 impl Revival {
-    async fn run(self, runtime: Arc<dyn Runtime>) {
+    async fn run(self, runtime: Arc<dyn ContainerRuntime>) {
         if self.restarted.exists()
             && let Err(error) = self.note(&ended(runtime.as_ref()).await)
         {
@@ -76,7 +77,7 @@ impl Revival {
 }
 
 /// What has ended, as soon as the engine says so: it may be up later than this site.
-async fn ended(runtime: &dyn Runtime) -> Vec<ContainerId> {
+async fn ended(runtime: &dyn ContainerRuntime) -> Vec<ContainerId> {
     loop {
         if let Ok(found) = runtime.list().await {
             let ended = found.into_iter().filter(|found| matches!(found.state, State::Ended { .. }));

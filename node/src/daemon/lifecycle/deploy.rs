@@ -17,7 +17,8 @@ use crate::api::request::Reply;
 use crate::api::view::{ContainerView, Deploy, Transport};
 use crate::daemon::handlers::{engine, settled};
 use crate::daemon::{Host, LoopCommand};
-use crate::runtime::{self, Runtime, State};
+use crate::runtime::traits::LifecycleOps;
+use crate::runtime::{self, State};
 
 /// The default name of a container is the last part of its image's reference.
 fn default_name(image: &str) -> Text<63> {
@@ -78,7 +79,7 @@ async fn append(commands: &mpsc::UnboundedSender<LoopCommand>, message: Message)
 
 /// Creates and starts the container, then registers it; undone if the mesh refuses it, or nobody waits for it any more.
 async fn bring_up(
-    runtime: &dyn Runtime,
+    runtime: &dyn LifecycleOps,
     commands: &mpsc::UnboundedSender<LoopCommand>,
     container: ContainerId,
     name: Text<63>,
@@ -150,7 +151,7 @@ async fn bring_up(
 }
 
 async fn take_down(
-    runtime: &dyn Runtime,
+    runtime: &dyn LifecycleOps,
     commands: &mpsc::UnboundedSender<LoopCommand>,
     unsettled: Unsettled,
     container: ContainerId,

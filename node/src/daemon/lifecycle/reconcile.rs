@@ -16,7 +16,7 @@ use crate::api::error::ApiProblem;
 use crate::clock::now;
 use crate::daemon::effects::container_of;
 use crate::daemon::{Host, LoopCommand};
-use crate::runtime::Runtime;
+use crate::runtime::traits::ContainerRuntime;
 use crate::storage::layout::UNSETTLED;
 use crate::storage::markers::Markers;
 
@@ -30,7 +30,7 @@ const SELDOM: Duration = Duration::from_secs(3600);
 #[derive(Clone)]
 pub struct Unsettled {
     pub(in crate::daemon) marks: Markers,
-    runtime: Arc<dyn Runtime>,
+    runtime: Arc<dyn ContainerRuntime>,
     commands: mpsc::UnboundedSender<LoopCommand>,
 }
 

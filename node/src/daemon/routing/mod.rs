@@ -15,8 +15,9 @@ use tokio::sync::mpsc;
 use tracing::{info, warn};
 
 use crate::api::view::RouteView;
+use crate::runtime::NextHop;
 use crate::runtime::network::is_neighbour;
-use crate::runtime::{NextHop, Runtime};
+use crate::runtime::traits::NetworkOps;
 use overlay::Packets;
 
 /// Routes that are set again at a time: each takes some tenths of a millisecond.
@@ -47,7 +48,7 @@ pub struct Routes {
 impl Routes {
     /// Sets routes through the runtime, one after the other. The queue is unbounded: the ledger's events fill it, two a
     /// handoff, and neighbours' gossip, a few a second. Where containers came from is `kept` there.
-    pub fn new(me: SiteId, runtime: Arc<dyn Runtime>, packets: Packets, kept: PathBuf) -> Self {
+    pub fn new(me: SiteId, runtime: Arc<dyn NetworkOps>, packets: Packets, kept: PathBuf) -> Self {
         let (wishes, mut queue) = mpsc::unbounded_channel();
         tokio::spawn(async move {
             let mut unset = BTreeSet::new();

@@ -5,6 +5,7 @@ mod checkpoint_dir;
 mod freeze;
 mod frozen_flag;
 mod lifecycle;
+mod operations;
 mod pending_start;
 mod postcopy;
 mod source;
@@ -37,7 +38,7 @@ use super::network::tunnel::Tunnel;
 use super::network::{NextHop, Range, Routes};
 use super::{
     Answer, Check, Deploy, Deployed, Description, Error, ErrorKind, Filled, Frozen, Layered, ListedContainer,
-    LogStream, Logs, Resumed, Runtime, Spec, State, Usage, doctor,
+    LogStream, Logs, Resumed, Spec, State, Usage, doctor,
 };
 use pending_start::PendingStart;
 use source::Precopy;
@@ -150,127 +151,6 @@ impl<E: Engine> Containers<E> {
 
     async fn expect(&self, container: ContainerId) -> Result<Container, ErrorKind> {
         self.find(container).await?.ok_or(ErrorKind::Absent)
-    }
-}
-
-impl<E: Engine> Runtime for Containers<E> {
-    fn deploy(&self, deploy: Deploy) -> Answer<'_, Deployed> {
-        let container = deploy.container;
-        Box::pin(within("deploy", Some(container), TRANSFER, self.deploy_new(deploy)))
-    }
-
-    fn list(&self) -> Answer<'_, Vec<ListedContainer>> {
-        Box::pin(within("list containers", None, QUICK, self.list_found()))
-    }
-
-    fn state(&self, container: ContainerId) -> Answer<'_, State> {
-        let state = async move { Ok(self.find(container).await?.map_or(State::Absent, |found| found.state)) };
-        Box::pin(within("inspect", Some(container), QUICK, state))
-    }
-
-    fn start(&self, container: ContainerId) -> Answer<'_, ()> {
-        Box::pin(within("start", Some(container), SLOW, self.restart(container)))
-    }
-
-    fn stop(&self, container: ContainerId) -> Answer<'_, ()> {
-        Box::pin(within("stop", Some(container), SLOW, self.stop_found(container)))
-    }
-
-    fn remove(&self, container: ContainerId) -> Answer<'_, ()> {
-        Box::pin(within("remove", Some(container), SLOW, self.remove_and_free_address(container)))
-    }
-
-    fn logs(&self, container: ContainerId, logs: Logs) -> Answer<'_, LogStream> {
-        Box::pin(within("read the logs of", Some(container), QUICK, self.log_stream(container, logs)))
-    }
-
-    fn usage(&self) -> Answer<'_, Vec<Usage>> {
-        Box::pin(within("measure containers", None, QUICK, self.usage_of_all()))
-    }
-
-    fn describe(&self, container: ContainerId, dir: PathBuf) -> Answer<'_, Description> {
-        Box::pin(within("describe", Some(container), SLOW, self.describe_into(container, dir)))
-    }
-
-    fn image_present(&self, image: ImageId) -> Answer<'_, bool> {
-        Box::pin(within("look for an image", None, QUICK, self.engine.has_image(image)))
-    }
-
-    fn images(&self) -> Answer<'_, Vec<Layered>> {
-        Box::pin(within("list images", None, SLOW, self.engine.images()))
-    }
-
-    fn save_image(&self, image: ImageId, dir: PathBuf) -> Answer<'_, ()> {
-        Box::pin(within("save an image", None, TRANSFER, self.engine.save_image(image, dir)))
-    }
-
-    fn load_image(&self, image: ImageId, dir: PathBuf) -> Answer<'_, ()> {
-        Box::pin(within("load an image", None, TRANSFER, self.engine.load_image(image, dir)))
-    }
-
-    fn add_image(&self, archive: PathBuf, name: Option<String>) -> Answer<'_, (ImageId, Vec<String>)> {
-        Box::pin(within("load an image", None, TRANSFER, self.engine.add_image(archive, name)))
-    }
-
-    fn prepare(&self, container: ContainerId, dir: PathBuf, files: PathBuf) -> Answer<'_, Spec> {
-        Box::pin(within("prepare", Some(container), TRANSFER, self.prepare_from(container, dir, files)))
-    }
-
-    fn files(&self, container: ContainerId) -> Answer<'_, UnixStream> {
-        Box::pin(within("send the files of", Some(container), QUICK, self.serve_files(container)))
-    }
-
-    fn freeze(&self, container: ContainerId, dir: PathBuf) -> Answer<'_, Frozen> {
-        Box::pin(within("freeze", Some(container), MOVE, self.freeze_into(container, dir)))
-    }
-
-    fn left(&self, container: ContainerId) -> Answer<'_, Option<Millis>> {
-        Box::pin(std::future::ready(Ok(self.precopy_time_remaining(container))))
-    }
-
-    fn ahead(&self, container: ContainerId, mode: Mode) -> Answer<'_, UnixStream> {
-        Box::pin(within("send the memory of", Some(container), QUICK, self.start_precopy(container, mode)))
-    }
-
-    fn receive(&self, container: ContainerId, source: PathBuf) -> Answer<'_, ()> {
-        Box::pin(within("receive the memory of", Some(container), TRANSFER, self.receive_memory(container, source)))
-    }
-
-    fn pages(&self, container: ContainerId) -> Answer<'_, UnixStream> {
-        Box::pin(within("serve the memory of", Some(container), QUICK, self.serve_pages(container)))
-    }
-
-    fn restore(&self, container: ContainerId, dir: PathBuf, pages: PathBuf) -> Answer<'_, ()> {
-        Box::pin(within("restore", Some(container), MOVE, self.restore_from(container, dir, pages)))
-    }
-
-    fn resume(&self, container: ContainerId, dir: PathBuf, pages: PathBuf) -> Answer<'_, Resumed> {
-        Box::pin(within("resume", Some(container), MOVE, self.resume_from(container, dir, pages)))
-    }
-
-    fn fill(&self, container: ContainerId, dir: PathBuf, pages: PathBuf) -> Answer<'_, Filled> {
-        // Its source may be silent for days. Whoever gave up and asked again would find somebody at work on it.
-        Box::pin(within("fill", Some(container), Duration::MAX, self.complete_postcopy(container, dir, pages)))
-    }
-
-    fn thaw(&self, container: ContainerId) -> Answer<'_, Resumed> {
-        Box::pin(within("thaw", Some(container), MOVE, self.thaw_from(container)))
-    }
-
-    fn discard(&self, container: ContainerId, elsewhere: bool) -> Answer<'_, ()> {
-        Box::pin(within("discard", Some(container), SLOW, self.discard_prepared(container, elsewhere)))
-    }
-
-    fn release(&self, container: ContainerId) -> Answer<'_, ()> {
-        Box::pin(within("release", Some(container), SLOW, self.release_ended(container)))
-    }
-
-    fn route(&self, address: Address, next_hop: NextHop) -> Answer<'_, ()> {
-        Box::pin(within("route", None, QUICK, self.routes.set_by(address, move || self.next_hop(address, next_hop))))
-    }
-
-    fn checks(&self) -> BoxFuture<'_, Vec<Check>> {
-        Box::pin(doctor::checks(&self.kind, &self.config.criu, &self.config.state))
     }
 }
 

@@ -67,16 +67,16 @@ pub trait Engine: Clone + Send + Sync + 'static {
     /// How many bytes an image has; [`ErrorKind::ImageAbsent`].
     fn image_size(&self, image: ImageId) -> impl Future<Output = Result<u64, ErrorKind>> + Send;
 
-    /// See [`Runtime::images`](super::Runtime::images).
+    /// See [`ImageOps::images`](super::traits::ImageOps::images).
     fn images(&self) -> impl Future<Output = Result<Vec<Layered>, ErrorKind>> + Send;
 
-    /// See [`Runtime::save_image`](super::Runtime::save_image).
+    /// See [`ImageOps::save_image`](super::traits::ImageOps::save_image).
     fn save_image(&self, image: ImageId, dir: PathBuf) -> impl Future<Output = Result<(), ErrorKind>> + Send;
 
-    /// See [`Runtime::load_image`](super::Runtime::load_image).
+    /// See [`ImageOps::load_image`](super::traits::ImageOps::load_image).
     fn load_image(&self, image: ImageId, dir: PathBuf) -> impl Future<Output = Result<(), ErrorKind>> + Send;
 
-    /// See [`Runtime::add_image`](super::Runtime::add_image).
+    /// See [`ImageOps::add_image`](super::traits::ImageOps::add_image).
     fn add_image(
         &self,
         archive: PathBuf,

@@ -1,0 +1,161 @@
+//! Implements the runtime's traits for [`Containers`]: gives each operation its name in errors, and its deadline.
+
+use std::collections::{HashMap, HashSet};
+use std::fs::{self, File};
+use std::future::Future;
+use std::io::{self, Read};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use futures::future::BoxFuture;
+use godwit_checkpoint::criu::Criu;
+use godwit_deadline::scaled;
+use godwit_protocol::container::Mode;
+use godwit_protocol::{Address, ContainerId, ImageId, MeshId, Millis};
+use serde::de::DeserializeOwned;
+
+use crate::runtime::config::EngineKind;
+use crate::runtime::engine::{Container, Engine};
+use crate::runtime::migration::file_sync::{Incoming, Outgoing};
+use crate::runtime::migration::work_dir::WorkDir;
+use crate::runtime::network::tunnel::Tunnel;
+use crate::runtime::network::{NextHop, Range, Routes};
+use crate::runtime::{
+    Answer, Check, Deploy, Deployed, Description, Error, ErrorKind, Filled, Frozen, Layered, ListedContainer,
+    LogStream, Logs, Resumed, Spec, State, Usage, doctor,
+};
+
+use super::Containers;
+use crate::runtime::blocking::{MOVE, QUICK, SLOW, TRANSFER, within};
+use crate::runtime::traits::{ImageOps, LifecycleOps, MigrationOps, NetworkOps, StateOps};
+
+impl<E: Engine> StateOps for Containers<E> {
+    fn state(&self, container: ContainerId) -> Answer<'_, State> {
+        let state = async move { Ok(self.find(container).await?.map_or(State::Absent, |found| found.state)) };
+        Box::pin(within("inspect", Some(container), QUICK, state))
+    }
+}
+
+impl<E: Engine> LifecycleOps for Containers<E> {
+    fn deploy(&self, deploy: Deploy) -> Answer<'_, Deployed> {
+        let container = deploy.container;
+        Box::pin(within("deploy", Some(container), TRANSFER, self.deploy_new(deploy)))
+    }
+
+    fn list(&self) -> Answer<'_, Vec<ListedContainer>> {
+        Box::pin(within("list containers", None, QUICK, self.list_found()))
+    }
+
+    fn start(&self, container: ContainerId) -> Answer<'_, ()> {
+        Box::pin(within("start", Some(container), SLOW, self.restart(container)))
+    }
+
+    fn stop(&self, container: ContainerId) -> Answer<'_, ()> {
+        Box::pin(within("stop", Some(container), SLOW, self.stop_found(container)))
+    }
+
+    fn remove(&self, container: ContainerId) -> Answer<'_, ()> {
+        Box::pin(within("remove", Some(container), SLOW, self.remove_and_free_address(container)))
+    }
+
+    fn logs(&self, container: ContainerId, logs: Logs) -> Answer<'_, LogStream> {
+        Box::pin(within("read the logs of", Some(container), QUICK, self.log_stream(container, logs)))
+    }
+
+    fn usage(&self) -> Answer<'_, Vec<Usage>> {
+        Box::pin(within("measure containers", None, QUICK, self.usage_of_all()))
+    }
+
+    fn checks(&self) -> BoxFuture<'_, Vec<Check>> {
+        Box::pin(doctor::checks(&self.kind, &self.config.criu, &self.config.state))
+    }
+}
+
+impl<E: Engine> ImageOps for Containers<E> {
+    fn image_present(&self, image: ImageId) -> Answer<'_, bool> {
+        Box::pin(within("look for an image", None, QUICK, self.engine.has_image(image)))
+    }
+
+    fn images(&self) -> Answer<'_, Vec<Layered>> {
+        Box::pin(within("list images", None, SLOW, self.engine.images()))
+    }
+
+    fn save_image(&self, image: ImageId, dir: PathBuf) -> Answer<'_, ()> {
+        Box::pin(within("save an image", None, TRANSFER, self.engine.save_image(image, dir)))
+    }
+
+    fn load_image(&self, image: ImageId, dir: PathBuf) -> Answer<'_, ()> {
+        Box::pin(within("load an image", None, TRANSFER, self.engine.load_image(image, dir)))
+    }
+
+    fn add_image(&self, archive: PathBuf, name: Option<String>) -> Answer<'_, (ImageId, Vec<String>)> {
+        Box::pin(within("load an image", None, TRANSFER, self.engine.add_image(archive, name)))
+    }
+}
+
+impl<E: Engine> MigrationOps for Containers<E> {
+    fn describe(&self, container: ContainerId, dir: PathBuf) -> Answer<'_, Description> {
+        Box::pin(within("describe", Some(container), SLOW, self.describe_into(container, dir)))
+    }
+
+    fn prepare(&self, container: ContainerId, dir: PathBuf, files: PathBuf) -> Answer<'_, Spec> {
+        Box::pin(within("prepare", Some(container), TRANSFER, self.prepare_from(container, dir, files)))
+    }
+
+    fn files(&self, container: ContainerId) -> Answer<'_, UnixStream> {
+        Box::pin(within("send the files of", Some(container), QUICK, self.serve_files(container)))
+    }
+
+    fn send_precopy(&self, container: ContainerId, mode: Mode) -> Answer<'_, UnixStream> {
+        Box::pin(within("send the memory of", Some(container), QUICK, self.start_precopy(container, mode)))
+    }
+
+    fn receive_precopy(&self, container: ContainerId, source: PathBuf) -> Answer<'_, ()> {
+        Box::pin(within("receive the memory of", Some(container), TRANSFER, self.receive_memory(container, source)))
+    }
+
+    fn precopy_remaining(&self, container: ContainerId) -> Answer<'_, Option<Millis>> {
+        Box::pin(std::future::ready(Ok(self.precopy_time_remaining(container))))
+    }
+
+    fn freeze(&self, container: ContainerId, dir: PathBuf) -> Answer<'_, Frozen> {
+        Box::pin(within("freeze", Some(container), MOVE, self.freeze_into(container, dir)))
+    }
+
+    fn pages(&self, container: ContainerId) -> Answer<'_, UnixStream> {
+        Box::pin(within("serve the memory of", Some(container), QUICK, self.serve_pages(container)))
+    }
+
+    fn restore(&self, container: ContainerId, dir: PathBuf, pages: PathBuf) -> Answer<'_, ()> {
+        Box::pin(within("restore", Some(container), MOVE, self.restore_from(container, dir, pages)))
+    }
+
+    fn resume(&self, container: ContainerId, dir: PathBuf, pages: PathBuf) -> Answer<'_, Resumed> {
+        Box::pin(within("resume", Some(container), MOVE, self.resume_from(container, dir, pages)))
+    }
+
+    fn await_postcopy(&self, container: ContainerId, dir: PathBuf, pages: PathBuf) -> Answer<'_, Filled> {
+        // Its source may be silent for days. Whoever gave up and asked again would find somebody at work on it.
+        Box::pin(within("fill", Some(container), Duration::MAX, self.complete_postcopy(container, dir, pages)))
+    }
+
+    fn thaw(&self, container: ContainerId) -> Answer<'_, Resumed> {
+        Box::pin(within("thaw", Some(container), MOVE, self.thaw_from(container)))
+    }
+
+    fn discard(&self, container: ContainerId, elsewhere: bool) -> Answer<'_, ()> {
+        Box::pin(within("discard", Some(container), SLOW, self.discard_prepared(container, elsewhere)))
+    }
+
+    fn release(&self, container: ContainerId) -> Answer<'_, ()> {
+        Box::pin(within("release", Some(container), SLOW, self.release_ended(container)))
+    }
+}
+
+impl<E: Engine> NetworkOps for Containers<E> {
+    fn route(&self, address: Address, next_hop: NextHop) -> Answer<'_, ()> {
+        Box::pin(within("route", None, QUICK, self.routes.set_by(address, move || self.next_hop(address, next_hop))))
+    }
+}

@@ -1,0 +1,138 @@
+//! The operations that a site needs from its container engine, one trait for each subject.
+//!
+//! Arguments and results are owned, so that the part that needs root can move into a process of its own. Every call but
+//! [`MigrationOps::await_postcopy`] has a deadline. After it the call's effect is unknown, and [`StateOps::state`] tells.
+
+use std::fmt::Debug;
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+
+use futures::future::BoxFuture;
+use godwit_protocol::container::Mode;
+use godwit_protocol::{Address, ContainerId, ImageId, Millis};
+
+use super::{
+    Answer, Check, Deploy, Deployed, Description, Filled, Frozen, Layered, ListedContainer, LogStream, Logs, NextHop,
+    Resumed, Spec, State, Usage,
+};
+
+/// All operations. An `Arc<dyn ContainerRuntime>` coerces to an `Arc` of any of its parts.
+pub trait ContainerRuntime: LifecycleOps + ImageOps + MigrationOps + NetworkOps {}
+
+impl<T: LifecycleOps + ImageOps + MigrationOps + NetworkOps> ContainerRuntime for T {}
+
+/// The query that both lifecycle and migration need after a call with an unknown outcome.
+pub trait StateOps: Send + Sync + Debug {
+    /// The container's state; [`State::Absent`] if the engine does not know it.
+    fn state(&self, container: ContainerId) -> Answer<'_, State>;
+}
+
+/// Runs and observes containers on this site.
+pub trait LifecycleOps: StateOps {
+    /// Creates and starts a new container, pulling its image if it is absent.
+    fn deploy(&self, deploy: Deploy) -> Answer<'_, Deployed>;
+
+    /// The mesh's containers on this engine, running or not.
+    fn list(&self) -> Answer<'_, Vec<ListedContainer>>;
+
+    /// Restarts a container that has exited, for example after a reboot. Fails with
+    /// [`StillRunning`](super::ErrorKind::StillRunning) if it runs, and with [`Frozen`](super::ErrorKind::Frozen) during a
+    /// handoff, when it would be a second copy.
+    fn start(&self, container: ContainerId) -> Answer<'_, ()>;
+
+    /// Sends the stop signal, and SIGKILL after ten seconds; a no-op if the container has exited. Fails with
+    /// [`NotRunning`](super::ErrorKind::NotRunning) if it is prepared and has yet to run.
+    fn stop(&self, container: ContainerId) -> Answer<'_, ()>;
+
+    /// Removes a container with its writable layer and volumes, running or not; a no-op if it is absent.
+    fn remove(&self, container: ContainerId) -> Answer<'_, ()>;
+
+    /// The container's standard output and standard error.
+    fn logs(&self, container: ContainerId, logs: Logs) -> Answer<'_, LogStream>;
+
+    /// CPU and memory use of the running containers.
+    fn usage(&self) -> Answer<'_, Vec<Usage>>;
+
+    /// The checks of `godwit doctor` for this engine and its host.
+    fn checks(&self) -> BoxFuture<'_, Vec<Check>>;
+}
+
+/// Lists, exports and imports images. Directories have the format of [`image`](super::image).
+pub trait ImageOps: Send + Sync + Debug {
+    /// Whether the engine has the image.
+    fn image_present(&self, image: ImageId) -> Answer<'_, bool>;
+
+    /// All of the engine's images, intermediate ones included.
+    fn images(&self) -> Answer<'_, Vec<Layered>>;
+
+    /// Exports an image with all its layers into the directory.
+    fn save_image(&self, image: ImageId, dir: PathBuf) -> Answer<'_, ()>;
+
+    /// Imports an image, untagged, from a directory whose files were checked against their digests. Only the
+    /// [`lacking`](super::image::lacking) layers need be in it. A no-op if the image is present.
+    fn load_image(&self, image: ImageId, dir: PathBuf) -> Answer<'_, ()>;
+
+    /// Imports an image from an operator's archive, tagged with `name` or with the archive's own tags.
+    fn add_image(&self, archive: PathBuf, name: Option<String>) -> Answer<'_, (ImageId, Vec<String>)>;
+}
+
+/// Moves a container, and with it its image. The header of [`runtime`](super) shows the order of the calls.
+pub trait MigrationOps: StateOps + ImageOps {
+    /// Source: writes `spec.json` into the directory and estimates the size of the transfer. The container keeps running.
+    /// Fails if something in it would not survive a migration.
+    fn describe(&self, container: ContainerId, dir: PathBuf) -> Answer<'_, Description>;
+
+    /// Target: creates the container from the directory's `spec.json`, with everything but its processes. Receives its files
+    /// from the Unix socket `files` until little changes, and keeps them in sync afterwards. Idempotent.
+    fn prepare(&self, container: ContainerId, dir: PathBuf, files: PathBuf) -> Answer<'_, Spec>;
+
+    /// Source: opens a stream that keeps the running container's writable layer, or one volume, in sync. The target says which.
+    fn files(&self, container: ContainerId) -> Answer<'_, UnixStream>;
+
+    /// Source: opens a stream that pre-copies the running container's memory for a migration in `mode`. Replaces an earlier one.
+    fn send_precopy(&self, container: ContainerId, mode: Mode) -> Answer<'_, UnixStream>;
+
+    /// Target: receives pre-copied memory from the Unix socket `source` until little remains. [`Self::restore`] uses these
+    /// pages; without this call, or after an error, all pages come by post-copy.
+    fn receive_precopy(&self, container: ContainerId, source: PathBuf) -> Answer<'_, ()>;
+
+    /// Source: estimates the time to send the pages that are still dirty; none without a pre-copy or an estimate.
+    fn precopy_remaining(&self, container: ContainerId) -> Answer<'_, Option<Millis>>;
+
+    /// Source: freezes the container and writes its checkpoint, without memory pages, into the directory. Packets for it are
+    /// held from here on. If the dump fails, the container keeps running.
+    fn freeze(&self, container: ContainerId, dir: PathBuf) -> Answer<'_, Frozen>;
+
+    /// Source: opens a stream that serves the frozen container's memory until the target closes it.
+    fn pages(&self, container: ContainerId) -> Answer<'_, UnixStream>;
+
+    /// Target: restores the prepared container from the checkpoint in the directory, and holds it before its first instruction.
+    /// Pages are requested at the Unix socket `pages`. A no-op if it is restored or stateless.
+    fn restore(&self, container: ContainerId, dir: PathBuf, pages: PathBuf) -> Answer<'_, ()>;
+
+    /// Target: lets the container run, restoring it first if necessary. A no-op if it runs; fails with
+    /// [`AlreadyRan`](super::ErrorKind::AlreadyRan) if it ran and exited.
+    fn resume(&self, container: ContainerId, dir: PathBuf, pages: PathBuf) -> Answer<'_, Resumed>;
+
+    /// Target: waits until the container, running or held, has all its pages. If it runs, its files are then on disk too, and
+    /// the source may delete its copy. Waits for as long as the source is unreachable.
+    fn await_postcopy(&self, container: ContainerId, dir: PathBuf, pages: PathBuf) -> Answer<'_, Filled>;
+
+    /// Source, after an abort: resumes the frozen container. A no-op if it runs; fails with
+    /// [`AlreadyRan`](super::ErrorKind::AlreadyRan) if it has exited since the freeze.
+    fn thaw(&self, container: ContainerId) -> Answer<'_, Resumed>;
+
+    /// Target, after an abort: removes the prepared container. Fails if it has ever run, unless it runs `elsewhere`: at a source
+    /// that lost contact with this site and reclaimed it.
+    fn discard(&self, container: ContainerId, elsewhere: bool) -> Answer<'_, ()>;
+
+    /// Source, once the container runs elsewhere: removes the local copy, even if it was restarted through the engine. Fails if
+    /// it runs here and was never frozen.
+    fn release(&self, container: ContainerId) -> Answer<'_, ()>;
+}
+
+/// Routes packets for the mesh's containers.
+pub trait NetworkOps: Send + Sync + Debug {
+    /// Sets the next hop for a container's address.
+    fn route(&self, address: Address, next_hop: NextHop) -> Answer<'_, ()>;
+}
