@@ -1,5 +1,6 @@
 //! Freezes a container at its source, and writes its checkpoint directory.
 
+use std::fs::File;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,12 +21,14 @@ use crate::error::chain;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::disk::{free_bytes, read_json, write_json};
 use crate::runtime::engine::{Container, Engine};
+use crate::runtime::logs::Follower;
 use crate::runtime::migration::dump::{self, PreparedDump};
-use crate::runtime::migration::preflight;
+use crate::runtime::migration::file_sync::FinalSync;
+use crate::runtime::migration::preflight::{self, CheckedFiles};
 use crate::runtime::migration::process::Init;
 use crate::runtime::migration::work_dir::WorkDir;
 use crate::runtime::network::syn_hold;
-use crate::runtime::{ErrorKind, Frozen, NextHop, Resumed, Spec, State};
+use crate::runtime::{Deploy, ErrorKind, Frozen, NextHop, Resumed, Spec, State};
 
 /// A deleted file that is still open travels in the images up to this size.
 const GHOST_MAX: u32 = 256 << 20;
@@ -69,123 +72,216 @@ impl<E: Engine> Containers<E> {
     }
 
     async fn freeze_stateful(&self, found: Container, spec: &Spec, dir: PathBuf) -> Result<Frozen, ErrorKind> {
-        let container = spec.deploy.container;
-        let work_dir = self.work_dir(container);
-        let pid = found.pid.ok_or(ErrorKind::NotRunning)?;
-        // Before the last round of its files: what is written meanwhile would travel while it stands.
-        let limit = spec.deploy.memory;
-        let (init, mut known_files) = on_thread(move || {
+        let freeze = Freeze { containers: self, found, deploy: &spec.deploy, dir };
+
+        // The container runs. After an error here the handoff is aborted, and the thaw cleans up.
+        let (init, checked) = freeze.preflight().await?;
+        let unsent = freeze.finish_file_sync().await?;
+        let (job, stdio) = freeze.prepare_dump(init, checked).await?;
+        let precopy = freeze.pause_precopy().await?;
+        // Before the downtime, because it syncs the disk.
+        self.mark_frozen(&spec.deploy)?;
+        freeze.finish_handshakes(init).await?;
+
+        // The downtime begins.
+        let started = Instant::now();
+        self.hold_packets(spec.deploy.address).await?;
+        let frozen = async {
+            let stop_ms = freeze.dump(job, precopy, started).await?;
+            freeze.complete_checkpoint(unsent, stdio, stop_ms).await
+        };
+        match frozen.await {
+            Ok(frozen) => Ok(frozen),
+            Err(cause) => Err(freeze.roll_back(cause).await),
+        }
+    }
+}
+
+/// One freeze of a stateful container. Its methods are the phases, in their order.
+struct Freeze<'a, E> {
+    containers: &'a Containers<E>,
+    found: Container,
+    deploy: &'a Deploy,
+    /// The checkpoint directory.
+    dir: PathBuf,
+}
+
+/// The trees and the log, from the point up to which the target has them.
+struct Unsent {
+    trees: Vec<FinalSync>,
+    log: Follower,
+}
+
+/// A dump that is ready to run, with what is needed to check the container again once it is frozen.
+struct DumpJob {
+    prepared: PreparedDump,
+    init: Init,
+    checked: CheckedFiles,
+    bundle: Bundle,
+    /// The mounts that the dump leaves out.
+    external: Vec<String>,
+    /// The pipes of its standard output and standard error.
+    output: Vec<File>,
+    log: PathBuf,
+    dir: PathBuf,
+}
+
+impl<E: Engine> Freeze<'_, E> {
+    /// Refuses a container that cannot migrate. Precedes the last round of file sync: what the container writes meanwhile
+    /// would otherwise be sent during the downtime.
+    async fn preflight(&self) -> Result<(Init, CheckedFiles), ErrorKind> {
+        let (pid, limit) = (self.found.pid.ok_or(ErrorKind::NotRunning)?, self.deploy.memory);
+        on_thread(move || {
             let init = Init::of(pid)?;
             Ok((init, preflight::check(init, limit)?))
         })
-        .await?;
-        // All of this while it runs.
-        let (criu, directory, known) = (self.config.criu.clone(), dir.clone(), found.clone());
-        let (at, engine) = (work_dir.clone(), self.engine.clone());
-        let (outgoing, trees) = (self.outgoing().remove(&container).unwrap_or_default(), found.trees()?);
-        let log = found.log.clone();
-        let (trees, log) = on_thread(move || outgoing.stop(trees, log)).await?;
-        let (prepared, stdio, output, bundle, external) = on_thread(move || {
-            checkpoint_dir::begin(&directory)?;
-            check_space(&directory)?;
-            preflight::await_no_foreign_processes(init)?;
-            let stdio = engine.stdio(&known)?;
-            let output = dump::output_pipes(init, &stdio)?;
-            let bundle = Bundle::load(engine.bundle(&known)?).map_err(|error| ErrorKind::Unsupported(chain(&error)))?;
-            let dump = dump_of(&bundle, init, directory.join(IMAGES), at.work())?;
-            let prepared = PreparedDump::ready(&at, &criu, &dump)?;
-            FreezeRecord { init, started_at: known.started_at }.write(&at)?;
-            Ok((prepared, stdio, output, bundle, dump.external))
-        })
-        .await?;
+        .await
+    }
 
-        let ahead = self.precopies().remove(&container);
-        let copying = on_thread(move || match ahead {
+    /// Sends one last round of file changes, and stops the streams.
+    async fn finish_file_sync(&self) -> Result<Unsent, ErrorKind> {
+        let outgoing = self.containers.outgoing().remove(&self.deploy.container).unwrap_or_default();
+        let (trees, log) = (self.found.trees()?, self.found.log.clone());
+        let (trees, log) = on_thread(move || outgoing.stop(trees, log)).await?;
+        Ok(Unsent { trees, log })
+    }
+
+    /// Starts the holder and CRIU, and writes the [`FreezeRecord`]. Also returns the names of the standard streams.
+    async fn prepare_dump(&self, init: Init, checked: CheckedFiles) -> Result<(DumpJob, [String; 3]), ErrorKind> {
+        let (criu, engine) = (self.containers.config.criu.clone(), self.containers.engine.clone());
+        let work_dir = self.containers.work_dir(self.deploy.container);
+        let (found, dir) = (self.found.clone(), self.dir.clone());
+        on_thread(move || {
+            checkpoint_dir::begin(&dir)?;
+            check_space(&dir)?;
+            preflight::await_no_foreign_processes(init)?;
+            let stdio = engine.stdio(&found)?;
+            let output = dump::output_pipes(init, &stdio)?;
+            let bundle = Bundle::load(engine.bundle(&found)?).map_err(|error| ErrorKind::Unsupported(chain(&error)))?;
+            let dump = dump_of(&bundle, init, dir.join(IMAGES), work_dir.work())?;
+            let prepared = PreparedDump::ready(&work_dir, &criu, &dump)?;
+            FreezeRecord { init, started_at: found.started_at }.write(&work_dir)?;
+            Ok((
+                DumpJob { prepared, init, checked, bundle, external: dump.external, output, log: found.log, dir },
+                stdio,
+            ))
+        })
+        .await
+    }
+
+    /// Pauses the pre-copy, if one is running.
+    async fn pause_precopy(&self) -> Result<Option<precopy::Sender>, ErrorKind> {
+        let precopy = self.containers.precopies().remove(&self.deploy.container);
+        on_thread(move || match precopy {
             Some(Precopy::Running(sender)) => {
                 sender.pause();
                 Ok(Some(sender))
             }
             _ => Ok(None),
         })
-        .await?;
-        // A disk takes its time.
-        self.mark_frozen(&spec.deploy)?;
-        self.routes.hold_syns(spec.deploy.address).await;
+        .await
+    }
+
+    /// Holds new SYNs, and waits until the connections that are being set up are accepted.
+    async fn finish_handshakes(&self, init: Init) -> Result<(), ErrorKind> {
+        self.containers.routes.hold_syns(self.deploy.address).await;
         on_thread(move || {
             syn_hold::await_handshakes(init.pid);
             Ok(())
         })
-        .await?;
-        let started = Instant::now();
-        self.hold_packets(spec.deploy.address).await?;
-        let directory = dir.clone();
-        let captured = on_thread(move || {
-            prepared.capture()?;
-            let captured = started.elapsed();
-            let mut may_leave = Ok(());
-            let told = std::thread::scope(|scope| {
-                // A database may have been opened since, and a file made in memory. To look at all that is open takes a
-                // while, and the rest does not wait for it.
-                scope.spawn(|| {
-                    let looked = preflight::check_databases(init, &mut known_files);
-                    may_leave = looked.and_then(|()| still_left_out(&bundle, init, &external));
-                });
-                scope.spawn(|| {
-                    // A site whose engine is stuck is one to leave.
-                    if let Err(error) = E::drain(&output, &found.log) {
-                        tracing::warn!(%container, %error, "the last that it wrote may be missing from its log");
-                    }
-                });
-                let told = copying.map_or(Ok(None), |sender| tell(sender, &directory))?;
-                let compared = started.elapsed();
-                send_along(init, &directory, told.as_ref().map(|(told, _)| told));
-                let images = directory.join(IMAGES);
-                packed::pack(&images).map_err(ErrorKind::io("pack the images in", &images))?;
-                tracing::debug!(?captured, ?compared, packed = ?started.elapsed(), "containers.captured");
-                Ok(told.map(|(_, tail)| tail))
-            });
-            may_leave.and(told)
-        })
-        .await;
+        .await
+    }
+
+    /// Freezes and dumps the container. Returns the downtime so far.
+    async fn dump(
+        &self,
+        job: DumpJob,
+        precopy: Option<precopy::Sender>,
+        started: Instant,
+    ) -> Result<Millis, ErrorKind> {
+        let container = self.deploy.container;
+        let tail = on_thread(move || job.run::<E>(container, precopy, started)).await?;
         let stop_ms = millis(started);
-        let collected = match captured {
-            Ok(told) => {
-                self.precopies().extend(told.map(|tail| (container, Precopy::Finished(tail))));
-                let directory = dir.clone();
-                on_thread(move || {
-                    let began = Instant::now();
-                    checkpoint_dir::collect(trees, log, &directory)?;
-                    let frozen = Frozen { stop_ms, copy_ms: millis(began) };
-                    let volumes = found.volumes.iter().map(|(at, _)| at.clone()).collect();
-                    CheckpointInfo { container, volumes, stdio: Some(stdio), frozen }.write(&directory)?;
-                    Ok(frozen)
-                })
-                .await
-            }
-            Err(cause) => Err(cause),
-        };
-        match collected {
-            Ok(frozen) => Ok(frozen),
-            Err(cause) => {
-                tracing::warn!(%container, %cause, "containers.freeze_undone");
-                match self.thaw_from(container).await {
-                    Ok(_) => Err(cause),
-                    Err(lost) => Err(ErrorKind::StateLost { reason: format!("{cause}; and then: {lost}") }),
-                }
-            }
+        self.containers.precopies().extend(tail.map(|tail| (container, Precopy::Finished(tail))));
+        Ok(stop_ms)
+    }
+
+    /// Writes the last file changes, the rest of the log, and finally the file that marks the checkpoint as complete.
+    async fn complete_checkpoint(
+        &self,
+        unsent: Unsent,
+        stdio: [String; 3],
+        stop_ms: Millis,
+    ) -> Result<Frozen, ErrorKind> {
+        let (container, dir) = (self.deploy.container, self.dir.clone());
+        let volumes = self.found.volumes.iter().map(|(at, _)| at.clone()).collect();
+        on_thread(move || {
+            let began = Instant::now();
+            checkpoint_dir::collect(unsent.trees, unsent.log, &dir)?;
+            let frozen = Frozen { stop_ms, copy_ms: millis(began) };
+            CheckpointInfo { container, volumes, stdio: Some(stdio), frozen }.write(&dir)?;
+            Ok(frozen)
+        })
+        .await
+    }
+
+    /// Resumes the container after a failed dump. Returns the error to report.
+    async fn roll_back(&self, cause: ErrorKind) -> ErrorKind {
+        let container = self.deploy.container;
+        tracing::warn!(%container, %cause, "containers.freeze_undone");
+        match self.containers.thaw_from(container).await {
+            Ok(_) => cause,
+            Err(lost) => ErrorKind::StateLost { reason: format!("{cause}; and then: {lost}") },
         }
     }
 }
 
-/// Says what of the pages that were sent the frozen container still has; without them the handoff goes on.
-fn tell(sender: precopy::Sender, dir: &Path) -> Result<Option<(precopy::Final, precopy::Tail)>, ErrorKind> {
+impl DumpJob {
+    /// Dumps the container, then side by side repeats the preflight, flushes the log, and completes the images. Blocks.
+    fn run<E: Engine>(
+        self,
+        container: ContainerId,
+        precopy: Option<precopy::Sender>,
+        started: Instant,
+    ) -> Result<Option<precopy::Tail>, ErrorKind> {
+        let Self { prepared, init, mut checked, bundle, external, output, log, dir } = self;
+        prepared.capture()?;
+        let captured = started.elapsed();
+        let mut eligible = Ok(());
+        let tail = std::thread::scope(|scope| {
+            // Since the preflight it may have opened a database, or created a file in a tmpfs. Checking every descriptor is
+            // slow, so the other steps do not wait for it.
+            scope.spawn(|| {
+                let databases = preflight::check_databases(init, &mut checked);
+                eligible = databases.and_then(|()| still_left_out(&bundle, init, &external));
+            });
+            scope.spawn(|| {
+                // Only a warning: containers must be able to leave a site whose engine is stuck.
+                if let Err(error) = E::drain(&output, &log) {
+                    tracing::warn!(%container, %error, "the last that it wrote may be missing from its log");
+                }
+            });
+            let finished = precopy.map_or(Ok(None), |sender| finish_precopy(sender, &dir))?;
+            let compared = started.elapsed();
+            add_prefetch(init, &dir, finished.as_ref().map(|(summary, _)| summary));
+            let images = dir.join(IMAGES);
+            packed::pack(&images).map_err(ErrorKind::io("pack the images in", &images))?;
+            tracing::debug!(?captured, ?compared, packed = ?started.elapsed(), "containers.captured");
+            Ok(finished.map(|(_, tail)| tail))
+        });
+        eligible.and(tail)
+    }
+}
+
+/// Records which pre-copied pages are still valid. If the pre-copy has failed, the handoff continues without it.
+fn finish_precopy(sender: precopy::Sender, dir: &Path) -> Result<Option<(precopy::Final, precopy::Tail)>, ErrorKind> {
     let progress = sender.progress();
     match sender.finish() {
-        Ok((told, tail)) => {
-            let (copied, valid) = (progress.copied, told.bytes());
+        Ok((summary, tail)) => {
+            let (copied, valid) = (progress.copied, summary.bytes());
             tracing::info!(rounds = progress.rounds, copied, valid, "memory was sent ahead");
-            checkpoint_dir::write_precopy_summary(dir, &told)?;
-            Ok(Some((told, tail)))
+            checkpoint_dir::write_precopy_summary(dir, &summary)?;
+            Ok(Some((summary, tail)))
         }
         Err(error) => {
             tracing::info!(error = chain(&error), "memory was not sent ahead");
@@ -194,11 +290,10 @@ fn tell(sender: precopy::Sender, dir: &Path) -> Result<Option<(precopy::Final, p
     }
 }
 
-/// Puts pages that are likely to be touched first beside the images; without them the handoff goes on, slower.
-fn send_along(init: Init, dir: &Path, told: Option<&precopy::Final>) {
-    if let Err(cause) =
-        dump::pack_prefetch(init, &dir.join(IMAGES), told).and_then(|pages| checkpoint_dir::write_prefetch(dir, &pages))
-    {
+/// Adds the pages that are likely to be touched first to the checkpoint. Without them the handoff is only slower.
+fn add_prefetch(init: Init, dir: &Path, precopied: Option<&precopy::Final>) {
+    let pages = dump::pack_prefetch(init, &dir.join(IMAGES), precopied);
+    if let Err(cause) = pages.and_then(|pages| checkpoint_dir::write_prefetch(dir, &pages)) {
         tracing::info!(%cause, "no pages go along");
     }
 }

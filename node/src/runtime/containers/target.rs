@@ -19,7 +19,7 @@ use godwit_oci::AWAITED;
 use godwit_oci::external::ContainerView;
 use godwit_oci::settings::Settings;
 use godwit_protocol::container::Kind;
-use godwit_protocol::{Bytes, ContainerId, Hash};
+use godwit_protocol::{ContainerId, Millis};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
@@ -49,6 +49,7 @@ impl<E: Engine> Containers<E> {
         WorkDir::arriving(&self.config.run, &self.config.state, container)
     }
 
+    /// Creates the container, and starts it as far as that goes without a checkpoint. Idempotent.
     pub(super) async fn prepare_from(
         &self,
         container: ContainerId,
@@ -56,42 +57,51 @@ impl<E: Engine> Containers<E> {
         files: PathBuf,
     ) -> Result<Spec, ErrorKind> {
         let spec = Spec::read(&dir, container)?;
-        // What an earlier life has begun may be given up by this, and its layer unmounted: all below sees it as it is then.
+        // First, because this may cancel a start of the previous process, which unmounts the layer.
         self.pending_start(container).await?;
-        let is_new = match self.find(container).await? {
+        self.create_if_absent(&spec).await?;
+        if spec.deploy.kind == Kind::Stateless {
+            return Ok(spec);
+        }
+        let stdio = spec_dir::read_stdio(&dir)?;
+        self.locate_layer(container, &stdio).await?;
+        // Before the start, if possible: it mounts the overlay, whose upper directory then belongs to the kernel.
+        self.receive_files(container, files.clone()).await?;
+        let pending = self.begin_start(container, &stdio).await?;
+        if let Err(cause) = self.receive_log(container, Arc::clone(&pending), files).await {
+            // The engine has part of the log, and must start over.
+            self.cancel_start(container, &pending).await;
+            return Err(cause);
+        }
+        self.continue_file_sync(container).await?;
+        Ok(spec)
+    }
+
+    /// Creates the container unless an earlier call has. Refuses if it has run here, or has another specification.
+    async fn create_if_absent(&self, spec: &Spec) -> Result<(), ErrorKind> {
+        let is_new = match self.find(spec.deploy.container).await? {
             None => true,
             Some(Container { state: State::Running, .. }) => return Err(ErrorKind::StillRunning),
             Some(Container { state: State::Ended { code }, .. }) => return Err(ErrorKind::AlreadyRan { code }),
-            Some(found) if found.spec().is_ok_and(|before| before == spec) => false,
+            Some(found) if found.spec().is_ok_and(|existing| existing == *spec) => false,
             Some(_) => return Err(ErrorKind::Occupied),
         };
         if spec.deploy.kind == Kind::Stateful {
             self.engine.can_enter().await?;
         }
         if is_new {
-            self.engine.create(&spec).await?;
+            self.engine.create(spec).await?;
         }
-        if spec.deploy.kind == Kind::Stateful {
-            let stdio = spec_dir::read_stdio(&dir)?;
-            let found = self.expect(container).await?;
-            if found.merged.is_some() && found.upper().is_none() {
-                // Where this layer is can be seen only once it is mounted.
-                self.begin_start(container, &stdio).await?;
-            }
-            // From its start on the layer is mounted, and what lies there belongs to the kernel: files come before, if they can.
-            self.receive_files(container, files.clone()).await?;
-            let pending = self.begin_start(container, &stdio).await?;
-            if let Err(cause) = self.receive_log(container, Arc::clone(&pending), files).await {
-                // Its engine has it in part, and begins again.
-                self.cancel_start(container, &pending).await;
-                return Err(cause);
-            }
-            let merged = self.expect(container).await?.merged()?.clone();
-            if let Some(files) = self.incoming().get(&container) {
-                files.go_on(&merged);
-            }
+        Ok(())
+    }
+
+    /// Begins the start early if only the mounted overlay shows where the writable layer is, as with containerd's store.
+    async fn locate_layer(&self, container: ContainerId, stdio: &[String; 3]) -> Result<(), ErrorKind> {
+        let found = self.expect(container).await?;
+        if found.merged.is_some() && found.upper().is_none() {
+            self.begin_start(container, stdio).await?;
         }
-        Ok(spec)
+        Ok(())
     }
 
     /// Its files come into their places until little changes at the source, and are kept up to date from then on.
@@ -124,12 +134,21 @@ impl<E: Engine> Containers<E> {
                 return Ok(());
             }
             let Some(replay) = pending.replay(&engine, &found, &work_dir)? else { return Ok(()) };
-            let (precopy, settling) = follow_log(replay, &source)?;
+            let (import, settling) = follow_log(replay, &source)?;
             // From here on a discard ends it.
-            *pending.log() = Some(precopy);
+            *pending.log() = Some(import);
             settling.wait()
         })
         .await
+    }
+
+    /// Continues the file sync through the overlay, which the start has mounted.
+    async fn continue_file_sync(&self, container: ContainerId) -> Result<(), ErrorKind> {
+        let merged = self.expect(container).await?.merged()?.clone();
+        if let Some(files) = self.incoming().get(&container) {
+            files.go_on(&merged);
+        }
+        Ok(())
     }
 
     /// Receives memory of the container that still runs at the source, until that says that waiting longer would gain nothing.
@@ -169,57 +188,31 @@ impl<E: Engine> Containers<E> {
         if spec.deploy.kind == Kind::Stateless {
             return Ok(());
         }
-        self.restored(&found, container, dir, pages).await.map(drop)
+        self.restore_and_hold(&found, container, dir, pages).await.map(drop)
     }
 
-    async fn restored(
+    /// Restores the container up to its first instruction. A failed restore cancels the start.
+    async fn restore_and_hold(
         &self,
         found: &Container,
         container: ContainerId,
         dir: PathBuf,
         pages: PathBuf,
     ) -> Result<Arc<PendingStart>, ErrorKind> {
-        let mark = CheckpointInfo::read(&dir, container)?;
-        let stdio = mark.stdio.clone().ok_or_else(|| ErrorKind::Incomplete(dir.clone()))?;
+        let info = CheckpointInfo::read(&dir, container)?;
+        let stdio = info.stdio.clone().ok_or_else(|| ErrorKind::Incomplete(dir.clone()))?;
         let pending = self.begin_start(container, &stdio).await?;
-        let (engine, restores, known) = (self.engine.clone(), Arc::clone(&pending), found.clone());
-        let (files, work_dir) = (self.incoming().remove(&container), self.work_dir(container));
-        let restored = on_thread(move || {
-            let began = Instant::now();
-            restores.precopy_bytes.fetch_add(files.as_ref().map_or(0, Incoming::bytes), Ordering::Relaxed);
-            let log = restores.log().take();
-            let mut replay = match log.map(LiveImport::stop).transpose()? {
-                Some(replay) => Some(replay),
-                None => restores.replay(&engine, &known, &work_dir)?,
-            };
-            if let Some(replay) = &mut replay {
-                restores.precopy_bytes.fetch_add(replay.bytes(), Ordering::Relaxed);
-                *restores.syncing() = Some(checkpoint_dir::apply(&dir, &mark, &known, files, replay)?);
-            }
-            let laid = began.elapsed();
-            let precopy = restores.precopy().take();
-            let travelled = precopy.as_ref().map_or(0, |precopy| precopy.progress().0);
-            restores.precopy_bytes.fetch_add(travelled, Ordering::Relaxed);
-            let store = checkpoint_dir::local_pages(&dir, precopy)?;
-            let kept = began.elapsed();
-            let images = dir.join(IMAGES);
-            packed::unpack(&images).map_err(ErrorKind::io("unpack the images in", &images))?;
-            restores.restore.restore(&images, &pages, store)?;
-            // The engine had all that time for it.
-            replay.map_or(Ok(()), Replay::written)?;
-            tracing::debug!(?laid, ?kept, restored = ?began.elapsed(), "containers.restored");
-            Ok(())
-        })
-        .await;
-        match restored {
-            Ok(()) => Ok(pending),
-            Err(cause) => {
-                self.cancel_start(container, &pending).await;
-                Err(cause)
-            }
+        let (engine, found, work_dir) = (self.engine.clone(), found.clone(), self.work_dir(container));
+        let job = RestoreJob { engine, found, work_dir, pending: Arc::clone(&pending), info, dir };
+        let files = self.incoming().remove(&container);
+        if let Err(cause) = on_thread(move || job.run(files, &pages)).await {
+            self.cancel_start(container, &pending).await;
+            return Err(cause);
         }
+        Ok(pending)
     }
 
+    /// Lets the container run, unless it runs or has run.
     pub(super) async fn resume_from(
         &self,
         container: ContainerId,
@@ -242,32 +235,62 @@ impl<E: Engine> Containers<E> {
             State::Ended { code } => return Err(ErrorKind::AlreadyRan { code }),
             State::Prepared | State::Absent => {}
         }
+        match spec.deploy.kind {
+            Kind::Stateless => self.start_stateless(&found, &spec).await,
+            Kind::Stateful => self.start_stateful(container, &found, &spec, dir, pages).await,
+        }
+    }
+
+    async fn start_stateless(&self, found: &Container, spec: &Spec) -> Result<Resumed, ErrorKind> {
         let started = Instant::now();
-        if spec.deploy.kind == Kind::Stateless {
-            self.engine.start(&found).await?;
-            self.let_packets_in(&spec).await?;
-            return Ok(Resumed { start_ms: millis(started), ..Resumed::default() });
-        }
+        self.engine.start(found).await?;
+        self.let_packets_in(spec).await?;
+        Ok(Resumed { start_ms: millis(started), ..Resumed::default() })
+    }
+
+    async fn start_stateful(
+        &self,
+        container: ContainerId,
+        found: &Container,
+        spec: &Spec,
+        dir: PathBuf,
+        pages: PathBuf,
+    ) -> Result<Resumed, ErrorKind> {
+        let started = Instant::now();
         self.hold_packets(spec.deploy.address).await?;
-        let pending = self.restored(&found, container, dir, pages).await?;
+        let pending = self.restore_and_hold(found, container, dir, pages).await?;
         let copy_ms = millis(started);
-        let (releases, known) = (Arc::clone(&pending), found.clone());
-        if let Err(cause) = on_thread(move || releases.release(&known)).await {
-            match cause {
-                // It may run. Whoever asks again finds out, as after a restart.
-                ErrorKind::Deadline(_) => drop(self.pending_starts().remove(&container)),
-                _ => self.cancel_start(container, &pending).await,
-            }
-            return Err(cause);
+        self.release_processes(container, found, &pending).await?;
+
+        // The container runs, whatever fails below.
+        self.record_running(container);
+        self.let_packets_in(spec).await?;
+        self.engine.adopt(&found.id).await;
+        Ok(Resumed { copy_ms, start_ms: Millis(millis(started).0.saturating_sub(copy_ms.0)) })
+    }
+
+    /// Lets the restored processes run. Cancels the start only if they certainly do not.
+    async fn release_processes(
+        &self,
+        container: ContainerId,
+        found: &Container,
+        pending: &Arc<PendingStart>,
+    ) -> Result<(), ErrorKind> {
+        let (start, found) = (Arc::clone(pending), found.clone());
+        let Err(cause) = on_thread(move || start.release(&found)).await else { return Ok(()) };
+        match cause {
+            // They may run. The next call finds out, as after a restart of godwit.
+            ErrorKind::Deadline(_) => drop(self.pending_starts().remove(&container)),
+            _ => self.cancel_start(container, pending).await,
         }
-        // It runs, whatever goes wrong below: from here on the engine is asked, which answers as soon as the runtime has told it.
+        Err(cause)
+    }
+
+    /// Notes that the container has run here. Queries go to the engine again, which answers once the OCI runtime has returned.
+    fn record_running(&self, container: ContainerId) {
         let work_dir = self.work_dir(container);
         Container::clear_awaited(&work_dir);
         let _ = fs::write(work_dir.ran(), "");
-        self.let_packets_in(&spec).await?;
-        self.engine.adopt(&found.id).await;
-        let start_ms = godwit_protocol::Millis(millis(started).0.saturating_sub(copy_ms.0));
-        Ok(Resumed { copy_ms, start_ms })
     }
 
     /// Of a container that runs. If that fails, the restore has not: [`ErrorKind::Deadline`] has whoever resumes it ask again.
@@ -305,6 +328,64 @@ impl<E: Engine> Containers<E> {
     }
 }
 
+/// The blocking part of a restore.
+struct RestoreJob<E> {
+    engine: E,
+    found: Container,
+    work_dir: WorkDir,
+    pending: Arc<PendingStart>,
+    info: CheckpointInfo,
+    /// The checkpoint directory.
+    dir: PathBuf,
+}
+
+impl<E: Engine> RestoreJob<E> {
+    fn run(self, files: Option<Incoming>, pages: &Path) -> Result<(), ErrorKind> {
+        let began = Instant::now();
+        let replay = self.apply_files_and_log(files)?;
+        let laid = began.elapsed();
+        let store = self.load_local_pages()?;
+        let kept = began.elapsed();
+        self.restore_processes(pages, store)?;
+        // Last, so that the engine writes the log while CRIU restores.
+        replay.map_or(Ok(()), Replay::written)?;
+        tracing::debug!(?laid, ?kept, restored = ?began.elapsed(), "containers.restored");
+        Ok(())
+    }
+
+    /// Applies the last file changes and the rest of the log. Returns none if the container is restored already.
+    fn apply_files_and_log(&self, files: Option<Incoming>) -> Result<Option<Replay>, ErrorKind> {
+        self.count(files.as_ref().map_or(0, Incoming::bytes));
+        let import = self.pending.log().take();
+        let mut replay = match import.map(LiveImport::stop).transpose()? {
+            Some(replay) => Some(replay),
+            None => self.pending.replay(&self.engine, &self.found, &self.work_dir)?,
+        };
+        if let Some(replay) = &mut replay {
+            self.count(replay.bytes());
+            *self.pending.syncing() = Some(checkpoint_dir::apply(&self.dir, &self.info, &self.found, files, replay)?);
+        }
+        Ok(replay)
+    }
+
+    /// The pre-copied pages that are still valid, and the prefetched ones.
+    fn load_local_pages(&self) -> Result<Box<dyn pages::Store>, ErrorKind> {
+        let precopy = self.pending.precopy().take();
+        self.count(precopy.as_ref().map_or(0, |precopy| precopy.progress().0));
+        checkpoint_dir::local_pages(&self.dir, precopy)
+    }
+
+    fn restore_processes(&self, pages: &Path, store: Box<dyn pages::Store>) -> Result<(), ErrorKind> {
+        let images = self.dir.join(IMAGES);
+        packed::unpack(&images).map_err(ErrorKind::io("unpack the images in", &images))?;
+        self.pending.restore.restore(&images, pages, store)
+    }
+
+    /// Adds to the bytes that were received before the freeze.
+    fn count(&self, bytes: u64) {
+        self.pending.precopy_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+}
 #[cfg(test)]
 mod tests {
     use std::fs::File;
