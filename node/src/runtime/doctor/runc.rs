@@ -21,7 +21,6 @@ pub(super) async fn checks() -> Vec<Check> {
     vec![
         program("runc", "install runc 1.1 or newer (apt-get install runc)").await,
         program("conmon", "install conmon 2.1 or newer (apt-get install conmon)").await,
-        program("ip", "install iproute2 (apt-get install iproute2)").await,
         Check::new("godwit's runtime", runtime.is_some(), found, oci_runtime::INSTALL),
         Check::new(
             "new privileges",
@@ -38,8 +37,7 @@ pub(super) async fn checks() -> Vec<Check> {
 
 /// Whether a program runs, and which version it says it is.
 async fn program(name: &str, remedy: &str) -> Check {
-    let version = if name == "ip" { "-V" } else { "--version" };
-    let ran = said(Path::new(name), &[version], DEADLINE).await;
+    let ran = said(Path::new(name), &["--version"], DEADLINE).await;
     let (Ok(text) | Err(text)) = &ran;
     Check::new(name, ran.is_ok(), text.lines().next().unwrap_or_default(), remedy)
 }

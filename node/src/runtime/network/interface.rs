@@ -22,8 +22,13 @@ pub(super) fn own_mac() -> io::Result<[u8; 6]> {
 /// the one that older engines give by themselves.
 #[must_use]
 pub fn mac(address: Address) -> String {
+    mac_bytes(address).map(|byte| format!("{byte:02x}")).join(":")
+}
+
+/// [`mac`] as bytes.
+pub(in crate::runtime) fn mac_bytes(address: Address) -> [u8; 6] {
     let [a, b, c, d] = address.0.octets();
-    format!("02:42:{a:02x}:{b:02x}:{c:02x}:{d:02x}")
+    [0x02, 0x42, a, b, c, d]
 }
 
 /// Whether this machine is on a network with the address, so that it can be a next hop.

@@ -4,32 +4,29 @@
 //! after a restart.
 
 use std::fmt::Write as _;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 
 use godwit_protocol::{Address, ContainerId};
-use nix::errno::Errno;
-use nix::net::if_::if_nametoindex;
-use tokio::process::Command;
+use rtnetlink::packet_route::link::{InfoData, InfoVeth};
+use rtnetlink::packet_route::route::{RouteMessage, RouteProtocol};
+use rtnetlink::{Handle, LinkBridge, LinkUnspec, LinkVeth, RouteMessageBuilder};
 
-use crate::runtime::network::{self, BRIDGE, Range, ipv6, nft, setup};
+use crate::runtime::network::interface::mac_bytes;
+use crate::runtime::network::netlink::{self, failed, index_of};
+use crate::runtime::network::{BRIDGE, Range, ipv6, nft, setup};
 use crate::runtime::{ErrorKind, Port};
+
+/// The container's end of its veth pair.
+const PEER: &str = "eth0";
 
 /// Lets packets for containers through where there is no chain for what operators want.
 const CHAIN: &str = "FORWARD";
 
 /// The bridge is there, with the mesh's range, and the firewall lets it through; safe to repeat.
 pub async fn open(range: Range) -> Result<(), ErrorKind> {
-    let gateway = Address(range.gateway());
-    if !interface(BRIDGE).exists() {
-        // Without an address of its own it takes those of the containers that come and go, and all would have to ask again.
-        run("ip", &format!("link add {BRIDGE} address {} type bridge", network::mac(gateway))).await?;
-    }
-    run("ip", &format!("link set {BRIDGE} up")).await?;
-    run("ip", &format!("addr replace {gateway}/{} dev {BRIDGE}", range.prefix)).await?;
-    if ipv6::is_enabled() {
-        run("ip", &format!("addr replace {}/64 dev {BRIDGE} nodad", range.to_ipv6(gateway.0))).await?;
-    }
+    let exists = interface(BRIDGE).exists();
+    netlink::session(None, async move |handle| set_up_bridge(&handle, range, exists).await).await?;
     setup::configure_host(range, CHAIN).await
 }
 
@@ -46,36 +43,74 @@ pub async fn plug(
         return Ok(());
     }
     unplug(container).await?;
-    let mac = network::mac(address);
-    run("ip", &format!("link add {veth} type veth peer name eth0 address {mac} netns {pid}")).await?;
-    let inside = format!("--target {pid} --net ip");
-    run("nsenter", &format!("{inside} addr add {address}/{} dev eth0", range.prefix)).await?;
-    run("nsenter", &format!("{inside} link set eth0 up")).await?;
-    run("nsenter", &format!("{inside} route add default via {}", range.gateway())).await?;
-    if ipv6::is_enabled() {
-        // Nobody else has it, and a socket that comes with it cannot wait until that is found out.
-        run("nsenter", &format!("{inside} addr add {}/64 dev eth0 nodad", range.to_ipv6(address.0))).await?;
-        run("nsenter", &format!("{inside} route add default via {}", range.to_ipv6(range.gateway()))).await?;
-    }
+    let name = veth.clone();
+    netlink::session(None, async move |handle| add_veth(&handle, &name, address, pid).await).await?;
+    netlink::session(Some(pid), async move |handle| set_up_peer(&handle, address, range).await).await?;
     if !ports.is_empty() {
         publish(container, address, ports).await?;
     }
-    run("ip", &format!("link set {veth} master {BRIDGE} up")).await
+    // Last, because it marks the container as connected.
+    netlink::session(None, async move |handle| attach_to_bridge(&handle, &veth).await).await
 }
 
 /// What is left of a container's network, whose processes are gone; a kernel that still ends its connections keeps it for a
 /// while.
 pub async fn unplug(container: ContainerId) -> Result<(), ErrorKind> {
     let veth = veth(container);
-    // A cable that goes with its network loses its name a moment before its folder in /sys.
-    let is_there = || if_nametoindex(veth.as_str()) != Err(Errno::ENODEV);
-    if is_there()
-        && let Err(cause) = run("ip", &format!("link del {veth}")).await
-        && is_there()
-    {
-        return Err(cause);
-    }
+    netlink::session(None, async move |handle| netlink::delete_link(&handle, &veth).await).await?;
     nft::apply(&format!("table ip {0}\ndelete table ip {0}\n", table(container))).await
+}
+
+async fn set_up_bridge(handle: &Handle, range: Range, exists: bool) -> Result<(), ErrorKind> {
+    let gateway = range.gateway();
+    if !exists {
+        // Without a fixed MAC address a bridge takes one from its ports, and containers would have to ARP again as those change.
+        let bridge = LinkBridge::new(BRIDGE).address(mac_bytes(Address(gateway)).to_vec());
+        handle.link().add(bridge.build()).execute().await.map_err(failed(format!("create {BRIDGE}")))?;
+    }
+    let bridge = set_up(handle, BRIDGE).await?;
+    netlink::set_address(handle, bridge, gateway.into(), range.prefix).await?;
+    if ipv6::is_enabled() {
+        netlink::set_address(handle, bridge, range.to_ipv6(gateway).into(), 64).await?;
+    }
+    Ok(())
+}
+
+/// Creates a veth pair whose peer is [`PEER`] in the network namespace of the process `pid`.
+async fn add_veth(handle: &Handle, name: &str, address: Address, pid: u32) -> Result<(), ErrorKind> {
+    let peer = LinkUnspec::new_with_name(PEER).address(mac_bytes(address).to_vec()).setns_by_pid(pid);
+    let pair = LinkVeth::new(name, PEER).set_info_data(InfoData::Veth(InfoVeth::Peer(peer.build())));
+    handle.link().add(pair.build()).execute().await.map_err(failed(format!("create {name}")))
+}
+
+/// Inside the container's namespace: its addresses and default routes.
+async fn set_up_peer(handle: &Handle, address: Address, range: Range) -> Result<(), ErrorKind> {
+    // Marked as `ip route add` marks them.
+    let add_route = async |mut route: RouteMessage| {
+        route.header.protocol = RouteProtocol::Boot;
+        handle.route().add(route).execute().await.map_err(failed("add the container's default route"))
+    };
+    let peer = set_up(handle, PEER).await?;
+    netlink::set_address(handle, peer, address.0.into(), range.prefix).await?;
+    add_route(RouteMessageBuilder::<Ipv4Addr>::new().gateway(range.gateway()).build()).await?;
+    if ipv6::is_enabled() {
+        netlink::set_address(handle, peer, range.to_ipv6(address.0).into(), 64).await?;
+        add_route(RouteMessageBuilder::<Ipv6Addr>::new().gateway(range.to_ipv6(range.gateway())).build()).await?;
+    }
+    Ok(())
+}
+
+async fn attach_to_bridge(handle: &Handle, veth: &str) -> Result<(), ErrorKind> {
+    let port = LinkUnspec::new_with_index(index_of(veth)?).controller(index_of(BRIDGE)?).up();
+    handle.link().set(port.build()).execute().await.map_err(failed(format!("attach {veth} to {BRIDGE}")))
+}
+
+/// Brings an interface up, and returns its index.
+async fn set_up(handle: &Handle, name: &str) -> Result<u32, ErrorKind> {
+    let index = index_of(name)?;
+    let request = handle.link().set(LinkUnspec::new_with_index(index).up().build());
+    request.execute().await.map_err(failed(format!("bring {name} up")))?;
+    Ok(index)
 }
 
 /// A table for each container, which is replaced and removed as a whole.
@@ -112,17 +147,6 @@ fn interface(name: &str) -> PathBuf {
     Path::new("/sys/class/net").join(name)
 }
 
-async fn run(program: &'static str, line: &str) -> Result<(), ErrorKind> {
-    let failed = |said: &str| ErrorKind::Network(format!("{program} {line}: {said}"));
-    let mut command = Command::new(program);
-    command.args(line.split_whitespace()).stdin(Stdio::null()).kill_on_drop(true);
-    let output = command.output().await.map_err(|error| failed(&error.to_string()))?;
-    if output.status.success() {
-        return Ok(());
-    }
-    Err(failed(String::from_utf8_lossy(&output.stderr).trim()))
-}
-
 #[cfg(test)]
 mod tests {
     use godwit_protocol::MeshId;
@@ -140,8 +164,19 @@ mod tests {
         mount(nothing, "/sys", Some(sys), MsFlags::empty(), nothing).expect("root may mount");
     }
 
+    /// The output of a shell command, if it succeeds.
+    fn sh(script: &str) -> Option<String> {
+        let output = std::process::Command::new("sh").args(["-c", script]).output().unwrap();
+        output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
+    }
+
+    fn assert_shows(script: &str, expected: &[&str]) {
+        let shown = sh(script).expect(script);
+        assert!(expected.iter().all(|part| shown.contains(part)), "{script}: {shown}");
+    }
+
     #[test]
-    fn a_cable_that_the_kernel_is_removing_counts_as_unplugged() {
+    fn a_veth_that_the_kernel_is_removing_counts_as_unplugged() {
         std::thread::spawn(|| {
             // That moment, made to last.
             apart("tmpfs");
@@ -166,7 +201,11 @@ mod tests {
             let ports = [Port { site: 8080, container: 80, protocol: Protocol::Tcp }];
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
-                run("ip", &format!("link add {BRIDGE} type bridge")).await.unwrap();
+                for _ in 0..2 {
+                    open(range).await.unwrap();
+                }
+                let bridge = ["link/ether 02:42:0a:32:00:01", "inet 10.50.0.1/16 scope global", ",UP"];
+                assert_shows(&format!("ip address show {BRIDGE}"), &bridge);
                 // Until it has left this namespace.
                 while std::fs::read_link(format!("/proc/{pid}/ns/net")).unwrap()
                     == std::fs::read_link("/proc/thread-self/ns/net").unwrap()
@@ -176,13 +215,24 @@ mod tests {
                 for _ in 0..2 {
                     plug(container, address, &ports, range, pid).await.unwrap();
                 }
-                run("nsenter", &format!("--target {pid} --net ip route get 192.0.2.1 from 10.50.0.7")).await.unwrap();
-                run("nft", &format!("list table ip {}", table(container))).await.unwrap();
+                let ip = format!("nsenter --target {pid} --net ip");
+                let peer = ["link/ether 02:42:0a:32:00:07", "inet 10.50.0.7/16 scope global", ",UP"];
+                assert_shows(&format!("{ip} address show eth0"), &peer);
+                assert_shows(&format!("{ip} route"), &["default via 10.50.0.1 dev eth0"]);
+                if ipv6::is_enabled() {
+                    let [own, gateway] = [address.0, range.gateway()].map(|address| range.to_ipv6(address));
+                    assert_shows(&format!("ip address show {BRIDGE}"), &[&format!("{gateway}/64 scope global nodad")]);
+                    assert_shows(&format!("{ip} address show eth0"), &[&format!("{own}/64 scope global nodad")]);
+                    assert_shows(&format!("{ip} -6 route"), &[&format!("default via {gateway} dev eth0")]);
+                }
+                let show_veth = format!("ip link show {}", veth(container));
+                let show_ports = format!("nft list table ip {}", table(container));
+                assert_shows(&show_veth, &["master godwit0", "LOWER_UP"]);
+                assert_shows(&show_ports, &["dnat to 10.50.0.7:80"]);
                 for _ in 0..2 {
                     unplug(container).await.unwrap();
                 }
-                assert!(run("nft", &format!("list table ip {}", table(container))).await.is_err(), "it is gone");
-                assert!(run("ip", &format!("link show {}", veth(container))).await.is_err(), "it is gone");
+                assert_eq!((sh(&show_veth), sh(&show_ports)), (None, None));
             });
             inside.kill().unwrap();
             inside.wait().unwrap();
