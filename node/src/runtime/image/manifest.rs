@@ -4,7 +4,6 @@
 use std::collections::HashMap;
 
 use serde::Deserialize;
-use serde_json::Value;
 
 /// Bytes of a manifest or configuration: they are a few kilobytes.
 pub const BYTES_MAX: u64 = 4 << 20;
@@ -42,7 +41,14 @@ pub struct Blob {
     /// Its names, among other things.
     #[serde(default)]
     pub annotations: HashMap<String, String>,
-    platform: Option<Value>,
+    platform: Option<Platform>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Platform {
+    os: String,
+    architecture: String,
 }
 
 impl Blob {
@@ -52,7 +58,7 @@ impl Blob {
             "aarch64" => "arm64",
             other => other,
         };
-        self.platform.as_ref().is_none_or(|platform| platform["os"] == "linux" && platform["architecture"] == ours)
+        self.platform.as_ref().is_none_or(|platform| platform.os == "linux" && platform.architecture == ours)
     }
 }
 

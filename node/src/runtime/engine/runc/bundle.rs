@@ -7,7 +7,10 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
-use serde_json::{Value, json};
+use oci_spec::runtime::{
+    Arch, Linux, LinuxCpu, LinuxMemory, LinuxNamespace, LinuxNamespaceType, LinuxResources, Mount, Process, Root,
+    Spec as Config, User,
+};
 
 use super::images::Run;
 use crate::runtime::disk::write_json;
@@ -15,6 +18,7 @@ use crate::runtime::engine::without_mptcp;
 use crate::runtime::{Deploy, ErrorKind};
 
 const DEFAULTS: &str = include_str!("defaults.json");
+const IN_DEFAULTS: &str = "defaults.json is a valid configuration with this section";
 
 /// What every process finds unless the image says otherwise.
 const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -23,7 +27,7 @@ const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin
 const USERS_MAX: u64 = 4 << 20;
 
 /// Processor time is counted in periods of this many microseconds.
-const PERIOD_US: u64 = 100_000;
+const PERIOD_US: u32 = 100_000;
 
 /// What a bundle is made of.
 pub struct Bundle<'a> {
@@ -58,54 +62,66 @@ impl Bundle<'_> {
         write_json(&self.directory.join("config.json"), &self.config()?)
     }
 
-    fn config(&self) -> Result<Value, ErrorKind> {
-        let mut config: Value = serde_json::from_str(DEFAULTS).expect("a test reads it");
-        let working_dir = self.image.working_dir.as_deref().filter(|dir| !dir.is_empty()).unwrap_or("/");
-        config["root"] = json!({ "path": self.root });
-        config["hostname"] = json!(self.deploy.hostname());
-        config["annotations"] = json!({ godwit_oci::ANNOTATION: self.handoff });
-        config["process"]["user"] = user(self.root, self.image.user.as_deref().unwrap_or_default())?;
-        config["process"]["args"] = json!(self.arguments()?);
-        config["process"]["env"] = json!(self.environment());
-        config["process"]["cwd"] = json!(working_dir);
-        if let Some(profile) = self.apparmor {
-            config["process"]["apparmorProfile"] = json!(profile);
-        }
-        let volumes = self
-            .volumes
-            .iter()
-            .map(|(at, from)| json!({ "destination": at, "source": from, "type": "bind", "options": ["rbind"] }));
-        let files = ["resolv.conf", "hostname", "hosts"].map(|name| {
-            let (at, from) = (Path::new("/etc").join(name), self.directory.join(name));
-            json!({ "destination": at, "source": from, "type": "bind", "options": ["rbind", "rprivate"] })
-        });
-        if let Some(mounts) = config["mounts"].as_array_mut() {
-            mounts.extend(volumes.chain(files));
-        }
-        let linux = &mut config["linux"];
-        if let Some((name, value)) = without_mptcp() {
-            linux["sysctl"][name] = json!(value);
-        }
-        linux["cgroupsPath"] = json!(self.cgroup);
-        linux["seccomp"]["architectures"] = json!(architectures());
-        // Memory that was swapped out would be read back by every capture.
-        let memory = self.deploy.memory.0;
-        linux["resources"]["memory"] =
-            if counts_swap() { json!({ "limit": memory, "swap": memory }) } else { json!({ "limit": memory }) };
-        linux["resources"]["cpu"] =
-            json!({ "quota": u64::from(self.deploy.cpu.0) * PERIOD_US / 1000, "period": PERIOD_US });
-        if is_unified()
-            && let Some(namespaces) = linux["namespaces"].as_array_mut()
-        {
-            namespaces.push(json!({ "type": "cgroup" }));
-        }
+    fn config(&self) -> Result<Config, ErrorKind> {
+        let mut config = defaults();
+        let mut root = Root::default();
+        root.set_path(self.root.to_owned()).set_readonly(None);
+        let handoff = (godwit_oci::ANNOTATION.to_owned(), self.handoff.to_string_lossy().into_owned());
+        config.set_root(Some(root)).set_hostname(Some(self.deploy.hostname())).set_annotations(Some([handoff].into()));
+        config.mounts_mut().get_or_insert_default().extend(self.mounts());
+        self.set_process(config.process_mut().as_mut().expect(IN_DEFAULTS))?;
+        self.set_linux(config.linux_mut().as_mut().expect(IN_DEFAULTS));
         Ok(config)
     }
 
-    fn arguments(&self) -> Result<Vec<&String>, ErrorKind> {
+    fn set_process(&self, process: &mut Process) -> Result<(), ErrorKind> {
+        let working_dir = self.image.working_dir.as_deref().filter(|dir| !dir.is_empty()).unwrap_or("/");
+        process
+            .set_user(user(self.root, self.image.user.as_deref().unwrap_or_default())?)
+            .set_args(Some(self.arguments()?))
+            .set_env(Some(self.environment()))
+            .set_cwd(working_dir.into())
+            .set_apparmor_profile(self.apparmor.map(str::to_owned));
+        Ok(())
+    }
+
+    /// Bind mounts for the volumes, and for the files that [`Self::write`] creates.
+    fn mounts(&self) -> impl Iterator<Item = Mount> {
+        let volumes = self.volumes.iter().map(|(at, from)| bind(from.clone(), at.into(), &["rbind"]));
+        let files = ["resolv.conf", "hostname", "hosts"]
+            .map(|name| bind(self.directory.join(name), Path::new("/etc").join(name), &["rbind", "rprivate"]));
+        volumes.chain(files)
+    }
+
+    fn set_linux(&self, linux: &mut Linux) {
+        if let Some((name, value)) = without_mptcp() {
+            linux.sysctl_mut().get_or_insert_default().insert(name.to_owned(), value.to_owned());
+        }
+        linux.set_cgroups_path(Some(self.cgroup.clone().into()));
+        linux.seccomp_mut().as_mut().expect(IN_DEFAULTS).set_architectures(Some(architectures()));
+        self.set_limits(linux.resources_mut().get_or_insert_default());
+        if is_unified() {
+            let mut cgroup = LinuxNamespace::default();
+            cgroup.set_typ(LinuxNamespaceType::Cgroup);
+            linux.namespaces_mut().get_or_insert_default().push(cgroup);
+        }
+    }
+
+    fn set_limits(&self, resources: &mut LinuxResources) {
+        let limit = i64::try_from(self.deploy.memory.0).unwrap_or(i64::MAX);
+        let mut memory = LinuxMemory::default();
+        // No swap: every dump would have to read it back.
+        memory.set_limit(Some(limit)).set_swap(counts_swap().then_some(limit));
+        let mut cpu = LinuxCpu::default();
+        cpu.set_quota(Some(i64::from(self.deploy.cpu.0) * i64::from(PERIOD_US) / 1000))
+            .set_period(Some(PERIOD_US.into()));
+        resources.set_memory(Some(memory)).set_cpu(Some(cpu));
+    }
+
+    fn arguments(&self) -> Result<Vec<String>, ErrorKind> {
         let given = Some(&self.deploy.command).filter(|command| !command.is_empty());
         let command = given.or(self.image.cmd.as_ref()).into_iter().flatten();
-        let all: Vec<&String> = self.image.entrypoint.iter().flatten().chain(command).collect();
+        let all: Vec<String> = self.image.entrypoint.iter().flatten().chain(command).cloned().collect();
         if all.is_empty() {
             return Err(ErrorKind::Unsupported("the image names no command, and none was given".into()));
         }
@@ -135,10 +151,21 @@ fn resolvers() -> String {
     known.unwrap_or_default().lines().filter(own).map(|line| format!("{line}\n")).collect()
 }
 
-fn architectures() -> &'static [&'static str] {
+fn defaults() -> Config {
+    serde_json::from_str(DEFAULTS).expect(IN_DEFAULTS)
+}
+
+fn bind(source: PathBuf, destination: PathBuf, options: &[&str]) -> Mount {
+    let mut mount = Mount::default();
+    let options = options.iter().map(ToString::to_string).collect();
+    mount.set_typ(Some("bind".into())).set_source(Some(source)).set_destination(destination).set_options(Some(options));
+    mount
+}
+
+fn architectures() -> Vec<Arch> {
     match std::env::consts::ARCH {
-        "aarch64" => &["SCMP_ARCH_AARCH64", "SCMP_ARCH_ARM"],
-        _ => &["SCMP_ARCH_X86_64", "SCMP_ARCH_X86", "SCMP_ARCH_X32"],
+        "aarch64" => vec![Arch::ScmpArchAarch64, Arch::ScmpArchArm],
+        _ => vec![Arch::ScmpArchX86_64, Arch::ScmpArchX86, Arch::ScmpArchX32],
     }
 }
 
@@ -153,7 +180,7 @@ fn counts_swap() -> bool {
 }
 
 /// Who `USER[:GROUP]` is in this root file system.
-fn user(root: &Path, named: &str) -> Result<Value, ErrorKind> {
+fn user(root: &Path, named: &str) -> Result<User, ErrorKind> {
     let (user, group) = named.split_once(':').map_or((named, None), |(user, group)| (user, Some(group)));
     let (users, groups) = (entries(root, "etc/passwd")?, entries(root, "etc/group")?);
     let number = |entry: &Vec<String>, field: usize| entry.get(field).and_then(|text| text.parse::<u32>().ok());
@@ -178,7 +205,9 @@ fn user(root: &Path, named: &str) -> Result<Value, ErrorKind> {
             |entry: &&Vec<String>| entry.get(3).is_some_and(|members| members.split(',').any(|one| one == known[0]));
         all.extend(groups.iter().filter(has).filter_map(|entry| number(entry, 2)).filter(|id| *id != gid));
     }
-    Ok(json!({ "uid": uid, "gid": gid, "additionalGids": all }))
+    let mut resolved = User::default();
+    resolved.set_uid(uid).set_gid(gid).set_additional_gids(Some(all));
+    Ok(resolved)
 }
 
 /// The lines of a file of users or groups, by their fields; none if there is no such file. Links in it lead nowhere else.
@@ -203,7 +232,7 @@ pub(super) fn open_inside(root: &Path, name: &str) -> io::Result<File> {
 
 #[cfg(test)]
 mod tests {
-    use oci_spec::runtime::Spec as Config;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -276,5 +305,34 @@ mod tests {
         fs::write(&secret, "secret").unwrap();
         std::os::unix::fs::symlink(&secret, root.path().join("link")).unwrap();
         assert_eq!(open_inside(root.path(), "link").unwrap_err().kind(), io::ErrorKind::NotFound);
+    }
+
+    #[test]
+    fn the_typed_configuration_keeps_every_field_of_the_defaults() {
+        let mut both = [serde_json::from_str(DEFAULTS).unwrap(), serde_json::to_value(defaults()).unwrap()];
+        for config in &mut both {
+            // Capabilities are sets.
+            for set in config["process"]["capabilities"].as_object_mut().unwrap().values_mut() {
+                set.as_array_mut().unwrap().sort_by_key(Value::to_string);
+            }
+        }
+        assert_eq!(both[0], both[1]);
+    }
+
+    /// The defaults of `oci_spec` have a read-only root, for one.
+    #[test]
+    fn the_configuration_has_no_settings_but_ours() {
+        let made = config(&crate::runtime::spec::tests::spec().deploy, &Run::default()).unwrap();
+        let made = serde_json::to_value(made).unwrap();
+        let keys =
+            |value: &Value| value.as_object().unwrap().keys().cloned().collect::<std::collections::BTreeSet<_>>();
+        assert!(keys(&made["root"]).iter().eq(["path"]));
+        assert!(keys(&made["process"]).iter().eq(["args", "capabilities", "cwd", "env", "terminal", "user"]));
+        assert_eq!(made["linux"]["resources"]["cpu"], json!({"quota": 50_000, "period": 100_000}));
+        assert_eq!(made["annotations"], json!({godwit_oci::ANNOTATION: "/run/h"}));
+        let volume = json!({"destination": "/data", "source": "/v/0", "type": "bind", "options": ["rbind"]});
+        assert!(made["mounts"].as_array().unwrap().contains(&volume));
+        let native = if cfg!(target_arch = "aarch64") { "SCMP_ARCH_AARCH64" } else { "SCMP_ARCH_X86_64" };
+        assert_eq!(made["linux"]["seccomp"]["architectures"][0], native);
     }
 }

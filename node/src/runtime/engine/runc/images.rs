@@ -20,6 +20,7 @@ use std::time::{Duration, SystemTime};
 
 use godwit_protocol::{ImageId, LayerId};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 use super::archive::Archive;
 use super::container_dir::CONTAINER;
@@ -69,7 +70,7 @@ pub struct Run {
     /// Where it starts.
     pub working_dir: Option<String>,
     /// Folders that are volumes.
-    pub volumes: Option<BTreeMap<String, serde_json::Value>>,
+    pub volumes: Option<BTreeMap<String, IgnoredAny>>,
     /// What asks it to end.
     pub stop_signal: Option<String>,
 }
