@@ -223,8 +223,8 @@ pub(in crate::runtime) mod tests {
             let told = check_no_mptcp(Init::of(server.id()).unwrap());
             drop(server.stdin.take());
             server.wait().unwrap();
-            // Not every kernel has it.
-            assert_eq!(told.is_err(), is_refused && made == "1", "{told:?}");
+            assert_eq!(made, "1", "this test needs Multipath TCP (CONFIG_MPTCP, net.mptcp.enabled=1)");
+            assert_eq!(told.is_err(), is_refused, "{told:?}");
         }
     }
 

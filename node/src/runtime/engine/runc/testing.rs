@@ -22,9 +22,7 @@ pub fn apart(run: impl FnOnce() + Send + 'static) {
 /// Writes to a disk of its own, and looks at what is there after a loss of power right after that. It takes a kernel with
 /// loop devices.
 pub fn lose_power(write: fn(&Path), look: fn(&Path)) {
-    if !Path::new("/dev/loop-control").exists() {
-        return;
-    }
+    assert!(Path::new("/dev/loop-control").exists(), "this test needs loop devices (modprobe loop), and root");
     let dir = tempfile::tempdir().unwrap();
     let [disk, left, place] = ["disk", "left", "place"].map(|name| dir.path().join(name));
     apart(move || {
