@@ -177,7 +177,7 @@ fn is_started_again(mesh: &Mesh, host: &Node, name: &str, workload: &Workload) -
     host.say(&start).map_err(|why| mesh.explained(why))?;
     mesh.until("it serves again at its address", LONG, |_| workload.count())?;
     let runs = host.say(&start).expect_err("it runs").to_string();
-    ensure!(runs.contains("it runs"), "{runs}");
+    ensure!(runs.contains("is running"), "{runs}");
     Ok(())
 }
 

@@ -153,7 +153,7 @@ fn an_image_is_fetched_from_a_registry_without_docker_and_travels_on() -> Result
     ensure!(refused.contains("apt-get install skopeo"), "{refused}");
     site.lab().add(&["skopeo", "docker-registry"])?;
     let refused = mesh.node(1).say(&deploy).expect_err("there is no registry").to_string();
-    ensure!(refused.contains("cannot be pulled") && refused.contains("connection refused"), "{refused}");
+    ensure!(refused.contains("cannot pull") && refused.contains("connection refused"), "{refused}");
 
     let image = std::fs::File::open(workload::build()?.0).context("open the image")?;
     run(site.command("sh").args(["-euc", REGISTRY]).stdin(image))?;

@@ -102,7 +102,7 @@ redis_moves_there_and_back() {
     expect "its AppArmor profile" "docker-default (enforce)" "$(on "$to" 'cat /proc/$(pgrep -x redis-server)/attr/current')"
     expect "processes named exe" "" "$(on "$to" 'pgrep -ax exe || true')"
     # Pre-copied pages stay valid only if the source could track writes.
-    on "$from" 'journalctl -u godwit --no-pager' | grep -a 'memory was sent ahead.* valid=[1-9]' >>"$logs/moves" ||
+    on "$from" 'journalctl -u godwit --no-pager' | grep -a 'pre-copy finished.* valid=[1-9]' >>"$logs/moves" ||
       die "g$from did not track dirty pages"
   done
   expect "rp_filter after udev" "0 0" \

@@ -11,19 +11,19 @@ use nix::sched::{CloneFlags, setns};
 
 use super::error::{Error, ErrorKind};
 
-/// What the engine knows by heart: longer and it hangs.
+/// Deadline for queries that the engine answers from memory.
 pub(super) const QUICK: Duration = Duration::from_secs(20);
 
-/// Creating a container or asking it to end, on a busy machine with a slow disk.
+/// Deadline for creating or stopping a container on a busy machine with a slow disk.
 pub(super) const SLOW: Duration = Duration::from_secs(120);
 
 /// An image of 10 GB over a link of 50 Mbit/s takes half an hour.
 pub(super) const TRANSFER: Duration = Duration::from_secs(3600);
 
-/// Capturing or restoring 16 GB at 30 MB/s, the slowest disk worth an edge site.
+/// Deadline for dumping or restoring: 16 GB at 30 MB/s, the slowest disk worth an edge site.
 pub(super) const MOVE: Duration = Duration::from_secs(600);
 
-/// An operation with a deadline and a name.
+/// Runs `work` with a deadline, and adds the operation's name to its error.
 pub(super) async fn within<T>(
     operation: &'static str,
     container: Option<ContainerId>,
@@ -35,17 +35,17 @@ pub(super) async fn within<T>(
     result.map_err(|cause| Error { operation, container, cause })
 }
 
-/// Files are read and written on threads of their own.
+/// Runs blocking work on tokio's blocking pool.
 pub(super) async fn on_thread<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ErrorKind> + Send + 'static,
 ) -> Result<T, ErrorKind> {
     tokio::task::spawn_blocking(work).await?
 }
 
-/// Does something in one of a process's namespaces, by its name in `/proc/PID/ns`.
+/// Runs `does` in one of a process's namespaces, named as in `/proc/PID/ns`.
 ///
 /// # Errors
-/// That it cannot be entered, and what is done there.
+/// If the namespace cannot be entered, or `does` fails.
 pub(super) fn in_namespace<T: Send + 'static>(
     pid: u32,
     name: &str,
@@ -56,6 +56,6 @@ pub(super) fn in_namespace<T: Send + 'static>(
         setns(namespace, CloneFlags::empty())?;
         does()
     };
-    // A thread of its own, for it stays there.
+    // On a new thread, which never leaves the namespace.
     thread::spawn(inside).join().unwrap_or_else(|_| Err(io::Error::other("a thread panicked")))
 }

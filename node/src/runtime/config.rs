@@ -16,12 +16,12 @@ pub enum EngineKind {
     Runc,
 }
 
-/// Where things are.
+/// Directories, programs and addresses of the runtime.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// A folder on disk for what must be known after a restart of the machine.
+    /// A directory on disk for what must be known after a reboot.
     pub state: PathBuf,
-    /// A folder in memory for what moves, with a short path: there are sockets in it.
+    /// A directory in memory for what moves, with a short path: there are sockets in it.
     pub run: PathBuf,
     /// The CRIU program.
     pub criu: PathBuf,

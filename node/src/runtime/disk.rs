@@ -12,21 +12,21 @@ use serde::de::DeserializeOwned;
 
 use super::error::ErrorKind;
 
-/// As JSON, for a later life of this process or another site: whole or not at all, whenever this one ends.
+/// Replaces a JSON file atomically, without syncing it.
 pub(super) fn write_json(path: &Path, value: &impl Serialize) -> Result<(), ErrorKind> {
     let beside = path.with_extension("new");
     let written = serde_json::to_vec(value).map_err(io::Error::from).and_then(|json| fs::write(&beside, json));
     written.and_then(|()| fs::rename(&beside, path)).map_err(ErrorKind::io("write", path))
 }
 
-/// As JSON, in place of what was there, and on disk when this returns.
+/// Replaces a JSON file atomically, and syncs it.
 pub(super) fn write_json_synced(path: &Path, value: &impl Serialize) -> Result<(), ErrorKind> {
     let json = serde_json::to_vec(value).map_err(io::Error::from);
     let kept = json.and_then(|json| replace(path, &json).map_err(|error| error.source));
     kept.map(drop).map_err(ErrorKind::io("write", path))
 }
 
-/// What an earlier life of this process has written, if it has.
+/// Reads a JSON file; none if it does not exist.
 pub(super) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, ErrorKind> {
     match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -34,7 +34,7 @@ pub(super) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, E
     }
 }
 
-/// A file that another site has sent, unless it is longer than that: holes do not travel, so it may claim any length.
+/// Reads a file from another site, up to a limit: holes are not transferred, so it may claim any length.
 pub(super) fn read_at_most(path: &Path, most: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     File::open(path)?.take(most + 1).read_to_end(&mut bytes)?;
@@ -42,11 +42,11 @@ pub(super) fn read_at_most(path: &Path, most: u64) -> io::Result<Vec<u8>> {
 }
 
 pub(super) fn list_dir(dir: &Path) -> Result<Vec<PathBuf>, ErrorKind> {
-    let entries = fs::read_dir(dir).map_err(ErrorKind::io("look into", dir))?;
+    let entries = fs::read_dir(dir).map_err(ErrorKind::io("list", dir))?;
     Ok(entries.flatten().map(|entry| entry.path()).collect())
 }
 
-/// What a tree takes on disk; what cannot be read counts nothing, as this is an estimate of a tree in use.
+/// Estimates the disk usage of a tree that is in use. Unreadable entries count as zero.
 pub(super) fn tree_size(root: &Path) -> u64 {
     let mut open = vec![root.to_owned()];
     let mut sum = 0;
@@ -62,7 +62,7 @@ pub(super) fn tree_size(root: &Path) -> u64 {
     sum
 }
 
-/// Brings all that was written to the file systems of these folders to their disks.
+/// Syncs the file systems of these directories.
 ///
 /// # Errors
 /// [`ErrorKind::Io`]: something that was written there may be lost.
@@ -80,8 +80,8 @@ pub(super) fn sync(folders: &[PathBuf]) -> Result<(), ErrorKind> {
     })
 }
 
-/// What a file system has room for.
+/// The free space of a file system, in bytes.
 pub(crate) fn free_bytes(path: &Path) -> Result<u64, ErrorKind> {
-    let stat = nix::sys::statvfs::statvfs(path).map_err(|e| ErrorKind::io("measure", path)(e.into()))?;
+    let stat = nix::sys::statvfs::statvfs(path).map_err(|e| ErrorKind::io("read the free space of", path)(e.into()))?;
     Ok(stat.blocks_available().saturating_mul(stat.fragment_size()))
 }

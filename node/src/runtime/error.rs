@@ -1,4 +1,4 @@
-//! What goes wrong with an engine: which operation, on which container, why, and what to do.
+//! The runtime's errors: the operation, the container, the cause, and a remedy.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -24,39 +24,39 @@ pub struct Error {
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)] // the fields are named by the messages
 pub enum ErrorKind {
-    #[error("the engine refuses: {0}")]
+    #[error("the container engine returned an error: {0}")]
     Engine(#[source] bollard::errors::Error),
-    #[error("the engine does not answer at {}", .0.display())]
+    #[error("cannot reach the container engine at {}", .0.display())]
     Unreachable(PathBuf, #[source] bollard::errors::Error),
-    #[error("no end after {:.1} s; what it has done is unknown", .0.as_secs_f64())]
+    #[error("timed out after {:.1} s; the outcome is unknown", .0.as_secs_f64())]
     Deadline(Duration),
     #[error("the engine has no such container")]
     Absent,
-    #[error("it does not run")]
+    #[error("the container is not running")]
     NotRunning,
-    #[error("it runs")]
+    #[error("the container is running")]
     StillRunning,
-    #[error("it ran here and ended with code {code}")]
+    #[error("the container already ran here, and exited with code {code}")]
     AlreadyRan { code: i64 },
-    #[error("it was frozen for a handoff and may run elsewhere: from its beginning it would be a second copy")]
+    #[error("the container was frozen for a handoff and may run elsewhere: starting it would create a second copy")]
     Frozen,
-    #[error("it is here already, created from something else")]
+    #[error("the container already exists here, with a different specification")]
     Occupied,
-    #[error("SQLite would not write to {} after a move: its program must close it between writes", .0.display())]
+    #[error("SQLite would not write to {} after a migration: the application must close it between writes", .0.display())]
     Database(PathBuf),
-    #[error("CRIU refuses: {reason}")]
+    #[error("CRIU failed: {reason}")]
     Criu { reason: String },
-    #[error("it was stopped, but its state could not be kept: {reason}")]
+    #[error("the container was frozen, and its state was lost: {reason}")]
     StateLost { reason: String },
-    #[error("the image {0} is not here")]
+    #[error("the image {0} is not on this site")]
     ImageAbsent(String),
-    #[error("the image {reference} cannot be pulled: {reason}")]
+    #[error("cannot pull the image {reference}: {reason}")]
     Pull { reference: String, reason: String },
-    #[error("this is not image {expected}: {why}")]
+    #[error("the data does not match image {expected}: {why}")]
     WrongImage { expected: ImageId, why: String },
-    #[error("{} is not an image in one archive: {why}", path.display())]
+    #[error("{} is not an archive of one image: {why}", path.display())]
     Archive { path: PathBuf, why: String },
-    #[error("the specification: {0}")]
+    #[error("invalid container specification: {0}")]
     Spec(#[from] BadSpec),
     #[error("the address {0} is already used on this engine")]
     AddressTaken(Address),
@@ -64,39 +64,41 @@ pub enum ErrorKind {
     PortTaken(u16),
     #[error("{needed} bytes are needed on {}, {free} are free", path.display())]
     DiskFull { path: PathBuf, needed: u64, free: u64 },
-    #[error("its files: {0}")]
+    #[error("file sync failed: {0}")]
     Layer(#[from] LayerError),
-    #[error("its files: {0}")]
+    #[error("file sync failed: {0}")]
     Session(#[from] SessionError),
-    #[error("its files: {0}")]
+    #[error("file sync failed: {0}")]
     Files(String),
-    #[error("the engine does not write down what it has logged elsewhere: {0}")]
+    #[error("cannot import the container's earlier log into the engine: {0}")]
     Log(#[source] std::io::Error),
     #[error("{what} {}: {source}", path.display())]
     Io { what: &'static str, path: PathBuf, source: std::io::Error },
-    #[error("the frozen state in {} is incomplete", .0.display())]
+    #[error("the checkpoint in {} is incomplete", .0.display())]
     Incomplete(PathBuf),
-    #[error("its state moves in a way this engine does not know: {0}")]
+    #[error("not supported: {0}")]
     Unsupported(String),
-    #[error("the route to {address}: {reason}")]
+    #[error("cannot set the route to {address}: {reason}")]
     Route { address: Address, reason: String },
-    #[error("the mesh's network on this site: {0}")]
+    #[error("cannot configure the container network: {0}")]
     Network(String),
-    #[error("the OCI runtime that prepares it here: {reason}")]
+    #[error("godwit's OCI runtime failed: {reason}")]
     Runtime { reason: String },
     #[error("{program}: {reason}")]
     Program { program: &'static str, reason: String },
-    #[error("its checkpoint: {0}")]
+    #[error("checkpoint failed: {0}")]
     Checkpoint(#[from] godwit_checkpoint::criu::Error),
-    #[error("its memory, sent ahead: {0}")]
+    #[error("pre-copy failed: {0}")]
     Ahead(#[from] godwit_checkpoint::precopy::Error),
-    #[error("its pages that go along: {0}")]
-    Along(#[from] godwit_checkpoint::pages::prefetch::PrefetchError),
-    #[error("its missing pages: {0}")]
+    #[error("page prefetch failed: {0}")]
+    Along(#[from] godwit_checkpoint::pages::along::AlongError),
+    #[error("post-copy failed: {0}")]
     Pages(String, #[source] Option<godwit_checkpoint::pages::ServiceError>),
-    #[error("it ran here until pages that it lacked were lost, and was ended then: what it did here is lost")]
+    #[error(
+        "the container was killed because its missing pages could not be fetched: its work since the restore is lost"
+    )]
     PagesLost,
-    #[error("a worker ended: {0}")]
+    #[error("a worker task failed: {0}")]
     Worker(#[from] tokio::task::JoinError),
 }
 
@@ -123,25 +125,25 @@ impl ErrorKind {
             Self::Unreachable(..) => {
                 "start the engine (systemctl start docker), or set its socket in the configuration"
             }
-            Self::Criu { .. } => {
-                "godwit doctor checks CRIU; a container that holds what CRIU cannot capture stays where it is"
-            }
+            Self::Criu { .. } => "godwit doctor checks CRIU; a container that CRIU cannot dump stays on its site",
             Self::ImageAbsent(_) => {
-                "load the image on this site (godwit load), or with Docker name one that a registry has"
+                "load the image on this site (godwit load), or, with Docker, name an image from a registry"
             }
             Self::Archive { .. } => {
-                "make it with `docker save NAME` or `skopeo copy docker://NAME docker-archive:FILE`"
+                "create it with `docker save NAME` or `skopeo copy docker://NAME docker-archive:FILE`"
             }
             Self::Program { .. } => "godwit doctor checks what this engine needs",
             Self::Pull { .. } => {
-                "check the reference and the site's access to the registry; if that asks for a login, `docker pull` it \
+                "check the reference and the site's access to the registry; if it requires a login, `docker pull` it \
                  first, or load it from an archive (godwit load)"
             }
             Self::Deadline(_) => "on a slow machine, raise the setting `deadline_scale`",
-            Self::PortTaken(_) => "free the port or deploy with another",
-            Self::AddressTaken(_) | Self::Occupied => "godwit ps shows what is here; remove what does not belong",
-            Self::Frozen => "end its handoff first; thaw and release know what they do",
-            Self::StateLost { .. } => "its memory is gone; `godwit start NAME` runs it from its beginning",
+            Self::PortTaken(_) => "free the port, or publish a different one",
+            Self::AddressTaken(_) | Self::Occupied => {
+                "godwit ps lists this site's containers; remove the conflicting one"
+            }
+            Self::Frozen => "wait until its handoff has completed or was aborted",
+            Self::StateLost { .. } => "its memory is lost; `godwit start NAME` restarts it",
             Self::DiskFull { .. } | Self::Log(_) => {
                 "free space (with Docker: docker image prune, docker builder prune), or use a larger disk for the \
                  engine and godwit"

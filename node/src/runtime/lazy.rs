@@ -1,4 +1,4 @@
-//! An engine that may come up after the site, go away and come back: connected to whenever it is needed.
+//! Connects to the container engine on first use, because it may start after the site, or be restarted.
 
 use std::collections::BTreeMap;
 use std::os::unix::net::UnixStream;
@@ -21,7 +21,7 @@ use super::{
     NextHop, Resumed, Spec, State, Usage, doctor,
 };
 
-/// The engine, when it answers.
+/// A runtime that connects to its engine on first use.
 #[derive(Debug)]
 pub struct LazyRuntime {
     kind: EngineKind,
@@ -56,7 +56,7 @@ impl LazyRuntime {
         info!(engine = ?self.kind, "connected to the container engine");
         for (address, next_hop) in self.next_hops.lock().await.iter() {
             if let Err(error) = connected.route(*address, *next_hop).await {
-                warn!(%address, %error, "a route is not set");
+                warn!(%address, %error, "cannot set a route");
             }
         }
         *engine = Some(Arc::clone(&connected));
@@ -64,7 +64,7 @@ impl LazyRuntime {
     }
 }
 
-/// Hands each request on, as soon as there is somebody to take it.
+/// Forwards each call to the engine, connecting first if necessary.
 macro_rules! delegate {
     ($($name:ident($($argument:ident: $kind:ty),*) -> $answer:ty;)*) => {$(
         fn $name(&self, $($argument: $kind),*) -> Answer<'_, $answer> {

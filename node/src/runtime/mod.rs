@@ -1,30 +1,30 @@
-//! Container engines: what a site asks of one, and the backends for Docker and for runc without a daemon.
+//! Runs and migrates containers on this site, with Docker or with runc. Everything that needs root is here; [`traits`] is the
+//! interface.
 //!
-//! [`Runtime`] is message-shaped: its arguments and answers are owned and serializable, so that what needs root can move
-//! into a process of its own, and another engine or another way of moving state is another implementation.
-//!
-//! A container that moves leaves its source and arrives at its target through a folder that holds everything that travels:
+//! A migration passes through a directory that holds everything to be transferred:
 //!
 //! ```text
-//! source                                target
-//! describe   spec.json, stdio.json      load_image   if the image is absent: see [`image`]
-//! save_image the image                  prepare      creates the container from spec.json, and all but its processes
-//! files      its files, while it runs                has them in their places, and keeps them up to date
-//! ahead      memory, while it runs      receive      keeps it for the restore
-//! freeze     images/, files-N, log/,    restore      applies the files' last changes, logs, and makes its processes,
-//!            frozen.json, written last               without their memory; they have not run an instruction
-//!                                       resume       lets them run
-//! pages      their memory, on demand    fill         until they lack nothing
-//! thaw       after an abort             discard      after an abort
-//! release    after `Done`
+//! source                                  target
+//! describe      spec.json, stdio.json     load_image       if the image is absent: see [`image`]
+//! save_image    the image                 prepare          creates the container, without processes,
+//! files         file sync, while it runs                   and keeps its files in sync
+//! send_precopy  memory, while it runs     receive_precopy  keeps the pages for the restore
+//! freeze        images/, files-N, log,    restore          applies the last file changes and the log, and restores
+//!               frozen.json, written last                  the processes, held before their first instruction
+//!                                         resume           lets them run
+//! pages         memory, on demand         await_postcopy   waits until they have all pages
+//! thaw          after an abort            discard          after an abort
+//! release       after `Done`
 //! ```
 //!
-//! The frozen processes stay at the source until the release: their memory is read there, and an abort lets them run on.
+//! The frozen processes stay at the source until the release: post-copy reads their memory, and an abort resumes them.
 //!
-//! Invariant: between [`Runtime::freeze`] and [`Runtime::route`] or [`Runtime::thaw`] nobody answers at the source for the
-//! container's address: a reset from its kernel would end the connections that are to survive.
-//! Invariant: no process of a container runs before [`Runtime::resume`] at the target, nor after [`Runtime::freeze`] at the
-//! source unless [`Runtime::thaw`] was asked for, whoever dies.
+//! Invariant: from `freeze` until `route` or `thaw`, the source does not answer packets for the container's address. A reset from
+//! its kernel would close the connections that must survive.
+//! Invariant: whichever process dies, the container runs neither at the target before `resume`, nor at the source after `freeze`
+//! unless `thaw` was called.
+//! Invariant: imports point one way, from `lazy` through `containers` and `engine` down to `error`; `tests/local/layout.rs` has the
+//! order.
 
 mod blocking;
 pub mod config;

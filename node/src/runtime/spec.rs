@@ -1,4 +1,4 @@
-//! What a container is created from, at its first site and at every later one.
+//! A container's specification: everything that it is created from, at its first site and at every later one.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -36,7 +36,7 @@ pub struct Deploy {
     pub env: Vec<String>,
     /// Published on whichever site it runs.
     pub ports: Vec<Port>,
-    /// Folders that are volumes, beside those that the image declares.
+    /// Directories that are volumes, beside those that the image declares.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<String>,
     /// The most processor time it may take.
@@ -101,25 +101,25 @@ pub enum BadSpec {
     #[error("name `{0}`: 1 to 63 letters, digits, `_`, `.` and `-`, of which the first is a letter or digit")]
     Name(String),
     /// The host name is not one.
-    #[error("host name `{0}`: 1 to 63 letters, digits and `-`, not at its ends")]
+    #[error("host name `{0}`: 1 to 63 letters, digits and `-`, neither first nor last a `-`")]
     Hostname(String),
     /// Not an assignment.
     #[error("environment entry {0}: not NAME=value without NUL") /* its content may be a secret */]
     Env(usize),
     /// Commands cannot hold NUL.
-    #[error("argument {0} holds a NUL")]
+    #[error("argument {0} contains a NUL")]
     Argument(usize),
     /// Too many ports, port zero or one port twice.
-    #[error("ports: at most {MAX_PORTS}, none 0, none twice on the site")]
+    #[error("ports: at most {MAX_PORTS}, none of them 0, and no host port twice")]
     Ports,
-    /// Not a folder in the container.
+    /// Not a directory in the container.
     #[error("volume `{0}`: not an absolute path below /, without `.`, `..` and `//`")]
     Volume(String),
     /// Without a limit a container could take the whole site, and its size would be unknown.
-    #[error("limits: memory at least {MIN_MEMORY} bytes and processor time at least 1 mCPU")]
+    #[error("limits: memory at least {MIN_MEMORY} bytes and CPU at least 1 mCPU")]
     Limits,
-    /// The file of the folder is about something else.
-    #[error("it is of container {found}, not of {expected}")]
+    /// The file of the directory is about something else.
+    #[error("it describes container {found}, not {expected}")]
     WrongContainer {
         /// Whose handoff it is.
         expected: ContainerId,

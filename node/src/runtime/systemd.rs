@@ -1,4 +1,4 @@
-//! What a site asks of systemd, and tells it.
+//! Integration with systemd: detects a service and a shutdown, and installs the drop-in for the runc engine.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What tests of the kernel's networks share: namespaces of their own, which takes root.
+//! Helpers for network tests, which run in network namespaces of their own and need root.
 
 #![allow(missing_docs)]
 

@@ -103,12 +103,12 @@ pub struct Description {
     pub image: Bytes,
 }
 
-/// A container whose state is in the folder, and where the time went.
+/// A container whose state is in the directory, and where the time went.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Frozen {
     /// Until it stood, captured but for its memory.
     pub stop_ms: Millis,
-    /// Until layer, volumes and logs were in the folder.
+    /// Until layer, volumes and logs were in the directory.
     pub copy_ms: Millis,
 }
 

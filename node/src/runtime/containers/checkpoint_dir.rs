@@ -1,13 +1,13 @@
-//! The folder of a frozen container: what of it travels beside its memory.
+//! The checkpoint directory of a frozen container: everything that is transferred besides its memory.
 //!
 //! ```text
-//! images/        CRIU's
-//! ahead          which pages that were sent ahead are still what they were, if any were
-//! along          pages that are likely to be touched first
+//! images/        CRIU's images
+//! ahead          which pre-copied pages are still valid, if there was a pre-copy
+//! along          prefetched pages: those that are likely to be touched first
 //! files-0        the last changes of the writable layer
-//! files-N        and those of the Nth volume
-//! log            what it has written and the target has not heard
-//! frozen.json    written last: all the rest is there
+//! files-N        the last changes of the Nth volume
+//! log            the log lines that the target does not have yet
+//! frozen.json    written last: marks the directory as complete
 //! ```
 
 use std::fs::{self, File};
@@ -39,7 +39,7 @@ pub(super) const JSON_MAX: u64 = 4 << 20;
 /// Bytes of which pages came ahead, as [`precopy::Final`] has them; those that come along are fewer.
 const PAGES_MAX: u64 = 16 << 20;
 
-/// What a frozen container says of itself.
+/// The content of `frozen.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct CheckpointInfo {
     pub container: ContainerId,
@@ -52,7 +52,7 @@ pub(super) struct CheckpointInfo {
 }
 
 impl CheckpointInfo {
-    /// Completes a folder.
+    /// Completes a directory.
     pub fn write(&self, dir: &Path) -> Result<(), ErrorKind> {
         let (path, beside) = (dir.join(COMPLETE), dir.join(format!("{COMPLETE}.new")));
         let json = serde_json::to_vec(self).map_err(|e| ErrorKind::io("write", &path)(e.into()))?;
@@ -66,7 +66,7 @@ impl CheckpointInfo {
         write().map_err(ErrorKind::io("write", &path))
     }
 
-    /// Of a complete folder of this container.
+    /// Of a complete directory of this container.
     pub fn read(dir: &Path, container: ContainerId) -> Result<Self, ErrorKind> {
         let json = read_at_most(&dir.join(COMPLETE), JSON_MAX).map_err(|_| ErrorKind::Incomplete(dir.to_owned()))?;
         let mark: Option<Self> = serde_json::from_slice(&json).ok();
@@ -74,17 +74,17 @@ impl CheckpointInfo {
     }
 }
 
-/// The folder, empty: without what an earlier attempt has left.
+/// The directory, empty: without what an earlier attempt has left.
 pub(super) fn begin(dir: &Path) -> Result<(), ErrorKind> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(ErrorKind::io("clear", dir)(error)),
         _ => {}
     }
     let images = dir.join(IMAGES);
-    fs::create_dir_all(&images).map_err(ErrorKind::io("make", &images))
+    fs::create_dir_all(&images).map_err(ErrorKind::io("create", &images))
 }
 
-/// Which pages that were sent ahead are still what they were.
+/// Which pages that were pre-copied are still what they were.
 pub(super) fn write_precopy_summary(dir: &Path, told: &precopy::Final) -> Result<(), ErrorKind> {
     let path = dir.join(PRECOPY_SUMMARY);
     fs::write(&path, told.encode()).map_err(ErrorKind::io("write", &path))
@@ -118,14 +118,14 @@ fn valid_precopied_pages(dir: &Path, received: Option<precopy::Receiver>) -> Box
     match kept {
         Some(Ok(arena)) => Box::new(arena),
         Some(Err(cause)) => {
-            tracing::info!(%cause, "what was received ahead is of no use");
+            tracing::info!(%cause, "discarding the pre-copied pages: they cannot be validated");
             Box::new(MemoryStore::default())
         }
         None => Box::new(MemoryStore::default()),
     }
 }
 
-/// Everything but memory into the folder. The container stands.
+/// Everything but memory into the directory. The container stands.
 pub(super) fn collect(trees: Vec<FinalSync>, log: Follower, dir: &Path) -> Result<(), ErrorKind> {
     for (index, mut tree) in trees.into_iter().enumerate() {
         tree.collect(&changes_of(dir, index))?;
@@ -133,7 +133,7 @@ pub(super) fn collect(trees: Vec<FinalSync>, log: Follower, dir: &Path) -> Resul
     transfer::keep(log, &dir.join(LOG))
 }
 
-/// The folder's changes and the rest of the log into a prepared container. What was before that came ahead. The container may run
+/// The directory's changes and the rest of the log into a prepared container. What was before that came ahead. The container may run
 /// when its files are on disk.
 pub(super) fn apply(
     dir: &Path,
@@ -145,7 +145,7 @@ pub(super) fn apply(
     let volumes = container.volumes.iter().map(|(at, _)| at);
     if !volumes.eq(&mark.volumes) {
         return Err(ErrorKind::Unsupported(format!(
-            "its volumes are [{}], and the image here has others",
+            "the checkpoint has the volumes [{}], but the container here has different ones",
             mark.volumes.join(", ")
         )));
     }

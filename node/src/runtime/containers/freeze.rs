@@ -30,10 +30,10 @@ use crate::runtime::migration::work_dir::WorkDir;
 use crate::runtime::network::syn_hold;
 use crate::runtime::{Deploy, ErrorKind, Frozen, NextHop, Resumed, Spec, State};
 
-/// A deleted file that is still open travels in the images up to this size.
+/// CRIU's ghost limit: deleted files that are still open are included in the images up to this size.
 const GHOST_MAX: u32 = 256 << 20;
 
-/// What the images, logs and last changes of a container take.
+/// Free space that a checkpoint directory needs for images, log and last file changes.
 pub(crate) const SPACE: u64 = 128 << 20;
 
 impl<E: Engine> Containers<E> {
@@ -46,7 +46,7 @@ impl<E: Engine> Containers<E> {
         }
         match spec.deploy.kind {
             Kind::Stateless => self.freeze_stateless(&found, &spec, dir).await,
-            // What was frozen went with the machine, and somebody has had the engine start it from its beginning: a second copy.
+            // A reboot lost the frozen processes, and the container was restarted through the engine: it is a second copy.
             Kind::Stateful if self.is_frozen(container) => {
                 self.engine.stop(&found).await?;
                 Err(ErrorKind::NotRunning)
@@ -228,10 +228,10 @@ impl<E: Engine> Freeze<'_, E> {
     /// Resumes the container after a failed dump. Returns the error to report.
     async fn roll_back(&self, cause: ErrorKind) -> ErrorKind {
         let container = self.deploy.container;
-        tracing::warn!(%container, %cause, "containers.freeze_undone");
+        tracing::warn!(%container, %cause, "the freeze failed: resuming the container");
         match self.containers.thaw_from(container).await {
             Ok(_) => cause,
-            Err(lost) => ErrorKind::StateLost { reason: format!("{cause}; and then: {lost}") },
+            Err(lost) => ErrorKind::StateLost { reason: format!("{cause}; resuming it failed too: {lost}") },
         }
     }
 }
@@ -258,7 +258,7 @@ impl DumpJob {
             scope.spawn(|| {
                 // Only a warning: containers must be able to leave a site whose engine is stuck.
                 if let Err(error) = E::drain(&output, &log) {
-                    tracing::warn!(%container, %error, "the last that it wrote may be missing from its log");
+                    tracing::warn!(%container, %error, "cannot flush the container's output: its last lines may be missing from the log");
                 }
             });
             let finished = precopy.map_or(Ok(None), |sender| finish_precopy(sender, &dir))?;
@@ -279,12 +279,12 @@ fn finish_precopy(sender: precopy::Sender, dir: &Path) -> Result<Option<(precopy
     match sender.finish() {
         Ok((summary, tail)) => {
             let (copied, valid) = (progress.copied, summary.bytes());
-            tracing::info!(rounds = progress.rounds, copied, valid, "memory was sent ahead");
+            tracing::info!(rounds = progress.rounds, copied, valid, "pre-copy finished");
             checkpoint_dir::write_precopy_summary(dir, &summary)?;
             Ok(Some((summary, tail)))
         }
         Err(error) => {
-            tracing::info!(error = chain(&error), "memory was not sent ahead");
+            tracing::info!(error = chain(&error), "pre-copy failed: continuing without it");
             Ok(None)
         }
     }
@@ -294,27 +294,27 @@ fn finish_precopy(sender: precopy::Sender, dir: &Path) -> Result<Option<(precopy
 fn add_prefetch(init: Init, dir: &Path, precopied: Option<&precopy::Final>) {
     let pages = dump::pack_prefetch(init, &dir.join(IMAGES), precopied);
     if let Err(cause) = pages.and_then(|pages| checkpoint_dir::write_prefetch(dir, &pages)) {
-        tracing::info!(%cause, "no pages go along");
+        tracing::info!(%cause, "cannot prefetch pages: continuing without them");
     }
 }
 
-/// What CRIU captures of a container, and what it leaves out.
+/// CRIU's options for a container, with the mounts that the dump leaves out.
 fn dump_of(bundle: &Bundle, init: Init, images: PathBuf, work: PathBuf) -> Result<Dump, ErrorKind> {
     let (external, skipped) = left_out(init.pid, bundle).map_err(|error| ErrorKind::Unsupported(chain(&error)))?;
     Ok(Dump { pid: init.pid, images, work, lazy: true, external, skipped, ghost_limit: GHOST_MAX })
 }
 
-/// Refuses a container, which stands, if a file system in memory was left out since it was empty, and is not any more.
+/// Refuses a frozen container if the dump left out a tmpfs that was empty before the freeze, and is not any more.
 fn still_left_out(bundle: &Bundle, init: Init, external: &[String]) -> Result<(), ErrorKind> {
     let (now, _) = left_out(init.pid, bundle).map_err(|error| ErrorKind::Unsupported(chain(&error)))?;
     if external.iter().all(|mount| now.contains(mount)) {
         return Ok(());
     }
-    let reason = "it made its first file in a file system in memory as it was captured; the next time that travels";
+    let reason = "the container created the first file in a tmpfs during the dump; the next attempt includes it";
     Err(ErrorKind::Criu { reason: reason.into() })
 }
 
-/// What is captured is written while the container stands: full memory then would cost the move.
+/// The checkpoint is written during the downtime, when a full tmpfs would fail the migration.
 fn check_space(dir: &Path) -> Result<(), ErrorKind> {
     let free = free_bytes(dir)?;
     if free < SPACE {

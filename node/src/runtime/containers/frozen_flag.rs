@@ -43,15 +43,15 @@ impl<E: Engine> Containers<E> {
                 _ => Ok(()),
             },
         };
-        set().map_err(ErrorKind::io("mark", &flag))
+        set().map_err(ErrorKind::io("write", &flag))
     }
 
-    /// Before a container stands still: its flag says whose packets wait from then on, also after a restart of godwit.
+    /// Sets the flag before a freeze. It holds the address whose packets must be held, also after a restart of godwit.
     pub(super) fn mark_frozen(&self, deploy: &Deploy) -> Result<(), ErrorKind> {
         self.set_frozen(deploy.container, true)?;
         let flag = self.frozen_flag(deploy.container);
         // Not synced: a machine that restarts has lost the connections, too.
-        fs::write(&flag, deploy.address.to_string()).map_err(ErrorKind::io("mark", &flag))
+        fs::write(&flag, deploy.address.to_string()).map_err(ErrorKind::io("write", &flag))
     }
 
     /// The address in a frozen container's flag.
@@ -67,13 +67,13 @@ impl<E: Engine> Containers<E> {
                 && let Ok(spec) = found.spec()
                 && let Err(cause) = self.mark_frozen(&spec.deploy)
             {
-                tracing::warn!(%container, %cause, "packets reach it while it stands still");
+                tracing::warn!(%container, %cause, "cannot record a frozen container's address: packets for it are not held");
             }
         }
     }
 
-    /// Which way packets for an address go that belong there by the ledger. To a container that stands still here they do not: the
-    /// kernel would acknowledge what no other copy will ever have. Whoever lets it go on lets them in.
+    /// The next hop to use when the ledger says `next_hop`. Packets for a container that is frozen or held here are buffered: the
+    /// kernel would acknowledge data that no other copy will ever have. Resuming the container releases them.
     pub(super) fn next_hop(&self, address: Address, next_hop: NextHop) -> NextHop {
         let enters = |container| {
             let entering = Container::read_awaited(&self.work_dir(container)).ok().flatten();
@@ -96,7 +96,7 @@ impl<E: Engine> Containers<E> {
     }
 }
 
-/// The containers that have something in a folder under their ids.
+/// The containers that have something in a directory under their ids.
 fn named_in(directory: &Path) -> Vec<ContainerId> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()

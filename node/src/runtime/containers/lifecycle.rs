@@ -1,4 +1,4 @@
-//! From a container's first start on this site to its removal, when it does not move.
+//! Deploys, restarts, stops, removes, lists and measures containers, and describes one for a migration.
 
 use std::path::PathBuf;
 use std::time::Instant;
@@ -89,7 +89,7 @@ impl<E: Engine> Containers<E> {
             }
             // Also of one that has run: its engine may have died in an earlier start. It is gone, and nobody would ask again.
             if let Err(cause) = self.engine.clear(found).await {
-                tracing::warn!(%container, %cause, "containers.not_cleared");
+                tracing::warn!(%container, %cause, "cannot clean up after a removed container");
             }
         }
         self.set_frozen(container, false)?;
@@ -110,7 +110,9 @@ impl<E: Engine> Containers<E> {
             match inspected {
                 Ok(container) => match container.spec() {
                     Ok(spec) => found.push(ListedContainer { engine_id: id, spec, state: container.state }),
-                    Err(error) => tracing::warn!(engine_id = id, %error, "containers.foreign_spec"),
+                    Err(error) => {
+                        tracing::warn!(engine_id = id, %error, "ignoring a container with an invalid specification")
+                    }
                 },
                 Err(ErrorKind::Absent) => {} // removed meanwhile
                 Err(error) => return Err(error),
@@ -162,7 +164,7 @@ impl<E: Engine> Containers<E> {
         }
         let (written, engine) = (spec.clone(), self.engine.clone());
         on_thread(move || {
-            std::fs::create_dir_all(&dir).map_err(ErrorKind::io("make", &dir))?;
+            std::fs::create_dir_all(&dir).map_err(ErrorKind::io("create", &dir))?;
             if written.deploy.kind == Kind::Stateful {
                 spec_dir::write_stdio(&dir, &engine.stdio(&found)?)?;
             }

@@ -1,5 +1,4 @@
-//! The mesh's containers on this site, whatever engine has them: what is asked for, what moves in ([`target`]) and out
-//! ([`source`]), and where their packets go. An [`Engine`] does what only it can.
+//! Manages the mesh's containers on this site, over any [`Engine`]: their lifecycle, both sides of a migration, and their routes.
 
 mod checkpoint_dir;
 mod freeze;
@@ -53,9 +52,9 @@ pub struct Containers<E> {
     engine: E,
     config: Config,
     routes: Routes,
-    /// Containers that wait in our OCI runtime.
+    /// Containers that wait for their checkpoint in our OCI runtime.
     pending_starts: Mutex<HashMap<ContainerId, Arc<PendingStart>>>,
-    /// Containers whose memory is sent ahead, or was.
+    /// Pre-copies from this site, running or finished.
     precopies: Mutex<HashMap<ContainerId, Precopy>>,
     /// Files of containers that leave, kept up to date at their targets.
     outgoing: Mutex<HashMap<ContainerId, Outgoing>>,
@@ -63,7 +62,7 @@ pub struct Containers<E> {
     incoming: Mutex<HashMap<ContainerId, Incoming>>,
     /// Processor time of each container at the last question.
     cpu_samples: Mutex<HashMap<ContainerId, (Instant, Duration)>>,
-    /// Addresses that belong here by the ledger, and whose packets wait for a container that stands still.
+    /// Addresses that the ledger places here, and whose packets are held for a frozen container.
     held_addresses: Mutex<HashSet<Address>>,
 }
 
@@ -84,12 +83,12 @@ impl<E: Engine> Containers<E> {
         connect: impl Future<Output = Result<E, ErrorKind>>,
     ) -> Result<Self, Error> {
         within("connect to the engine", None, SLOW, async {
-            fs::create_dir_all(&config.state).map_err(ErrorKind::io("make", &config.state))?;
+            fs::create_dir_all(&config.state).map_err(ErrorKind::io("create", &config.state))?;
             let routes = Routes::open(config.range)?.with_tunnel(&config.tunnel).await;
             let (pending_starts, precopies, cpu_samples) = (Mutex::default(), Mutex::default(), Mutex::default());
             let (outgoing, incoming) = (Mutex::default(), Mutex::default());
             let engine = connect.await?;
-            // Now, and not while the first container that moves stands still. `doctor` says what is wrong, if anything is.
+            // At startup, and not during the first migration's downtime. `doctor` says what is wrong, if anything is.
             let criu = Criu::at(&config.criu);
             drop(tokio::task::spawn_blocking(move || criu.look_at_kernel(Instant::now() + scaled(QUICK))));
             let held_addresses = Mutex::default();

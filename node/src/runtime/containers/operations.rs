@@ -137,7 +137,7 @@ impl<E: Engine> MigrationOps for Containers<E> {
     }
 
     fn await_postcopy(&self, container: ContainerId, dir: PathBuf, pages: PathBuf) -> Answer<'_, Filled> {
-        // Its source may be silent for days. Whoever gave up and asked again would find somebody at work on it.
+        // No deadline: the source may be unreachable for days, and a repeated call would find this one still at work.
         Box::pin(within("fill", Some(container), Duration::MAX, self.complete_postcopy(container, dir, pages)))
     }
 

@@ -36,18 +36,18 @@ use crate::runtime::{ErrorKind, Filled, Resumed, Spec, State};
 /// An engine whose container's runtime has ended clears its network away: a second, on a busy machine many.
 const ENDING: Duration = Duration::from_secs(30);
 
-/// A container that the engine is being asked to start.
+/// A start call to the engine that waits for the container's checkpoint.
 pub(super) struct PendingStart {
     pub restore: PendingRestore,
-    /// What has come of its memory while it runs at the source.
+    /// The pre-copied pages.
     precopy: std::sync::Mutex<Option<precopy::Receiver>>,
-    /// What it has written there is said once more.
+    /// The import of its log, while it runs at the source.
     log: std::sync::Mutex<Option<LiveImport>>,
     /// Its files, once they are all here.
     syncing: std::sync::Mutex<Option<Syncing>>,
-    /// How many bytes travelled for its memory, and for its files.
+    /// Bytes of memory, files and log that were received before the freeze.
     pub precopy_bytes: AtomicU64,
-    /// The engine's answer; none after a restart of godwit, when another has asked.
+    /// The engine's start call; none if the previous process made it.
     started: Mutex<Option<Starting>>,
 }
 
@@ -69,12 +69,12 @@ impl PendingStart {
         self.syncing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Its programs go on where they stood: what they had been told to be on disk is there.
+    /// Lets the processes run, once the data that they consider synced is on disk.
     pub(super) fn release(&self, found: &Container) -> Result<(), ErrorKind> {
         let began = Instant::now();
         match self.syncing().take() {
             Some(syncing) => syncing.wait()?,
-            // An earlier life of godwit has laid them out.
+            // The previous process has laid them out.
             None => disk::sync(&found.folders())?,
         }
         tracing::debug!(synced = ?began.elapsed(), "containers.released");
@@ -111,7 +111,7 @@ impl Container {
 }
 
 impl<E: Engine> Containers<E> {
-    /// Has the engine start a container that was created, as far as it goes without images.
+    /// Has the engine start a created container, up to the point where our OCI runtime waits for the checkpoint.
     pub(super) async fn begin_start(
         &self,
         container: ContainerId,
@@ -152,7 +152,7 @@ impl<E: Engine> Containers<E> {
             refused = &mut starting => {
                 Container::clear_awaited(&work_dir);
                 return Err(match refused? {
-                    Ok(()) => ErrorKind::Runtime { reason: "the engine started it without asking for images".into() },
+                    Ok(()) => ErrorKind::Runtime { reason: "the engine started the container without waiting for its checkpoint".into() },
                     Err(cause) => cause,
                 });
             }
@@ -183,7 +183,7 @@ impl<E: Engine> Containers<E> {
         connected
     }
 
-    /// The container that waits in our OCI runtime, if it does; also since an earlier life of godwit.
+    /// The container that waits in our OCI runtime, if it does; also since the previous process.
     pub(super) async fn pending_start(&self, container: ContainerId) -> Result<Option<Arc<PendingStart>>, ErrorKind> {
         if let Some(pending) = self.pending_starts().get(&container) {
             return Ok(Some(Arc::clone(pending)));
@@ -195,7 +195,7 @@ impl<E: Engine> Containers<E> {
             let restore = PendingRestore::open(at.clone())?;
             let mut awaited = restore.is_awaited();
             if restore.is_ready_or_held() && !transfer::is_settled(&log, at.root())? {
-                // What that life told the engine last is lost, or has still to come.
+                // What that process told the engine last is lost, or has still to come.
                 restore.give_up();
                 awaited = false;
             }
@@ -217,7 +217,7 @@ impl<E: Engine> Containers<E> {
         Ok(Some(pending))
     }
 
-    /// Calls the runtime off. The engine may be asked about the container again when its own call has ended.
+    /// Cancels the restore. The engine answers queries about the container again once its start call has returned.
     pub(super) async fn cancel_start(&self, container: ContainerId, pending: &Arc<PendingStart>) {
         self.pending_starts().remove(&container);
         let ends = Arc::clone(pending);
@@ -229,7 +229,7 @@ impl<E: Engine> Containers<E> {
         })
         .await
         {
-            tracing::warn!(%container, %cause, "containers.guard_stays");
+            tracing::warn!(%container, %cause, "cannot cancel the restore: its page guard may remain");
         }
         // Else the note stays, and `pending_start` looks again.
         if timeout(scaled(ENDING), self.await_engine(container, pending)).await.is_ok() {
@@ -241,8 +241,8 @@ impl<E: Engine> Containers<E> {
         let Some(started) = pending.started.lock().await.take() else { return };
         match started.await {
             Ok(Ok(())) => {}
-            Ok(Err(cause)) => tracing::info!(%container, %cause, "containers.start_refused"),
-            Err(error) => tracing::warn!(%container, %error, "containers.start_lost"),
+            Ok(Err(cause)) => tracing::info!(%container, %cause, "the engine failed to start the container"),
+            Err(error) => tracing::warn!(%container, %error, "the task that starts the container failed"),
         }
     }
 }
@@ -270,7 +270,7 @@ mod tests {
         let container = spec().deploy.container;
         let work_dir = containers.work_dir(container);
         work_dir.make().unwrap();
-        // An earlier life has asked for it, and no runtime calls.
+        // The previous process has asked for it, and no runtime calls.
         containers.engine.found.mark_awaited(&work_dir).unwrap();
         File::create(work_dir.root().join(LOCK)).unwrap();
         containers.engine.is_starting = true;

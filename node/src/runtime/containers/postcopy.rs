@@ -34,7 +34,7 @@ use crate::runtime::{ErrorKind, Filled, Resumed, Spec, State};
 const AGAIN: Duration = Duration::from_secs(1);
 
 impl<E: Engine> Containers<E> {
-    /// Until the container that runs here lacks nothing, and what came of its files is on disk.
+    /// Waits until the container has all its pages, and its files are on disk.
     pub(super) async fn complete_postcopy(
         &self,
         container: ContainerId,
@@ -73,7 +73,7 @@ impl<E: Engine> Containers<E> {
                 _ if work_dir.lost().exists() => return Err(ErrorKind::PagesLost),
                 // By itself: it needs no page any more.
                 state => {
-                    tracing::warn!(%container, ?state, %cause, "containers.ended_before_it_was_whole");
+                    tracing::warn!(%container, ?state, %cause, "the container exited before post-copy completed");
                     Filled::default()
                 }
             },
@@ -120,11 +120,11 @@ impl<E: Engine> Containers<E> {
     }
 }
 
-/// Half a state serves nobody: without its source the container stands, and the engine says so.
+/// Pauses the container through the engine while its source is unreachable, and unpauses it afterwards.
 async fn pause_or_unpause(engine: &impl Engine, found: &Container, news: SourceEvent) {
     let id = found.id.as_str();
     while let Err(cause) = engine.pause(id, news == SourceEvent::SourceSilent).await {
-        tracing::warn!(container = id, ?news, %cause, "containers.pages");
+        tracing::warn!(container = id, ?news, %cause, "cannot pause or unpause the container during post-copy");
         if news == SourceEvent::SourceSilent {
             return;
         }
@@ -134,7 +134,7 @@ async fn pause_or_unpause(engine: &impl Engine, found: &Container, news: SourceE
         }
         tokio::time::sleep(AGAIN).await;
     }
-    tracing::warn!(container = id, ?news, "containers.pages");
+    tracing::warn!(container = id, ?news, "paused or unpaused the container during post-copy");
 }
 
 /// Who waits for a page inside a system call cannot be frozen. An engine that has given up on that takes the container

@@ -1,7 +1,8 @@
-//! Out of this engine: freeze, thaw when it came to nothing, release.
+//! The source's side of a migration, around the [freeze](super::freeze): the streams for files, pre-copy and post-copy, the thaw
+//! after an abort, and the release.
 //!
-//! The engine learns of none of it: to it a frozen container runs, until it is released and has ended by a signal. So what
-//! is frozen is written down beside the container's sockets, [`FreezeRecord`], and asked for before the engine is.
+//! The engine is not involved: it reports a frozen container as running, until the release kills it. The freeze is therefore
+//! recorded in the work directory, as a [`FreezeRecord`], which takes precedence over the engine's answer.
 
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -28,7 +29,7 @@ use crate::runtime::migration::work_dir::WorkDir;
 use crate::runtime::network::syn_hold;
 use crate::runtime::{ErrorKind, Frozen, NextHop, Resumed, Spec, State};
 
-/// What has been sent of a container's memory.
+/// The state of a pre-copy from this site.
 pub(super) enum Precopy {
     /// It runs.
     Running(precopy::Sender),
@@ -36,11 +37,11 @@ pub(super) enum Precopy {
     Finished(precopy::Tail),
 }
 
-/// Written before a container is stopped; gone when it runs again or is no more.
+/// Written before a container is frozen; removed when it is resumed or released.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct FreezeRecord {
     pub init: Init,
-    /// In the engine's words: another run has another start.
+    /// The engine's start time, which tells this run from a later one.
     pub started_at: String,
 }
 
@@ -57,7 +58,7 @@ impl FreezeRecord {
 }
 
 impl<E: Engine> Containers<E> {
-    /// A stream on which the memory of a running container is sent ahead, in place of an earlier one.
+    /// A stream on which the memory of a running container is pre-copied, in place of an earlier one.
     pub(super) async fn start_precopy(&self, container: ContainerId, mode: Mode) -> Result<UnixStream, ErrorKind> {
         let found = self.expect(container).await?;
         if self.is_frozen(container) {
@@ -75,7 +76,7 @@ impl<E: Engine> Containers<E> {
         Ok(stream)
     }
 
-    /// How long it would take to look once more and send what the target still lacks of memory that was sent ahead, as of the
+    /// How long it would take to look once more and send what the target still lacks of memory that was pre-copied, as of the
     /// last look.
     pub(super) fn precopy_time_remaining(&self, container: ContainerId) -> Option<Millis> {
         let precopies = self.precopies();
@@ -145,7 +146,7 @@ impl<E: Engine> Containers<E> {
                 self.engine.start(&found).await?;
             }
             (State::Ended { code }, _) => {
-                // As after a restart of the machine. It may be started from its beginning.
+                // As after a reboot. It may be started from its beginning.
                 self.set_frozen(container, false)?;
                 return Err(ErrorKind::AlreadyRan { code });
             }

@@ -12,7 +12,7 @@ use crate::runtime::disk::{read_at_most, write_json};
 use crate::runtime::spec::MAX_FILE;
 use crate::runtime::{BadSpec, ErrorKind, Spec};
 
-/// The file in the folder that travels.
+/// The file in the directory that travels.
 const FILE: &str = "spec.json";
 
 impl Spec {
@@ -43,7 +43,7 @@ impl Spec {
     }
 }
 
-/// The container's streams at the source, in the folder that it is prepared from.
+/// The container's streams at the source, in the directory that it is prepared from.
 const STDIO: &str = "stdio.json";
 
 /// Writes what a target must know of the streams of a container that runs here.

@@ -1,8 +1,6 @@
-//! Into this engine: a container is prepared and started before there is anything to run; our OCI runtime waits in the
-//! engine's call until its images are here.
+//! The target's side of a migration: prepares a container, restores it, and resumes or discards it.
 //!
-//! Meanwhile the engine has the container locked and answers no question about it. What there is to know is written down
-//! beside the container's sockets, [`Entering`], and taken from there instead.
+//! Every step is idempotent, and finds the work of a previous process through its [`PendingStart`].
 
 use std::fs;
 use std::os::unix::net::UnixStream;
@@ -35,13 +33,13 @@ use crate::runtime::migration::restore::{PendingRestore, SourceEvent};
 use crate::runtime::migration::work_dir::WorkDir;
 use crate::runtime::{ErrorKind, Filled, Resumed, Spec, State};
 
-/// For how long memory is received ahead at most: 16 GB at 1 Gbit/s, several times.
+/// The longest pre-copy: 16 GB at 1 Gbit/s, several times.
 const PRECOPY: Duration = Duration::from_secs(600);
 
-/// What was sent last is on its way while the container is captured: a few milliseconds. It waits no longer for it.
+/// How long the restore waits for the last pre-copied pages, which arrive during the dump within a few milliseconds.
 const LAST_PAGES: Duration = Duration::from_millis(50);
 
-/// How one ends that is removed while it runs: by SIGKILL, as engines count it.
+/// The exit code of a container that was removed while it ran: 128 + SIGKILL.
 const KILLED: i64 = 137;
 
 impl<E: Engine> Containers<E> {
@@ -104,7 +102,7 @@ impl<E: Engine> Containers<E> {
         Ok(())
     }
 
-    /// Its files come into their places until little changes at the source, and are kept up to date from then on.
+    /// Receives the container's files until little changes at the source, and keeps them in sync afterwards.
     async fn receive_files(&self, container: ContainerId, source: PathBuf) -> Result<(), ErrorKind> {
         let is_mounted = self.pending_start(container).await?.is_some();
         let (found, earlier) = (self.expect(container).await?, self.incoming().remove(&container));
@@ -120,7 +118,7 @@ impl<E: Engine> Containers<E> {
         on_thread(move || settling.wait()).await
     }
 
-    /// What it has written until now is in the engine's log, and what it writes follows.
+    /// Imports the container's log so far into the engine, and keeps following it.
     async fn receive_log(
         &self,
         container: ContainerId,
@@ -129,7 +127,7 @@ impl<E: Engine> Containers<E> {
     ) -> Result<(), ErrorKind> {
         let (engine, found, work_dir) = (self.engine.clone(), self.expect(container).await?, self.work_dir(container));
         on_thread(move || {
-            // An earlier call has begun with it; after a restart the rest of it comes when the container stands.
+            // An earlier call has begun with it; after a restart the rest of it comes when the container is frozen.
             if pending.log().is_some() || transfer::is_begun(work_dir.root()) {
                 return Ok(());
             }
@@ -151,7 +149,7 @@ impl<E: Engine> Containers<E> {
         Ok(())
     }
 
-    /// Receives memory of the container that still runs at the source, until that says that waiting longer would gain nothing.
+    /// Receives pre-copied memory until the source says that more rounds would gain nothing.
     pub(super) async fn receive_memory(&self, container: ContainerId, source: PathBuf) -> Result<(), ErrorKind> {
         // A stateless container does not wait.
         let Some(pending) = self.pending_start(container).await? else { return Ok(()) };
@@ -183,7 +181,7 @@ impl<E: Engine> Containers<E> {
         if found.state != State::Prepared {
             return Ok(());
         }
-        // Before the source can know that it is ours: what it sends on then would go back and forth until it is dropped.
+        // Before the source learns that the container is ours: packets that it forwards would otherwise loop until their TTL ends.
         self.hold_packets(spec.deploy.address).await?;
         if spec.deploy.kind == Kind::Stateless {
             return Ok(());
@@ -219,7 +217,7 @@ impl<E: Engine> Containers<E> {
         dir: PathBuf,
         pages: PathBuf,
     ) -> Result<Resumed, ErrorKind> {
-        // What an earlier life has let run is the engine's by now.
+        // First, so that a container that the previous process released is looked up in the engine.
         self.pending_start(container).await?;
         let Some(found) = self.find(container).await? else {
             // One that ran, and that somebody has removed since, is not to be given back.
@@ -293,11 +291,11 @@ impl<E: Engine> Containers<E> {
         let _ = fs::write(work_dir.ran(), "");
     }
 
-    /// Of a container that runs. If that fails, the restore has not: [`ErrorKind::Deadline`] has whoever resumes it ask again.
+    /// Routes packets to a running container. A failure is no failed restore, so it is [`ErrorKind::Deadline`], and the caller retries.
     async fn let_packets_in(&self, spec: &Spec) -> Result<(), ErrorKind> {
         let began = Instant::now();
         self.mark_running(spec).await.map_err(|cause| {
-            tracing::warn!(container = %spec.deploy.container, %cause, "containers.not_reached");
+            tracing::warn!(container = %spec.deploy.container, %cause, "the container runs, but cannot be reached yet");
             ErrorKind::Deadline(began.elapsed())
         })
     }

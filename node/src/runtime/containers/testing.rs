@@ -1,4 +1,4 @@
-//! An engine with one container, for what is decided without any: it does nothing, and says what a test has it say.
+//! A test double for [`Engine`]: it has one container, in the state that a test sets, and refuses every change.
 
 use std::fs::File;
 use std::future::pending;

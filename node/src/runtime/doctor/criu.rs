@@ -13,12 +13,12 @@ use super::{Check, DEADLINE};
 use crate::monitor::gpu;
 use crate::monitor::platform::{MIN_CRIU, criu_version, fills_memory, running_kernel, said};
 
-/// The memory of a container whose standstill is told.
+/// The memory of a container whose downtime is told.
 const TYPICAL: Bytes = Bytes(256 << 20);
 
 /// Where users get CRIU.
 const INSTALL: &str = "install Godwit's package, which brings CRIU 4.2, or build CRIU 4.2 or newer (https://criu.org/Installation) \
-    and put it in the PATH or name it in the setting `criu`; stateless containers move without it";
+    and put it in the PATH or name it in the setting `criu`; stateless containers migrate without it";
 
 pub(super) async fn checks(criu: &Path) -> Vec<Check> {
     let mut checks = program(criu).await;
@@ -28,7 +28,7 @@ pub(super) async fn checks(criu: &Path) -> Vec<Check> {
 
 async fn program(criu: &Path) -> Vec<Check> {
     let Some(version) = criu_version(criu).await else {
-        return vec![Check::new("CRIU", false, format!("{} does not run", criu.display()), INSTALL)];
+        return vec![Check::new("CRIU", false, format!("cannot run {}", criu.display()), INSTALL)];
     };
     let found = format!("{}.{}.{}", version / 10_000, version / 100 % 100, version % 100);
     let check = said(criu, &["check"], DEADLINE).await;
@@ -38,11 +38,11 @@ async fn program(criu: &Path) -> Vec<Check> {
     };
     let filled = fills_memory(criu).await;
     let memory = match &filled {
-        Ok(()) => "can come after its container",
+        Ok(()) => "post-copy works",
         Err(why) => why.lines().next_back().unwrap_or("fails"),
     };
     let (moves_gpus, gpus) = match gpu::state(criu).await {
-        Ok(()) => (true, "their state can move".to_owned()),
+        Ok(()) => (true, "their state can migrate".to_owned()),
         Err(lacking) => (lacking == gpu::Lacking::Gpus, lacking.to_string()),
     };
     vec![
@@ -57,13 +57,13 @@ async fn program(criu: &Path) -> Vec<Check> {
             "CRIU: memory",
             filled.is_ok(),
             memory,
-            "start a kernel with CONFIG_USERFAULTFD; only stateless containers come here without it",
+            "boot a kernel with CONFIG_USERFAULTFD; without it only stateless containers can migrate to this site",
         ),
         Check::new(
             "GPUs",
             moves_gpus,
             gpus,
-            "stateful containers with GPUs stay where they are without a driver from 570 on, cuda-checkpoint and CRIU's CUDA plugin",
+            "to migrate stateful containers with GPUs, install driver 570 or newer, cuda-checkpoint and CRIU's CUDA plugin",
         ),
     ]
 }
@@ -72,12 +72,17 @@ async fn program(criu: &Path) -> Vec<Check> {
 fn unfiltered() -> Check {
     // A kernel without filters says nothing of them.
     let free = own_status("Seccomp:").is_none_or(|mode| mode == "0");
-    let found = if free { "godwit has no filter" } else { "godwit has a filter itself, and can capture no container" };
-    let remedy = "take from godwit's systemd unit what installs one: deploy/godwit.service says what does";
+    let found = if free {
+        "godwit runs without a seccomp filter"
+    } else {
+        "godwit runs under a seccomp filter, so CRIU cannot dump containers"
+    };
+    let remedy =
+        "remove the settings that install a filter from godwit's systemd unit; deploy/godwit.service lists them";
     Check::new("CRIU: seccomp", free, found, remedy)
 }
 
-/// How containers can move to and from this machine, and for how long one of [`TYPICAL`] stands still then. What keeps some from
+/// How containers can move to and from this machine, and for how long one of [`TYPICAL`] is frozen then. What keeps some from
 /// it has failed as a check of its own.
 pub(super) fn moves(checks: &[Check]) -> Check {
     let needed = |check: &&Check| check.name.starts_with("CRIU") || check.name.ends_with("godwit's runtime");
@@ -86,10 +91,10 @@ pub(super) fn moves(checks: &[Check]) -> Check {
     } else {
         &[Mode::Restart]
     };
-    let mut found = format!("{} of standstill with {} MB", downtimes(modes, running_kernel()), TYPICAL.0 >> 20);
+    let mut found = format!("{} of downtime with {} MB", downtimes(modes, running_kernel()), TYPICAL.0 >> 20);
     let tracking = Method::choose();
     if let (Method::Hashes, Some((_, why))) = (tracking.method, tracking.refused.first()) {
-        found.push_str(&format!("; but no memory is copied ahead: {why}"));
+        found.push_str(&format!("; pre-copy is unavailable: {why}"));
     }
     Check::new("ways to move", true, found, "")
 }

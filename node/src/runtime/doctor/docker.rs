@@ -49,7 +49,7 @@ pub(super) async fn checks(socket: &Path) -> Vec<Check> {
             "engine: data directory",
             Path::new(&root).is_dir(),
             root.clone(),
-            "godwit must run where the engine's data directory is, under the same path",
+            "godwit must see the engine's data directory under the same path as the engine",
         ),
     ];
     let cgroup = info.cgroup_version.map(|version| format!("version {version}")).unwrap_or_default();
@@ -113,14 +113,14 @@ fn old_network(is_current: bool, uses_nftables: bool) -> Check {
 /// What becomes of containers when the engine is restarted or upgraded.
 fn restarts(engine: &SystemInfo) -> Check {
     let (found, remedy) = match (engine.live_restore_enabled, is_in_swarm(engine)) {
-        (Some(true), _) => ("containers outlive them", ""),
+        (Some(true), _) => ("containers keep running", ""),
         (_, true) => (
-            "they end all containers, and a swarm allows nothing else",
+            "they stop all containers, and swarm mode rules out live-restore",
             "empty the site (godwit drain) before Docker is restarted or upgraded",
         ),
         (_, false) => (
-            "they end all containers, and their memory is lost",
-            r#"set "live-restore": true in /etc/docker/daemon.json; godwit doctor --fix does if nothing is said there"#,
+            "they stop all containers, whose memory is lost",
+            r#"set "live-restore": true in /etc/docker/daemon.json; godwit doctor --fix does so unless the file sets it"#,
         ),
     };
     Check { name: "engine: restarts".into(), ok: true, found: found.into(), remedy: remedy.into() }
@@ -142,14 +142,14 @@ fn runtime(known: Option<&bollard::models::Runtime>) -> Check {
     let path = known.and_then(|runtime| runtime.path.as_deref());
     let (ok, found) = match path {
         Some(path) if Path::new(path).is_file() => (true, path.to_owned()),
-        Some(path) => (false, format!("{path}, which is not there")),
-        None => (false, "the engine does not know it".to_owned()),
+        Some(path) => (false, format!("{path}, which does not exist")),
+        None => (false, "not registered with the engine".to_owned()),
     };
     Check::new(
         "engine: godwit's runtime",
         ok,
         found,
-        "godwit doctor --fix; stateful containers cannot come here without it",
+        "godwit doctor --fix; without it stateful containers cannot migrate to this site",
     )
 }
 

@@ -78,7 +78,10 @@ fn routers() -> Check {
         };
         is_on("forwarding") && is_on("accept_ra")
     });
-    let found = deaf.map_or_else(|| "heard".to_owned(), |interface| format!("not heard on {interface}"));
+    let found = deaf.map_or_else(
+        || "advertisements are accepted".to_owned(),
+        |interface| format!("advertisements are ignored on {interface}"),
+    );
     let remedy = "write net.ipv6.conf.INTERFACE.accept_ra = 2 into a file in /etc/sysctl.d, and restart the machine";
     Check::new("IPv6 routers", deaf.is_none(), found, remedy)
 }
@@ -100,12 +103,12 @@ fn tunnel() -> Check {
     let opened = std::fs::OpenOptions::new().read(true).write(true).open(device);
     let found = opened.as_ref().map_or_else(|error| format!("{}: {error}", device.display()), |_| "works".to_owned());
     let remedy =
-        "modprobe tun; without it packets are dropped that are for containers that move, or that run on other networks";
+        "modprobe tun; without it packets are dropped for containers that are frozen, or run on other networks";
     Check::new("tunnel device", opened.is_ok(), found, remedy)
 }
 
 pub(super) fn disk(name: &str, path: &Path, remedy: &str) -> Check {
-    // A folder that is still to be made will be on the disk of the one it is made in.
+    // A directory that is still to be made will be on the disk of the one it is made in.
     let existing = path.ancestors().find(|directory| directory.exists()).unwrap_or(Path::new("/"));
     match nix::sys::statvfs::statvfs(existing) {
         Ok(stat) => {
@@ -113,7 +116,7 @@ pub(super) fn disk(name: &str, path: &Path, remedy: &str) -> Check {
             let found = format!("{} MB free at {}", free >> 20, path.display());
             Check::new(name, free >= MIN_FREE, found, remedy)
         }
-        Err(error) => Check::new(name, false, format!("{}: {error}", path.display()), "see that the path exists"),
+        Err(error) => Check::new(name, false, format!("{}: {error}", path.display()), "check that the path exists"),
     }
 }
 

@@ -1,4 +1,4 @@
-//! What must be right on a machine for containers to move to and from it, and what to do where it is not.
+//! The checks of `godwit doctor`: what a host needs to migrate containers, with a remedy for each failure.
 
 mod criu;
 mod docker;

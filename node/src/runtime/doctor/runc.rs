@@ -12,12 +12,12 @@ use crate::runtime::oci_runtime;
 /// What the engine without a daemon is made of.
 pub(super) async fn checks() -> Vec<Check> {
     let runtime = oci_runtime::program();
-    let found = runtime.as_ref().map_or_else(|| "it is not there".to_owned(), |path| path.display().to_string());
+    let found = runtime.as_ref().map_or_else(|| "not installed".to_owned(), |path| path.display().to_string());
     let free = own_status("NoNewPrivs:").as_deref() == Some("0");
     let systems = fs::read_to_string("/proc/filesystems").unwrap_or_default();
     let overlay = systems.lines().any(|line| line.ends_with("\toverlay"));
     let skopeo = said(Path::new("skopeo"), &["--version"], DEADLINE).await;
-    let pulls = skopeo.unwrap_or_else(|_| "from archives alone: skopeo is not installed".to_owned());
+    let pulls = skopeo.unwrap_or_else(|_| "only from archives: skopeo is not installed".to_owned());
     vec![
         program("runc", "install runc 1.1 or newer (apt-get install runc)").await,
         program("conmon", "install conmon 2.1 or newer (apt-get install conmon)").await,
@@ -25,11 +25,16 @@ pub(super) async fn checks() -> Vec<Check> {
         Check::new(
             "new privileges",
             free,
-            if free { "allowed" } else { "godwit may gain none, and its containers would inherit that" },
+            if free { "allowed" } else { "godwit runs with no_new_privs, which its containers would inherit" },
             "godwit doctor --fix installs a drop-in for its systemd unit; then restart godwit",
         ),
         Check::new("images", true, pulls, ""),
-        Check::new("overlayfs", overlay, if overlay { "works" } else { "the kernel has none" }, "modprobe overlay"),
+        Check::new(
+            "overlayfs",
+            overlay,
+            if overlay { "works" } else { "not supported by the kernel" },
+            "modprobe overlay",
+        ),
         memory_controller(Path::new("/sys/fs/cgroup")),
         confinement().await,
     ]

@@ -1,4 +1,4 @@
-//! What a container engine does itself. All else that a container's life on a site takes is the same for each: see
+//! The [`Engine`] trait: the operations that differ between Docker and runc. Everything else is shared, in
 //! [`containers`](super::containers).
 
 pub mod docker;
@@ -110,7 +110,7 @@ pub trait Engine: Clone + Send + Sync + 'static {
     /// [`ErrorKind::Unsupported`] if it is not where it should be.
     fn bundle(&self, found: &Container) -> Result<PathBuf, ErrorKind>;
 
-    /// The folder in which runc keeps its record of a container that runs, and those of others.
+    /// The directory in which runc keeps its record of a container that runs, and those of others.
     ///
     /// # Errors
     /// [`ErrorKind::Unsupported`], [`ErrorKind::Io`] if the engine does not say.
@@ -122,7 +122,7 @@ pub trait Engine: Clone + Send + Sync + 'static {
     /// [`ErrorKind::Unsupported`] if runc does not know the container.
     fn stdio(&self, found: &Container) -> Result<[String; 3], ErrorKind> {
         godwit_oci::state::stdio(&self.records(found)?, &found.id).map_err(|error| {
-            ErrorKind::Unsupported(format!("{}: run `godwit doctor --fix`, and deploy it anew", chain(&error)))
+            ErrorKind::Unsupported(format!("{}: run `godwit doctor --fix`, and deploy it again", chain(&error)))
         })
     }
 
@@ -232,7 +232,7 @@ pub fn without_mptcp() -> Option<(&'static str, &'static str)> {
 }
 
 fn not_overlay() -> ErrorKind {
-    ErrorKind::Unsupported("the engine keeps layers neither with overlay2 nor with containerd's overlayfs".into())
+    ErrorKind::Unsupported("the engine's storage driver is neither overlay2 nor containerd's overlayfs".into())
 }
 
 impl Port {

@@ -1,5 +1,5 @@
-//! Manifests, which name an image's configuration and layers, and the indexes that name a manifest for each platform: the OCI
-//! image specification. Docker's own are read alike.
+//! Parses OCI image manifests and indexes, and Docker's equivalents. A manifest lists an image's configuration and layers; an index
+//! lists one manifest for each platform.
 
 use std::collections::HashMap;
 

@@ -1,14 +1,14 @@
-//! Images as they travel, whatever the engine: a folder of files, each named by the SHA-256 digest of what it holds.
+//! The format in which images are transferred between engines: a directory of files, each named by its SHA-256 digest.
 //!
 //! ```text
-//! IMAGE   the image's configuration, byte for byte: the ledger names its digest
+//! IMAGE   the image's configuration, byte for byte: the ledger records its digest
 //! LAYER   one for each layer that the configuration lists: an uncompressed tar archive
 //! ```
 //!
-//! So the ledger's word covers every byte, and a layer has one name at all sites. Engines that speak Docker's archives are
-//! served by [`pack`] and [`unpack`].
+//! The digest in the ledger thus covers every byte, and a layer has the same name at all sites. [`pack`] and [`unpack`] convert to
+//! and from Docker's archives.
 //!
-//! Invariant: nothing of a folder reaches an engine but its image, and no name for it.
+//! Invariant: an engine receives only the image from such a directory: no other file, and no tag.
 
 pub mod manifest;
 
@@ -45,7 +45,7 @@ fn wrong(expected: ImageId, why: impl Into<String>) -> ErrorKind {
     ErrorKind::WrongImage { expected, why: why.into() }
 }
 
-/// The layers of an image, the lowest first, by its configuration in the folder.
+/// The layers of an image, the lowest first, by its configuration in the directory.
 ///
 /// # Errors
 /// [`ErrorKind::WrongImage`] if that is not there, or another's.
@@ -56,16 +56,18 @@ pub fn layers(image: ImageId, dir: &Path) -> Result<Vec<LayerId>, ErrorKind> {
         file => file.map_err(ErrorKind::io("open", &path))?,
     };
     let mut configuration = Vec::new();
-    digest(file.take(CONFIG_MAX), &mut configuration)
-        .map_err(ErrorKind::io("read", &path))
-        .and_then(|digest| if digest == image.0 { Ok(()) } else { Err(wrong(image, "another configuration")) })?;
+    digest(file.take(CONFIG_MAX), &mut configuration).map_err(ErrorKind::io("read", &path)).and_then(|digest| {
+        if digest == image.0 { Ok(()) } else { Err(wrong(image, "the configuration has a different digest")) }
+    })?;
     let configuration: Configuration =
         serde_json::from_slice(&configuration).map_err(|error| wrong(image, format!("its configuration: {error}")))?;
     let layers = configuration.rootfs.diff_ids;
     if layers.len() > MAX_LAYERS {
         return Err(wrong(image, format!("{} layers, more than {MAX_LAYERS}", layers.len())));
     }
-    let parsed = layers.iter().map(|layer| layer_id(layer).ok_or_else(|| wrong(image, format!("a layer `{layer}`"))));
+    let parsed = layers
+        .iter()
+        .map(|layer| layer_id(layer).ok_or_else(|| wrong(image, format!("an invalid layer digest `{layer}`"))));
     parsed.collect()
 }
 
@@ -96,7 +98,7 @@ pub fn lacking(layers: &[LayerId], here: &[Layered]) -> BTreeSet<LayerId> {
     layers[here.iter().map(shared).max().unwrap_or(0)..].iter().copied().collect()
 }
 
-/// Whether these layers are in the folder, and what they are called.
+/// Whether these layers are in the directory, and what they are called.
 ///
 /// # Errors
 /// [`ErrorKind::WrongImage`] names the first that is not.
@@ -110,17 +112,17 @@ pub fn check(image: ImageId, layers: &BTreeSet<LayerId>, dir: &Path) -> Result<(
             file => file.map_err(ErrorKind::io("open", &path))?,
         };
         if digest(file, io::sink()).map_err(ErrorKind::io("read", &path))? != layer.0 {
-            return Err(wrong(image, format!("something else as layer {}", layer.short())));
+            return Err(wrong(image, format!("the content of layer {} has a different digest", layer.short())));
         }
     }
     Ok(())
 }
 
 /// Writes an archive for engines that load Docker's: the image without a name, and those of its layers that are in the
-/// folder. Engines look for a layer among their own before they look into the archive.
+/// directory. Engines look for a layer among their own before they look into the archive.
 ///
 /// # Errors
-/// As [`layers`], or when the folder cannot be read or `out` not be written.
+/// As [`layers`], or when the directory cannot be read or `out` not be written.
 pub fn pack(image: ImageId, dir: &Path, out: impl Write) -> Result<(), ErrorKind> {
     let layers: Vec<String> = layers(image, dir)?.iter().map(ToString::to_string).collect();
     let name = image.to_string();
@@ -145,12 +147,12 @@ pub fn pack(image: ImageId, dir: &Path, out: impl Write) -> Result<(), ErrorKind
     archive.into_inner().and_then(|mut out| out.flush()).map_err(ErrorKind::io("pack", dir))
 }
 
-/// Fills the folder from an archive that Docker saved, of whatever age: what it holds is known by its digest, not by its name.
+/// Fills the directory from an archive that Docker saved, of whatever age: what it holds is known by its digest, not by its name.
 ///
 /// # Errors
 /// [`ErrorKind::WrongImage`] if it does not hold the image with all its layers.
 pub fn unpack(archive: impl Read, image: ImageId, dir: &Path) -> Result<(), ErrorKind> {
-    let unreadable = |error: io::Error| wrong(image, format!("no archive: {error}"));
+    let unreadable = |error: io::Error| wrong(image, format!("invalid archive: {error}"));
     let mut archive = tar::Archive::new(archive);
     let (beside, mut found) = (dir.join("new"), BTreeSet::new());
     for (count, entry) in archive.entries().map_err(unreadable)?.enumerate() {
@@ -205,7 +207,7 @@ mod tests {
         digest(bytes, io::sink()).unwrap()
     }
 
-    /// An image of these layers in a folder.
+    /// An image of these layers in a directory.
     fn directory(layers: &[&[u8]]) -> (tempfile::TempDir, ImageId) {
         let dir = tempfile::tempdir().unwrap();
         let ids: Vec<String> = layers.iter().map(|layer| format!("sha256:{}", LayerId(sha256(layer)))).collect();
@@ -277,11 +279,11 @@ mod tests {
         let (dir, image) = directory(&[b"base"]);
         let base = LayerId(sha256(b"base"));
         fs::write(dir.path().join(base.to_string()), "BASE").unwrap();
-        assert!(why(check(image, &[base].into(), dir.path())).contains("something else"));
+        assert!(why(check(image, &[base].into(), dir.path())).contains("different digest"));
         let other = ImageId([7; 32]);
         assert_eq!(why(layers(other, dir.path())), "no configuration");
         fs::rename(dir.path().join(image.to_string()), dir.path().join(other.to_string())).unwrap();
-        assert_eq!(why(layers(other, dir.path())), "another configuration");
+        assert_eq!(why(layers(other, dir.path())), "the configuration has a different digest");
         for nonsense in ["{}", "x", r#"{"rootfs":{"diff_ids":["../../etc/passwd"]}}"#] {
             let image = ImageId(sha256(nonsense.as_bytes()));
             fs::write(dir.path().join(image.to_string()), nonsense).unwrap();

@@ -1,8 +1,8 @@
-//! Gets what is on its way from a container's pipes into its engine's log, while nobody else writes to them.
+//! Flushes the pipes of a frozen container into its engine's log.
 //!
-//! Conmon writes down whatever it reads. Docker keeps the beginning of a line to itself until the line ends, and programs that
-//! buffer their output are in the middle of one nearly always. So the line is ended for them, by [`END`], and that is taken out
-//! of the log again. What stays is a part of a line, as Docker itself writes of long ones; an empty part if none was begun.
+//! Conmon logs whatever it reads. Docker buffers a line until its newline, and programs with buffered output are nearly always in the
+//! middle of one. So this module terminates the line with [`END`], and erases that from the log afterwards. The result is a partial
+//! line, such as Docker writes for long lines; it is empty if no line was begun.
 //!
 //! All calls block.
 
@@ -92,7 +92,7 @@ fn once_possible<T>(not_yet: ErrorKind, until: Instant, mut act: impl FnMut() ->
 
 fn pause(until: Instant) -> io::Result<()> {
     if Instant::now() > until {
-        return Err(io::Error::new(ErrorKind::TimedOut, "the engine does not write it down"));
+        return Err(io::Error::new(ErrorKind::TimedOut, "timed out waiting for the engine to write the log"));
     }
     std::thread::sleep(LOOK);
     Ok(())

@@ -1,6 +1,5 @@
-//! What a container has written to its output, as engines keep it: Docker a JSON object a line; conmon the time, the stream
-//! and whether the line is whole before each line, as Kubernetes has it. What travels with a container is understood
-//! whichever engine has written it.
+//! Parses and follows containers' log files in both engines' formats, so that a log can migrate between them. Docker writes one JSON
+//! object for each line; conmon prefixes each line with its time, its stream and whether it is complete, as Kubernetes does.
 
 pub(super) mod flush;
 pub mod output;

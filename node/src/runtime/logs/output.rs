@@ -67,7 +67,7 @@ impl Output {
 
     fn new(to: To, log: &Path) -> io::Result<Self> {
         let mut log = Follower::new(log.to_owned());
-        // What is there was said in an earlier life.
+        // What is there was said in the previous process.
         let last = last_of(&mut log)?;
         Ok(Self {
             to,
@@ -140,7 +140,7 @@ impl Output {
                 return Ok(());
             }
             if Instant::now() > until {
-                let lost = format!("{} lines have not come there", self.due);
+                let lost = format!("{} lines did not reach the log", self.due);
                 return Err(io::Error::new(io::ErrorKind::TimedOut, lost));
             }
             thread::sleep(WRITING);

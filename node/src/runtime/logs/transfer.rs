@@ -1,19 +1,18 @@
-//! What a container has written to its output, on its way to its next site.
+//! Transfers a container's log to its target.
 //!
-//! An engine shows as much of a log as it has written itself. So its history is said once more at the target, line by line,
-//! to where the container will write, and nearly all of that while it still runs at the source:
+//! An engine shows only the log lines that it has written itself. The target therefore replays the log, line by line, into the
+//! container's output pipes, nearly all of it while the container still runs at the source:
 //!
 //! ```text
 //! source                                     target
-//! send       ──── lines, an empty one ────►  Ahead: replayed
+//! send       ──── lines, an empty one ────►  LiveImport: replays them
 //!            ◄─────────── a byte ──────────
-//!   ... again and again, until the container is to stand
-//! keep: what is left, in a file  ═════════►  Replay::rest
+//!   ... repeated until the freeze
+//! keep: the remainder, in a file  ════════►  Replay::rest
 //! ```
 //!
-//! Each side may be interrupted: a source that does not know what was said keeps all that there is, and the target goes on
-//! after the last line that its engine has written down. A container that could not be restored is started anew, and its engine
-//! told the same again.
+//! Either side may be interrupted. A source that does not know what the target has sends the whole log, and the target continues
+//! after the last line that its engine has stored. After a failed restore the engine starts over, and gets the same lines again.
 //!
 //! All calls block.
 
@@ -70,7 +69,7 @@ pub fn send(stream: &UnixStream, mut log: Follower, stop: &mpsc::Receiver<()>) -
     loop {
         match stop.recv_timeout(pause) {
             Ok(()) => return Ok(log),
-            Err(RecvTimeoutError::Disconnected) => return Err(SessionError::Broken("it is not sent any more")),
+            Err(RecvTimeoutError::Disconnected) => return Err(SessionError::Broken("the transfer was cancelled")),
             Err(RecvTimeoutError::Timeout) => {}
         }
         let mut sent = 0;
@@ -102,7 +101,7 @@ pub fn keep(mut log: Follower, into: &Path) -> Result<(), ErrorKind> {
         }
         file.flush()
     };
-    write().map_err(ErrorKind::io("keep the log in", into))
+    write().map_err(ErrorKind::io("save the log to", into))
 }
 
 fn write_line(to: &mut impl Write, line: &[u8]) -> io::Result<()> {
@@ -110,7 +109,7 @@ fn write_line(to: &mut impl Write, line: &[u8]) -> io::Result<()> {
     to.write_all(b"\n")
 }
 
-/// How far an engine has written down what it was told.
+/// How much of the imported log the engine has stored.
 #[derive(Debug, Default)]
 struct ImportProgress {
     /// The last line of that as the source's engine has written it; empty before the first.
@@ -147,7 +146,7 @@ pub fn is_begun(work_dir: &Path) -> bool {
     !ImportProgress::read(work_dir).source_line.is_empty()
 }
 
-/// Whether the log of a container that waits since an earlier life ends where that life knew it written. If not, more may be on its
+/// Whether the log of a container that waits since the previous process ends where that process knew it written. If not, more may be on its
 /// way, or lost.
 ///
 /// # Errors
@@ -156,7 +155,7 @@ pub fn is_settled(log: &Path, work_dir: &Path) -> Result<bool, ErrorKind> {
     Ok(!work_dir.join(DUE).exists() && ImportProgress::read(work_dir).is_all_of(log)?)
 }
 
-/// An engine that is about to start a container anew has no log of it: what it had written down is kept, for [`Replay::new`].
+/// An engine that is about to start a container again has no log of it: what it had written down is kept, for [`Replay::new`].
 ///
 /// # Errors
 /// [`ErrorKind::Io`].
@@ -167,7 +166,7 @@ pub fn begin_again(log: &Path, work_dir: &Path) -> Result<(), ErrorKind> {
         let beside = again.with_extension("new");
         keep_until(&progress.written, log, &beside)
             .and_then(|()| fs::rename(&beside, &again))
-            .map_err(ErrorKind::io("keep the log in", &again))?;
+            .map_err(ErrorKind::io("save the log to", &again))?;
     }
     logs::remove(log);
     Ok(())
@@ -187,13 +186,13 @@ fn keep_until(last: &[u8], log: &Path, into: &Path) -> io::Result<()> {
     file.into_inner()?.set_len(known)
 }
 
-/// Says a history once more.
+/// Replays a log from another site into the local engine.
 #[derive(Debug)]
 pub struct Replay {
     output: Output,
     /// The last line that was said, as the source's engine has written it; empty before the first.
     last: Vec<u8>,
-    /// Where it is noted what is written down, for a later life of this process.
+    /// Where it is noted what is written down, for the next process.
     work_dir: PathBuf,
     /// What has come while the container ran.
     bytes: u64,
@@ -214,7 +213,7 @@ impl Replay {
                     .try_for_each(|line| Logged::parse(&line?).map_or(Ok(()), |logged| output.write_logged(&logged)))?;
                 output.finish()
             };
-            say().map_err(ErrorKind::io("log once more what is in", &again))?;
+            say().map_err(ErrorKind::io("import the log from", &again))?;
         }
         Ok(Self { output, last: progress.source_line, work_dir: work_dir.to_owned(), bytes: 0 })
     }
@@ -246,7 +245,7 @@ impl Replay {
             lines.try_for_each(|line| self.write_logged(line?))?;
             self.output.finish()
         };
-        say().map_err(ErrorKind::io("log once more what is in", from))
+        say().map_err(ErrorKind::io("import the log from", from))
     }
 
     /// Waits until the engine has written down what it was told.
@@ -286,7 +285,7 @@ impl Replay {
                 return Err(SessionError::from(io::Error::from(io::ErrorKind::UnexpectedEof)).into());
             }
             if line.pop_if(|last| *last == b'\n').is_none() {
-                return Err(SessionError::Broken("a line of a log has no end").into());
+                return Err(SessionError::Broken("a log line is unterminated or too long").into());
             }
             if line.is_empty() {
                 self.settle().map_err(Broken::Engine)?;
@@ -314,7 +313,7 @@ impl From<SessionError> for Broken {
     }
 }
 
-/// A history that comes while the container runs at the source.
+/// A log import that follows the source while the container runs there.
 #[derive(Debug)]
 pub struct LiveImport {
     stream: UnixStream,
@@ -481,7 +480,7 @@ mod tests {
             Follower::new(self.path("log"))
         }
 
-        /// The engine starts its container anew.
+        /// The engine starts its container again.
         fn begin_again(&self) {
             begin_again(&self.path(ENGINE), self.directory.path()).unwrap();
             assert!(!self.path(ENGINE).exists());

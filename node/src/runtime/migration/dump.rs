@@ -1,8 +1,7 @@
-//! The source's side of a move, below any engine: a container's processes are captured and held, their memory is read where
-//! it lies, and they are let go or ended.
+//! Dumps a container's processes with CRIU and keeps them frozen, serves their memory in place, and finally resumes or kills them.
 //!
-//! Who holds them is a process of its own ([`holder`](godwit_checkpoint::criu::holder)): nobody's death lets them run. Its
-//! socket in the container's [`WorkDir`] is how a site that was restarted finds it again.
+//! A separate process, the [`holder`](godwit_checkpoint::criu::holder), keeps them frozen, and no process's death lets them run. A
+//! restarted site finds the holder by its socket in the container's [`WorkDir`].
 //!
 //! All calls block.
 
@@ -46,7 +45,7 @@ const CAPTURING: Duration = Duration::from_secs(10);
 /// Ending or letting go.
 const SETTLING: Duration = Duration::from_secs(10);
 
-/// A holder with a CRIU that waits for its request.
+/// A holder process with a CRIU that waits for the dump request.
 #[derive(Debug)]
 pub struct PreparedDump {
     holder: Holder,
@@ -76,7 +75,7 @@ impl PreparedDump {
         Ok(Self { holder, without_sysv_objects })
     }
 
-    /// Captures the container and holds it: it stands when this returns, and its images are complete but for its memory.
+    /// Dumps the container and keeps it frozen. Its images are then complete, except for the memory pages.
     ///
     /// # Errors
     /// [`ErrorKind::Criu`] says what cannot be captured; the container runs on.
@@ -85,7 +84,9 @@ impl PreparedDump {
             Ok(_) if self.without_sysv_objects.map_or(Ok(false), has_sysv_objects)? => {
                 self.holder.abort(soon(SETTLING))?;
                 Err(ErrorKind::Criu {
-                    reason: "it made System V objects as it was captured; the next time they travel".into(),
+                    reason:
+                        "the container created System V IPC objects during the dump; the next attempt includes them"
+                            .into(),
                 })
             }
             Ok(_) => Ok(()),
@@ -115,15 +116,15 @@ pub fn resume(work_dir: &WorkDir, init: Init) -> Result<(), ErrorKind> {
         match holder.status(soon(CAPTURING + SETTLING))? {
             Status::Held { .. } => abort(&mut holder),
             Status::Idle | Status::Aborted => {}
-            Status::Killed { .. } | Status::Committed => return Err(lost("it was ended here")),
+            Status::Killed { .. } | Status::Committed => return Err(lost("its processes were killed here")),
         }
         holder.quit(soon(SETTLING))?;
-        return init.tree().map(drop).ok_or_else(|| lost("it has ended while it was held"));
+        return init.tree().map(drop).ok_or_else(|| lost("it exited while it was frozen"));
     }
     // The holder has died: what it held stands stopped by signals.
-    let tree = init.tree().ok_or_else(|| lost("its processes are gone, as after a restart of the machine"))?;
+    let tree = init.tree().ok_or_else(|| lost("its processes are gone, as after a reboot"))?;
     if let Err(error) = tree.recover() {
-        tracing::warn!(%error, "a container that was let go is not quite as it was");
+        tracing::warn!(%error, "the container was resumed, but not all effects of the dump were undone");
     }
     Ok(())
 }
@@ -131,7 +132,7 @@ pub fn resume(work_dir: &WorkDir, init: Init) -> Result<(), ErrorKind> {
 fn abort(holder: &mut Holder) {
     if let Err(error) = holder.abort(soon(SETTLING)) {
         // It runs nevertheless.
-        tracing::warn!(%error, "a container that was let go is not quite as it was");
+        tracing::warn!(%error, "the container was resumed, but not all effects of the dump were undone");
     }
 }
 
@@ -176,19 +177,20 @@ pub fn kill(work_dir: &WorkDir, init: Init) -> Result<(), ErrorKind> {
 pub fn serve_pages(init: Init, sent: Arc<precopy::Sent>) -> Result<UnixStream, ErrorKind> {
     let tasks = tasks(init)?.into_iter().map(|(image, pid)| (image, Pid::from_raw(pid)));
     let server = Server::new(tasks).after(sent);
-    let (ours, theirs) = UnixStream::pair().map_err(ErrorKind::io("make a socket for pages of", Path::new("/proc")))?;
+    let (ours, theirs) =
+        UnixStream::pair().map_err(ErrorKind::io("create a socket for pages of", Path::new("/proc")))?;
     let connection =
         Connection::unix(theirs).map_err(ErrorKind::io("share a socket for pages of", Path::new("/proc")))?;
     let serve = move || match server.serve(connection) {
         Ok(ending) => tracing::debug!(?ending, "pages.served"),
-        Err(error) => tracing::warn!(error = crate::error::chain(&error), "pages cannot be served"),
+        Err(error) => tracing::warn!(error = crate::error::chain(&error), "cannot serve pages"),
     };
     let started = std::thread::Builder::new().name("pages-source".into()).spawn(serve);
     started.map_err(ErrorKind::io("start a thread for pages of", Path::new("/proc")))?;
     Ok(ours)
 }
 
-/// Of the pages that a captured container's images leave out and that were not sent ahead, the ones that are likely to be
+/// Of the pages that a captured container's images leave out and that were not pre-copied, the ones that are likely to be
 /// touched first, packed.
 ///
 /// # Errors
@@ -205,16 +207,17 @@ fn tasks(init: Init) -> Result<Vec<(i32, i32)>, ErrorKind> {
     tree.image_pids()?.into_iter().map(|(image, pid)| Ok((number(image)?, number(pid)?))).collect()
 }
 
-/// A stream on which the memory of a running container is sent ahead; the sender is to be told before it is frozen.
+/// A stream on which the memory of a running container is pre-copied; the sender is to be told before it is frozen.
 ///
-/// Memory that cannot be tracked is compared only if all of it is sent while the container stands otherwise: that takes twenty
-/// times as long as to read it once more. Where it resumes first, reading it is the standstill.
+/// Memory that cannot be tracked is compared only if all of it is sent while the container is frozen otherwise: that takes twenty
+/// times as long as to read it once more. Where it resumes first, reading it is the downtime.
 ///
 /// # Errors
 /// [`ErrorKind::Ahead`].
 pub fn start_precopy(init: Init, mode: Mode) -> Result<(UnixStream, precopy::Sender), ErrorKind> {
     let root = i32::try_from(init.pid).map_err(|_| ErrorKind::NotRunning)?;
-    let (ours, theirs) = UnixStream::pair().map_err(ErrorKind::io("make a socket for pages of", Path::new("/proc")))?;
+    let (ours, theirs) =
+        UnixStream::pair().map_err(ErrorKind::io("create a socket for pages of", Path::new("/proc")))?;
     let connection =
         Connection::unix(theirs).map_err(ErrorKind::io("share a socket for pages of", Path::new("/proc")))?;
     let options = precopy::Options { compares: mode.completes_before_resume(), ..precopy::Options::default() };

@@ -1,5 +1,5 @@
-//! Small processes of this program's own that outlive the site's: who holds a dump, and who guards missing pages. Each is a
-//! hidden subcommand.
+//! Commands for the two helper processes that outlive the site's process: the holder of a dump, and the guard of missing pages. Each
+//! is a hidden subcommand of this program.
 
 use std::ffi::CStr;
 use std::path::Path;

@@ -45,7 +45,7 @@ const SQLITE: &[u8; 16] = b"SQLite format 3\0";
 /// Files that a container may write to and that were looked into, by device and inode: none is read twice.
 pub type CheckedFiles = BTreeSet<(u64, u64)>;
 
-/// Refuses a container that would lose something by a move, as far as that shows while it runs. `memory` is its limit.
+/// Refuses a container that would lose something in a migration, as far as that shows while it runs. `memory` is its limit.
 ///
 /// # Errors
 /// Those of [`await_no_foreign_processes`] and [`check_databases`]; [`ErrorKind::Unsupported`] if it would take more memory than it may, or speaks Multipath
@@ -89,7 +89,7 @@ fn check_no_mptcp(init: Init) -> Result<(), ErrorKind> {
     let protocol = |descriptor: DirEntry| xattr::get_deref(descriptor.path(), "system.sockprotoname").ok().flatten();
     if descriptors(&Tree::of(init.pid)?).filter_map(protocol).any(|name| name.starts_with(b"MPTCP")) {
         return Err(ErrorKind::Unsupported(
-            "it speaks Multipath TCP, which CRIU cannot capture: deploy it anew".into(),
+            "the container uses Multipath TCP, which CRIU cannot dump: deploy it again".into(),
         ));
     }
     Ok(())
@@ -107,7 +107,7 @@ fn writable(descriptor: &DirEntry) -> Option<(File, (u64, u64))> {
 
 /// How a file that was found begins.
 fn beginning(found: &File) -> io::Result<[u8; SQLITE.len()]> {
-    // Anew: where its program stands in it does not change.
+    // Opened again: where its program stands in it does not change.
     let open = |flags: i32| File::options().read(true).custom_flags(flags).open(by_descriptor(found));
     let opened = open(libc::O_NONBLOCK | libc::O_NOATIME).or_else(|_| open(libc::O_NONBLOCK))?;
     let mut beginning = [0; SQLITE.len()];
@@ -127,8 +127,8 @@ fn check_memory(init: Init, limit: Bytes) -> Result<(), ErrorKind> {
         if Instant::now() > until {
             let [needed, limit] = [needed, limit].map(|bytes| bytes.0 >> 20);
             return Err(ErrorKind::Unsupported(format!(
-                "after a move each of its processes has its own copy of what they share since a fork, {needed} MiB in \
-                 all, and it may take {limit}: deploy it with more `--memory`, or have it start fewer"
+                "a restore gives each process its own copy of the memory shared since a fork, {needed} MiB in \
+                 total, but the limit is {limit} MiB: deploy it with more `--memory`, or with fewer processes"
             )));
         }
         std::thread::sleep(LOOK);
@@ -170,7 +170,7 @@ pub fn await_no_foreign_processes(init: Init) -> Result<(), ErrorKind> {
                 let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
                 let name = name.trim_end();
                 return Err(ErrorKind::Unsupported(format!(
-                    "`{name}` (process {pid}) was begun in it from outside, as `docker exec` does, and would be lost"
+                    "`{name}` (process {pid}) was started in the container from outside, as by `docker exec`, and would be lost"
                 )));
             }
             Some(_) => std::thread::sleep(LOOK),

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::runtime::ErrorKind;
 
-/// More descriptors are a busy server's connections. Each is looked at while the container stands, in microseconds.
+/// More descriptors are a busy server's connections. Each is looked at while the container is frozen, in microseconds.
 const DESCRIPTORS_MAX: usize = 4096;
 
 /// The first process of a container: its number, and when it was started, which tells it from another that was given the

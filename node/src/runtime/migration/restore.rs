@@ -1,10 +1,10 @@
-//! The target's side of a move, below any engine: a container that is prepared waits in our OCI runtime, is restored and
-//! held when its images are here, runs when it may, and is given the pages that it lacks.
+//! Drives a restore through our OCI runtime: the prepared container waits for its checkpoint, is restored and held, is released, and
+//! receives its missing pages by post-copy.
 //!
-//! The runtime's process waits inside the engine's call, and a guard's process holds what lacks pages: both outlive the
-//! site's and are found again by their sockets in the container's [`WorkDir`].
+//! The OCI runtime blocks inside the engine's start call, and a guard process holds the memory that lacks pages. Both outlive the
+//! site's process, which finds them again by their sockets in the container's [`WorkDir`].
 //!
-//! All calls block, each within its deadline.
+//! All calls block, each with a deadline.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
@@ -58,7 +58,7 @@ const SOON: Duration = Duration::from_millis(1);
 /// How often it is looked whether all pages are here.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// A container on its way in.
+/// The site's side of one restore: its link to our OCI runtime, and the page service.
 pub struct PendingRestore {
     work_dir: WorkDir,
     listener: Listener,
@@ -72,7 +72,7 @@ impl std::fmt::Debug for PendingRestore {
     }
 }
 
-/// What the source says while the container runs here and lacks pages.
+/// A change in the source's reachability during post-copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SourceEvent {
     /// It is silent: the container should stand until it is back.
@@ -82,7 +82,7 @@ pub enum SourceEvent {
 }
 
 impl PendingRestore {
-    /// Listens for the runtime, which may be waiting since an earlier life of this site.
+    /// Listens for the runtime, which may be waiting since the previous process.
     ///
     /// # Errors
     /// [`ErrorKind::Io`].
@@ -171,7 +171,7 @@ impl PendingRestore {
         let mut link = self.link();
         self.meet(&mut link, Instant::now() + scaled(CALLING))?;
         let began = Instant::now();
-        // If the container is held since an earlier life of this site, a service has filled what a store had.
+        // If the container is held since the previous process, a service has filled what a store had.
         self.serve(images, source, store)?;
         let serves = began.elapsed();
         if let Some((_, RuntimeStatus::Ready { .. })) = &*link {
@@ -183,7 +183,7 @@ impl PendingRestore {
         }
         let Some((_, Said::Held { pid })) = &*link else { return Err(unexpected_state(&link)) };
         let progress = self.service().as_ref().map(Service::progress);
-        tracing::debug!(?serves, held = ?began.elapsed(), ?progress, "arrive.held");
+        tracing::debug!(?serves, held = ?began.elapsed(), ?progress, "restore.held");
         self.protect(*pid)?;
         Ok(self.service().as_ref().map_or(Ok(()), Service::watch_shared)?)
     }
@@ -244,7 +244,7 @@ impl PendingRestore {
         loop {
             let service = self.service();
             let Some(running) = service.as_ref() else {
-                return Err(ErrorKind::Pages("nobody serves them".into(), None));
+                return Err(ErrorKind::Pages("the page service is not running".into(), None));
             };
             if running.ended() {
                 break;
@@ -280,7 +280,7 @@ impl PendingRestore {
         if self.service().is_some() {
             return Ok(true);
         }
-        // An earlier life had it stand. If its source is silent still, that is found out anew.
+        // The previous process had it stand. If its source is silent still, that is found out again.
         if self.work_dir.stands().exists() {
             news(SourceEvent::SourceBack);
         }
@@ -288,9 +288,9 @@ impl PendingRestore {
             return Ok(false);
         }
         self.serve(images, source, Box::new(MemoryStore::default()))?;
-        // The guard was told by that life. If it dies, the next one hears from this service whom to end.
+        // The guard was told by that process. If it dies, the next one hears from this service whom to end.
         if let Err(cause) = first.map_or(Ok(()), |pid| self.protect(pid)) {
-            // Whoever asks again begins anew.
+            // Whoever asks again begins again.
             drop(self.service().take());
             return Err(cause);
         }
@@ -305,7 +305,7 @@ impl PendingRestore {
         loop {
             let mut service = self.service();
             let Some(running) = service.as_ref() else {
-                return Err(ErrorKind::Pages("nobody serves them".into(), None));
+                return Err(ErrorKind::Pages("the page service is not running".into(), None));
             };
             running.tasks_are_held();
             if running.progress().whole {
@@ -316,7 +316,9 @@ impl PendingRestore {
             }
             match running.event(Duration::ZERO) {
                 // Its source takes it back.
-                Some(pages::Event::SourceSilent) => return Err(ErrorKind::Pages("the source is silent".into(), None)),
+                Some(pages::Event::SourceSilent) => {
+                    return Err(ErrorKind::Pages("the source does not respond".into(), None));
+                }
                 Some(pages::Event::ConnectionLost(error)) => tracing::debug!(%error, "pages.reconnect"),
                 Some(pages::Event::SourceBack) | None => {}
             }
@@ -361,9 +363,9 @@ impl PendingRestore {
         loop {
             let called =
                 self.listener.accept(until).map_err(ErrorKind::io("listen at", &self.work_dir.root().join(SOCKET)))?;
-            let mut met = called.ok_or_else(|| ErrorKind::Runtime { reason: "it does not answer".into() })?;
-            match met.hear::<RuntimeStatus>(Some(scaled(CALLING))) {
-                Ok(RuntimeStatus::Failed { why }) => return Err(ErrorKind::Runtime { reason: why }),
+            let mut met = called.ok_or_else(|| ErrorKind::Runtime { reason: "it does not respond".into() })?;
+            match met.hear::<Said>(Some(scaled(CALLING))) {
+                Ok(Said::Failed { why }) => return Err(ErrorKind::Runtime { reason: why }),
                 Ok(said) => {
                     *link = Some((met, said));
                     return Ok(());
@@ -374,7 +376,7 @@ impl PendingRestore {
         }
     }
 
-    /// Unless there is one since an earlier life of this site. One that has died has left its socket, at which nobody answers.
+    /// Unless there is one since the previous process. One that has died has left its socket, at which nobody answers.
     fn start_guard(&self) -> Result<(), ErrorKind> {
         let guard = self.guard(Some(self.work_dir.lazy_pages()));
         if pages::guard_at(&guard.control).is_some() {
@@ -445,7 +447,7 @@ fn start_guard(guard: &guard::Config) -> io::Result<()> {
     // The one before may not be quite dead.
     while pages::guard_at(&guard.control) != Some(child.id()) {
         if let Some(status) = child.try_wait()? {
-            return Err(io::Error::other(format!("it has ended: {status}")));
+            return Err(io::Error::other(format!("it exited: {status}")));
         }
         if Instant::now() > until {
             child.kill()?;
@@ -459,8 +461,10 @@ fn start_guard(guard: &guard::Config) -> io::Result<()> {
 }
 
 /// Orders something; where the runtime stands then.
-fn ask(link: &mut Option<(Link, RuntimeStatus)>, order: &SiteCommand, patience: Duration) -> Result<(), ErrorKind> {
-    let Some((talk, stands)) = link.as_mut() else { return Err(ErrorKind::Runtime { reason: "it is gone".into() }) };
+fn ask(link: &mut Option<(Link, Said)>, order: &Order, patience: Duration) -> Result<(), ErrorKind> {
+    let Some((talk, stands)) = link.as_mut() else {
+        return Err(ErrorKind::Runtime { reason: "it has disconnected".into() });
+    };
     match talk.say(order).and_then(|()| talk.hear(Some(patience))) {
         Ok(RuntimeStatus::Failed { why }) => {
             *link = None;

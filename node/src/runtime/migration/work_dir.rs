@@ -1,5 +1,5 @@
-//! Where one container's handoff happens on this machine: a folder in memory (tmpfs) for its sockets, CRIU's logs, and what
-//! is captured. A machine that restarts has lost it, and the processes with it.
+//! The work directory of one container's handoff, on tmpfs: its sockets, CRIU's logs and marker files. A reboot loses it, together
+//! with the processes.
 
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -13,10 +13,10 @@ use crate::runtime::ErrorKind;
 /// The longest path of a Unix socket (`sun_path` in unix(7)), without the zero at its end.
 const SOCKET_PATH_MAX: usize = 107;
 
-/// The longest name of a socket in the folder, `work/lazy-pages.socket`, with its separator.
+/// The longest name of a socket in the directory, `work/lazy-pages.socket`, with its separator.
 const SOCKET_NAME_MAX: usize = 24;
 
-/// One container's folder.
+/// One container's directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WorkDir {
     root: PathBuf,
@@ -24,7 +24,7 @@ pub struct WorkDir {
 }
 
 impl WorkDir {
-    /// Below `run`, which holds one folder for each container that moves.
+    /// Below `run`, which holds one directory for each container that moves.
     #[must_use]
     pub fn of(run: &Path, container: ContainerId) -> Self {
         let root = run.join("containers").join(container.to_string());
@@ -32,7 +32,7 @@ impl WorkDir {
     }
 
     /// Of a container that comes here. That it lost pages is written down below `state`, on disk: its source has the
-    /// only copy then, also after a restart of the machine.
+    /// only copy then, also after a reboot.
     #[must_use]
     pub fn arriving(run: &Path, state: &Path, container: ContainerId) -> Self {
         Self { lost: state.join("lost").join(container.to_string()), ..Self::of(run, container) }
@@ -50,12 +50,12 @@ impl WorkDir {
     /// [`ErrorKind::Io`].
     pub fn make(&self) -> Result<(), ErrorKind> {
         let mut builder = fs::DirBuilder::new();
-        builder.recursive(true).mode(0o700).create(self.work()).map_err(ErrorKind::io("make", &self.root))?;
+        builder.recursive(true).mode(0o700).create(self.work()).map_err(ErrorKind::io("create", &self.root))?;
         let losses = self.lost.parent().unwrap_or(&self.root);
-        builder.create(losses).map_err(ErrorKind::io("make", losses))
+        builder.create(losses).map_err(ErrorKind::io("create", losses))
     }
 
-    /// The folder itself: a prepared container's annotation names it.
+    /// The directory itself: a prepared container's annotation names it.
     #[must_use]
     pub fn root(&self) -> &Path {
         &self.root
@@ -117,19 +117,19 @@ impl WorkDir {
     /// Removes it with all that is in it. What is mounted there is unmounted and not emptied: the container may have it.
     pub fn clear(&self) {
         if let Err(cause) = self.forget_loss() {
-            tracing::warn!(%cause, "a handoff's mark stays");
+            tracing::warn!(%cause, "cannot remove a handoff's marker file");
         }
         for mounted in fs::read_dir(self.root.join(godwit_oci::MOUNTS)).into_iter().flatten().flatten() {
             // Most are not mounted any more.
             let _ = umount2(&mounted.path(), MntFlags::MNT_DETACH);
             if let Err(error) = fs::remove_dir(mounted.path()) {
-                tracing::warn!(folder = %mounted.path().display(), %error, "a handoff's folder stays");
+                tracing::warn!(folder = %mounted.path().display(), %error, "cannot remove a handoff's work directory");
                 return;
             }
         }
         match fs::remove_dir_all(&self.root) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(folder = %self.root.display(), %error, "a handoff's folder stays");
+                tracing::warn!(folder = %self.root.display(), %error, "cannot remove a handoff's work directory");
             }
             _ => {}
         }

@@ -1,15 +1,15 @@
-//! What ends before it may run says farewell to nobody.
+//! Drops FIN and RST from a restored container that has not resumed, so that killing it does not close connections that continue at
+//! the source.
 //!
-//! In the last milliseconds of a restore connections are live again. Should the tasks be killed just then, the kernel would close
-//! them, and tell the other side; but their container goes on at its source, and so do they. Packets that end a connection are
-//! therefore dropped while the way to their sender does not lead to the bridge that they come from. Of one that runs they are sent
-//! again.
+//! Connections are live again in the last milliseconds of a restore. If the processes were killed just then, the kernel would close
+//! them and notify the peers. The rule drops FIN and RST while the route to their sender does not lead to the bridge. A container
+//! that does resume retransmits them.
 
 use super::interface::BRIDGE;
 use super::nft;
 use crate::runtime::error::ErrorKind;
 
-/// Sets the rule, in place of an earlier life's.
+/// Sets the rule, in place of the previous process's.
 pub(in crate::runtime) async fn install() -> Result<(), ErrorKind> {
     // Before connections are tracked: the end of one would be remembered.
     let rules = format!(

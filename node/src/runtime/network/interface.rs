@@ -15,7 +15,7 @@ pub const BRIDGE: &str = "godwit0";
 pub(super) fn own_mac() -> io::Result<[u8; 6]> {
     let mut interfaces = nix::ifaddrs::getifaddrs()?.filter(|interface| interface.interface_name == BRIDGE);
     let own = interfaces.find_map(|interface| interface.address?.as_link_addr()?.addr());
-    own.ok_or_else(|| io::Error::other("it has none"))
+    own.ok_or_else(|| io::Error::other("the bridge has no MAC address"))
 }
 
 /// The MAC address that goes with a container's address: the same on every site, so that neighbours need not ask again. It is

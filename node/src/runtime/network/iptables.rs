@@ -90,7 +90,7 @@ pub(in crate::runtime) async fn open(range: Range, chain: &str) -> Result<(), Er
     for rule in forwarding(range, chain, if chain == DOCKER_CHAIN { BESIDE_DOCKER } else { ALL }) {
         match rule.add("-I").await {
             // Engines that keep no firewall for IPv6 have no such chain.
-            Err(error) if rule.program == "ip6tables" => tracing::debug!(%error, "network.six"),
+            Err(error) if rule.program == "ip6tables" => tracing::debug!(%error, "network.ipv6"),
             added => added?,
         }
     }

@@ -1,7 +1,7 @@
-//! Containers' IPv6 addresses in the kernel.
+//! IPv6 forwarding, host routes and proxy NDP for containers.
 //!
-//! Containers on one bridge ask for each other by neighbour discovery. For one that runs elsewhere the bridge answers in its place,
-//! as over IPv4; but here the kernel must be told of each.
+//! The bridge answers neighbour solicitations for containers on other sites, as it answers ARP. Unlike proxy ARP, proxy NDP needs an
+//! entry for each address.
 
 use std::fs;
 use std::net::{IpAddr, Ipv6Addr};

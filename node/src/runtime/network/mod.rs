@@ -1,23 +1,22 @@
-//! Where this site sends packets for the mesh's containers.
+//! Routes packets for the mesh's containers.
 //!
-//! Every site has the mesh's whole range on its own bridge, so a container finds the same gateway and the same neighbours
-//! wherever it runs. A container that runs elsewhere has a host route of its own, which is more specific. While a container
-//! runs nowhere its packets wait (`hold.rs`); behind that route lies another, a black hole, so that nobody is answered if
-//! this process dies. An answer, a reset or a host-unreachable, could end the connections that are to survive.
+//! Every site has the mesh's whole range on its bridge, so a container finds the same gateway and neighbours wherever it runs. A
+//! container on another site has a more specific host route. While a container is frozen, its packets are held (`packet_buffer`).
+//! A blackhole route lies behind that route, so that no sender gets an answer if this process dies: a reset or a host-unreachable
+//! could close the connections that must survive.
 //!
-//! A site on a network of this one's is the next hop to its containers. Packets for those of any other go through a
-//! [tunnel](tunnel), and replies to whoever came through it go [back](reply_routing) through it.
+//! A site on a directly connected network is the next hop for its containers. Packets for other sites go through the [`tunnel`],
+//! and so do the replies to connections that came through it (`reply_routing`).
 //!
-//! Frames between containers on one bridge would not pass these routes. So the bridge hands those for the mesh's containers to
-//! this host, which routes them like all others: a container that stands still, or waits to be restored in a network that is
-//! there already, is not reached by its neighbours either.
+//! Frames between containers on one bridge would bypass these routes. The bridge therefore passes them up to this host, which routes
+//! them, so that neighbours do not reach a container that is frozen or waits for its restore either.
 //!
-//! Containers on one bridge ask for each other by ARP; for one that runs elsewhere the bridge answers in its place. Those
-//! who asked before it left are told so: their connections would stall until they asked again, a minute perhaps.
+//! The bridge answers ARP requests for containers on other sites. When a container leaves, a gratuitous ARP updates its neighbours'
+//! caches; otherwise their connections would stall for up to a minute.
 //!
-//! Connections from containers to the outside are masqueraded as the site's own; connections that outsiders opened never
-//! are. A connection that arrives with its container begins in the middle: only what looks like a beginning (a SYN, a
-//! datagram to a well-known port) is masqueraded, or a reply would come from an address its client never spoke to.
+//! Outgoing connections are masqueraded; incoming ones never are. Conntrack first sees a migrated connection in its middle, so only
+//! packets that look like a beginning (a SYN, a datagram to a well-known port) are masqueraded. Otherwise a reply would come from
+//! an address that the client never contacted.
 
 mod arp;
 pub(super) mod conntrack;
@@ -122,7 +121,7 @@ impl BufferState {
             *self = match open_packet_buffer(handle, range).await {
                 Ok(hold) => Self::Here(hold),
                 Err(error) => {
-                    tracing::warn!(%error, "packets for containers that move cannot wait here and are dropped");
+                    tracing::warn!(%error, "cannot create the packet buffer: packets for frozen containers are dropped");
                     Self::Refused
                 }
             };
@@ -149,19 +148,21 @@ impl Routes {
     pub async fn with_tunnel(mut self, tunnel: &Tunnel) -> Self {
         match self.open_tunnel(tunnel).await {
             Ok((device, forwards)) => (self.tunnel, self.forwards) = (Some(device), forwards),
-            Err(error) => tracing::warn!(%error, "containers at sites on other networks cannot be reached from here"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot open the tunnel: containers on other networks are unreachable")
+            }
         }
         self
     }
 
     async fn open_tunnel(&self, tunnel: &Tunnel) -> Result<(u32, PortForwards), ErrorKind> {
-        let device = tunnel.open().map_err(|e| ErrorKind::Network(format!("make {}: {e}", tunnel::DEVICE)))?;
+        let device = tunnel.open().map_err(|e| ErrorKind::Network(format!("create {}: {e}", tunnel::DEVICE)))?;
         accept_any_source(&self.handle, self.range, tunnel::DEVICE, device).await?;
         reply_routing::open(&self.handle, self.range, device).await?;
         Ok((device, PortForwards::find().await?))
     }
 
-    /// Published ports of a container that leaves lead to it from now on, wherever it is.
+    /// Forwards the published ports of a container that leaves to its address.
     pub(super) async fn forward_ports(&self, address: Address, ports: &[Port]) {
         // Without a tunnel replies would not find the way back.
         if self.tunnel.is_some() {
@@ -169,22 +170,22 @@ impl Routes {
         }
     }
 
-    /// The engine has forgotten these ports of a container that has left: whoever wants them may have them.
+    /// Lets local listeners take the ports of a container that has left, once the engine has released them.
     pub(super) async fn prefer_local_listeners(&self, address: Address, ports: &[Port]) {
         if self.tunnel.is_some() {
             warn_if_failed(address, self.forwards.prefer_local_listeners(address, ports).await);
         }
     }
 
-    /// A container here has these ports: they lead to no other any more.
+    /// Removes the forwards of ports that a container on this site has taken.
     pub(super) async fn claim_ports(&self, ports: &[Port]) {
         if let Err(error) = self.forwards.close_ports(ports).await {
-            tracing::warn!(%error, "ports still lead to containers that have left, too");
+            tracing::warn!(%error, "cannot remove the port forwards of containers that have left");
         }
     }
 
-    /// From now on who begins a connection to an address waits, for two seconds or until another way is set. Whatever else
-    /// comes for it goes on. Without this, connections that are being made when it is stopped are lost.
+    /// Holds SYNs for an address, for two seconds or until its next hop is set. Other packets
+    /// pass. Without this, connections that are being set up at the freeze are lost.
     pub(super) async fn hold_syns(&self, address: Address) {
         let addresses = [address.0.into(), self.range.to_ipv6(address.0).into()];
         let kept = async {
@@ -196,7 +197,7 @@ impl Routes {
             syn_hold::install(&self.handle, device, addresses).await
         };
         if let Err(error) = kept.await {
-            tracing::warn!(%address, %error, "connections that begin now are lost");
+            tracing::warn!(%address, %error, "cannot hold SYNs: connections that are opened during the freeze may be lost");
         }
     }
 
@@ -213,7 +214,7 @@ impl Routes {
     pub(super) async fn set_by(&self, address: Address, next_hop: impl FnOnce() -> NextHop) -> Result<(), ErrorKind> {
         let failed = |reason: String| ErrorKind::Route { address, reason };
         if !self.range.admits(address.0) {
-            return Err(failed(format!("not an address for containers in {}", self.range)));
+            return Err(failed(format!("not a container address in {}", self.range)));
         }
         let mut buffer = self.buffer.lock().await;
         let next_hop = next_hop();
@@ -242,7 +243,7 @@ impl Routes {
             led.map_err(|error| failed(error.to_string()))?;
         }
         if let Err(error) = self.set_ipv6_route(address, next_hop, &buffer).await {
-            tracing::warn!(%address, %error, "its IPv6 address leads nowhere");
+            tracing::warn!(%address, %error, "cannot set the container's IPv6 route");
         }
         if let BufferState::Here(hold) = &*buffer
             && next_hop != NextHop::Nowhere
@@ -327,10 +328,10 @@ impl Routes {
     }
 }
 
-/// Ports are worth a word, but no failure of what they are about.
+/// A failed port forward is logged, and does not fail the operation.
 fn warn_if_failed(address: Address, done: Result<(), ErrorKind>) {
     if let Err(error) = done {
-        tracing::warn!(%address, %error, "published ports do not lead where the container is");
+        tracing::warn!(%address, %error, "cannot update the container's port forwards");
     }
 }
 
@@ -548,7 +549,7 @@ mod tests {
                 let routes = Routes::open(RANGE).expect("netlink");
                 let address = Address(Ipv4Addr::new(10, 50, 0, 2));
                 say(1);
-                assert_eq!(hear().expect("it runs"), 0);
+                assert_eq!(hear().expect("the container is running"), 0);
                 for round in 0..2 {
                     routes.set(address, NextHop::Nowhere).await.expect("held");
                     say(100);
@@ -563,7 +564,7 @@ mod tests {
                         assert_eq!(hear().expect("it was held"), round * 101 + 1 + number);
                     }
                     say(1);
-                    assert_eq!(hear().expect("it runs"), round * 101 + 101);
+                    assert_eq!(hear().expect("the container is running"), round * 101 + 101);
                     assert_eq!(routes.all().await.expect("listed"), []);
                 }
                 // The process dies while packets wait: they vanish, and nobody is told that the container is away.

@@ -1,4 +1,4 @@
-//! Blocking netlink dumps, for the protocols that `rtnetlink` does not speak.
+//! Netlink helpers: routes, policy rules, addresses and links through `rtnetlink`, and blocking dumps for the other protocols.
 
 use std::fmt::Display;
 use std::io;
@@ -25,10 +25,10 @@ use crate::runtime::blocking::{in_namespace, on_thread};
 /// Marks routes as ours (any number the kernel and the usual routing daemons do not use), so that no others are touched.
 pub(super) const PROTOCOL: RouteProtocol = RouteProtocol::Other(0x67);
 
-/// The metric of a route that lasts.
+/// The metric of a route that outlives this process.
 pub(super) const METRIC_PERSISTENT: u32 = 100;
 
-/// The metric of a route into a device that goes with this process: it goes before the other.
+/// The metric of a route into a TUN device, which disappears with this process. It takes precedence.
 pub(super) const METRIC_DEVICE: u32 = 50;
 
 /// The kernel answers a [`session`] at once; one that takes this long is stuck.

@@ -12,12 +12,12 @@ use crate::runtime::ErrorKind;
 /// The firewall waits for its lock; longer than this and something is stuck.
 pub(super) const FIREWALL_DEADLINE: Duration = Duration::from_secs(15);
 
-/// Has the firewall take rules, all or none.
+/// Applies a ruleset atomically.
 pub(in crate::runtime) async fn apply(rules: &str) -> Result<(), ErrorKind> {
     run(&["-f", "-"], rules).await.map(drop)
 }
 
-/// What the firewall answers.
+/// Runs `nft` with `input` on its standard input, and returns its output.
 pub(in crate::runtime) async fn run(arguments: &[&str], input: &str) -> Result<String, ErrorKind> {
     let mut command = Command::new("nft");
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);

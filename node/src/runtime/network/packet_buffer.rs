@@ -1,11 +1,11 @@
-//! Packets for containers that stand still, kept until they can be delivered.
+//! Buffers packets for frozen containers until they can be delivered.
 //!
-//! A packet that is dropped costs its connection 200 ms at least, until TCP sends it again; one that waits costs as long as
-//! it waits. So the address is routed into a TUN device of ours, whose packets are put back into the kernel when the address
-//! has another way: it then forwards them, as if they had just come.
+//! A dropped packet stalls its connection for at least 200 ms, until TCP retransmits it; a buffered one only for as long as it waits.
+//! The container's address is therefore routed into a TUN device. When the address has a new route, the packets are written back, and
+//! the kernel forwards them as if they had just arrived.
 //!
-//! Invariant: nobody is ever answered. What does not fit is dropped, and if this process dies the device goes with it; the
-//! route that then holds is a black hole.
+//! Invariant: no sender gets an answer. Packets that do not fit are dropped. If this process dies, the device disappears, and the
+//! blackhole route behind it applies.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::Ipv4Addr;
@@ -95,7 +95,7 @@ async fn read(device: Arc<AsyncDevice>, queues: Arc<Mutex<Queues>>) {
         let packet = match device.recv(&mut buffer).await {
             Ok(length) => buffer.get(..length).unwrap_or_default(),
             Err(error) => {
-                tracing::error!(%error, "packets for containers that move are dropped: {DEVICE} cannot be read");
+                tracing::error!(%error, "cannot read {DEVICE}: packets for frozen containers are dropped");
                 return;
             }
         };
@@ -109,7 +109,7 @@ async fn read(device: Arc<AsyncDevice>, queues: Arc<Mutex<Queues>>) {
 async fn give_back(device: &AsyncDevice, packet: &[u8]) {
     if let Err(error) = device.send(packet).await {
         // As any packet may be lost.
-        tracing::debug!(%error, "a packet that was held is lost");
+        tracing::debug!(%error, "cannot reinject a held packet");
     }
 }
 

@@ -1,13 +1,12 @@
-//! Published ports of containers that have left.
+//! Forwards the published ports of containers that have left this site, by DNAT.
 //!
-//! With a container its engine forgets its published ports, and all connections through them. Those who use them know nothing of
-//! a move. So this site goes on: it translates as the engine did, and the container's [routes](crate::runtime::network) lead to where it is.
-//! Connections that there were are listed before the engine forgets them: a reply that comes first must find its way, too.
+//! The engine drops a container's published ports, and all connections through them, but clients know nothing of the migration. This
+//! site therefore keeps translating as the engine did, and the container's [route](super) leads to its new site. Existing connections
+//! are listed before the engine drops them, so that a reply is translated even if it comes first.
 //!
-//! They share a table in the firewall, which outlives this process. Each port has a chain there, whose name is all that
-//! must be known of it, and a map leads to it: the kernel takes a thousand chains at a hook, and has each new
-//! connection pass them all. The engine's own rules come first, so that another container here can have the port at any
-//! time.
+//! All forwards share one nftables table, which outlives this process. Each port has a chain, whose name holds all its state, and a
+//! map dispatches to it: the kernel allows only a thousand chains at a hook, and each new connection would traverse them all. The
+//! engine's own rules come first, so another container here can take the port at any time.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Write};
@@ -22,7 +21,7 @@ use super::nft;
 use crate::runtime::error::ErrorKind;
 use crate::runtime::{Port, Protocol};
 
-/// The table. It goes with its last door.
+/// The nftables table, which is deleted with its last forward.
 const TABLE: &str = "godwit-doors";
 
 /// What the names of its chains begin with.
@@ -31,7 +30,7 @@ const PREFIX: &str = "godwit-";
 /// Of one port; a busy server has some thousands. Those beyond go on when their clients speak next.
 const CONNECTIONS_MAX: usize = 16 * 1024;
 
-/// The ports that are kept open. Clones are the same.
+/// All port forwards. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub(in crate::runtime) struct PortForwards(Arc<Mutex<BTreeSet<PortForward>>>);
 
@@ -44,7 +43,7 @@ struct PortForward {
 }
 
 impl PortForwards {
-    /// Those of an earlier life.
+    /// Those of the previous process.
     pub async fn find() -> Result<Self, ErrorKind> {
         let chains = nft::run(&["list", "chains", "ip"], "").await?;
         let forwards = chains.split_whitespace().filter_map(PortForward::named).collect();

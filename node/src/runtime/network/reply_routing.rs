@@ -1,15 +1,15 @@
-//! Replies go back the way that their connection came.
+//! Routes replies back through the tunnel if their connection came through it, by a conntrack mark.
 //!
-//! Somebody may reach a container through another site: one that is his gateway, or whose published port he uses. The packets
-//! come here through the [tunnel](super::tunnel), and so must the replies go: the other site may be the only one that knows the
-//! way to him, or the only one that can undo its translation of addresses. The kernel remembers that of each connection, in a bit
-//! of its mark, also while this process is away: then such replies wait for it to be sent again.
+//! A client may reach a container through another site: its gateway, or the site whose published port it uses. Its packets arrive
+//! through the [tunnel](super::tunnel), and the replies must return there, because only that site may have a route to the client or
+//! be able to undo its NAT. The mark is in the kernel, so it survives while this process is down; replies are then dropped, and
+//! retransmitted.
 //!
-//! What a site translates for a container that has left therefore goes through the tunnel, too, even to a site that is a next hop.
-//! And where a container speaks first after it has come, in the middle of a connection, only the site that it came from knows
-//! which way: it is asked, until the other side has spoken here.
+//! For the same reason, packets that a site translates for a container that has left use the tunnel even to a next hop. If a migrated
+//! container sends first on an existing connection, only its previous site knows the route, so the packets go there until the peer
+//! has sent one to this site.
 //!
-//! Invariant: through another site nothing begins but what is for a container.
+//! Invariant: the tunnel admits new connections only to containers.
 
 use std::net::IpAddr;
 
@@ -30,13 +30,13 @@ const MARK: u32 = 0x0100_0000;
 /// Marked packets have routes of their own, in a table of this number; so has the rule that says so.
 const TABLE: u32 = 103;
 
-/// Sets all of it, in place of an earlier life's; `device` is the tunnel's index.
+/// Sets all of it, in place of the previous process's; `device` is the tunnel's index.
 pub(in crate::runtime) async fn open(handle: &Handle, range: Range, device: u32) -> Result<(), ErrorKind> {
     let four = (AddressFamily::Inet, "ip", IpAddr::V4(range.network), range.prefix);
     let six = (AddressFamily::Inet6, "ip6", IpAddr::V6(range.six), 64);
     for (family, name, network, prefix) in [four].into_iter().chain(ipv6::is_enabled().then_some(six)) {
         nft::apply(&rules(name, &format!("{network}/{prefix}"))).await?;
-        let failed = |error: rtnetlink::Error| ErrorKind::Network(format!("routes into the tunnel: {error}"));
+        let failed = |error: rtnetlink::Error| ErrorKind::Network(format!("add the routes into the tunnel: {error}"));
         let all = || default_route(family, TABLE);
         let here = all().destination_prefix(network, prefix).map_err(|error| ErrorKind::Network(error.to_string()))?;
         // Containers that are here are found as always.

@@ -24,7 +24,7 @@ pub(in crate::runtime) async fn configure_host(range: Range, chain: &str) -> Res
     route_bridged_frames(range).await?;
     // Not every kernel looks up routes for its firewall (NFT_FIB_INET).
     if let Err(error) = fin_rst_filter::install().await {
-        tracing::warn!(%error, "a copy that is killed before it may run ends the connections of its container");
+        tracing::warn!(%error, "cannot install the FIN/RST filter: killing a restored container before it resumes closes its connections");
     }
     ipv6::open()?;
     sysctl::set(&format!("net/ipv4/conf/{BRIDGE}/proxy_arp"), "1")?;
@@ -62,7 +62,7 @@ pub(crate) fn enable_forwarding() -> Result<(), ErrorKind> {
 
 /// Frames that containers send each other go through this host.
 async fn route_bridged_frames(range: Range) -> Result<(), ErrorKind> {
-    let own = own_mac().map_err(|error| ErrorKind::Network(format!("find out the address of {BRIDGE}: {error}")))?;
+    let own = own_mac().map_err(|error| ErrorKind::Network(format!("read the MAC address of {BRIDGE}: {error}")))?;
     // Nobody wants to be told of a shorter way.
     for interface in ["all", BRIDGE] {
         sysctl::set(&format!("net/ipv4/conf/{interface}/send_redirects"), "0")?;
@@ -227,7 +227,7 @@ mod tests {
                 }
                 let address = Address(Ipv4Addr::new(10, 50, 0, 3));
                 neighbour.send(&[1]).expect("sent");
-                assert_eq!(hear().expect("it runs"), 1);
+                assert_eq!(hear().expect("the container is running"), 1);
                 routes.set(address, NextHop::Nowhere).await.expect("held");
                 neighbour.send(&[2]).expect("sent");
                 tokio::time::sleep(Duration::from_millis(100)).await;

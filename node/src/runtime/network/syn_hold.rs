@@ -1,9 +1,8 @@
-//! New connections to a container that is about to stand still.
+//! Holds new SYNs for a container that is about to be frozen, and lets pending handshakes finish.
 //!
-//! What is captured of a container are connections that its programs have accepted. One that is still being made would be lost:
-//! its client believes in it, speaks, and is reset. The farther away clients are, the more of them there always are. So shortly
-//! before a container is stopped, whoever begins waits with his first packet ([`install`]), as all packets do once it stands; and who
-//! has begun is let in first ([`await_handshakes`]).
+//! A dump contains only accepted connections. A client whose connection is still being set up would consider it established, send,
+//! and get a reset; the longer the round trip, the more such clients there are. So shortly before the freeze [`install`] diverts SYNs
+//! into the packet buffer, and [`await_handshakes`] waits for the connections that have begun.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -33,10 +32,10 @@ const TABLE: u32 = 102;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(300);
 const LOOK: Duration = Duration::from_millis(1);
 
-/// First packets for the addresses go into the device from now on, for two seconds: by then the container stands, and all of them
+/// First packets for the addresses go into the device from now on, for two seconds: by then the container is frozen, and all of them
 /// do, or it goes on.
 pub(in crate::runtime) async fn install(handle: &Handle, device: u32, addresses: [IpAddr; 2]) -> Result<(), ErrorKind> {
-    let failed = |error: rtnetlink::Error| ErrorKind::Network(format!("routes for new connections: {error}"));
+    let failed = |error: rtnetlink::Error| ErrorKind::Network(format!("add the routes for held SYNs: {error}"));
     let (mut all_rules, mut elements) = (String::new(), Vec::new());
     for address in addresses.into_iter().filter(|address| address.is_ipv4() || ipv6::is_enabled()) {
         let (family, ip, kind) = match address {
@@ -81,7 +80,7 @@ pub(in crate::runtime) fn await_handshakes(pid: u32) {
         Ok(())
     });
     if let Err(error) = waited {
-        tracing::info!(pid, %error, "connections that are not accepted yet are lost");
+        tracing::info!(pid, %error, "connections that the container has not accepted yet will be lost");
     }
 }
 

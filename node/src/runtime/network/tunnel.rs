@@ -1,15 +1,15 @@
-//! Packets to and from sites that are no next hops.
+//! A TUN device for packets to and from sites that are not on a directly connected network.
 //!
-//! What lies between two sites that share no network knows nothing of containers. So packets for containers at such a site are
-//! routed into a TUN device of ours. Whoever is at its other end carries them there inside the mesh's connections, and puts what
-//! comes from other sites into the device: the kernel forwards it, as if it had come over a cable.
+//! Routers between such sites have no routes to containers. Packets for containers there are therefore routed into this device, and
+//! the daemon carries them over the mesh's connections. It writes packets from other sites into the device, and the kernel forwards
+//! them like any others.
 //!
-//! Nothing is added to a packet, and a stream carries any length: containers need no smaller packets than on their bridge.
+//! Packets get no extra header, and a stream carries any length, so containers keep the bridge's MTU.
 //!
-//! The kernel's work for a packet is most of what it costs. So it hands over, and is given, many of a connection as one
-//! (segmentation offload), which are apart on their way.
+//! Most of the cost is the kernel's work for each packet. With segmentation offload it reads and writes many packets of a connection
+//! as one; they are split for the transfer.
 //!
-//! Invariant: nothing waits here. What its carrier does not take at once is dropped, as any packet may be.
+//! Invariant: this module never blocks on its consumer. Packets that the daemon does not take at once are dropped.
 
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd;
@@ -116,7 +116,7 @@ impl Entrance {
         let Some(device) = device else { return };
         let mut packets: Vec<_> = packets.into_iter().map(Joined::new).collect();
         if let Err(error) = device.send_multiple(&mut self.joined, &mut packets, VIRTIO_NET_HDR_LEN).await {
-            tracing::debug!(%error, "packets from another site are lost");
+            tracing::debug!(%error, "cannot inject packets from another site");
         }
     }
 }
@@ -169,9 +169,9 @@ async fn read(device: Arc<AsyncDevice>, leaving: mpsc::Sender<Vec<u8>>) {
                     drop(leaving.try_send(packet.get(..length).unwrap_or_default().to_vec()));
                 }
             }
-            Err(error) if error.raw_os_error().is_none() => tracing::debug!(%error, "a packet cannot be taken apart"),
+            Err(error) if error.raw_os_error().is_none() => tracing::debug!(%error, "cannot segment a packet"),
             Err(error) => {
-                tracing::error!(%error, "packets for sites that are no next hops are dropped: {DEVICE} cannot be read");
+                tracing::error!(%error, "cannot read {DEVICE}: packets for sites on other networks are dropped");
                 return;
             }
         }
@@ -197,7 +197,7 @@ mod tests {
     const CONTAINER: Address = Address(Ipv4Addr::new(10, 50, 0, 2));
     const NEIGHBOUR: Address = Address(Ipv4Addr::new(10, 50, 0, 3));
 
-    /// Somebody with a cable to this thread's network namespace, or on its bridge, whose gateway is `gateway`.
+    /// Somebody with a veth pair to this thread's network namespace, or on its bridge, whose gateway is `gateway`.
     fn neighbour(cable: &str, address: &str, gateway: &str) -> (Namespace, UdpSocket) {
         let (namespace, sockets, binds) = Namespace::with_socket();
         ip(&format!("link add {cable} type veth peer name eth0 netns {}", namespace.thread));

@@ -1,4 +1,4 @@
-//! The mesh's network, and containers on it.
+//! Creates the mesh's Docker network, and containers on it.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -48,7 +48,7 @@ impl DockerRuntime {
         let range = self.config.range;
         network::enable_forwarding()?;
         let mut found = self.find_network().await;
-        // One that an earlier version has made, or an earlier mesh, is made anew while no container knows it.
+        // One that an earlier version has made, or an earlier mesh, is made again while no container knows it.
         let is_old = |found: &NetworkInspect| {
             let is_ours = found.labels.as_ref().is_some_and(|labels| labels.contains_key(LABEL_MESH));
             let lacks_six = ipv6::is_enabled() && found.enable_ipv6 != Some(true);
@@ -76,7 +76,7 @@ impl DockerRuntime {
                 match self.docker.create_network(self.network(range, has_six)).await {
                     // Not every engine can have IPv6 there.
                     Err(error) if has_six => {
-                        tracing::warn!(%error, "containers here have no IPv6 addresses");
+                        tracing::warn!(%error, "cannot create the network with IPv6: containers on this site get only IPv4 addresses");
                         self.docker.create_network(self.network(range, false)).await?;
                     }
                     created => drop(created?),
@@ -138,7 +138,7 @@ impl DockerRuntime {
     pub(super) async fn create(&self, spec: &Spec) -> Result<String, ErrorKind> {
         let deploy = &spec.deploy;
         if !self.config.range.admits(deploy.address.0) {
-            let reason = format!("not an address for containers in {}", self.config.range);
+            let reason = format!("not a container address in {}", self.config.range);
             return Err(ErrorKind::Route { address: deploy.address, reason });
         }
         let network = match self.find_network().await {

@@ -1,4 +1,4 @@
-//! Tells Docker of our OCI runtime, and to let containers outlive it, in its configuration file, which it reads again.
+//! Edits Docker's `daemon.json` to register our OCI runtime and enable `live-restore`, and makes Docker reload it.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -40,8 +40,9 @@ pub enum Registered {
 /// [`ErrorKind::Io`]; [`ErrorKind::Unsupported`] if the file is not what Docker reads. It is unchanged then.
 pub fn register(daemon: &Path, program: &Path, live_restore: bool) -> Result<Registered, ErrorKind> {
     let before = read(daemon)?;
-    let after = with(&before, program, live_restore)
-        .ok_or_else(|| ErrorKind::Unsupported(format!("{} is not a map with a map of runtimes", daemon.display())))?;
+    let after = with(&before, program, live_restore).ok_or_else(|| {
+        ErrorKind::Unsupported(format!("{} is not a JSON object whose `runtimes` is an object", daemon.display()))
+    })?;
     if after == before {
         return Ok(Registered::Already);
     }

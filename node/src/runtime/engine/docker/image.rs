@@ -1,4 +1,4 @@
-//! Images: from a registry, and from and to the folders in which they travel.
+//! Pulls Docker images, and exports and imports them as [image directories](crate::runtime::image).
 
 use std::fs;
 use std::io::BufWriter;
@@ -109,12 +109,12 @@ impl DockerRuntime {
     pub(super) async fn save_image_into(&self, image: ImageId, dir: PathBuf) -> Result<(), ErrorKind> {
         let found = self.expect_image(image).await?;
         let needed = found.size.saturating_add(ROOM);
-        fs::create_dir_all(&dir).map_err(ErrorKind::io("make", &dir))?;
+        fs::create_dir_all(&dir).map_err(ErrorKind::io("create", &dir))?;
         let free = free_bytes(&dir)?;
         if free < needed {
             return Err(ErrorKind::DiskFull { path: dir, needed, free });
         }
-        let (mut near, far) = pipe().map_err(ErrorKind::io("make a pipe to", &dir))?;
+        let (mut near, far) = pipe().map_err(ErrorKind::io("create a pipe to", &dir))?;
         let mut archive = self.docker.export_image(&found.id).boxed();
         let feed = async move {
             while let Some(piece) = archive.try_next().await? {
@@ -141,7 +141,7 @@ impl DockerRuntime {
         if free < needed {
             return Err(ErrorKind::DiskFull { path: self.root.clone(), needed, free });
         }
-        let (near, far) = pipe().map_err(ErrorKind::io("make a pipe from", &dir))?;
+        let (near, far) = pipe().map_err(ErrorKind::io("create a pipe from", &dir))?;
         let pieces = ReaderStream::with_capacity(near, 1 << 20);
         let options = ImportImageOptions { quiet: true, ..ImportImageOptions::default() };
         let load = self.docker.import_image_stream(options, pieces, None).try_for_each(|_| async { Ok(()) });
@@ -152,11 +152,15 @@ impl DockerRuntime {
             packed => packed?,
         }
         let refused = |why: String| ErrorKind::WrongImage { expected: image, why };
-        loaded.map_err(|error| refused(format!("the engine refuses it: {error}")))?;
-        if self.has_image(image).await? { Ok(()) } else { Err(refused("loaded, and the image is not there".into())) }
+        loaded.map_err(|error| refused(format!("the engine rejected it: {error}")))?;
+        if self.has_image(image).await? {
+            Ok(())
+        } else {
+            Err(refused("the engine does not have it after loading".into()))
+        }
     }
 
-    /// Containerd takes an image only with all of its layers: the folder gets those that it lacks from other images here.
+    /// Containerd takes an image only with all of its layers: the directory gets those that it lacks from other images here.
     async fn complete(&self, image: ImageId, dir: &Path) -> Result<(), ErrorKind> {
         let layers = image::layers(image, dir)?;
         let beside = dir.join("beside");

@@ -1,4 +1,4 @@
-//! What the engine says about a container.
+//! Converts the result of `docker inspect` into a [`Container`].
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! Images from an archive that an operator has.
+//! Loads an image from an operator's archive into Docker.
 
 use std::path::PathBuf;
 
@@ -24,7 +24,7 @@ impl DockerRuntime {
         let said: Vec<String> = said.map_ok(|info| info.stream.unwrap_or_default()).try_collect().await?;
         let (id, mut names) = loaded(&said.concat());
         let Some(first) = id.as_ref().or(names.first()) else {
-            return Err(ErrorKind::Archive { path: archive, why: "the engine finds no image in it".into() });
+            return Err(ErrorKind::Archive { path: archive, why: "the engine found no image in it".into() });
         };
         let image = self.obtain_image(first).await?;
         if let Some(name) = name {

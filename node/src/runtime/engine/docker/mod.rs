@@ -1,11 +1,11 @@
-//! Docker Engine, through its HTTP API.
+//! The Docker engine, driven through its HTTP API.
 //!
-//! Containers are known by labels: [`LABEL_MESH`], [`LABEL_CONTAINER`], and [`LABEL_SPEC`], which holds all that a container
-//! was created from. The engine's own database is thus the only place where it says what runs here.
+//! Containers are identified by labels: [`LABEL_MESH`], [`LABEL_CONTAINER`], and [`LABEL_SPEC`], which holds the whole
+//! specification. Docker's database is thus the only record of what runs here.
 //!
-//! Some of what moves has no API: the writable layer and the logs of a container are read and written in the engine's data
-//! directory. So godwit must see that directory under the engine's own path, as root. Processes are captured without the
-//! engine, and restored by our OCI runtime, which the engine must know.
+//! Docker has no API for a container's writable layer and log files, so godwit reads and writes them in Docker's data directory. It
+//! must see that directory under the same path, as root. Processes are dumped without Docker, and restored by our OCI runtime,
+//! which must be registered with it.
 
 mod create;
 pub mod daemon_config;
@@ -178,7 +178,7 @@ impl Engine for DockerRuntime {
         if self.knows_runtime().await? {
             return Ok(());
         }
-        let why = "this engine was not told of godwit's OCI runtime: godwit doctor --fix registers it";
+        let why = "godwit's OCI runtime is not registered with the engine: godwit doctor --fix registers it";
         Err(ErrorKind::Unsupported(why.into()))
     }
 

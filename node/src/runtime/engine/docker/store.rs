@@ -1,9 +1,8 @@
-//! Where the engine keeps images and layers: in a store of its own, or in containerd's, as a new installation of Docker 29
-//! does.
+//! Maps Docker's image ids to the ledger's, for Docker's own image store and for containerd's, the default of Docker 29.
 //!
-//! The ledger names an image by the digest of its configuration, and so does the engine's own store. Containerd's names it by a
-//! manifest, which names the configuration, or by an index, which names a manifest for each platform. Nothing that the engine
-//! answers leads from one to the other; the files do.
+//! The ledger identifies an image by the digest of its configuration, as Docker's own store does. Containerd's store uses the digest
+//! of a manifest, or of an index with one manifest for each platform. No API call maps one to the other, so this module reads
+//! containerd's files.
 
 use std::fs::{self, File};
 use std::io::Read;

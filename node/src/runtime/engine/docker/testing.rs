@@ -1,4 +1,4 @@
-//! An engine for what is decided without any, or with one that a test plays.
+//! A [`DockerRuntime`] for tests that need no daemon, or that play the daemon themselves.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! What containers use, by the engine's statistics.
+//! Reads containers' CPU and memory use from Docker's statistics.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What it takes beside the engine's own call to start a container whose images are still to come.
+//! Works below Docker's API: finds containerd's files for a container, and repairs what an interrupted start has left.
 
 use std::collections::HashMap;
 use std::fs;
@@ -36,7 +36,7 @@ impl DockerRuntime {
         if !listed.iter().any(|one| one.state == created) || self.inspect_id(id).await?.state != State::Running {
             return Ok(());
         }
-        tracing::warn!(container = id, "docker.not_written_down");
+        tracing::warn!(container = id, "Docker has not saved that the container runs: forcing it to");
         // It has none, and this one is none: what counts is that the engine writes.
         let restart_policy = Some(RestartPolicy { name: Some(RestartPolicyNameEnum::NO), maximum_retry_count: None });
         let update = ContainerUpdateBody { restart_policy, ..ContainerUpdateBody::default() };
@@ -48,7 +48,7 @@ impl DockerRuntime {
 pub(super) fn bundle(id: &str) -> Result<PathBuf, ErrorKind> {
     let bundles = BUNDLES.iter().map(|directory| Path::new(directory).join(id).join("config.json"));
     bundles.into_iter().find(|config| config.exists()).ok_or_else(|| {
-        ErrorKind::Unsupported(format!("containerd has its files elsewhere than in {} and {}", BUNDLES[0], BUNDLES[1]))
+        ErrorKind::Unsupported(format!("the container's bundle is neither in {} nor in {}", BUNDLES[0], BUNDLES[1]))
     })
 }
 
@@ -73,7 +73,7 @@ pub(super) fn end_shim(engine_id: &str) -> Result<(), ErrorKind> {
         let mut arguments = line.split(|byte| *byte == 0);
         let is_shim = arguments.next().is_some_and(|program| program.ends_with(b"containerd-shim-runc-v2"));
         if is_shim && arguments.any(|argument| argument == engine_id.as_bytes()) {
-            tracing::warn!(engine_id, "docker.shim_left");
+            tracing::warn!(engine_id, "killing the leftover shim of a removed container");
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
     }
@@ -84,7 +84,7 @@ pub(super) fn end_shim(engine_id: &str) -> Result<(), ErrorKind> {
 /// has forgotten that it has mounted it.
 pub(super) fn unmount(root: &Path) -> Result<(), ErrorKind> {
     match umount2(root, MntFlags::MNT_DETACH) {
-        Ok(()) => tracing::warn!(root = %root.display(), "docker.mount_left"),
+        Ok(()) => tracing::warn!(root = %root.display(), "unmounted the leftover root of a removed container"),
         // The rule: it is no mount, or not there.
         Err(Errno::EINVAL | Errno::ENOENT) => return Ok(()),
         Err(errno) => return Err(ErrorKind::io("unmount", root)(errno.into())),

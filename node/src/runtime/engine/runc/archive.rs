@@ -1,6 +1,6 @@
-//! One image in a tar file: as `docker save` writes it, or an OCI layout, as skopeo, buildah and podman do.
+//! Reads one image from a tar file: the format of `docker save`, or an OCI layout as skopeo, buildah and podman write it.
 //!
-//! Nothing in it is believed: its configuration says which image it is, by its digest, and which layers belong to it.
+//! The archive is untrusted: the digest of its configuration identifies the image, and the configuration lists its layers.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -72,7 +72,9 @@ impl Archive {
         let mut archive = Self { path: path.to_owned(), entries, config, layers, names };
         let config = if archive.entries.contains_key("manifest.json") {
             let mut saved: Vec<Saved> = archive.json("manifest.json")?;
-            let (Some(one), true) = (saved.pop(), saved.is_empty()) else { return Err(strange("not one image")) };
+            let (Some(one), true) = (saved.pop(), saved.is_empty()) else {
+                return Err(strange("it has no image, or several"));
+            };
             archive.layers = one.layers;
             archive.names = one.repo_tags.unwrap_or_default();
             one.config
@@ -88,13 +90,13 @@ impl Archive {
         let mut names = Vec::new();
         let manifest = manifest::follow(self.json("index.json")?, |mut manifests| {
             let (Some(one), true) = (manifests.pop(), manifests.is_empty()) else {
-                return Err(self.strange("not one image for this machine"));
+                return Err(self.strange("it has no image for this platform, or several"));
             };
             let keys = ["io.containerd.image.name", "org.opencontainers.image.ref.name"];
             names.extend(keys.iter().find_map(|key| one.annotations.get(*key)).cloned());
             self.json(&file_of(&one))
         })?;
-        let manifest = manifest.ok_or_else(|| self.strange("an index that leads nowhere"))?;
+        let manifest = manifest.ok_or_else(|| self.strange("its indexes are nested too deeply"))?;
         (self.names, self.layers) = (names, manifest.layers.iter().map(file_of).collect());
         Ok(file_of(&manifest.config))
     }
@@ -110,7 +112,7 @@ impl Archive {
     /// # Errors
     /// [`ErrorKind::Archive`] if it is not there.
     pub fn file(&self, name: &str) -> Result<Take<File>, ErrorKind> {
-        let missing = || self.strange(&format!("{name} is not in it"));
+        let missing = || self.strange(&format!("{name} is missing"));
         let (at, size) = *self.entries.get(name.trim_start_matches("./")).ok_or_else(missing)?;
         let mut file = File::open(&self.path).map_err(ErrorKind::io("open", &self.path))?;
         file.seek(SeekFrom::Start(at)).map_err(ErrorKind::io("read", &self.path))?;

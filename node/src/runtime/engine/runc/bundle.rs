@@ -1,5 +1,5 @@
-//! What runc is told of a container: Docker's defaults (`defaults.json`, as Docker 26 writes them), with what the image and the
-//! specification say. So that a container finds the same wherever it goes, and CRIU the same mounts.
+//! Writes a container's OCI bundle: Docker 26's defaults (`defaults.json`), completed from the image and the specification. A
+//! container thus has the same environment under both engines, and CRIU finds the same mounts.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -33,7 +33,7 @@ const PERIOD_US: u32 = 100_000;
 pub struct Bundle<'a> {
     pub deploy: &'a Deploy,
     pub image: &'a Run,
-    /// The container's folder: its `hosts`, `hostname` and `resolv.conf` are there.
+    /// The container's directory: its `hosts`, `hostname` and `resolv.conf` are there.
     pub directory: &'a Path,
     /// Its root file system, mounted.
     pub root: &'a Path,
@@ -123,7 +123,7 @@ impl Bundle<'_> {
         let command = given.or(self.image.cmd.as_ref()).into_iter().flatten();
         let all: Vec<String> = self.image.entrypoint.iter().flatten().chain(command).cloned().collect();
         if all.is_empty() {
-            return Err(ErrorKind::Unsupported("the image names no command, and none was given".into()));
+            return Err(ErrorKind::Unsupported("the image has no command, and none was given".into()));
         }
         Ok(all)
     }
@@ -187,7 +187,9 @@ fn user(root: &Path, named: &str) -> Result<User, ErrorKind> {
     let of = |all: &[Vec<String>], name: &str| {
         all.iter().find(|entry| entry[0] == name || entry.get(2).is_some_and(|id| id == name)).cloned()
     };
-    let unknown = |name: &str| ErrorKind::Unsupported(format!("the image runs as `{name}`, whom it does not know"));
+    let unknown = |name: &str| {
+        ErrorKind::Unsupported(format!("the image runs as `{name}`, a user or group that it does not define"))
+    };
     let user = if user.is_empty() { "0" } else { user };
     let known = of(&users, user);
     let uid =

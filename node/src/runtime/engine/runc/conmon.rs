@@ -1,5 +1,5 @@
-//! Conmon watches one container each: it has our OCI runtime create or restore it, keeps what it writes, and notes how it
-//! ended. It outlives this process.
+//! Starts conmon, which monitors one container: it calls our OCI runtime to create or restore it, writes its log, and records its
+//! exit code. Conmon outlives this process.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -16,13 +16,13 @@ use crate::runtime::{ErrorKind, oci_runtime};
 /// The pipe on which it answers is its third descriptor: the first ones it closes.
 const START: &str = r#"exec 3>&1 >/dev/null; exec "$@""#;
 
-/// What it keeps of a container's output; then it begins anew.
+/// What it keeps of a container's output; then it begins again.
 const LOG_MAX: &str = "16777216";
 
 /// Longer than what runc says when something goes wrong.
 const ANSWER_MAX: u64 = 64 << 10;
 
-/// In the container's folder, by conmon and runc: its first process, once there is one that runs.
+/// In the container's directory, by conmon and runc: its first process, once there is one that runs.
 pub const PID: &str = "pid";
 /// How it ended.
 pub const EXIT: &str = "exit";
@@ -45,7 +45,7 @@ pub struct Conmon {
 }
 
 impl Conmon {
-    /// Starts one for the container of this folder, which holds its `config.json`; `records` is where runc keeps what it
+    /// Starts one for the container of this directory, which holds its `config.json`; `records` is where runc keeps what it
     /// knows. The container is created, or, if it `waits`, restored when its images are here.
     ///
     /// # Errors
@@ -101,7 +101,7 @@ impl Conmon {
                 if let Some(errors) = self.process.stderr.take() {
                     let _ = errors.take(ANSWER_MAX).read_to_string(&mut said).await;
                 }
-                Err(refused(format!("conmon does not start it: {}", said.trim())))
+                Err(refused(format!("conmon failed to start the container: {}", said.trim())))
             }
         }
     }
@@ -127,14 +127,14 @@ fn leave_service(own_pid: &Path) -> std::io::Result<()> {
     })
 }
 
-/// Whether the folder's conmon runs. After a restart of the machine another process may have its number, even another conmon.
+/// Whether the directory's conmon runs. After a reboot another process may have its number, even another conmon.
 pub fn runs(directory: &Path) -> bool {
     let Ok(pid) = std::fs::read_to_string(directory.join(OWN_PID)) else { return false };
     let line = std::fs::read(format!("/proc/{}/cmdline", pid.trim())).unwrap_or_default();
     line.split(|byte| *byte == 0).any(|argument| Some(OsStr::from_bytes(argument)) == directory.file_name())
 }
 
-/// Until the folder's conmon has ended, as it does when its container has; not longer than `most`.
+/// Until the directory's conmon has ended, as it does when its container has; not longer than `most`.
 pub async fn ended(directory: &Path, most: Duration) -> bool {
     let ended = async {
         while runs(directory) {

@@ -33,7 +33,7 @@ const NOTING: Duration = Duration::from_secs(1);
 /// As often it is looked whether something has ended.
 pub(super) const LOOK: Duration = Duration::from_millis(5);
 
-/// The code of a container whose end nobody has seen, as after a restart of the machine.
+/// The code of a container whose end nobody has seen, as after a reboot.
 pub(super) const UNSEEN: i64 = 255;
 
 pub(super) const CONTAINER: &str = "container.json";
@@ -106,7 +106,7 @@ impl Runc {
         clear(&directory)?;
         for name in ["upper", "work", "rootfs", "volumes"] {
             let path = directory.join(name);
-            fs::create_dir_all(&path).map_err(ErrorKind::io("make", &path))?;
+            fs::create_dir_all(&path).map_err(ErrorKind::io("create", &path))?;
         }
         let declared = image.run.volumes.iter().flat_map(|volumes| volumes.keys());
         let named: BTreeSet<&String> = declared.chain(&spec.deploy.volumes).collect();
@@ -137,20 +137,20 @@ impl Runc {
 pub(super) fn tidy(containers: &Path) -> Result<(), ErrorKind> {
     for directory in list_dir(containers)?.into_iter().filter(|directory| !directory.join(CONTAINER).exists()) {
         if let Err(cause) = clear(&directory) {
-            tracing::warn!(%cause, "a container's folder stays");
+            tracing::warn!(%cause, "cannot remove a container's directory");
         }
     }
     Ok(())
 }
 
-/// Removes a container's folder, and first of all what says that there is a container.
+/// Removes a container's directory, and first of all what says that there is a container.
 pub(super) fn clear(directory: &Path) -> Result<(), ErrorKind> {
     let _ = fs::remove_file(directory.join(CONTAINER));
     mount::unmount(directory)?;
     mount::remove(directory)
 }
 
-/// Where a volume is in its container's folder.
+/// Where a volume is in its container's directory.
 fn volume(directory: &Path, number: usize) -> PathBuf {
     directory.join("volumes").join(number.to_string())
 }

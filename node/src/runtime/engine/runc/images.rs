@@ -1,15 +1,15 @@
-//! The images that a site without Docker has.
+//! The image store of the runc engine.
 //!
 //! ```text
-//! images/ID.json           the configuration, whose digest is the image's id; written last: its layers are here
-//! layers/DIGEST/           a layer, unpacked; several images may have it
-//! layers/DIGEST.tar.zst    what it came as: other sites check its digest, which no unpacked layer gives
-//! names.json               what operators call them
+//! images/ID.json           the configuration, whose digest is the image's id; written after its layers
+//! layers/DIGEST/           an unpacked layer, shared between images
+//! layers/DIGEST.tar.zst    its original archive: other sites verify the digest, which unpacking loses
+//! names.json               the images' tags
 //! ```
 //!
-//! Names of layers are cut in half: 127 of them must fit into the one page that the kernel takes for a mount's options.
+//! Layer digests are cut in half, because 127 of them must fit into the one page that the kernel allows for mount options.
 //!
-//! An image stays for its next container until the disk is full: then all go that have neither a name nor a container.
+//! Images stay until the disk is full. Then all are removed that have neither a tag nor a container.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -69,7 +69,7 @@ pub struct Run {
     pub cmd: Option<Vec<String>>,
     /// Where it starts.
     pub working_dir: Option<String>,
-    /// Folders that are volumes.
+    /// Directories that are volumes.
     pub volumes: Option<BTreeMap<String, IgnoredAny>>,
     /// What asks it to end.
     pub stop_signal: Option<String>,
@@ -81,14 +81,14 @@ struct Layers {
 }
 
 impl Images {
-    /// Those below a folder.
+    /// Those below a directory.
     ///
     /// # Errors
     /// [`ErrorKind::Io`].
     pub fn open(root: PathBuf) -> Result<Self, ErrorKind> {
         for directory in ["images", "layers"] {
             let directory = root.join(directory);
-            fs::create_dir_all(&directory).map_err(ErrorKind::io("make", &directory))?;
+            fs::create_dir_all(&directory).map_err(ErrorKind::io("create", &directory))?;
         }
         Ok(Self { root, loading: Arc::default() })
     }
@@ -125,7 +125,7 @@ impl Images {
     /// [`ErrorKind::Io`].
     pub fn all(&self) -> Result<Vec<Layered>, ErrorKind> {
         let directory = self.root.join("images");
-        let files = fs::read_dir(&directory).map_err(ErrorKind::io("look into", &directory))?.flatten();
+        let files = fs::read_dir(&directory).map_err(ErrorKind::io("list", &directory))?.flatten();
         let ids = files.filter_map(|file| file.file_name().to_str()?.strip_suffix(".json")?.parse().ok());
         ids.map(|image| Ok(Layered { image, layers: self.get(image)?.digests().collect() })).collect()
     }
@@ -135,13 +135,12 @@ impl Images {
     /// # Errors
     /// [`ErrorKind::ImageAbsent`], [`ErrorKind::Io`].
     pub fn size(&self, image: ImageId) -> Result<u64, ErrorKind> {
-        let size =
-            |layer: &PathBuf| fs::metadata(layer).map(|meta| meta.len()).map_err(ErrorKind::io("look at", layer));
+        let size = |layer: &PathBuf| fs::metadata(layer).map(|meta| meta.len()).map_err(ErrorKind::io("stat", layer));
         self.get(image)?.digests().map(|layer| size(&self.packed(&short(layer)))).sum()
     }
 
     /// Where layers are unpacked, and the names of an image's, the highest first. One that is there twice hides the lower of
-    /// the two, and is named once: overlayfs refuses the same folder twice.
+    /// the two, and is named once: overlayfs refuses the same directory twice.
     #[must_use]
     pub fn folders(&self, image: &Image) -> (PathBuf, Vec<String>) {
         let mut seen = BTreeSet::new();
@@ -150,12 +149,12 @@ impl Images {
         (self.root.join("layers"), layers.collect())
     }
 
-    /// Writes an image into a folder, as [`image`] says.
+    /// Writes an image into a directory, as [`image`] says.
     ///
     /// # Errors
     /// [`ErrorKind::ImageAbsent`], [`ErrorKind::DiskFull`], [`ErrorKind::Io`].
     pub fn save(&self, image: ImageId, dir: &Path) -> Result<(), ErrorKind> {
-        fs::create_dir_all(dir).map_err(ErrorKind::io("make", dir))?;
+        fs::create_dir_all(dir).map_err(ErrorKind::io("create", dir))?;
         for layer in self.get(image)?.digests() {
             let (packed, path) = (self.packed(&short(layer)), dir.join(layer.to_string()));
             if path.exists() {
@@ -173,7 +172,7 @@ impl Images {
         fs::copy(&config, dir.join(image.to_string())).map(drop).map_err(ErrorKind::io("copy", &config))
     }
 
-    /// Takes an image in from such a folder; layers that are here already may lack.
+    /// Takes an image in from such a directory; layers that are here already may lack.
     ///
     /// # Errors
     /// [`ErrorKind::WrongImage`], [`ErrorKind::DiskFull`], [`ErrorKind::Io`].
@@ -191,7 +190,7 @@ impl Images {
             let path = dir.join(layer.to_string());
             let open = || {
                 let file = File::open(&path).map_err(|error| wrong(format!("layer {}: {error}", layer.short())))?;
-                let size = file.metadata().map_err(ErrorKind::io("look at", &path))?.len();
+                let size = file.metadata().map_err(ErrorKind::io("stat", &path))?.len();
                 Ok(file.take(size))
             };
             self.keep_layer(*layer, &layers, open, wrong)?;
@@ -215,7 +214,7 @@ impl Images {
         let layers: Vec<LayerId> = image.digests().collect();
         let same = layers.len() == archive.layers.len() && layers.len() == image.rootfs.diff_ids.len();
         if !same || layers.len() > LAYERS_MAX {
-            return Err(archive.strange("its configuration has other layers, or too many"));
+            return Err(archive.strange("its configuration lists different layers, or too many"));
         }
         for (layer, file) in layers.iter().zip(&archive.layers) {
             let wrong = |why: String| archive.strange(&format!("{file}: {why}"));
@@ -261,11 +260,11 @@ impl Images {
         let (new, keep) = (layers.join("new"), layers.join("new.tar.zst"));
         // Of an earlier try.
         let _ = fs::remove_dir_all(&new);
-        fs::create_dir(&new).map_err(ErrorKind::io("make", &new))?;
-        let kept = File::create(&keep).map_err(ErrorKind::io("make", &keep))?;
+        fs::create_dir(&new).map_err(ErrorKind::io("create", &new))?;
+        let kept = File::create(&keep).map_err(ErrorKind::io("create", &keep))?;
         let refused = match layer::unpack(packed, &new, BufWriter::new(kept), (free - SPACE) / 2) {
             Ok(found) if found == layer.0 => None,
-            Ok(_) => Some(wrong("it is not the layer that the configuration names".into())),
+            Ok(_) => Some(wrong("its digest differs from the one in the configuration".into())),
             Err(error) => Some(wrong(error.to_string())),
         };
         if let Some(refused) = refused {
@@ -276,7 +275,7 @@ impl Images {
         sync(&[layers])?;
         fs::rename(&keep, self.packed(&name))
             .and_then(|()| fs::rename(&new, &directory))
-            .map_err(ErrorKind::io("keep", &directory))
+            .map_err(ErrorKind::io("store", &directory))
     }
 
     /// Removes images that nobody needs, and all layers that are no image's but for those of one that is `coming`.
@@ -287,7 +286,7 @@ impl Images {
         for Layered { image, layers } in self.all()? {
             let config = self.config(image);
             let asked =
-                fs::metadata(&config).and_then(|meta| meta.modified()).map_err(ErrorKind::io("look at", &config))?;
+                fs::metadata(&config).and_then(|meta| meta.modified()).map_err(ErrorKind::io("stat", &config))?;
             if needed.contains(&image) || asked.elapsed().is_ok_and(|since| since < WANTED) {
                 kept.extend(layers.into_iter().map(short));
             } else {

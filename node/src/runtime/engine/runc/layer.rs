@@ -1,5 +1,5 @@
-//! One layer of an image, unpacked as overlayfs wants it: what a layer takes away from those below is a device 0:0 of that
-//! name, and a folder that hides the one below says so in an attribute.
+//! Unpacks an image layer for overlayfs: a whiteout becomes a character device 0:0, and an opaque directory gets an extended
+//! attribute.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -18,11 +18,11 @@ const HIDES: &str = ".wh..wh..opq";
 /// More files than any image has; each takes an inode.
 const ENTRIES_MAX: usize = 2_000_000;
 
-/// Unpacks a layer into a folder that is empty, and writes the tar file itself, compressed, to `keep`; the SHA-256 of the
+/// Unpacks a layer into a directory that is empty, and writes the tar file itself, compressed, to `keep`; the SHA-256 of the
 /// uncompressed tar file, which names the layer.
 ///
 /// # Errors
-/// If it is no layer, leaves its folder, or has `most` bytes or more: a few bytes can become any number.
+/// If it is no layer, leaves its directory, or has `most` bytes or more: a few bytes can become any number.
 pub fn unpack(packed: impl Read, into: &Path, keep: impl Write, most: u64) -> io::Result<[u8; 32]> {
     let mut keep = zstd::Encoder::new(keep, 1)?;
     let mut read = Tee { from: plain(packed)?.take(most), hash: Sha256::new(), copy: &mut keep };
@@ -77,7 +77,7 @@ fn put<R: Read>(mut entry: Entry<'_, R>, into: &Path) -> io::Result<()> {
         EntryType::Block => SFlag::S_IFBLK,
         EntryType::Fifo => SFlag::S_IFIFO,
         _ => {
-            // False for what would leave the folder, as `..` does.
+            // False for what would leave the directory, as `..` does.
             return if entry.unpack_in(into)? { Ok(()) } else { Err(leaves(&path)) };
         }
     };
@@ -94,7 +94,7 @@ fn make(at: &Path, kind: SFlag, mode: u32, device: u64) -> io::Result<()> {
     Ok(mknod(at, kind, Mode::from_bits_truncate(mode), device)?)
 }
 
-/// A folder of the layer, made if it is not there. A link on the way could lead anywhere.
+/// A directory of the layer, made if it is not there. A link on the way could lead anywhere.
 fn inside(root: &Path, directory: Option<&Path>) -> io::Result<PathBuf> {
     let mut at = root.to_owned();
     for part in directory.into_iter().flat_map(Path::components) {
@@ -114,7 +114,7 @@ fn inside(root: &Path, directory: Option<&Path>) -> io::Result<PathBuf> {
 }
 
 fn leaves(path: &Path) -> io::Error {
-    io::Error::other(format!("{} leads out of the layer", path.display()))
+    io::Error::other(format!("{} points outside the layer", path.display()))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What a container has written, from the file that conmon keeps.
+//! Streams a container's output from conmon's log file.
 
 use std::collections::VecDeque;
 use std::io;

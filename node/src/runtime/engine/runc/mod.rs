@@ -1,16 +1,16 @@
-//! Containers without a daemon: runc runs them, and a small process each, conmon, looks after them. Both are told by files, and
-//! all of them outlive this process.
+//! The engine without a daemon: runc runs each container, and one conmon process monitors it. All state is in files, and the
+//! containers outlive this process.
 //!
 //! ```text
-//! engine/runc/        images.rs says what is in it, and:
+//! engine/runc/        the image store (images.rs), and:
 //!   containers/MESH/ID/
-//!     container.json               what it is; there as long as the container is
-//!     upper, work, rootfs          its writable layer, and all of its layers, mounted while it runs
+//!     container.json               the container's record; exists as long as the container does
+//!     upper, work, rootfs          its writable layer, and the overlay of all layers, mounted while it runs
 //!     volumes/N                    its volumes
-//!     config.json, hosts, ...      the bundle, made anew for each start: bundle.rs
+//!     config.json, hosts, ...      the OCI bundle, rewritten for each start: bundle.rs
 //!     pid, exit, log               of its last run: conmon.rs
-//!     ran                          how the run before ended, if there was one
-//! run/runc/ID/                     what runc knows of it while it runs, in memory
+//!     ran                          the exit code of the run before, if there was one
+//! run/runc/ID/                     runc's own state while the container runs, on tmpfs
 //! ```
 
 pub(in crate::runtime) mod apparmor;
@@ -69,7 +69,7 @@ const ADOPTING: Duration = Duration::from_secs(12);
 pub struct Runc {
     config: Config,
     images: Images,
-    /// The containers' folders.
+    /// The containers' directories.
     containers: PathBuf,
     /// Runc's records.
     records: PathBuf,
@@ -89,7 +89,7 @@ impl Runc {
             .recursive(true)
             .mode(0o700)
             .create(&containers)
-            .map_err(ErrorKind::io("make", &containers))?;
+            .map_err(ErrorKind::io("create", &containers))?;
         let all = containers.clone();
         on_thread(move || tidy(&all)).await?;
         network::open(config.range).await?;
@@ -119,7 +119,7 @@ impl Runc {
             return Err(ErrorKind::Unsupported("GPUs need the engine `docker`".into()));
         }
         if !self.config.range.admits(deploy.address.0) {
-            let reason = format!("not an address for containers in {}", self.config.range);
+            let reason = format!("not a container address in {}", self.config.range);
             return Err(ErrorKind::Route { address: deploy.address, reason });
         }
         for other in self.all().await?.iter().filter_map(|other| other.spec().ok()) {
@@ -145,7 +145,7 @@ impl Runc {
             let (image, work_dir) =
                 (engine.images.get(spec.image.id)?, WorkDir::of(&engine.config.run, spec.deploy.container));
             mount::mount(&directory, &engine.images.folders(&image))?;
-            fs::create_dir_all(&engine.records).map_err(ErrorKind::io("make", &engine.records))?;
+            fs::create_dir_all(&engine.records).map_err(ErrorKind::io("create", &engine.records))?;
             let bundle = Bundle {
                 deploy: &spec.deploy,
                 image: &image.run,
@@ -178,7 +178,7 @@ impl Runc {
         if !conmon::ended(&directory, scaled(GRACE)).await {
             return Err(ErrorKind::Program {
                 program: "conmon",
-                reason: format!("it does not end, at {}", directory.display()),
+                reason: format!("it does not exit, in {}", directory.display()),
             });
         }
         network::unplug(number(id)?).await?;
@@ -300,7 +300,7 @@ impl Engine for Runc {
         }
         // What holds no container is cleared away there when the site starts.
         let directory =
-            tempfile::tempdir_in(&self.containers).map_err(ErrorKind::io("make a folder in", &self.containers))?;
+            tempfile::tempdir_in(&self.containers).map_err(ErrorKind::io("create a directory in", &self.containers))?;
         let archive = directory.path().join("image.tar");
         pull::pull(reference, directory.path(), &archive).await?;
         Ok(self.add_image(archive, Some(reference.to_owned())).await?.0)
@@ -369,7 +369,7 @@ impl Engine for Runc {
         let sync =
             move || File::open(&directory).and_then(|open| open.sync_all()).map_err(ErrorKind::io("sync", &directory));
         if let Err(cause) = on_thread(sync).await {
-            tracing::warn!(container = id, %cause, "a loss of power may undo what a container has done");
+            tracing::warn!(container = id, %cause, "cannot sync the container's directory: after a power loss it may resume at its source");
         }
     }
 
@@ -461,7 +461,7 @@ mod tests {
     use crate::runtime::spec::tests::spec;
     use crate::runtime::testing::RANGE;
 
-    /// A container's folder, as `make` leaves it.
+    /// A container's directory, as `make` leaves it.
     pub fn made(directory: &Path, spec: &Spec) {
         fs::create_dir_all(directory).unwrap();
         let container = Container {

@@ -1,4 +1,4 @@
-//! A container's root file system: the layers of its image, below them all that is its own.
+//! Mounts a container's root file system, an overlay of its writable layer on the image's layers, and fills its volumes.
 
 use std::fs::{self, File};
 use std::io;
@@ -19,7 +19,7 @@ const POINTS: &str = "points";
 const POINT_FOLDERS: [&str; 5] = ["dev/pts", "dev/shm", "etc", "proc", "sys"];
 const POINT_FILES: [&str; 5] = [".dockerenv", "dev/console", "etc/hosts", "etc/hostname", "etc/resolv.conf"];
 
-/// Mounts the root file system of the container in this folder, unless it is; `layers` is where those of its image are, and
+/// Mounts the root file system of the container in this directory, unless it is; `layers` is where those of its image are, and
 /// their names, the highest first.
 pub fn mount(directory: &Path, (layers, names): &(PathBuf, Vec<String>)) -> Result<(), ErrorKind> {
     let target = directory.join("rootfs");
@@ -27,14 +27,14 @@ pub fn mount(directory: &Path, (layers, names): &(PathBuf, Vec<String>)) -> Resu
     if is_mounted(&target).map_err(failed)? {
         return Ok(());
     }
-    make_points(&layers.join(POINTS)).map_err(ErrorKind::io("make", layers))?;
+    make_points(&layers.join(POINTS)).map_err(ErrorKind::io("create", layers))?;
     let lower = [POINTS.to_owned()].iter().chain(names).cloned().collect::<Vec<_>>().join(":");
     let own = |name| directory.join(name).display().to_string();
     // With either feature the writable layer would refer to the image's files, and could not travel. Kernels differ in
     // their defaults.
     let options =
         format!("metacopy=off,redirect_dir=off,lowerdir={lower},upperdir={},workdir={}", own("upper"), own("work"));
-    // The names are short because they are relative: to a folder that is this thread's alone.
+    // The names are short because they are relative: to a directory that is this thread's alone.
     let at = layers.clone();
     let mount = std::thread::spawn(move || {
         unshare(CloneFlags::CLONE_FS)?;
@@ -55,13 +55,13 @@ pub fn unmount(directory: &Path) -> Result<(), ErrorKind> {
 
 /// Makes a volume, with what the image has in its place.
 pub fn fill(directory: &Path, at: &str, volume: &Path) -> Result<(), ErrorKind> {
-    fs::create_dir_all(volume).map_err(ErrorKind::io("make", volume))?;
+    fs::create_dir_all(volume).map_err(ErrorKind::io("create", volume))?;
     let inside = open_inside(&directory.join("rootfs"), at.trim_start_matches('/'));
     let Some(from) = inside.ok().filter(|file| file.metadata().is_ok_and(|meta| meta.is_dir())) else { return Ok(()) };
     copy(&from, volume).map_err(ErrorKind::io("fill", volume))
 }
 
-/// Removes a folder, if it is there. By a program: `remove_dir_all` calls itself for each folder in a folder, and a
+/// Removes a directory, if it is there. By a program: `remove_dir_all` calls itself for each directory in a directory, and a
 /// container can make more of them than its stack holds.
 pub fn remove(directory: &Path) -> Result<(), ErrorKind> {
     run(Command::new("rm").args(["-rf", "--"]).arg(directory)).map_err(ErrorKind::io("remove", directory))

@@ -1,7 +1,6 @@
-//! The mesh's bridge on a site without Docker, each container's cable to it, and its published ports.
+//! Networking of the runc engine: the mesh's bridge, a veth pair for each container, and DNAT for its published ports.
 //!
-//! A container's network is made when there is a process in it, and goes with its last one: nothing is left to clear away
-//! after a restart.
+//! A container's network namespace exists only while it has a process, so a reboot leaves nothing to clean up.
 
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -20,17 +19,17 @@ use crate::runtime::{ErrorKind, Port};
 /// The container's end of its veth pair.
 const PEER: &str = "eth0";
 
-/// Lets packets for containers through where there is no chain for what operators want.
+/// The chain for the mesh's accept rules: without Docker there is no `DOCKER-USER`.
 const CHAIN: &str = "FORWARD";
 
-/// The bridge is there, with the mesh's range, and the firewall lets it through; safe to repeat.
+/// Creates the bridge with the mesh's range, and opens the firewall for it. Idempotent.
 pub async fn open(range: Range) -> Result<(), ErrorKind> {
     let exists = interface(BRIDGE).exists();
     netlink::session(None, async move |handle| set_up_bridge(&handle, range, exists).await).await?;
     setup::configure_host(range, CHAIN).await
 }
 
-/// Connects the network that a process is in, unless that is done.
+/// Connects the network namespace of the process `pid` to the bridge. Idempotent.
 pub async fn plug(
     container: ContainerId,
     address: Address,

@@ -1,5 +1,5 @@
-//! Images from registries, by skopeo: it finds an operator's credentials, mirrors and certificates where all tools for
-//! containers do (containers-registries.conf(5), containers-auth.json(5)).
+//! Pulls images from registries with skopeo, which finds credentials, mirrors and certificates in the standard places
+//! (containers-registries.conf(5), containers-auth.json(5)).
 
 use std::io;
 use std::path::Path;
@@ -14,7 +14,7 @@ const RETRIES: &str = "3";
 
 /// Only this needs it.
 const MISSING: &str =
-    "it is not installed, and fetches images: apt-get install skopeo, or load the image from an archive";
+    "it is needed to pull images, and is not installed: apt-get install skopeo, or load the image from an archive";
 
 /// Writes an image into an archive, as Docker saves them. `beside` is where it keeps what is on its way.
 ///
@@ -35,7 +35,7 @@ pub async fn pull(reference: &str, beside: &Path, archive: &Path) -> Result<(), 
 
 /// The last thing that skopeo says, without time and level.
 fn why(said: &str) -> String {
-    let last = said.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("skopeo does not say why");
+    let last = said.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("skopeo gave no reason");
     last.split_once(" msg=").map_or(last, |(_, message)| message.trim_matches('"')).to_owned()
 }
 
@@ -48,6 +48,6 @@ mod tests {
         let said = "time=\"2026-12-17T20:00:00Z\" level=fatal msg=\"initializing source: connection refused\"\n\n";
         assert_eq!(why(said), "initializing source: connection refused");
         assert_eq!(why("killed\n"), "killed");
-        assert_eq!(why(""), "skopeo does not say why");
+        assert_eq!(why(""), "skopeo gave no reason");
     }
 }

@@ -1,4 +1,4 @@
-//! What tests of this engine share. They run as root.
+//! Helpers for this engine's tests: a private mount namespace, and a simulated power loss. They need root.
 
 use std::fs::{self, File};
 use std::path::Path;

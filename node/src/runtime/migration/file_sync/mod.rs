@@ -1,16 +1,16 @@
-//! A container's files on their way, below any engine: its writable layer and its volumes, each a tree of its own. While the
-//! container runs, its target is kept up to date; when it stands, only the last changes are left.
+//! Synchronises a container's writable layer and volumes, each as a tree of its own. The target is kept up to date while the
+//! container runs, so only the last changes remain for the downtime.
 //!
 //! ```text
 //! source                                        target
-//! Outgoing::add ◄──── a stream a tree ────────► Incoming::start
-//!   rounds, until the container is to stand       settled: little changed in the last round, and all is on disk
-//! Outgoing::stop: one more round                  go_on: the layer's overlay is mounted by now
-//! Still::collect: files-N                         Incoming::stop, apply: files-N
+//! Outgoing::add ◄─── one stream per tree ─────► Incoming::start
+//!   rounds, until the freeze                      settled: the last round was small, and all is on disk
+//! Outgoing::stop: one more round                  go_on: the layer's overlay is mounted
+//! FinalSync::collect: files-N                     Incoming::stop, apply: files-N
 //! ```
 //!
-//! The first byte on a stream says which tree it is about: 0 is the layer, N the Nth volume. [`LOG`] asks for what the
-//! container has written to its output instead, see [`replay`].
+//! The first byte on a stream selects the tree: 0 is the layer, N the Nth volume. [`LOG`] selects the container's log instead; see
+//! [`transfer`](crate::runtime::logs::transfer).
 //!
 //! All calls block.
 
@@ -28,7 +28,7 @@ pub use target::{Incoming, Settling, Syncing, apply, follow_log};
 /// In place of a tree's number.
 const LOG: u8 = u8::MAX;
 
-/// Where a tree lies on this machine.
+/// The root of a tree to synchronise.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SyncRoot {
     /// Its root; of an overlay the upper directory.

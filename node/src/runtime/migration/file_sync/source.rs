@@ -34,10 +34,10 @@ const LAST_ROUND: Duration = Duration::from_secs(10);
 /// Whoever opens a stream says at once what it is about.
 const OPENING: Duration = Duration::from_secs(5);
 
-/// What may travel while the container stands, if nothing of it came ahead: half a second at 1 Gbit/s.
+/// What may travel while the container is frozen, if nothing of it came ahead: half a second at 1 Gbit/s.
 pub(super) const WHOLE_MAX: u64 = 64 << 20;
 
-/// The trees of a running container, and its log, that are sent ahead.
+/// The trees of a running container, and its log, that are pre-copied.
 #[derive(Debug, Default)]
 pub struct Outgoing(Vec<Sending>);
 
@@ -59,7 +59,7 @@ enum Kept {
     Log(Follower),
 }
 
-/// A tree whose container is about to stand.
+/// A tree of which only the changes up to the freeze remain to be sent.
 pub struct FinalSync {
     root: SyncRoot,
     scanner: Scanner,
@@ -86,7 +86,7 @@ impl Outgoing {
             thread::Builder::new().name("files-source".into()).spawn(send)?;
             Ok((ours, Sending { stop, ended, stream }))
         };
-        let (ours, sending) = make().map_err(ErrorKind::io("make a socket for files of", Path::new("/proc")))?;
+        let (ours, sending) = make().map_err(ErrorKind::io("create a socket for files of", Path::new("/proc")))?;
         // Those of earlier attempts have ended.
         self.0.retain(|earlier| matches!(earlier.ended.try_recv(), Err(TryRecvError::Empty)));
         self.0.push(sending);
@@ -111,8 +111,8 @@ impl Outgoing {
                 Ok(Ok(Kept::Tree { index, scanner, base })) => trees[index] = Some((scanner, base)),
                 Ok(Ok(Kept::Log(sent))) => log = sent,
                 Ok(Err(SessionError::Layer(error))) => return Err(error.into()),
-                Ok(Err(error)) => tracing::info!(error = chain(&error), "files were not sent ahead"),
-                Err(_) => return Err(ErrorKind::Files("they change faster than they travel".into())),
+                Ok(Err(error)) => tracing::info!(error = chain(&error), "file sync failed before the freeze"),
+                Err(_) => return Err(ErrorKind::Files("the files change faster than they can be sent".into())),
             }
         }
         let still = trees.into_iter().zip(roots).map(|(kept, root)| match kept {
@@ -162,7 +162,7 @@ fn send(
         is_last = match stop.recv_timeout(pause) {
             Err(RecvTimeoutError::Timeout) => false,
             Ok(()) => true,
-            Err(RecvTimeoutError::Disconnected) => return Err(SessionError::Broken("it is not sent any more")),
+            Err(RecvTimeoutError::Disconnected) => return Err(SessionError::Broken("the transfer was cancelled")),
         };
     }
 }
@@ -173,12 +173,14 @@ impl FinalSync {
         let mut scanner = Scanner::open(&root.path, root.form, Limits::default())?;
         let data = scanner.scan(Moment::Running)?.tree.data();
         if data > WHOLE_MAX {
-            return Err(ErrorKind::Files(format!("{data} bytes did not come ahead, and would stop it for long")));
+            return Err(ErrorKind::Files(format!(
+                "{data} bytes were not sent before the freeze, which would make the downtime too long"
+            )));
         }
         Ok(Self { root, scanner, base: None })
     }
 
-    /// Writes what its target lacks, now that the container stands, and says what that took.
+    /// Writes what its target lacks, now that the container is frozen, and says what that took.
     ///
     /// # Errors
     /// [`ErrorKind::Layer`], [`ErrorKind::Session`].
@@ -186,7 +188,7 @@ impl FinalSync {
         let began = Instant::now();
         let scanned = self.scanner.scan(Moment::Stopped)?;
         let scan_us = micros(began);
-        let file = File::create(into).map_err(ErrorKind::io("make", into))?;
+        let file = File::create(into).map_err(ErrorKind::io("create", into))?;
         let sent = changes(self.base.as_ref(), &self.scanner, &scanned.tree, BufWriter::with_capacity(1 << 20, file))?;
         let (path, read) = (self.root.path.display(), scanned.bytes_read);
         tracing::info!(%path, scan_us, all_us = micros(began), read, sent.changes, sent.bytes, "files.collected");

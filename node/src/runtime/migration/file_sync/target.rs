@@ -175,7 +175,7 @@ impl Receiving {
                 let ended = stream.and_then(|stream| follow(&stream, &mut receiver, &count, &mut settle, &mounted));
                 match (ended, &settle) {
                     (Err(SessionError::Lost(error)), Some(_)) if !talk.is_down() => {
-                        tracing::debug!(index, %error, "files.again");
+                        tracing::debug!(index, %error, "files.reconnect");
                         thread::sleep(AGAIN);
                     }
                     (Err(SessionError::Layer(error)), Some(settle)) => {
@@ -238,7 +238,7 @@ impl Syncing {
     /// # Errors
     /// [`ErrorKind::Layer`]: nothing of the container may run here.
     pub fn wait(self) -> Result<(), ErrorKind> {
-        let lost = |_| ErrorKind::Files("they may not be on disk".into());
+        let lost = |_| ErrorKind::Files("the files may not be on disk".into());
         self.0.into_iter().try_for_each(|synced| Ok(synced.recv().map_err(lost)??))
     }
 }
