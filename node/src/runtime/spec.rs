@@ -1,10 +1,5 @@
 //! A container's specification: everything that it is created from, at its first site and at every later one.
 
-use std::fs::File;
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
-use std::path::Path;
-
 use godwit_protocol::container::{Image, Kind};
 use godwit_protocol::{Address, Bytes, ContainerId, MilliCpu};
 use serde::{Deserialize, Serialize};

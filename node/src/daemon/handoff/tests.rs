@@ -6,10 +6,7 @@ use super::streams::Which;
 use super::*;
 use crate::chunks::PartKey;
 use crate::runtime::traits::{ImageOps, StateOps};
-use crate::runtime::{
-    self, Answer, Check, Deploy, Deployed, Description, ErrorKind, Filled, Frozen, Layered, ListedContainer, LogStream,
-    Logs, NextHop, Resumed, State, Usage,
-};
+use crate::runtime::{self, Answer, Deploy, Description, ErrorKind, Filled, Frozen, Layered, Resumed, State};
 use futures::FutureExt;
 use godwit_net::testing::{Site, TCP, pair, soon};
 use godwit_protocol::container::Image;

@@ -1,34 +1,30 @@
 //! Freezes a container at its source, and writes its checkpoint directory.
 
 use std::fs::File;
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Instant;
 
 use godwit_checkpoint::criu::{Dump, packed};
 use godwit_checkpoint::precopy;
 use godwit_oci::external::left_out;
-use godwit_protocol::container::{Kind, Mode};
-use godwit_protocol::{Address, ContainerId, Millis};
+use godwit_protocol::container::Kind;
+use godwit_protocol::{ContainerId, Millis};
 use oci_spec::runtime::Spec as Bundle;
-use serde::{Deserialize, Serialize};
 
 use super::checkpoint_dir::{self, CheckpointInfo, IMAGES};
 use super::source::{FreezeRecord, Precopy};
 use super::{Containers, millis};
 use crate::error::chain;
 use crate::runtime::blocking::on_thread;
-use crate::runtime::disk::{free_bytes, read_json, write_json};
+use crate::runtime::disk::free_bytes;
 use crate::runtime::engine::{Container, Engine};
 use crate::runtime::logs::Follower;
 use crate::runtime::migration::dump::{self, PreparedDump};
 use crate::runtime::migration::file_sync::FinalSync;
 use crate::runtime::migration::preflight::{self, CheckedFiles};
 use crate::runtime::migration::process::Init;
-use crate::runtime::migration::work_dir::WorkDir;
 use crate::runtime::network::syn_hold;
-use crate::runtime::{Deploy, ErrorKind, Frozen, NextHop, Resumed, Spec, State};
+use crate::runtime::{Deploy, ErrorKind, Frozen, Spec, State};
 
 /// CRIU's ghost limit: deleted files that are still open are included in the images up to this size.
 const GHOST_MAX: u32 = 256 << 20;
@@ -328,7 +324,6 @@ mod tests {
     use super::*;
     use crate::runtime::containers::testing::containers;
     use crate::runtime::spec::tests::spec;
-    use std::fs;
     use std::io::{BufRead, BufReader, Write};
     use std::process::{Command, Stdio};
 

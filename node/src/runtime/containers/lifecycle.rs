@@ -13,8 +13,8 @@ use crate::monitor::milli_cpu;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::disk::tree_size;
 use crate::runtime::engine::{Container, Engine};
+use crate::runtime::migration::preflight;
 use crate::runtime::migration::process::Init;
-use crate::runtime::migration::{dump, preflight};
 use crate::runtime::{
     Deploy, Deployed, Description, Error, ErrorKind, ListedContainer, LogStream, Logs, NextHop, Spec, State, Usage,
 };

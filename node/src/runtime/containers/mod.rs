@@ -14,35 +14,25 @@ mod target;
 mod testing;
 
 use std::collections::{HashMap, HashSet};
-use std::fs::{self, File};
+use std::fs;
 use std::future::Future;
-use std::io::{self, Read};
-use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use futures::future::BoxFuture;
 use godwit_checkpoint::criu::Criu;
 use godwit_deadline::scaled;
-use godwit_protocol::container::Mode;
-use godwit_protocol::{Address, ContainerId, ImageId, MeshId, Millis};
-use serde::de::DeserializeOwned;
+use godwit_protocol::{Address, ContainerId, Millis};
 
 use super::config::EngineKind;
 use super::engine::{Container, Engine};
 use super::migration::file_sync::{Incoming, Outgoing};
 use super::migration::work_dir::WorkDir;
-use super::network::tunnel::Tunnel;
-use super::network::{NextHop, Range, Routes};
-use super::{
-    Answer, Check, Deploy, Deployed, Description, Error, ErrorKind, Filled, Frozen, Layered, ListedContainer,
-    LogStream, Logs, Resumed, Spec, State, Usage, doctor,
-};
+use super::network::Routes;
+use super::{Error, ErrorKind};
 use pending_start::PendingStart;
 use source::Precopy;
 
-use super::blocking::{MOVE, QUICK, SLOW, TRANSFER, within};
+use super::blocking::{QUICK, SLOW, within};
 pub use super::config::Config;
 pub(crate) use freeze::SPACE as CHECKPOINT_SPACE;
 

@@ -1,30 +1,18 @@
 //! Implements the runtime's traits for [`Containers`]: gives each operation its name in errors, and its deadline.
 
-use std::collections::{HashMap, HashSet};
-use std::fs::{self, File};
-use std::future::Future;
-use std::io::{self, Read};
 use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::path::PathBuf;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
-use godwit_checkpoint::criu::Criu;
-use godwit_deadline::scaled;
 use godwit_protocol::container::Mode;
-use godwit_protocol::{Address, ContainerId, ImageId, MeshId, Millis};
-use serde::de::DeserializeOwned;
+use godwit_protocol::{Address, ContainerId, ImageId, Millis};
 
-use crate::runtime::config::EngineKind;
-use crate::runtime::engine::{Container, Engine};
-use crate::runtime::migration::file_sync::{Incoming, Outgoing};
-use crate::runtime::migration::work_dir::WorkDir;
-use crate::runtime::network::tunnel::Tunnel;
-use crate::runtime::network::{NextHop, Range, Routes};
+use crate::runtime::engine::Engine;
+use crate::runtime::network::NextHop;
 use crate::runtime::{
-    Answer, Check, Deploy, Deployed, Description, Error, ErrorKind, Filled, Frozen, Layered, ListedContainer,
-    LogStream, Logs, Resumed, Spec, State, Usage, doctor,
+    Answer, Check, Deploy, Deployed, Description, Filled, Frozen, Layered, ListedContainer, LogStream, Logs, Resumed,
+    Spec, State, Usage, doctor,
 };
 
 use super::Containers;

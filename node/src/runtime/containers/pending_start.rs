@@ -4,34 +4,27 @@
 //! work directory, as [`AWAITED`], and read from there.
 
 use std::fs;
-use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
-use godwit_checkpoint::criu::packed;
-use godwit_checkpoint::pages::{self, Connection};
 use godwit_checkpoint::precopy;
 use godwit_deadline::scaled;
 use godwit_oci::AWAITED;
-use godwit_oci::external::Seen;
 use godwit_oci::settings::Settings;
-use godwit_protocol::container::Kind;
-use godwit_protocol::{Bytes, ContainerId, Hash};
+use godwit_protocol::ContainerId;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::checkpoint_dir::{self, CheckpointInfo, IMAGES, JSON_MAX};
-use super::{Containers, millis, spec_dir};
+use super::Containers;
+use crate::runtime::ErrorKind;
 use crate::runtime::blocking::{QUICK, on_thread};
-use crate::runtime::disk::{self, read_at_most, read_json, write_json};
+use crate::runtime::disk::{self, read_json, write_json};
 use crate::runtime::engine::{Container, Engine, Starting};
 use crate::runtime::logs::transfer::{self, LiveImport, Replay};
-use crate::runtime::migration::file_sync::{self, Incoming, Syncing, follow_log};
-use crate::runtime::migration::restore::{PendingRestore, SourceEvent};
+use crate::runtime::migration::file_sync::Syncing;
+use crate::runtime::migration::restore::PendingRestore;
 use crate::runtime::migration::work_dir::WorkDir;
-use crate::runtime::{ErrorKind, Filled, Resumed, Spec, State};
 
 /// An engine whose container's runtime has ended clears its network away: a second, on a busy machine many.
 const ENDING: Duration = Duration::from_secs(30);
@@ -250,13 +243,14 @@ impl<E: Engine> Containers<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::runtime::State;
     use crate::runtime::containers::testing::containers;
     use crate::runtime::spec::tests::spec;
     use godwit_oci::link::{Link, Order, Said};
     use godwit_oci::{LOCK, SOCKET};
     use std::fs::File;
+    use std::path::PathBuf;
     use std::pin::pin;
-    use std::process::Command;
     use std::thread;
     use tokio::sync::oneshot;
 

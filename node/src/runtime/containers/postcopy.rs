@@ -1,34 +1,22 @@
 //! Post-copy at the target: waits until a restored container has all its pages, and pauses it while its source is unreachable.
 
 use std::fs;
-use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError};
-use std::time::{Duration, Instant};
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use godwit_checkpoint::criu::packed;
-use godwit_checkpoint::pages::{self, Connection};
-use godwit_checkpoint::precopy;
-use godwit_deadline::scaled;
-use godwit_oci::AWAITED;
 use godwit_oci::external::Seen;
-use godwit_oci::settings::Settings;
 use godwit_protocol::container::Kind;
 use godwit_protocol::{Bytes, ContainerId, Hash};
-use tokio::sync::Mutex;
-use tokio::time::timeout;
 
-use super::checkpoint_dir::{self, CheckpointInfo, IMAGES, JSON_MAX};
+use super::Containers;
+use super::checkpoint_dir::IMAGES;
 use super::pending_start::PendingStart;
-use super::{Containers, millis, spec_dir};
-use crate::runtime::blocking::{QUICK, on_thread};
-use crate::runtime::disk::{self, read_at_most, read_json, write_json};
-use crate::runtime::engine::{Container, Engine, Starting};
-use crate::runtime::migration::file_sync::{self, Incoming, Syncing, follow_log};
+use crate::runtime::blocking::on_thread;
+use crate::runtime::disk;
+use crate::runtime::engine::{Container, Engine};
 use crate::runtime::migration::restore::{PendingRestore, SourceEvent};
-use crate::runtime::migration::work_dir::WorkDir;
-use crate::runtime::{ErrorKind, Filled, Resumed, Spec, State};
+use crate::runtime::{ErrorKind, Filled, State};
 
 /// An engine that does not answer is asked again this often.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -169,13 +157,8 @@ mod tests {
     use super::*;
     use crate::runtime::containers::testing::containers;
     use crate::runtime::spec::tests::spec;
-    use godwit_oci::link::{Link, Order, Said};
-    use godwit_oci::{LOCK, SOCKET};
     use std::fs::File;
-    use std::pin::pin;
     use std::process::Command;
-    use std::thread;
-    use tokio::sync::oneshot;
 
     /// As root.
     #[tokio::test]

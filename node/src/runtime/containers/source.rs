@@ -5,29 +5,22 @@
 //! recorded in the work directory, as a [`FreezeRecord`], which takes precedence over the engine's answer.
 
 use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use godwit_checkpoint::criu::{Dump, packed};
 use godwit_checkpoint::precopy;
-use godwit_oci::external::left_out;
 use godwit_protocol::container::{Kind, Mode};
 use godwit_protocol::{Address, ContainerId, Millis};
-use oci_spec::runtime::Spec as Bundle;
 use serde::{Deserialize, Serialize};
 
-use super::checkpoint_dir::{self, CheckpointInfo, IMAGES};
 use super::{Containers, millis};
-use crate::error::chain;
 use crate::runtime::blocking::on_thread;
-use crate::runtime::disk::{free_bytes, read_json, write_json};
-use crate::runtime::engine::{Container, Engine};
-use crate::runtime::migration::dump::{self, PreparedDump};
+use crate::runtime::disk::{read_json, write_json};
+use crate::runtime::engine::Engine;
+use crate::runtime::migration::dump;
 use crate::runtime::migration::process::Init;
 use crate::runtime::migration::work_dir::WorkDir;
-use crate::runtime::network::syn_hold;
-use crate::runtime::{ErrorKind, Frozen, NextHop, Resumed, Spec, State};
+use crate::runtime::{ErrorKind, NextHop, Resumed, Spec, State};
 
 /// The state of a pre-copy from this site.
 pub(super) enum Precopy {
@@ -209,8 +202,6 @@ impl<E: Engine> Containers<E> {
 #[cfg(test)]
 mod tests {
     use std::fs;
-    use std::io::{BufRead, BufReader, Write};
-    use std::process::{Command, Stdio};
 
     use super::*;
     use crate::runtime::containers::testing::containers;

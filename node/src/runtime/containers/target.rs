@@ -5,33 +5,26 @@
 use std::fs;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::packed;
 use godwit_checkpoint::pages::{self, Connection};
 use godwit_checkpoint::precopy;
 use godwit_deadline::scaled;
-use godwit_oci::AWAITED;
-use godwit_oci::external::ContainerView;
-use godwit_oci::settings::Settings;
 use godwit_protocol::container::Kind;
 use godwit_protocol::{ContainerId, Millis};
-use tokio::sync::Mutex;
-use tokio::time::timeout;
 
-use super::checkpoint_dir::{self, CheckpointInfo, IMAGES, JSON_MAX};
+use super::checkpoint_dir::{self, CheckpointInfo, IMAGES};
 use super::pending_start::PendingStart;
 use super::{Containers, millis, spec_dir};
-use crate::runtime::blocking::{QUICK, on_thread};
-use crate::runtime::disk::{self, read_at_most, read_json, write_json};
-use crate::runtime::engine::{Container, Engine, Starting};
+use crate::runtime::blocking::on_thread;
+use crate::runtime::engine::{Container, Engine};
 use crate::runtime::logs::transfer::{self, LiveImport, Replay};
-use crate::runtime::migration::file_sync::{self, Incoming, Syncing, follow_log};
-use crate::runtime::migration::restore::{PendingRestore, SourceEvent};
+use crate::runtime::migration::file_sync::{Incoming, follow_log};
 use crate::runtime::migration::work_dir::WorkDir;
-use crate::runtime::{ErrorKind, Filled, Resumed, Spec, State};
+use crate::runtime::{ErrorKind, Resumed, Spec, State};
 
 /// The longest pre-copy: 16 GB at 1 Gbit/s, several times.
 const PRECOPY: Duration = Duration::from_secs(600);
@@ -386,14 +379,6 @@ impl<E: Engine> RestoreJob<E> {
 }
 #[cfg(test)]
 mod tests {
-    use std::fs::File;
-    use std::pin::pin;
-    use std::process::Command;
-    use std::thread;
-
-    use godwit_oci::link::{Link, RuntimeStatus, SiteCommand};
-    use godwit_oci::{LOCK, SOCKET};
-    use tokio::sync::oneshot;
 
     use super::*;
     use crate::runtime::containers::testing::containers;

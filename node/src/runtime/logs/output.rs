@@ -1,19 +1,14 @@
 //! Writes log lines from another site into the local engine's log, and waits until the engine has stored them. All calls block.
 
-use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
-use std::net::Shutdown;
-use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
-use std::sync::mpsc::{self, RecvTimeoutError};
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
+use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use godwit_deadline::scaled;
-use godwit_layer::SessionError;
 
 use super::{Follower, Logged, flush};
-use crate::runtime::{ErrorKind, logs};
 
 /// Between two looks whether an engine has written down what it was told.
 const WRITING: Duration = Duration::from_micros(500);

@@ -23,13 +23,13 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use godwit_deadline::scaled;
 use godwit_layer::SessionError;
 
 use super::output::{ENGINE_TIMEOUT, Output, last_of};
-use super::{Follower, Logged, flush};
+use super::{Follower, Logged};
 use crate::runtime::{ErrorKind, logs};
 
 /// Between two looks whether the container has written more.

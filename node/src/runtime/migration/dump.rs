@@ -5,11 +5,8 @@
 //!
 //! All calls block.
 
-use std::collections::BTreeSet;
-use std::fs::{self, DirEntry, File};
-use std::io;
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::fs::{self, File};
+use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::sync::Arc;
@@ -20,21 +17,16 @@ use godwit_checkpoint::criu::{Criu, Dump, Error, Tree};
 use godwit_checkpoint::pages::{Connection, Server, prefetch};
 use godwit_checkpoint::precopy;
 use godwit_deadline::scaled;
-use godwit_oci::external::ContainerView;
 use godwit_oci::{IPC, NAMESPACES};
-use godwit_protocol::Bytes;
 use godwit_protocol::container::Mode;
 use nix::libc;
 use nix::unistd::Pid;
-use procfs::process::Process;
-use serde::{Deserialize, Serialize};
 
 use super::helpers;
 use super::preflight::has_sysv_objects;
 use super::process::{Init, by_descriptor, descriptors, find};
 use super::work_dir::WorkDir;
 use crate::runtime::ErrorKind;
-use crate::runtime::blocking::in_namespace;
 
 /// A helper listens within milliseconds; on a machine that is busy with everything else, within seconds.
 const STARTING: Duration = Duration::from_secs(10);

@@ -6,30 +6,19 @@
 use std::collections::BTreeSet;
 use std::fs::{self, DirEntry, File};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
-use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use godwit_checkpoint::criu::holder::{Holder, Status};
-use godwit_checkpoint::criu::{Criu, Dump, Error, Tree};
-use godwit_checkpoint::pages::{Connection, Server, along};
-use godwit_checkpoint::precopy;
+use godwit_checkpoint::criu::Tree;
 use godwit_deadline::scaled;
+use godwit_oci::IPC;
 use godwit_oci::external::Seen;
-use godwit_oci::{IPC, NAMESPACES};
 use godwit_protocol::Bytes;
-use godwit_protocol::container::Mode;
 use nix::libc;
-use nix::unistd::Pid;
 use procfs::process::Process;
-use serde::{Deserialize, Serialize};
 
-use super::helpers;
 use super::process::{Init, by_descriptor, descriptors, find};
-use super::work_dir::WorkDir;
 use crate::runtime::ErrorKind;
 use crate::runtime::blocking::in_namespace;
 

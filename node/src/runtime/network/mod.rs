@@ -37,30 +37,17 @@ pub mod tunnel;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::path::Path;
-use std::process::Stdio;
+use std::net::Ipv4Addr;
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::TryStreamExt;
-use godwit_deadline::scaled;
-use godwit_protocol::{Address, MeshId};
-use nix::ifaddrs::InterfaceAddress;
-use nix::net::if_::InterfaceFlags;
-use nix::sys::socket::{
-    AddressFamily, LinkAddr, MsgFlags, SockFlag, SockType, SockaddrLike, SockaddrStorage, sendto, socket,
-};
+use godwit_protocol::Address;
+use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
 use rtnetlink::packet_route::address::AddressScope;
-use rtnetlink::packet_route::route::{
-    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
-};
-use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute};
+use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteType};
 use rtnetlink::{Handle, RouteMessageBuilder, packet_route};
 use serde::{Deserialize, Serialize};
-use tokio::io::AsyncWriteExt;
-use tokio::process::Command;
 use tokio::sync::Mutex;
 
 use super::Port;
@@ -381,13 +368,14 @@ async fn accept_any_source(handle: &Handle, range: Range, name: &str, index: u32
 
 #[cfg(test)]
 mod tests {
-    use std::net::{SocketAddr, UdpSocket};
+    use std::net::IpAddr;
+    use std::net::SocketAddr;
+    use std::path::Path;
+    use std::time::Duration;
 
-    use tun_rs::{DeviceBuilder, Layer};
-
-    use super::iptables::{DOCKER_CHAIN, chain_beside_docker, masquerade, run as iptables};
+    use super::iptables::masquerade;
     use super::*;
-    use crate::runtime::testing::{Namespace, RANGE, become_site, connect, in_namespace_of, inside, ip};
+    use crate::runtime::testing::{Namespace, RANGE, become_site, connect, ip};
 
     #[tokio::test]
     async fn an_address_outside_the_range_gets_no_route() {

@@ -36,7 +36,6 @@ use godwit_protocol::{Bytes, ContainerId, ImageId};
 use super::{Container, Engine, Starting, UsageCounters};
 use crate::runtime::blocking::{TRANSFER, on_thread};
 use crate::runtime::config::Config;
-use crate::runtime::disk::free_bytes;
 use crate::runtime::logs::flush;
 use crate::runtime::logs::output::Output;
 use crate::runtime::migration::work_dir::WorkDir;

@@ -1,31 +1,18 @@
 //! Creates and removes a container's directory, and derives the container's state from the files in it.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::io;
-use std::os::unix::fs::DirBuilderExt;
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use futures::stream::BoxStream;
 use godwit_deadline::scaled;
-use godwit_ledger::wal::replace;
-use godwit_protocol::{Address, Bytes, ContainerId, ImageId};
 use procfs::process::Process;
-use serde::{Deserialize, Serialize};
-use tokio::process::Command;
+use serde::Deserialize;
 
 use super::{Runc, conmon, mount};
-use crate::monitor::cgroup::Cgroup;
-use crate::runtime::blocking::on_thread;
-use crate::runtime::config::Config;
-use crate::runtime::disk::{list_dir, write_json, write_json_synced};
-use crate::runtime::engine::{Container, Engine, Starting, UsageCounters};
-use crate::runtime::logs::flush;
-use crate::runtime::logs::output::Output;
-use crate::runtime::migration::work_dir::WorkDir;
-use crate::runtime::{Deploy, ErrorKind, Layered, LogLine, Logs, Spec, State, oci_runtime};
+use crate::runtime::disk::{list_dir, write_json_synced};
+use crate::runtime::engine::Container;
+use crate::runtime::{ErrorKind, Spec, State};
 
 /// Conmon notes how a container ended within milliseconds.
 const NOTING: Duration = Duration::from_secs(1);

@@ -27,7 +27,6 @@ mod pull;
 #[cfg(test)]
 mod testing;
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -37,17 +36,14 @@ use std::time::{Duration, Instant};
 
 use futures::stream::BoxStream;
 use godwit_deadline::scaled;
-use godwit_ledger::wal::replace;
 use godwit_protocol::{Address, Bytes, ContainerId, ImageId};
-use procfs::process::Process;
-use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
 use super::{Container, Engine, Starting, UsageCounters};
 use crate::monitor::cgroup::Cgroup;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::config::Config;
-use crate::runtime::disk::{list_dir, write_json, write_json_synced};
+use crate::runtime::disk::list_dir;
 use crate::runtime::logs::flush;
 use crate::runtime::logs::output::Output;
 use crate::runtime::migration::work_dir::WorkDir;
@@ -449,6 +445,7 @@ fn known_to_runc(signal: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use crate::runtime::disk::write_json;
     use godwit_protocol::MeshId;
     use nix::mount::MsFlags;
     use nix::sched::{CloneFlags, unshare};

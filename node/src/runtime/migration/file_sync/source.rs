@@ -1,27 +1,22 @@
 //! The source's side of file synchronisation: sends rounds of changes, then collects the last ones after the freeze.
 
-use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::io::{self, BufWriter, Read, Write};
+use std::fs::File;
+use std::io::{BufWriter, Read};
 use std::net::Shutdown;
-use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError, TryRecvError};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::{self, JoinHandle};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use godwit_deadline::scaled;
-use godwit_layer::{Base, Form, LayerError, Limits, Moment, Receiver, Scanner, Sender, SessionError, changes};
+use godwit_layer::{Base, Limits, Moment, Scanner, Sender, SessionError, changes};
 
 use super::{LOG, SyncRoot, micros};
 use crate::error::chain;
 use crate::runtime::ErrorKind;
-use crate::runtime::disk::{free_bytes, tree_size};
 use crate::runtime::logs::Follower;
-use crate::runtime::logs::transfer::{self, LiveImport, Replay};
+use crate::runtime::logs::transfer;
 
 /// Between two rounds, at least and at most: four times as long as the scan took, so that moving takes a fifth of its threads.
 const PAUSE_MIN: Duration = Duration::from_millis(200);

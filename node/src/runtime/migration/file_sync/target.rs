@@ -1,26 +1,22 @@
 //! The target's side of file synchronisation: applies rounds of changes, then the last ones before the restore.
 
-use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::io::{self, BufWriter, Read, Write};
+use std::fs::File;
+use std::io::{self, Write};
 use std::net::Shutdown;
-use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{self, RecvTimeoutError, TryRecvError};
+use std::sync::mpsc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use godwit_deadline::scaled;
-use godwit_layer::{Base, Form, LayerError, Limits, Moment, Receiver, Scanner, Sender, SessionError, changes};
+use godwit_layer::{Form, LayerError, Limits, Receiver, SessionError};
 
 use super::{LOG, SyncRoot, micros};
-use crate::error::chain;
 use crate::runtime::ErrorKind;
 use crate::runtime::disk::{free_bytes, tree_size};
-use crate::runtime::logs::Follower;
 use crate::runtime::logs::transfer::{self, LiveImport, Replay};
 
 /// A round with less is as good as none: 8 ms at 1 Gbit/s.
