@@ -3,6 +3,7 @@
 
 mod audit;
 mod campaign;
+mod docs;
 mod layout;
 mod loopback;
 mod membership;

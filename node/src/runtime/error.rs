@@ -91,7 +91,7 @@ pub enum ErrorKind {
     #[error("pre-copy failed: {0}")]
     Ahead(#[from] godwit_checkpoint::precopy::Error),
     #[error("page prefetch failed: {0}")]
-    Along(#[from] godwit_checkpoint::pages::along::AlongError),
+    Along(#[from] godwit_checkpoint::pages::prefetch::PrefetchError),
     #[error("post-copy failed: {0}")]
     Pages(String, #[source] Option<godwit_checkpoint::pages::ServiceError>),
     #[error(

@@ -246,7 +246,7 @@ mod tests {
     use crate::runtime::State;
     use crate::runtime::containers::testing::containers;
     use crate::runtime::spec::tests::spec;
-    use godwit_oci::link::{Link, Order, Said};
+    use godwit_oci::link::{Link, RuntimeStatus, SiteCommand};
     use godwit_oci::{LOCK, SOCKET};
     use std::fs::File;
     use std::path::PathBuf;
@@ -288,7 +288,7 @@ mod tests {
             }
             File::create(at.root().join(LOCK)).unwrap();
             let mut site = Link::call(&at.root().join(SOCKET), None).unwrap();
-            site.say(&Said::Failed { why: "no CRIU".into() }).unwrap();
+            site.say(&RuntimeStatus::Failed { why: "no CRIU".into() }).unwrap();
             speaks.send(()).unwrap();
         });
         let stdio = ["/dev/null"; 3].map(str::to_owned);
@@ -315,12 +315,12 @@ mod tests {
             fs::write(&containers.engine.found.log, logged).unwrap();
             let runtime = thread::spawn(move || {
                 let mut site = Link::call(&work_dir.root().join(SOCKET), None).unwrap();
-                site.say(&Said::Held { pid: 1 }).unwrap();
-                site.hear::<Order>(None).ok()
+                site.say(&RuntimeStatus::Held { pid: 1 }).unwrap();
+                site.hear::<SiteCommand>(None).ok()
             });
             assert_eq!(containers.pending_start(container).await.unwrap().is_some(), is_kept, "{logged:?}");
             drop(containers);
-            assert_eq!(runtime.join().unwrap(), (!is_kept).then_some(Order::Cancel));
+            assert_eq!(runtime.join().unwrap(), (!is_kept).then_some(SiteCommand::Cancel));
         }
     }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use godwit_oci::external::Seen;
+use godwit_oci::external::ContainerView;
 use godwit_protocol::container::Kind;
 use godwit_protocol::{Bytes, ContainerId, Hash};
 
@@ -137,7 +137,7 @@ fn thaw(cgroups: &[PathBuf]) {
 
 /// Of a container that runs.
 fn cgroups_of(found: &Container) -> Vec<PathBuf> {
-    let seen = found.pid.and_then(|first| Seen::by(first.cast_signed()).ok());
+    let seen = found.pid.and_then(|first| ContainerView::by(first.cast_signed()).ok());
     seen.map_or_else(Vec::new, |seen| seen.cgroups())
 }
 
@@ -163,7 +163,7 @@ mod tests {
     /// As root.
     #[tokio::test]
     async fn a_container_that_its_engine_has_frozen_without_knowing_it_goes_on() {
-        let ours = Seen::by(std::process::id().cast_signed()).unwrap().cgroups();
+        let ours = ContainerView::by(std::process::id().cast_signed()).unwrap().cgroups();
         // Of version 2 there is one.
         let ours = ours.iter().find(|cgroup| cgroup.starts_with("/sys/fs/cgroup/freezer")).unwrap_or(&ours[0]);
         let cgroup = ours.join(format!("godwit-test-{}", std::process::id()));

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use godwit_checkpoint::criu::Tree;
 use godwit_deadline::scaled;
 use godwit_oci::IPC;
-use godwit_oci::external::Seen;
+use godwit_oci::external::ContainerView;
 use godwit_protocol::Bytes;
 use nix::libc;
 use procfs::process::Process;
@@ -147,7 +147,7 @@ pub fn await_no_foreign_processes(init: Init) -> Result<(), ErrorKind> {
     let until = Instant::now() + scaled(CHECKING);
     let its_own = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/pid"));
     loop {
-        let inside = Seen::by(init.pid.cast_signed()).map_err(|_| ErrorKind::NotRunning)?.inside();
+        let inside = ContainerView::by(init.pid.cast_signed()).map_err(|_| ErrorKind::NotRunning)?.inside();
         // Looked at later: who was born meanwhile is in it alone.
         let family: BTreeSet<i32> = Tree::of(init.pid)?.pids().map(u32::cast_signed).collect();
         // What is ours in its cgroups for a moment sees other processes.

@@ -101,14 +101,14 @@ impl PendingRestore {
     pub fn expect(&self, stdio: &[String; 3]) -> Result<(), ErrorKind> {
         let mut link = self.link();
         self.meet(&mut link, Instant::now() + scaled(PREPARING))?;
-        if let Some((_, Said::Prepared { .. })) = &*link {
-            let order = Order::Expect { stdio: stdio.clone(), work: self.work_dir.work(), lazy: true };
+        if let Some((_, RuntimeStatus::Prepared { .. })) = &*link {
+            let order = SiteCommand::Expect { stdio: stdio.clone(), work: self.work_dir.work(), lazy: true };
             ask(&mut link, &order, scaled(PREPARING))?;
         }
         match &*link {
             // The guard is there before CRIU looks for it.
-            Some((_, Said::Ready { .. })) => self.start_guard(),
-            Some((_, Said::Held { .. })) => Ok(()),
+            Some((_, RuntimeStatus::Ready { .. })) => self.start_guard(),
+            Some((_, RuntimeStatus::Held { .. })) => Ok(()),
             _ => Err(unexpected_state(&link)),
         }
     }
@@ -181,7 +181,7 @@ impl PendingRestore {
                 other => other,
             })?;
         }
-        let Some((_, Said::Held { pid })) = &*link else { return Err(unexpected_state(&link)) };
+        let Some((_, RuntimeStatus::Held { pid })) = &*link else { return Err(unexpected_state(&link)) };
         let progress = self.service().as_ref().map(Service::progress);
         tracing::debug!(?serves, held = ?began.elapsed(), ?progress, "restore.held");
         self.protect(*pid)?;
@@ -195,8 +195,8 @@ impl PendingRestore {
     pub fn release(&self) -> Result<(), ErrorKind> {
         let mut link = self.link();
         match &*link {
-            Some((_, Said::Held { .. })) => {}
-            Some((_, Said::Running { .. })) => return Ok(()),
+            Some((_, RuntimeStatus::Held { .. })) => {}
+            Some((_, RuntimeStatus::Running { .. })) => return Ok(()),
             _ => return Err(unexpected_state(&link)),
         }
         if let Some(service) = &*self.service() {
@@ -204,7 +204,7 @@ impl PendingRestore {
         }
         match ask(&mut link, &SiteCommand::Release, scaled(RELEASING)) {
             Ok(()) => match &*link {
-                Some((_, Said::Running { .. })) => Ok(()),
+                Some((_, RuntimeStatus::Running { .. })) => Ok(()),
                 _ => Err(unexpected_state(&link)),
             },
             Err(ErrorKind::Runtime { reason }) => Err(ErrorKind::Criu { reason }),
@@ -364,8 +364,8 @@ impl PendingRestore {
             let called =
                 self.listener.accept(until).map_err(ErrorKind::io("listen at", &self.work_dir.root().join(SOCKET)))?;
             let mut met = called.ok_or_else(|| ErrorKind::Runtime { reason: "it does not respond".into() })?;
-            match met.hear::<Said>(Some(scaled(CALLING))) {
-                Ok(Said::Failed { why }) => return Err(ErrorKind::Runtime { reason: why }),
+            match met.hear::<RuntimeStatus>(Some(scaled(CALLING))) {
+                Ok(RuntimeStatus::Failed { why }) => return Err(ErrorKind::Runtime { reason: why }),
                 Ok(said) => {
                     *link = Some((met, said));
                     return Ok(());
@@ -461,7 +461,7 @@ fn start_guard(guard: &guard::Config) -> io::Result<()> {
 }
 
 /// Orders something; where the runtime stands then.
-fn ask(link: &mut Option<(Link, Said)>, order: &Order, patience: Duration) -> Result<(), ErrorKind> {
+fn ask(link: &mut Option<(Link, RuntimeStatus)>, order: &SiteCommand, patience: Duration) -> Result<(), ErrorKind> {
     let Some((talk, stands)) = link.as_mut() else {
         return Err(ErrorKind::Runtime { reason: "it has disconnected".into() });
     };
@@ -482,7 +482,7 @@ fn ask(link: &mut Option<(Link, Said)>, order: &Order, patience: Duration) -> Re
     }
 }
 
-fn unexpected_state(link: &Option<(Link, Said)>) -> ErrorKind {
+fn unexpected_state(link: &Option<(Link, RuntimeStatus)>) -> ErrorKind {
     let state = match link.as_ref().map(|(_, said)| said) {
         None => "it is not connected",
         Some(RuntimeStatus::Prepared { .. }) => "it has prepared the container",
@@ -560,8 +560,8 @@ mod tests {
         let arrival = PendingRestore::open(work_dir.clone()).unwrap();
         let runtime = std::thread::spawn(move || {
             let mut site = Link::call(&work_dir.root().join(SOCKET), None).unwrap();
-            site.say(&Said::Held { pid: 1 }).unwrap();
-            site.hear::<Order>(None).unwrap()
+            site.say(&RuntimeStatus::Held { pid: 1 }).unwrap();
+            site.hear::<SiteCommand>(None).unwrap()
         });
         assert!(arrival.is_awaited());
         let released = arrival.release();

@@ -21,7 +21,7 @@ use crate::runtime::{ErrorKind, Layered, image};
 const ROOM: u64 = 16 << 20;
 
 /// What the engine says of an image.
-pub(super) struct Seen {
+pub(super) struct InspectedImage {
     /// Its name for it.
     pub(super) id: String,
     image: Layered,
@@ -51,11 +51,11 @@ impl DockerRuntime {
         Ok(self.expect_image(image).await?.size)
     }
 
-    pub(super) async fn expect_image(&self, image: ImageId) -> Result<Seen, ErrorKind> {
+    pub(super) async fn expect_image(&self, image: ImageId) -> Result<InspectedImage, ErrorKind> {
         self.find_image(image).await?.ok_or_else(|| ErrorKind::ImageAbsent(image.to_string()))
     }
 
-    async fn find_image(&self, image: ImageId) -> Result<Option<Seen>, ErrorKind> {
+    async fn find_image(&self, image: ImageId) -> Result<Option<InspectedImage>, ErrorKind> {
         if self.store == Store::Engine {
             return self.inspect_image(&format!("sha256:{image}")).await;
         }
@@ -65,7 +65,7 @@ impl DockerRuntime {
         let Some(summary) = on_thread(move || Ok(listed.into_iter().find(is_it))).await? else { return Ok(None) };
         let seen = self.inspect_image(&summary.id).await?;
         // Of that store's images the engine says how large they are packed, and only here what they take unpacked.
-        Ok(seen.map(|seen| Seen { size: seen.size.max(summary.size.try_into().unwrap_or(0)), ..seen }))
+        Ok(seen.map(|seen| InspectedImage { size: seen.size.max(summary.size.try_into().unwrap_or(0)), ..seen }))
     }
 
     async fn list_images(&self) -> Result<Vec<ImageSummary>, ErrorKind> {
@@ -87,7 +87,7 @@ impl DockerRuntime {
         Ok(all)
     }
 
-    async fn inspect_image(&self, name: &str) -> Result<Option<Seen>, ErrorKind> {
+    async fn inspect_image(&self, name: &str) -> Result<Option<InspectedImage>, ErrorKind> {
         let found = match self.docker.inspect_image(name).await {
             Ok(found) => found,
             Err(bollard::errors::Error::DockerResponseServerError { status_code: 404, .. }) => return Ok(None),
@@ -103,7 +103,7 @@ impl DockerRuntime {
         let layers = found.root_fs.and_then(|root| root.layers).unwrap_or_default();
         let layers = layers.iter().map_while(|layer| image::layer_id(layer)).collect();
         let size = found.size.and_then(|size| size.try_into().ok()).unwrap_or(0);
-        Ok(Some(Seen { id, image: Layered { image: parsed, layers }, size }))
+        Ok(Some(InspectedImage { id, image: Layered { image: parsed, layers }, size }))
     }
 
     pub(super) async fn save_image_into(&self, image: ImageId, dir: PathBuf) -> Result<(), ErrorKind> {
