@@ -43,21 +43,137 @@ pub mod cli {
 }
 
 pub mod runtime {
+    pub use super::runtime_trait::Runtime;
     pub use crate::runtime::engine::docker::daemon_config as register;
     pub use crate::runtime::engine::{docker, runc};
     pub use crate::runtime::image::manifest;
-    pub use crate::runtime::logs::transfer as replay;
-    pub use crate::runtime::migration::{
-        dump as depart, file_sync as files, helpers as helper, restore as arrive, work_dir as place,
-    };
+    pub use crate::runtime::migration::helpers as helper;
     pub use crate::runtime::network::tunnel;
     pub use crate::runtime::{ErrorKind as Cause, ListedContainer as Found, NextHop as Way};
 
+    pub mod arrive {
+        pub use crate::runtime::migration::restore::{PendingRestore as Arrival, SourceEvent as News};
+    }
+
+    pub mod depart {
+        pub use crate::runtime::migration::dump::{
+            PreparedDump as Departure, dismiss, is_held, kill as end, output_pipes as output, pack_prefetch as along,
+            resume as let_go, serve_pages as pages, start_precopy as ahead,
+        };
+        pub use crate::runtime::migration::preflight::{
+            CheckedFiles as Known, await_no_foreign_processes as alone, check as can_leave,
+            check_databases as databases,
+        };
+        pub use crate::runtime::migration::process::Init;
+    }
+
+    pub mod files {
+        pub use crate::runtime::migration::file_sync::{FinalSync as Still, SyncRoot as Place, *};
+    }
+
+    pub mod place {
+        pub use crate::runtime::migration::work_dir::WorkDir as Place;
+    }
+
+    pub mod replay {
+        pub use crate::runtime::logs::output::Output;
+        pub use crate::runtime::logs::transfer::{LiveImport as Ahead, *};
+    }
+
     pub mod late {
-        pub use crate::runtime::lazy::{EngineKind as Choice, LazyRuntime as Late};
+        pub use crate::runtime::config::EngineKind as Choice;
+        pub use crate::runtime::lazy::LazyRuntime as Late;
     }
 }
 
+pub mod engine {
+    pub use crate::runtime::engine::UsageCounters as Busy;
+}
+
 pub mod network {
+    use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
     pub use crate::runtime::network::NextHop as Way;
+
+    #[doc(hidden)]
+    impl crate::runtime::Range {
+        #[deprecated(note = "renamed to `to_ipv6`")]
+        #[must_use]
+        pub fn six(&self, address: Ipv4Addr) -> Ipv6Addr {
+            self.to_ipv6(address)
+        }
+
+        #[deprecated(note = "renamed to `to_ipv4`")]
+        #[must_use]
+        pub fn four(&self, address: IpAddr) -> Option<Ipv4Addr> {
+            self.to_ipv4(address)
+        }
+    }
+}
+
+/// The one trait that held all operations. Programs may still implement it, and call it on any `ContainerRuntime`.
+mod runtime_trait {
+    use std::os::unix::net::UnixStream;
+    use std::path::PathBuf;
+
+    use futures::future::BoxFuture;
+    use godwit_protocol::container::Mode;
+    use godwit_protocol::{Address, ContainerId, ImageId, Millis};
+
+    use crate::runtime::traits::{ContainerRuntime, ImageOps, LifecycleOps, MigrationOps, NetworkOps, StateOps};
+    use crate::runtime::{
+        Answer, Check, Deploy, Deployed, Description, Filled, Frozen, Layered, ListedContainer, LogStream, Logs,
+        NextHop, Resumed, Spec, State, Usage,
+    };
+
+    macro_rules! runtime {
+        ($($old:ident($($argument:ident: $kind:ty),*) -> $answer:ty = $new:path;)*) => {
+            pub trait Runtime: Send + Sync + std::fmt::Debug {
+                $(fn $old(&self, $($argument: $kind),*) -> Answer<'_, $answer>;)*
+
+                fn checks(&self) -> BoxFuture<'_, Vec<Check>>;
+            }
+
+            impl<T: ContainerRuntime> Runtime for T {
+                $(fn $old(&self, $($argument: $kind),*) -> Answer<'_, $answer> {
+                    $new(self, $($argument),*)
+                })*
+
+                fn checks(&self) -> BoxFuture<'_, Vec<Check>> {
+                    LifecycleOps::checks(self)
+                }
+            }
+        };
+    }
+
+    runtime! {
+        deploy(deploy: Deploy) -> Deployed = LifecycleOps::deploy;
+        list() -> Vec<ListedContainer> = LifecycleOps::list;
+        state(container: ContainerId) -> State = StateOps::state;
+        start(container: ContainerId) -> () = LifecycleOps::start;
+        stop(container: ContainerId) -> () = LifecycleOps::stop;
+        remove(container: ContainerId) -> () = LifecycleOps::remove;
+        logs(container: ContainerId, logs: Logs) -> LogStream = LifecycleOps::logs;
+        usage() -> Vec<Usage> = LifecycleOps::usage;
+        describe(container: ContainerId, dir: PathBuf) -> Description = MigrationOps::describe;
+        image_present(image: ImageId) -> bool = ImageOps::image_present;
+        images() -> Vec<Layered> = ImageOps::images;
+        save_image(image: ImageId, dir: PathBuf) -> () = ImageOps::save_image;
+        load_image(image: ImageId, dir: PathBuf) -> () = ImageOps::load_image;
+        add_image(archive: PathBuf, name: Option<String>) -> (ImageId, Vec<String>) = ImageOps::add_image;
+        prepare(container: ContainerId, dir: PathBuf, files: PathBuf) -> Spec = MigrationOps::prepare;
+        files(container: ContainerId) -> UnixStream = MigrationOps::files;
+        freeze(container: ContainerId, dir: PathBuf) -> Frozen = MigrationOps::freeze;
+        ahead(container: ContainerId, mode: Mode) -> UnixStream = MigrationOps::send_precopy;
+        left(container: ContainerId) -> Option<Millis> = MigrationOps::precopy_remaining;
+        receive(container: ContainerId, source: PathBuf) -> () = MigrationOps::receive_precopy;
+        pages(container: ContainerId) -> UnixStream = MigrationOps::pages;
+        restore(container: ContainerId, dir: PathBuf, pages: PathBuf) -> () = MigrationOps::restore;
+        resume(container: ContainerId, dir: PathBuf, pages: PathBuf) -> Resumed = MigrationOps::resume;
+        fill(container: ContainerId, dir: PathBuf, pages: PathBuf) -> Filled = MigrationOps::await_postcopy;
+        thaw(container: ContainerId) -> Resumed = MigrationOps::thaw;
+        discard(container: ContainerId, elsewhere: bool) -> () = MigrationOps::discard;
+        release(container: ContainerId) -> () = MigrationOps::release;
+        route(address: Address, way: NextHop) -> () = NetworkOps::route;
+    }
 }

@@ -4,6 +4,7 @@
 mod audit;
 mod campaign;
 mod docs;
+mod layout;
 mod loopback;
 mod membership;
 mod messages;

@@ -1,4 +1,4 @@
-//! An engine that may come up after the site, go away and come back: connected to whenever it is needed.
+//! Connects to the container engine on first use, because it may start after the site, or be restarted.
 
 use std::collections::BTreeMap;
 use std::os::unix::net::UnixStream;
@@ -11,59 +11,52 @@ use godwit_protocol::{Address, ContainerId, ImageId, Millis};
 use tokio::sync::Mutex;
 use tracing::{info, warn};
 
-use super::containers::{Config, Containers};
+use super::config::{Config, EngineKind};
+use super::containers::Containers;
 use super::engine::docker::DockerRuntime;
 use super::engine::runc::Runc;
+use super::traits::{ContainerRuntime, ImageOps, LifecycleOps, MigrationOps, NetworkOps, StateOps};
 use super::{
     Answer, Check, Deploy, Deployed, Description, Error, Filled, Frozen, Layered, ListedContainer, LogStream, Logs,
-    NextHop, Resumed, Runtime, Spec, State, Usage, doctor,
+    NextHop, Resumed, Spec, State, Usage, doctor,
 };
 
-/// Which engine, and where it is.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum EngineKind {
-    /// Docker, at this socket.
-    Docker(PathBuf),
-    /// Runc, without a daemon.
-    Runc,
-}
-
-/// The engine, when it answers.
+/// A runtime that connects to its engine on first use.
 #[derive(Debug)]
 pub struct LazyRuntime {
-    choice: EngineKind,
+    kind: EngineKind,
     config: Config,
-    engine: Mutex<Option<Arc<dyn Runtime>>>,
+    engine: Mutex<Option<Arc<dyn ContainerRuntime>>>,
     /// What was asked for while there was no engine to make the network that routes lead to.
-    ways: Mutex<BTreeMap<Address, NextHop>>,
+    next_hops: Mutex<BTreeMap<Address, NextHop>>,
 }
 
 impl LazyRuntime {
     /// Connects with the first request.
     #[must_use]
-    pub fn new(choice: EngineKind, config: Config) -> Self {
-        Self { choice, config, engine: Mutex::new(None), ways: Mutex::default() }
+    pub fn new(kind: EngineKind, config: Config) -> Self {
+        Self { kind, config, engine: Mutex::new(None), next_hops: Mutex::default() }
     }
 
-    async fn get(&self) -> Result<Arc<dyn Runtime>, Error> {
+    async fn get(&self) -> Result<Arc<dyn ContainerRuntime>, Error> {
         let mut engine = self.engine.lock().await;
         if let Some(engine) = engine.as_ref() {
             return Ok(Arc::clone(engine));
         }
         let config = self.config.clone();
-        let connected: Arc<dyn Runtime> = match &self.choice {
+        let connected: Arc<dyn ContainerRuntime> = match &self.kind {
             EngineKind::Docker(socket) => {
                 let docker = DockerRuntime::connect(socket.clone(), config.clone());
-                Arc::new(Containers::open(self.choice.clone(), config, docker).await?)
+                Arc::new(Containers::open(self.kind.clone(), config, docker).await?)
             }
             EngineKind::Runc => {
                 Arc::new(Containers::open(EngineKind::Runc, config.clone(), Runc::connect(config)).await?)
             }
         };
-        info!(engine = ?self.choice, "connected to the container engine");
-        for (address, way) in self.ways.lock().await.iter() {
-            if let Err(error) = connected.route(*address, *way).await {
-                warn!(%address, %error, "a route is not set");
+        info!(engine = ?self.kind, "connected to the container engine");
+        for (address, next_hop) in self.next_hops.lock().await.iter() {
+            if let Err(error) = connected.route(*address, *next_hop).await {
+                warn!(%address, %error, "cannot set a route");
             }
         }
         *engine = Some(Arc::clone(&connected));
@@ -71,8 +64,8 @@ impl LazyRuntime {
     }
 }
 
-/// Hands each request on, as soon as there is somebody to take it.
-macro_rules! hand_on {
+/// Forwards each call to the engine, connecting first if necessary.
+macro_rules! delegate {
     ($($name:ident($($argument:ident: $kind:ty),*) -> $answer:ty;)*) => {$(
         fn $name(&self, $($argument: $kind),*) -> Answer<'_, $answer> {
             Box::pin(async move { self.get().await?.$name($($argument),*).await })
@@ -80,49 +73,66 @@ macro_rules! hand_on {
     )*};
 }
 
-impl Runtime for LazyRuntime {
-    hand_on! {
+impl StateOps for LazyRuntime {
+    delegate! {
+        state(container: ContainerId) -> State;
+    }
+}
+
+impl LifecycleOps for LazyRuntime {
+    delegate! {
         deploy(deploy: Deploy) -> Deployed;
         list() -> Vec<ListedContainer>;
-        state(container: ContainerId) -> State;
         start(container: ContainerId) -> ();
         stop(container: ContainerId) -> ();
         remove(container: ContainerId) -> ();
         logs(container: ContainerId, logs: Logs) -> LogStream;
         usage() -> Vec<Usage>;
-        describe(container: ContainerId, dir: PathBuf) -> Description;
+    }
+
+    fn checks(&self) -> BoxFuture<'_, Vec<Check>> {
+        Box::pin(doctor::checks(&self.kind, &self.config.criu, &self.config.state))
+    }
+}
+
+impl ImageOps for LazyRuntime {
+    delegate! {
         image_present(image: ImageId) -> bool;
         images() -> Vec<Layered>;
         save_image(image: ImageId, dir: PathBuf) -> ();
         load_image(image: ImageId, dir: PathBuf) -> ();
         add_image(archive: PathBuf, name: Option<String>) -> (ImageId, Vec<String>);
+    }
+}
+
+impl MigrationOps for LazyRuntime {
+    delegate! {
+        describe(container: ContainerId, dir: PathBuf) -> Description;
         prepare(container: ContainerId, dir: PathBuf, files: PathBuf) -> Spec;
         files(container: ContainerId) -> UnixStream;
+        send_precopy(container: ContainerId, mode: Mode) -> UnixStream;
+        receive_precopy(container: ContainerId, source: PathBuf) -> ();
+        precopy_remaining(container: ContainerId) -> Option<Millis>;
         freeze(container: ContainerId, dir: PathBuf) -> Frozen;
-        ahead(container: ContainerId, mode: Mode) -> UnixStream;
-        left(container: ContainerId) -> Option<Millis>;
-        receive(container: ContainerId, source: PathBuf) -> ();
         pages(container: ContainerId) -> UnixStream;
         restore(container: ContainerId, dir: PathBuf, pages: PathBuf) -> ();
         resume(container: ContainerId, dir: PathBuf, pages: PathBuf) -> Resumed;
-        fill(container: ContainerId, dir: PathBuf, pages: PathBuf) -> Filled;
+        await_postcopy(container: ContainerId, dir: PathBuf, pages: PathBuf) -> Filled;
         thaw(container: ContainerId) -> Resumed;
         discard(container: ContainerId, elsewhere: bool) -> ();
         release(container: ContainerId) -> ();
     }
+}
 
-    fn route(&self, address: Address, way: NextHop) -> Answer<'_, ()> {
+impl NetworkOps for LazyRuntime {
+    fn route(&self, address: Address, next_hop: NextHop) -> Answer<'_, ()> {
         Box::pin(async move {
-            self.ways.lock().await.insert(address, way);
+            self.next_hops.lock().await.insert(address, next_hop);
             // Without an engine there is no network yet; the way is set when there is.
             match self.engine.lock().await.clone() {
-                Some(engine) => engine.route(address, way).await,
+                Some(engine) => engine.route(address, next_hop).await,
                 None => Ok(()),
             }
         })
-    }
-
-    fn checks(&self) -> BoxFuture<'_, Vec<Check>> {
-        Box::pin(doctor::checks(&self.choice, &self.config.criu, &self.config.state))
     }
 }

@@ -1,22 +1,13 @@
-//! What a container is created from, at its first site and at every later one.
-
-use std::fs::File;
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
-use std::path::Path;
+//! A container's specification: everything that it is created from, at its first site and at every later one.
 
 use godwit_protocol::container::{Image, Kind};
 use godwit_protocol::{Address, Bytes, ContainerId, MilliCpu};
 use serde::{Deserialize, Serialize};
 
-use super::error::ErrorKind;
 pub use crate::volume::is_volume;
 
-/// The file in the folder that travels.
-pub const FILE: &str = "spec.json";
-
 /// Larger than any command line and environment that Linux would start (2 MiB with quotes) need be.
-const MAX_FILE: u64 = 4 * 1024 * 1024;
+pub(super) const MAX_FILE: u64 = 4 * 1024 * 1024;
 
 /// A container has few ports, and each takes a rule in the firewall of every site it visits.
 const MAX_PORTS: usize = 64;
@@ -40,7 +31,7 @@ pub struct Deploy {
     pub env: Vec<String>,
     /// Published on whichever site it runs.
     pub ports: Vec<Port>,
-    /// Folders that are volumes, beside those that the image declares.
+    /// Directories that are volumes, beside those that the image declares.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<String>,
     /// The most processor time it may take.
@@ -105,25 +96,25 @@ pub enum BadSpec {
     #[error("name `{0}`: 1 to 63 letters, digits, `_`, `.` and `-`, of which the first is a letter or digit")]
     Name(String),
     /// The host name is not one.
-    #[error("host name `{0}`: 1 to 63 letters, digits and `-`, not at its ends")]
+    #[error("host name `{0}`: 1 to 63 letters, digits and `-`, neither first nor last a `-`")]
     Hostname(String),
     /// Not an assignment.
     #[error("environment entry {0}: not NAME=value without NUL") /* its content may be a secret */]
     Env(usize),
     /// Commands cannot hold NUL.
-    #[error("argument {0} holds a NUL")]
+    #[error("argument {0} contains a NUL")]
     Argument(usize),
     /// Too many ports, port zero or one port twice.
-    #[error("ports: at most {MAX_PORTS}, none 0, none twice on the site")]
+    #[error("ports: at most {MAX_PORTS}, none of them 0, and no host port twice")]
     Ports,
-    /// Not a folder in the container.
+    /// Not a directory in the container.
     #[error("volume `{0}`: not an absolute path below /, without `.`, `..` and `//`")]
     Volume(String),
     /// Without a limit a container could take the whole site, and its size would be unknown.
-    #[error("limits: memory at least {MIN_MEMORY} bytes and processor time at least 1 mCPU")]
+    #[error("limits: memory at least {MIN_MEMORY} bytes and CPU at least 1 mCPU")]
     Limits,
-    /// The file of the folder is about something else.
-    #[error("it is of container {found}, not of {expected}")]
+    /// The file of the directory is about something else.
+    #[error("it describes container {found}, not {expected}")]
     WrongContainer {
         /// Whose handoff it is.
         expected: ContainerId,
@@ -136,21 +127,6 @@ pub enum BadSpec {
     /// Not JSON, or not of this version.
     #[error("not a specification: {0}")]
     Json(#[from] serde_json::Error),
-}
-
-impl Port {
-    /// Whether nothing listens there on this site.
-    pub(super) fn check_free(&self) -> Result<(), ErrorKind> {
-        let any = (Ipv4Addr::UNSPECIFIED, self.site);
-        let free = match self.protocol {
-            Protocol::Tcp => TcpListener::bind(any).map(drop),
-            Protocol::Udp => UdpSocket::bind(any).map(drop),
-        };
-        match free {
-            Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => Err(ErrorKind::PortTaken(self.site)),
-            _ => Ok(()),
-        }
-    }
 }
 
 impl Deploy {
@@ -225,33 +201,6 @@ impl Spec {
         spec.deploy.check()?;
         Ok(spec)
     }
-
-    /// Writes `spec.json`, readable by its owner alone: environments hold secrets.
-    pub(super) fn write(&self, dir: &Path) -> Result<(), ErrorKind> {
-        use std::os::unix::fs::OpenOptionsExt;
-        let path = dir.join(FILE);
-        let mut options = File::options();
-        options.write(true).create(true).truncate(true).mode(0o600);
-        let json = self.to_json()?;
-        let write = |mut file: File| file.write_all(json.as_bytes()).and_then(|()| file.sync_all());
-        options.open(&path).and_then(write).map_err(ErrorKind::io("write", &path))
-    }
-
-    /// Reads the `spec.json` of a container.
-    pub(super) fn read(dir: &Path, container: ContainerId) -> Result<Self, ErrorKind> {
-        let path = dir.join(FILE);
-        let file = File::open(&path).map_err(ErrorKind::io("open", &path))?;
-        let mut json = String::new();
-        file.take(MAX_FILE + 1).read_to_string(&mut json).map_err(ErrorKind::io("read", &path))?;
-        if json.len() as u64 > MAX_FILE {
-            return Err(BadSpec::TooLong.into());
-        }
-        let spec = Self::from_json(&json)?;
-        if spec.deploy.container != container {
-            return Err(BadSpec::WrongContainer { expected: container, found: spec.deploy.container }.into());
-        }
-        Ok(spec)
-    }
 }
 
 #[cfg(test)]
@@ -277,15 +226,6 @@ pub(super) mod tests {
             kind: Kind::Stateful,
         };
         Spec { image: Image { id: ImageId([3; 32]), reference: Text::clipped(&deploy.image) }, deploy }
-    }
-
-    #[test]
-    fn a_specification_is_read_back_from_its_folder() {
-        let folder = tempfile::tempdir().unwrap();
-        spec().write(folder.path()).unwrap();
-        assert_eq!(Spec::read(folder.path(), ContainerId([7; 16])).unwrap(), spec());
-        let other = Spec::read(folder.path(), ContainerId([8; 16]));
-        assert!(matches!(other, Err(ErrorKind::Spec(BadSpec::WrongContainer { .. }))));
     }
 
     #[test]

@@ -16,7 +16,7 @@ use crate::api::error::ApiProblem;
 use crate::clock::now;
 use crate::daemon::effects::container_of;
 use crate::daemon::{Host, LoopCommand};
-use crate::runtime::Runtime;
+use crate::runtime::traits::ContainerRuntime;
 use crate::storage::layout::UNSETTLED;
 use crate::storage::markers::Markers;
 
@@ -30,7 +30,7 @@ const SELDOM: Duration = Duration::from_secs(3600);
 #[derive(Clone)]
 pub struct Unsettled {
     pub(in crate::daemon) marks: Markers,
-    runtime: Arc<dyn Runtime>,
+    runtime: Arc<dyn ContainerRuntime>,
     commands: mpsc::UnboundedSender<LoopCommand>,
 }
 
@@ -127,16 +127,17 @@ mod tests {
 
     use super::*;
     use crate::api::error::Kind;
-    use crate::runtime::lazy::{EngineKind, LazyRuntime};
+    use crate::runtime::Range;
+    use crate::runtime::config::{Config as RuntimeConfig, EngineKind};
+    use crate::runtime::lazy::LazyRuntime;
     use crate::runtime::network::tunnel::Tunnel;
-    use crate::runtime::{Range, containers};
     use godwit_protocol::MeshId;
 
     #[tokio::test]
     async fn what_broke_off_is_known_to_the_next_life_and_what_was_done_is_not() {
         let root = tempfile::tempdir().unwrap();
         let mesh = MeshId([1; 32]);
-        let engine = containers::Config {
+        let engine = RuntimeConfig {
             state: root.path().join("engine"),
             run: root.path().join("run"),
             criu: "criu".into(),

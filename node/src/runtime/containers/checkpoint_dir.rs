@@ -1,13 +1,13 @@
-//! The folder of a frozen container: what of it travels beside its memory.
+//! The checkpoint directory of a frozen container: everything that is transferred besides its memory.
 //!
 //! ```text
-//! images/        CRIU's
-//! ahead          which pages that were sent ahead are still what they were, if any were
-//! along          pages that are likely to be touched first
+//! images/        CRIU's images
+//! ahead          which pre-copied pages are still valid, if there was a pre-copy
+//! along          prefetched pages: those that are likely to be touched first
 //! files-0        the last changes of the writable layer
-//! files-N        and those of the Nth volume
-//! log            what it has written and the target has not heard
-//! frozen.json    written last: all the rest is there
+//! files-N        the last changes of the Nth volume
+//! log            the log lines that the target does not have yet
+//! frozen.json    written last: marks the directory as complete
 //! ```
 
 use std::fs::{self, File};
@@ -19,18 +19,18 @@ use godwit_checkpoint::precopy;
 use godwit_protocol::ContainerId;
 use serde::{Deserialize, Serialize};
 
-use super::read_at_most;
+use crate::runtime::disk::read_at_most;
 use crate::runtime::engine::Container;
 use crate::runtime::logs::Follower;
 use crate::runtime::logs::transfer::{self, Replay};
-use crate::runtime::migration::file_sync::{self, Incoming, Still, Syncing};
+use crate::runtime::migration::file_sync::{self, FinalSync, Incoming, Syncing};
 use crate::runtime::{ErrorKind, Frozen};
 
 /// CRIU's images.
 pub(super) const IMAGES: &str = "images";
-const AHEAD: &str = "ahead";
+const PRECOPY_SUMMARY: &str = "ahead";
 /// Pages that go along.
-const ALONG: &str = "along";
+const PREFETCH: &str = "along";
 const LOG: &str = "log";
 const COMPLETE: &str = "frozen.json";
 
@@ -39,9 +39,9 @@ pub(super) const JSON_MAX: u64 = 4 << 20;
 /// Bytes of which pages came ahead, as [`precopy::Final`] has them; those that come along are fewer.
 const PAGES_MAX: u64 = 16 << 20;
 
-/// What a frozen container says of itself.
+/// The content of `frozen.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Mark {
+pub(super) struct CheckpointInfo {
     pub container: ContainerId,
     /// Where its volumes are mounted, in their order.
     pub volumes: Vec<String>,
@@ -51,8 +51,8 @@ pub(super) struct Mark {
     pub frozen: Frozen,
 }
 
-impl Mark {
-    /// Completes a folder.
+impl CheckpointInfo {
+    /// Completes a directory.
     pub fn write(&self, dir: &Path) -> Result<(), ErrorKind> {
         let (path, beside) = (dir.join(COMPLETE), dir.join(format!("{COMPLETE}.new")));
         let json = serde_json::to_vec(self).map_err(|e| ErrorKind::io("write", &path)(e.into()))?;
@@ -66,7 +66,7 @@ impl Mark {
         write().map_err(ErrorKind::io("write", &path))
     }
 
-    /// Of a complete folder of this container.
+    /// Of a complete directory of this container.
     pub fn read(dir: &Path, container: ContainerId) -> Result<Self, ErrorKind> {
         let json = read_at_most(&dir.join(COMPLETE), JSON_MAX).map_err(|_| ErrorKind::Incomplete(dir.to_owned()))?;
         let mark: Option<Self> = serde_json::from_slice(&json).ok();
@@ -74,32 +74,32 @@ impl Mark {
     }
 }
 
-/// The folder, empty: without what an earlier attempt has left.
+/// The directory, empty: without what an earlier attempt has left.
 pub(super) fn begin(dir: &Path) -> Result<(), ErrorKind> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(ErrorKind::io("clear", dir)(error)),
         _ => {}
     }
     let images = dir.join(IMAGES);
-    fs::create_dir_all(&images).map_err(ErrorKind::io("make", &images))
+    fs::create_dir_all(&images).map_err(ErrorKind::io("create", &images))
 }
 
-/// Which pages that were sent ahead are still what they were.
-pub(super) fn tell_ahead(dir: &Path, told: &precopy::Final) -> Result<(), ErrorKind> {
-    let path = dir.join(AHEAD);
+/// Which pages that were pre-copied are still what they were.
+pub(super) fn write_precopy_summary(dir: &Path, told: &precopy::Final) -> Result<(), ErrorKind> {
+    let path = dir.join(PRECOPY_SUMMARY);
     fs::write(&path, told.encode()).map_err(ErrorKind::io("write", &path))
 }
 
 /// Pages that are likely to be touched first.
-pub(super) fn keep_along(dir: &Path, pages: &[u8]) -> Result<(), ErrorKind> {
-    let path = dir.join(ALONG);
+pub(super) fn write_prefetch(dir: &Path, pages: &[u8]) -> Result<(), ErrorKind> {
+    let path = dir.join(PREFETCH);
     fs::write(&path, pages).map_err(ErrorKind::io("write", &path))
 }
 
 /// The pages that are here before they are asked for: those that came along, and those that came ahead.
-pub(super) fn pages_here(dir: &Path, ahead: Option<precopy::Receiver>) -> Result<Box<dyn Store>, ErrorKind> {
-    let ahead = keep_ahead(dir, ahead);
-    let path = dir.join(ALONG);
+pub(super) fn local_pages(dir: &Path, ahead: Option<precopy::Receiver>) -> Result<Box<dyn Store>, ErrorKind> {
+    let ahead = valid_precopied_pages(dir, ahead);
+    let path = dir.join(PREFETCH);
     match read_at_most(&path, PAGES_MAX) {
         Ok(pages) => Ok(prefetch::unpack(&pages, ahead)?),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(ahead),
@@ -108,9 +108,9 @@ pub(super) fn pages_here(dir: &Path, ahead: Option<precopy::Receiver>) -> Result
 }
 
 /// Of those that were received ahead, the ones that are what the frozen container has; none if that cannot be told.
-fn keep_ahead(dir: &Path, received: Option<precopy::Receiver>) -> Box<dyn Store> {
+fn valid_precopied_pages(dir: &Path, received: Option<precopy::Receiver>) -> Box<dyn Store> {
     let kept = received.map(|received| {
-        let path = dir.join(AHEAD);
+        let path = dir.join(PRECOPY_SUMMARY);
         let told = read_at_most(&path, PAGES_MAX).map_err(ErrorKind::io("read", &path))?;
         let shared = shared::read(&dir.join(IMAGES)).map_err(ServiceError::Image)?;
         Ok::<_, ErrorKind>(received.finish(&precopy::Final::decode(&told)?, &shared)?)
@@ -118,26 +118,26 @@ fn keep_ahead(dir: &Path, received: Option<precopy::Receiver>) -> Box<dyn Store>
     match kept {
         Some(Ok(arena)) => Box::new(arena),
         Some(Err(cause)) => {
-            tracing::info!(%cause, "what was received ahead is of no use");
+            tracing::info!(%cause, "discarding the pre-copied pages: they cannot be validated");
             Box::new(MemoryStore::default())
         }
         None => Box::new(MemoryStore::default()),
     }
 }
 
-/// Everything but memory into the folder. The container stands.
-pub(super) fn collect(trees: Vec<Still>, log: Follower, dir: &Path) -> Result<(), ErrorKind> {
+/// Everything but memory into the directory. The container stands.
+pub(super) fn collect(trees: Vec<FinalSync>, log: Follower, dir: &Path) -> Result<(), ErrorKind> {
     for (index, mut tree) in trees.into_iter().enumerate() {
         tree.collect(&changes_of(dir, index))?;
     }
     transfer::keep(log, &dir.join(LOG))
 }
 
-/// The folder's changes and the rest of the log into a prepared container. What was before that came ahead. The container may run
+/// The directory's changes and the rest of the log into a prepared container. What was before that came ahead. The container may run
 /// when its files are on disk.
-pub(super) fn lay(
+pub(super) fn apply(
     dir: &Path,
-    mark: &Mark,
+    mark: &CheckpointInfo,
     container: &Container,
     ahead: Option<Incoming>,
     replay: &mut Replay,
@@ -145,7 +145,7 @@ pub(super) fn lay(
     let volumes = container.volumes.iter().map(|(at, _)| at);
     if !volumes.eq(&mark.volumes) {
         return Err(ErrorKind::Unsupported(format!(
-            "its volumes are [{}], and the image here has others",
+            "the checkpoint has the volumes [{}], but the container here has different ones",
             mark.volumes.join(", ")
         )));
     }
@@ -163,18 +163,18 @@ mod tests {
     use super::*;
     use godwit_protocol::Millis;
 
-    fn mark() -> Mark {
+    fn mark() -> CheckpointInfo {
         let frozen = Frozen { stop_ms: Millis(1), copy_ms: Millis(2) };
-        Mark { container: ContainerId([1; 16]), volumes: vec!["/data".into()], stdio: None, frozen }
+        CheckpointInfo { container: ContainerId([1; 16]), volumes: vec!["/data".into()], stdio: None, frozen }
     }
 
     #[test]
     fn a_mark_is_read_back_for_its_own_container_alone() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(matches!(Mark::read(dir.path(), mark().container), Err(ErrorKind::Incomplete(_))));
+        assert!(matches!(CheckpointInfo::read(dir.path(), mark().container), Err(ErrorKind::Incomplete(_))));
         mark().write(dir.path()).unwrap();
-        assert_eq!(Mark::read(dir.path(), mark().container).unwrap(), mark());
-        assert!(matches!(Mark::read(dir.path(), ContainerId([2; 16])), Err(ErrorKind::Incomplete(_))));
+        assert_eq!(CheckpointInfo::read(dir.path(), mark().container).unwrap(), mark());
+        assert!(matches!(CheckpointInfo::read(dir.path(), ContainerId([2; 16])), Err(ErrorKind::Incomplete(_))));
     }
 
     #[test]
@@ -183,9 +183,9 @@ mod tests {
         mark().write(dir.path()).unwrap();
         let mut file = File::options().append(true).open(dir.path().join(COMPLETE)).unwrap();
         file.write_all(&vec![b' '; 4 << 20]).unwrap();
-        assert!(matches!(Mark::read(dir.path(), mark().container), Err(ErrorKind::Incomplete(_))));
-        File::create(dir.path().join(ALONG)).unwrap().set_len(PAGES_MAX + 1).unwrap();
-        assert!(matches!(pages_here(dir.path(), None), Err(ErrorKind::Io { .. })));
+        assert!(matches!(CheckpointInfo::read(dir.path(), mark().container), Err(ErrorKind::Incomplete(_))));
+        File::create(dir.path().join(PREFETCH)).unwrap().set_len(PAGES_MAX + 1).unwrap();
+        assert!(matches!(local_pages(dir.path(), None), Err(ErrorKind::Io { .. })));
     }
 
     #[test]

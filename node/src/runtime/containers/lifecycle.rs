@@ -1,4 +1,4 @@
-//! From a container's first start on this site to its removal, when it does not move.
+//! Deploys, restarts, stops, removes, lists and measures containers, and describes one for a migration.
 
 use std::path::PathBuf;
 use std::time::Instant;
@@ -8,11 +8,13 @@ use godwit_protocol::bounded::Text;
 use godwit_protocol::container::{Image, Kind};
 use godwit_protocol::{Bytes, ContainerId, MilliCpu};
 
-use super::{Containers, on_thread, target};
+use super::{Containers, spec_dir};
 use crate::monitor::milli_cpu;
+use crate::runtime::blocking::on_thread;
+use crate::runtime::disk::tree_size;
 use crate::runtime::engine::{Container, Engine};
-use crate::runtime::migration::dump::{self, Init};
-use crate::runtime::migration::file_sync::tree_size;
+use crate::runtime::migration::preflight;
+use crate::runtime::migration::process::Init;
 use crate::runtime::{
     Deploy, Deployed, Description, Error, ErrorKind, ListedContainer, LogStream, Logs, NextHop, Spec, State, Usage,
 };
@@ -33,11 +35,11 @@ impl<E: Engine> Containers<E> {
             let _ = self.remove_found(spec.deploy.container).await;
             return Err(error);
         }
-        self.routes.has_ports(&spec.deploy.ports).await;
+        self.routes.claim_ports(&spec.deploy.ports).await;
         Ok(Deployed { engine_id, image })
     }
 
-    pub(super) async fn start_anew(&self, container: ContainerId) -> Result<(), ErrorKind> {
+    pub(super) async fn restart(&self, container: ContainerId) -> Result<(), ErrorKind> {
         let found = self.expect(container).await?;
         match found.state {
             // To its engine it runs.
@@ -45,7 +47,7 @@ impl<E: Engine> Containers<E> {
             State::Running => Err(ErrorKind::StillRunning),
             State::Ended { .. } => {
                 self.engine.start(&found).await?;
-                self.runs_here(&found.spec()?).await
+                self.mark_running(&found.spec()?).await
             }
             // It is on its way here.
             State::Prepared | State::Absent => Err(ErrorKind::Frozen),
@@ -58,14 +60,14 @@ impl<E: Engine> Containers<E> {
             _ if self.is_frozen(container) => Err(ErrorKind::Frozen),
             State::Running => self.engine.stop(&found).await,
             // Pages that it lost are given up with that: whoever asks has looked whether its source still has them.
-            State::Ended { .. } => self.arrives_at(container).forget_loss(),
+            State::Ended { .. } => self.target_work_dir(container).forget_loss(),
             // It is on its way here, and would run when it may.
             State::Prepared | State::Absent => Err(ErrorKind::NotRunning),
         }
     }
 
     /// Removes a container that does not move, and frees its address for another.
-    pub(super) async fn remove_for_good(&self, container: ContainerId) -> Result<(), ErrorKind> {
+    pub(super) async fn remove_and_free_address(&self, container: ContainerId) -> Result<(), ErrorKind> {
         let spec = self.find(container).await?.and_then(|found| found.spec().ok());
         if self.is_frozen(container) {
             return Err(ErrorKind::Frozen);
@@ -87,13 +89,13 @@ impl<E: Engine> Containers<E> {
             }
             // Also of one that has run: its engine may have died in an earlier start. It is gone, and nobody would ask again.
             if let Err(cause) = self.engine.clear(found).await {
-                tracing::warn!(%container, %cause, "containers.not_cleared");
+                tracing::warn!(%container, %cause, "cannot clean up after a removed container");
             }
         }
         self.set_frozen(container, false)?;
         // Nobody waits for its packets any more.
         match found.and_then(|found| found.spec().ok()).map(|spec| spec.deploy.address) {
-            Some(address) if self.waited_for().remove(&address) => self.routes.set(address, NextHop::Here).await,
+            Some(address) if self.held_addresses().remove(&address) => self.routes.set(address, NextHop::Here).await,
             _ => Ok(()),
         }
     }
@@ -101,14 +103,16 @@ impl<E: Engine> Containers<E> {
     pub(super) async fn list_found(&self) -> Result<Vec<ListedContainer>, ErrorKind> {
         let mut found = Vec::new();
         for (container, id) in self.engine.ids(None).await? {
-            let inspected = match Container::entering(&self.place(container))? {
+            let inspected = match Container::read_awaited(&self.work_dir(container))? {
                 Some(entering) => Ok(entering),
                 None => self.engine.inspect(&id).await,
             };
             match inspected {
                 Ok(container) => match container.spec() {
                     Ok(spec) => found.push(ListedContainer { engine_id: id, spec, state: container.state }),
-                    Err(error) => tracing::warn!(engine_id = id, %error, "containers.foreign_spec"),
+                    Err(error) => {
+                        tracing::warn!(engine_id = id, %error, "ignoring a container with an invalid specification")
+                    }
                 },
                 Err(ErrorKind::Absent) => {} // removed meanwhile
                 Err(error) => return Err(error),
@@ -126,10 +130,10 @@ impl<E: Engine> Containers<E> {
     pub(super) async fn usage_of_all(&self) -> Result<Vec<Usage>, ErrorKind> {
         let busy = self.engine.usage().await?;
         let now = Instant::now();
-        let mut before = self.before.lock().unwrap_or_else(|e| e.into_inner());
-        before.retain(|container, _| busy.iter().any(|running| running.container == *container));
+        let mut cpu_samples = self.cpu_samples.lock().unwrap_or_else(|e| e.into_inner());
+        cpu_samples.retain(|container, _| busy.iter().any(|running| running.container == *container));
         let usage = busy.into_iter().map(|running| {
-            let cpu = match before.insert(running.container, (now, running.cpu_time)) {
+            let cpu = match cpu_samples.insert(running.container, (now, running.cpu_time)) {
                 Some((then, earlier)) => milli_cpu(running.cpu_time.saturating_sub(earlier), now.duration_since(then)),
                 None => MilliCpu(0),
             };
@@ -140,7 +144,7 @@ impl<E: Engine> Containers<E> {
 
     pub(super) async fn describe_into(&self, container: ContainerId, dir: PathBuf) -> Result<Description, ErrorKind> {
         // What an earlier target was sent.
-        self.forget_ahead(container).await?;
+        self.stop_precopy(container).await?;
         let found = self.expect(container).await?;
         if found.state != State::Running {
             return Err(ErrorKind::NotRunning);
@@ -149,7 +153,7 @@ impl<E: Engine> Containers<E> {
         if spec.deploy.kind == Kind::Stateful {
             // Else all of it would travel first, again and again.
             let limit = spec.deploy.memory;
-            on_thread(move || dump::can_leave(Init::of(pid)?, limit)).await?;
+            on_thread(move || preflight::check(Init::of(pid)?, limit)).await?;
         }
         let image = Bytes(self.engine.image_size(spec.image.id).await?);
         let (mut memory, mut layer) = (Bytes(0), Bytes(0));
@@ -160,9 +164,9 @@ impl<E: Engine> Containers<E> {
         }
         let (written, engine) = (spec.clone(), self.engine.clone());
         on_thread(move || {
-            std::fs::create_dir_all(&dir).map_err(ErrorKind::io("make", &dir))?;
+            std::fs::create_dir_all(&dir).map_err(ErrorKind::io("create", &dir))?;
             if written.deploy.kind == Kind::Stateful {
-                target::write_stdio(&dir, &engine.stdio(&found)?)?;
+                spec_dir::write_stdio(&dir, &engine.stdio(&found)?)?;
             }
             written.write(&dir)
         })
@@ -175,7 +179,7 @@ impl<E: Engine> Containers<E> {
 mod tests {
     use super::*;
     use crate::runtime::containers::testing::containers;
-    use crate::runtime::migration::dump::tests::with_open;
+    use crate::runtime::migration::preflight::tests::with_open;
     use crate::runtime::spec::tests::spec;
 
     #[tokio::test]
@@ -190,7 +194,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let containers = containers(dir.path(), state);
             containers.set_frozen(container, is_frozen).unwrap();
-            let refused = containers.start_anew(container).await.unwrap_err();
+            let refused = containers.restart(container).await.unwrap_err();
             assert_eq!(refused.to_string(), why.to_string());
         }
     }

@@ -1,4 +1,4 @@
-//! What must be right on a machine for containers to move to and from it, and what to do where it is not.
+//! The checks of `godwit doctor`: what a host needs to migrate containers, with a remedy for each failure.
 
 mod criu;
 mod docker;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 pub use self::docker::lacks_live_restore;
-use super::lazy::EngineKind;
+use super::config::EngineKind;
 
 /// One thing that was looked at.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,8 +47,8 @@ impl Check {
 }
 
 /// The engine, CRIU, the kernel, permissions, and the disk that holds `state`.
-pub async fn checks(choice: &EngineKind, criu: &Path, state: &Path) -> Vec<Check> {
-    let (mut checks, full) = match choice {
+pub async fn checks(kind: &EngineKind, criu: &Path, state: &Path) -> Vec<Check> {
+    let (mut checks, full) = match kind {
         EngineKind::Docker(socket) => (docker::checks(socket).await, PRUNE),
         EngineKind::Runc => (runc::checks().await, "free space, or use a larger disk"),
     };

@@ -1,4 +1,4 @@
-//! What a container engine does itself. All else that a container's life on a site takes is the same for each: see
+//! The [`Engine`] trait: the operations that differ between Docker and runc. Everything else is shared, in
 //! [`containers`](super::containers).
 
 pub mod docker;
@@ -7,6 +7,7 @@ pub mod runc;
 use std::fs::File;
 use std::future::Future;
 use std::io;
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -17,10 +18,13 @@ use procfs::process::Process;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 
-use super::logs::transfer::Output;
-use super::migration::file_sync::Place as Tree;
-use super::{ErrorKind, Layered, LogLine, Logs, Spec, State};
+use super::logs::output::Output;
+use super::migration::file_sync::SyncRoot;
+use super::{ErrorKind, Layered, LogLine, Logs, Port, Protocol, Spec, State};
 use crate::error::chain;
+
+#[doc(hidden)]
+pub use crate::compat::engine::*;
 
 /// The answer of an engine that was asked to start a container whose images are still to come.
 pub type Starting = JoinHandle<Result<(), ErrorKind>>;
@@ -63,16 +67,16 @@ pub trait Engine: Clone + Send + Sync + 'static {
     /// How many bytes an image has; [`ErrorKind::ImageAbsent`].
     fn image_size(&self, image: ImageId) -> impl Future<Output = Result<u64, ErrorKind>> + Send;
 
-    /// See [`Runtime::images`](super::Runtime::images).
+    /// See [`ImageOps::images`](super::traits::ImageOps::images).
     fn images(&self) -> impl Future<Output = Result<Vec<Layered>, ErrorKind>> + Send;
 
-    /// See [`Runtime::save_image`](super::Runtime::save_image).
+    /// See [`ImageOps::save_image`](super::traits::ImageOps::save_image).
     fn save_image(&self, image: ImageId, dir: PathBuf) -> impl Future<Output = Result<(), ErrorKind>> + Send;
 
-    /// See [`Runtime::load_image`](super::Runtime::load_image).
+    /// See [`ImageOps::load_image`](super::traits::ImageOps::load_image).
     fn load_image(&self, image: ImageId, dir: PathBuf) -> impl Future<Output = Result<(), ErrorKind>> + Send;
 
-    /// See [`Runtime::add_image`](super::Runtime::add_image).
+    /// See [`ImageOps::add_image`](super::traits::ImageOps::add_image).
     fn add_image(
         &self,
         archive: PathBuf,
@@ -106,7 +110,7 @@ pub trait Engine: Clone + Send + Sync + 'static {
     /// [`ErrorKind::Unsupported`] if it is not where it should be.
     fn bundle(&self, found: &Container) -> Result<PathBuf, ErrorKind>;
 
-    /// The folder in which runc keeps its record of a container that runs, and those of others.
+    /// The directory in which runc keeps its record of a container that runs, and those of others.
     ///
     /// # Errors
     /// [`ErrorKind::Unsupported`], [`ErrorKind::Io`] if the engine does not say.
@@ -118,7 +122,7 @@ pub trait Engine: Clone + Send + Sync + 'static {
     /// [`ErrorKind::Unsupported`] if runc does not know the container.
     fn stdio(&self, found: &Container) -> Result<[String; 3], ErrorKind> {
         godwit_oci::state::stdio(&self.records(found)?, &found.id).map_err(|error| {
-            ErrorKind::Unsupported(format!("{}: run `godwit doctor --fix`, and deploy it anew", chain(&error)))
+            ErrorKind::Unsupported(format!("{}: run `godwit doctor --fix`, and deploy it again", chain(&error)))
         })
     }
 
@@ -136,7 +140,7 @@ pub trait Engine: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<BoxStream<'static, Result<LogLine, ErrorKind>>, ErrorKind>> + Send;
 
     /// What the running containers use.
-    fn usage(&self) -> impl Future<Output = Result<Vec<Busy>, ErrorKind>> + Send;
+    fn usage(&self) -> impl Future<Output = Result<Vec<UsageCounters>, ErrorKind>> + Send;
 
     /// The memory of one that runs, without page cache.
     fn memory_of(&self, id: &str) -> impl Future<Output = Result<Bytes, ErrorKind>> + Send;
@@ -144,7 +148,7 @@ pub trait Engine: Clone + Send + Sync + 'static {
 
 /// What one running container has used so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Busy {
+pub struct UsageCounters {
     /// Which.
     pub container: ContainerId,
     /// Of the processors, since it was started.
@@ -206,10 +210,10 @@ impl Container {
     ///
     /// # Errors
     /// [`ErrorKind::Unsupported`] if its root file system is no overlay.
-    pub fn trees(&self) -> Result<Vec<Tree>, ErrorKind> {
+    pub fn trees(&self) -> Result<Vec<SyncRoot>, ErrorKind> {
         let upper = self.upper().ok_or_else(not_overlay)?;
-        let layer = Tree { path: upper, form: Form::Overlay };
-        let volumes = self.volumes.iter().map(|(_, path)| Tree { path: path.clone(), form: Form::Plain });
+        let layer = SyncRoot { path: upper, form: Form::Overlay };
+        let volumes = self.volumes.iter().map(|(_, path)| SyncRoot { path: path.clone(), form: Form::Plain });
         Ok([layer].into_iter().chain(volumes).collect())
     }
 
@@ -228,5 +232,20 @@ pub fn without_mptcp() -> Option<(&'static str, &'static str)> {
 }
 
 fn not_overlay() -> ErrorKind {
-    ErrorKind::Unsupported("the engine keeps layers neither with overlay2 nor with containerd's overlayfs".into())
+    ErrorKind::Unsupported("the engine's storage driver is neither overlay2 nor containerd's overlayfs".into())
+}
+
+impl Port {
+    /// Whether nothing listens there on this site.
+    fn check_free(&self) -> Result<(), ErrorKind> {
+        let any = (Ipv4Addr::UNSPECIFIED, self.site);
+        let free = match self.protocol {
+            Protocol::Tcp => TcpListener::bind(any).map(drop),
+            Protocol::Udp => UdpSocket::bind(any).map(drop),
+        };
+        match free {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => Err(ErrorKind::PortTaken(self.site)),
+            _ => Ok(()),
+        }
+    }
 }

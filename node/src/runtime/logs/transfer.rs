@@ -1,19 +1,18 @@
-//! What a container has written to its output, on its way to its next site.
+//! Transfers a container's log to its target.
 //!
-//! An engine shows as much of a log as it has written itself. So its history is said once more at the target, line by line,
-//! to where the container will write, and nearly all of that while it still runs at the source:
+//! An engine shows only the log lines that it has written itself. The target therefore replays the log, line by line, into the
+//! container's output pipes, nearly all of it while the container still runs at the source:
 //!
 //! ```text
 //! source                                     target
-//! send       ──── lines, an empty one ────►  Ahead: replayed
+//! send       ──── lines, an empty one ────►  LiveImport: replays them
 //!            ◄─────────── a byte ──────────
-//!   ... again and again, until the container is to stand
-//! keep: what is left, in a file  ═════════►  Replay::rest
+//!   ... repeated until the freeze
+//! keep: the remainder, in a file  ════════►  Replay::rest
 //! ```
 //!
-//! Each side may be interrupted: a source that does not know what was said keeps all that there is, and the target goes on
-//! after the last line that its engine has written down. A container that could not be restored is started anew, and its engine
-//! told the same again.
+//! Either side may be interrupted. A source that does not know what the target has sends the whole log, and the target continues
+//! after the last line that its engine has stored. After a failed restore the engine starts over, and gets the same lines again.
 //!
 //! All calls block.
 
@@ -24,12 +23,13 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use godwit_deadline::scaled;
 use godwit_layer::SessionError;
 
-use super::{Follower, Logged, flush};
+use super::output::{ENGINE_TIMEOUT, Output, last_of};
+use super::{Follower, Logged};
 use crate::runtime::{ErrorKind, logs};
 
 /// Between two looks whether the container has written more.
@@ -59,12 +59,6 @@ const DUE: &str = "due";
 /// after ten minutes.
 const SETTLING: Duration = Duration::from_secs(300);
 
-/// Between two looks whether an engine has written down what it was told.
-const WRITING: Duration = Duration::from_micros(500);
-
-/// For how long an engine may take to write down what it was told.
-const PATIENCE: Duration = Duration::from_secs(10);
-
 /// Sends a log from its oldest line on, and what comes, until told to stop; goes on there.
 ///
 /// # Errors
@@ -75,7 +69,7 @@ pub fn send(stream: &UnixStream, mut log: Follower, stop: &mpsc::Receiver<()>) -
     loop {
         match stop.recv_timeout(pause) {
             Ok(()) => return Ok(log),
-            Err(RecvTimeoutError::Disconnected) => return Err(SessionError::Broken("it is not sent any more")),
+            Err(RecvTimeoutError::Disconnected) => return Err(SessionError::Broken("the transfer was cancelled")),
             Err(RecvTimeoutError::Timeout) => {}
         }
         let mut sent = 0;
@@ -107,7 +101,7 @@ pub fn keep(mut log: Follower, into: &Path) -> Result<(), ErrorKind> {
         }
         file.flush()
     };
-    write().map_err(ErrorKind::io("keep the log in", into))
+    write().map_err(ErrorKind::io("save the log to", into))
 }
 
 fn write_line(to: &mut impl Write, line: &[u8]) -> io::Result<()> {
@@ -115,149 +109,22 @@ fn write_line(to: &mut impl Write, line: &[u8]) -> io::Result<()> {
     to.write_all(b"\n")
 }
 
-/// Where an engine takes what a container has written elsewhere, and the log that comes of it.
-#[derive(Debug)]
-pub struct Output {
-    to: To,
-    log: Follower,
-    /// The last line there; empty before the first.
-    last: Vec<u8>,
-    /// How many whole lines the engine was told and has not written down.
-    due: u64,
-    /// Whether its output, and its errors, are in the middle of a line that it may not have written down.
-    begun: [bool; 2],
-    /// Whether the line that it was told last is an error.
-    is_error: bool,
-    /// How often it may still wait when the stream changes.
-    turns: u32,
-    patience: Duration,
-}
-
-#[derive(Debug)]
-enum To {
-    /// The standard output and the standard error that the container will have.
-    Streams([BufWriter<File>; 2]),
-    /// The log itself, as conmon writes it.
-    Conmon(BufWriter<File>),
-}
-
-impl Output {
-    /// By the pipes of a container that waits, whose engine writes what comes there to `log`.
-    ///
-    /// # Errors
-    /// The log cannot be read.
-    pub fn streams(pipes: [File; 2], log: &Path) -> io::Result<Self> {
-        Self::new(To::Streams(pipes.map(BufWriter::new)), log)
-    }
-
-    /// Into the log itself, to which conmon appends once the container runs.
-    ///
-    /// # Errors
-    /// The log cannot be opened.
-    pub fn conmon(log: &Path) -> io::Result<Self> {
-        let file = File::options().append(true).create(true).open(log)?;
-        Self::new(To::Conmon(BufWriter::new(file)), log)
-    }
-
-    fn new(to: To, log: &Path) -> io::Result<Self> {
-        let mut log = Follower::new(log.to_owned());
-        // What is there was said in an earlier life.
-        let last = last_of(&mut log)?;
-        Ok(Self { to, log, last, due: 0, begun: [false; 2], is_error: false, turns: 0, patience: scaled(PATIENCE) })
-    }
-
-    fn say(&mut self, logged: &Logged) -> io::Result<()> {
-        if logged.line.stderr != self.is_error && matches!(self.to, To::Streams(_)) {
-            self.turn()?;
-        }
-        self.is_error = logged.line.stderr;
-        self.begun[usize::from(self.is_error)] = !logged.is_whole();
-        self.due += u64::from(logged.is_whole());
-        match &mut self.to {
-            To::Streams([output, errors]) => {
-                let pipe = if logged.line.stderr { errors } else { output };
-                pipe.write_all(&logged.line.bytes)
-            }
-            To::Conmon(log) => log.write_all(&logged.by_conmon()),
-        }
-    }
-
-    /// Before the stream changes: the engine reads the two apart, and logs first what it reads first.
-    fn turn(&mut self) -> io::Result<()> {
-        self.flush()?;
-        if self.turns == 0 {
-            return Ok(());
-        }
-        self.turns -= 1;
-        self.written()
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        match &mut self.to {
-            To::Streams(pipes) => pipes.iter_mut().try_for_each(BufWriter::flush),
-            To::Conmon(log) => log.flush(),
-        }
-    }
-
-    /// That is all for now. A line that the engine kept to itself would be lost if it began again, or be told twice.
-    fn finish(&mut self) -> io::Result<()> {
-        self.flush()?;
-        let begun = std::mem::take(&mut self.begun);
-        match &self.to {
-            To::Streams(pipes) if begun.contains(&true) => {
-                let pipes = pipes.iter().zip(begun).filter_map(|(pipe, begun)| begun.then_some(pipe.get_ref()));
-                flush::docker(pipes, self.log.path(), self.patience)
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Waits until the engine has written down all that it was told: with its disk full it loses that, and says nothing.
-    fn written(&mut self) -> io::Result<()> {
-        let until = Instant::now() + self.patience;
-        loop {
-            while let Some(line) = self.log.line()? {
-                let is_whole = Logged::parse(&line).is_some_and(|logged| logged.is_whole());
-                self.due = self.due.saturating_sub(is_whole.into());
-                self.last = line;
-            }
-            if self.due == 0 {
-                return Ok(());
-            }
-            if Instant::now() > until {
-                let lost = format!("{} lines have not come there", self.due);
-                return Err(io::Error::new(io::ErrorKind::TimedOut, lost));
-            }
-            thread::sleep(WRITING);
-        }
-    }
-}
-
-/// The last line of a log, empty if it has none.
-fn last_of(log: &mut Follower) -> io::Result<Vec<u8>> {
-    let mut last = Vec::new();
-    while let Some(line) = log.line()? {
-        last = line;
-    }
-    Ok(last)
-}
-
-/// How far an engine has written down what it was told.
+/// How much of the imported log the engine has stored.
 #[derive(Debug, Default)]
-struct Said {
+struct ImportProgress {
     /// The last line of that as the source's engine has written it; empty before the first.
-    told: Vec<u8>,
+    source_line: Vec<u8>,
     /// The same line in the log here.
     written: Vec<u8>,
 }
 
-impl Said {
+impl ImportProgress {
     const FILE: &str = "said";
 
-    fn read(place: &Path) -> Self {
-        let lines = fs::read(place.join(Self::FILE)).unwrap_or_default();
+    fn read(work_dir: &Path) -> Self {
+        let lines = fs::read(work_dir.join(Self::FILE)).unwrap_or_default();
         let mut lines = lines.split(|byte| *byte == b'\n').map(<[u8]>::to_vec);
-        Self { told: lines.next().unwrap_or_default(), written: lines.next().unwrap_or_default() }
+        Self { source_line: lines.next().unwrap_or_default(), written: lines.next().unwrap_or_default() }
     }
 
     /// Whether a log ends there.
@@ -266,40 +133,40 @@ impl Said {
         Ok(last == self.written)
     }
 
-    fn write(&self, place: &Path) -> io::Result<()> {
-        let (file, beside) = (place.join(Self::FILE), place.join("said.new"));
-        fs::write(&beside, [self.told.as_slice(), b"\n", &self.written].concat())?;
+    fn write(&self, work_dir: &Path) -> io::Result<()> {
+        let (file, beside) = (work_dir.join(Self::FILE), work_dir.join("said.new"));
+        fs::write(&beside, [self.source_line.as_slice(), b"\n", &self.written].concat())?;
         fs::rename(beside, file)
     }
 }
 
 /// Whether a history has begun to be said here.
 #[must_use]
-pub fn is_begun(place: &Path) -> bool {
-    !Said::read(place).told.is_empty()
+pub fn is_begun(work_dir: &Path) -> bool {
+    !ImportProgress::read(work_dir).source_line.is_empty()
 }
 
-/// Whether the log of a container that waits since an earlier life ends where that life knew it written. If not, more may be on its
+/// Whether the log of a container that waits since the previous process ends where that process knew it written. If not, more may be on its
 /// way, or lost.
 ///
 /// # Errors
 /// [`ErrorKind::Io`].
-pub fn is_settled(log: &Path, place: &Path) -> Result<bool, ErrorKind> {
-    Ok(!place.join(DUE).exists() && Said::read(place).is_all_of(log)?)
+pub fn is_settled(log: &Path, work_dir: &Path) -> Result<bool, ErrorKind> {
+    Ok(!work_dir.join(DUE).exists() && ImportProgress::read(work_dir).is_all_of(log)?)
 }
 
-/// An engine that is about to start a container anew has no log of it: what it had written down is kept, for [`Replay::new`].
+/// An engine that is about to start a container again has no log of it: what it had written down is kept, for [`Replay::new`].
 ///
 /// # Errors
 /// [`ErrorKind::Io`].
-pub fn begin_again(log: &Path, place: &Path) -> Result<(), ErrorKind> {
-    let (said, again) = (Said::read(place), place.join(AGAIN));
+pub fn begin_again(log: &Path, work_dir: &Path) -> Result<(), ErrorKind> {
+    let (progress, again) = (ImportProgress::read(work_dir), work_dir.join(AGAIN));
     // Else it began again before, and has not come as far as it was.
-    if !said.told.is_empty() && (!again.exists() || said.is_all_of(log)?) {
+    if !progress.source_line.is_empty() && (!again.exists() || progress.is_all_of(log)?) {
         let beside = again.with_extension("new");
-        keep_until(&said.written, log, &beside)
+        keep_until(&progress.written, log, &beside)
             .and_then(|()| fs::rename(&beside, &again))
-            .map_err(ErrorKind::io("keep the log in", &again))?;
+            .map_err(ErrorKind::io("save the log to", &again))?;
     }
     logs::remove(log);
     Ok(())
@@ -319,14 +186,14 @@ fn keep_until(last: &[u8], log: &Path, into: &Path) -> io::Result<()> {
     file.into_inner()?.set_len(known)
 }
 
-/// Says a history once more.
+/// Replays a log from another site into the local engine.
 #[derive(Debug)]
 pub struct Replay {
     output: Output,
     /// The last line that was said, as the source's engine has written it; empty before the first.
     last: Vec<u8>,
-    /// Where it is noted what is written down, for a later life of this process.
-    place: PathBuf,
+    /// Where it is noted what is written down, for the next process.
+    work_dir: PathBuf,
     /// What has come while the container ran.
     bytes: u64,
 }
@@ -336,18 +203,19 @@ impl Replay {
     ///
     /// # Errors
     /// [`ErrorKind::Io`].
-    pub fn new(mut output: Output, place: &Path) -> Result<Self, ErrorKind> {
-        let (said, again) = (Said::read(place), place.join(AGAIN));
+    pub fn new(mut output: Output, work_dir: &Path) -> Result<Self, ErrorKind> {
+        let (progress, again) = (ImportProgress::read(work_dir), work_dir.join(AGAIN));
         // Else all of it is there.
-        if output.last != said.written && again.exists() {
+        if output.last != progress.written && again.exists() {
             let mut say = || {
                 let mut lines = BufReader::new(File::open(&again)?).split(b'\n');
-                lines.try_for_each(|line| Logged::parse(&line?).map_or(Ok(()), |logged| output.say(&logged)))?;
+                lines
+                    .try_for_each(|line| Logged::parse(&line?).map_or(Ok(()), |logged| output.write_logged(&logged)))?;
                 output.finish()
             };
-            say().map_err(ErrorKind::io("log once more what is in", &again))?;
+            say().map_err(ErrorKind::io("import the log from", &again))?;
         }
-        Ok(Self { output, last: said.told, place: place.to_owned(), bytes: 0 })
+        Ok(Self { output, last: progress.source_line, work_dir: work_dir.to_owned(), bytes: 0 })
     }
 
     /// How many bytes have come while the container ran.
@@ -365,18 +233,19 @@ impl Replay {
         self.output.turns = 0;
         let open = || File::open(from).map(|file| BufReader::new(file).split(b'\n'));
         let mut say = || {
-            File::create(self.place.join(DUE))?;
+            File::create(self.work_dir.join(DUE))?;
             let mut lines = open()?;
             if !self.last.is_empty() {
-                let said = open()?.enumerate().filter(|(_, line)| line.as_ref().is_ok_and(|line| *line == self.last));
-                if let Some((last, _)) = said.last() {
+                let progress =
+                    open()?.enumerate().filter(|(_, line)| line.as_ref().is_ok_and(|line| *line == self.last));
+                if let Some((last, _)) = progress.last() {
                     lines.nth(last);
                 }
             }
-            lines.try_for_each(|line| self.say(line?))?;
+            lines.try_for_each(|line| self.write_logged(line?))?;
             self.output.finish()
         };
-        say().map_err(ErrorKind::io("log once more what is in", from))
+        say().map_err(ErrorKind::io("import the log from", from))
     }
 
     /// Waits until the engine has written down what it was told.
@@ -387,9 +256,9 @@ impl Replay {
         self.settle().map_err(ErrorKind::Log)
     }
 
-    fn say(&mut self, line: Vec<u8>) -> io::Result<()> {
+    fn write_logged(&mut self, line: Vec<u8>) -> io::Result<()> {
         if let Some(logged) = Logged::parse(&line) {
-            self.output.say(&logged)?;
+            self.output.write_logged(&logged)?;
             self.last = line;
         }
         Ok(())
@@ -399,8 +268,8 @@ impl Replay {
     fn settle(&mut self) -> io::Result<()> {
         self.output.finish()?;
         self.output.written()?;
-        Said { told: self.last.clone(), written: self.output.last.clone() }.write(&self.place)?;
-        [AGAIN, DUE].into_iter().try_for_each(|note| match fs::remove_file(self.place.join(note)) {
+        ImportProgress { source_line: self.last.clone(), written: self.output.last.clone() }.write(&self.work_dir)?;
+        [AGAIN, DUE].into_iter().try_for_each(|note| match fs::remove_file(self.work_dir.join(note)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         })
@@ -416,7 +285,7 @@ impl Replay {
                 return Err(SessionError::from(io::Error::from(io::ErrorKind::UnexpectedEof)).into());
             }
             if line.pop_if(|last| *last == b'\n').is_none() {
-                return Err(SessionError::Broken("a line of a log has no end").into());
+                return Err(SessionError::Broken("a log line is unterminated or too long").into());
             }
             if line.is_empty() {
                 self.settle().map_err(Broken::Engine)?;
@@ -424,7 +293,7 @@ impl Replay {
             }
             bytes += line.len() + 1;
             self.bytes += line.len() as u64 + 1;
-            self.say(line).map_err(Broken::Engine)?;
+            self.write_logged(line).map_err(Broken::Engine)?;
         }
     }
 }
@@ -444,14 +313,14 @@ impl From<SessionError> for Broken {
     }
 }
 
-/// A history that comes while the container runs at the source.
+/// A log import that follows the source while the container runs there.
 #[derive(Debug)]
-pub struct Ahead {
+pub struct LiveImport {
     stream: UnixStream,
     ended: mpsc::Receiver<Result<Replay, ErrorKind>>,
 }
 
-impl Ahead {
+impl LiveImport {
     /// Follows the log that the source serves on `stream`.
     ///
     /// # Errors
@@ -486,11 +355,11 @@ impl Ahead {
     pub fn stop(self) -> Result<Replay, ErrorKind> {
         // The other side may have done so.
         let _ = self.stream.shutdown(Shutdown::Both);
-        self.ended.recv_timeout(scaled(PATIENCE)).map_err(|_| ErrorKind::Deadline(scaled(PATIENCE)))?
+        self.ended.recv_timeout(scaled(ENGINE_TIMEOUT)).map_err(|_| ErrorKind::Deadline(scaled(ENGINE_TIMEOUT)))?
     }
 }
 
-impl Drop for Ahead {
+impl Drop for LiveImport {
     fn drop(&mut self) {
         let _ = self.stream.shutdown(Shutdown::Both);
     }
@@ -523,11 +392,11 @@ fn follow(
 ) -> Broken {
     let (mut from, mut count) = (BufReader::new(stream), 0);
     loop {
-        let told = replay.batch(&mut from).and_then(|bytes| {
+        let source_line = replay.batch(&mut from).and_then(|bytes| {
             (&mut &*stream).write_all(&[0]).map_err(SessionError::from)?;
             Ok(bytes)
         });
-        match told {
+        match source_line {
             Ok(bytes) => {
                 count += 1;
                 if bytes < BATCH || count == BATCHES_MAX {
@@ -553,7 +422,7 @@ mod tests {
 
     /// Two ends of one container's log.
     struct Sites {
-        folder: tempfile::TempDir,
+        directory: tempfile::TempDir,
         source: File,
         /// The target's disk: what its engine is told then, it loses.
         full: Arc<AtomicBool>,
@@ -561,13 +430,13 @@ mod tests {
 
     impl Sites {
         fn new() -> Self {
-            let folder = tempfile::tempdir().unwrap();
-            let source = File::create(folder.path().join("log")).unwrap();
-            Self { folder, source, full: Arc::default() }
+            let directory = tempfile::tempdir().unwrap();
+            let source = File::create(directory.path().join("log")).unwrap();
+            Self { directory, source, full: Arc::default() }
         }
 
         fn path(&self, name: &str) -> PathBuf {
-            self.folder.path().join(name)
+            self.directory.path().join(name)
         }
 
         /// As Docker logs it.
@@ -591,32 +460,32 @@ mod tests {
             let pipes = [("output", "stdout"), ("errors", "stderr")].map(|(name, stream)| {
                 let (read, write) = io::pipe().unwrap();
                 let append = |name| File::options().create(true).append(true).open(self.path(name)).unwrap();
-                let (mut said, mut log, full) = (append(name), append(ENGINE), Arc::clone(&self.full));
+                let (mut progress, mut log, full) = (append(name), append(ENGINE), Arc::clone(&self.full));
                 thread::spawn(move || {
                     for line in BufReader::new(read).lines().map_while(Result::ok) {
                         if full.load(Relaxed) {
                             continue;
                         }
-                        writeln!(said, "{line}").unwrap();
+                        writeln!(progress, "{line}").unwrap();
                         let line = serde_json::json!({"log": line + "\n", "stream": stream, "time": "t"});
                         log.write_all(format!("{line}\n").as_bytes()).unwrap();
                     }
                 });
                 File::from(OwnedFd::from(write))
             });
-            Replay::new(Output::streams(pipes, &self.path(ENGINE)).unwrap(), self.folder.path()).unwrap()
+            Replay::new(Output::streams(pipes, &self.path(ENGINE)).unwrap(), self.directory.path()).unwrap()
         }
 
         fn follow(&self) -> Follower {
             Follower::new(self.path("log"))
         }
 
-        /// The engine starts its container anew.
+        /// The engine starts its container again.
         fn begin_again(&self) {
-            begin_again(&self.path(ENGINE), self.folder.path()).unwrap();
+            begin_again(&self.path(ENGINE), self.directory.path()).unwrap();
             assert!(!self.path(ENGINE).exists());
-            for said in ["output", "errors"] {
-                fs::remove_file(self.path(said)).unwrap();
+            for progress in ["output", "errors"] {
+                fs::remove_file(self.path(progress)).unwrap();
             }
         }
 
@@ -630,15 +499,15 @@ mod tests {
 
         /// All numbers up to `end` were said at the target, once and in their order.
         fn check(&self, end: u32) {
-            let said = |name| fs::read_to_string(self.path(name)).unwrap();
+            let progress = |name| fs::read_to_string(self.path(name)).unwrap();
             let lines = |errors: bool| {
                 (0..end)
                     .filter(|number| number.is_multiple_of(10) == errors)
                     .map(|n| format!("{n}\n"))
                     .collect::<String>()
             };
-            assert_eq!(said("output"), lines(false));
-            assert_eq!(said("errors"), lines(true));
+            assert_eq!(progress("output"), lines(false));
+            assert_eq!(progress("errors"), lines(true));
         }
     }
 
@@ -655,7 +524,7 @@ mod tests {
         sites.write(30_000..60_000);
         let (ours, theirs) = UnixStream::pair().unwrap();
         let (stop, source) = serve(sites.follow(), theirs);
-        let (ahead, settling) = Ahead::start(sites.replay(), ours).unwrap();
+        let (ahead, settling) = LiveImport::start(sites.replay(), ours).unwrap();
         settling.wait().unwrap();
         sites.check(60_000);
         sites.turn();
@@ -674,10 +543,10 @@ mod tests {
         sites.write(0..100);
         let (ours, theirs) = UnixStream::pair().unwrap();
         let (_stop, _source) = serve(sites.follow(), theirs);
-        let (_ahead, settling) = Ahead::start(sites.replay(), ours).unwrap();
+        let (_ahead, settling) = LiveImport::start(sites.replay(), ours).unwrap();
         settling.wait().unwrap();
-        let [said, written] = [ENGINE, "log"].map(|log| fs::read_to_string(sites.path(log)).unwrap());
-        assert_eq!(said, written);
+        let [progress, written] = [ENGINE, "log"].map(|log| fs::read_to_string(sites.path(log)).unwrap());
+        assert_eq!(progress, written);
     }
 
     #[test]
@@ -686,7 +555,7 @@ mod tests {
         let pipes = ["output", "errors"].map(|name| File::create(dir.path().join(name)).unwrap());
         let mut output = Output::streams(pipes, &dir.path().join(ENGINE)).unwrap();
         for line in [&b"t stderr F one"[..], b"t stdout F two"] {
-            output.say(&Logged::parse(line).unwrap()).unwrap();
+            output.write_logged(&Logged::parse(line).unwrap()).unwrap();
         }
         assert_eq!(fs::read_to_string(dir.path().join("errors")).unwrap(), "one\n");
     }
@@ -697,7 +566,7 @@ mod tests {
         sites.write(0..10);
         let (ours, theirs) = UnixStream::pair().unwrap();
         let (stop, source) = serve(sites.follow(), theirs);
-        let (ahead, settling) = Ahead::start(sites.replay(), ours).unwrap();
+        let (ahead, settling) = LiveImport::start(sites.replay(), ours).unwrap();
         settling.wait().unwrap();
         drop((ahead, stop));
         assert!(source.join().unwrap().is_none());
@@ -732,14 +601,14 @@ mod tests {
             let log = fs::read(sites.path(ENGINE)).unwrap();
             let logged = log.split(|byte| *byte == b'\n').filter_map(Logged::parse);
             assert_eq!(logged.flat_map(|logged| logged.line.bytes).collect::<Vec<_>>(), b"one\ntw");
-            assert!(is_settled(&sites.path(ENGINE), sites.folder.path()).unwrap());
+            assert!(is_settled(&sites.path(ENGINE), sites.directory.path()).unwrap());
         }
     }
 
     #[test]
     fn what_an_engine_lost_it_is_told_again() {
         let mut sites = Sites::new();
-        let settled = |sites: &Sites| is_settled(&sites.path(ENGINE), sites.folder.path()).unwrap();
+        let settled = |sites: &Sites| is_settled(&sites.path(ENGINE), sites.directory.path()).unwrap();
         sites.write(0..10);
         sites.stand(sites.follow(), sites.replay());
         assert!(settled(&sites));
@@ -771,7 +640,7 @@ mod tests {
         replay.rest(&sites.path("kept")).unwrap();
         replay.output.written().unwrap();
         drop(replay);
-        assert!(!is_settled(&sites.path(ENGINE), sites.folder.path()).unwrap());
+        assert!(!is_settled(&sites.path(ENGINE), sites.directory.path()).unwrap());
         sites.begin_again();
         sites.stand(sites.follow(), sites.replay());
         sites.check(20);
@@ -786,7 +655,7 @@ mod tests {
         keep(sites.follow(), &sites.path("kept")).unwrap();
         sites.full.store(true, Relaxed);
         sites.replay().rest(&sites.path("kept")).unwrap();
-        assert!(!is_settled(&sites.path(ENGINE), sites.folder.path()).unwrap());
+        assert!(!is_settled(&sites.path(ENGINE), sites.directory.path()).unwrap());
     }
 
     #[test]
@@ -798,7 +667,7 @@ mod tests {
         let (_stop, source) = serve(sites.follow(), theirs);
         let mut replay = sites.replay();
         replay.output.patience = Duration::ZERO;
-        let (_ahead, settling) = Ahead::start(replay, ours).unwrap();
+        let (_ahead, settling) = LiveImport::start(replay, ours).unwrap();
         assert!(matches!(settling.wait(), Err(ErrorKind::Log(_))));
         assert!(source.join().unwrap().is_none(), "the source keeps all of it");
     }
@@ -807,7 +676,7 @@ mod tests {
     fn a_line_without_an_end_is_refused() {
         let sites = Sites::new();
         let (ours, mut theirs) = UnixStream::pair().unwrap();
-        let (ahead, settling) = Ahead::start(sites.replay(), ours).unwrap();
+        let (ahead, settling) = LiveImport::start(sites.replay(), ours).unwrap();
         let endless = vec![b'x'; usize::try_from(LINE_MAX).unwrap() + 1];
         // It hangs up before it has read all of it.
         let _ = theirs.write_all(&endless);

@@ -1,5 +1,5 @@
-//! Where one container's handoff happens on this machine: a folder in memory (tmpfs) for its sockets, CRIU's logs, and what
-//! is captured. A machine that restarts has lost it, and the processes with it.
+//! The work directory of one container's handoff, on tmpfs: its sockets, CRIU's logs and marker files. A reboot loses it, together
+//! with the processes.
 
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -13,18 +13,18 @@ use crate::runtime::ErrorKind;
 /// The longest path of a Unix socket (`sun_path` in unix(7)), without the zero at its end.
 const SOCKET_PATH_MAX: usize = 107;
 
-/// The longest name of a socket in the folder, `work/lazy-pages.socket`, with its separator.
+/// The longest name of a socket in the directory, `work/lazy-pages.socket`, with its separator.
 const SOCKET_NAME_MAX: usize = 24;
 
-/// One container's folder.
+/// One container's directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct WorkDir {
     root: PathBuf,
     lost: PathBuf,
 }
 
-impl Place {
-    /// Below `run`, which holds one folder for each container that moves.
+impl WorkDir {
+    /// Below `run`, which holds one directory for each container that moves.
     #[must_use]
     pub fn of(run: &Path, container: ContainerId) -> Self {
         let root = run.join("containers").join(container.to_string());
@@ -32,7 +32,7 @@ impl Place {
     }
 
     /// Of a container that comes here. That it lost pages is written down below `state`, on disk: its source has the
-    /// only copy then, also after a restart of the machine.
+    /// only copy then, also after a reboot.
     #[must_use]
     pub fn arriving(run: &Path, state: &Path, container: ContainerId) -> Self {
         Self { lost: state.join("lost").join(container.to_string()), ..Self::of(run, container) }
@@ -50,12 +50,12 @@ impl Place {
     /// [`ErrorKind::Io`].
     pub fn make(&self) -> Result<(), ErrorKind> {
         let mut builder = fs::DirBuilder::new();
-        builder.recursive(true).mode(0o700).create(self.work()).map_err(ErrorKind::io("make", &self.root))?;
+        builder.recursive(true).mode(0o700).create(self.work()).map_err(ErrorKind::io("create", &self.root))?;
         let losses = self.lost.parent().unwrap_or(&self.root);
-        builder.create(losses).map_err(ErrorKind::io("make", losses))
+        builder.create(losses).map_err(ErrorKind::io("create", losses))
     }
 
-    /// The folder itself: a prepared container's annotation names it.
+    /// The directory itself: a prepared container's annotation names it.
     #[must_use]
     pub fn root(&self) -> &Path {
         &self.root
@@ -117,19 +117,19 @@ impl Place {
     /// Removes it with all that is in it. What is mounted there is unmounted and not emptied: the container may have it.
     pub fn clear(&self) {
         if let Err(cause) = self.forget_loss() {
-            tracing::warn!(%cause, "a handoff's mark stays");
+            tracing::warn!(%cause, "cannot remove a handoff's marker file");
         }
         for mounted in fs::read_dir(self.root.join(godwit_oci::MOUNTS)).into_iter().flatten().flatten() {
             // Most are not mounted any more.
             let _ = umount2(&mounted.path(), MntFlags::MNT_DETACH);
             if let Err(error) = fs::remove_dir(mounted.path()) {
-                tracing::warn!(folder = %mounted.path().display(), %error, "a handoff's folder stays");
+                tracing::warn!(folder = %mounted.path().display(), %error, "cannot remove a handoff's work directory");
                 return;
             }
         }
         match fs::remove_dir_all(&self.root) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(folder = %self.root.display(), %error, "a handoff's folder stays");
+                tracing::warn!(folder = %self.root.display(), %error, "cannot remove a handoff's work directory");
             }
             _ => {}
         }
@@ -143,37 +143,39 @@ mod tests {
     #[test]
     fn the_usual_folder_has_room_for_all_names_of_sockets_and_a_deep_one_is_found_out() {
         let run = Path::new("/run/godwit");
-        assert!(Place::fits(run));
-        let place = Place::of(run, ContainerId([0xff; 16]));
-        for socket in [place.holder(), place.guard(), place.lazy_pages(), place.root().join(godwit_oci::SOCKET)] {
+        assert!(WorkDir::fits(run));
+        let work_dir = WorkDir::of(run, ContainerId([0xff; 16]));
+        for socket in
+            [work_dir.holder(), work_dir.guard(), work_dir.lazy_pages(), work_dir.root().join(godwit_oci::SOCKET)]
+        {
             assert!(socket.as_os_str().len() <= SOCKET_PATH_MAX, "{}", socket.display());
-            assert!(socket.as_os_str().len() - place.root().as_os_str().len() <= SOCKET_NAME_MAX);
+            assert!(socket.as_os_str().len() - work_dir.root().as_os_str().len() <= SOCKET_NAME_MAX);
         }
-        assert!(!Place::fits(Path::new("/a/folder/that/somebody/has/put/deep/below/others/of/his")));
+        assert!(!WorkDir::fits(Path::new("/a/folder/that/somebody/has/put/deep/below/others/of/his")));
     }
 
     #[test]
     fn it_is_for_the_owner_only_and_goes_whole() {
         use std::os::unix::fs::PermissionsExt;
         let run = tempfile::tempdir().unwrap();
-        let place = Place::of(run.path(), ContainerId([1; 16]));
-        place.make().unwrap();
-        place.make().unwrap();
-        assert_eq!(fs::metadata(place.root()).unwrap().permissions().mode() & 0o777, 0o700);
-        place.clear();
-        place.clear();
-        assert!(!place.root().exists());
+        let work_dir = WorkDir::of(run.path(), ContainerId([1; 16]));
+        work_dir.make().unwrap();
+        work_dir.make().unwrap();
+        assert_eq!(fs::metadata(work_dir.root()).unwrap().permissions().mode() & 0o777, 0o700);
+        work_dir.clear();
+        work_dir.clear();
+        assert!(!work_dir.root().exists());
     }
 
     #[test]
     fn the_loss_of_pages_outlives_a_restart_of_the_machine_and_not_the_handoff() {
         let (run, state) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let place = || Place::arriving(run.path(), state.path(), ContainerId([1; 16]));
-        place().make().unwrap();
-        fs::write(place().lost(), "").unwrap();
+        let work_dir = || WorkDir::arriving(run.path(), state.path(), ContainerId([1; 16]));
+        work_dir().make().unwrap();
+        fs::write(work_dir().lost(), "").unwrap();
         fs::remove_dir_all(run.path().join("containers")).unwrap();
-        assert!(place().lost().exists());
-        place().clear();
-        assert!(!place().lost().exists());
+        assert!(work_dir().lost().exists());
+        work_dir().clear();
+        assert!(!work_dir().lost().exists());
     }
 }

@@ -1,15 +1,16 @@
-//! What ends before it may run says farewell to nobody.
+//! Drops FIN and RST from a restored container that has not resumed, so that killing it does not close connections that continue at
+//! the source.
 //!
-//! In the last milliseconds of a restore connections are live again. Should the tasks be killed just then, the kernel would close
-//! them, and tell the other side; but their container goes on at its source, and so do they. Packets that end a connection are
-//! therefore dropped while the way to their sender does not lead to the bridge that they come from. Of one that runs they are sent
-//! again.
+//! Connections are live again in the last milliseconds of a restore. If the processes were killed just then, the kernel would close
+//! them and notify the peers. The rule drops FIN and RST while the route to their sender does not lead to the bridge. A container
+//! that does resume retransmits them.
 
-use super::{BRIDGE, nft};
+use super::interface::BRIDGE;
+use super::nft;
 use crate::runtime::error::ErrorKind;
 
-/// Sets the rule, in place of an earlier life's.
-pub(in crate::runtime) async fn keep() -> Result<(), ErrorKind> {
+/// Sets the rule, in place of the previous process's.
+pub(in crate::runtime) async fn install() -> Result<(), ErrorKind> {
     // Before connections are tracked: the end of one would be remembered.
     let rules = format!(
         "table inet {BRIDGE} {{ chain farewell {{ type filter hook prerouting priority raw; }}; }}\n\
@@ -18,7 +19,7 @@ pub(in crate::runtime) async fn keep() -> Result<(), ErrorKind> {
          iifname {BRIDGE} tcp flags & (fin | rst) != 0 fib saddr . iif oif missing drop\n\
          }}; }}\n"
     );
-    nft(&rules).await
+    nft::apply(&rules).await
 }
 
 #[cfg(test)]
@@ -57,7 +58,7 @@ mod tests {
             runtime.block_on(async {
                 let routes = Routes::open(RANGE).expect("netlink");
                 for _ in 0..2 {
-                    keep().await.expect("nftables is there");
+                    install().await.expect("nftables is there");
                 }
                 let address = Address("10.50.0.2".parse().expect("an address"));
                 let ((mut first, ended), (mut second, ends)) = (reach(), reach());

@@ -8,7 +8,10 @@ use std::process::Output;
 use godwit_deadline::scaled;
 use tokio::process::Command;
 
-use super::{BRIDGE, FIREWALL_DEADLINE, Range, packet_buffer};
+use super::interface::BRIDGE;
+use super::nft::FIREWALL_DEADLINE;
+use super::packet_buffer;
+use super::range::Range;
 use crate::runtime::error::ErrorKind;
 
 /// Where Docker wants what an operator says of forwarded packets: before all rules of its own.
@@ -87,7 +90,7 @@ pub(in crate::runtime) async fn open(range: Range, chain: &str) -> Result<(), Er
     for rule in forwarding(range, chain, if chain == DOCKER_CHAIN { BESIDE_DOCKER } else { ALL }) {
         match rule.add("-I").await {
             // Engines that keep no firewall for IPv6 have no such chain.
-            Err(error) if rule.program == "ip6tables" => tracing::debug!(%error, "network.six"),
+            Err(error) if rule.program == "ip6tables" => tracing::debug!(%error, "network.ipv6"),
             added => added?,
         }
     }

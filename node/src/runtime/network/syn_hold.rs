@@ -1,9 +1,8 @@
-//! New connections to a container that is about to stand still.
+//! Holds new SYNs for a container that is about to be frozen, and lets pending handshakes finish.
 //!
-//! What is captured of a container are connections that its programs have accepted. One that is still being made would be lost:
-//! its client believes in it, speaks, and is reset. The farther away clients are, the more of them there always are. So shortly
-//! before a container is stopped, whoever begins waits with his first packet ([`wait`]), as all packets do once it stands; and who
-//! has begun is let in first ([`let_in`]).
+//! A dump contains only accepted connections. A client whose connection is still being set up would consider it established, send,
+//! and get a reset; the longer the round trip, the more such clients there are. So shortly before the freeze [`install`] diverts SYNs
+//! into the packet buffer, and [`await_handshakes`] waits for the connections that have begun.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -17,9 +16,11 @@ use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::sys::protocols::NETLINK_SOCK_DIAG;
 use rtnetlink::sys::{Socket, SocketAddr};
 
-use super::{BRIDGE, PASSING, by_mark, everything, ipv6, netlink, nft, packet_buffer, replace};
+use super::interface::BRIDGE;
+use super::netlink::{self, METRIC_DEVICE, add_mark_rule, default_route, replace};
+use super::{ipv6, nft, packet_buffer};
+use crate::runtime::blocking::in_namespace;
 use crate::runtime::error::ErrorKind;
-use crate::runtime::namespace;
 
 /// The bit of a packet's mark, beside [that of replies](super::reply_routing).
 const MARK: u32 = 0x0200_0000;
@@ -28,28 +29,28 @@ const MARK: u32 = 0x0200_0000;
 const TABLE: u32 = 102;
 
 /// The way to a client and back, and the program's time to accept him. Whoever takes longer is lost.
-const PATIENCE: Duration = Duration::from_millis(300);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(300);
 const LOOK: Duration = Duration::from_millis(1);
 
-/// First packets for the addresses go into the device from now on, for two seconds: by then the container stands, and all of them
+/// First packets for the addresses go into the device from now on, for two seconds: by then the container is frozen, and all of them
 /// do, or it goes on.
-pub(in crate::runtime) async fn wait(handle: &Handle, device: u32, addresses: [IpAddr; 2]) -> Result<(), ErrorKind> {
-    let failed = |error: rtnetlink::Error| ErrorKind::Network(format!("routes for new connections: {error}"));
+pub(in crate::runtime) async fn install(handle: &Handle, device: u32, addresses: [IpAddr; 2]) -> Result<(), ErrorKind> {
+    let failed = |error: rtnetlink::Error| ErrorKind::Network(format!("add the routes for held SYNs: {error}"));
     let (mut all_rules, mut elements) = (String::new(), Vec::new());
-    for address in addresses.into_iter().filter(|address| address.is_ipv4() || ipv6::is_here()) {
+    for address in addresses.into_iter().filter(|address| address.is_ipv4() || ipv6::is_enabled()) {
         let (family, ip, kind) = match address {
             IpAddr::V4(_) => (AddressFamily::Inet, "ip", "ipv4_addr"),
             IpAddr::V6(_) => (AddressFamily::Inet6, "ip6", "ipv6_addr"),
         };
-        let all = everything(family, TABLE).priority(PASSING).output_interface(device);
+        let all = default_route(family, TABLE).priority(METRIC_DEVICE).output_interface(device);
         replace(handle, all).await.map_err(failed)?;
-        by_mark(handle, family, TABLE, MARK).await.map_err(failed)?;
+        add_mark_rule(handle, family, TABLE, MARK).await.map_err(failed)?;
         all_rules += &rules(ip, kind);
         elements.push(format!("add element {ip} {BRIDGE} knock {{ {address} }}\n"));
     }
     // Apart: who replaces a rule is kept some 15 ms, until the kernel has freed the old one. No client is to wait for that.
-    nft(&all_rules).await?;
-    nft(&elements.concat()).await
+    nft::apply(&all_rules).await?;
+    nft::apply(&elements.concat()).await
 }
 
 /// For one family of addresses, as nftables names it and their type.
@@ -67,10 +68,10 @@ fn rules(ip: &str, kind: &str) -> String {
 
 /// Waits until the programs in the network namespace of this process have accepted all connections that are being made, or for as
 /// long as that should take.
-pub(in crate::runtime) fn let_in(pid: u32) {
-    let until = Instant::now() + PATIENCE;
+pub(in crate::runtime) fn await_handshakes(pid: u32) {
+    let until = Instant::now() + HANDSHAKE_TIMEOUT;
     let waited = sockets_of(pid).and_then(|kernel| {
-        while is_knocking(&kernel)? {
+        while has_pending_handshakes(&kernel)? {
             if Instant::now() > until {
                 return Err(io::ErrorKind::TimedOut.into());
             }
@@ -79,13 +80,13 @@ pub(in crate::runtime) fn let_in(pid: u32) {
         Ok(())
     });
     if let Err(error) = waited {
-        tracing::info!(pid, %error, "connections that are not accepted yet are lost");
+        tracing::info!(pid, %error, "connections that the container has not accepted yet will be lost");
     }
 }
 
 /// Asks the kernel about the sockets of a process's network namespace (sock_diag(7)). Its list in `/proc` takes four times as long.
 fn sockets_of(pid: u32) -> io::Result<Socket> {
-    namespace::inside(pid, "net", || {
+    in_namespace(pid, "net", || {
         let socket = Socket::new(NETLINK_SOCK_DIAG)?;
         socket.connect(&SocketAddr::new(0, 0))?;
         Ok(socket)
@@ -93,8 +94,8 @@ fn sockets_of(pid: u32) -> io::Result<Socket> {
 }
 
 /// Whether a connection waits for the last word of its beginning, or for a program that has still to accept it.
-fn is_knocking(kernel: &Socket) -> io::Result<bool> {
-    let mut is_knocking = false;
+fn has_pending_handshakes(kernel: &Socket) -> io::Result<bool> {
+    let mut has_pending_handshakes = false;
     for (family, any) in [(AF_INET, SocketId::new_v4()), (AF_INET6, SocketId::new_v6())] {
         let states = StateFlags::LISTEN | StateFlags::SYN_RECV;
         let extensions = ExtensionFlags::empty();
@@ -102,14 +103,14 @@ fn is_knocking(kernel: &Socket) -> io::Result<bool> {
         netlink::dump(kernel, SockDiagMessage::InetRequest(request), |answer| {
             if let SockDiagMessage::InetResponse(socket) = answer {
                 // Of a socket that listens, the queue is of those to be accepted.
-                is_knocking |= socket.header.state != TCP_LISTEN || socket.header.recv_queue > 0;
+                has_pending_handshakes |= socket.header.state != TCP_LISTEN || socket.header.recv_queue > 0;
             }
         })?;
-        if is_knocking {
+        if has_pending_handshakes {
             break;
         }
     }
-    Ok(is_knocking)
+    Ok(has_pending_handshakes)
 }
 
 #[cfg(test)]
@@ -136,9 +137,9 @@ mod tests {
                 assert!(Command::new(program).args(arguments).status().expect("starts").success(), "{program}");
             };
             run("ip", &["link", "set", "lo", "up"]);
-            for address in ["127.0.0.1:0", "[::1]:0"].into_iter().take(if ipv6::is_here() { 2 } else { 1 }) {
+            for address in ["127.0.0.1:0", "[::1]:0"].into_iter().take(if ipv6::is_enabled() { 2 } else { 1 }) {
                 let kernel = sockets_of(thread).expect("answers");
-                let knocks = || is_knocking(&kernel).expect("answers");
+                let knocks = || has_pending_handshakes(&kernel).expect("answers");
                 let listener = TcpListener::bind(address).expect("listens");
                 let connect = || TcpStream::connect(listener.local_addr().expect("it has one")).expect("connected");
                 assert!(!knocks(), "nobody is there");
@@ -199,7 +200,7 @@ mod tests {
                 let routes = Routes::open(RANGE).expect("netlink");
                 let address = Address("10.50.0.2".parse().expect("an address"));
                 for round in 0..2 {
-                    routes.keep_new(address).await;
+                    routes.hold_syns(address).await;
                     let late = inside(&client, move || (reach(), again()));
                     tokio::time::sleep(Duration::from_millis(100)).await;
                     assert_eq!(echo(&mut early, round), round, "who has begun goes on");

@@ -1,21 +1,20 @@
-//! Packets to and from sites that are no next hops.
+//! A TUN device for packets to and from sites that are not on a directly connected network.
 //!
-//! What lies between two sites that share no network knows nothing of containers. So packets for containers at such a site are
-//! routed into a TUN device of ours. Whoever is at its other end carries them there inside the mesh's connections, and puts what
-//! comes from other sites into the device: the kernel forwards it, as if it had come over a cable.
+//! Routers between such sites have no routes to containers. Packets for containers there are therefore routed into this device, and
+//! the daemon carries them over the mesh's connections. It writes packets from other sites into the device, and the kernel forwards
+//! them like any others.
 //!
-//! Nothing is added to a packet, and a stream carries any length: containers need no smaller packets than on their bridge.
+//! Packets get no extra header, and a stream carries any length, so containers keep the bridge's MTU.
 //!
-//! The kernel's work for a packet is most of what it costs. So it hands over, and is given, many of a connection as one
-//! (segmentation offload), which are apart on their way.
+//! Most of the cost is the kernel's work for each packet. With segmentation offload it reads and writes many packets of a connection
+//! as one; they are split for the transfer.
 //!
-//! Invariant: nothing waits here. What its carrier does not take at once is dropped, as any packet may be.
+//! Invariant: this module never blocks on its consumer. Packets that the daemon does not take at once are dropped.
 
-use std::fmt;
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{fmt, io};
 
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrStorage, sendto, socket};
 use tokio::sync::mpsc;
@@ -117,7 +116,7 @@ impl Entrance {
         let Some(device) = device else { return };
         let mut packets: Vec<_> = packets.into_iter().map(Joined::new).collect();
         if let Err(error) = device.send_multiple(&mut self.joined, &mut packets, VIRTIO_NET_HDR_LEN).await {
-            tracing::debug!(%error, "packets from another site are lost");
+            tracing::debug!(%error, "cannot inject packets from another site");
         }
     }
 }
@@ -170,9 +169,9 @@ async fn read(device: Arc<AsyncDevice>, leaving: mpsc::Sender<Vec<u8>>) {
                     drop(leaving.try_send(packet.get(..length).unwrap_or_default().to_vec()));
                 }
             }
-            Err(error) if error.raw_os_error().is_none() => tracing::debug!(%error, "a packet cannot be taken apart"),
+            Err(error) if error.raw_os_error().is_none() => tracing::debug!(%error, "cannot segment a packet"),
             Err(error) => {
-                tracing::error!(%error, "packets for sites that are no next hops are dropped: {DEVICE} cannot be read");
+                tracing::error!(%error, "cannot read {DEVICE}: packets for sites on other networks are dropped");
                 return;
             }
         }
@@ -190,7 +189,7 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::runtime::network::{BRIDGE, NextHop, Routes, nft_says};
+    use crate::runtime::network::{BRIDGE, NextHop, Routes, nft};
     use crate::runtime::testing::{Namespace, RANGE, become_site, in_namespace_of, ip};
     use crate::runtime::{Port, Protocol};
 
@@ -198,7 +197,7 @@ mod tests {
     const CONTAINER: Address = Address(Ipv4Addr::new(10, 50, 0, 2));
     const NEIGHBOUR: Address = Address(Ipv4Addr::new(10, 50, 0, 3));
 
-    /// Somebody with a cable to this thread's network namespace, or on its bridge, whose gateway is `gateway`.
+    /// Somebody with a veth pair to this thread's network namespace, or on its bridge, whose gateway is `gateway`.
     fn neighbour(cable: &str, address: &str, gateway: &str) -> (Namespace, UdpSocket) {
         let (namespace, sockets, binds) = Namespace::with_socket();
         ip(&format!("link add {cable} type veth peer name eth0 netns {}", namespace.thread));
@@ -342,13 +341,13 @@ mod tests {
                 let routes = Routes::open(RANGE).expect("netlink").with_tunnel(&near).await;
                 tokio::spawn(join(from_far, near.clone()));
                 let ports = [Port { site: 8080, container: 7777, protocol: Protocol::Udp }];
-                routes.keep_open(CONTAINER, &ports).await;
+                routes.forward_ports(CONTAINER, &ports).await;
                 routes.set(CONTAINER, NextHop::Tunnel).await.expect("routed");
                 answered(&first);
 
                 let listener = UdpSocket::bind("0.0.0.0:8080").expect("nobody here has it");
                 listener.set_read_timeout(Some(Duration::from_secs(10))).expect("set");
-                routes.give_way(CONTAINER, &ports).await;
+                routes.prefer_local_listeners(CONTAINER, &ports).await;
                 second.send(&[3]).expect("sent");
                 assert_eq!(listener.recv(&mut [0]).expect("it comes first"), 1);
                 // Who was there before goes on.
@@ -358,7 +357,7 @@ mod tests {
                 // As after a restart.
                 let routes = Routes::open(RANGE).expect("netlink").with_tunnel(&near).await;
                 routes.set(CONTAINER, NextHop::Here).await.expect("routed");
-                let tables = nft_says(&["list", "chains"], "").await.expect("nftables is there");
+                let tables = nft::run(&["list", "chains"], "").await.expect("nftables is there");
                 assert!(!tables.contains("8080"), "{tables}");
             });
         })
@@ -371,8 +370,8 @@ mod tests {
     fn containers_at_two_sites_find_each_other_by_their_ipv6_addresses() {
         std::thread::spawn(|| {
             let ((near, from_near), (far, from_far)) = (Tunnel::new(), Tunnel::new());
-            let (own, gateway) = (RANGE.six(NEIGHBOUR.0), RANGE.six(RANGE.gateway()));
-            let there = RANGE.six(CONTAINER.0);
+            let (own, gateway) = (RANGE.to_ipv6(NEIGHBOUR.0), RANGE.to_ipv6(RANGE.gateway()));
+            let there = RANGE.to_ipv6(CONTAINER.0);
             let (container, _stop) = far_site(far, from_near, format!("{there}/64"), gateway.to_string());
             become_site();
             let (_neighbour, asking) = neighbour("k0", &format!("{own}/64"), &gateway.to_string());

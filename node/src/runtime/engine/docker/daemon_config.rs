@@ -1,4 +1,4 @@
-//! Tells Docker of our OCI runtime, and to let containers outlive it, in its configuration file, which it reads again.
+//! Edits Docker's `daemon.json` to register our OCI runtime and enable `live-restore`, and makes Docker reload it.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -10,6 +10,8 @@ use serde_json::{Value, json};
 
 use super::RUNTIME;
 use crate::runtime::ErrorKind;
+pub(crate) use crate::runtime::oci_runtime::INSTALL;
+pub use crate::runtime::oci_runtime::{PROGRAM, program};
 
 /// Docker's configuration, where its packages look for it.
 pub const DAEMON_FILE: &str = "/etc/docker/daemon.json";
@@ -19,22 +21,6 @@ const PID_FILES: [&str; 2] = ["/run/docker.pid", "/var/run/docker.pid"];
 
 /// The setting by which containers outlive the daemon.
 const LIVE_RESTORE: &str = "live-restore";
-
-/// The program's name.
-pub const PROGRAM: &str = "godwit-runtime";
-
-/// What to do if it is missing.
-pub(crate) const INSTALL: &str =
-    "install Godwit again: its package and `cargo install` both put godwit-runtime beside godwit";
-
-/// Our OCI runtime: beside this program, as both are installed, or in the search path.
-#[must_use]
-pub fn program() -> Option<PathBuf> {
-    let beside = std::env::current_exe().ok().and_then(|own| Some(own.parent()?.join(PROGRAM)));
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let found = beside.into_iter().chain(std::env::split_paths(&path).map(|folder| folder.join(PROGRAM)));
-    found.into_iter().find(|program| program.is_file())
-}
 
 /// What was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,8 +40,9 @@ pub enum Registered {
 /// [`ErrorKind::Io`]; [`ErrorKind::Unsupported`] if the file is not what Docker reads. It is unchanged then.
 pub fn register(daemon: &Path, program: &Path, live_restore: bool) -> Result<Registered, ErrorKind> {
     let before = read(daemon)?;
-    let after = with(&before, program, live_restore)
-        .ok_or_else(|| ErrorKind::Unsupported(format!("{} is not a map with a map of runtimes", daemon.display())))?;
+    let after = with(&before, program, live_restore).ok_or_else(|| {
+        ErrorKind::Unsupported(format!("{} is not a JSON object whose `runtimes` is an object", daemon.display()))
+    })?;
     if after == before {
         return Ok(Registered::Already);
     }
@@ -126,8 +113,8 @@ fn with(before: &Value, program: &Path, live_restore: bool) -> Option<Value> {
 }
 
 fn write(daemon: &Path, content: &Value) -> std::io::Result<()> {
-    if let Some(folder) = daemon.parent() {
-        fs::create_dir_all(folder)?;
+    if let Some(directory) = daemon.parent() {
+        fs::create_dir_all(directory)?;
     }
     let beside = daemon.with_extension("json.godwit");
     let mut file = File::create(&beside)?;
@@ -176,8 +163,8 @@ mod tests {
 
     #[test]
     fn a_file_that_docker_would_not_read_is_left_alone() {
-        let folder = tempfile::tempdir().unwrap();
-        let daemon = folder.path().join("daemon.json");
+        let directory = tempfile::tempdir().unwrap();
+        let daemon = directory.path().join("daemon.json");
         for text in ["{", "[]", r#"{"runtimes": 7}"#] {
             fs::write(&daemon, text).unwrap();
             assert!(matches!(register(&daemon, Path::new(OURS), true), Err(ErrorKind::Unsupported(_))));

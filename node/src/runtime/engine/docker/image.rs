@@ -1,4 +1,4 @@
-//! Images: from a registry, and from and to the folders in which they travel.
+//! Pulls Docker images, and exports and imports them as [image directories](crate::runtime::image).
 
 use std::fs;
 use std::io::BufWriter;
@@ -12,15 +12,16 @@ use godwit_protocol::{ImageId, LayerId};
 use tokio::io::AsyncWriteExt;
 use tokio_util::io::ReaderStream;
 
-use super::{DockerRuntime, Store, free_bytes, on_thread};
-use crate::runtime::migration::file_sync::tree_size;
+use super::{DockerRuntime, Store};
+use crate::runtime::blocking::on_thread;
+use crate::runtime::disk::{free_bytes, tree_size};
 use crate::runtime::{ErrorKind, Layered, image};
 
 /// Beside an image's own size, for its configuration and its archives' headers.
 const ROOM: u64 = 16 << 20;
 
 /// What the engine says of an image.
-pub(super) struct Seen {
+pub(super) struct InspectedImage {
     /// Its name for it.
     pub(super) id: String,
     image: Layered,
@@ -50,11 +51,11 @@ impl DockerRuntime {
         Ok(self.expect_image(image).await?.size)
     }
 
-    pub(super) async fn expect_image(&self, image: ImageId) -> Result<Seen, ErrorKind> {
+    pub(super) async fn expect_image(&self, image: ImageId) -> Result<InspectedImage, ErrorKind> {
         self.find_image(image).await?.ok_or_else(|| ErrorKind::ImageAbsent(image.to_string()))
     }
 
-    async fn find_image(&self, image: ImageId) -> Result<Option<Seen>, ErrorKind> {
+    async fn find_image(&self, image: ImageId) -> Result<Option<InspectedImage>, ErrorKind> {
         if self.store == Store::Engine {
             return self.inspect_image(&format!("sha256:{image}")).await;
         }
@@ -64,7 +65,7 @@ impl DockerRuntime {
         let Some(summary) = on_thread(move || Ok(listed.into_iter().find(is_it))).await? else { return Ok(None) };
         let seen = self.inspect_image(&summary.id).await?;
         // Of that store's images the engine says how large they are packed, and only here what they take unpacked.
-        Ok(seen.map(|seen| Seen { size: seen.size.max(summary.size.try_into().unwrap_or(0)), ..seen }))
+        Ok(seen.map(|seen| InspectedImage { size: seen.size.max(summary.size.try_into().unwrap_or(0)), ..seen }))
     }
 
     async fn list_images(&self) -> Result<Vec<ImageSummary>, ErrorKind> {
@@ -86,7 +87,7 @@ impl DockerRuntime {
         Ok(all)
     }
 
-    async fn inspect_image(&self, name: &str) -> Result<Option<Seen>, ErrorKind> {
+    async fn inspect_image(&self, name: &str) -> Result<Option<InspectedImage>, ErrorKind> {
         let found = match self.docker.inspect_image(name).await {
             Ok(found) => found,
             Err(bollard::errors::Error::DockerResponseServerError { status_code: 404, .. }) => return Ok(None),
@@ -102,18 +103,18 @@ impl DockerRuntime {
         let layers = found.root_fs.and_then(|root| root.layers).unwrap_or_default();
         let layers = layers.iter().map_while(|layer| image::layer_id(layer)).collect();
         let size = found.size.and_then(|size| size.try_into().ok()).unwrap_or(0);
-        Ok(Some(Seen { id, image: Layered { image: parsed, layers }, size }))
+        Ok(Some(InspectedImage { id, image: Layered { image: parsed, layers }, size }))
     }
 
     pub(super) async fn save_image_into(&self, image: ImageId, dir: PathBuf) -> Result<(), ErrorKind> {
         let found = self.expect_image(image).await?;
         let needed = found.size.saturating_add(ROOM);
-        fs::create_dir_all(&dir).map_err(ErrorKind::io("make", &dir))?;
+        fs::create_dir_all(&dir).map_err(ErrorKind::io("create", &dir))?;
         let free = free_bytes(&dir)?;
         if free < needed {
             return Err(ErrorKind::DiskFull { path: dir, needed, free });
         }
-        let (mut near, far) = pipe().map_err(ErrorKind::io("make a pipe to", &dir))?;
+        let (mut near, far) = pipe().map_err(ErrorKind::io("create a pipe to", &dir))?;
         let mut archive = self.docker.export_image(&found.id).boxed();
         let feed = async move {
             while let Some(piece) = archive.try_next().await? {
@@ -140,7 +141,7 @@ impl DockerRuntime {
         if free < needed {
             return Err(ErrorKind::DiskFull { path: self.root.clone(), needed, free });
         }
-        let (near, far) = pipe().map_err(ErrorKind::io("make a pipe from", &dir))?;
+        let (near, far) = pipe().map_err(ErrorKind::io("create a pipe from", &dir))?;
         let pieces = ReaderStream::with_capacity(near, 1 << 20);
         let options = ImportImageOptions { quiet: true, ..ImportImageOptions::default() };
         let load = self.docker.import_image_stream(options, pieces, None).try_for_each(|_| async { Ok(()) });
@@ -151,11 +152,15 @@ impl DockerRuntime {
             packed => packed?,
         }
         let refused = |why: String| ErrorKind::WrongImage { expected: image, why };
-        loaded.map_err(|error| refused(format!("the engine refuses it: {error}")))?;
-        if self.has_image(image).await? { Ok(()) } else { Err(refused("loaded, and the image is not there".into())) }
+        loaded.map_err(|error| refused(format!("the engine rejected it: {error}")))?;
+        if self.has_image(image).await? {
+            Ok(())
+        } else {
+            Err(refused("the engine does not have it after loading".into()))
+        }
     }
 
-    /// Containerd takes an image only with all of its layers: the folder gets those that it lacks from other images here.
+    /// Containerd takes an image only with all of its layers: the directory gets those that it lacks from other images here.
     async fn complete(&self, image: ImageId, dir: &Path) -> Result<(), ErrorKind> {
         let layers = image::layers(image, dir)?;
         let beside = dir.join("beside");

@@ -1,11 +1,11 @@
-//! Docker Engine, through its HTTP API.
+//! The Docker engine, driven through its HTTP API.
 //!
-//! Containers are known by labels: [`LABEL_MESH`], [`LABEL_CONTAINER`], and [`LABEL_SPEC`], which holds all that a container
-//! was created from. The engine's own database is thus the only place where it says what runs here.
+//! Containers are identified by labels: [`LABEL_MESH`], [`LABEL_CONTAINER`], and [`LABEL_SPEC`], which holds the whole
+//! specification. Docker's database is thus the only record of what runs here.
 //!
-//! Some of what moves has no API: the writable layer and the logs of a container are read and written in the engine's data
-//! directory. So godwit must see that directory under the engine's own path, as root. Processes are captured without the
-//! engine, and restored by our OCI runtime, which the engine must know.
+//! Docker has no API for a container's writable layer and log files, so godwit reads and writes them in Docker's data directory. It
+//! must see that directory under the same path, as root. Processes are dumped without Docker, and restored by our OCI runtime,
+//! which must be registered with it.
 
 mod create;
 pub mod daemon_config;
@@ -33,12 +33,12 @@ use futures::{StreamExt, TryStreamExt};
 use godwit_deadline::scaled;
 use godwit_protocol::{Bytes, ContainerId, ImageId};
 
-use super::{Busy, Container, Engine, Starting};
-use crate::runtime::containers::{Config, TRANSFER, on_thread};
+use super::{Container, Engine, Starting, UsageCounters};
+use crate::runtime::blocking::{TRANSFER, on_thread};
+use crate::runtime::config::Config;
 use crate::runtime::logs::flush;
-use crate::runtime::logs::transfer::Output;
-use crate::runtime::migration::file_sync::free_bytes;
-use crate::runtime::migration::work_dir::Place;
+use crate::runtime::logs::output::Output;
+use crate::runtime::migration::work_dir::WorkDir;
 use crate::runtime::{ErrorKind, Layered, LogLine, Logs, Spec};
 pub use create::RUNTIME;
 pub(in crate::runtime) use create::{GATEWAY_MODE, NETWORK, routes_directly};
@@ -88,8 +88,8 @@ impl DockerRuntime {
         Ok(runtime)
     }
 
-    fn place(&self, container: ContainerId) -> Place {
-        Place::of(&self.config.run, container)
+    fn work_dir(&self, container: ContainerId) -> WorkDir {
+        WorkDir::of(&self.config.run, container)
     }
 
     fn labels(&self, container: Option<ContainerId>) -> HashMap<String, Vec<String>> {
@@ -177,7 +177,7 @@ impl Engine for DockerRuntime {
         if self.knows_runtime().await? {
             return Ok(());
         }
-        let why = "this engine was not told of godwit's OCI runtime: godwit doctor --fix registers it";
+        let why = "godwit's OCI runtime is not registered with the engine: godwit doctor --fix registers it";
         Err(ErrorKind::Unsupported(why.into()))
     }
 
@@ -203,7 +203,7 @@ impl Engine for DockerRuntime {
     }
 
     async fn settle(&self, id: &str) -> Result<(), ErrorKind> {
-        self.written_down(id).await
+        self.persist_state(id).await
     }
 
     fn bundle(&self, found: &Container) -> Result<PathBuf, ErrorKind> {
@@ -232,7 +232,7 @@ impl Engine for DockerRuntime {
         Ok(lines.map_err(ErrorKind::from).boxed())
     }
 
-    async fn usage(&self) -> Result<Vec<Busy>, ErrorKind> {
+    async fn usage(&self) -> Result<Vec<UsageCounters>, ErrorKind> {
         self.usage_of_all().await
     }
 

@@ -1,4 +1,4 @@
-//! An engine for what is decided without any, or with one that a test plays.
+//! A [`DockerRuntime`] for tests that need no daemon, or that play the daemon themselves.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +6,8 @@ use bollard::{API_DEFAULT_VERSION, Docker};
 use godwit_protocol::MeshId;
 
 use super::{DockerRuntime, Store};
-use crate::runtime::containers::{Config, TRANSFER};
+use crate::runtime::blocking::TRANSFER;
+use crate::runtime::config::Config;
 use crate::runtime::network::tunnel::Tunnel;
 use crate::runtime::testing::RANGE;
 

@@ -1,4 +1,4 @@
-//! What it takes beside the engine's own call to start a container whose images are still to come.
+//! Works below Docker's API: finds containerd's files for a container, and repairs what an interrupted start has left.
 
 use std::collections::HashMap;
 use std::fs;
@@ -13,7 +13,7 @@ use nix::unistd::Pid;
 use serde::Deserialize;
 
 use super::DockerRuntime;
-use crate::runtime::containers::read_json;
+use crate::runtime::disk::read_json;
 use crate::runtime::{ErrorKind, State};
 
 /// Where containerd keeps what a container is started from: the engine's own containerd, or the machine's.
@@ -28,7 +28,7 @@ const RECORDS: &str = "/run/containerd/runc";
 impl DockerRuntime {
     /// An engine whose disk was full when the container began to run lists it as created, and will have forgotten it when it
     /// is restarted itself: has it write down what it knows. Refused while the disk is still full: right to ask again.
-    pub(super) async fn written_down(&self, id: &str) -> Result<(), ErrorKind> {
+    pub(super) async fn persist_state(&self, id: &str) -> Result<(), ErrorKind> {
         let filters = HashMap::from([("id", vec![id])]);
         let options = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
         let listed = self.docker.list_containers(Some(options)).await?;
@@ -36,7 +36,7 @@ impl DockerRuntime {
         if !listed.iter().any(|one| one.state == created) || self.inspect_id(id).await?.state != State::Running {
             return Ok(());
         }
-        tracing::warn!(container = id, "docker.not_written_down");
+        tracing::warn!(container = id, "Docker has not saved that the container runs: forcing it to");
         // It has none, and this one is none: what counts is that the engine writes.
         let restart_policy = Some(RestartPolicy { name: Some(RestartPolicyNameEnum::NO), maximum_retry_count: None });
         let update = ContainerUpdateBody { restart_policy, ..ContainerUpdateBody::default() };
@@ -46,9 +46,9 @@ impl DockerRuntime {
 
 /// What containerd has started a container from.
 pub(super) fn bundle(id: &str) -> Result<PathBuf, ErrorKind> {
-    let bundles = BUNDLES.iter().map(|folder| Path::new(folder).join(id).join("config.json"));
+    let bundles = BUNDLES.iter().map(|directory| Path::new(directory).join(id).join("config.json"));
     bundles.into_iter().find(|config| config.exists()).ok_or_else(|| {
-        ErrorKind::Unsupported(format!("containerd has its files elsewhere than in {} and {}", BUNDLES[0], BUNDLES[1]))
+        ErrorKind::Unsupported(format!("the container's bundle is neither in {} nor in {}", BUNDLES[0], BUNDLES[1]))
     })
 }
 
@@ -73,7 +73,7 @@ pub(super) fn end_shim(engine_id: &str) -> Result<(), ErrorKind> {
         let mut arguments = line.split(|byte| *byte == 0);
         let is_shim = arguments.next().is_some_and(|program| program.ends_with(b"containerd-shim-runc-v2"));
         if is_shim && arguments.any(|argument| argument == engine_id.as_bytes()) {
-            tracing::warn!(engine_id, "docker.shim_left");
+            tracing::warn!(engine_id, "killing the leftover shim of a removed container");
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
     }
@@ -84,7 +84,7 @@ pub(super) fn end_shim(engine_id: &str) -> Result<(), ErrorKind> {
 /// has forgotten that it has mounted it.
 pub(super) fn unmount(root: &Path) -> Result<(), ErrorKind> {
     match umount2(root, MntFlags::MNT_DETACH) {
-        Ok(()) => tracing::warn!(root = %root.display(), "docker.mount_left"),
+        Ok(()) => tracing::warn!(root = %root.display(), "unmounted the leftover root of a removed container"),
         // The rule: it is no mount, or not there.
         Err(Errno::EINVAL | Errno::ENOENT) => return Ok(()),
         Err(errno) => return Err(ErrorKind::io("unmount", root)(errno.into())),

@@ -1,15 +1,15 @@
-//! The images that a site without Docker has.
+//! The image store of the runc engine.
 //!
 //! ```text
-//! images/ID.json           the configuration, whose digest is the image's id; written last: its layers are here
-//! layers/DIGEST/           a layer, unpacked; several images may have it
-//! layers/DIGEST.tar.zst    what it came as: other sites check its digest, which no unpacked layer gives
-//! names.json               what operators call them
+//! images/ID.json           the configuration, whose digest is the image's id; written after its layers
+//! layers/DIGEST/           an unpacked layer, shared between images
+//! layers/DIGEST.tar.zst    its original archive: other sites verify the digest, which unpacking loses
+//! names.json               the images' tags
 //! ```
 //!
-//! Names of layers are cut in half: 127 of them must fit into the one page that the kernel takes for a mount's options.
+//! Layer digests are cut in half, because 127 of them must fit into the one page that the kernel allows for mount options.
 //!
-//! An image stays for its next container until the disk is full: then all go that have neither a name nor a container.
+//! Images stay until the disk is full. Then all are removed that have neither a tag nor a container.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -20,11 +20,13 @@ use std::time::{Duration, SystemTime};
 
 use godwit_protocol::{ImageId, LayerId};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 use super::archive::Archive;
-use super::{CONTAINER, folders, keep_json, layer};
+use super::container_dir::CONTAINER;
+use super::layer;
+use crate::runtime::disk::{free_bytes, list_dir, sync, write_json_synced};
 use crate::runtime::engine::Container;
-use crate::runtime::migration::file_sync::{free_bytes, sync};
 use crate::runtime::{ErrorKind, Layered, image};
 
 /// What an image takes besides its layers.
@@ -67,8 +69,8 @@ pub struct Run {
     pub cmd: Option<Vec<String>>,
     /// Where it starts.
     pub working_dir: Option<String>,
-    /// Folders that are volumes.
-    pub volumes: Option<BTreeMap<String, serde_json::Value>>,
+    /// Directories that are volumes.
+    pub volumes: Option<BTreeMap<String, IgnoredAny>>,
     /// What asks it to end.
     pub stop_signal: Option<String>,
 }
@@ -79,14 +81,14 @@ struct Layers {
 }
 
 impl Images {
-    /// Those below a folder.
+    /// Those below a directory.
     ///
     /// # Errors
     /// [`ErrorKind::Io`].
     pub fn open(root: PathBuf) -> Result<Self, ErrorKind> {
-        for folder in ["images", "layers"] {
-            let folder = root.join(folder);
-            fs::create_dir_all(&folder).map_err(ErrorKind::io("make", &folder))?;
+        for directory in ["images", "layers"] {
+            let directory = root.join(directory);
+            fs::create_dir_all(&directory).map_err(ErrorKind::io("create", &directory))?;
         }
         Ok(Self { root, loading: Arc::default() })
     }
@@ -122,8 +124,8 @@ impl Images {
     /// # Errors
     /// [`ErrorKind::Io`].
     pub fn all(&self) -> Result<Vec<Layered>, ErrorKind> {
-        let folder = self.root.join("images");
-        let files = fs::read_dir(&folder).map_err(ErrorKind::io("look into", &folder))?.flatten();
+        let directory = self.root.join("images");
+        let files = fs::read_dir(&directory).map_err(ErrorKind::io("list", &directory))?.flatten();
         let ids = files.filter_map(|file| file.file_name().to_str()?.strip_suffix(".json")?.parse().ok());
         ids.map(|image| Ok(Layered { image, layers: self.get(image)?.digests().collect() })).collect()
     }
@@ -133,13 +135,12 @@ impl Images {
     /// # Errors
     /// [`ErrorKind::ImageAbsent`], [`ErrorKind::Io`].
     pub fn size(&self, image: ImageId) -> Result<u64, ErrorKind> {
-        let size =
-            |layer: &PathBuf| fs::metadata(layer).map(|meta| meta.len()).map_err(ErrorKind::io("look at", layer));
+        let size = |layer: &PathBuf| fs::metadata(layer).map(|meta| meta.len()).map_err(ErrorKind::io("stat", layer));
         self.get(image)?.digests().map(|layer| size(&self.packed(&short(layer)))).sum()
     }
 
     /// Where layers are unpacked, and the names of an image's, the highest first. One that is there twice hides the lower of
-    /// the two, and is named once: overlayfs refuses the same folder twice.
+    /// the two, and is named once: overlayfs refuses the same directory twice.
     #[must_use]
     pub fn folders(&self, image: &Image) -> (PathBuf, Vec<String>) {
         let mut seen = BTreeSet::new();
@@ -148,12 +149,12 @@ impl Images {
         (self.root.join("layers"), layers.collect())
     }
 
-    /// Writes an image into a folder, as [`image`] says.
+    /// Writes an image into a directory, as [`image`] says.
     ///
     /// # Errors
     /// [`ErrorKind::ImageAbsent`], [`ErrorKind::DiskFull`], [`ErrorKind::Io`].
     pub fn save(&self, image: ImageId, dir: &Path) -> Result<(), ErrorKind> {
-        fs::create_dir_all(dir).map_err(ErrorKind::io("make", dir))?;
+        fs::create_dir_all(dir).map_err(ErrorKind::io("create", dir))?;
         for layer in self.get(image)?.digests() {
             let (packed, path) = (self.packed(&short(layer)), dir.join(layer.to_string()));
             if path.exists() {
@@ -171,7 +172,7 @@ impl Images {
         fs::copy(&config, dir.join(image.to_string())).map(drop).map_err(ErrorKind::io("copy", &config))
     }
 
-    /// Takes an image in from such a folder; layers that are here already may lack.
+    /// Takes an image in from such a directory; layers that are here already may lack.
     ///
     /// # Errors
     /// [`ErrorKind::WrongImage`], [`ErrorKind::DiskFull`], [`ErrorKind::Io`].
@@ -189,7 +190,7 @@ impl Images {
             let path = dir.join(layer.to_string());
             let open = || {
                 let file = File::open(&path).map_err(|error| wrong(format!("layer {}: {error}", layer.short())))?;
-                let size = file.metadata().map_err(ErrorKind::io("look at", &path))?.len();
+                let size = file.metadata().map_err(ErrorKind::io("stat", &path))?.len();
                 Ok(file.take(size))
             };
             self.keep_layer(*layer, &layers, open, wrong)?;
@@ -213,7 +214,7 @@ impl Images {
         let layers: Vec<LayerId> = image.digests().collect();
         let same = layers.len() == archive.layers.len() && layers.len() == image.rootfs.diff_ids.len();
         if !same || layers.len() > LAYERS_MAX {
-            return Err(archive.strange("its configuration has other layers, or too many"));
+            return Err(archive.strange("its configuration lists different layers, or too many"));
         }
         for (layer, file) in layers.iter().zip(&archive.layers) {
             let wrong = |why: String| archive.strange(&format!("{file}: {why}"));
@@ -242,8 +243,8 @@ impl Images {
     ) -> Result<(), ErrorKind> {
         let layers = self.root.join("layers");
         let name = short(layer);
-        let folder = layers.join(&name);
-        if folder.exists() {
+        let directory = layers.join(&name);
+        if directory.exists() {
             return Ok(());
         }
         let packed = open()?;
@@ -259,11 +260,11 @@ impl Images {
         let (new, keep) = (layers.join("new"), layers.join("new.tar.zst"));
         // Of an earlier try.
         let _ = fs::remove_dir_all(&new);
-        fs::create_dir(&new).map_err(ErrorKind::io("make", &new))?;
-        let kept = File::create(&keep).map_err(ErrorKind::io("make", &keep))?;
+        fs::create_dir(&new).map_err(ErrorKind::io("create", &new))?;
+        let kept = File::create(&keep).map_err(ErrorKind::io("create", &keep))?;
         let refused = match layer::unpack(packed, &new, BufWriter::new(kept), (free - SPACE) / 2) {
             Ok(found) if found == layer.0 => None,
-            Ok(_) => Some(wrong("it is not the layer that the configuration names".into())),
+            Ok(_) => Some(wrong("its digest differs from the one in the configuration".into())),
             Err(error) => Some(wrong(error.to_string())),
         };
         if let Some(refused) = refused {
@@ -273,8 +274,8 @@ impl Images {
         // Once a layer has its name nobody looks into it again, whatever a power cut has left of it.
         sync(&[layers])?;
         fs::rename(&keep, self.packed(&name))
-            .and_then(|()| fs::rename(&new, &folder))
-            .map_err(ErrorKind::io("keep", &folder))
+            .and_then(|()| fs::rename(&new, &directory))
+            .map_err(ErrorKind::io("store", &directory))
     }
 
     /// Removes images that nobody needs, and all layers that are no image's but for those of one that is `coming`.
@@ -285,7 +286,7 @@ impl Images {
         for Layered { image, layers } in self.all()? {
             let config = self.config(image);
             let asked =
-                fs::metadata(&config).and_then(|meta| meta.modified()).map_err(ErrorKind::io("look at", &config))?;
+                fs::metadata(&config).and_then(|meta| meta.modified()).map_err(ErrorKind::io("stat", &config))?;
             if needed.contains(&image) || asked.elapsed().is_ok_and(|since| since < WANTED) {
                 kept.extend(layers.into_iter().map(short));
             } else {
@@ -295,19 +296,19 @@ impl Images {
         let (layers, new) = (self.root.join("layers"), self.root.join("layers/new"));
         // Of an earlier try.
         let _ = fs::remove_dir_all(&new);
-        for packed in folders(&layers)? {
+        for packed in list_dir(&layers)? {
             let name = packed.file_name().and_then(|name| name.to_str()?.strip_suffix(".tar.zst"));
             let Some(name) = name.filter(|name| !kept.contains(*name)) else { continue };
-            let folder = layers.join(name);
+            let directory = layers.join(name);
             let remove = || {
-                if folder.exists() {
+                if directory.exists() {
                     // Under its own name half a layer would be taken for a whole one.
-                    fs::rename(&folder, &new)?;
+                    fs::rename(&directory, &new)?;
                     fs::remove_dir_all(&new)?;
                 }
                 fs::remove_file(&packed)
             };
-            remove().map_err(ErrorKind::io("remove", &folder))?;
+            remove().map_err(ErrorKind::io("remove", &directory))?;
         }
         Ok(())
     }
@@ -315,8 +316,8 @@ impl Images {
     /// The images of all containers here, whatever their mesh.
     fn with_container(&self) -> Result<BTreeSet<ImageId>, ErrorKind> {
         let mut images = BTreeSet::new();
-        for mesh in folders(&self.root.join("containers"))? {
-            for path in folders(&mesh)?.into_iter().map(|folder| folder.join(CONTAINER)) {
+        for mesh in list_dir(&self.root.join("containers"))? {
+            for path in list_dir(&mesh)?.into_iter().map(|directory| directory.join(CONTAINER)) {
                 let json = match fs::read(&path) {
                     // It is still being made, and has asked for its image just now.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
@@ -338,7 +339,7 @@ impl Images {
         let _one = self.loading.lock().unwrap_or_else(PoisonError::into_inner);
         let mut names = self.names();
         names.insert(full_name(name), image);
-        keep_json(&self.root.join("names.json"), &names)
+        write_json_synced(&self.root.join("names.json"), &names)
     }
 
     fn names(&self) -> BTreeMap<String, ImageId> {

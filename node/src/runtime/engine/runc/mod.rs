@@ -1,22 +1,23 @@
-//! Containers without a daemon: runc runs them, and a small process each, conmon, looks after them. Both are told by files, and
-//! all of them outlive this process.
+//! The engine without a daemon: runc runs each container, and one conmon process monitors it. All state is in files, and the
+//! containers outlive this process.
 //!
 //! ```text
-//! engine/runc/        images.rs says what is in it, and:
+//! engine/runc/        the image store (images.rs), and:
 //!   containers/MESH/ID/
-//!     container.json               what it is; there as long as the container is
-//!     upper, work, rootfs          its writable layer, and all of its layers, mounted while it runs
+//!     container.json               the container's record; exists as long as the container does
+//!     upper, work, rootfs          its writable layer, and the overlay of all layers, mounted while it runs
 //!     volumes/N                    its volumes
-//!     config.json, hosts, ...      the bundle, made anew for each start: bundle.rs
+//!     config.json, hosts, ...      the OCI bundle, rewritten for each start: bundle.rs
 //!     pid, exit, log               of its last run: conmon.rs
-//!     ran                          how the run before ended, if there was one
-//! run/runc/ID/                     what runc knows of it while it runs, in memory
+//!     ran                          the exit code of the run before, if there was one
+//! run/runc/ID/                     runc's own state while the container runs, on tmpfs
 //! ```
 
 pub(in crate::runtime) mod apparmor;
 mod archive;
 mod bundle;
 pub(in crate::runtime) mod conmon;
+mod container_dir;
 mod images;
 mod layer;
 mod logs;
@@ -26,7 +27,6 @@ mod pull;
 #[cfg(test)]
 mod testing;
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -36,73 +36,39 @@ use std::time::{Duration, Instant};
 
 use futures::stream::BoxStream;
 use godwit_deadline::scaled;
-use godwit_ledger::wal::replace;
 use godwit_protocol::{Address, Bytes, ContainerId, ImageId};
-use procfs::process::Process;
-use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
-use super::docker::daemon_config;
-use super::{Busy, Container, Engine, Starting};
+use super::{Container, Engine, Starting, UsageCounters};
 use crate::monitor::cgroup::Cgroup;
-use crate::runtime::containers::{Config, on_thread, write_json};
+use crate::runtime::blocking::on_thread;
+use crate::runtime::config::Config;
+use crate::runtime::disk::list_dir;
 use crate::runtime::logs::flush;
-use crate::runtime::logs::transfer::Output;
-use crate::runtime::migration::work_dir::Place;
-use crate::runtime::{Deploy, ErrorKind, Layered, LogLine, Logs, Spec, State};
+use crate::runtime::logs::output::Output;
+use crate::runtime::migration::work_dir::WorkDir;
+use crate::runtime::{Deploy, ErrorKind, Layered, LogLine, Logs, Spec, State, oci_runtime};
 use archive::Archive;
 use bundle::Bundle;
 use conmon::Conmon;
+use container_dir::{CONTAINER, LOOK, RAN, clear, tidy};
 use images::Images;
 
 /// How long a container may take to end when it is asked to.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// Conmon notes how a container ended within milliseconds.
-const NOTING: Duration = Duration::from_secs(1);
-
 /// Our OCI runtime tells runc of the process that it has restored within milliseconds, or gives up after ten seconds.
 const ADOPTING: Duration = Duration::from_secs(12);
-
-/// As often it is looked whether something has ended.
-const LOOK: Duration = Duration::from_millis(5);
-
-/// The code of a container whose end nobody has seen, as after a restart of the machine.
-const UNSEEN: i64 = 255;
-
-const CONTAINER: &str = "container.json";
-
-/// How a container had ended when it was started again.
-const RAN: &str = "ran";
 
 /// The backend.
 #[derive(Clone)]
 pub struct Runc {
     config: Config,
     images: Images,
-    /// The containers' folders.
+    /// The containers' directories.
     containers: PathBuf,
     /// Runc's records.
     records: PathBuf,
-}
-
-/// What matters of runc's record.
-#[derive(Deserialize)]
-struct Record {
-    init_process_pid: i32,
-    /// In clock ticks since the machine was started: it tells the process from another that was given its number.
-    init_process_start: u64,
-}
-
-impl Record {
-    fn read(folder: &Path) -> Option<Self> {
-        serde_json::from_slice(&fs::read(folder.join("state.json")).ok()?).ok()
-    }
-
-    fn is_alive(&self) -> bool {
-        let stat = Process::new(self.init_process_pid).and_then(|process| process.stat());
-        stat.is_ok_and(|stat| stat.starttime == self.init_process_start && !['Z', 'X'].contains(&stat.state))
-    }
 }
 
 impl Runc {
@@ -119,7 +85,7 @@ impl Runc {
             .recursive(true)
             .mode(0o700)
             .create(&containers)
-            .map_err(ErrorKind::io("make", &containers))?;
+            .map_err(ErrorKind::io("create", &containers))?;
         let all = containers.clone();
         on_thread(move || tidy(&all)).await?;
         network::open(config.range).await?;
@@ -129,53 +95,15 @@ impl Runc {
         Ok(Self { config, images, containers, records })
     }
 
-    fn folder(&self, id: &str) -> PathBuf {
+    fn directory(&self, id: &str) -> PathBuf {
         self.containers.join(id)
-    }
-
-    /// A container of this engine and what has become of it, as the files say.
-    fn look(&self, id: &str) -> Result<Container, ErrorKind> {
-        let (folder, record) = (self.folder(id), self.records.join(id));
-        let json = fs::read(folder.join(CONTAINER)).map_err(|_| ErrorKind::Absent)?;
-        let mut found: Container =
-            serde_json::from_slice(&json).map_err(|error| ErrorKind::io("read", &folder)(error.into()))?;
-        // All of the site's state may have moved since.
-        found.upper = Some(folder.join("upper"));
-        found.merged = Some(folder.join("rootfs"));
-        found.log = folder.join(conmon::LOG);
-        for (number, (_, path)) in found.volumes.iter_mut().enumerate() {
-            *path = volume(&folder, number);
-        }
-        let known = Record::read(&record);
-        if let Some(Record { init_process_pid, init_process_start }) = &known {
-            found.started_at = format!("{init_process_pid} {init_process_start}");
-        }
-        let code = |file: &str| Some(fs::read_to_string(folder.join(file)).ok()?.trim().parse().unwrap_or(UNSEEN));
-        // Runc's own process waits at the fifo until the container is started, or restored.
-        if !folder.join(conmon::PID).exists() || record.join("exec.fifo").exists() {
-            if let Some(code) = code(RAN) {
-                found.state = State::Ended { code };
-            }
-            return Ok(found);
-        }
-        if let Some(alive) = known.filter(Record::is_alive) {
-            found.state = State::Running;
-            found.pid = u32::try_from(alive.init_process_pid).ok();
-            return Ok(found);
-        }
-        let until = Instant::now() + scaled(NOTING);
-        while !folder.join(conmon::EXIT).exists() && conmon::runs(&folder) && Instant::now() < until {
-            std::thread::sleep(LOOK);
-        }
-        found.state = State::Ended { code: code(conmon::EXIT).unwrap_or(UNSEEN) };
-        Ok(found)
     }
 
     async fn all(&self) -> Result<Vec<Container>, ErrorKind> {
         let engine = self.clone();
         on_thread(move || {
-            let ids = folders(&engine.containers)?;
-            let found = ids.iter().filter_map(|folder| engine.look(folder.file_name()?.to_str()?).ok());
+            let ids = list_dir(&engine.containers)?;
+            let found = ids.iter().filter_map(|directory| engine.look(directory.file_name()?.to_str()?).ok());
             Ok(found.collect())
         })
         .await
@@ -187,7 +115,7 @@ impl Runc {
             return Err(ErrorKind::Unsupported("GPUs need the engine `docker`".into()));
         }
         if !self.config.range.admits(deploy.address.0) {
-            let reason = format!("not an address for containers in {}", self.config.range);
+            let reason = format!("not a container address in {}", self.config.range);
             return Err(ErrorKind::Route { address: deploy.address, reason });
         }
         for other in self.all().await?.iter().filter_map(|other| other.spec().ok()) {
@@ -204,57 +132,24 @@ impl Runc {
         deploy.ports.iter().try_for_each(crate::runtime::Port::check_free)
     }
 
-    /// Makes what a container is on disk.
-    fn make(&self, id: &str, spec: &Spec) -> Result<(), ErrorKind> {
-        let (folder, image) = (self.folder(id), self.images.get(spec.image.id)?);
-        // Files of an earlier one would be among its own.
-        clear(&folder)?;
-        for name in ["upper", "work", "rootfs", "volumes"] {
-            let path = folder.join(name);
-            fs::create_dir_all(&path).map_err(ErrorKind::io("make", &path))?;
-        }
-        let declared = image.run.volumes.iter().flat_map(|volumes| volumes.keys());
-        let named: BTreeSet<&String> = declared.chain(&spec.deploy.volumes).collect();
-        if !named.is_empty() {
-            mount::mount(&folder, &self.images.folders(&image))?;
-            let fill = |(number, at): (usize, &&String)| mount::fill(&folder, at, &volume(&folder, number));
-            let filled = named.iter().enumerate().try_for_each(fill);
-            mount::unmount(&folder)?;
-            filled?;
-        }
-        let container = Container {
-            id: id.to_owned(),
-            state: State::Prepared,
-            pid: None,
-            started_at: String::new(),
-            // Where they are, `look` says.
-            upper: None,
-            merged: None,
-            volumes: named.into_iter().map(|at| (at.clone(), PathBuf::new())).collect(),
-            log: PathBuf::new(),
-            spec: Some(spec.to_json()?),
-        };
-        keep_json(&folder.join(CONTAINER), &container)
-    }
-
     /// All that a start takes but the container's processes.
     async fn ready(&self, found: &Container) -> Result<(), ErrorKind> {
         self.end(&found.id).await?;
         let (engine, found) = (self.clone(), found.clone());
         on_thread(move || {
-            let (folder, spec) = (engine.folder(&found.id), found.spec()?);
-            let (image, place) =
-                (engine.images.get(spec.image.id)?, Place::of(&engine.config.run, spec.deploy.container));
-            mount::mount(&folder, &engine.images.folders(&image))?;
-            fs::create_dir_all(&engine.records).map_err(ErrorKind::io("make", &engine.records))?;
+            let (directory, spec) = (engine.directory(&found.id), found.spec()?);
+            let (image, work_dir) =
+                (engine.images.get(spec.image.id)?, WorkDir::of(&engine.config.run, spec.deploy.container));
+            mount::mount(&directory, &engine.images.folders(&image))?;
+            fs::create_dir_all(&engine.records).map_err(ErrorKind::io("create", &engine.records))?;
             let bundle = Bundle {
                 deploy: &spec.deploy,
                 image: &image.run,
-                folder: &folder,
+                directory: &directory,
                 root: found.merged()?,
                 volumes: &found.volumes,
                 cgroup: cgroup(&found.id),
-                handoff: place.root(),
+                handoff: work_dir.root(),
                 apparmor: apparmor::is_loaded().then_some(apparmor::PROFILE),
             };
             bundle.write()
@@ -264,7 +159,7 @@ impl Runc {
 
     async fn run(&self, found: &Container) -> Result<(), ErrorKind> {
         self.ready(found).await?;
-        let conmon = Conmon::start(&found.id, &self.folder(&found.id), &self.records, false)?;
+        let conmon = Conmon::start(&found.id, &self.directory(&found.id), &self.records, false)?;
         let pid = conmon.answer().await?;
         self.connect(found, pid).await?;
         self.runc(&["start", &found.id]).await
@@ -272,21 +167,21 @@ impl Runc {
 
     /// Ends what runs of a container, and clears away what its last run has left but for its files and its log.
     async fn end(&self, id: &str) -> Result<(), ErrorKind> {
-        let folder = self.folder(id);
+        let directory = self.directory(id);
         if self.records.join(id).exists() {
             self.runc(&["delete", "--force", id]).await?;
         }
-        if !conmon::ended(&folder, scaled(GRACE)).await {
+        if !conmon::ended(&directory, scaled(GRACE)).await {
             return Err(ErrorKind::Program {
                 program: "conmon",
-                reason: format!("it does not end, at {}", folder.display()),
+                reason: format!("it does not exit, in {}", directory.display()),
             });
         }
         network::unplug(number(id)?).await?;
         for name in [conmon::PID, conmon::EXIT] {
-            match fs::remove_file(folder.join(name)) {
+            match fs::remove_file(directory.join(name)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(ErrorKind::io("remove", &folder.join(name))(error));
+                    return Err(ErrorKind::io("remove", &directory.join(name))(error));
                 }
                 _ => {}
             }
@@ -319,19 +214,19 @@ impl Runc {
 impl Engine for Runc {
     async fn ids(&self, only: Option<ContainerId>) -> Result<Vec<(ContainerId, String)>, ErrorKind> {
         let found = match only {
-            Some(container) => vec![self.folder(&container.to_string())],
-            None => folders(&self.containers)?,
+            Some(container) => vec![self.directory(&container.to_string())],
+            None => list_dir(&self.containers)?,
         };
-        let id = |folder: PathBuf| {
-            let id = folder.file_name()?.to_str()?.to_owned();
-            Some((id.parse().ok()?, id)).filter(|_| folder.join(CONTAINER).exists())
+        let id = |directory: PathBuf| {
+            let id = directory.file_name()?.to_str()?.to_owned();
+            Some((id.parse().ok()?, id)).filter(|_| directory.join(CONTAINER).exists())
         };
         Ok(found.into_iter().filter_map(id).collect())
     }
 
     async fn inspect(&self, id: &str) -> Result<Container, ErrorKind> {
         // One that was let go on runs before runc knows of it. Whoever took it for one that never ran would restore it once more.
-        adopted(&self.folder(id)).await;
+        adopted(&self.directory(id)).await;
         let (engine, id) = (self.clone(), id.to_owned());
         on_thread(move || engine.look(&id)).await
     }
@@ -342,7 +237,7 @@ impl Engine for Runc {
         on_thread(move || {
             let made = engine.make(&id, &spec);
             if made.is_err() {
-                let _ = clear(&engine.folder(&id));
+                let _ = clear(&engine.directory(&id));
             }
             made.map(|()| id)
         })
@@ -352,7 +247,7 @@ impl Engine for Runc {
     async fn start(&self, found: &Container) -> Result<(), ErrorKind> {
         if let State::Ended { code } = found.state {
             // It ran before, and that must not be forgotten if this start fails, or ends with this process.
-            let ran = self.folder(&found.id).join(RAN);
+            let ran = self.directory(&found.id).join(RAN);
             fs::write(&ran, code.to_string()).map_err(ErrorKind::io("write", &ran))?;
         }
         let started = self.run(found).await;
@@ -384,8 +279,8 @@ impl Engine for Runc {
 
     async fn remove(&self, id: &str) -> Result<(), ErrorKind> {
         self.end(id).await?;
-        let folder = self.folder(id);
-        on_thread(move || clear(&folder)).await
+        let directory = self.directory(id);
+        on_thread(move || clear(&directory)).await
     }
 
     async fn clear(&self, _: &Container) -> Result<(), ErrorKind> {
@@ -400,10 +295,10 @@ impl Engine for Runc {
             found => return found,
         }
         // What holds no container is cleared away there when the site starts.
-        let folder =
-            tempfile::tempdir_in(&self.containers).map_err(ErrorKind::io("make a folder in", &self.containers))?;
-        let archive = folder.path().join("image.tar");
-        pull::pull(reference, folder.path(), &archive).await?;
+        let directory =
+            tempfile::tempdir_in(&self.containers).map_err(ErrorKind::io("create a directory in", &self.containers))?;
+        let archive = directory.path().join("image.tar");
+        pull::pull(reference, directory.path(), &archive).await?;
         Ok(self.add_image(archive, Some(reference.to_owned())).await?.0)
     }
 
@@ -443,13 +338,13 @@ impl Engine for Runc {
     }
 
     async fn can_enter(&self) -> Result<(), ErrorKind> {
-        let missing = || ErrorKind::Program { program: daemon_config::PROGRAM, reason: "it is not installed".into() };
-        daemon_config::program().map(drop).ok_or_else(missing)
+        let missing = || ErrorKind::Program { program: oci_runtime::PROGRAM, reason: "it is not installed".into() };
+        oci_runtime::program().map(drop).ok_or_else(missing)
     }
 
     async fn enter(&self, found: &Container) -> Result<Starting, ErrorKind> {
         self.ready(found).await?;
-        let conmon = Conmon::start(&found.id, &self.folder(&found.id), &self.records, true)?;
+        let conmon = Conmon::start(&found.id, &self.directory(&found.id), &self.records, true)?;
         Ok(tokio::spawn(async move { conmon.answer().await.map(drop) }))
     }
 
@@ -464,12 +359,13 @@ impl Engine for Runc {
     }
 
     async fn adopt(&self, id: &str) {
-        let folder = self.folder(id);
-        adopted(&folder).await;
+        let directory = self.directory(id);
+        adopted(&directory).await;
         // After a loss of power nothing else says that it ran here: its source would go on with what it was.
-        let sync = move || File::open(&folder).and_then(|open| open.sync_all()).map_err(ErrorKind::io("sync", &folder));
+        let sync =
+            move || File::open(&directory).and_then(|open| open.sync_all()).map_err(ErrorKind::io("sync", &directory));
         if let Err(cause) = on_thread(sync).await {
-            tracing::warn!(container = id, %cause, "a loss of power may undo what a container has done");
+            tracing::warn!(container = id, %cause, "cannot sync the container's directory: after a power loss it may resume at its source");
         }
     }
 
@@ -479,7 +375,7 @@ impl Engine for Runc {
     }
 
     fn bundle(&self, found: &Container) -> Result<PathBuf, ErrorKind> {
-        Ok(self.folder(&found.id).join("config.json"))
+        Ok(self.directory(&found.id).join("config.json"))
     }
 
     fn records(&self, _: &Container) -> Result<PathBuf, ErrorKind> {
@@ -500,13 +396,13 @@ impl Engine for Runc {
         Ok(logs::stream(found.log.clone(), logs, runs))
     }
 
-    async fn usage(&self) -> Result<Vec<Busy>, ErrorKind> {
+    async fn usage(&self) -> Result<Vec<UsageCounters>, ErrorKind> {
         let running = self.all().await?.into_iter().filter(|found| found.state == State::Running);
         let busy = running.filter_map(|found| {
             let container = found.id.parse().ok()?;
             // One that ends meanwhile has no figures, and needs none.
             let cgroup = figures(&found.id).ok()?;
-            Some(Busy { container, cpu_time: cgroup.cpu_time().ok()?, memory: cgroup.memory_used().ok()? })
+            Some(UsageCounters { container, cpu_time: cgroup.cpu_time().ok()?, memory: cgroup.memory_used().ok()? })
         });
         Ok(busy.collect())
     }
@@ -518,9 +414,9 @@ impl Engine for Runc {
 }
 
 /// Until runc knows of the process that our OCI runtime has restored, which writes its number last.
-async fn adopted(folder: &Path) {
+async fn adopted(directory: &Path) {
     let until = Instant::now() + scaled(ADOPTING);
-    while !folder.join(conmon::PID).exists() && conmon::runs(folder) && Instant::now() < until {
+    while !directory.join(conmon::PID).exists() && conmon::runs(directory) && Instant::now() < until {
         tokio::time::sleep(LOOK).await;
     }
 }
@@ -540,40 +436,6 @@ fn number(id: &str) -> Result<ContainerId, ErrorKind> {
     id.parse().map_err(|_| ErrorKind::Absent)
 }
 
-fn folders(containers: &Path) -> Result<Vec<PathBuf>, ErrorKind> {
-    let entries = fs::read_dir(containers).map_err(ErrorKind::io("look into", containers))?;
-    Ok(entries.flatten().map(|entry| entry.path()).collect())
-}
-
-/// Clears away what was half made or half removed. What stays keeps no site from its work.
-fn tidy(containers: &Path) -> Result<(), ErrorKind> {
-    for folder in folders(containers)?.into_iter().filter(|folder| !folder.join(CONTAINER).exists()) {
-        if let Err(cause) = clear(&folder) {
-            tracing::warn!(%cause, "a container's folder stays");
-        }
-    }
-    Ok(())
-}
-
-/// Removes a container's folder, and first of all what says that there is a container.
-fn clear(folder: &Path) -> Result<(), ErrorKind> {
-    let _ = fs::remove_file(folder.join(CONTAINER));
-    mount::unmount(folder)?;
-    mount::remove(folder)
-}
-
-/// Where a volume is in its container's folder.
-fn volume(folder: &Path, number: usize) -> PathBuf {
-    folder.join("volumes").join(number.to_string())
-}
-
-/// As JSON, in place of what was there, and on disk when this returns.
-fn keep_json(path: &Path, value: &impl Serialize) -> Result<(), ErrorKind> {
-    let json = serde_json::to_vec(value).map_err(io::Error::from);
-    let kept = json.and_then(|json| replace(path, &json).map_err(|error| error.source));
-    kept.map(drop).map_err(ErrorKind::io("write", path))
-}
-
 /// It knows signals for real-time use, such as `SIGRTMIN+3`, by their numbers alone.
 fn known_to_runc(signal: &str) -> String {
     const RTMIN: u8 = 34;
@@ -583,20 +445,22 @@ fn known_to_runc(signal: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use crate::runtime::disk::write_json;
     use godwit_protocol::MeshId;
     use nix::mount::MsFlags;
     use nix::sched::{CloneFlags, unshare};
 
+    use super::container_dir::UNSEEN;
     use super::testing::{apart, lose_power};
     use super::*;
-    use crate::runtime::migration::file_sync;
+    use crate::runtime::disk;
     use crate::runtime::network::tunnel::Tunnel;
     use crate::runtime::spec::tests::spec;
     use crate::runtime::testing::RANGE;
 
-    /// A container's folder, as `make` leaves it.
-    pub fn made(folder: &Path, spec: &Spec) {
-        fs::create_dir_all(folder).unwrap();
+    /// A container's directory, as `make` leaves it.
+    pub fn made(directory: &Path, spec: &Spec) {
+        fs::create_dir_all(directory).unwrap();
         let container = Container {
             id: spec.deploy.container.to_string(),
             state: State::Prepared,
@@ -608,7 +472,7 @@ mod tests {
             log: PathBuf::new(),
             spec: Some(spec.to_json().unwrap()),
         };
-        write_json(&folder.join(CONTAINER), &container).unwrap();
+        write_json(&directory.join(CONTAINER), &container).unwrap();
     }
 
     fn engine(root: &Path) -> Runc {
@@ -633,11 +497,11 @@ mod tests {
             runtime.block_on(async {
                 let dir = tempfile::tempdir().unwrap();
                 let (engine, id) = (engine(dir.path()), spec().deploy.container.to_string());
-                let folder = engine.folder(&id);
-                made(&folder, &spec());
+                let directory = engine.directory(&id);
+                made(&directory, &spec());
                 assert_eq!(engine.inspect(&id).await.unwrap().state, State::Prepared);
-                fs::write(folder.join(conmon::PID), "").unwrap();
-                fs::write(folder.join(conmon::EXIT), "3").unwrap();
+                fs::write(directory.join(conmon::PID), "").unwrap();
+                fs::write(directory.join(conmon::EXIT), "3").unwrap();
                 let found = engine.inspect(&id).await.unwrap();
                 assert_eq!(found.state, State::Ended { code: 3 });
                 engine.start(&found).await.expect_err("its image is not here");
@@ -655,11 +519,11 @@ mod tests {
         lose_power(
             |disk| {
                 let (engine, id) = (engine(disk), spec().deploy.container.to_string());
-                let folder = engine.folder(&id);
-                made(&folder, &spec());
-                file_sync::sync(&[disk.to_owned()]).unwrap();
+                let directory = engine.directory(&id);
+                made(&directory, &spec());
+                disk::sync(&[disk.to_owned()]).unwrap();
                 // So does our OCI runtime.
-                fs::write(folder.join(conmon::PID), "1").unwrap();
+                fs::write(directory.join(conmon::PID), "1").unwrap();
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
                 runtime.block_on(engine.adopt(&id));
             },
@@ -683,11 +547,11 @@ mod tests {
         made_by.make(&id, &spec).unwrap();
         fs::rename(&before, &after).unwrap();
         let engine = engine(&after);
-        let (found, folder) = (engine.look(&id).unwrap(), engine.folder(&id));
-        assert_eq!(found.folders(), ["volumes/0", "upper"].map(|name| folder.join(name)));
-        assert!(found.folders().iter().all(|folder| folder.is_dir()));
-        assert_eq!(found.merged().unwrap(), &folder.join("rootfs"));
-        assert_eq!(found.log, folder.join(conmon::LOG));
+        let (found, directory) = (engine.look(&id).unwrap(), engine.directory(&id));
+        assert_eq!(found.folders(), ["volumes/0", "upper"].map(|name| directory.join(name)));
+        assert!(found.folders().iter().all(|directory| directory.is_dir()));
+        assert_eq!(found.merged().unwrap(), &directory.join("rootfs"));
+        assert_eq!(found.log, directory.join(conmon::LOG));
     }
 
     /// As root: it mounts.
@@ -697,8 +561,8 @@ mod tests {
         let containers = dir.path().to_owned();
         apart(move || {
             let [stays, goes] = ["stays", "goes"].map(|name| containers.join(name));
-            for folder in [&stays, &goes] {
-                fs::create_dir(folder).unwrap();
+            for directory in [&stays, &goes] {
+                fs::create_dir(directory).unwrap();
             }
             let inside = stays.join("inside");
             fs::create_dir(&inside).unwrap();

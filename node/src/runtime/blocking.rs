@@ -1,0 +1,61 @@
+//! Runs blocking work off the async runtime, and puts deadlines on operations.
+
+use std::fs::File;
+use std::future::Future;
+use std::time::Duration;
+use std::{io, thread};
+
+use godwit_deadline::scaled;
+use godwit_protocol::ContainerId;
+use nix::sched::{CloneFlags, setns};
+
+use super::error::{Error, ErrorKind};
+
+/// Deadline for queries that the engine answers from memory.
+pub(super) const QUICK: Duration = Duration::from_secs(20);
+
+/// Deadline for creating or stopping a container on a busy machine with a slow disk.
+pub(super) const SLOW: Duration = Duration::from_secs(120);
+
+/// An image of 10 GB over a link of 50 Mbit/s takes half an hour.
+pub(super) const TRANSFER: Duration = Duration::from_secs(3600);
+
+/// Deadline for dumping or restoring: 16 GB at 30 MB/s, the slowest disk worth an edge site.
+pub(super) const MOVE: Duration = Duration::from_secs(600);
+
+/// Runs `work` with a deadline, and adds the operation's name to its error.
+pub(super) async fn within<T>(
+    operation: &'static str,
+    container: Option<ContainerId>,
+    deadline: Duration,
+    work: impl Future<Output = Result<T, ErrorKind>>,
+) -> Result<T, Error> {
+    let deadline = scaled(deadline);
+    let result = tokio::time::timeout(deadline, work).await.unwrap_or(Err(ErrorKind::Deadline(deadline)));
+    result.map_err(|cause| Error { operation, container, cause })
+}
+
+/// Runs blocking work on tokio's blocking pool.
+pub(super) async fn on_thread<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, ErrorKind> + Send + 'static,
+) -> Result<T, ErrorKind> {
+    tokio::task::spawn_blocking(work).await?
+}
+
+/// Runs `does` in one of a process's namespaces, named as in `/proc/PID/ns`.
+///
+/// # Errors
+/// If the namespace cannot be entered, or `does` fails.
+pub(super) fn in_namespace<T: Send + 'static>(
+    pid: u32,
+    name: &str,
+    does: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let namespace = File::open(format!("/proc/{pid}/ns/{name}"))?;
+    let inside = move || {
+        setns(namespace, CloneFlags::empty())?;
+        does()
+    };
+    // On a new thread, which never leaves the namespace.
+    thread::spawn(inside).join().unwrap_or_else(|_| Err(io::Error::other("a thread panicked")))
+}

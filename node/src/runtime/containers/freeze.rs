@@ -1,0 +1,367 @@
+//! Freezes a container at its source, and writes its checkpoint directory.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use godwit_checkpoint::criu::{Dump, packed};
+use godwit_checkpoint::precopy;
+use godwit_oci::external::left_out;
+use godwit_protocol::container::Kind;
+use godwit_protocol::{ContainerId, Millis};
+use oci_spec::runtime::Spec as Bundle;
+
+use super::checkpoint_dir::{self, CheckpointInfo, IMAGES};
+use super::source::{FreezeRecord, Precopy};
+use super::{Containers, millis};
+use crate::error::chain;
+use crate::runtime::blocking::on_thread;
+use crate::runtime::disk::free_bytes;
+use crate::runtime::engine::{Container, Engine};
+use crate::runtime::logs::Follower;
+use crate::runtime::migration::dump::{self, PreparedDump};
+use crate::runtime::migration::file_sync::FinalSync;
+use crate::runtime::migration::preflight::{self, CheckedFiles};
+use crate::runtime::migration::process::Init;
+use crate::runtime::network::syn_hold;
+use crate::runtime::{Deploy, ErrorKind, Frozen, Spec, State};
+
+/// CRIU's ghost limit: deleted files that are still open are included in the images up to this size.
+const GHOST_MAX: u32 = 256 << 20;
+
+/// Free space that a checkpoint directory needs for images, log and last file changes.
+pub(crate) const SPACE: u64 = 128 << 20;
+
+impl<E: Engine> Containers<E> {
+    pub(super) async fn freeze_into(&self, container: ContainerId, dir: PathBuf) -> Result<Frozen, ErrorKind> {
+        let found = self.expect(container).await?;
+        let spec = found.spec()?;
+        if found.state != State::Running || FreezeRecord::read(&self.work_dir(container))?.is_some() {
+            // Asked once more for what is done already, for example after a restart of godwit.
+            return CheckpointInfo::read(&dir, container).map(|mark| mark.frozen).map_err(|_| ErrorKind::NotRunning);
+        }
+        match spec.deploy.kind {
+            Kind::Stateless => self.freeze_stateless(&found, &spec, dir).await,
+            // A reboot lost the frozen processes, and the container was restarted through the engine: it is a second copy.
+            Kind::Stateful if self.is_frozen(container) => {
+                self.engine.stop(&found).await?;
+                Err(ErrorKind::NotRunning)
+            }
+            Kind::Stateful => self.freeze_stateful(found, &spec, dir).await,
+        }
+    }
+
+    async fn freeze_stateless(&self, found: &Container, spec: &Spec, dir: PathBuf) -> Result<Frozen, ErrorKind> {
+        let (container, started) = (spec.deploy.container, Instant::now());
+        self.mark_frozen(&spec.deploy)?;
+        self.hold_packets(spec.deploy.address).await?;
+        // The engine forgets them with its last process.
+        self.routes.forward_ports(spec.deploy.address, &spec.deploy.ports).await;
+        self.engine.stop(found).await?;
+        let frozen = Frozen { stop_ms: millis(started), copy_ms: Millis(0) };
+        on_thread(move || {
+            checkpoint_dir::begin(&dir)?;
+            CheckpointInfo { container, volumes: Vec::new(), stdio: None, frozen }.write(&dir)
+        })
+        .await?;
+        Ok(frozen)
+    }
+
+    async fn freeze_stateful(&self, found: Container, spec: &Spec, dir: PathBuf) -> Result<Frozen, ErrorKind> {
+        let freeze = Freeze { containers: self, found, deploy: &spec.deploy, dir };
+
+        // The container runs. After an error here the handoff is aborted, and the thaw cleans up.
+        let (init, checked) = freeze.preflight().await?;
+        let unsent = freeze.finish_file_sync().await?;
+        let (job, stdio) = freeze.prepare_dump(init, checked).await?;
+        let precopy = freeze.pause_precopy().await?;
+        // Before the downtime, because it syncs the disk.
+        self.mark_frozen(&spec.deploy)?;
+        freeze.finish_handshakes(init).await?;
+
+        // The downtime begins.
+        let started = Instant::now();
+        self.hold_packets(spec.deploy.address).await?;
+        let frozen = async {
+            let stop_ms = freeze.dump(job, precopy, started).await?;
+            freeze.complete_checkpoint(unsent, stdio, stop_ms).await
+        };
+        match frozen.await {
+            Ok(frozen) => Ok(frozen),
+            Err(cause) => Err(freeze.roll_back(cause).await),
+        }
+    }
+}
+
+/// One freeze of a stateful container. Its methods are the phases, in their order.
+struct Freeze<'a, E> {
+    containers: &'a Containers<E>,
+    found: Container,
+    deploy: &'a Deploy,
+    /// The checkpoint directory.
+    dir: PathBuf,
+}
+
+/// The trees and the log, from the point up to which the target has them.
+struct Unsent {
+    trees: Vec<FinalSync>,
+    log: Follower,
+}
+
+/// A dump that is ready to run, with what is needed to check the container again once it is frozen.
+struct DumpJob {
+    prepared: PreparedDump,
+    init: Init,
+    checked: CheckedFiles,
+    bundle: Bundle,
+    /// The mounts that the dump leaves out.
+    external: Vec<String>,
+    /// The pipes of its standard output and standard error.
+    output: Vec<File>,
+    log: PathBuf,
+    dir: PathBuf,
+}
+
+impl<E: Engine> Freeze<'_, E> {
+    /// Refuses a container that cannot migrate. Precedes the last round of file sync: what the container writes meanwhile
+    /// would otherwise be sent during the downtime.
+    async fn preflight(&self) -> Result<(Init, CheckedFiles), ErrorKind> {
+        let (pid, limit) = (self.found.pid.ok_or(ErrorKind::NotRunning)?, self.deploy.memory);
+        on_thread(move || {
+            let init = Init::of(pid)?;
+            Ok((init, preflight::check(init, limit)?))
+        })
+        .await
+    }
+
+    /// Sends one last round of file changes, and stops the streams.
+    async fn finish_file_sync(&self) -> Result<Unsent, ErrorKind> {
+        let outgoing = self.containers.outgoing().remove(&self.deploy.container).unwrap_or_default();
+        let (trees, log) = (self.found.trees()?, self.found.log.clone());
+        let (trees, log) = on_thread(move || outgoing.stop(trees, log)).await?;
+        Ok(Unsent { trees, log })
+    }
+
+    /// Starts the holder and CRIU, and writes the [`FreezeRecord`]. Also returns the names of the standard streams.
+    async fn prepare_dump(&self, init: Init, checked: CheckedFiles) -> Result<(DumpJob, [String; 3]), ErrorKind> {
+        let (criu, engine) = (self.containers.config.criu.clone(), self.containers.engine.clone());
+        let work_dir = self.containers.work_dir(self.deploy.container);
+        let (found, dir) = (self.found.clone(), self.dir.clone());
+        on_thread(move || {
+            checkpoint_dir::begin(&dir)?;
+            check_space(&dir)?;
+            preflight::await_no_foreign_processes(init)?;
+            let stdio = engine.stdio(&found)?;
+            let output = dump::output_pipes(init, &stdio)?;
+            let bundle = Bundle::load(engine.bundle(&found)?).map_err(|error| ErrorKind::Unsupported(chain(&error)))?;
+            let dump = dump_of(&bundle, init, dir.join(IMAGES), work_dir.work())?;
+            let prepared = PreparedDump::ready(&work_dir, &criu, &dump)?;
+            FreezeRecord { init, started_at: found.started_at }.write(&work_dir)?;
+            Ok((
+                DumpJob { prepared, init, checked, bundle, external: dump.external, output, log: found.log, dir },
+                stdio,
+            ))
+        })
+        .await
+    }
+
+    /// Pauses the pre-copy, if one is running.
+    async fn pause_precopy(&self) -> Result<Option<precopy::Sender>, ErrorKind> {
+        let precopy = self.containers.precopies().remove(&self.deploy.container);
+        on_thread(move || match precopy {
+            Some(Precopy::Running(sender)) => {
+                sender.pause();
+                Ok(Some(sender))
+            }
+            _ => Ok(None),
+        })
+        .await
+    }
+
+    /// Holds new SYNs, and waits until the connections that are being set up are accepted.
+    async fn finish_handshakes(&self, init: Init) -> Result<(), ErrorKind> {
+        self.containers.routes.hold_syns(self.deploy.address).await;
+        on_thread(move || {
+            syn_hold::await_handshakes(init.pid);
+            Ok(())
+        })
+        .await
+    }
+
+    /// Freezes and dumps the container. Returns the downtime so far.
+    async fn dump(
+        &self,
+        job: DumpJob,
+        precopy: Option<precopy::Sender>,
+        started: Instant,
+    ) -> Result<Millis, ErrorKind> {
+        let container = self.deploy.container;
+        let tail = on_thread(move || job.run::<E>(container, precopy, started)).await?;
+        let stop_ms = millis(started);
+        self.containers.precopies().extend(tail.map(|tail| (container, Precopy::Finished(tail))));
+        Ok(stop_ms)
+    }
+
+    /// Writes the last file changes, the rest of the log, and finally the file that marks the checkpoint as complete.
+    async fn complete_checkpoint(
+        &self,
+        unsent: Unsent,
+        stdio: [String; 3],
+        stop_ms: Millis,
+    ) -> Result<Frozen, ErrorKind> {
+        let (container, dir) = (self.deploy.container, self.dir.clone());
+        let volumes = self.found.volumes.iter().map(|(at, _)| at.clone()).collect();
+        on_thread(move || {
+            let began = Instant::now();
+            checkpoint_dir::collect(unsent.trees, unsent.log, &dir)?;
+            let frozen = Frozen { stop_ms, copy_ms: millis(began) };
+            CheckpointInfo { container, volumes, stdio: Some(stdio), frozen }.write(&dir)?;
+            Ok(frozen)
+        })
+        .await
+    }
+
+    /// Resumes the container after a failed dump. Returns the error to report.
+    async fn roll_back(&self, cause: ErrorKind) -> ErrorKind {
+        let container = self.deploy.container;
+        tracing::warn!(%container, %cause, "the freeze failed: resuming the container");
+        match self.containers.thaw_from(container).await {
+            Ok(_) => cause,
+            Err(lost) => ErrorKind::StateLost { reason: format!("{cause}; resuming it failed too: {lost}") },
+        }
+    }
+}
+
+impl DumpJob {
+    /// Dumps the container, then side by side repeats the preflight, flushes the log, and completes the images. Blocks.
+    fn run<E: Engine>(
+        self,
+        container: ContainerId,
+        precopy: Option<precopy::Sender>,
+        started: Instant,
+    ) -> Result<Option<precopy::Tail>, ErrorKind> {
+        let Self { prepared, init, mut checked, bundle, external, output, log, dir } = self;
+        prepared.capture()?;
+        let captured = started.elapsed();
+        let mut eligible = Ok(());
+        let tail = std::thread::scope(|scope| {
+            // Since the preflight it may have opened a database, or created a file in a tmpfs. Checking every descriptor is
+            // slow, so the other steps do not wait for it.
+            scope.spawn(|| {
+                let databases = preflight::check_databases(init, &mut checked);
+                eligible = databases.and_then(|()| still_left_out(&bundle, init, &external));
+            });
+            scope.spawn(|| {
+                // Only a warning: containers must be able to leave a site whose engine is stuck.
+                if let Err(error) = E::drain(&output, &log) {
+                    tracing::warn!(%container, %error, "cannot flush the container's output: its last lines may be missing from the log");
+                }
+            });
+            let finished = precopy.map_or(Ok(None), |sender| finish_precopy(sender, &dir))?;
+            let compared = started.elapsed();
+            add_prefetch(init, &dir, finished.as_ref().map(|(summary, _)| summary));
+            let images = dir.join(IMAGES);
+            packed::pack(&images).map_err(ErrorKind::io("pack the images in", &images))?;
+            tracing::debug!(?captured, ?compared, packed = ?started.elapsed(), "containers.captured");
+            Ok(finished.map(|(_, tail)| tail))
+        });
+        eligible.and(tail)
+    }
+}
+
+/// Records which pre-copied pages are still valid. If the pre-copy has failed, the handoff continues without it.
+fn finish_precopy(sender: precopy::Sender, dir: &Path) -> Result<Option<(precopy::Final, precopy::Tail)>, ErrorKind> {
+    let progress = sender.progress();
+    match sender.finish() {
+        Ok((summary, tail)) => {
+            let (copied, valid) = (progress.copied, summary.bytes());
+            tracing::info!(rounds = progress.rounds, copied, valid, "pre-copy finished");
+            checkpoint_dir::write_precopy_summary(dir, &summary)?;
+            Ok(Some((summary, tail)))
+        }
+        Err(error) => {
+            tracing::info!(error = chain(&error), "pre-copy failed: continuing without it");
+            Ok(None)
+        }
+    }
+}
+
+/// Adds the pages that are likely to be touched first to the checkpoint. Without them the handoff is only slower.
+fn add_prefetch(init: Init, dir: &Path, precopied: Option<&precopy::Final>) {
+    let pages = dump::pack_prefetch(init, &dir.join(IMAGES), precopied);
+    if let Err(cause) = pages.and_then(|pages| checkpoint_dir::write_prefetch(dir, &pages)) {
+        tracing::info!(%cause, "cannot prefetch pages: continuing without them");
+    }
+}
+
+/// CRIU's options for a container, with the mounts that the dump leaves out.
+fn dump_of(bundle: &Bundle, init: Init, images: PathBuf, work: PathBuf) -> Result<Dump, ErrorKind> {
+    let (external, skipped) = left_out(init.pid, bundle).map_err(|error| ErrorKind::Unsupported(chain(&error)))?;
+    Ok(Dump { pid: init.pid, images, work, lazy: true, external, skipped, ghost_limit: GHOST_MAX })
+}
+
+/// Refuses a frozen container if the dump left out a tmpfs that was empty before the freeze, and is not any more.
+fn still_left_out(bundle: &Bundle, init: Init, external: &[String]) -> Result<(), ErrorKind> {
+    let (now, _) = left_out(init.pid, bundle).map_err(|error| ErrorKind::Unsupported(chain(&error)))?;
+    if external.iter().all(|mount| now.contains(mount)) {
+        return Ok(());
+    }
+    let reason = "the container created the first file in a tmpfs during the dump; the next attempt includes it";
+    Err(ErrorKind::Criu { reason: reason.into() })
+}
+
+/// The checkpoint is written during the downtime, when a full tmpfs would fail the migration.
+fn check_space(dir: &Path) -> Result<(), ErrorKind> {
+    let free = free_bytes(dir)?;
+    if free < SPACE {
+        return Err(ErrorKind::DiskFull { path: dir.to_owned(), needed: SPACE, free });
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::containers::testing::containers;
+    use crate::runtime::spec::tests::spec;
+    use std::io::{BufRead, BufReader, Write};
+    use std::process::{Command, Stdio};
+
+    #[tokio::test]
+    async fn what_an_engine_started_in_place_of_a_frozen_container_is_stopped_and_not_captured() {
+        let dir = tempfile::tempdir().unwrap();
+        let containers = containers(dir.path(), State::Running);
+        let container = spec().deploy.container;
+        containers.set_frozen(container, true).unwrap();
+        let frozen = containers.freeze_into(container, dir.path().join("f")).await;
+        assert!(matches!(&frozen, Err(ErrorKind::Unsupported(what)) if what == "stop"), "{frozen:?}");
+    }
+
+    /// As root.
+    #[test]
+    fn a_file_that_is_made_in_memory_as_a_container_is_captured_keeps_it_here() {
+        let dir = tempfile::tempdir().unwrap();
+        let script = r#"mount -t tmpfs none "$0"; echo; read go; touch "$0/file"; echo; read end"#;
+        let mut container = Command::new("unshare")
+            .args(["--mount", "sh", "-euc", script])
+            .arg(dir.path())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut says = BufReader::new(container.stdout.take().unwrap()).lines();
+        says.next().unwrap().unwrap();
+        let (bundle, init) = (Bundle::default(), Init::of(container.id()).unwrap());
+        let (mut external, _) = left_out(init.pid, &bundle).unwrap();
+        // The machine's own are others' business.
+        external.retain(|mount| mount.contains(dir.path().to_str().unwrap()));
+        assert_eq!(external.len(), 1);
+        still_left_out(&bundle, init, &external).unwrap();
+        container.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
+        says.next().unwrap().unwrap();
+        let refused = still_left_out(&bundle, init, &external);
+        assert!(matches!(refused, Err(ErrorKind::Criu { .. })), "{refused:?}");
+        drop(container.stdin.take());
+        container.wait().unwrap();
+    }
+}

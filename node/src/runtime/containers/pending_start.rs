@@ -1,0 +1,342 @@
+//! Starts a container in its engine before its checkpoint exists: `godwit-runtime` blocks inside the engine's start call.
+//!
+//! Meanwhile the engine has the container locked and answers no query about it. The last inspect result is therefore saved in the
+//! work directory, as [`AWAITED`], and read from there.
+
+use std::fs;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, PoisonError};
+use std::time::{Duration, Instant};
+
+use godwit_checkpoint::precopy;
+use godwit_deadline::scaled;
+use godwit_oci::AWAITED;
+use godwit_oci::settings::Settings;
+use godwit_protocol::ContainerId;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+use super::Containers;
+use crate::runtime::ErrorKind;
+use crate::runtime::blocking::{QUICK, on_thread};
+use crate::runtime::disk::{self, read_json, write_json};
+use crate::runtime::engine::{Container, Engine, Starting};
+use crate::runtime::logs::transfer::{self, LiveImport, Replay};
+use crate::runtime::migration::file_sync::Syncing;
+use crate::runtime::migration::restore::PendingRestore;
+use crate::runtime::migration::work_dir::WorkDir;
+
+/// An engine whose container's runtime has ended clears its network away: a second, on a busy machine many.
+const ENDING: Duration = Duration::from_secs(30);
+
+/// A start call to the engine that waits for the container's checkpoint.
+pub(super) struct PendingStart {
+    pub restore: PendingRestore,
+    /// The pre-copied pages.
+    precopy: std::sync::Mutex<Option<precopy::Receiver>>,
+    /// The import of its log, while it runs at the source.
+    log: std::sync::Mutex<Option<LiveImport>>,
+    /// Its files, once they are all here.
+    syncing: std::sync::Mutex<Option<Syncing>>,
+    /// Bytes of memory, files and log that were received before the freeze.
+    pub precopy_bytes: AtomicU64,
+    /// The engine's start call; none if the previous process made it.
+    started: Mutex<Option<Starting>>,
+}
+
+impl PendingStart {
+    pub(super) fn new(restore: PendingRestore) -> Arc<Self> {
+        let (precopy, log, syncing) = Default::default();
+        Arc::new(Self { restore, precopy, log, syncing, precopy_bytes: AtomicU64::new(0), started: Mutex::default() })
+    }
+
+    pub(super) fn precopy(&self) -> std::sync::MutexGuard<'_, Option<precopy::Receiver>> {
+        self.precopy.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn log(&self) -> std::sync::MutexGuard<'_, Option<LiveImport>> {
+        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn syncing(&self) -> std::sync::MutexGuard<'_, Option<Syncing>> {
+        self.syncing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Lets the processes run, once the data that they consider synced is on disk.
+    pub(super) fn release(&self, found: &Container) -> Result<(), ErrorKind> {
+        let began = Instant::now();
+        match self.syncing().take() {
+            Some(syncing) => syncing.wait()?,
+            // The previous process has laid them out.
+            None => disk::sync(&found.folders())?,
+        }
+        tracing::debug!(synced = ?began.elapsed(), "containers.released");
+        self.restore.release()
+    }
+
+    /// For what it has written elsewhere; none once it is restored.
+    pub(super) fn replay(
+        &self,
+        engine: &impl Engine,
+        found: &Container,
+        work_dir: &WorkDir,
+    ) -> Result<Option<Replay>, ErrorKind> {
+        let Some(output) = self.restore.output()? else { return Ok(None) };
+        Replay::new(engine.replay_to(found, output)?, work_dir.root()).map(Some)
+    }
+}
+
+impl Container {
+    /// What was known of a container before the engine locked it.
+    pub(super) fn read_awaited(work_dir: &WorkDir) -> Result<Option<Self>, ErrorKind> {
+        read_json(&work_dir.root().join(AWAITED))
+    }
+
+    /// Our OCI runtime sees it, too: from here on the container is not started from its beginning.
+    fn mark_awaited(&self, work_dir: &WorkDir) -> Result<(), ErrorKind> {
+        write_json(&work_dir.root().join(AWAITED), self)
+    }
+
+    /// From here on the engine is asked again.
+    pub(super) fn clear_awaited(work_dir: &WorkDir) {
+        let _ = fs::remove_file(work_dir.root().join(AWAITED));
+    }
+}
+
+impl<E: Engine> Containers<E> {
+    /// Has the engine start a created container, up to the point where our OCI runtime waits for the checkpoint.
+    pub(super) async fn begin_start(
+        &self,
+        container: ContainerId,
+        stdio: &[String; 3],
+    ) -> Result<Arc<PendingStart>, ErrorKind> {
+        let stdio = stdio.clone();
+        if let Some(pending) = self.pending_start(container).await? {
+            let waits = Arc::clone(&pending);
+            on_thread(move || waits.restore.expect(&stdio)).await?;
+            self.connect(container, &self.expect(container).await?, &pending).await?;
+            return Ok(pending);
+        }
+        let found = self.expect(container).await?;
+        let work_dir = self.target_work_dir(container);
+        let (at, known) = (work_dir.clone(), found.clone());
+        let settings = Settings { criu: self.config.criu.clone(), deadline_scale: godwit_deadline::scale() };
+        let restore = on_thread(move || {
+            let restore = PendingRestore::open(at.clone())?;
+            restore.begin();
+            settings.write(at.root()).map_err(ErrorKind::io("write the runtime's settings in", at.root()))?;
+            // It never ran: what it has logged is from a restore that failed.
+            transfer::begin_again(&known.log, at.root())?;
+            known.mark_awaited(&at)?;
+            Ok(restore)
+        })
+        .await?;
+        let mut starting = match self.engine.enter(&found).await {
+            Ok(starting) => starting,
+            Err(cause) => {
+                Container::clear_awaited(&work_dir);
+                return Err(cause);
+            }
+        };
+        let pending = PendingStart::new(restore);
+        let waits = Arc::clone(&pending);
+        let prepared = tokio::select! {
+            biased;
+            refused = &mut starting => {
+                Container::clear_awaited(&work_dir);
+                return Err(match refused? {
+                    Ok(()) => ErrorKind::Runtime { reason: "the engine started the container without waiting for its checkpoint".into() },
+                    Err(cause) => cause,
+                });
+            }
+            prepared = on_thread(move || waits.restore.expect(&stdio)) => prepared,
+        };
+        *pending.started.lock().await = Some(starting);
+        if let Err(cause) = prepared {
+            self.cancel_start(container, &pending).await;
+            return Err(cause);
+        }
+        self.pending_starts().insert(container, Arc::clone(&pending));
+        self.connect(container, &found, &pending).await?;
+        Ok(pending)
+    }
+
+    /// It has a network once it is prepared.
+    async fn connect(
+        &self,
+        container: ContainerId,
+        found: &Container,
+        pending: &Arc<PendingStart>,
+    ) -> Result<(), ErrorKind> {
+        let Some(holder) = pending.restore.holder() else { return Ok(()) };
+        let connected = self.engine.connect(found, holder).await;
+        if connected.is_err() {
+            self.cancel_start(container, pending).await;
+        }
+        connected
+    }
+
+    /// The container that waits in our OCI runtime, if it does; also since the previous process.
+    pub(super) async fn pending_start(&self, container: ContainerId) -> Result<Option<Arc<PendingStart>>, ErrorKind> {
+        if let Some(pending) = self.pending_starts().get(&container) {
+            return Ok(Some(Arc::clone(pending)));
+        }
+        let work_dir = self.target_work_dir(container);
+        let Some(known) = Container::read_awaited(&work_dir)? else { return Ok(None) };
+        let (at, log) = (work_dir.clone(), known.log.clone());
+        let (restore, awaited) = on_thread(move || {
+            let restore = PendingRestore::open(at.clone())?;
+            let mut awaited = restore.is_awaited();
+            if restore.is_ready_or_held() && !transfer::is_settled(&log, at.root())? {
+                // What that process told the engine last is lost, or has still to come.
+                restore.give_up();
+                awaited = false;
+            }
+            Ok((restore, awaited))
+        })
+        .await?;
+        if !awaited {
+            // An engine that is late has still to call the runtime, which without the note would start the container from its
+            // beginning. It answers nothing about the container before that call has ended.
+            let answer = timeout(scaled(QUICK), self.engine.inspect(&known.id)).await;
+            match answer.unwrap_or(Err(ErrorKind::Deadline(scaled(QUICK)))) {
+                Ok(_) | Err(ErrorKind::Absent) => Container::clear_awaited(&work_dir),
+                Err(cause) => return Err(cause),
+            }
+            return Ok(None);
+        }
+        let pending = PendingStart::new(restore);
+        self.pending_starts().insert(container, Arc::clone(&pending));
+        Ok(Some(pending))
+    }
+
+    /// Cancels the restore. The engine answers queries about the container again once its start call has returned.
+    pub(super) async fn cancel_start(&self, container: ContainerId, pending: &Arc<PendingStart>) {
+        self.pending_starts().remove(&container);
+        let ends = Arc::clone(pending);
+        if let Err(cause) = on_thread(move || {
+            // The engine waits until nobody can write to its container's output.
+            drop(ends.log().take());
+            ends.restore.cancel();
+            Ok(())
+        })
+        .await
+        {
+            tracing::warn!(%container, %cause, "cannot cancel the restore: its page guard may remain");
+        }
+        // Else the note stays, and `pending_start` looks again.
+        if timeout(scaled(ENDING), self.await_engine(container, pending)).await.is_ok() {
+            Container::clear_awaited(&self.work_dir(container));
+        }
+    }
+
+    pub(super) async fn await_engine(&self, container: ContainerId, pending: &PendingStart) {
+        let Some(started) = pending.started.lock().await.take() else { return };
+        match started.await {
+            Ok(Ok(())) => {}
+            Ok(Err(cause)) => tracing::info!(%container, %cause, "the engine failed to start the container"),
+            Err(error) => tracing::warn!(%container, %error, "the task that starts the container failed"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::State;
+    use crate::runtime::containers::testing::containers;
+    use crate::runtime::spec::tests::spec;
+    use godwit_oci::link::{Link, RuntimeStatus, SiteCommand};
+    use godwit_oci::{LOCK, SOCKET};
+    use std::fs::File;
+    use std::path::PathBuf;
+    use std::pin::pin;
+    use std::thread;
+    use tokio::sync::oneshot;
+
+    /// More than all takes but the engine's answer, which does not come.
+    const SOON: Duration = Duration::from_millis(500);
+
+    #[tokio::test]
+    async fn a_container_stays_awaited_for_as_long_as_its_engine_starts_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut containers = containers(dir.path(), State::Prepared);
+        let container = spec().deploy.container;
+        let work_dir = containers.work_dir(container);
+        work_dir.make().unwrap();
+        // The previous process has asked for it, and no runtime calls.
+        containers.engine.found.mark_awaited(&work_dir).unwrap();
+        File::create(work_dir.root().join(LOCK)).unwrap();
+        containers.engine.is_starting = true;
+        assert!(timeout(SOON, containers.pending_start(container)).await.is_err());
+        assert!(Container::read_awaited(&work_dir).unwrap().is_some());
+        containers.engine.is_starting = false;
+        assert!(containers.pending_start(container).await.unwrap().is_none());
+        assert!(Container::read_awaited(&work_dir).unwrap().is_none());
+    }
+
+    #[tokio::test]
+    async fn a_container_stays_awaited_until_its_engine_knows_that_its_runtime_has_failed() {
+        let dir = tempfile::tempdir().unwrap();
+        let containers = containers(dir.path(), State::Prepared);
+        let container = spec().deploy.container;
+        let work_dir = containers.work_dir(container);
+        let (at, (speaks, spoken)) = (work_dir.clone(), oneshot::channel());
+        let runtime = thread::spawn(move || {
+            while Container::read_awaited(&at).unwrap().is_none() {
+                thread::sleep(Duration::from_millis(1));
+            }
+            File::create(at.root().join(LOCK)).unwrap();
+            let mut site = Link::call(&at.root().join(SOCKET), None).unwrap();
+            site.say(&RuntimeStatus::Failed { why: "no CRIU".into() }).unwrap();
+            speaks.send(()).unwrap();
+        });
+        let stdio = ["/dev/null"; 3].map(str::to_owned);
+        let mut enters = pin!(containers.begin_start(container, &stdio));
+        // The runtime finds nobody when this has ended.
+        tokio::select! {
+            _ = &mut enters => panic!("its engine has not answered"),
+            spoken = spoken => spoken.unwrap(),
+        }
+        assert!(timeout(SOON, enters).await.is_err());
+        runtime.join().unwrap();
+        assert!(Container::read_awaited(&work_dir).unwrap().is_some());
+    }
+
+    #[tokio::test]
+    async fn a_container_that_an_earlier_life_has_restored_is_kept_only_if_its_log_is_settled() {
+        for (logged, is_kept) in [("", true), ("t stdout F nobody has seen this written\n", false)] {
+            let dir = tempfile::tempdir().unwrap();
+            let containers = containers(dir.path(), State::Prepared);
+            let container = spec().deploy.container;
+            let work_dir = containers.work_dir(container);
+            work_dir.make().unwrap();
+            containers.engine.found.mark_awaited(&work_dir).unwrap();
+            fs::write(&containers.engine.found.log, logged).unwrap();
+            let runtime = thread::spawn(move || {
+                let mut site = Link::call(&work_dir.root().join(SOCKET), None).unwrap();
+                site.say(&RuntimeStatus::Held { pid: 1 }).unwrap();
+                site.hear::<SiteCommand>(None).ok()
+            });
+            assert_eq!(containers.pending_start(container).await.unwrap().is_some(), is_kept, "{logged:?}");
+            drop(containers);
+            assert_eq!(runtime.join().unwrap(), (!is_kept).then_some(SiteCommand::Cancel));
+        }
+    }
+
+    /// Written by one version, and read by the next when a site is upgraded meanwhile.
+    #[test]
+    fn what_is_known_of_a_container_that_enters_outlives_an_upgrade() {
+        let dir = tempfile::tempdir().unwrap();
+        let work_dir = WorkDir::of(dir.path(), spec().deploy.container);
+        work_dir.make().unwrap();
+        let written = r#"{"id":"ab","state":"prepared","pid":null,"started_at":"","upper":"/upper","merged":null,
+            "volumes":[["/data","/volume"]],"log":"/log","spec":"{}"}"#;
+        fs::write(work_dir.root().join(AWAITED), written).unwrap();
+        let found = Container::read_awaited(&work_dir).unwrap().unwrap();
+        assert_eq!((found.id.as_str(), found.state), ("ab", State::Prepared));
+        assert_eq!(found.volumes, [("/data".to_owned(), PathBuf::from("/volume"))]);
+        fs::write(work_dir.root().join(AWAITED), "{}").unwrap();
+        assert!(matches!(Container::read_awaited(&work_dir), Err(ErrorKind::Io { .. })));
+    }
+}

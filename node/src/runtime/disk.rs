@@ -1,0 +1,87 @@
+//! File helpers: JSON files that are replaced atomically, bounded reads, disk usage and `syncfs`. All calls block.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use godwit_ledger::wal::replace;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::error::ErrorKind;
+
+/// Replaces a JSON file atomically, without syncing it.
+pub(super) fn write_json(path: &Path, value: &impl Serialize) -> Result<(), ErrorKind> {
+    let beside = path.with_extension("new");
+    let written = serde_json::to_vec(value).map_err(io::Error::from).and_then(|json| fs::write(&beside, json));
+    written.and_then(|()| fs::rename(&beside, path)).map_err(ErrorKind::io("write", path))
+}
+
+/// Replaces a JSON file atomically, and syncs it.
+pub(super) fn write_json_synced(path: &Path, value: &impl Serialize) -> Result<(), ErrorKind> {
+    let json = serde_json::to_vec(value).map_err(io::Error::from);
+    let kept = json.and_then(|json| replace(path, &json).map_err(|error| error.source));
+    kept.map(drop).map_err(ErrorKind::io("write", path))
+}
+
+/// Reads a JSON file; none if it does not exist.
+pub(super) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, ErrorKind> {
+    match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => read.and_then(|json| Ok(serde_json::from_slice(&json)?)).map(Some).map_err(ErrorKind::io("read", path)),
+    }
+}
+
+/// Reads a file from another site, up to a limit: holes are not transferred, so it may claim any length.
+pub(super) fn read_at_most(path: &Path, most: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(most + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > most { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(bytes) }
+}
+
+pub(super) fn list_dir(dir: &Path) -> Result<Vec<PathBuf>, ErrorKind> {
+    let entries = fs::read_dir(dir).map_err(ErrorKind::io("list", dir))?;
+    Ok(entries.flatten().map(|entry| entry.path()).collect())
+}
+
+/// Estimates the disk usage of a tree that is in use. Unreadable entries count as zero.
+pub(super) fn tree_size(root: &Path) -> u64 {
+    let mut open = vec![root.to_owned()];
+    let mut sum = 0;
+    while let Some(directory) = open.pop() {
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+            match entry.metadata() {
+                Ok(meta) if meta.is_dir() => open.push(entry.path()),
+                Ok(meta) => sum += meta.blocks() * 512,
+                Err(_) => {}
+            }
+        }
+    }
+    sum
+}
+
+/// Syncs the file systems of these directories.
+///
+/// # Errors
+/// [`ErrorKind::Io`]: something that was written there may be lost.
+pub(super) fn sync(folders: &[PathBuf]) -> Result<(), ErrorKind> {
+    let mut synced = BTreeSet::new();
+    folders.iter().try_for_each(|path| {
+        let mut sync = || {
+            let directory = File::open(path)?;
+            if synced.insert(directory.metadata()?.dev()) {
+                nix::unistd::syncfs(&directory)?;
+            }
+            Ok(())
+        };
+        sync().map_err(ErrorKind::io("sync", path))
+    })
+}
+
+/// The free space of a file system, in bytes.
+pub(crate) fn free_bytes(path: &Path) -> Result<u64, ErrorKind> {
+    let stat = nix::sys::statvfs::statvfs(path).map_err(|e| ErrorKind::io("read the free space of", path)(e.into()))?;
+    Ok(stat.blocks_available().saturating_mul(stat.fragment_size()))
+}
