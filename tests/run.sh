@@ -91,7 +91,7 @@ part() {
   step "part $1"
   case $1 in
     slow) build; other_tests "not $LAB" ;;
-    lab) build; prepare_lab; other_tests "$LAB and not $FAULTS" ;;
+    lab) build; prepare_lab; tests/first-release.sh "$target"; other_tests "$LAB and not $FAULTS" ;;
     faults) build; prepare_lab; other_tests "$LAB and $FAULTS" ;;
     install) build; tests/install.sh "${SELECTION[@]}" ;;
     package) deploy/package.sh ;;

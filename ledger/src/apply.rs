@@ -4,6 +4,8 @@
 //! Each kind of record has two functions: one checks every precondition and changes nothing, the other changes the
 //! state and cannot fail. So a refused record leaves no trace. Proposer, validator and mempool run the same code.
 
+mod amendment;
+mod attributes;
 mod bidding;
 mod containers;
 mod evidence;
@@ -15,6 +17,7 @@ mod tests;
 use std::sync::Arc;
 
 use godwit_protocol::event::EndReason;
+use godwit_protocol::record::amendment::MeshChange;
 use godwit_protocol::record::bid::Reason;
 use godwit_protocol::record::evidence::Penalty;
 use godwit_protocol::record::membership::{Change, Role};
@@ -41,6 +44,7 @@ pub(crate) struct Work {
 #[derive(Debug)]
 enum Turn {
     Change(Change),
+    Amendment(MeshChange),
     Punishment { site: SiteId, height: Height, sentence: Penalty },
 }
 
@@ -58,7 +62,8 @@ impl Work {
     pub(crate) fn record(&mut self, record: &VerifiedRecord, id: &RecordId) -> Result<(), Refusal> {
         self.check(record)?;
         let (author, body) = (record.author, &record.body);
-        match &body.message {
+        self.keep_attributes(author, id, &body.message);
+        match body.message.untagged() {
             Message::Register(register) => self.register(author, register),
             Message::Retire(retire) => self.retire(author, retire),
             Message::Offer(offer) => self.offer(author, OfferId::from(*id), offer),
@@ -71,6 +76,8 @@ impl Work {
             Message::Reclaim(reclaim) => self.reclaim(reclaim),
             Message::Membership(membership) => self.membership(membership),
             Message::Evidence(evidence) => self.evidence(evidence),
+            Message::Amend(amendment) => self.amendment(amendment),
+            Message::Tagged(_) => unreachable!("attributes do not nest"),
         }
         self.author(author).mark(body.sequence);
         Ok(())
@@ -85,7 +92,8 @@ impl Work {
             Some(known) => known.check(body.sequence)?,
             None => Author::default().check(body.sequence)?,
         }
-        match &body.message {
+        self.check_rules(&body.message)?;
+        match body.message.untagged() {
             Message::Register(register) => self.check_register(&author, register),
             Message::Retire(retire) => self.check_retire(&author, retire),
             Message::Offer(offer) => self.check_offer(&author, offer),
@@ -98,6 +106,8 @@ impl Work {
             Message::Reclaim(reclaim) => self.check_reclaim(&author, reclaim),
             Message::Membership(membership) => self.check_membership(&author, membership),
             Message::Evidence(evidence) => self.check_evidence(evidence),
+            Message::Amend(amendment) => self.check_amendment(&author, amendment),
+            Message::Tagged(_) => unreachable!("attributes do not nest"),
         }
     }
 
@@ -106,6 +116,7 @@ impl Work {
         match self.turn.take() {
             None => {}
             Some(Turn::Change(change)) => self.change(change),
+            Some(Turn::Amendment(change)) => self.amend(change),
             Some(Turn::Punishment { site, height, sentence }) => {
                 self.events.push(Event::Punished { site, height, sentence });
                 match sentence {
@@ -217,6 +228,7 @@ impl Work {
             self.stop_bidding(offer);
         }
         self.state.auctions.remove(offer);
+        self.state.extensions.offers.remove(offer);
         let container = self.state.containers.modify(&auction.body.container);
         container.expect("a container with an open offer stays").open = None;
         let author = self.author(auction.source);

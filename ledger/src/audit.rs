@@ -21,7 +21,7 @@ use godwit_protocol::{Hash, MeshId, Time};
 use serde::Serialize;
 
 use crate::block::{BadCertificate, Committed, Height};
-use crate::genesis::{BadGenesis, Genesis};
+use crate::genesis::{BadGenesis, Genesis, VersionedGenesis};
 use crate::rules::{BadBlock, validate};
 use crate::state::State;
 use pipeline::{Judged, Pipeline};
@@ -170,8 +170,16 @@ impl Auditor {
     /// # Errors
     /// A [`Finding`] at height 0 if it founds no mesh.
     pub fn new(genesis: &Genesis) -> Result<Self, Finding> {
+        Self::founded(&genesis.clone().into())
+    }
+
+    /// As [`Auditor::new`], for a mesh that begins at any rules.
+    ///
+    /// # Errors
+    /// A [`Finding`] at height 0 if it founds no mesh.
+    pub fn founded(genesis: &VersionedGenesis) -> Result<Self, Finding> {
         genesis.check().map_err(|bad| Finding { height: Height(0), fault: Fault::Genesis(bad) })?;
-        Ok(Self::since(State::genesis(genesis)))
+        Ok(Self::since(State::founded(genesis)))
     }
 
     /// Trusts a state: the blocks begin behind it.

@@ -13,3 +13,7 @@ pub mod root {
         pub use crate::light::validator_chain::{ValidatorChain as Lineage, *};
     }
 }
+
+pub mod block {
+    pub use godwit_protocol::version::FIRST_RULES as RULES;
+}

@@ -3,6 +3,7 @@
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::record::membership::{MAX_VALIDATORS, Member, Role};
 use godwit_protocol::record::offer::MAX_WINDOW;
+use godwit_protocol::version::{FIRST_RULES, NEWEST_RULES, supports};
 use godwit_protocol::{Address, Hash, MeshId, Millis, SiteId, Time, encode};
 use serde::{Deserialize, Serialize};
 
@@ -48,6 +49,9 @@ pub enum BadGenesis {
     /// No time for bidding would be long enough and yet admitted.
     #[error("a clock bound of {0} ms leaves no time for bidding; the maximum is {most} ms", most = MAX_WINDOW.0 / 2)]
     ClockBound(u64),
+    /// A later release wrote it.
+    #[error("it begins at rules {0}, and this godwit supports rules {FIRST_RULES} to {NEWEST_RULES}: upgrade godwit")]
+    Rules(u16),
 }
 
 impl Genesis {
@@ -100,6 +104,48 @@ impl Genesis {
         let (network, bits) = (self.network.0.to_bits(), address.0.to_bits());
         let size = 1_u32 << (32 - u32::from(self.prefix));
         bits.checked_sub(network).is_some_and(|offset| offset >= 2 && offset < size - 1)
+    }
+}
+
+/// A genesis with the rules version that its mesh begins at. A plain [`Genesis`] begins at rules 1.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VersionedGenesis {
+    /// The rules of the first block. From rules 2 on the mesh id covers them.
+    pub rules: u16,
+    /// The founding members and constants. Its own [`Genesis::mesh`] is the mesh id only for rules 1.
+    pub body: Genesis,
+}
+
+impl From<Genesis> for VersionedGenesis {
+    fn from(body: Genesis) -> Self {
+        Self { rules: FIRST_RULES, body }
+    }
+}
+
+impl VersionedGenesis {
+    /// Finds the rules at which `body` founds this mesh. Proofs and snapshots name their mesh, and need no version field.
+    #[must_use]
+    pub fn of_mesh(body: &Genesis, mesh: &MeshId) -> Option<Self> {
+        let candidates = (FIRST_RULES..=NEWEST_RULES).map(|rules| Self { rules, body: body.clone() });
+        candidates.into_iter().find(|genesis| genesis.mesh() == *mesh)
+    }
+
+    /// The id of the mesh that this genesis founds.
+    #[must_use]
+    pub fn mesh(&self) -> MeshId {
+        let first = self.body.mesh();
+        if self.rules == FIRST_RULES {
+            return first;
+        }
+        MeshId(Hash::of_parts("godwit/genesis-rules", &[&first.0, &self.rules.to_le_bytes()]).0)
+    }
+
+    /// Checks that it can found a mesh.
+    ///
+    /// # Errors
+    /// [`BadGenesis`] says why not.
+    pub fn check(&self) -> Result<(), BadGenesis> {
+        if supports(self.rules) { self.body.check() } else { Err(BadGenesis::Rules(self.rules)) }
     }
 }
 

@@ -1,6 +1,7 @@
 //! The reasons for refusing a record. A refused record has no effect, and a block that holds one is invalid.
 
 use godwit_protocol::container::Mode;
+use godwit_protocol::parameters::BadParameter;
 use godwit_protocol::record::membership::MAX_VALIDATORS;
 use godwit_protocol::record::offer::MAX_WINDOW;
 use godwit_protocol::vote::Height;
@@ -81,7 +82,7 @@ pub enum Refusal {
     ReportForged,
     #[error("the report names {0} twice")]
     ReportTwice(SiteId),
-    #[error("the report was made at {made}, more than 30 s before {at}")]
+    #[error("the report was made at {made}, too long before {at} (`max_report_age_ms`)")]
     ReportStale { made: Time, at: Time },
     #[error("the report was made at {made}, ahead of {at} by more than the clock bound")]
     ReportAhead { made: Time, at: Time },
@@ -181,6 +182,20 @@ pub enum Refusal {
     NoVoteThen { site: SiteId, height: Height },
     #[error("{0} is suspended already")]
     AlreadySuspended(SiteId),
+
+    // Rules versions, attributes and parameters.
+    /// Final, so that no site stores or forwards a record that older sites cannot decode. An author that is a block ahead
+    /// sends it again.
+    #[error("it needs rules {needed}, and the mesh follows rules {rules}: run `godwit upgrade`")]
+    NeedsRules { needed: u16, rules: u16 },
+    #[error("the mesh follows rules {rules} already")]
+    NoUpgrade { rules: u16 },
+    #[error("this godwit does not support rules {0}: upgrade godwit")]
+    UnknownRules(u16),
+    #[error(transparent)]
+    Parameter(BadParameter),
+    #[error("the attributes of a bid may have at most {most} bytes")]
+    BidAttributes { most: usize },
 }
 
 impl Refusal {

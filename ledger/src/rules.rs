@@ -10,10 +10,11 @@ use std::sync::LazyLock;
 
 use godwit_protocol::bounded::List;
 use godwit_protocol::signed::Keys;
+use godwit_protocol::version::{NEWEST_RULES, supports};
 use godwit_protocol::{Event, Forged, Hash, Malformed, MeshId, Message, RecordId, SiteId, Time, encode};
 
 use crate::apply::Work;
-use crate::block::{Block, Header, Height, MAX_BLOCK, MAX_RECORDS, RULES};
+use crate::block::{Block, Header, Height, MAX_BLOCK, MAX_RECORDS};
 use crate::merkle::records_root;
 use crate::record::{MAX_RECORD, Measured, SignedRecord, VerifiedRecord};
 use crate::refusal::Refusal;
@@ -40,7 +41,7 @@ pub struct Applied {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)] // the fields are what the messages say
 pub enum BadBlock {
-    #[error("it follows version {0} of the rules; this is version {RULES}")]
+    #[error("it needs rules {0}, and this godwit supports rules up to {NEWEST_RULES}: upgrade godwit")]
     Rules(u16),
     #[error("it belongs to mesh {0}")]
     Mesh(MeshId),
@@ -87,6 +88,8 @@ pub enum BadBlock {
     },
     #[error("its header's state root is {want}, applying it leads to {got}")]
     State { want: Hash, got: Hash },
+    #[error("it follows rules {got}, and the mesh follows rules {want} at its height")]
+    WrongRules { want: u16, got: u16 },
 }
 
 impl BadBlock {
@@ -149,7 +152,7 @@ pub(crate) fn build_of<'a>(
     }
     let (mut after, events) = work.finish();
     let header = Header {
-        rules: RULES,
+        rules: state.rules(),
         mesh,
         height: state.height().next(),
         parent: state.tip(),
@@ -233,7 +236,10 @@ fn validate_records(state: &State, block: &Block, verified: &[Measured<'_>]) -> 
     }
     let mut work = Work::begin(state, block.header.time);
     for (index, Measured { record, id, .. }) in verified.iter().enumerate() {
-        work.record(record, id).map_err(|source| BadBlock::Refused { index, id: *id, source })?;
+        work.record(record, id).map_err(|source| match source {
+            Refusal::UnknownRules(rules) => BadBlock::Rules(rules),
+            source => BadBlock::Refused { index, id: *id, source },
+        })?;
     }
     let (mut after, events) = work.finish();
     if block.header.state != after.root() {
@@ -244,12 +250,15 @@ fn validate_records(state: &State, block: &Block, verified: &[Measured<'_>]) -> 
 }
 
 fn is_offer(record: &SignedRecord) -> bool {
-    matches!(record.body.message, Message::Offer(_))
+    matches!(record.body.message.untagged(), Message::Offer(_))
 }
 
 fn check_header(state: &State, header: &Header) -> Result<(), BadBlock> {
-    if header.rules != RULES {
+    if !supports(header.rules) {
         return Err(BadBlock::Rules(header.rules));
+    }
+    if header.rules != state.rules() {
+        return Err(BadBlock::WrongRules { want: state.rules(), got: header.rules });
     }
     if header.mesh != state.mesh() {
         return Err(BadBlock::Mesh(header.mesh));

@@ -5,6 +5,7 @@
 
 mod auction;
 mod author;
+mod extensions;
 mod recovery;
 mod roll;
 mod seat;
@@ -19,12 +20,14 @@ use godwit_protocol::{Address, ContainerId, Hash, MeshId, Millis, OfferId, SiteI
 
 use crate::apply::Work;
 use crate::block::{Header, Height};
-use crate::genesis::Genesis;
+use crate::genesis::{Genesis, VersionedGenesis};
 use crate::record::{MAX_RECORD, VerifiedRecord, measure};
 use crate::refusal::Refusal;
 
 pub use auction::{Auction, Container, Phase};
 pub use author::Author;
+pub(crate) use extensions::Extensions;
+pub use extensions::OfferAttributes;
 pub use seat::Seat;
 pub use snapshot::BadSnapshot;
 pub(crate) use table::Table;
@@ -45,6 +48,7 @@ pub struct State {
     pub(crate) auctions: Table<OfferId, Auction>,
     /// Of validators, and of members that were validators lately.
     pub(crate) seats: Table<SiteId, Seat>,
+    pub(crate) extensions: Extensions,
     /// Index: whose address it is.
     pub(crate) addresses: Table<Address, ContainerId>,
     /// Index: when bidding ends.
@@ -54,15 +58,22 @@ pub struct State {
 }
 
 impl State {
-    /// The state before the first block. The genesis is one that [`Genesis::check`] accepts.
+    /// As [`State::founded`], for a mesh that begins at rules 1.
     #[must_use]
     pub fn genesis(genesis: &Genesis) -> Self {
+        Self::founded(&genesis.clone().into())
+    }
+
+    /// The state before the first block. The genesis is one that [`VersionedGenesis::check`] accepts.
+    #[must_use]
+    pub fn founded(versioned: &VersionedGenesis) -> Self {
+        let genesis = &versioned.body;
         let mut members = Table::new();
         for member in genesis.members.iter() {
             members.insert(member.site, member.clone());
         }
         let mut state = Self {
-            mesh: genesis.mesh(),
+            mesh: versioned.mesh(),
             genesis: Arc::new(genesis.clone()),
             header: None,
             tip: Hash::ZERO,
@@ -73,6 +84,7 @@ impl State {
             containers: Table::new(),
             auctions: Table::new(),
             seats: Table::new(),
+            extensions: Extensions::new(versioned.rules),
             addresses: Table::new(),
             closing: Arc::default(),
             validators: Arc::default(),
@@ -240,7 +252,7 @@ impl State {
         self.auctions.seal();
         self.seats.seal();
         let facts = encode(&(self.mesh, self.membership_epoch)).expect("a few bytes");
-        self.root = Hash::of_parts(
+        let first = Hash::of_parts(
             "godwit/state",
             &[
                 &facts,
@@ -251,6 +263,7 @@ impl State {
                 &self.seats.root().0,
             ],
         );
+        self.root = self.extensions.seal(first);
     }
 
     /// Makes a block's header the last one.

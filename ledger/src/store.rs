@@ -8,14 +8,16 @@
 
 mod fetched;
 mod prune;
+mod schema;
 mod snapshots;
 
 pub use prune::MIN_RETAINED;
+pub use schema::NEWEST_SCHEMA;
 pub use snapshots::OFFERED_EVERY;
 
 mod tables;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use godwit_protocol::bounded::List;
@@ -28,7 +30,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::block::{Committed, Height};
-use crate::genesis::Genesis;
+use crate::genesis::{Genesis, VersionedGenesis};
 use crate::light::bundle::Bundle;
 use crate::light::certified_record::CertifiedRecord;
 use crate::light::validator_chain::{self, ValidatorChain};
@@ -115,7 +117,7 @@ pub enum StoreError {
         source: Option<Box<Damage>>,
     },
     /// Nothing is wrong with it, but this version of the program cannot go on from it.
-    #[error("the ledger in {path} was written by another version of godwit; put that back")]
+    #[error("the ledger in {path} was written by a newer godwit: upgrade godwit")]
     OtherVersion {
         /// Which folder.
         path: PathBuf,
@@ -131,6 +133,14 @@ pub enum StoreError {
         /// What was to be.
         got: Height,
     },
+    /// The store's schema is newer than this release.
+    #[error("the ledger in {path} has schema {schema}, and this godwit opens up to {NEWEST_SCHEMA}: upgrade godwit")]
+    TooNew {
+        /// The store's directory.
+        path: PathBuf,
+        /// Its schema.
+        schema: u16,
+    },
 }
 
 impl StoreError {
@@ -140,7 +150,11 @@ impl StoreError {
         match self {
             Self::Damaged { .. } => true,
             Self::Database { source, .. } => source.kind() == rocksdb::ErrorKind::Corruption,
-            Self::Locked { .. } | Self::OtherMesh { .. } | Self::OtherVersion { .. } | Self::Order { .. } => false,
+            Self::Locked { .. }
+            | Self::OtherMesh { .. }
+            | Self::OtherVersion { .. }
+            | Self::Order { .. }
+            | Self::TooNew { .. } => false,
         }
     }
 }
@@ -166,6 +180,7 @@ impl Damage {
             self,
             Self::Malformed(Malformed::Version(_))
                 | Self::Snapshot(BadSnapshot::Chunk { source: Malformed::Version(_), .. })
+                | Self::Snapshot(BadSnapshot::Rules(_))
                 | Self::Block(BadBlock::Rules(_))
         )
     }
@@ -320,13 +335,21 @@ impl Disk {
     /// # Errors
     /// [`StoreError`] says what is wrong, and what to do.
     pub fn open(path: &Path, genesis: &Genesis) -> Result<(Self, State), StoreError> {
+        Self::open_versioned(path, &genesis.clone().into())
+    }
+
+    /// As [`Disk::open`], for a mesh that begins at any rules.
+    ///
+    /// # Errors
+    /// [`StoreError`] says what is wrong, and what to do.
+    pub fn open_versioned(path: &Path, genesis: &VersionedGenesis) -> Result<(Self, State), StoreError> {
         let db = open(path)?;
-        let founding = State::genesis(genesis);
+        let founding = State::founded(genesis);
         let tip = tip_of(&founding);
         let mut store = Self { db, path: path.to_owned(), tip, base: Height(1), pace: Pace::default() };
-        match store.read::<MeshId>(META, MESH, "its mesh")? {
+        match store.tables().mesh(store.tables().schema()?)? {
             None => {
-                store.found(founding.mesh())?;
+                store.found(&founding)?;
                 return Ok((store, founding));
             }
             Some(found) if found != founding.mesh() => {
@@ -337,7 +360,7 @@ impl Disk {
         let Some(tip) = store.read::<Tip>(META, TIP, "its last height")? else { return Ok((store, founding)) };
         store.tip = tip;
         store.base = store.read(META, BASE, "its first height")?.unwrap_or(Height(1));
-        let (state, pace) = store.restore(genesis, founding)?;
+        let (state, pace) = store.restore(&genesis.body, founding)?;
         store.pace = pace;
         Ok((store, state))
     }
@@ -382,9 +405,9 @@ impl Disk {
         self.tables().prove(genesis, record)
     }
 
-    fn found(&self, mesh: MeshId) -> Result<(), StoreError> {
+    fn found(&self, state: &State) -> Result<(), StoreError> {
         let mut batch = WriteBatch::default();
-        batch.put_cf(self.column(META), MESH, canonical(&mesh));
+        self.tables().put_schema(&mut batch, state);
         self.write("found", batch)
     }
 
@@ -492,6 +515,9 @@ impl Disk {
             pace = Pace { snapshot: snapshot.len(), since: 0 };
             batch.put_cf(self.column(META), SNAPSHOT, snapshot);
         }
+        if state.rules() != committed.block.header.rules {
+            self.tables().put_schema(&mut batch, state);
+        }
         self.put_offered(&mut batch, committed, state);
         batch.put_cf(self.column(META), TIP, canonical(&tip_of(state)));
         Ok((batch, pace))
@@ -550,9 +576,11 @@ impl Archive {
     /// # Errors
     /// [`StoreError::Database`] if there is none, or none that can be read.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
-        DB::open_cf_for_read_only(&Options::default(), path, COLUMNS, false)
-            .map(|db| Self { db, path: path.to_owned() })
-            .map_err(|source| StoreError::Database { what: "open", path: path.to_owned(), source })
+        let db = DB::open_cf_for_read_only(&Options::default(), path, COLUMNS, false);
+        let db = db.map_err(|source| StoreError::Database { what: "open", path: path.to_owned(), source })?;
+        let archive = Self { db, path: path.to_owned() };
+        archive.tables().schema()?;
+        Ok(archive)
     }
 
     /// The bytes of its blocks in the order of their heights from one on, as far as there are any.
@@ -654,7 +682,11 @@ fn open(path: &Path) -> Result<DB, StoreError> {
     options.set_keep_log_file_num(2);
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_block_based_table_factory(&blocks);
-    let columns = COLUMNS.map(|name| ColumnFamilyDescriptor::new(name, options.clone()));
+    // RocksDB opens a store only with all of its columns. Those of a later release must not hide its schema key.
+    let mut names: BTreeSet<String> = DB::list_cf(&options, path).unwrap_or_default().into_iter().collect();
+    names.remove(rocksdb::DEFAULT_COLUMN_FAMILY_NAME);
+    names.extend(COLUMNS.map(String::from));
+    let columns = names.into_iter().map(|name| ColumnFamilyDescriptor::new(name, options.clone()));
     DB::open_cf_descriptors(&options, path, columns).map_err(|source| {
         let path = path.to_owned();
         if source.to_string().contains("lock") {

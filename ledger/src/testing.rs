@@ -1,10 +1,12 @@
 //! A mesh for tests: members with keys, and the messages of a handoff with every precondition met.
 
 use ed25519_dalek::SigningKey;
+use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::{Image, Kind, MAX_CPU_FEATURES, Mode, Needs, Profile};
 use godwit_protocol::handoff::yield_::Yield;
 use godwit_protocol::record::abort::{Abort, Reclaim, ReclaimApproval, Then};
+use godwit_protocol::record::amendment::{Amendment, MeshChange, MeshProposal};
 use godwit_protocol::record::bid::{Bid, Decline, Reason};
 use godwit_protocol::record::done::{Done, Spans};
 use godwit_protocol::record::evidence::Evidence;
@@ -21,7 +23,7 @@ use godwit_protocol::{
 };
 
 use crate::block::{Block, Certificate, Committed, precommit_bytes};
-use crate::genesis::Genesis;
+use crate::genesis::{Genesis, VersionedGenesis};
 use crate::merkle::records_root;
 use crate::record::{Record, SignedRecord, VerifiedRecord, record_id};
 use crate::refusal::Refusal;
@@ -173,6 +175,20 @@ impl Mesh {
     /// Four validators, a member (4), an observer (5).
     pub fn new() -> Self {
         Self::with(&[(4, Role::Member), (5, Role::Observer)])
+    }
+
+    /// As [`Mesh::new`], founded at these rules.
+    pub fn founded_at(rules: u16) -> Self {
+        let mesh = Self::new();
+        let state = State::founded(&VersionedGenesis { rules, body: mesh.genesis.clone() });
+        Self { twin: state.clone(), state, ..mesh }
+    }
+
+    /// An amendment for the current epoch, approved by these sites.
+    pub fn amendment(&self, change: MeshChange, approvers: &[u8]) -> Message {
+        let proposal = MeshProposal { epoch: self.state.membership_epoch(), change, attributes: Attributes::default() };
+        let sign = |n: &u8| Signed::sign(&self.state.mesh(), &key(*n), proposal.clone()).expect("small").into_signed();
+        Message::Amend(Amendment { approvals: List::first(approvers.iter().map(sign)), proposal })
     }
 
     /// Four validators and these.

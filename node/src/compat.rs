@@ -32,13 +32,28 @@ pub mod cli {
     pub use crate::cli::CliError as Failure;
 
     pub mod seam {
-        pub use crate::cli::commands::audit::{AuditSummary as Verified, Audited, audit_blocks as judge, per_second};
+        pub use crate::cli::commands::audit::{AuditSummary as Verified, Audited, per_second};
         pub use crate::cli::commands::doctor::check::{CheckResult as Check, Verdict};
         pub use crate::cli::commands::doctor::engine::{engine_checks, register_runtime};
         pub use crate::cli::commands::follow::follow_ledger as follow;
         pub use crate::cli::commands::proof::summary;
         pub use crate::cli::commands::run::run_daemon as run;
         pub use crate::cli::ledger_source::archive;
+
+        use godwit_ledger::audit::{Checkpoint, Progress, Stored};
+
+        pub fn judge<B, E>(
+            genesis: &godwit_ledger::genesis::Genesis,
+            checkpoint: Option<Checkpoint>,
+            blocks: impl IntoIterator<Item = Result<B, E>>,
+            progress: &mut dyn FnMut(Progress, std::time::Duration),
+        ) -> Audited
+        where
+            B: Into<Stored>,
+            E: Into<Box<dyn std::error::Error + Send + Sync>>,
+        {
+            crate::cli::commands::audit::audit_blocks(&genesis.clone().into(), checkpoint, blocks, progress)
+        }
     }
 }
 
@@ -175,5 +190,39 @@ mod runtime_trait {
         discard(container: ContainerId, elsewhere: bool) -> () = MigrationOps::discard;
         release(container: ContainerId) -> () = MigrationOps::release;
         route(address: Address, way: NextHop) -> () = NetworkOps::route;
+    }
+}
+
+/// The genesis functions of the first release, for meshes that begin at rules 1.
+pub mod genesis {
+    use std::path::Path;
+
+    use godwit_ledger::genesis::{Genesis, VersionedGenesis};
+    use godwit_protocol::version::FIRST_RULES;
+
+    use crate::storage::genesis::{BadGenesisFile, create, from_text, load, to_text};
+
+    pub fn read(path: &Path) -> Result<Genesis, BadGenesisFile> {
+        first(load(path)?).map_err(|reason| BadGenesisFile::Content { path: path.to_owned(), reason })
+    }
+
+    pub fn parse(text: &str) -> Result<Genesis, String> {
+        from_text(text).and_then(first)
+    }
+
+    #[must_use]
+    pub fn to_toml(genesis: &Genesis) -> String {
+        to_text(&genesis.clone().into())
+    }
+
+    pub fn write_new(path: &Path, genesis: &Genesis) -> Result<(), BadGenesisFile> {
+        create(path, &genesis.clone().into())
+    }
+
+    fn first(genesis: VersionedGenesis) -> Result<Genesis, String> {
+        match genesis.rules {
+            FIRST_RULES => Ok(genesis.body),
+            rules => Err(format!("it begins at rules {rules}: read it with `storage::genesis::load`")),
+        }
     }
 }

@@ -10,6 +10,7 @@ use crate::id::{OfferId, SiteId};
 use crate::record::Message;
 use crate::record::bid::Reason;
 use crate::units::Millis;
+use crate::version::Announcement;
 
 /// A request to the host. The effects of one step must be performed in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +42,8 @@ pub enum Effect {
     Gossip(Capacity),
     /// An operator should know.
     Tell(Notice),
+    /// Sign and gossip.
+    Announce(Announcement),
 }
 
 /// A notification to the operator about a handoff.

@@ -2,8 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::attributes::Attributes;
 use crate::auction::award::Award;
 use crate::id::{ContainerId, OfferId, SiteId};
+use crate::record::amendment::MeshChange;
 use crate::record::bid::{Bid, Reason};
 use crate::record::done::Done;
 use crate::record::evidence::Penalty;
@@ -137,6 +139,25 @@ pub enum Event {
         /// What becomes of it, from the next height on.
         sentence: Penalty,
     },
+    /// The mesh's rules or parameters changed, from the next height on.
+    Amended {
+        /// The change.
+        change: MeshChange,
+    },
+    /// The container of the following [`Event::Registered`] has attributes.
+    ContainerTagged {
+        /// The container.
+        container: ContainerId,
+        /// Its attributes.
+        attributes: Attributes,
+    },
+    /// The offer of the following [`Event::Opened`] has attributes.
+    OfferTagged {
+        /// The offer.
+        offer: OfferId,
+        /// Its attributes.
+        attributes: Attributes,
+    },
 }
 
 /// The reason why an offer ended with the container still at its source.
@@ -156,11 +177,15 @@ impl Event {
     #[must_use]
     pub fn offer(&self) -> Option<OfferId> {
         match self {
-            Self::Registered { .. } | Self::Retired { .. } | Self::MembershipChanged { .. } | Self::Punished { .. } => {
-                None
-            }
+            Self::Registered { .. }
+            | Self::Retired { .. }
+            | Self::MembershipChanged { .. }
+            | Self::Punished { .. }
+            | Self::Amended { .. }
+            | Self::ContainerTagged { .. } => None,
             Self::BidPlaced { bid, .. } => Some(bid.offer),
-            Self::Opened { offer, .. }
+            Self::OfferTagged { offer, .. }
+            | Self::Opened { offer, .. }
             | Self::Declined { offer, .. }
             | Self::Awarded { offer, .. }
             | Self::Passed { offer, .. }

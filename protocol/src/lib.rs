@@ -14,6 +14,7 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
+pub mod attributes;
 pub mod bounded;
 pub mod codec;
 pub mod id;
@@ -23,7 +24,9 @@ pub mod units;
 
 pub mod capacity;
 pub mod container;
+pub mod parameters;
 pub mod report;
+pub mod version;
 
 pub mod event;
 pub mod record;

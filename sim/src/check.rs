@@ -60,6 +60,7 @@ impl Checker {
                     return refuse(format!("offer {offer:?} is received twice"));
                 }
                 was_yielded(before, hosts, offer, *attempt, *owner)?;
+                keeps_cgroup_version(before, hosts, container, *owner)?;
                 (*container, *owner, *epoch)
             }
             Event::Returned { container, owner, epoch, possible_loss, .. } => {
@@ -320,6 +321,19 @@ fn was_yielded(before: &State, hosts: &[Host], offer: &OfferId, attempt: u32, ta
         return refuse(format!("offer {offer:?} is received by {target:?}, to which its source has not yielded"));
     }
     Ok(())
+}
+
+/// A stateful container does not move between honest sites with different cgroup versions.
+fn keeps_cgroup_version(before: &State, hosts: &[Host], container: &ContainerId, target: SiteId) -> Check {
+    let cgroup = |site: SiteId| {
+        let host = hosts.iter().find(|host| host.id == site && !host.lies)?;
+        Some(host.capabilities()?.host.cgroup)
+    };
+    let stateful = before.container(container).filter(|known| known.register.profile.kind == Kind::Stateful);
+    match stateful.and_then(|known| cgroup(known.owner)).zip(cgroup(target)) {
+        Some((from, to)) if from != to => refuse(format!("{container:?} moves from cgroup v{from} to v{to}")),
+        _ => Ok(()),
+    }
 }
 
 /// The award is what DESIGN says: best score first, ties by a hash over the parent block.

@@ -15,6 +15,7 @@ use godwit_protocol::handoff::{JournalEntry, Timeouts};
 use godwit_protocol::planted::{self, Bug};
 use godwit_protocol::policy::Limits;
 use godwit_protocol::site::{Config, Load, Site, Use};
+use godwit_protocol::version::Capabilities;
 use godwit_protocol::{Address, Bytes, ContainerId, MilliCpu, Millis, SiteId, Time};
 
 use crate::byzantine::Byzantine;
@@ -80,6 +81,9 @@ pub struct Host {
     /// Numbers what it forges.
     pub forged: u64,
     config: Config,
+    /// Of the installed release, and of the one that runs. None is the first release.
+    installed: Option<Capabilities>,
+    running: Option<Capabilities>,
 }
 
 impl Host {
@@ -123,7 +127,20 @@ impl Host {
             retain: None,
             forged: 0,
             config,
+            installed: None,
+            running: None,
         }
+    }
+
+    /// Installs a release, which runs from the next start on.
+    pub fn install(&mut self, capabilities: Capabilities) {
+        self.installed = Some(capabilities);
+    }
+
+    /// The capabilities of the release that was started last. None for the first release.
+    #[must_use]
+    pub fn capabilities(&self) -> Option<&Capabilities> {
+        self.running.as_ref()
     }
 
     /// What its clock says.
@@ -137,7 +154,11 @@ impl Host {
     /// # Errors
     /// [`BadWal`] if the replica refuses its own write-ahead log.
     pub fn start(&mut self, now: Time, state: &State) -> Result<(), BadWal> {
-        let brain = Site::new(self.config.clone(), self.clock(now).0);
+        let mut brain = Site::new(self.config.clone(), self.clock(now).0);
+        self.running.clone_from(&self.installed);
+        if let Some(capabilities) = &self.running {
+            brain = brain.with_capabilities(capabilities.clone());
+        }
         let (forgot, archives) = (self.disk.forgot, self.retain.is_none());
         let config = replica::Config { forgot, archives, ..replica::Config::new(self.key.clone()) };
         let replica = Replica::new(config, state.clone(), &self.disk.log)?;
@@ -157,6 +178,7 @@ impl Host {
         let (clock, binding) = (self.clock(now), self.binding());
         let Some(Process { brain, replica, .. }) = &mut self.process else { return Vec::new() };
         let state = replica.state();
+        brain.recover_extensions(state.site_extensions());
         brain.recover(clock, state.roles(), state.known(clock), state.open(), &binding)
     }
 

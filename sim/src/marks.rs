@@ -107,6 +107,14 @@ marks! {
     FalseHistory = "false-history-refused",
     /// A proposed block that breaks the rules.
     BadProposal = "bad-proposal-refused",
+
+    // Upgrades.
+    /// The rules were upgraded while an offer was open.
+    UpgradeInHandoff = "upgrade-in-handoff",
+    /// A site got the newest release only after the rules were upgraded.
+    InstalledLate = "installed-after-upgrade",
+    /// A mesh parameter changed.
+    ParameterSet = "parameter-set",
 }
 
 /// How often each was reached.

@@ -215,7 +215,28 @@ impl FromStr for Faults {
     }
 }
 
+/// The releases that a run's sites have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rollout {
+    /// All run the first release, under rules 1.
+    FirstRelease,
+    /// All run the newest release, and the mesh begins at its rules.
+    Newest,
+    /// All begin with the first release. They are upgraded one by one during the faults, and then the rules are.
+    Upgrade,
+}
+
 impl Plan {
+    /// The seed modulo 3 selects it.
+    #[must_use]
+    pub const fn rollout(&self) -> Rollout {
+        match self.seed % 3 {
+            0 => Rollout::FirstRelease,
+            1 => Rollout::Newest,
+            _ => Rollout::Upgrade,
+        }
+    }
+
     /// Of a seed, with all else at its usual and nobody lying.
     #[must_use]
     pub fn new(seed: u64, faults: Faults) -> Self {

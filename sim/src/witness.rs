@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use godwit_ledger::block::{Certificate, Committed, Header, Height, precommit_bytes};
-use godwit_ledger::genesis::Genesis;
+use godwit_ledger::genesis::{Genesis, VersionedGenesis};
 use godwit_ledger::light::validator_chain::{self, ValidatorChain};
 use godwit_ledger::replica::Commit;
 use godwit_ledger::state::State;
@@ -37,8 +37,17 @@ impl Witness {
     /// If the genesis founds no mesh.
     #[must_use]
     pub fn new(genesis: &Genesis) -> Self {
+        Self::founded(&genesis.clone().into())
+    }
+
+    /// As [`Witness::new`], for a mesh that begins at any rules.
+    ///
+    /// # Panics
+    /// If the genesis founds no mesh.
+    #[must_use]
+    pub fn founded(genesis: &VersionedGenesis) -> Self {
         genesis.check().expect("the simulated genesis is one that founds a mesh");
-        Self { founding: State::genesis(genesis), blocks: vec![], verified: BTreeSet::new() }
+        Self { founding: State::founded(genesis), blocks: vec![], verified: BTreeSet::new() }
     }
 
     /// The height of the last block.

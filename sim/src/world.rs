@@ -12,13 +12,14 @@ use godwit_protocol::record::membership::Change;
 use godwit_protocol::record::register::Register;
 use godwit_protocol::report::Report;
 use godwit_protocol::site::{self, OperatorCommand};
+use godwit_protocol::version::{Announcement, NEWEST_RULES};
 use godwit_protocol::{Bytes, ContainerId, Event, Hash, MeshId, Millis, OfferId, SiteId, Time, Verified};
 
 use crate::check::{Checker, Violation};
 use crate::host::Host;
 use crate::links::Links;
 use crate::marks::{Mark, Marks};
-use crate::plan::{Dice, Faults, PATIENCE, Plan};
+use crate::plan::{Dice, Faults, PATIENCE, Plan, Rollout};
 use crate::witness::Witness;
 
 mod engines;
@@ -30,6 +31,7 @@ mod marking;
 mod network;
 mod operators;
 mod process;
+mod rollout;
 
 /// When the virtual clock starts.
 const FOUNDED: Time = Time(1_000_000_000);
@@ -86,6 +88,12 @@ enum Happening {
     Clock(usize, i64),
     /// A site's ledger is lost.
     Rebuild(usize),
+    /// A site receives another's announcement.
+    Announced(usize, Arc<Verified<Announcement>>),
+    /// A site gets the newest release.
+    Install(usize),
+    /// Operators upgrade the rules or set a parameter.
+    Amend,
 }
 
 /// A replica's message as it came off the wire, once for all who hear it.
@@ -225,6 +233,9 @@ impl World {
     }
 
     fn settled(&self) -> Result<(), Violation> {
+        if self.plan.rollout() == Rollout::Upgrade && self.witness.state().rules() < NEWEST_RULES {
+            return Err(Violation("the mesh was never upgraded".to_owned()));
+        }
         self.checker.settled(self.now, &self.hosts, &self.witness)
     }
 
@@ -306,6 +317,11 @@ impl World {
             Happening::Lie(at) => self.lie(at),
             Happening::Probe(at, retire) => self.probe(at, retire),
             Happening::Fate => self.fate(),
+            Happening::Announced(at, announcement) => {
+                self.brain(at, site::Input::Announcement((*announcement).clone()))
+            }
+            Happening::Install(at) => self.install(at),
+            Happening::Amend => self.amend(),
         }
     }
 
@@ -391,6 +407,9 @@ impl Happening {
             Self::Fate => put(20, &[], &[]),
             Self::Clock(at, off) => put(21, &[*at], &off.to_le_bytes()),
             Self::Rebuild(at) => put(22, &[*at], &[]),
+            Self::Announced(at, announcement) => put(23, &[*at], &announcement.signature.0),
+            Self::Install(at) => put(24, &[*at], &[]),
+            Self::Amend => put(25, &[], &[]),
         }
     }
 }

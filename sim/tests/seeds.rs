@@ -51,6 +51,9 @@ fn promises_hold_whatever_goes_wrong() {
         Mark::Reproposal,
         Mark::WalReplay,
         Mark::MempoolFull,
+        Mark::UpgradeInHandoff,
+        Mark::InstalledLate,
+        Mark::ParameterSet,
     ];
     for mark in common {
         assert!(total.marks.count(mark) > 0, "{} was never reached", mark.name());

@@ -20,3 +20,4 @@ mod runc;
 mod runtime;
 mod shared;
 mod stock;
+mod upgrade;

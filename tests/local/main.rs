@@ -11,3 +11,4 @@ mod messages;
 mod rebuild;
 mod routers;
 mod syscalls;
+mod upgrade;

@@ -194,7 +194,7 @@ fn the_set_changes_from_four_to_seven_to_five_while_every_record_is_committed() 
     let (writer, line) = newcomer(&mesh, &folder, 9)?;
     Change::of(&["admit", &line]).commit(&mesh, &mesh.nodes)?;
     let key = godwit::storage::key::read(Path::new(&writer.path("site.key")))?;
-    let founding = godwit::storage::genesis::read(Path::new(&mesh.node(1).genesis()))?;
+    let founding = godwit::storage::genesis::load(Path::new(&mesh.node(1).genesis()))?;
     let writer = Writer::start(key, founding.mesh(), members(mesh.node(1))?);
     writer.gets_through(&mesh, mesh.node(1), "by four validators")?;
 

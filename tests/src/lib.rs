@@ -15,6 +15,7 @@ pub mod mesh;
 pub mod network;
 pub mod node;
 pub mod records;
+pub mod upgrade;
 pub mod view;
 pub mod wait;
 mod watch;

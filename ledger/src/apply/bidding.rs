@@ -13,14 +13,8 @@ use super::containers::twice;
 use crate::refusal::Refusal;
 use crate::state::{Auction, Container, Phase};
 
-/// Offers of one author that have not ended: a site that drains moves this many at once.
-pub const MAX_OPEN_OFFERS: u32 = 64;
-
 /// Bids of sites that an offer does not name. Those it names always fit.
 pub const MAX_UNNAMED_BIDS: usize = 256;
-
-/// A vehicle at 50 km/h moves some 400 m in this time.
-pub const MAX_REPORT_AGE: Millis = Millis(30_000);
 
 impl Work {
     pub(super) fn check_offer(&self, author: &SiteId, offer: &Offer) -> Result<(), Refusal> {
@@ -35,7 +29,7 @@ impl Work {
         self.check_window(offer.window)?;
         // Before a signature is verified: such an offer waits in all mempools, to be judged again after each block.
         let open_offers = self.state.authors.get(author).map_or(0, |author| author.open_offers);
-        if open_offers >= MAX_OPEN_OFFERS {
+        if u64::from(open_offers) >= self.state.parameters().max_open_offers() {
             return Err(Refusal::TooManyOffers(open_offers));
         }
         if let OfferReason::Mobility { report } = &offer.why { self.check_report(container, report) } else { Ok(()) }
@@ -155,7 +149,7 @@ impl Work {
         if made > at.after(Millis(self.state.founding().clock_bound_ms)) {
             return Err(Refusal::ReportAhead { made, at });
         }
-        if at.since(made) > MAX_REPORT_AGE {
+        if at.since(made) > self.state.parameters().max_report_age() {
             return Err(Refusal::ReportStale { made, at });
         }
         let heard: Vec<SiteId> = report.body.signals.iter().map(|signal| signal.site).collect();

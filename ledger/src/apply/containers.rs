@@ -73,6 +73,7 @@ impl Work {
         let id = retire.container;
         let address = self.state.container(&id).expect("its owner was checked").register.address;
         self.state.containers.remove(&id);
+        self.state.extensions.containers.remove(&id);
         self.state.addresses.remove(&address);
         self.let_go(author);
         self.events.push(Event::Retired { owner: author, container: id });

@@ -25,17 +25,20 @@ impl State {
 impl Work {
     pub(super) fn check_membership(&self, author: &SiteId, membership: &Membership) -> Result<(), Refusal> {
         let proposal = &membership.proposal;
+        self.check_turn(author, proposal.epoch)?;
+        self.check_change(&proposal.change)?;
+        self.check_approvals(&membership.approvals, |approval| approval.body == *proposal)
+    }
+
+    /// Checks that a validator submits an approved change for the current epoch, and that it is the first of its block.
+    pub(super) fn check_turn(&self, author: &SiteId, epoch: u64) -> Result<(), Refusal> {
         if !self.state.validators().contains(author) {
             return Err(Refusal::NotAValidator);
         }
-        if proposal.epoch != self.state.membership_epoch {
-            return Err(Refusal::WrongMembership { current: self.state.membership_epoch, got: proposal.epoch });
+        if epoch != self.state.membership_epoch {
+            return Err(Refusal::WrongMembership { current: self.state.membership_epoch, got: epoch });
         }
-        if self.turn.is_some() {
-            return Err(Refusal::MembershipPending);
-        }
-        self.check_change(&proposal.change)?;
-        self.check_approvals(&membership.approvals, |approval| approval.body == *proposal)
+        if self.turn.is_some() { Err(Refusal::MembershipPending) } else { Ok(()) }
     }
 
     pub(super) fn membership(&mut self, membership: &Membership) {

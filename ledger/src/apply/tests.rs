@@ -2,6 +2,7 @@
 //!
 //! `refuses` checks that mempool, proposer and validator agree, and that a refused record leaves no trace.
 
+mod amendment;
 mod bidding;
 mod containers;
 mod every_record;

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::certified_record::{BadAttested, CertifiedRecord};
 use super::validator_chain::{BadLineage, ValidatorChain};
 use crate::block::Height;
-use crate::genesis::Genesis;
+use crate::genesis::{Genesis, VersionedGenesis};
 
 /// With what a proof begins.
 pub const MAGIC: [u8; 8] = *b"GDWPROOF";
@@ -82,7 +82,7 @@ pub struct Proved {
     pub validators: usize,
     /// How often they had changed.
     pub changes: usize,
-    /// What was said.
+    /// The record, without its attributes.
     pub message: Message,
 }
 
@@ -112,7 +112,9 @@ impl Bundle {
     /// # Errors
     /// [`BadBundle`] says what is wrong with it.
     pub fn check(&self) -> Result<Proved, BadBundle> {
-        let validators = self.lineage.follow(&self.genesis)?;
+        // A header of another mesh is refused below.
+        let genesis = VersionedGenesis::of_mesh(&self.genesis, &self.attested.header.mesh);
+        let validators = self.lineage.follow_from(&genesis.unwrap_or_else(|| self.genesis.clone().into()))?;
         let (id, record) = self.attested.check(&validators)?;
         let CertifiedRecord { inclusion, header, certificate, .. } = &self.attested;
         Ok(Proved {
@@ -127,7 +129,7 @@ impl Bundle {
             signers: certificate.signatures.iter().map(|(site, _)| *site).collect(),
             validators: validators.sites().len(),
             changes: self.lineage.links.len(),
-            message: record.into_signed().body.message,
+            message: record.body.message.untagged().clone(),
         })
     }
 }

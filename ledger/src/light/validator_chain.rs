@@ -21,13 +21,14 @@
 use godwit_protocol::bounded::List;
 use godwit_protocol::record::evidence::Penalty;
 use godwit_protocol::record::membership::{Change, Role};
+use godwit_protocol::version::{NEWEST_RULES, supports};
 use godwit_protocol::{Hash, MeshId, Message, SiteId};
 use serde::{Deserialize, Serialize};
 
 use super::certified_record::{BadAttested, CertifiedRecord};
 use crate::apply::sentence;
-use crate::block::{BadCertificate, Certificate, Committed, Header, Height, RULES, validators_hash};
-use crate::genesis::{BadGenesis, Genesis};
+use crate::block::{BadCertificate, Certificate, Committed, Header, Height, validators_hash};
+use crate::genesis::{BadGenesis, Genesis, VersionedGenesis};
 use crate::state::State;
 
 /// Changes of the validators in one lineage. At 4 validators a link has some 2 KB, at 31 some 8: so many fit into what the
@@ -55,7 +56,9 @@ pub fn after(validators: &[SiteId], message: &Message) -> Vec<SiteId> {
         | Message::Receipt(_)
         | Message::Abort(_)
         | Message::Done(_)
-        | Message::Reclaim(_) => validators.to_vec(),
+        | Message::Reclaim(_)
+        | Message::Amend(_)
+        | Message::Tagged(_) => validators.to_vec(),
     }
 }
 
@@ -107,7 +110,7 @@ pub struct Validators {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Undecided {
     /// What its fields mean is not known here.
-    #[error("it follows version {0} of the rules; this is version {RULES}")]
+    #[error("it follows rules {0}, and this godwit supports rules up to {NEWEST_RULES}: upgrade godwit")]
     Rules(u16),
     /// It is another mesh's.
     #[error("it belongs to mesh {0}")]
@@ -164,13 +167,21 @@ pub enum BadLineage {
 }
 
 impl Validators {
-    /// Who decides the first blocks.
+    /// As [`Validators::founded`], for a mesh that begins at rules 1.
     ///
     /// # Errors
     /// [`BadGenesis`] if the genesis founds no mesh.
     pub fn founding(genesis: &Genesis) -> Result<Self, BadGenesis> {
+        Self::founded(&genesis.clone().into())
+    }
+
+    /// The validators of the first block.
+    ///
+    /// # Errors
+    /// [`BadGenesis`] if the genesis founds no mesh.
+    pub fn founded(genesis: &VersionedGenesis) -> Result<Self, BadGenesis> {
         genesis.check()?;
-        let votes = genesis.members.iter().filter(|member| member.role == Role::Validator);
+        let votes = genesis.body.members.iter().filter(|member| member.role == Role::Validator);
         Ok(Self { mesh: genesis.mesh(), since: Height(0), sites: votes.map(|member| member.site).collect() })
     }
 
@@ -203,7 +214,7 @@ impl Validators {
     /// # Errors
     /// [`Undecided`] says what is wrong.
     pub fn check(&self, header: &Header, certificate: &Certificate) -> Result<(), Undecided> {
-        if header.rules != RULES {
+        if !supports(header.rules) {
             return Err(Undecided::Rules(header.rules));
         }
         if header.mesh != self.mesh {
@@ -247,7 +258,15 @@ impl ValidatorChain {
     /// # Errors
     /// [`BadLineage`] names the first link that is wrong.
     pub fn follow(&self, genesis: &Genesis) -> Result<Validators, BadLineage> {
-        let mut validators = Validators::founding(genesis).map_err(BadLineage::Genesis)?;
+        self.follow_from(&genesis.clone().into())
+    }
+
+    /// As [`ValidatorChain::follow`], for a mesh that begins at any rules.
+    ///
+    /// # Errors
+    /// [`BadLineage`] names the first invalid link.
+    pub fn follow_from(&self, genesis: &VersionedGenesis) -> Result<Validators, BadLineage> {
+        let mut validators = Validators::founded(genesis).map_err(BadLineage::Genesis)?;
         for (index, link) in (1..).zip(self.links.iter()) {
             let height = link.header.height;
             validators = validators.follow(link).map_err(|source| BadLineage::Link { index, height, source })?;
@@ -400,7 +419,7 @@ mod tests {
             bend(&mut header);
             validators.check(&header, &last.certificate).expect_err("bent")
         };
-        assert_eq!(bent(|header| header.rules += 1), Undecided::Rules(RULES + 1));
+        assert_eq!(bent(|header| header.rules = NEWEST_RULES + 1), Undecided::Rules(NEWEST_RULES + 1));
         assert_eq!(bent(|header| header.mesh = MeshId([9; 32])), Undecided::Mesh(MeshId([9; 32])));
         let early = Undecided::Height { since: Height(6), got: Height(6) };
         assert_eq!(bent(|header| header.height = Height(6)), early);

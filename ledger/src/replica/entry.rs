@@ -45,7 +45,7 @@ pub(crate) enum Step {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadWal {
     /// Its framing held, its content does not: written by another version, or by another program.
-    #[error("cannot decode entry {index} of the write-ahead log with this version")]
+    #[error("entry {index} of the write-ahead log was written by a newer godwit: upgrade godwit")]
     Malformed {
         /// Counted from 0.
         index: usize,

@@ -6,13 +6,16 @@
 
 use std::sync::Arc;
 
+use godwit_protocol::attributes::Attributes;
+use godwit_protocol::parameters::Parameters;
 use godwit_protocol::record::membership::Member;
-use godwit_protocol::{Hash, Malformed, MeshId, OfferId, SiteId, decode, encode};
+use godwit_protocol::version::{NEWEST_RULES, supports};
+use godwit_protocol::{ContainerId, Hash, Malformed, MeshId, OfferId, SiteId, decode, encode};
 use serde::{Deserialize, Serialize};
 
-use super::{Auction, Author, Container, Phase, Seat, State};
+use super::{Auction, Author, Container, OfferAttributes, Phase, Seat, State};
 use crate::block::Header;
-use crate::genesis::Genesis;
+use crate::genesis::{Genesis, VersionedGenesis};
 
 /// A chunk ends after the entry that brings it here: far below the codec's limit, since an entry is bounded by a record's
 /// size and the number of bids.
@@ -32,6 +35,9 @@ enum Entry {
     Container(Container),
     Auction(OfferId, Box<Auction>),
     Seat(SiteId, Seat),
+    Rules(u16, Parameters),
+    ContainerAttributes(ContainerId, Attributes),
+    OfferAttributes(OfferId, OfferAttributes),
 }
 
 /// The reason why bytes are not a valid snapshot.
@@ -66,6 +72,9 @@ pub enum BadSnapshot {
     /// It says the same in another way.
     #[error("the snapshot is not in canonical form")]
     NotCanonical,
+    /// A later release wrote it.
+    #[error("it follows rules {0}, and this godwit supports rules up to {NEWEST_RULES}: upgrade godwit")]
+    Rules(u16),
 }
 
 impl State {
@@ -105,10 +114,11 @@ impl State {
     pub fn from_chunks<T: AsRef<[u8]>>(genesis: &Genesis, chunks: &[T]) -> Result<Self, BadSnapshot> {
         let (first, rest) = chunks.split_first().ok_or(BadSnapshot::Cut { chunk: 0 })?;
         let head: Head = decode(first.as_ref()).map_err(|source| BadSnapshot::Chunk { chunk: 0, source })?;
-        if head.mesh != genesis.mesh() {
-            return Err(BadSnapshot::Mesh(head.mesh));
+        let versioned = VersionedGenesis::of_mesh(genesis, &head.mesh).ok_or(BadSnapshot::Mesh(head.mesh))?;
+        if let Some(header) = head.header.as_ref().filter(|header| !supports(header.rules)) {
+            return Err(BadSnapshot::Rules(header.rules));
         }
-        let mut state = Self::genesis(genesis);
+        let mut state = Self::founded(&versioned);
         let founding = state.root;
         for member in genesis.members.iter() {
             state.members.remove(&member.site);
@@ -118,6 +128,9 @@ impl State {
         for (chunk, bytes) in (1..).zip(rest) {
             let entries: Vec<Entry> = decode(bytes.as_ref()).map_err(|source| BadSnapshot::Chunk { chunk, source })?;
             entries.into_iter().for_each(|entry| state.put(entry));
+        }
+        if !supports(state.rules()) {
+            return Err(BadSnapshot::Rules(state.rules()));
         }
         state.index();
         state.seal();
@@ -162,7 +175,14 @@ impl State {
         let containers = self.containers.iter().map(|(_, container)| Entry::Container(container.clone()));
         let auctions = self.auctions.iter().map(|(id, auction)| Entry::Auction(*id, Box::new(auction.clone())));
         let seats = self.seats.iter().map(|(site, seat)| Entry::Seat(*site, *seat));
-        members.chain(authors).chain(containers).chain(auctions).chain(seats)
+        let extensions = self.extensions.is_in_force().then(|| self.extension_entries());
+        members.chain(authors).chain(containers).chain(auctions).chain(seats).chain(extensions.into_iter().flatten())
+    }
+
+    fn extension_entries(&self) -> impl Iterator<Item = Entry> {
+        let containers = self.extensions.containers.iter().map(|(id, of)| Entry::ContainerAttributes(*id, of.clone()));
+        let offers = self.extensions.offers.iter().map(|(id, of)| Entry::OfferAttributes(*id, of.clone()));
+        [Entry::Rules(self.rules(), self.parameters().clone())].into_iter().chain(containers).chain(offers)
     }
 
     fn put(&mut self, entry: Entry) {
@@ -172,6 +192,11 @@ impl State {
             Entry::Container(container) => self.containers.insert(container.register.container, container),
             Entry::Auction(id, auction) => self.auctions.insert(id, *auction),
             Entry::Seat(site, seat) => self.seats.insert(site, seat),
+            Entry::Rules(rules, parameters) => {
+                (self.extensions.rules, self.extensions.parameters) = (rules, Arc::new(parameters));
+            }
+            Entry::ContainerAttributes(id, attributes) => self.extensions.containers.insert(id, attributes),
+            Entry::OfferAttributes(id, attributes) => self.extensions.offers.insert(id, attributes),
         }
     }
 

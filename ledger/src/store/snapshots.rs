@@ -77,6 +77,7 @@ impl Disk {
         batch.put_cf(self.column(META), SNAPSHOT, snapshot);
         batch.put_cf(self.column(META), BASE, canonical(&base));
         batch.put_cf(self.column(META), TIP, canonical(&tip_of(state)));
+        self.tables().put_schema(&mut batch, state);
         self.clear_download(&mut batch);
         self.write("write a fetched snapshot to", batch)?;
         (self.tip, self.base, self.pace) = (tip_of(state), base, pace);

@@ -8,6 +8,7 @@ use crate::testing::{Mesh, member, register, site};
 use godwit_protocol::auction::award::{Award, Ranked};
 use godwit_protocol::bounded::Text;
 use godwit_protocol::codec::LIMIT;
+use godwit_protocol::record::amendment::MeshChange;
 use godwit_protocol::record::membership::{Change, Member, Role};
 use godwit_protocol::{Message, OfferId, Time, decode};
 
@@ -189,7 +190,7 @@ fn what_another_version_wrote_is_no_loss_that_a_rebuild_would_mend() {
     fill(&mut store, &mut mesh, 1);
     drop(store);
     let mut ruled = mesh.chain[0].clone();
-    ruled.block.header.rules += 1;
+    ruled.block.header.rules = 99;
     let mut encoded = canonical(&mesh.chain[0]);
     encoded[0] += 1;
     for block in [canonical(&ruled), encoded] {
@@ -199,6 +200,40 @@ fn what_another_version_wrote_is_no_loss_that_a_rebuild_would_mend() {
         drop(db);
         let refused = Disk::open(folder.path(), &mesh.genesis).expect_err("another version's");
         assert!(matches!(refused, StoreError::OtherVersion { .. }) && !refused.is_loss(), "{refused}");
+    }
+}
+
+#[test]
+fn the_schema_rises_with_the_upgrade_and_the_first_release_then_sees_another_version() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let mut mesh = Mesh::new();
+    let (mut store, _) = Disk::open(folder.path(), &mesh.genesis).expect("founds");
+    fill(&mut store, &mut mesh, 1);
+    // The first thing that the first release does with a store.
+    let read_mesh = |store: &Disk| store.read::<MeshId>(META, MESH, "its mesh");
+    assert_eq!((store.tables().schema().ok(), read_mesh(&store).ok()), (Some(1), Some(Some(mesh.state.mesh()))));
+
+    let upgrade = mesh.amendment(MeshChange::Upgrade { rules: 2 }, &[0, 1, 2]);
+    say(&mut store, &mut mesh, upgrade);
+    fill(&mut store, &mut mesh, 1);
+    assert_eq!(store.tables().schema().ok(), Some(2));
+    assert!(matches!(read_mesh(&store), Err(StoreError::OtherVersion { .. })));
+    drop(store);
+    let (_, state) = Disk::open(folder.path(), &mesh.genesis).expect("opens");
+    assert_eq!((state.rules(), state.root()), (2, mesh.state.root()));
+}
+
+#[test]
+fn a_store_of_a_newer_schema_with_more_columns_asks_for_an_upgrade() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let mesh = Mesh::new();
+    let (mut store, _) = Disk::open(folder.path(), &mesh.genesis).expect("founds");
+    store.db.create_cf("later", &Options::default()).expect("a column");
+    store.db.put_cf(store.column(META), schema::SCHEMA, canonical(&(NEWEST_SCHEMA + 1))).expect("puts");
+    drop(store);
+    for refused in [Disk::open(folder.path(), &mesh.genesis).err(), Archive::open(folder.path()).err()] {
+        let refused = refused.expect("too new");
+        assert!(!refused.is_loss() && refused.to_string().ends_with("upgrade godwit"), "{refused}");
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use godwit_ledger::record::{MAX_RECORD, SignedRecord, VerifiedRecord};
 use godwit_protocol::capacity::Capacity;
+use godwit_protocol::version::Announcement;
 use godwit_protocol::{Hash, MeshId, Signed, SiteId, Verified, decode};
 use libp2p::PeerId;
 use libp2p::gossipsub::{
@@ -39,13 +40,17 @@ pub enum Kind {
     Record,
     /// What sites have.
     Capacity,
+    /// Versions and status. The first release does not subscribe to this topic.
+    Announcement,
 }
 
 impl Kind {
+    const ALL: [Self; 3] = [Self::Record, Self::Capacity, Self::Announcement];
+
     const fn limit(self) -> usize {
         match self {
             Self::Record => MAX_RECORD,
-            Self::Capacity => CAPACITY_BYTES_MAX,
+            Self::Capacity | Self::Announcement => CAPACITY_BYTES_MAX,
         }
     }
 
@@ -53,6 +58,7 @@ impl Kind {
         match self {
             Self::Record => Channel::Record,
             Self::Capacity => Channel::Capacity,
+            Self::Announcement => Channel::Announcement,
         }
     }
 }
@@ -62,6 +68,7 @@ impl Kind {
 pub struct Topics {
     records: IdentTopic,
     capacity: IdentTopic,
+    announcements: IdentTopic,
 }
 
 impl Topics {
@@ -71,6 +78,7 @@ impl Topics {
         Self {
             records: IdentTopic::new(format!("godwit/{mesh}/records/1")),
             capacity: IdentTopic::new(format!("godwit/{mesh}/capacity/1")),
+            announcements: IdentTopic::new(format!("godwit/{mesh}/announcements/1")),
         }
     }
 
@@ -80,13 +88,14 @@ impl Topics {
         match kind {
             Kind::Record => &self.records,
             Kind::Capacity => &self.capacity,
+            Kind::Announcement => &self.announcements,
         }
     }
 
     /// The kind of a topic.
     #[must_use]
     pub fn kind(&self, topic: &TopicHash) -> Option<Kind> {
-        [Kind::Record, Kind::Capacity].into_iter().find(|kind| self.topic(*kind).hash() == *topic)
+        Kind::ALL.into_iter().find(|kind| self.topic(*kind).hash() == *topic)
     }
 }
 
@@ -116,7 +125,7 @@ pub fn behaviour(topics: &Topics) -> Result<gossipsub::Behaviour, SetupError> {
     let mut gossip =
         gossipsub::Behaviour::new(MessageAuthenticity::Anonymous, config).map_err(|error| failed(&error))?;
     gossip.with_peer_score(scores(topics), PeerScoreThresholds::default()).map_err(|error| failed(&error))?;
-    for kind in [Kind::Record, Kind::Capacity] {
+    for kind in Kind::ALL {
         gossip.subscribe(topics.topic(kind)).map_err(|error| failed(&error))?;
     }
     Ok(gossip)
@@ -135,7 +144,7 @@ fn scores(topics: &Topics) -> PeerScoreParams {
         ..TopicScoreParams::default()
     };
     PeerScoreParams {
-        topics: [Kind::Record, Kind::Capacity].map(|kind| (topics.topic(kind).hash(), topic.clone())).into(),
+        topics: Kind::ALL.map(|kind| (topics.topic(kind).hash(), topic.clone())).into(),
         ip_colocation_factor_weight: 0.0,
         behaviour_penalty_threshold: 6.0,
         ..PeerScoreParams::default()
@@ -165,6 +174,7 @@ pub(super) struct Verdict {
 enum Passed {
     Record(Box<VerifiedRecord>),
     Capacity(Box<Verified<Capacity>>),
+    Announcement(Box<Verified<Announcement>>),
 }
 
 /// Verifies gossip off the swarm's task, on as many threads as there are processors.
@@ -175,8 +185,8 @@ pub(super) struct Verifier {
     pub(super) metrics: Metrics,
     pub(super) events: mpsc::Sender<NetEvent>,
     pub(super) verdicts: mpsc::Sender<Verdict>,
-    /// The last sequence of each member's capacity.
-    pub(super) capacities: Arc<Mutex<HashMap<SiteId, u64>>>,
+    /// The last sequence of each member, for capacities and for announcements.
+    pub(super) sequences: Arc<Mutex<HashMap<(SiteId, Channel), u64>>>,
 }
 
 impl Verifier {
@@ -209,7 +219,7 @@ impl Verifier {
                         let moved = self.peers.set_relays(&capacity.author, &capacity.body.relays);
                         (MessageAcceptance::Accept, moved)
                     }
-                    Ok(Passed::Record(_)) => (MessageAcceptance::Accept, None),
+                    Ok(Passed::Record(_) | Passed::Announcement(_)) => (MessageAcceptance::Accept, None),
                     Err(what) => (acceptance(*what), None),
                 };
                 let verdict = Verdict { id, from, acceptance, moved };
@@ -225,6 +235,7 @@ impl Verifier {
         let event = match result {
             Ok(Passed::Record(record)) => NetEvent::Record(record),
             Ok(Passed::Capacity(capacity)) => NetEvent::Capacity(capacity),
+            Ok(Passed::Announcement(announcement)) => NetEvent::Announcement(announcement),
             Err(what) => {
                 self.metrics.refuse(what);
                 debug!(net.peer = %from, net.refusal = %what, "gossip refused");
@@ -249,8 +260,15 @@ impl Verifier {
                 let capacity: Signed<Capacity> = decode(&heard.data).map_err(|_| Refusal::Malformed)?;
                 self.member(&capacity.author)?;
                 let capacity = capacity.verify(&self.mesh).map_err(|_| Refusal::Forged)?;
-                self.newer(&capacity)?;
+                self.newer(capacity.author, heard.kind, capacity.body.sequence)?;
                 Ok(Passed::Capacity(Box::new(capacity)))
+            }
+            Kind::Announcement => {
+                let announcement: Signed<Announcement> = decode(&heard.data).map_err(|_| Refusal::Malformed)?;
+                self.member(&announcement.author)?;
+                let announcement = announcement.verify(&self.mesh).map_err(|_| Refusal::Forged)?;
+                self.newer(announcement.author, heard.kind, announcement.body.sequence)?;
+                Ok(Passed::Announcement(Box::new(announcement)))
             }
         }
     }
@@ -259,15 +277,13 @@ impl Verifier {
         if self.peers.is_member(author) { Ok(()) } else { Err(Refusal::NotMember) }
     }
 
-    fn newer(&self, capacity: &Verified<Capacity>) -> Result<(), Refusal> {
-        let mut last = self.capacities.lock().unwrap_or_else(PoisonError::into_inner);
-        match last.insert(capacity.author, capacity.body.sequence) {
-            Some(sequence) if sequence >= capacity.body.sequence => {
-                last.insert(capacity.author, sequence);
-                Err(Refusal::Replayed)
-            }
-            _ => Ok(()),
+    fn newer(&self, author: SiteId, kind: Kind, sequence: u64) -> Result<(), Refusal> {
+        let (mut last, key) = (self.sequences.lock().unwrap_or_else(PoisonError::into_inner), (author, kind.channel()));
+        if last.get(&key).is_some_and(|last| *last >= sequence) {
+            return Err(Refusal::Replayed);
         }
+        last.insert(key, sequence);
+        Ok(())
     }
 }
 

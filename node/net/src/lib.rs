@@ -47,6 +47,7 @@ use godwit_ledger::record::VerifiedRecord;
 use godwit_protocol::capacity::Capacity;
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::report::Report;
+use godwit_protocol::version::Announcement;
 use godwit_protocol::{ClientId, Malformed, MeshId, SiteId, Verified, encode};
 use libp2p::gossipsub::PublishError as GossipError;
 use libp2p::multiaddr::Protocol as AddressPart;
@@ -127,6 +128,8 @@ pub enum NetEvent {
         /// What.
         what: Refusal,
     },
+    /// A member announced its versions and status.
+    Announcement(Box<Verified<Announcement>>),
 }
 
 /// Why the network did not start.
@@ -266,7 +269,7 @@ impl Endpoint {
             metrics: metrics.clone(),
             events: events.clone(),
             verdicts,
-            capacities: Arc::default(),
+            sequences: Arc::default(),
         };
         let links = Arc::new(Links::new(
             control.clone(),
@@ -468,6 +471,14 @@ impl Endpoint {
     /// As for [`Endpoint::publish_record`].
     pub async fn publish_capacity(&self, capacity: &Verified<Capacity>) -> Result<(), PublishError> {
         self.publish(Kind::Capacity, encode(capacity)?).await
+    }
+
+    /// Gossips this site's versions and status.
+    ///
+    /// # Errors
+    /// As for [`Endpoint::publish_record`].
+    pub async fn publish_announcement(&self, announcement: &Verified<Announcement>) -> Result<(), PublishError> {
+        self.publish(Kind::Announcement, encode(announcement)?).await
     }
 
     async fn publish(&self, kind: Kind, data: Vec<u8>) -> Result<(), PublishError> {

@@ -19,6 +19,7 @@ pub enum Channel {
     Packet,
     Record,
     Capacity,
+    Announcement,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]

@@ -17,6 +17,8 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use godwit_deadline::scaled;
+use godwit_protocol::bounded::{List, Text};
+use godwit_protocol::version::{StreamVersions, Streams};
 use godwit_protocol::{MeshId, SiteId};
 use libp2p::bytes::BytesMut;
 use libp2p::{PeerId, Stream, StreamProtocol};
@@ -58,7 +60,22 @@ pub enum Protocol {
     Packet,
 }
 
+/// The version of every protocol.
+const VERSION: u16 = 1;
+
 impl Protocol {
+    /// The versions that this release speaks.
+    #[must_use]
+    pub fn versions() -> Streams {
+        let all = [Self::Ledger, Self::Word, Self::Report, Self::Pull, Self::Pages, Self::Packet];
+        Streams(List::first(all.map(|protocol| StreamVersions {
+            name: Text::clipped(protocol.word()),
+            oldest: VERSION,
+            newest: VERSION,
+            handoff: matches!(protocol, Self::Word | Self::Pull | Self::Pages | Self::Packet),
+        })))
+    }
+
     /// Its name on the wire. It carries the mesh, so that sites of two meshes find nothing to talk about.
     ///
     /// # Panics
@@ -66,7 +83,7 @@ impl Protocol {
     #[must_use]
     pub fn name(self, mesh: &MeshId) -> StreamProtocol {
         let word = self.word();
-        StreamProtocol::try_from_owned(format!("/godwit/{mesh}/{word}/1")).expect("it begins with a slash")
+        StreamProtocol::try_from_owned(format!("/godwit/{mesh}/{word}/{VERSION}")).expect("it begins with a slash")
     }
 
     const fn word(self) -> &'static str {

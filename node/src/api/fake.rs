@@ -18,9 +18,9 @@ use tokio::sync::mpsc;
 use super::error::{ApiProblem, Kind};
 use super::request::{ApiRequest, Notice, SiteEnd, SiteHandle, channel};
 use super::view::{
-    BidView, BlockView, CapacityView, ContainerState, ContainerView, DeclineView, HealthView, ImageView, LogItem,
-    LogLine, MembersView, OfferState, OfferView, Problem, RecordView, RouteView, ShareView, SiteView, StatusView,
-    StepView, Stream, TimelineView, UsageView,
+    AnnouncedView, BidView, BlockView, CapacityView, ContainerState, ContainerView, DeclineView, HealthView, ImageView,
+    LogItem, LogLine, MembersView, MeshView, OfferState, OfferView, Problem, RecordView, RouteView, ShareView,
+    SiteView, StatusView, StepView, Stream, TimelineView, UsageView,
 };
 
 /// Three blocks, like the status says.
@@ -43,7 +43,9 @@ async fn answer(SiteEnd { mut asks, notices }: SiteEnd) {
             // What a site does that stops: it answers nothing.
             ApiRequest::Approve(_, reply) => drop(reply),
             ApiRequest::ApproveReclaim(_, reply) => drop(reply),
-            ApiRequest::Submit(_, reply) => reply.send(Ok(RecordId([7; 32]))),
+            ApiRequest::Mesh(reply) => reply.send(Ok(mesh())),
+            ApiRequest::ApproveAmendment { reply, .. } => drop(reply),
+            ApiRequest::Amend { reply, .. } | ApiRequest::Submit(_, reply) => reply.send(Ok(RecordId([7; 32]))),
             ApiRequest::Containers(reply) => reply.send(Ok(containers())),
             ApiRequest::LoadImage(load, reply) => {
                 let names = load.name.iter().map(ToString::to_string).collect();
@@ -147,6 +149,7 @@ pub fn status() -> StatusView {
         containers: 2,
         open_offers: 1,
         draining: false,
+        rules: 2,
         abstains: false,
         base: 1,
         address: Address([192, 0, 2, 7].into()),
@@ -160,6 +163,19 @@ pub fn health() -> HealthView {
     let problem =
         Problem { problem: "the clock is not disciplined".to_owned(), remedy: Some("start chrony".to_owned()) };
     HealthView { healthy: false, problems: vec![problem], notes: Vec::new() }
+}
+
+pub fn mesh() -> MeshView {
+    MeshView {
+        mesh: status().mesh,
+        rules: 2,
+        newest_rules: 2,
+        epoch: 0,
+        approvals_needed: 2,
+        validator: true,
+        parameters: Vec::new(),
+        outdated: Vec::new(),
+    }
 }
 
 pub fn sites() -> Vec<SiteView> {
@@ -184,6 +200,16 @@ pub fn sites() -> Vec<SiteView> {
         route: None,
         height: Some(TIP),
         capacity: Some(capacity),
+        announced: Some(AnnouncedView {
+            version: "0.2.0".to_owned(),
+            newest_rules: 2,
+            streams: BTreeMap::from([("pull".to_owned(), vec![1, 1])]),
+            cgroup: Some(2),
+            page_size_bytes: Some(4096),
+            criu: Some("4.1.1".to_owned()),
+            draining: false,
+            engine_absent: false,
+        }),
     };
     let faro = SiteView {
         site: SiteId([0xa2; 32]),
@@ -196,6 +222,7 @@ pub fn sites() -> Vec<SiteView> {
         route: Some(RouteView::Tunnel),
         height: None,
         capacity: None,
+        announced: None,
     };
     vec![porto, faro]
 }
@@ -313,6 +340,7 @@ pub fn block(height: u64) -> BlockView {
             kind: "abort".to_owned(),
             summary: "attempt 1 of 9c9c9c9c: silent".to_owned(),
             message: Message::Abort(abort),
+            attributes: Default::default(),
         }],
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use godwit_deadline::scaled;
 use godwit_ledger::block::Height;
 use godwit_protocol::record::abort::ReclaimApproval;
+use godwit_protocol::record::amendment::{Amendment, MeshProposal};
 use godwit_protocol::record::membership::Proposal;
 use godwit_protocol::{ContainerId, Event, Message, OfferId, RecordId, Signed, SiteId, Time};
 use serde::{Deserialize, Serialize};
@@ -16,8 +17,8 @@ use utoipa::ToSchema;
 
 use super::error::{ApiProblem, Kind};
 use super::view::{
-    BlockView, ContainerView, Deploy, HealthView, ImageView, LoadImage, LogItem, MembersView, OfferView, SiteView,
-    StatusView, StepView, TimelineView,
+    BlockView, ContainerView, Deploy, HealthView, ImageView, LoadImage, LogItem, MembersView, MeshView, OfferView,
+    SiteView, StatusView, StepView, TimelineView,
 };
 
 /// Requests waiting for the site's loop. It answers in microseconds; a full queue means that it hangs.
@@ -121,6 +122,26 @@ pub enum ApiRequest {
     Find(String, Reply<Vec<RecordId>>),
     /// The proof of a committed record, as a file.
     Prove(RecordId, Reply<Vec<u8>>),
+    /// The mesh's rules version and parameters.
+    Mesh(Reply<MeshView>),
+    /// Sign an upgrade or a change of parameters as this site.
+    ApproveAmendment {
+        /// The change.
+        proposal: Box<MeshProposal>,
+        /// Even if sites are too old for it, or a parameter is unknown.
+        force: bool,
+        /// The approval.
+        reply: Reply<Signed<MeshProposal>>,
+    },
+    /// Append an amendment that has enough approvals.
+    Amend {
+        /// The record.
+        amendment: Box<Amendment>,
+        /// Even if sites are too old for it, or a parameter is unknown.
+        force: bool,
+        /// The record's id, once it is committed.
+        reply: Reply<RecordId>,
+    },
 }
 
 /// Where an answer goes. Dropped unused it answers "unavailable".

@@ -12,6 +12,7 @@ use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
 use godwit_ledger::block::Height;
 use godwit_protocol::record::abort::{Reclaim, ReclaimApproval};
+use godwit_protocol::record::amendment::{Amendment, MeshProposal};
 use godwit_protocol::record::membership::{Membership, Proposal};
 use godwit_protocol::{ContainerId, Message, OfferId, RecordId, Signed, SiteId};
 use prometheus_client::registry::Registry;
@@ -27,7 +28,7 @@ use super::request::{ApiRequest, Notice, SiteHandle};
 use super::resolve::{Candidate, SHORT_ID_LEN, one};
 use super::view::{
     Appended, BlockView, ContainerView, Deploy, Drain, Draining, HealthView, ImageView, LoadImage, LogItem,
-    MembersView, Migrate, OfferView, Offered, SiteView, StatusView, TimelineView,
+    MembersView, MeshView, Migrate, OfferView, Offered, SiteView, StatusView, TimelineView,
 };
 use super::{raw, stream};
 use crate::volume::is_volume;
@@ -81,6 +82,8 @@ fn described() -> OpenApiRouter<Api> {
         .routes(routes!(sites))
         .routes(routes!(members, submit_membership))
         .routes(routes!(approve))
+        .routes(routes!(mesh, amend))
+        .routes(routes!(approve_amendment))
         .routes(routes!(submit_reclaim))
         .routes(routes!(approve_reclaim))
         .routes(routes!(load_image))
@@ -177,6 +180,44 @@ async fn approve_reclaim(
     Body(consent): Body<ReclaimApproval>,
 ) -> Answer<Signed<ReclaimApproval>> {
     api.site.ask(ANSWER_WAIT, |reply| ApiRequest::ApproveReclaim(consent, reply)).await.map(Json)
+}
+
+/// The mesh's rules version and parameters, and the members that are too old for an upgrade.
+#[utoipa::path(get, path = "/v1/mesh", responses((status = OK, body = MeshView), (status = "default", body = ApiProblem)))]
+async fn mesh(State(api): State<Api>) -> Answer<MeshView> {
+    api.site.ask(ANSWER_WAIT, ApiRequest::Mesh).await.map(Json)
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct Forced {
+    /// Go ahead although needed sites are too old, or a parameter is unknown.
+    #[serde(default)]
+    force: bool,
+}
+
+/// Append an upgrade or a change of parameters that has enough approvals.
+#[utoipa::path(post, path = "/v1/mesh", params(Forced), request_body(content = Object, description = "A proposal with its approvals"),
+    responses((status = OK, body = Appended), (status = "default", body = ApiProblem)))]
+async fn amend(
+    State(api): State<Api>,
+    Params(Forced { force }): Params<Forced>,
+    Body(amendment): Body<Box<Amendment>>,
+) -> Answer<Appended> {
+    let record = api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Amend { amendment, force, reply }).await?;
+    Ok(Json(Appended { record }))
+}
+
+/// Sign an upgrade or a change of parameters as this site.
+#[utoipa::path(post, path = "/v1/mesh/approvals", params(Forced), request_body(content = Object, description = "An epoch and a change"),
+    responses((status = OK, body = Object, description = "The signed proposal"), (status = "default", body = ApiProblem)))]
+async fn approve_amendment(
+    State(api): State<Api>,
+    Params(Forced { force }): Params<Forced>,
+    Body(proposal): Body<Box<MeshProposal>>,
+) -> Answer<Signed<MeshProposal>> {
+    api.site.ask(ANSWER_WAIT, |reply| ApiRequest::ApproveAmendment { proposal, force, reply }).await.map(Json)
 }
 
 #[derive(Deserialize, IntoParams)]

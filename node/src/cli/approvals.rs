@@ -74,7 +74,8 @@ impl<T: Signable<Author = SiteId> + DeserializeOwned + PartialEq> PendingApprova
 }
 
 pub fn bad(what: &str, reason: String) -> CliError {
-    let remedy = "`godwit member --help` and `godwit reclaim --help` show how to collect approvals".to_owned();
+    let remedy =
+        "the help of `godwit member`, `reclaim`, `upgrade` and `mesh` shows how to collect approvals".to_owned();
     CliError::Input { what: what.chars().take(80).collect(), reason, remedy }
 }
 

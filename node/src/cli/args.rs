@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 
 use super::commands::{
-    audit, client, config, containers, deploy, doctor, export, follow, genesis, host, init, log, member, migrate,
+    audit, client, config, containers, deploy, doctor, export, follow, genesis, host, init, log, member, mesh, migrate,
     proof, rebuild, reclaim, run, status,
 };
 use super::endpoint::Endpoint;
@@ -133,6 +133,11 @@ pub enum Command {
     /// List the members, or change the membership with the validators' approval
     #[command(subcommand)]
     Member(member::MemberCommand),
+    /// Raise the mesh's rules to this release's version, with the validators' approval
+    Upgrade(mesh::UpgradeArgs),
+    /// Show or change the mesh's parameters, with the validators' approval
+    #[command(subcommand)]
+    Mesh(mesh::MeshCommand),
     /// Take a container back from a permanently lost target, with the validators' approval
     #[command(subcommand)]
     Reclaim(reclaim::ReclaimCommand),

@@ -88,7 +88,17 @@ impl ApiClient {
 
     /// Sends a body and reads the answer.
     pub async fn post<B: Serialize, T: DeserializeOwned>(&self, path: &[&str], body: &B) -> Result<T, ApiError> {
-        let response = self.send(Method::POST, path, &[], Some(body)).await?;
+        self.post_with(path, &[], body).await
+    }
+
+    /// A `POST` with query parameters.
+    pub async fn post_with<B: Serialize, T: DeserializeOwned>(
+        &self,
+        path: &[&str],
+        query: &[(&str, String)],
+        body: &B,
+    ) -> Result<T, ApiError> {
+        let response = self.send(Method::POST, path, query, Some(body)).await?;
         read(response, path).await
     }
 

@@ -34,7 +34,7 @@ pub use error::CliError;
 use args::Command;
 use client::ApiClient;
 use commands::{
-    audit, containers, deploy, doctor, export, follow, genesis, host, init, log, member, migrate, proof, rebuild,
+    audit, containers, deploy, doctor, export, follow, genesis, host, init, log, member, mesh, migrate, proof, rebuild,
     reclaim, status,
 };
 use output::Out;
@@ -138,6 +138,8 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Follow(args) => follow::follow(&args, config, out).await,
         Command::Rebuild(args) => rebuild::rebuild(&args, config, out).await,
         Command::Member(command) => member::run(command, config, api, out).await,
+        Command::Upgrade(args) => mesh::upgrade(&api()?, &args, out).await,
+        Command::Mesh(command) => mesh::run(&api()?, command, out).await,
         Command::Reclaim(command) => reclaim::run(&api()?, command, out).await,
         Command::Client(command) => commands::client::run(command, out).await,
     }

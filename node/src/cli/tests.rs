@@ -207,9 +207,9 @@ cam2   414141414141  cam2:1   faro   moving   hybrid  10.77.0.65  fd67::a4d:41  
     assert_eq!(containers::containers_table(&fake::containers()), expected);
 
     let expected = "\
-NAME   SITE          ROLE       STATE  ADDRESS    NETWORK  ROUTE       CPU         MEMORY   MEM %  GPU  CONTAINERS    HEARD
-porto  a1a1a1a1a1a1  validator  here   192.0.2.7  quay     -       0.5 / 4  3 GiB / 8 GiB  50.0 %    0           2  1.200 s
-faro   a2a2a2a2a2a2  validator  away   -          -        tunnel        -              -       -    -           1        -
+NAME   SITE          ROLE       STATE  ADDRESS    NETWORK  ROUTE       CPU         MEMORY   MEM %  GPU  CONTAINERS    HEARD  VERSION  RULES  CGROUP  PAGES  CRIU
+porto  a1a1a1a1a1a1  validator  here   192.0.2.7  quay     -       0.5 / 4  3 GiB / 8 GiB  50.0 %    0           2  1.200 s  0.2.0        2  v2      4k     4.1.1
+faro   a2a2a2a2a2a2  validator  away   -          -        tunnel        -              -       -    -           1        -  -            -  -       -      -
 ";
     assert_eq!(status::sites_table(&fake::sites()), expected);
 
@@ -409,7 +409,7 @@ async fn sites_are_made_and_found_a_mesh() {
         "godwit genesis create --name harbour {place}/porto/member.json {place}/faro/member.json --out {place}/genesis.toml"
     );
     run(parse(&create).unwrap()).await.unwrap();
-    let genesis = crate::storage::genesis::read(&dir.path().join("genesis.toml")).unwrap();
+    let genesis = crate::storage::genesis::load(&dir.path().join("genesis.toml")).unwrap().body;
     assert_eq!((genesis.members.len(), genesis.name.as_str()), (2, "harbour"));
     run(parse(&format!("godwit genesis show {place}/genesis.toml --json")).unwrap()).await.unwrap();
     let twice = format!("godwit genesis create --name b {place}/faro/member.json {place}/faro/member.json");
@@ -432,13 +432,13 @@ fn an_audit_tells_an_honest_ledger_from_a_bad_one() {
         members: List::first([founder]),
     };
     let none: [io::Result<Vec<u8>>; 0] = [];
-    let honest = audit::audit_blocks(&genesis, None, none, &mut |_, _| ());
+    let honest = audit::audit_blocks(&genesis.clone().into(), None, none, &mut |_, _| ());
     console::set_colors_enabled(false);
     assert!(audit::audited_text(&honest).ends_with("audit: OK\n"));
     let json = serde_json::to_value(&honest).unwrap();
     assert_eq!((json["verdict"].as_str(), json["signatures"].as_u64()), (Some("ok"), Some(0)));
     let torn: [io::Result<Vec<u8>>; 1] = [Err(io::Error::other("a torn page"))];
-    let torn = audit::audit_blocks(&genesis, None, torn, &mut |_, _| ());
+    let torn = audit::audit_blocks(&genesis.clone().into(), None, torn, &mut |_, _| ());
     let json = serde_json::to_value(&torn).unwrap();
     assert_eq!((json["verdict"].as_str(), json["height"].as_u64()), (Some("bad"), Some(1)));
     assert!(json["reason"].as_str().unwrap().contains("a torn page"), "{json}");

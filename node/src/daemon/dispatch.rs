@@ -89,6 +89,7 @@ impl Host {
         self.tasks.clear(&self.promises.iter().map(JournalEntry::offer).collect());
         let (state, now) = (self.ledger.state(), now());
         let (roles, containers, open) = (state.roles(), state.known(now), state.open());
+        self.site.recover_extensions(state.site_extensions());
         let effects = self.site.recover(now, roles, containers, open, &self.promises);
         self.apply_effects(effects)?;
         if self.context.config.data_dir.join(crate::storage::layout::DRAINED).exists() {

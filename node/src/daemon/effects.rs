@@ -1,13 +1,16 @@
 //! Performs the effects of the site state machine and of the replica, in order.
 
+use ed25519_dalek::SigningKey;
 use godwit_ledger::replica;
+use godwit_net::Endpoint;
 use godwit_protocol::bounded::List;
 use godwit_protocol::capacity::Capacity;
 use godwit_protocol::effect::{Effect, Notice as Told, What};
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::handoff::{Action, JournalEntry};
 use godwit_protocol::record::evidence::Evidence;
-use godwit_protocol::{ContainerId, Message, OfferId, RecordId, Signed, SiteId};
+use godwit_protocol::version::Announcement;
+use godwit_protocol::{ContainerId, Malformed, Message, OfferId, RecordId, Signed, SiteId};
 use tracing::{debug, warn};
 
 use super::handoff::Known;
@@ -59,7 +62,7 @@ impl Host {
             match effect {
                 Effect::Journal(promise) => self.write_journal(promise)?,
                 Effect::Append(message) => {
-                    let is_offer = matches!(message, Message::Offer(_));
+                    let is_offer = matches!(message.untagged(), Message::Offer(_));
                     let id = self.append(message)?;
                     if is_offer {
                         offers.push(id.into());
@@ -101,6 +104,7 @@ impl Host {
                         }
                     });
                 }
+                Effect::Announce(announcement) => announce(&self.net, &self.key, announcement)?,
                 Effect::Tell(told) => self.tell(&told),
             }
         }
@@ -195,4 +199,15 @@ pub(super) fn container_of(promise: &JournalEntry) -> Option<ContainerId> {
         JournalEntry::Bid { container, .. } | JournalEntry::Freeze { container, .. } => Some(*container),
         _ => None,
     }
+}
+
+/// Signs an announcement and gossips it in the background.
+pub(super) fn announce(net: &Endpoint, key: &SigningKey, announcement: Announcement) -> Result<(), Malformed> {
+    let (announcement, net) = (Signed::sign(&net.mesh(), key, announcement)?, net.clone());
+    tokio::spawn(async move {
+        if let Err(error) = net.publish_announcement(&announcement).await {
+            debug!(%error, "cannot publish the announcement");
+        }
+    });
+    Ok(())
 }

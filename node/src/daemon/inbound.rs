@@ -41,6 +41,7 @@ impl Host {
                 self.queue.push_back(Step::Replica(replica::Input::Reach { site, height }));
             }
             NetEvent::Word { from, word } => self.handle_direct_message(from, word),
+            NetEvent::Announcement(announcement) => self.enqueue_site_input(site::Input::Announcement(*announcement)),
             NetEvent::Report(report) => self.enqueue_site_input(site::Input::Report(*report)),
             NetEvent::Refused { peer, what } => debug!(peer = ?peer.map(|peer| peer.short()), %what, "refused"),
         }
@@ -76,11 +77,12 @@ impl Host {
 
     /// An offer on its way into the ledger is answered at once, if the ledger would take it.
     fn answer_uncommitted_offer(&mut self, record: &VerifiedRecord) {
-        let Message::Offer(body) = &record.body.message else { return };
+        let Message::Offer(body) = record.body.message.untagged() else { return };
         let state = self.ledger.state();
         if let (Ok(()), Some(id)) = (state.check(record, now()), self.id_of(record)) {
             let (source, expires) = (record.author, record.body.expires);
-            self.enqueue_site_input(site::Input::Heard { offer: id.into(), source, body: body.clone(), expires });
+            let (offer, body, attributes) = (id.into(), body.clone(), record.body.message.attributes().clone());
+            self.enqueue_site_input(site::Input::HeardTagged { offer, source, body, attributes, expires });
         }
     }
 

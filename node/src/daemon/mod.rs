@@ -40,8 +40,10 @@ use godwit_ledger::replica::{BadWal, Input as ReplicaInput, TimerToken};
 use godwit_ledger::store::StoreError;
 use godwit_ledger::wal::WalError;
 use godwit_net::{Endpoint, NetEvent};
+use godwit_protocol::bounded::Text;
 use godwit_protocol::handoff::JournalEntry;
 use godwit_protocol::site::{self, Load, Site};
+use godwit_protocol::version::{NEWEST_RULES, Software};
 use godwit_protocol::{ContainerId, Malformed, Message, RecordId, SiteId, Time};
 use nix::sys::wait::waitpid;
 use nix::unistd::Pid;
@@ -64,7 +66,7 @@ use replica::Ledger;
 use routing::Routes;
 
 pub(crate) use history::History;
-pub(crate) use history::describe::{say, summary};
+pub(crate) use history::describe::{mesh_change, say, summary};
 pub(crate) use start::engine_config;
 
 /// How often the brain is asked what time it is. A tenth of its shortest patience.
@@ -253,13 +255,18 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// This release, as sites announce it.
+fn software() -> Software {
+    Software { version: Text::clipped(env!("CARGO_PKG_VERSION")), newest_rules: NEWEST_RULES }
+}
+
 /// Whether the ledger or its write-ahead log is lost, so that starting again is of no use.
 #[must_use]
 pub fn is_loss(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| {
         cause.downcast_ref::<WalError>().is_some_and(WalError::is_loss)
             || cause.downcast_ref::<StoreError>().is_some_and(StoreError::is_loss)
-            || cause.downcast_ref::<BadWal>().is_some()
+            || matches!(cause.downcast_ref(), Some(BadWal::StoreBehind { .. }))
     })
 }
 

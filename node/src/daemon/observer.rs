@@ -7,13 +7,17 @@
 use anyhow::{Context, ensure};
 use godwit_ledger::replica::{Input, LedgerMessage};
 use godwit_net::{Endpoint, NetConfig, NetEvent};
+use godwit_protocol::attributes::Attributes;
+use godwit_protocol::version::Announcement;
 use godwit_protocol::{Hash, SiteId, Time};
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{debug, info, warn};
 
+use super::effects::announce;
 use super::history::History;
 use super::replica::{Ledger, Left};
+use super::start::first_sequence;
 use crate::clock::now;
 use crate::config::Config;
 use crate::storage::genesis;
@@ -49,7 +53,7 @@ pub async fn follow(
 ) -> anyhow::Result<Followed> {
     let mut interrupted = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
     let mut terminated = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
-    let founding = genesis::read(&config.genesis)?;
+    let founding = genesis::load(&config.genesis)?;
     let (ledger, key) = Ledger::open(&config, &founding)?;
     let (net, mut heard) = Endpoint::start(NetConfig {
         key: key.clone(),
@@ -63,17 +67,25 @@ pub async fn follow(
     let mut follower = Follower { me: SiteId::from(key.verifying_key()), ledger, net, epoch };
     follower.check_voteless()?;
     if follower.ledger.state().member(&follower.me).is_none() {
-        warn!(site = %follower.me, "this site is not a member of mesh {}: waiting to be admitted", founding.name);
+        warn!(site = %follower.me, "this site is not a member of mesh {}: waiting to be admitted", founding.body.name);
     }
     follower.admit();
     follower.step(Input::Start)?;
 
+    let mut announcing = tokio::time::interval(config.net.gossip);
+    let mut sequence = first_sequence(&config.data_dir, now());
     let mut last = follower.progress();
     told(&last);
     while until.is_none_or(|until| last.height < until) {
         let input = tokio::select! {
             _ = interrupted.recv() => break,
             _ = terminated.recv() => break,
+            _ = announcing.tick() => {
+                sequence += 1;
+                let attributes = Attributes::default().with(&super::software());
+                announce(&follower.net, &key, Announcement { sequence, attributes })?;
+                None
+            }
             Some(event) = heard.recv() => heed(event),
             Some(timer) = std::future::poll_fn(|context| follower.ledger.poll_timer(context)) => Some(Input::Timer(timer)),
         };
@@ -106,6 +118,7 @@ fn heed(event: NetEvent) -> Option<Input> {
         },
         NetEvent::Record(_)
         | NetEvent::Capacity(_)
+        | NetEvent::Announcement(_)
         | NetEvent::Word { .. }
         | NetEvent::Report(_)
         | NetEvent::Refused { .. } => None,

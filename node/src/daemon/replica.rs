@@ -9,10 +9,13 @@ use anyhow::Context;
 use ed25519_dalek::SigningKey;
 use futures::ready;
 use godwit_ledger::block::{Committed, Height};
-use godwit_ledger::genesis::Genesis;
+use godwit_ledger::genesis::VersionedGenesis;
 use godwit_ledger::light::bundle::Bundle;
 use godwit_ledger::record::SignedRecord;
-use godwit_ledger::replica::{self, Adopted, Commit, Effect, Input, LedgerMessage, NotAppended, Replica, TimerToken};
+use godwit_ledger::replica::{
+    self, Adopted, Commit, Effect, Input, LedgerMessage, NotAppended, Offence, Replica, TimerToken,
+};
+use godwit_ledger::rules::BadBlock;
 use godwit_ledger::state::State;
 use godwit_ledger::store::{Disk, Store, StoreError};
 use godwit_ledger::wal::{Wal, WalError};
@@ -94,7 +97,7 @@ pub struct Ledger {
 
 impl Ledger {
     /// Opens what a data folder holds, or founds the ledger there; with the key that the ledger knows the site by.
-    pub fn open(config: &Config, founding: &Genesis) -> anyhow::Result<(Self, SigningKey)> {
+    pub fn open(config: &Config, founding: &VersionedGenesis) -> anyhow::Result<(Self, SigningKey)> {
         let data = &config.data_dir;
         std::fs::create_dir_all(data).with_context(|| format!("create the data directory {}", data.display()))?;
         let (ledger, wal) = (data.join(crate::storage::layout::LEDGER), data.join(crate::storage::layout::WAL));
@@ -102,7 +105,7 @@ impl Ledger {
         if !ledger.exists() {
             Wal::found(&wal)?;
         }
-        let (store, state) = Disk::open(&ledger, founding)?;
+        let (store, state) = Disk::open_versioned(&ledger, founding)?;
         let key = current_key(&config.key, &state)?;
         let log = Wal::open(&wal, |entry| replica::is_over(entry, state.height()))?;
         if log.torn > 0 {
@@ -320,6 +323,9 @@ impl Ledger {
             }
             Effect::Refused { id, why } => return Ok(why.is_final(now()).then_some(Left::Refused { id, why })),
             Effect::Gossip(record) => return Ok(Some(Left::Gossip(Box::new(record)))),
+            Effect::Misbehaved { what: Offence::BadCommitted { source: source @ BadBlock::Rules(_), .. }, .. } => {
+                warn!(why = %source, "this site cannot follow the next block");
+            }
             Effect::Misbehaved { site, what } => {
                 warn!(site = %site.short(), what = chain(&what), "{}", offence_message(&what));
                 return Ok(Some(Left::Misbehaved(what.name())));
@@ -358,11 +364,9 @@ fn post(net: &Endpoint, to: &[SiteId], message: &LedgerMessage) -> Result<(), Er
 }
 
 /// A clock that differs may be this site's own, and shows no bad intent.
-fn offence_message(offence: &replica::Offence) -> &'static str {
+fn offence_message(offence: &Offence) -> &'static str {
     match offence {
-        replica::Offence::Clock { .. } => {
-            "the clocks of this site and of a validator differ; run a time service on both"
-        }
+        Offence::Clock { .. } => "the clocks of this site and of a validator differ; run a time service on both",
         _ => "misbehaviour",
     }
 }
@@ -373,8 +377,8 @@ mod tests {
 
     #[test]
     fn a_validator_whose_clock_differs_is_not_accused() {
-        let clock = replica::Offence::Clock { got: Time(0), now: Time(520) };
+        let clock = Offence::Clock { got: Time(0), now: Time(520) };
         assert!(offence_message(&clock).contains("time service"));
-        assert_eq!(offence_message(&replica::Offence::OtherBlock), "misbehaviour");
+        assert_eq!(offence_message(&Offence::OtherBlock), "misbehaviour");
     }
 }

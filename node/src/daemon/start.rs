@@ -9,12 +9,13 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use godwit_ledger::author::Author;
-use godwit_ledger::genesis::Genesis;
+use godwit_ledger::genesis::VersionedGenesis;
 use godwit_ledger::replica;
 use godwit_ledger::wal::replace;
-use godwit_net::{Endpoint, NetConfig};
+use godwit_net::{Endpoint, NetConfig, Protocol};
 use godwit_protocol::handoff::{JournalEntry, Timeouts};
 use godwit_protocol::site::{Config as SiteConfig, Load, Site};
+use godwit_protocol::version::Capabilities;
 use godwit_protocol::{Millis, SiteId, Time};
 use prometheus_client::registry::Registry;
 use tokio::sync::mpsc;
@@ -57,7 +58,7 @@ const GOSSIP_MAX: u64 = 1 << 20;
 pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
     godwit_deadline::set_scale(config.deadline_scale);
     let config = Arc::new(config);
-    let founding = genesis::read(&config.genesis)?;
+    let founding = genesis::load(&config.genesis)?;
     let mesh = founding.mesh();
     if let Err(error) = autostart::notice(&config.data_dir, &config.run_dir) {
         warn!(%error, "cannot record the reboot: containers that it stopped stay stopped");
@@ -73,7 +74,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
     let me = SiteId::from(key.verifying_key());
     let (journal, promises) = Journal::<JournalEntry>::open(config.data_dir.join(JOURNAL))?;
     if ledger.state().member(&me).is_none() {
-        warn!(site = %me, "this site is not a member of mesh {}: waiting to be admitted", founding.name);
+        warn!(site = %me, "this site is not a member of mesh {}: waiting to be admitted", founding.body.name);
     }
 
     let (tunnel, leaving) = Tunnel::new();
@@ -83,6 +84,8 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
     let runtime: Arc<dyn ContainerRuntime> = Arc::new(LazyRuntime::new(config.engine.clone(), engine));
     let measured = monitor::watch(monitor::Scope::Auto).await.context("start the load monitor")?;
     let platform = monitor::platform(&config.criu).await;
+    let host = monitor::restore_host(&platform);
+    let capabilities = Capabilities { software: super::software(), streams: Protocol::versions(), host };
     let gpu_state = gives_gpus && monitor::gpu::state(&config.criu).await.is_ok();
 
     let (net, heard) = Endpoint::start(NetConfig {
@@ -104,13 +107,13 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
         platform,
         gpu_state,
         limits: config.limits.clone(),
-        patience: patience(config.patience, Millis(founding.clock_bound_ms)),
+        patience: patience(config.patience, Millis(founding.body.clock_bound_ms)),
         // The ledger refuses an offer with a shorter one.
-        window: config.offer_window.max(founding.min_window()),
+        window: config.offer_window.max(founding.body.min_window()),
         gossip,
         stale: Millis(gossip.max(USUAL_INTERVAL).0.saturating_mul(STALE_INTERVALS * u64::from(config.deadline_scale))),
     };
-    let site = Site::new(site_config, first_sequence(&config.data_dir, begun));
+    let site = Site::new(site_config, first_sequence(&config.data_dir, begun)).with_capabilities(capabilities);
 
     let mut history = History::default();
     ledger.tell_past(&mut history)?;
@@ -189,14 +192,14 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
 }
 
 /// What the container engine needs to know of the site and its mesh.
-pub(crate) fn engine_config(config: &Config, genesis: &Genesis, tunnel: Tunnel) -> RuntimeConfig {
+pub(crate) fn engine_config(config: &Config, genesis: &VersionedGenesis, tunnel: Tunnel) -> RuntimeConfig {
     let mesh = genesis.mesh();
     RuntimeConfig {
         state: config.data_dir.join(ENGINE),
         run: config.run_dir.clone(),
         criu: config.criu.clone(),
         mesh,
-        range: Range::of(&mesh, genesis.network.0, genesis.prefix),
+        range: Range::of(&mesh, genesis.body.network.0, genesis.body.prefix),
         tunnel,
     }
 }
@@ -207,7 +210,7 @@ fn patience(wanted: Timeouts, clock_bound: Millis) -> Timeouts {
 }
 
 /// Where this life's gossip begins: above all that was said before, by whatever clock. Else the others would refuse it.
-fn first_sequence(data: &Path, now: Time) -> u64 {
+pub(super) fn first_sequence(data: &Path, now: Time) -> u64 {
     let path = data.join(BEGUN);
     let before: Option<u64> = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok());
     let begun = before.map_or(now.0, |before| now.0.max(before.saturating_add(1)));

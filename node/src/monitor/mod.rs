@@ -21,7 +21,7 @@ use nix::time::ClockId;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-pub use platform::platform;
+pub use platform::{platform, restore_host};
 
 /// How often the site's load is sampled: often enough to see an overload within the second, seldom enough to cost nothing.
 pub const INTERVAL: Duration = Duration::from_secs(1);

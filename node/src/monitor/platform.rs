@@ -9,7 +9,7 @@ use godwit_checkpoint::pages::page_size;
 use godwit_deadline::scaled;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::capacity::Platform;
-use godwit_protocol::policy::cpu_features::page_flag;
+use godwit_protocol::version::RestoreHost;
 use tokio::process::Command;
 
 /// Loading a program from a slow disk takes a moment; longer than this and it hangs.
@@ -21,7 +21,7 @@ pub async fn platform(criu: &Path) -> Platform {
     let uname = nix::sys::utsname::uname().ok();
     let said = |value: Option<&std::ffi::OsStr>| value.and_then(|text| text.to_str()).unwrap_or_default().to_owned();
     let info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let flags = cpu_features(&info).into_iter().map(|flag| Text::clipped(&flag)).chain(page_flag(page_size()));
+    let flags = cpu_features(&info).into_iter().map(|flag| Text::clipped(&flag));
     Platform {
         architecture: Text::clipped(&said(uname.as_ref().map(|uname| uname.machine()))),
         cpu_features: List::first(flags.collect::<BTreeSet<_>>()),
@@ -31,6 +31,13 @@ pub async fn platform(criu: &Path) -> Platform {
             .inspect_err(|why| tracing::info!(%why, "stateful containers cannot move to or from this site"))
             .unwrap_or(0),
     }
+}
+
+/// The properties of this host that a checkpoint depends on.
+#[must_use]
+pub fn restore_host(platform: &Platform) -> RestoreHost {
+    let cgroup = if Path::new("/sys/fs/cgroup/cgroup.controllers").exists() { 2 } else { 1 };
+    RestoreHost { cgroup, page_size: u32::try_from(page_size()).unwrap_or(u32::MAX), criu: platform.criu }
 }
 
 /// The least version of CRIU, as [`criu_version`] counts.

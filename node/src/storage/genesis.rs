@@ -5,7 +5,12 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
-use godwit_ledger::genesis::{BadGenesis, Genesis};
+use godwit_ledger::genesis::{BadGenesis, Genesis, VersionedGenesis};
+use godwit_protocol::version::FIRST_RULES;
+use serde::{Deserialize, Serialize};
+
+#[doc(hidden)]
+pub use crate::compat::genesis::*;
 
 /// 256 founders with 8 addresses each have some 700 KB.
 const FILE_MAX: u64 = 2 * 1024 * 1024;
@@ -62,6 +67,7 @@ impl BadGenesisFile {
                 "it exists and is never overwritten: name another with `--out`".to_owned()
             }
             Self::Write { .. } => "make its directory writable, or name another with `--out`".to_owned(),
+            Self::Founds { source: BadGenesis::Rules(_), .. } => "install the release that the mesh runs".to_owned(),
             Self::Content { .. } | Self::Founds { .. } => {
                 "copy it from a site of the mesh again, and compare `godwit genesis show` on both".to_owned()
             }
@@ -73,12 +79,12 @@ impl BadGenesisFile {
 ///
 /// # Errors
 /// [`BadGenesisFile`] says what is wrong with it.
-pub fn read(path: &Path) -> Result<Genesis, BadGenesisFile> {
+pub fn load(path: &Path) -> Result<VersionedGenesis, BadGenesisFile> {
     let mut text = String::new();
     File::open(path)
         .and_then(|file| file.take(FILE_MAX).read_to_string(&mut text))
         .map_err(|source| BadGenesisFile::Read { path: path.to_owned(), source })?;
-    let genesis = parse(&text).map_err(|reason| BadGenesisFile::Content { path: path.to_owned(), reason })?;
+    let genesis = from_text(&text).map_err(|reason| BadGenesisFile::Content { path: path.to_owned(), reason })?;
     genesis.check().map_err(|source| BadGenesisFile::Founds { path: path.to_owned(), source })?;
     Ok(genesis)
 }
@@ -87,18 +93,42 @@ pub fn read(path: &Path) -> Result<Genesis, BadGenesisFile> {
 ///
 /// # Errors
 /// What about the text is not a genesis.
-pub fn parse(text: &str) -> Result<Genesis, String> {
-    if text.trim_start().starts_with('{') {
-        serde_json::from_str(text).map_err(|error| error.to_string())
-    } else {
-        toml::from_str(text).map_err(|error| error.to_string())
+pub fn from_text(text: &str) -> Result<VersionedGenesis, String> {
+    #[derive(Deserialize)]
+    struct Rules {
+        rules: Option<u16>,
+    }
+    // Two passes keep the line numbers in errors, which a flattened struct loses.
+    fn parse<T: serde::de::DeserializeOwned>(text: &str) -> Result<T, String> {
+        if text.trim_start().starts_with('{') {
+            serde_json::from_str(text).map_err(|error| error.to_string())
+        } else {
+            toml::from_str(text).map_err(|error| error.to_string())
+        }
+    }
+    Ok(VersionedGenesis { rules: parse::<Rules>(text)?.rules.unwrap_or(FIRST_RULES), body: parse(text)? })
+}
+
+/// A genesis as a file holds it. One of rules 1 has no `rules` key.
+#[derive(Debug, Serialize)]
+pub struct Document<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rules: Option<u16>,
+    #[serde(flatten)]
+    body: &'a Genesis,
+}
+
+impl<'a> From<&'a VersionedGenesis> for Document<'a> {
+    fn from(genesis: &'a VersionedGenesis) -> Self {
+        Self { rules: Some(genesis.rules).filter(|rules| *rules != FIRST_RULES), body: &genesis.body }
     }
 }
 
 /// The genesis as TOML, with its mesh id for people to compare.
 #[must_use]
-pub fn to_toml(genesis: &Genesis) -> String {
-    let body = toml::to_string(genesis).expect("a genesis has string keys and integers below 2^63 only");
+pub fn to_text(genesis: &VersionedGenesis) -> String {
+    let body =
+        toml::to_string(&Document::from(genesis)).expect("a genesis has string keys and integers below 2^63 only");
     format!(
         "# A Godwit mesh. The same on all its sites: any change makes another mesh.\n# mesh {}\n\n{body}",
         genesis.mesh()
@@ -109,12 +139,12 @@ pub fn to_toml(genesis: &Genesis) -> String {
 ///
 /// # Errors
 /// [`BadGenesisFile::Write`] if the file exists or cannot be written.
-pub fn write_new(path: &Path, genesis: &Genesis) -> Result<(), BadGenesisFile> {
+pub fn create(path: &Path, genesis: &VersionedGenesis) -> Result<(), BadGenesisFile> {
     let json = path.extension().is_some_and(|extension| extension == "json");
     let text = if json {
-        serde_json::to_string_pretty(genesis).expect("a genesis has string keys only") + "\n"
+        serde_json::to_string_pretty(&Document::from(genesis)).expect("a genesis has string keys only") + "\n"
     } else {
-        to_toml(genesis)
+        to_text(genesis)
     };
     File::create_new(path)
         .and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()))
@@ -172,5 +202,22 @@ mod tests {
         std::fs::write(&path, to_toml(&genesis()).replace("prefix", "praefix")).unwrap();
         let refused = read(&path).unwrap_err();
         assert!(refused.to_string().contains("prefix"), "{refused}");
+    }
+
+    #[test]
+    fn the_rules_are_part_of_the_file_and_of_the_mesh_id_from_version_2_on() {
+        let dir = tempfile::tempdir().unwrap();
+        let [first, second, future] = [1, 2, 99].map(|rules| VersionedGenesis { rules, body: genesis() });
+        assert!(
+            !to_text(&first).contains("rules") && first.mesh() == genesis().mesh() && second.mesh() != first.mesh()
+        );
+        for name in ["genesis.toml", "genesis.json"] {
+            let path = dir.path().join(name);
+            create(&path, &second).unwrap();
+            assert_eq!(load(&path).unwrap(), second);
+            assert!(read(&path).unwrap_err().to_string().contains("rules 2"), "it would give another mesh's id");
+        }
+        create(&dir.path().join("future"), &future).unwrap();
+        assert!(load(&dir.path().join("future")).unwrap_err().to_string().contains("upgrade godwit"));
     }
 }

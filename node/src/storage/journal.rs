@@ -41,7 +41,7 @@ pub enum Error {
     )]
     Damaged { path: PathBuf, offset: u64 },
     /// An entry's bytes are intact but are no entry.
-    #[error("the journal {path} holds an unknown entry at byte {offset}; was it written by another version?")]
+    #[error("the journal {path} holds an unknown entry at byte {offset}, which a newer godwit wrote: upgrade godwit")]
     Unknown { path: PathBuf, offset: u64, source: Malformed },
     /// The entry itself cannot be written.
     #[error("encode an entry for the journal {path}")]

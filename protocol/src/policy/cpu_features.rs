@@ -6,10 +6,6 @@
 //!
 //! Invariant: a site announces all of its flags, because the first release asks for all of them.
 
-use alloc::format;
-
-use crate::bounded::Text;
-
 /// Families of x86 instruction sets, by the start of their flags.
 const X86_FAMILIES: [&str; 12] =
     ["3dnow", "amx", "apx", "avx", "bmi", "clflush", "fma", "mmx", "movdir", "sha", "sse", "xsave"];
@@ -66,25 +62,9 @@ const X86_FLAGS: [&str; 45] = [
 /// Members of those families that only the kernel can execute.
 const X86_PRIVILEGED: [&str; 1] = ["xsaves"];
 
-/// The start of the flag by which a site says that its pages are larger than 4 KiB, as in `pages-16k`.
-const PAGES: &str = "pages-";
-
 /// Whether a process can depend on this flag, so that a target must have it.
 #[must_use]
 pub fn is_needed(architecture: &str, flag: &str) -> bool {
     let is_family = X86_FAMILIES.iter().any(|family| flag.starts_with(family)) && !X86_PRIVILEGED.contains(&flag);
     architecture != "x86_64" || is_family || X86_FLAGS.contains(&flag)
-}
-
-/// The flag for a page size in bytes. Pages of 4 KiB have none.
-#[must_use]
-pub fn page_flag(bytes: u64) -> Option<Text<24>> {
-    (bytes != 4096).then(|| Text::clipped(&format!("{PAGES}{}k", bytes >> 10)))
-}
-
-/// Whether two machines with these flags have the same page size.
-#[must_use]
-pub fn have_same_pages(one: &[Text<24>], other: &[Text<24>]) -> bool {
-    let is_pages = |flag: &&Text<24>| flag.as_str().starts_with(PAGES);
-    one.iter().find(is_pages) == other.iter().find(is_pages)
 }

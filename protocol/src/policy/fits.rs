@@ -1,7 +1,6 @@
 //! Checks whether a site can take a container. A site checks itself; its peers estimate from its gossip.
 
 use super::{Limits, cpu_features};
-use crate::bounded::Text;
 use crate::capacity::Capacity;
 use crate::record::bid::Reason;
 use crate::record::offer::Offer;
@@ -15,10 +14,6 @@ pub fn fits(offer: &Offer, site: &Capacity, limits: &Limits) -> Result<(), Reaso
     let (needs, has) = (&offer.needs, &site.platform);
     if needs.architecture != has.architecture {
         return Err(Reason::Architecture);
-    }
-    // Only a stateful container needs CRIU.
-    if needs.criu > 0 && !cpu_features::have_same_pages(&needs.cpu_features, &has.cpu_features) {
-        return Err(Reason::Failed(Text::clipped("its kernel uses another page size")));
     }
     let mut needed =
         needs.cpu_features.iter().filter(|flag| cpu_features::is_needed(needs.architecture.as_str(), flag.as_str()));

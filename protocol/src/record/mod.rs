@@ -1,6 +1,7 @@
 //! The messages that a member can append to the ledger, one file for each kind or pair.
 
 pub mod abort;
+pub mod amendment;
 pub mod bid;
 pub mod done;
 pub mod evidence;
@@ -8,11 +9,17 @@ pub mod membership;
 pub mod offer;
 pub mod receipt;
 pub mod register;
+pub mod tagged;
+
+use alloc::boxed::Box;
 
 use serde::{Deserialize, Serialize};
 
+use crate::attributes::Attributes;
 use crate::id::OfferId;
+use crate::version::{FIRST_RULES, TAGGED_RULES};
 use abort::{Abort, Reclaim};
+use amendment::{Amendment, MeshChange};
 use bid::{Bid, Decline};
 use done::Done;
 use evidence::Evidence;
@@ -20,6 +27,7 @@ use membership::Membership;
 use offer::Offer;
 use receipt::{Ready, Receipt};
 use register::{Register, Retire};
+use tagged::Tagged;
 
 /// The payload of a ledger record. The variants are in pipeline order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +46,8 @@ pub enum Message {
     Reclaim(Reclaim),
     Membership(Membership),
     Evidence(Evidence),
+    Amend(Amendment),
+    Tagged(Box<Tagged>),
 }
 
 impl Message {
@@ -57,6 +67,51 @@ impl Message {
             Self::Reclaim(_) => "reclaim",
             Self::Membership(_) => "membership",
             Self::Evidence(_) => "evidence",
+            Self::Amend(amendment) => match amendment.proposal.change {
+                MeshChange::Upgrade { .. } => "upgrade",
+                MeshChange::Parameters(_) => "parameters",
+            },
+            Self::Tagged(tagged) => tagged.message.name(),
+        }
+    }
+
+    /// The first rules version that accepts this record.
+    #[must_use]
+    pub fn since_rules(&self) -> u16 {
+        match self {
+            Self::Amend(amendment) if matches!(amendment.proposal.change, MeshChange::Upgrade { .. }) => FIRST_RULES,
+            Self::Amend(_) | Self::Tagged(_) => TAGGED_RULES,
+            _ => FIRST_RULES,
+        }
+    }
+
+    /// The record without its attributes. It is never [`Message::Tagged`].
+    #[must_use]
+    pub fn untagged(&self) -> &Self {
+        match self {
+            Self::Tagged(tagged) => &tagged.message,
+            _ => self,
+        }
+    }
+
+    /// The record's attributes.
+    #[must_use]
+    pub fn attributes(&self) -> &Attributes {
+        match self {
+            Self::Tagged(tagged) => &tagged.attributes,
+            Self::Amend(amendment) => &amendment.proposal.attributes,
+            _ => Attributes::NONE,
+        }
+    }
+
+    /// Replaces the attributes of a container or handoff record. Evidence and records with approvals stay as they are.
+    #[must_use]
+    pub fn with_attributes(self, attributes: Attributes) -> Self {
+        match self {
+            Self::Tagged(tagged) => tagged.message.with_attributes(attributes),
+            Self::Reclaim(_) | Self::Membership(_) | Self::Evidence(_) | Self::Amend(_) => self,
+            _ if attributes.is_empty() => self,
+            message => Self::Tagged(Box::new(Tagged { message, attributes })),
         }
     }
 
@@ -71,7 +126,13 @@ impl Message {
             Self::Abort(abort) => Some(abort.offer),
             Self::Done(done) => Some(done.offer),
             Self::Reclaim(reclaim) => Some(reclaim.offer),
-            Self::Register(_) | Self::Retire(_) | Self::Offer(_) | Self::Membership(_) | Self::Evidence(_) => None,
+            Self::Tagged(tagged) => tagged.message.offer(),
+            Self::Register(_)
+            | Self::Retire(_)
+            | Self::Offer(_)
+            | Self::Membership(_)
+            | Self::Evidence(_)
+            | Self::Amend(_) => None,
         }
     }
 }

@@ -75,6 +75,13 @@ impl Site {
         over.iter().flat_map(|offer| self.give_up(offer)).collect()
     }
 
+    /// Drops the attributes of an offer that is neither open nor answered early.
+    pub(super) fn forget_unused_attributes(&mut self, offer: &OfferId) {
+        if !self.offers.contains_key(offer) && !self.early.contains_key(offer) {
+            self.versions.ledger.offers.remove(offer);
+        }
+    }
+
     /// Of two offers for one container only one can be committed.
     pub(super) fn give_up_rivals(&mut self, open: &Open) -> Vec<Effect> {
         let is_rival =
@@ -86,6 +93,7 @@ impl Site {
     /// A bid of ours will not be committed: the reservation goes.
     pub(super) fn give_up(&mut self, offer: &OfferId) -> Vec<Effect> {
         self.early.remove(offer);
+        self.forget_unused_attributes(offer);
         match self.targets.remove(offer) {
             Some(_) => vec![Effect::Journal(JournalEntry::Closed { offer: *offer })],
             None => vec![],

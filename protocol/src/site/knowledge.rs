@@ -135,6 +135,7 @@ impl Site {
         if self.load.as_ref().is_some_and(|load| load.engine_absent) {
             return Err(Reason::Failed(Text::clipped("it has no container engine, or the engine does not answer")));
         }
+        self.check_versions(open)?;
         fits(&open.body, &capacity, &self.config.limits)?;
         // Without the margin it would go back and forth between two that hardly differ, while the best one is full.
         if let OfferReason::Mobility { report } = &open.body.why
@@ -263,6 +264,8 @@ impl Site {
             }
             // That it leaves is told by itself.
             Event::Punished { sentence: Penalty::Removed, .. } | Event::Declined { .. } => {}
+            // `Versions::note` follows these.
+            Event::Amended { .. } | Event::ContainerTagged { .. } | Event::OfferTagged { .. } => {}
         }
     }
 

@@ -90,6 +90,7 @@ impl Site {
                     tried.rest = self.config.limits.retry;
                 }
                 let mut effects = self.empty(now);
+                effects.extend(self.announce(now));
                 effects.extend(self.gossip(now));
                 effects
             }
@@ -179,7 +180,7 @@ impl Site {
         let bid = Bid { offer: open.id, same_network: near, load, downtime_ms, total_ms };
         self.targets.insert(open.id, Target::bid(now, self.config.me, open, &profile, self.config.patience));
         let promise = JournalEntry::Bid { offer: open.id, container: open.body.container };
-        vec![Effect::Journal(promise), Effect::Append(Message::Bid(bid))]
+        vec![Effect::Journal(promise), Effect::Append(self.tag(Message::Bid(bid)))]
     }
 
     /// Whether this site may offer and bid.
@@ -210,7 +211,7 @@ impl Site {
 
     /// A record of ours had no effect: what depended on it is undone.
     pub(super) fn refused(&mut self, now: Time, message: &Message) -> Vec<Effect> {
-        match message {
+        match message.untagged() {
             Message::Offer(offer) => {
                 let tried = Tried { at: now, rest: self.config.limits.retry, no_bids: true };
                 self.known(offer.container, |known| (known.asked, known.tried) = (None, Some(tried)));
@@ -220,6 +221,7 @@ impl Site {
             Message::Bid(bid) if !self.has_bid(&bid.offer) => self.give_up(&bid.offer),
             Message::Decline(decline) => {
                 self.early.remove(&decline.offer);
+                self.forget_unused_attributes(&decline.offer);
                 vec![]
             }
             _ => vec![],
@@ -269,7 +271,7 @@ impl Site {
             window: self.config.window,
         };
         offer.named = self.named(now, &offer);
-        Some(Effect::Append(Message::Offer(offer)))
+        Some(Effect::Append(self.tag(Message::Offer(offer))))
     }
 
     /// The sites that gossip says are able, filled up with others that are there to answer; none at all if there are too
@@ -282,7 +284,8 @@ impl Site {
             .heard(now)
             .filter(|(site, _)| self.is_eligible(site))
             .map(|(site, has)| {
-                let unable = fits(offer, has, &self.config.limits).is_err();
+                let unable =
+                    fits(offer, has, &self.config.limits).is_err() || self.is_incompatible(now, site, &offer.container);
                 let load = has.memory.load_with(offer.memory).max(has.cpu.load_with(offer.cpu));
                 let same_network = has.network == self.config.network;
                 // Its bid, as this site expects it.

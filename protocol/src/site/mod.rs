@@ -10,6 +10,7 @@ mod market;
 mod predict;
 #[cfg(test)]
 mod tests;
+mod versions;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
@@ -22,7 +23,10 @@ use knowledge::Peer;
 pub use knowledge::{Known, Tried};
 use predict::Pace;
 pub use predict::{page_scan, standstill};
+pub use versions::Extensions;
+use versions::Versions;
 
+use crate::attributes::Attributes;
 use crate::bounded::Text;
 use crate::capacity::{Capacity, Platform, Share};
 use crate::container::Profile;
@@ -39,6 +43,7 @@ use crate::record::offer::Offer;
 use crate::report::Report;
 use crate::signed::Verified;
 use crate::units::{Address, Bytes, Epoch, MilliCpu, Millis, Time};
+use crate::version::Announcement;
 
 #[doc(hidden)]
 pub use crate::compat::site::*;
@@ -66,6 +71,7 @@ pub struct Site {
     gauge: Gauge,
     draining: bool,
     gossip: Gossip,
+    versions: Versions,
     /// What the ledger says is known here.
     awake: bool,
 }
@@ -176,6 +182,21 @@ pub enum Input {
         /// After which it cannot be committed any more.
         expires: Time,
     },
+    /// As [`Input::Heard`], for an offer that may have attributes.
+    HeardTagged {
+        /// Its id.
+        offer: OfferId,
+        /// Its author.
+        source: SiteId,
+        /// The offer.
+        body: Offer,
+        /// Its attributes.
+        attributes: Attributes,
+        /// The time after which it cannot be committed.
+        expires: Time,
+    },
+    /// A peer announced its versions.
+    Announcement(Verified<Announcement>),
 }
 
 /// An operator's request to a site. The auction, not the operator, chooses a container's destination.
@@ -222,6 +243,7 @@ impl Site {
             gauge: Gauge::default(),
             draining: false,
             gossip: Gossip { sequence: gossiped, last: None },
+            versions: Versions::new(gossiped),
             awake: false,
         }
     }
@@ -336,6 +358,18 @@ impl Site {
             Input::Taken(offer) => self.handoff(now, offer, handoff::Input::Taken),
             Input::Operator(wish) => self.wished(now, wish),
             Input::Heard { offer, source, body, expires } => self.heard_offer(now, offer, source, body, expires),
+            Input::HeardTagged { offer, source, body, attributes, expires } => {
+                if !attributes.is_empty() {
+                    self.versions.ledger.offers.insert(offer, attributes);
+                }
+                let effects = self.heard_offer(now, offer, source, body, expires);
+                self.forget_unused_attributes(&offer);
+                effects
+            }
+            Input::Announcement(announcement) => {
+                self.learn_announcement(now, announcement);
+                vec![]
+            }
         }
     }
 
@@ -389,6 +423,7 @@ impl Site {
         effects.extend(self.lapse(now));
         effects.extend(self.help_out(now));
         effects.extend(self.empty(now));
+        effects.extend(self.announce(now));
         effects.extend(self.gossip(now));
         effects
     }
@@ -416,6 +451,10 @@ impl Site {
     }
 
     fn committed(&mut self, now: Time, time: Time, event: Event) -> Vec<Effect> {
+        self.versions.note(&event);
+        if matches!(event, Event::OfferTagged { .. }) {
+            return vec![];
+        }
         self.note(now, &event);
         if let Event::Closed { offer, done } = &event {
             self.measure(now, offer, done);

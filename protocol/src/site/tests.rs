@@ -1,5 +1,7 @@
 //! Tests of the site state machine: offers, bids and reservations.
 
+mod versions;
+
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -160,7 +162,7 @@ impl Bench {
     /// What an input leads to, without gossip and notices.
     fn on(&mut self, input: Input) -> Vec<Effect> {
         let mut effects = self.site.step(self.now, input);
-        effects.retain(|effect| !matches!(effect, Effect::Gossip(_) | Effect::Tell(_)));
+        effects.retain(|effect| !matches!(effect, Effect::Gossip(_) | Effect::Announce(_) | Effect::Tell(_)));
         effects
     }
 
@@ -438,15 +440,6 @@ fn a_target_needs_the_instruction_sets_of_the_source_and_none_of_the_flags_that_
     bench.site.config.platform.cpu_features = flags("avx2 hypervisor invpcid_single");
     let effects = bench.on(Input::Operator(OperatorCommand::Migrate { container: id(1), prefer: None }));
     assert_eq!(offers(&effects)[0].needs.cpu_features, flags("avx2"));
-}
-
-#[test]
-fn a_site_with_another_page_size_declines_in_both_directions() {
-    assert_eq!(declines("aarch64", "fp pages-16k", "fp pages-16k"), None);
-    let pages = Some(Reason::Failed(Text::clipped("its kernel uses another page size")));
-    for (target, source) in [("fp", "fp pages-16k"), ("fp pages-16k", "fp"), ("pages-64k", "pages-16k")] {
-        assert_eq!(declines("aarch64", target, source), pages);
-    }
 }
 
 #[test]

@@ -1,12 +1,13 @@
 //! The start and end of a run: creates the mesh, and lets it settle after the faults.
 
 use ed25519_dalek::SigningKey;
-use godwit_ledger::genesis::{Genesis, MAX_FOUNDERS};
+use godwit_ledger::genesis::{Genesis, MAX_FOUNDERS, VersionedGenesis};
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::{Image, Kind, Mode, Profile};
 use godwit_protocol::record::membership::{Change, Member, Role};
 use godwit_protocol::record::register::{Register, Retire};
 use godwit_protocol::site::OperatorCommand;
+use godwit_protocol::version::{FIRST_RULES, NEWEST_RULES};
 use godwit_protocol::{Address, Bytes, ContainerId, ImageId, Message, Millis};
 
 use super::{CLOCK_BOUND, FOUNDED, Happening, Summary, World, container};
@@ -14,7 +15,7 @@ use crate::check::{Checker, Violation};
 use crate::engine::Copy;
 use crate::host::{CONTAINER_CPU, CONTAINER_MEMORY, Host, RETAINED};
 use crate::links::Links;
-use crate::plan::{Dice, Faults, Plan};
+use crate::plan::{Dice, Faults, Plan, Rollout};
 use crate::witness::Witness;
 
 /// Every so many containers one is stateless.
@@ -54,7 +55,7 @@ impl World {
         for host in &mut hosts {
             host.retain = (!dice.chance(archives)).then_some(RETAINED);
         }
-        let genesis = Genesis {
+        let body = Genesis {
             name: Text::clipped("simulated"),
             founded: FOUNDED,
             network: Address([10, 77, 0, 0].into()),
@@ -62,6 +63,8 @@ impl World {
             clock_bound_ms: CLOCK_BOUND.0,
             members: List::first(hosts.iter().enumerate().map(|(at, host)| member(host, at < plan.validators))),
         };
+        let rules = if plan.rollout() == Rollout::Newest { NEWEST_RULES } else { FIRST_RULES };
+        let genesis = VersionedGenesis { rules, body };
         let mut world = Self {
             faults: plan.faults,
             dice,
@@ -77,7 +80,7 @@ impl World {
             approved: Vec::new(),
             offered: std::collections::BTreeMap::new(),
             awarded: Vec::new(),
-            witness: Witness::new(&genesis),
+            witness: Witness::founded(&genesis),
             checker: Checker::default(),
             hasher: blake3::Hasher::new(),
             trace: with_trace.then(Vec::new),
@@ -86,6 +89,7 @@ impl World {
         };
         world.links.thin_out(world.faults.thin, &mut world.dice);
         world.found();
+        world.plan_rollout();
         world
     }
 

@@ -11,6 +11,7 @@ use godwit_protocol::record::register::Register;
 use godwit_protocol::{Event, Hash, Message, Millis, SiteId, decode, encode, site};
 
 use super::network::RECORD;
+use super::rollout::records_of;
 use super::{CLOCK_BOUND, Happening, REGISTER_AGAIN, Sent, Step, World};
 use crate::check::Violation;
 use crate::disk::Disk;
@@ -41,7 +42,7 @@ impl World {
         let Some(process) = &mut self.hosts[at].process else { return Ok(()) };
         let written = process.author.write(clock, message);
         let (id, record) = written.map_err(|bad| Violation(format!("site {at} appends a malformed record: {bad}")))?;
-        if matches!(record.body.message, Message::Offer(_)) {
+        if matches!(record.body.message.untagged(), Message::Offer(_)) {
             self.offered.insert(id.into(), self.now);
         }
         queue.push_back(Step::Replica(replica::Input::Submit(record)));
@@ -66,6 +67,9 @@ impl World {
             }
         }
         let message = Arc::try_unwrap(sent).map_or_else(|shared| shared.message.clone(), |sent| sent.message);
+        if !self.decodes_message(at, &message) {
+            return Ok(());
+        }
         self.overhear(at, &message);
         self.say(|| format!("         site {at} hears from {from}: {message:?}"));
         let from = self.hosts[from].id;
@@ -76,13 +80,17 @@ impl World {
     pub(super) fn gossiped(&mut self, at: usize, record: VerifiedRecord) -> Result<(), Violation> {
         let clock = self.hosts[at].clock(self.now);
         let Some(process) = &self.hosts[at].process else { return Ok(()) };
+        if !self.decodes(at, [&*record].into_iter()) {
+            return Ok(());
+        }
         let mut queue = VecDeque::new();
-        if let Message::Offer(body) = &record.body.message
+        if let Message::Offer(body) = record.body.message.untagged()
             && process.replica.state().check(&record, clock).is_ok()
             && let Ok(id) = record_id(&self.mesh, &record)
         {
             let (source, expires) = (record.author, record.body.expires);
-            queue.push_back(Step::Brain(site::Input::Heard { offer: id.into(), source, body: body.clone(), expires }));
+            let (offer, body, attributes) = (id.into(), body.clone(), record.body.message.attributes().clone());
+            queue.push_back(Step::Brain(site::Input::HeardTagged { offer, source, body, attributes, expires }));
         }
         queue.push_back(Step::Replica(replica::Input::Record(record)));
         self.drain(at, queue)
@@ -168,6 +176,7 @@ impl World {
                 }
             }
             Effect::Gossip(record) => {
+                self.check_readable(at, [&record].into_iter())?;
                 let verified = record.verify(&self.mesh);
                 let record: VerifiedRecord = verified.map_err(|bad| Violation(format!("site {at} gossips: {bad}")))?;
                 let record = Arc::new(record);
@@ -301,6 +310,7 @@ impl World {
             return Err(Violation(format!("site {at} sends a {} before its log is synced", message.name())));
         }
         self.checker.said(at, message)?;
+        self.check_readable(at, records_of(message).into_iter())?;
         if let LedgerMessage::Proposal(proposed) = message
             && proposed.proposal.body.polka.is_some()
             && self.now.since(proposed.header.time) > OLD

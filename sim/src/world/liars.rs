@@ -19,6 +19,11 @@ impl World {
         if !self.hosts[at].lies {
             return vec![effect];
         }
+        // Liars leave out attributes.
+        let effect = match effect {
+            Effect::Append(message) => Effect::Append(message.untagged().clone()),
+            other => other,
+        };
         self.at_it(at, |liar, scene| liar.obey(scene, effect)).unwrap_or_default()
     }
 

@@ -4,6 +4,7 @@ use godwit_ledger::refusal::Refusal;
 use godwit_ledger::replica::{Commit, NotAppended};
 use godwit_ledger::state::Phase;
 use godwit_protocol::handoff::JournalEntry;
+use godwit_protocol::record::amendment::MeshChange;
 use godwit_protocol::record::bid::Reason;
 use godwit_protocol::record::membership::Change;
 use godwit_protocol::{Event, Message, SiteId};
@@ -97,6 +98,8 @@ impl World {
                 Event::MembershipChanged { change: Change::Remove(site) } if is_party(site) => {
                     self.mark(Mark::PartyLeft)
                 }
+                Event::Amended { change: MeshChange::Parameters(_) } => self.mark(Mark::ParameterSet),
+                Event::Amended { .. } if commit.state.offers().next().is_some() => self.mark(Mark::UpgradeInHandoff),
                 Event::Returned { possible_loss: true, .. } => self.mark(Mark::Reclaimed),
                 Event::Passed { reason: Reason::Failed(_), .. } => self.mark(Mark::RunnerUp),
                 Event::MembershipChanged { .. } if bidding => {

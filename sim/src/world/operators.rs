@@ -180,7 +180,7 @@ impl World {
     }
 
     /// The signatures of as many sound validators as it takes.
-    fn approvals<T: Signable<Author = SiteId> + Clone>(&self, body: &T) -> Vec<Signed<T>> {
+    pub(super) fn approvals<T: Signable<Author = SiteId> + Clone>(&self, body: &T) -> Vec<Signed<T>> {
         let validators = self.witness.state().validators();
         let needed = (0..=validators.len()).find(|votes| is_quorum(*votes, validators.len())).unwrap_or(0);
         self.hosts
@@ -191,7 +191,7 @@ impl World {
             .collect()
     }
 
-    fn submit_as_validator(&mut self, message: Message) -> Result<(), Violation> {
+    pub(super) fn submit_as_validator(&mut self, message: Message) -> Result<(), Violation> {
         let validators = self.witness.state().validators();
         let able = |host: &crate::host::Host| host.is_sound() && host.is_up() && validators.contains(&host.id);
         let able: Vec<usize> = (0..self.hosts.len()).filter(|at| able(&self.hosts[*at])).collect();

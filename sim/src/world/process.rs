@@ -196,7 +196,7 @@ impl World {
         match effect {
             Effect::Journal(promise) => self.hosts[at].disk.journal.push(promise),
             Effect::Append(message) => {
-                if matches!(message, Message::Bid(_)) {
+                if matches!(message.untagged(), Message::Bid(_)) {
                     Checker::bid(self.now, &self.hosts[at], self.witness.state())?;
                 }
                 self.append(at, message, queue)?;
@@ -219,6 +219,14 @@ impl World {
                 let signed = Arc::new(signed);
                 for to in self.others(at) {
                     self.deliver(at, to, RECORD, |_| Happening::Hear(to, Arc::clone(&signed)));
+                }
+            }
+            Effect::Announce(announcement) => {
+                let signed = Arc::new(Signed::sign(&self.mesh, &self.hosts[at].key, announcement).expect("small"));
+                for to in self.others(at) {
+                    if self.hosts[to].capabilities().is_some() {
+                        self.deliver(at, to, RECORD, |_| Happening::Announced(to, Arc::clone(&signed)));
+                    }
                 }
             }
             Effect::Tell(told) => {

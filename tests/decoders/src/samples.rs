@@ -18,12 +18,15 @@ use godwit_ledger::replica::{Effect, Input, LedgerMessage, Mention, Proposed};
 use godwit_ledger::sync::snapshot::{Offer, chunk_hash};
 use godwit_ledger::testing::{client_key, key, offer, register, site};
 use godwit_ledger::wal;
+use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::capacity::{Capacity, Platform, Share};
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::handoff::manifest::{File, Manifest};
 use godwit_protocol::handoff::yield_::Yield;
+use godwit_protocol::parameters::Setting;
 use godwit_protocol::record::abort::{Abort, Then};
+use godwit_protocol::record::amendment::{Amendment, MeshChange, MeshProposal};
 use godwit_protocol::record::bid::{Bid, Decline, Reason};
 use godwit_protocol::record::done::{Done, Spans};
 use godwit_protocol::record::evidence::Evidence;
@@ -31,6 +34,7 @@ use godwit_protocol::record::membership::{Change, Member, Membership, Proposal, 
 use godwit_protocol::record::receipt::{Ready, Receipt};
 use godwit_protocol::record::register::Retire;
 use godwit_protocol::report::{Report, Signal};
+use godwit_protocol::version::{Announcement, RestoreHost};
 use godwit_protocol::vote::{Vote, VoteKind};
 use godwit_protocol::{
     Address, Bytes, ContainerId, Dbm, Epoch, Hash, LayerId, Message, MilliCpu, Millis, PerMille, Signable, Signed,
@@ -149,6 +153,11 @@ fn all_messages() -> Vec<Message> {
     let vote = |block: Option<Hash>| {
         signed(3, Vote { kind: VoteKind::Precommit, height: Height(4), round: 0, block, validator: site(3) })
     };
+    let amend = |change| {
+        let proposal = MeshProposal { epoch: MESH.state().membership_epoch(), change, attributes: attributes() };
+        Message::Amend(Amendment { approvals: List::first((0..4).map(|n| signed(n, proposal.clone()))), proposal })
+    };
+    let setting = Setting { key: Text::clipped("max_open_offers"), value: Some(Text::clipped("8")) };
     let late_root = Hash::ZERO;
     vec![
         Message::Register(register(4)),
@@ -170,7 +179,14 @@ fn all_messages() -> Vec<Message> {
         change(Change::Remove(site(4))),
         change(Change::Rotate(signed(9, Rotation { old: site(4) }))),
         Message::Evidence(Evidence::Votes(vote(Some(Hash::ZERO)), vote(None))),
+        amend(MeshChange::Upgrade { rules: 2 }),
+        amend(MeshChange::Parameters(List::first([setting]))),
+        Message::Offer(offer(2, 1, &[1, 2, 3])).with_attributes(attributes()),
     ]
+}
+
+fn attributes() -> Attributes {
+    Attributes::default().with(&RestoreHost { cgroup: 2, page_size: 4096, criu: 40_200 })
 }
 
 pub fn records() -> Vec<Vec<u8>> {
@@ -245,7 +261,8 @@ pub fn gossip() -> Vec<Vec<u8>> {
         height: Height(3),
         relays: List::first([site(2)]),
     };
-    vec![bytes(&signed(1, capacity)), bytes(&report())]
+    let announcement = Announcement { sequence: 7, attributes: attributes() };
+    vec![bytes(&signed(1, capacity)), bytes(&report()), bytes(&signed(1, announcement))]
 }
 
 fn report() -> Signed<Report> {

@@ -15,6 +15,7 @@ use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::handoff::manifest::Manifest;
 use godwit_protocol::record::membership::{Membership, Proposal};
 use godwit_protocol::report::Report;
+use godwit_protocol::version::Announcement;
 use godwit_protocol::{Signed, decode};
 use libp2p::bytes::Bytes;
 
@@ -29,7 +30,9 @@ pub fn gossip(bytes: &[u8]) -> bool {
     let mesh = MESH.genesis().mesh();
     let capacity = canonical::<Signed<Capacity>>(bytes).map(|capacity| capacity.verify(&mesh).is_ok());
     let report = canonical::<Signed<Report>>(bytes).map(|report| report.verify(&mesh).is_ok());
-    capacity.or(report).is_some()
+    let announcement = canonical::<Signed<Announcement>>(bytes)
+        .map(|announcement| announcement.verify(&mesh).is_ok_and(|it| it.body.attributes.unknown_critical().is_none()));
+    capacity.or(report).or(announcement).is_some()
 }
 
 /// A word of a site about a handoff.

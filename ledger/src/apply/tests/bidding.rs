@@ -7,10 +7,13 @@ use godwit_protocol::record::offer::{MAX_WINDOW, Offer, OfferReason};
 use godwit_protocol::{Epoch, Event, Message, Millis, OfferId, SiteId, Time};
 
 use super::refuses;
-use crate::apply::bidding::{MAX_OPEN_OFFERS, MAX_REPORT_AGE};
 use crate::refusal::Refusal;
 use crate::state::Phase;
 use crate::testing::{CLOCK_BOUND, Mesh, bid, client_key, container, decline, offer, register, site};
+
+/// The limits of rules 1, which are the defaults of rules 2.
+const MAX_OPEN_OFFERS: u32 = 64;
+const MAX_REPORT_AGE: Millis = Millis(30_000);
 
 fn naming(named: &[u8]) -> Message {
     Message::Offer(offer(1, 1, named))

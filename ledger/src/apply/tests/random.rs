@@ -176,6 +176,7 @@ impl Reader {
                 }
             }
             Event::MembershipChanged { .. } | Event::Punished { .. } => {}
+            Event::Amended { .. } | Event::ContainerTagged { .. } | Event::OfferTagged { .. } => {}
         }
     }
 
@@ -270,6 +271,7 @@ fn kind(event: &Event) -> &'static str {
         Event::MembershipChanged { .. } => "membership",
         Event::Punished { sentence: Penalty::Removed, .. } => "removed",
         Event::Punished { sentence: Penalty::Suspended, .. } => "suspended",
+        Event::Amended { .. } | Event::ContainerTagged { .. } | Event::OfferTagged { .. } => "of rules 2",
     }
 }
 

@@ -1,5 +1,6 @@
 //! Committed blocks and their records.
 
+use godwit_protocol::attributes::Attributes;
 use godwit_protocol::{Hash, Message, RecordId, SiteId, Time};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -52,6 +53,10 @@ pub struct RecordView {
     /// The record's whole message.
     #[schema(value_type = Object)]
     pub message: Message,
+    /// Its tagged attributes; absent if it has none.
+    #[serde(default, skip_serializing_if = "Attributes::is_empty")]
+    #[schema(value_type = Vec<Object>)]
+    pub attributes: Attributes,
 }
 
 /// The record that a request submitted to the ledger.

@@ -6,11 +6,13 @@
 mod container;
 mod deploy;
 mod ledger;
+mod mesh;
 mod offer;
 mod site;
 
 pub use container::*;
 pub use deploy::*;
 pub use ledger::*;
+pub use mesh::*;
 pub use offer::*;
 pub use site::*;

@@ -1,9 +1,12 @@
 //! The site itself, its health, and its view of the other members.
 
 use godwit_protocol::record::membership::{Member, Role};
+use godwit_protocol::version::FIRST_RULES;
 use godwit_protocol::{Address, ContainerId, Hash, MeshId, Millis, SiteId, Time};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+
+use super::AnnouncedView;
 
 /// The status of this site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -26,6 +29,9 @@ pub struct StatusView {
     pub mesh: MeshId,
     /// The mesh's name.
     pub mesh_name: String,
+    /// The rules version in force.
+    #[serde(default = "first_rules")]
+    pub rules: u16,
     /// Height of the last committed block.
     pub height: u64,
     /// Hash of the last block's header; zeros at genesis.
@@ -66,6 +72,10 @@ pub struct StatusView {
     /// Names of the sites that relay for this site if it cannot be dialled.
     #[serde(default)]
     pub relays: Vec<String>,
+}
+
+const fn first_rules() -> u16 {
+    FIRST_RULES
 }
 
 const fn first_height() -> u64 {
@@ -120,6 +130,9 @@ pub struct SiteView {
     pub height: Option<u64>,
     /// The member's last gossiped capacity; null without gossip.
     pub capacity: Option<CapacityView>,
+    /// Its versions and host; absent if it is silent or runs the first release.
+    #[serde(default)]
+    pub announced: Option<AnnouncedView>,
 }
 
 /// The route of container traffic to another site: `direct` by the kernel, when both sites are on one network, or

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use godwit_ledger::audit::{Auditor, Checkpoint, Progress, Report, Stored};
-use godwit_ledger::genesis::Genesis;
+use godwit_ledger::genesis::VersionedGenesis;
 use serde::Serialize;
 
 use crate::cli::client::ApiClient;
@@ -70,10 +70,13 @@ pub struct AuditSummary {
 }
 
 /// The genesis that is trusted: the one that is named, or the configured one.
-pub(in crate::cli) fn trusted_genesis(file: Option<&Path>, config: Option<&Path>) -> Result<Genesis, CliError> {
+pub(in crate::cli) fn trusted_genesis(
+    file: Option<&Path>,
+    config: Option<&Path>,
+) -> Result<VersionedGenesis, CliError> {
     match file {
-        Some(file) => Ok(genesis::read(file)?),
-        None => Ok(genesis::read(&Config::load(config, std::env::vars(), &[])?.genesis)?),
+        Some(file) => Ok(genesis::load(file)?),
+        None => Ok(genesis::load(&Config::load(config, std::env::vars(), &[])?.genesis)?),
     }
 }
 
@@ -101,13 +104,16 @@ pub async fn audit(
     out.show(&audited, audited_text)?;
     match audited {
         Audited::Ok(_) => Ok(()),
+        Audited::Bad { height, reason } if reason.ends_with("upgrade godwit") => {
+            Err(CliError::Verdict(format!("audit: cannot verify block {height}: {reason}")))
+        }
         Audited::Bad { height, reason } => Err(CliError::Verdict(format!("audit: block {height} is bad: {reason}"))),
     }
 }
 
 /// Verifies blocks from height 1 on, and reports the position and elapsed time to `progress`.
 pub fn audit_blocks<B, E>(
-    genesis: &Genesis,
+    genesis: &VersionedGenesis,
     checkpoint: Option<Checkpoint>,
     blocks: impl IntoIterator<Item = Result<B, E>>,
     progress: &mut dyn FnMut(Progress, Duration),
@@ -117,7 +123,7 @@ where
     E: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     let begun = Instant::now();
-    let audited = Auditor::new(genesis)
+    let audited = Auditor::founded(genesis)
         .and_then(|auditor| auditor.trusting(checkpoint).run(blocks, &mut |at| progress(at, begun.elapsed())));
     match audited {
         Ok(report) => {

@@ -100,8 +100,8 @@ struct TraceEntry {
 /// `godwit client report`.
 async fn report(args: &ReportArgs, out: Out) -> Result<(), CliError> {
     let key = key::read(&args.key)?;
-    let genesis = genesis::read(&args.genesis)?;
-    let mesh = mesh(args, &genesis)?;
+    let genesis = genesis::load(&args.genesis)?;
+    let (mesh, genesis) = (mesh(args, genesis.mesh())?, genesis.body);
     let trace = match &args.trace {
         Some(file) => trace(&input::read_text(&file.display().to_string())?, &genesis)?,
         None => vec![TraceEntry { after: Millis(0), signals: signals(&args.signals, &genesis)? }],
@@ -162,8 +162,7 @@ fn signed(mesh: &MeshId, key: &SigningKey, at: Time, signals: Vec<Signal>) -> Re
     signed.map_err(|source| CliError::Encode { what: "the report", source })
 }
 
-fn mesh(args: &ReportArgs, genesis: &Genesis) -> Result<MeshId, CliError> {
-    let mesh = genesis.mesh();
+fn mesh(args: &ReportArgs, mesh: MeshId) -> Result<MeshId, CliError> {
     match args.mesh {
         Some(given) if given != mesh => {
             Err(bad("--mesh", format!("{} is the genesis of mesh {mesh}", args.genesis.display())))

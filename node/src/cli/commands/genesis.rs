@@ -5,9 +5,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
 use godwit_ledger::block::tolerated;
-use godwit_ledger::genesis::{Genesis, MAX_FOUNDERS};
+use godwit_ledger::genesis::{Genesis, MAX_FOUNDERS, VersionedGenesis};
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::record::membership::{Member, Role};
+use godwit_protocol::version::{FIRST_RULES, NEWEST_RULES};
 use godwit_protocol::{Address, Time};
 use serde::Serialize;
 
@@ -54,6 +55,10 @@ pub struct CreateArgs {
     /// The largest clock skew between validators, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 500, value_parser = clap::value_parser!(u64).range(1..=60_000))]
     pub clock_bound_ms: u64,
+    /// The rules version that the mesh begins at; sites of the first release need 1
+    #[arg(long, value_name = "VERSION", default_value_t = NEWEST_RULES,
+        value_parser = clap::value_parser!(u16).range(i64::from(FIRST_RULES)..=i64::from(NEWEST_RULES)))]
+    pub rules: u16,
     /// The file to write, as JSON if it ends in .json [default: standard output]
     #[arg(long, short, value_name = "FILE")]
     pub out: Option<PathBuf>,
@@ -72,7 +77,14 @@ pub fn run(command: GenesisCommand, out: Out) -> Result<(), CliError> {
 struct GenesisSummary<'a> {
     mesh: godwit_protocol::MeshId,
     file: Option<&'a Path>,
+    rules: u16,
     genesis: &'a Genesis,
+}
+
+impl<'a> GenesisSummary<'a> {
+    fn of(genesis: &'a VersionedGenesis, file: &'a Path) -> Self {
+        Self { mesh: genesis.mesh(), file: Some(file), rules: genesis.rules, genesis: &genesis.body }
+    }
 }
 
 /// `godwit genesis create`.
@@ -88,7 +100,7 @@ fn create(args: &CreateArgs, out: Out) -> Result<(), CliError> {
         reason,
         remedy: "see `godwit genesis create --help`".to_owned(),
     };
-    let genesis = Genesis {
+    let body = Genesis {
         name: Text::new(&args.name).map_err(|long| refused("--name", long.to_string()))?,
         founded: Time(u64::try_from(founded).unwrap_or(u64::MAX)),
         network: Address(args.network.0),
@@ -96,8 +108,9 @@ fn create(args: &CreateArgs, out: Out) -> Result<(), CliError> {
         clock_bound_ms: args.clock_bound_ms,
         members: List::new(members).map_err(|long| refused("MEMBER", long.to_string()))?,
     };
+    let genesis = VersionedGenesis { rules: args.rules, body };
     genesis.check().map_err(|bad| refused("the genesis", bad.to_string()))?;
-    if let few @ (2 | 3) = validators(&genesis) {
+    if let few @ (2 | 3) = validators(&genesis.body) {
         out.remark(&format!(
             "warning: {few} validators commit only while all of them are up, and losing one permanently loses the \
              mesh. Use four: one can be any small Linux machine without Docker"
@@ -105,19 +118,19 @@ fn create(args: &CreateArgs, out: Out) -> Result<(), CliError> {
     }
     match &args.out {
         Some(file) => {
-            genesis::write_new(file, &genesis)?;
-            let founded = GenesisSummary { mesh: genesis.mesh(), file: Some(file), genesis: &genesis };
+            genesis::create(file, &genesis)?;
+            let founded = GenesisSummary::of(&genesis, file);
             out.show(&founded, summary_text)
         }
-        None if out.json => out.json(&genesis),
-        None => out.text(&genesis::to_toml(&genesis)),
+        None if out.json => out.json(&genesis::Document::from(&genesis)),
+        None => out.text(&genesis::to_text(&genesis)),
     }
 }
 
 /// `godwit genesis show`.
 fn show(file: &Path, out: Out) -> Result<(), CliError> {
-    let genesis = genesis::read(file)?;
-    out.show(&GenesisSummary { mesh: genesis.mesh(), file: Some(file), genesis: &genesis }, summary_text)
+    let genesis = genesis::load(file)?;
+    out.show(&GenesisSummary::of(&genesis, file), summary_text)
 }
 
 fn validators(genesis: &Genesis) -> usize {
@@ -131,6 +144,7 @@ fn summary_text(founded: &GenesisSummary<'_>) -> String {
         ("mesh", founded.mesh.to_string()),
         ("name", genesis.name.to_string()),
         ("founded", format!("{} UTC", moment(genesis.founded))),
+        ("rules", format!("{} at the first block", founded.rules)),
         ("containers", format!("{}/{}", genesis.network, genesis.prefix)),
         ("members", format!("{}, {validators} of them validators", genesis.members.len())),
         ("may fail", format!("{} of {validators} validators, in any way", tolerated(validators))),

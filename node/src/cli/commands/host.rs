@@ -90,7 +90,7 @@ pub async fn teardown(config: Option<&Path>, settings: &SettingArgs, out: Out) -
 
 /// How many containers it stopped.
 async fn clear_site(config: &Config) -> Result<usize, CliError> {
-    let engine = crate::daemon::engine_config(config, &genesis::read(&config.genesis)?, Tunnel::new().0);
+    let engine = crate::daemon::engine_config(config, &genesis::load(&config.genesis)?, Tunnel::new().0);
     let range = engine.range;
     let stopped = teardown::stop_containers(&LazyRuntime::new(config.engine.clone(), engine)).await;
     teardown::clear_kernel(&config.engine, range).await.map_err(failed("remove the site's network settings"))?;

@@ -13,6 +13,7 @@ pub mod host;
 pub mod init;
 pub mod log;
 pub mod member;
+pub(super) mod mesh;
 pub mod migrate;
 pub mod proof;
 pub mod rebuild;

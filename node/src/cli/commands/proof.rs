@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use godwit_ledger::genesis::Genesis;
-use godwit_ledger::light::bundle::{Bundle, MAX_BUNDLE, Proved};
+use godwit_ledger::light::bundle::{BadBundle, Bundle, MAX_BUNDLE, Proved, VERSION};
 use godwit_protocol::{MeshId, Message, RecordId, SiteId};
 use serde::Serialize;
 
@@ -57,7 +57,7 @@ pub async fn prove(
         });
     }
     let bytes = match &args.dir {
-        Some(dir) => from_copy(dir, &args.record, &trusted_genesis(args.genesis.as_deref(), config)?)?,
+        Some(dir) => from_copy(dir, &args.record, &trusted_genesis(args.genesis.as_deref(), config)?.body)?,
         None => api()?.bytes(&["v1", "records", &args.record, "proof"], &[]).await?,
     };
     // Verify the proof before an auditor has to.
@@ -137,10 +137,13 @@ pub fn verify(args: &VerifyArgs, out: Out) -> Result<(), CliError> {
     let bytes = read(&args.file)?;
     let bad =
         |reason: String| CliError::Verdict(format!("verify: {} is not a valid proof: {reason}", args.file.display()));
-    let bundle = Bundle::from_bytes(&bytes).map_err(|error| bad(chain(&error)))?;
+    let bundle = Bundle::from_bytes(&bytes).map_err(|error| match error {
+        BadBundle::Version(version) if version > VERSION => bad(format!("{error}: upgrade godwit")),
+        _ => bad(chain(&error)),
+    })?;
     let proved = bundle.check().map_err(|error| bad(chain(&error)))?;
     let wanted = match &args.genesis {
-        Some(file) => Some(genesis::read(file)?.mesh()),
+        Some(file) => Some(genesis::load(file)?.mesh()),
         None => args.mesh,
     };
     if let Some(wanted) = wanted.filter(|wanted| *wanted != proved.mesh) {

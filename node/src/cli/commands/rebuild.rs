@@ -49,7 +49,7 @@ struct RebuildSummary {
 /// `godwit rebuild`.
 pub async fn rebuild(args: &RebuildArgs, config: Option<&Path>, out: Out) -> Result<(), CliError> {
     let config = Config::load(config, std::env::vars(), &[])?;
-    let founded = genesis::read(&config.genesis)?.founded;
+    let founded = genesis::load(&config.genesis)?.body.founded;
     // The clock decides on which blocks this site does not vote.
     let clock = doctor::site::clock().await;
     let wrong = if now() < founded { "it shows a time before the mesh's genesis".to_owned() } else { clock.found };

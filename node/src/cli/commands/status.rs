@@ -31,6 +31,7 @@ pub(in crate::cli) fn status_table(status: &StatusView) -> String {
                 .to_owned(),
         ),
         ("version", format!("{}, up for {}", status.version, span(status.uptime_ms))),
+        ("rules", status.rules.to_string()),
         ("height", format!("{}, {} UTC", status.height, moment(status.block_time))),
         ("blocks", format!("from {} on", status.base)),
         ("tip", status.tip.to_string()),
@@ -93,6 +94,7 @@ pub async fn sites(api: &ApiClient, out: Out) -> Result<(), CliError> {
 pub(in crate::cli) fn sites_table(sites: &[SiteView]) -> String {
     let row = |site: &SiteView| {
         let of = |show: fn(&CapacityView) -> String| site.capacity.as_ref().map_or_else(|| "-".to_owned(), show);
+        let announced = site.announced.as_ref();
         vec![
             site.name.clone(),
             short(&site.site),
@@ -109,6 +111,11 @@ pub(in crate::cli) fn sites_table(sites: &[SiteView]) -> String {
             of(|c| c.gpu.total.to_string()),
             site.containers.to_string(),
             of(|c| span(c.age_ms)),
+            or_dash(announced.map(|a| a.version.clone())),
+            or_dash(announced.map(|a| a.newest_rules.to_string())),
+            or_dash(announced.and_then(|a| a.cgroup).map(|version| format!("v{version}"))),
+            or_dash(announced.and_then(|a| a.page_size_bytes).map(|size| format!("{}k", size >> 10))),
+            or_dash(announced.and_then(|a| a.criu.clone())),
         ]
     };
     let headings = [
@@ -125,6 +132,11 @@ pub(in crate::cli) fn sites_table(sites: &[SiteView]) -> String {
         ">GPU",
         ">CONTAINERS",
         ">HEARD",
+        "VERSION",
+        ">RULES",
+        "CGROUP",
+        "PAGES",
+        "CRIU",
     ];
     table(&headings, &sites.iter().map(row).collect::<Vec<_>>())
 }
@@ -135,7 +147,9 @@ fn milli(cpu: u64) -> String {
 
 fn state(site: &SiteView) -> String {
     let state = match &site.capacity {
-        // Gossip does not tell the two apart.
+        _ if site.announced.as_ref().is_some_and(|announced| announced.engine_absent) => "no-engine",
+        _ if site.announced.as_ref().is_some_and(|announced| announced.draining) => "draining",
+        // The first release does not announce which.
         Some(capacity) if !capacity.accepting => "draining/no-engine",
         _ if site.local => "here",
         _ if !site.connected => "away",

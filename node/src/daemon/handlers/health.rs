@@ -72,6 +72,7 @@ impl Host {
         };
         let absent = names(|state| *state == State::Absent);
         problems.extend(common("the engine no longer has", &absent, "to deploy them again, first run: godwit rm"));
+        problems.extend(self.too_old());
         let (present, total) = self.present();
         if !is_quorum(present, total) {
             problems.push(Problem {

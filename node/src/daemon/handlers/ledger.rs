@@ -51,7 +51,8 @@ impl Host {
                     author_name: self.history.site(&record.author),
                     kind: message.name().to_owned(),
                     summary: history::describe::summary(message, &self.history),
-                    message: message.clone(),
+                    message: message.untagged().clone(),
+                    attributes: message.attributes().clone(),
                 })
             })
             .collect();

@@ -48,7 +48,7 @@ impl Host {
         self.sign_as_validator(consent)
     }
 
-    fn sign_as_validator<T: Signable<Author = SiteId>>(&self, word: T) -> Result<Signed<T>, ApiProblem> {
+    pub(super) fn sign_as_validator<T: Signable<Author = SiteId>>(&self, word: T) -> Result<Signed<T>, ApiProblem> {
         let state = self.ledger.state();
         if !state.validators().contains(&self.me) {
             return Err(ApiProblem::new(Kind::Conflict, "this site is not a validator, so it cannot approve"));

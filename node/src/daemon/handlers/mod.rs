@@ -5,6 +5,7 @@ mod health;
 mod ledger;
 mod logs;
 mod members;
+mod mesh;
 mod offers;
 mod status;
 
@@ -46,6 +47,11 @@ impl Host {
             ApiRequest::Approve(proposal, reply) => reply.send(self.approve(*proposal)),
             ApiRequest::ApproveReclaim(consent, reply) => reply.send(self.approve_reclaim(consent)),
             ApiRequest::Submit(message, reply) => self.submit(*message, reply)?,
+            ApiRequest::Mesh(reply) => reply.send(Ok(self.mesh())),
+            ApiRequest::ApproveAmendment { proposal, force, reply } => {
+                reply.send(self.approve_amendment(*proposal, force))
+            }
+            ApiRequest::Amend { amendment, force, reply } => self.amend(*amendment, force, reply)?,
             ApiRequest::Containers(reply) => self.containers(reply),
             ApiRequest::LoadImage(load, reply) => self.load_image(*load, reply),
             ApiRequest::Deploy(deploy, reply) => self.deploy(*deploy, reply),

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use godwit_protocol::attributes::Attributes;
 use godwit_protocol::capacity::{Capacity, Share};
+use godwit_protocol::version::{RestoreHost, SiteStatus, Software, Streams};
 use godwit_protocol::{Bytes, MilliCpu, SiteId};
 
-use crate::api::view::{CapacityView, ShareView, SiteView, StatusView};
+use crate::api::view::{AnnouncedView, CapacityView, ShareView, SiteView, StatusView};
 use crate::clock::now;
 use crate::daemon::Host;
 
@@ -23,6 +25,7 @@ impl Host {
             uptime_ms: now().since(self.started),
             mesh: state.mesh(),
             mesh_name: state.founding().name.to_string(),
+            rules: state.rules(),
             height: state.height().0,
             tip: state.tip(),
             state_root: state.root(),
@@ -65,6 +68,7 @@ impl Host {
                     containers: owned(&member.site),
                     route: self.routes.to(&member.site).filter(|_| !local),
                     height: if local { Some(state.height().0) } else { capacity.map(|has| has.height.0) },
+                    announced: self.site.announced(now, &member.site).as_ref().and_then(announced),
                     capacity: capacity.map(|has| CapacityView {
                         age_ms: now.since(has.at),
                         stale: false,
@@ -83,4 +87,21 @@ impl Host {
 
 fn share<T: Copy>(share: &Share<T>, number: impl Fn(T) -> u64) -> ShareView {
     ShareView { total: number(share.total), used: number(share.used), reserved: number(share.reserved) }
+}
+
+fn announced(attributes: &Attributes) -> Option<AnnouncedView> {
+    let software: Software = attributes.get()?;
+    let (host, status) = (attributes.get::<RestoreHost>(), attributes.get::<SiteStatus>());
+    let streams = attributes.get::<Streams>().unwrap_or_default();
+    let criu = |version: u32| format!("{}.{}.{}", version / 10_000, version / 100 % 100, version % 100);
+    Some(AnnouncedView {
+        version: software.version.to_string(),
+        newest_rules: software.newest_rules,
+        streams: streams.0.iter().map(|stream| (stream.name.to_string(), vec![stream.oldest, stream.newest])).collect(),
+        cgroup: host.map(|host| host.cgroup),
+        page_size_bytes: host.map(|host| host.page_size),
+        criu: host.map(|host| host.criu).filter(|version| *version > 0).map(criu),
+        draining: status.is_some_and(|status| status.draining),
+        engine_absent: status.is_some_and(|status| status.engine_absent),
+    })
 }

@@ -2,6 +2,8 @@
 
 use godwit_protocol::effect::Step;
 use godwit_protocol::handoff::Action;
+use godwit_protocol::parameters::Setting;
+use godwit_protocol::record::amendment::MeshChange;
 use godwit_protocol::record::bid::Reason;
 use godwit_protocol::record::membership::Change;
 use godwit_protocol::record::offer::OfferReason;
@@ -45,6 +47,8 @@ pub fn summary(message: &Message, names: &History) -> String {
                 format!("{} is {} from now on", names.site(&rotation.body.old), rotation.author.short())
             }
         },
+        Message::Amend(amendment) => mesh_change(&amendment.proposal.change),
+        Message::Tagged(_) => summary(message.untagged(), names),
         Message::Evidence(evidence) => {
             format!("{} equivocated at height {}", names.site(&evidence.culprit()), evidence.height())
         }
@@ -115,5 +119,18 @@ pub(super) fn step_name(step: Step) -> &'static str {
         Step::Thawed => "thawed",
         Step::Discarded => "discarded",
         Step::Released => "released",
+    }
+}
+
+/// An upgrade or a change of parameters in one line.
+#[must_use]
+pub fn mesh_change(change: &MeshChange) -> String {
+    let setting = |Setting { key, value }: &Setting| match value {
+        Some(value) => format!("set {key}={value}"),
+        None => format!("unset {key}"),
+    };
+    match change {
+        MeshChange::Upgrade { rules } => format!("upgrade the mesh to rules {rules}"),
+        MeshChange::Parameters(settings) => settings.iter().map(setting).collect::<Vec<_>>().join(", "),
     }
 }

@@ -168,7 +168,12 @@ impl History {
                 let moved = self.offers.values_mut().filter(|entry| entry.source == rotation.body.old);
                 moved.for_each(|entry| entry.source = rotation.author);
             }
-            Event::Retired { .. } | Event::MembershipChanged { .. } | Event::Punished { .. } => {}
+            Event::Retired { .. }
+            | Event::MembershipChanged { .. }
+            | Event::Punished { .. }
+            | Event::Amended { .. }
+            | Event::ContainerTagged { .. }
+            | Event::OfferTagged { .. } => {}
         }
     }
 

@@ -152,8 +152,8 @@ fn reverse_path_filter(settings: &Path) -> Check {
 /// A checkpoint names its container's cgroup mounts, and sites do not tell each other which they have.
 fn cgroup_version(cgroups: &Path) -> Check {
     let is_unified = cgroups.join("cgroup.controllers").exists();
-    let remedy = "a stateful container from here can be restored only on cgroup v1 with the same controllers; a move to another \
-        site fails after the freeze, and the container resumes here. Boot all sites with systemd.unified_cgroup_hierarchy=1";
+    let remedy = "stateful containers move only between this site and others with cgroup v1 and the same controllers. Boot all \
+        sites with systemd.unified_cgroup_hierarchy=1";
     Check::advice("cgroup version", is_unified, if is_unified { "2" } else { "1" }, remedy)
 }
 

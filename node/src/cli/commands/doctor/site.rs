@@ -45,11 +45,11 @@ pub async fn checks(config: &Config) -> Vec<CheckResult> {
 }
 
 fn check_genesis(config: &Config, site: Option<SiteId>) -> CheckResult {
-    match genesis::read(&config.genesis) {
+    match genesis::load(&config.genesis) {
         Err(bad) => CheckResult::new("genesis", false, chain(&bad), bad.remedy()),
         Ok(genesis) => {
-            let mesh = format!("mesh {} ({})", genesis.mesh().short(), genesis.name);
-            let founder = site.is_some_and(|site| genesis.members.iter().any(|member| member.site == site));
+            let mesh = format!("mesh {} ({})", genesis.mesh().short(), genesis.body.name);
+            let founder = site.is_some_and(|site| genesis.body.members.iter().any(|member| member.site == site));
             let mut check = CheckResult::new("genesis", true, mesh.clone(), "");
             if !founder {
                 check.verdict = Verdict::Warn;

@@ -98,7 +98,7 @@ impl RowExporter {
         let header = &committed.block.header;
         let mut rows = Vec::with_capacity(committed.block.records.len());
         for (index, record) in (0..).zip(committed.block.records.iter()) {
-            let message = record.body.message.clone();
+            let message = record.body.message.untagged().clone();
             let id = record_id(&header.mesh, record)?;
             let offer = match &message {
                 Message::Offer(offer) => {

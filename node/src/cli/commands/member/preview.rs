@@ -160,6 +160,7 @@ mod tests {
             route: None,
             height,
             capacity: None,
+            announced: None,
         }
     }
 

@@ -35,8 +35,9 @@ pub fn found(folder: &Path, validators: usize) -> Result<Founded> {
         serde_json::to_string(&member).context("write a member's line")
     };
     let guests = writers.iter().map(line).collect::<Result<Vec<_>>>()?;
-    genesis::found_with(&nodes, &guests, &["--network", RANGE], &Settings::for_bench())?;
-    let genesis = godwit::storage::genesis::read(Path::new(&nodes[0].genesis())).context("read the genesis")?;
+    // The benchmark writes and forges records of rules 1, which cost the same under later rules.
+    genesis::found_with(&nodes, &guests, &["--network", RANGE, "--rules", "1"], &Settings::for_bench())?;
+    let genesis = godwit::storage::genesis::load(Path::new(&nodes[0].genesis())).context("read the genesis")?.body;
     Ok(Founded { nodes, genesis, writers })
 }
 

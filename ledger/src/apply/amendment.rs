@@ -1,0 +1,60 @@
+//! `Amendment`: an upgrade of the rules, or a change of the mesh parameters.
+
+use std::sync::Arc;
+
+use godwit_protocol::record::amendment::{Amendment, MeshChange};
+use godwit_protocol::version::{TAGGED_RULES, supports};
+use godwit_protocol::{Event, SiteId};
+
+use super::{Turn, Work};
+use crate::refusal::Refusal;
+use crate::state::State;
+
+impl State {
+    /// Checks that a change could be made now, if the validators approved it.
+    ///
+    /// # Errors
+    /// The precondition that it misses.
+    pub fn check_mesh_change(&self, change: &MeshChange) -> Result<(), Refusal> {
+        let rules = self.rules();
+        match change {
+            MeshChange::Upgrade { rules: to } if *to <= rules => Err(Refusal::NoUpgrade { rules }),
+            MeshChange::Upgrade { rules: to } if !supports(*to) => Err(Refusal::UnknownRules(*to)),
+            MeshChange::Upgrade { .. } => Ok(()),
+            MeshChange::Parameters(_) if rules < TAGGED_RULES => {
+                Err(Refusal::NeedsRules { needed: TAGGED_RULES, rules })
+            }
+            MeshChange::Parameters(settings) => {
+                let changed = self.parameters().changed(settings).map_err(Refusal::Parameter)?;
+                if changed == *self.parameters() { Err(Refusal::NoChange) } else { Ok(()) }
+            }
+        }
+    }
+}
+
+impl Work {
+    pub(super) fn check_amendment(&self, author: &SiteId, amendment: &Amendment) -> Result<(), Refusal> {
+        let proposal = &amendment.proposal;
+        self.check_turn(author, proposal.epoch)?;
+        // Approvals come first, so that only the validators can make a site report that it is too old.
+        self.check_approvals(&amendment.approvals, |approval| approval.body == *proposal)?;
+        self.state.check_mesh_change(&proposal.change)
+    }
+
+    pub(super) fn amendment(&mut self, amendment: &Amendment) {
+        self.turn = Some(Turn::Amendment(amendment.proposal.change.clone()));
+    }
+
+    /// Puts a change into force, at the end of its block.
+    pub(super) fn amend(&mut self, change: MeshChange) {
+        let extensions = &mut self.state.extensions;
+        match &change {
+            MeshChange::Upgrade { rules } => extensions.rules = *rules,
+            MeshChange::Parameters(settings) => {
+                extensions.parameters = Arc::new(extensions.parameters.changed(settings).expect("it was checked"));
+            }
+        }
+        self.state.membership_epoch = self.state.membership_epoch.saturating_add(1);
+        self.events.push(Event::Amended { change });
+    }
+}

@@ -1,0 +1,101 @@
+//! The state that rules 2 adds: the rules version, the mesh parameters, and the attributes of containers and offers.
+//!
+//! Invariant: under rules 1 all of it is empty, and the state root is the first release's.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use godwit_protocol::attributes::Attributes;
+use godwit_protocol::parameters::Parameters;
+use godwit_protocol::version::TAGGED_RULES;
+use godwit_protocol::{ContainerId, Hash, OfferId, SiteId, encode, site};
+use serde::{Deserialize, Serialize};
+
+use super::{State, Table};
+
+#[derive(Clone, Debug)]
+pub(crate) struct Extensions {
+    pub rules: u16,
+    pub parameters: Arc<Parameters>,
+    pub containers: Table<ContainerId, Attributes>,
+    pub offers: Table<OfferId, OfferAttributes>,
+}
+
+/// The attributes of an open offer and of its bids.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OfferAttributes {
+    /// The offer's.
+    pub offer: Attributes,
+    /// Those of the bids that have any, in ledger order.
+    pub bids: Vec<(SiteId, Attributes)>,
+}
+
+impl Extensions {
+    pub fn new(rules: u16) -> Self {
+        Self { rules, parameters: Arc::default(), containers: Table::new(), offers: Table::new() }
+    }
+
+    /// Whether the state root and snapshots include these tables.
+    pub const fn is_in_force(&self) -> bool {
+        self.rules >= TAGGED_RULES
+    }
+
+    /// The state root, given the root of the first release's tables.
+    pub fn seal(&mut self, first: Hash) -> Hash {
+        if !self.is_in_force() {
+            return first;
+        }
+        self.containers.seal();
+        self.offers.seal();
+        let facts = encode(&(self.rules, &*self.parameters)).expect("parameters are bounded below the codec's limit");
+        Hash::of_parts("godwit/state-2", &[&first.0, &facts, &self.containers.root().0, &self.offers.root().0])
+    }
+}
+
+impl State {
+    /// The rules version of the next block.
+    #[must_use]
+    pub const fn rules(&self) -> u16 {
+        self.extensions.rules
+    }
+
+    /// The mesh parameters.
+    #[must_use]
+    pub fn parameters(&self) -> &Parameters {
+        &self.extensions.parameters
+    }
+
+    /// The attributes that a live container was registered with.
+    #[must_use]
+    pub fn container_attributes(&self, id: &ContainerId) -> &Attributes {
+        self.extensions.containers.get(id).unwrap_or(Attributes::NONE)
+    }
+
+    /// The attributes of an open offer and of its bids, if there are any.
+    #[must_use]
+    pub fn offer_attributes(&self, id: &OfferId) -> Option<&OfferAttributes> {
+        self.extensions.offers.get(id)
+    }
+
+    /// The argument of [`site::Site::recover_extensions`].
+    #[must_use]
+    pub fn site_extensions(&self) -> site::Extensions {
+        let Extensions { rules, containers, offers, .. } = &self.extensions;
+        let tagged = offers.iter().filter(|(_, attributes)| !attributes.offer.is_empty());
+        site::Extensions {
+            rules: *rules,
+            containers: containers.iter().map(|(id, attributes)| (*id, attributes.clone())).collect(),
+            offers: tagged.map(|(id, attributes)| (*id, attributes.offer.clone())).collect(),
+        }
+    }
+
+    /// The sites that must follow an upgrade: validators, owners of containers, and the sources and bidders of open offers.
+    #[must_use]
+    pub fn needed_for_upgrade(&self) -> BTreeSet<SiteId> {
+        let owners = self.containers().map(|(_, container)| container.owner);
+        let parties =
+            self.offers().flat_map(|(_, auction)| auction.bids.iter().map(|(site, _)| *site).chain([auction.source]));
+        let others = owners.chain(parties).filter(|site| self.member(site).is_some());
+        self.validators().iter().copied().chain(others).collect()
+    }
+}

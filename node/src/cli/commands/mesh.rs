@@ -1,0 +1,214 @@
+//! `godwit upgrade` and `godwit mesh`: amendments to the mesh's rules version and parameters.
+//!
+//! At each validator one command adds that site's approval. It appends the record if the approvals are enough, and otherwise
+//! prints the proposal for the next validator.
+
+use clap::{Args, Subcommand};
+use godwit_protocol::Signed;
+use godwit_protocol::attributes::Attributes;
+use godwit_protocol::bounded::{List, Text};
+use godwit_protocol::parameters::{Parameters, Setting};
+use godwit_protocol::record::amendment::{Amendment, MeshChange, MeshProposal};
+use godwit_protocol::version::TAGGED_RULES;
+
+use crate::api::view::{Appended, MeshView, OutdatedView, ParameterView};
+use crate::cli::approvals::{PendingApproval, bad};
+use crate::cli::client::ApiClient;
+use crate::cli::error::{ApiError, CliError};
+use crate::cli::output::Out;
+use crate::cli::output::table::{fields, table};
+use crate::daemon::mesh_change;
+
+/// Arguments of `godwit upgrade`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  godwit upgrade --check
+  godwit upgrade | ssh faro godwit upgrade - | ssh lagos godwit upgrade -
+
+Install the new release on every site first. Each validator adds its approval and prints the proposal for the next; the one
+that completes more than two thirds appends it. A mesh cannot go back to older rules.")]
+pub struct UpgradeArgs {
+    /// Proposals that other validators printed, or - for standard input
+    #[arg(value_name = "FILE")]
+    pub files: Vec<String>,
+    /// Only name the members that are too old; exit code 1 if any of them blocks the upgrade
+    #[arg(long, conflicts_with_all = ["files", "force"])]
+    pub check: bool,
+    /// Upgrade although validators, owners or bidders are too old; they stop following until they are upgraded
+    #[arg(long)]
+    pub force: bool,
+}
+
+/// Subcommands of `godwit mesh`.
+#[derive(Debug, Subcommand)]
+pub enum MeshCommand {
+    /// Show the rules version and the parameters
+    #[command(after_help = "Examples:\n  godwit mesh show")]
+    Show,
+    /// Propose new values for parameters, and approve them as this site
+    #[command(after_help = "\
+Examples:
+  godwit mesh set max_open_offers=8 | ssh faro godwit mesh approve - | ssh lagos godwit mesh approve -")]
+    Set {
+        /// The parameters and their values
+        #[arg(required = true, value_name = "KEY=VALUE", value_parser = assignment)]
+        settings: Vec<Setting>,
+        /// Accept a parameter that this release does not know
+        #[arg(long)]
+        force: bool,
+    },
+    /// Propose to restore the defaults of parameters, and approve that as this site
+    #[command(after_help = "Examples:\n  godwit mesh unset max_open_offers > proposal.json")]
+    Unset {
+        /// The parameters
+        #[arg(required = true, value_name = "KEY", value_parser = removal)]
+        keys: Vec<Setting>,
+    },
+    /// Approve a proposal as this site, and append it once it has enough approvals
+    #[command(after_help = "Examples:\n  godwit mesh approve proposal.json > approved.json")]
+    Approve {
+        /// Proposals that other validators printed, or - for standard input
+        #[arg(required = true, value_name = "FILE")]
+        files: Vec<String>,
+        /// Accept a parameter that this release does not know
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+fn assignment(text: &str) -> Result<Setting, String> {
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
+    let value = Text::new(value.trim()).map_err(|long| format!("the value has too many bytes: {long}"))?;
+    let setting = Setting { value: Some(value), ..removal(key)? };
+    Parameters::default().changed(std::slice::from_ref(&setting)).map_err(|bad| bad.to_string())?;
+    Ok(setting)
+}
+
+fn removal(key: &str) -> Result<Setting, String> {
+    Ok(Setting {
+        key: Text::new(key.trim()).map_err(|long| format!("the key has too many bytes: {long}"))?,
+        value: None,
+    })
+}
+
+/// `godwit upgrade`.
+pub async fn upgrade(api: &ApiClient, args: &UpgradeArgs, out: Out) -> Result<(), CliError> {
+    // Reads first: in a pipeline the validator before this one may complete the upgrade.
+    let received = (!args.files.is_empty()).then(|| PendingApproval::read(&args.files));
+    let mesh = view(api).await?;
+    if mesh.rules >= mesh.newest_rules {
+        return out.show(&mesh, |mesh| format!("the mesh follows rules {}, the newest of this godwit\n", mesh.rules));
+    }
+    let (blocking, idle): (Vec<_>, Vec<_>) = mesh.outdated.iter().cloned().partition(|site| site.needed);
+    for site in idle.iter().chain(blocking.iter().filter(|_| args.force)) {
+        out.remark(&format!(
+            "warning: {} {}; it cannot follow rules {} without this release",
+            site.name, site.reason, mesh.newest_rules
+        ));
+    }
+    if args.check && out.json {
+        out.json(&mesh)?;
+    }
+    if !blocking.is_empty() && !args.force {
+        return Err(ApiError::Refused(OutdatedView::problem(&blocking, mesh.newest_rules)).into());
+    }
+    if args.check {
+        out.remark(&format!("the mesh is ready to go from rules {} to {}", mesh.rules, mesh.newest_rules));
+        return Ok(());
+    }
+    let pending =
+        received.transpose()?.unwrap_or_else(|| propose(&mesh, MeshChange::Upgrade { rules: mesh.newest_rules }));
+    if !matches!(pending.proposal.change, MeshChange::Upgrade { .. }) {
+        return Err(bad("FILE", "it proposes parameters, which `godwit mesh approve` takes".to_owned()));
+    }
+    advance(api, &mesh, pending, args.force, out).await
+}
+
+/// Runs a subcommand of `godwit mesh`.
+pub async fn run(api: &ApiClient, command: MeshCommand, out: Out) -> Result<(), CliError> {
+    let (settings, force) = match command {
+        MeshCommand::Show => return out.show(&view(api).await?, mesh_text),
+        MeshCommand::Approve { files, force } => {
+            let pending = PendingApproval::read(&files)?;
+            return advance(api, &view(api).await?, pending, force, out).await;
+        }
+        MeshCommand::Set { settings, force } => (settings, force),
+        MeshCommand::Unset { keys } => (keys, false),
+    };
+    let mesh = view(api).await?;
+    if mesh.rules < TAGGED_RULES {
+        return Err(CliError::Input {
+            what: "mesh parameters".to_owned(),
+            reason: format!("they need rules {TAGGED_RULES}, and the mesh follows rules {}", mesh.rules),
+            remedy: "run `godwit upgrade` first".to_owned(),
+        });
+    }
+    let settings = List::new(settings).map_err(|long| bad("KEY", long.to_string()))?;
+    advance(api, &mesh, propose(&mesh, MeshChange::Parameters(settings)), force, out).await
+}
+
+async fn view(api: &ApiClient) -> Result<MeshView, CliError> {
+    Ok(api.get(&["v1", "mesh"], &[]).await?)
+}
+
+fn propose(mesh: &MeshView, change: MeshChange) -> PendingApproval<MeshProposal> {
+    let what = mesh_change(&change);
+    let proposal = MeshProposal { epoch: mesh.epoch, change, attributes: Attributes::default() };
+    PendingApproval { what, mesh: mesh.mesh, proposal, approvals: Vec::new() }
+}
+
+/// Adds this site's approval. Appends the record if that completes the approvals, and prints the proposal otherwise.
+async fn advance(
+    api: &ApiClient,
+    mesh: &MeshView,
+    mut pending: PendingApproval<MeshProposal>,
+    force: bool,
+    out: Out,
+) -> Result<(), CliError> {
+    if pending.mesh != mesh.mesh {
+        return Err(bad(
+            "FILE",
+            format!("it is for mesh {}, and this site is in {}", pending.mesh.short(), mesh.mesh.short()),
+        ));
+    }
+    pending.what = mesh_change(&pending.proposal.change);
+    let (what, needed, force) = (pending.what.clone(), mesh.approvals_needed, [("force", force.to_string())]);
+    if mesh.validator {
+        let approval: Signed<MeshProposal> =
+            api.post_with(&["v1", "mesh", "approvals"], &force, &pending.proposal).await?;
+        pending.approvals.retain(|known| known.author != approval.author);
+        pending.approvals.push(approval);
+    }
+    let has = pending.approvals.len();
+    if has < needed as usize || !mesh.validator {
+        let next = match pending.proposal.change {
+            MeshChange::Upgrade { .. } => "godwit upgrade FILE",
+            MeshChange::Parameters(_) => "godwit mesh approve FILE",
+        };
+        out.remark(&format!(
+            "proposed: {what}\nit has {has} of {needed} approvals: pass it to `{next}` at another validator"
+        ));
+        return out.json_line(&pending);
+    }
+    let (proposal, approvals) = pending.enough(needed)?;
+    let appended: Appended = api.post_with(&["v1", "mesh"], &force, &Amendment { proposal, approvals }).await?;
+    out.show(&appended, |appended| format!("appended as {}: {what}\n", appended.record))
+}
+
+fn mesh_text(mesh: &MeshView) -> String {
+    let upgrade = format!(" (`godwit upgrade` raises them to {})", mesh.newest_rules);
+    let rules = format!("{}{}", mesh.rules, if mesh.rules < mesh.newest_rules { &upgrade } else { "" });
+    let row = |parameter: &ParameterView| {
+        let help = parameter.help.clone().unwrap_or_else(|| "unknown to this release".to_owned());
+        vec![
+            parameter.key.clone(),
+            parameter.value.clone(),
+            if parameter.set { "set" } else { "default" }.to_owned(),
+            help,
+        ]
+    };
+    let rows: Vec<_> = mesh.parameters.iter().map(row).collect();
+    let head = fields(&[("mesh", mesh.mesh.to_string()), ("rules", rules), ("epoch", mesh.epoch.to_string())]);
+    format!("{head}\n{}", table(&["PARAMETER", ">VALUE", "SOURCE", "MEANING"], &rows))
+}

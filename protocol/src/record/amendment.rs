@@ -1,0 +1,51 @@
+//! `Amendment`: upgrades the mesh's rules or sets its parameters, with the approval of the validators.
+//!
+//! Invariant: an upgrade has the same encoding under all rules, so that a site can tell which version it lacks.
+
+use serde::{Deserialize, Serialize};
+
+use super::membership::MAX_VALIDATORS;
+use crate::attributes::Attributes;
+use crate::bounded::List;
+use crate::id::SiteId;
+use crate::parameters::{MAX_PARAMETERS, Setting};
+use crate::signed::{Signable, Signed};
+
+/// An approved change to the mesh, in force from the height after its commit.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Amendment {
+    /// The change.
+    pub proposal: MeshProposal,
+    /// Signatures of more than two thirds of the validators.
+    pub approvals: List<Signed<MeshProposal>, MAX_VALIDATORS>,
+}
+
+/// The body that a validator signs to approve an amendment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MeshProposal {
+    /// The membership epoch. An amendment raises it, so an approval serves once.
+    pub epoch: u64,
+    /// The change.
+    pub change: MeshChange,
+    /// Fields of later releases.
+    #[serde(default)]
+    pub attributes: Attributes,
+}
+
+/// A change to the mesh's rules or parameters.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum MeshChange {
+    /// Raises the rules version. There is no way back.
+    Upgrade {
+        /// The new version.
+        rules: u16,
+    },
+    /// Sets or unsets parameters.
+    Parameters(List<Setting, MAX_PARAMETERS>),
+}
+
+impl Signable for MeshProposal {
+    const DOMAIN: &'static str = "godwit/amendment";
+    type Author = SiteId;
+}

@@ -1,0 +1,122 @@
+//! Announcements, and the attributes of offers and bids.
+
+use alloc::string::{String, ToString};
+
+use super::*;
+use crate::attributes::Attribute;
+use crate::record::amendment::MeshChange;
+use crate::version::{Capabilities, RestoreHost, SiteStatus, Software, StreamVersions, Streams};
+
+const HOST: RestoreHost = RestoreHost { cgroup: 2, page_size: 4096, criu: 31_700 };
+
+fn capabilities(host: RestoreHost, oldest: u16, newest: u16) -> Capabilities {
+    let pull = StreamVersions { name: Text::clipped("pull"), oldest, newest, handoff: true };
+    let software = Software { version: Text::clipped("0.2.0"), newest_rules: 2 };
+    Capabilities { software, streams: Streams(List::first([pull])), host }
+}
+
+impl Bench {
+    fn capable(mut self, rules: u16) -> Self {
+        self.site = self.site.with_capabilities(capabilities(HOST, 1, 1));
+        self.sees(Event::Amended { change: MeshChange::Upgrade { rules } });
+        self.loaded(1, &[]);
+        self
+    }
+
+    fn hears_announcement(&mut self, n: u8, capabilities: &Capabilities) {
+        let attributes = capabilities.announced(SiteStatus { rules: 1, draining: false, engine_absent: false });
+        let announcement = Announcement { sequence: self.now.0, attributes };
+        self.on(Input::Announcement(Signed::sign(&MESH, &key(n), announcement).unwrap()));
+    }
+}
+
+fn appended(effects: Vec<Effect>) -> Message {
+    let appended = |effect| if let Effect::Append(message) = effect { Some(message) } else { None };
+    effects.into_iter().find_map(appended).expect("a record")
+}
+
+fn refusal(effects: Vec<Effect>) -> Option<String> {
+    match appended(effects) {
+        Message::Decline(Decline { reason: Reason::Failed(text), .. }) => Some(text.to_string()),
+        message => (message.name() != "bid").then(|| message.name().to_string()),
+    }
+}
+
+#[test]
+fn a_target_declines_another_host_or_stream_version_by_announcement_or_by_the_offer() {
+    for (source, expected) in [
+        (capabilities(HOST, 1, 2), None),
+        (capabilities(RestoreHost { cgroup: 1, ..HOST }, 1, 1), Some("cgroup v1")),
+        (capabilities(RestoreHost { page_size: 16_384, ..HOST }, 1, 1), Some("16 KiB")),
+        (capabilities(HOST, 2, 3), Some("`pull` stream")),
+    ] {
+        let (mut announced, mut tagged, mut early) = [1, 2, 2].map(|rules| Bench::of(3).capable(rules)).into();
+        let (offer, body, attributes) = (offer_id(7), foreign(7, 1, &[ME]), source.for_handoff());
+        announced.hears_announcement(1, &source);
+        tagged.sees(Event::OfferTagged { offer, attributes: attributes.clone() });
+        early.sees(Event::Registered { owner: site(1), register: register(7) });
+        let expires = START.after(Millis(30_000));
+        let heard = early.on(Input::HeardTagged { offer, source: site(1), body: body.clone(), attributes, expires });
+        for effects in [announced.opens(7, 1, body.clone()), tagged.opens(7, 1, body), heard] {
+            let refusal = refusal(effects);
+            assert_eq!(refusal.is_some(), expected.is_some(), "{refusal:?}");
+            assert!(refusal.unwrap_or_default().contains(expected.unwrap_or_default()));
+        }
+    }
+}
+
+#[test]
+fn a_stateless_container_moves_between_cgroup_versions() {
+    let mut bench = Bench::of(3).capable(1);
+    bench.hears_announcement(1, &capabilities(RestoreHost { cgroup: 1, ..HOST }, 1, 1));
+    let profile = Profile { kind: Kind::Stateless, mode: Mode::Restart, ..register(7).profile };
+    bench.sees(Event::Registered { owner: site(1), register: Register { profile, ..register(7) } });
+    assert_eq!(refusal(bench.opens(7, 1, foreign(7, 1, &[ME]))), None);
+}
+
+#[test]
+fn an_unknown_attribute_is_declined_only_if_it_is_critical() {
+    for critical in [false, true] {
+        let attributes = Attributes::new(vec![Attribute { tag: 900, critical, value: List::default() }]).unwrap();
+        let on_offer = Event::OfferTagged { offer: offer_id(7), attributes: attributes.clone() };
+        for event in [on_offer, Event::ContainerTagged { container: id(7), attributes }] {
+            let mut bench = Bench::of(3).capable(2);
+            bench.sees(event);
+            let refusal = refusal(bench.opens(7, 1, foreign(7, 1, &[ME])));
+            assert_eq!(refusal.is_some_and(|text| text.contains("attribute 900")), critical);
+        }
+    }
+}
+
+#[test]
+fn offers_and_bids_have_attributes_only_from_rules_2_on() {
+    for rules in [1, 2] {
+        let mut bench = Bench::owning(3, &[1]).capable(rules);
+        let offer = appended(bench.on(Input::Operator(OperatorCommand::Migrate { container: id(1), prefer: None })));
+        let bid = appended(bench.opens(7, 1, foreign(7, 1, &[ME])));
+        for record in [offer, bid] {
+            assert_eq!((record.since_rules(), record.attributes().get()), (rules, (rules == 2).then_some(HOST)));
+        }
+    }
+}
+
+#[test]
+fn a_member_is_ready_for_new_rules_only_while_it_announces_them() {
+    let mut bench = Bench::of(3).capable(1);
+    bench.hears_announcement(1, &capabilities(HOST, 1, 1));
+    let ready = |bench: &Bench| [ME, 1, 2].map(|n| bench.site.is_ready_for(bench.now, &site(n), 2));
+    assert_eq!(ready(&bench), [true, true, false]);
+    assert_eq!(ready(bench.later(16_000)), [true, false, false]);
+}
+
+#[test]
+fn a_source_does_not_name_sites_that_cannot_restore_its_container() {
+    let mut bench = Bench::owning(6, &[1]).capable(1);
+    for n in 1..6 {
+        bench.hears(n, 1);
+        bench.hears_announcement(n, &capabilities(RestoreHost { cgroup: if n == 2 { 1 } else { 2 }, ..HOST }, 1, 1));
+    }
+    let effects = bench.on(Input::Operator(OperatorCommand::Migrate { container: id(1), prefer: None }));
+    let named = &offers(&effects)[0].named;
+    assert!(named.len() == 4 && !named.contains(&site(2)), "{named:?}");
+}

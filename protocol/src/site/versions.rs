@@ -1,0 +1,169 @@
+//! A site's view of versions and attributes: the rules in force, its peers' announcements, and the attributes of offers.
+//!
+//! Invariant: under rules 1 a site appends no record with attributes, because the first release could not decode it.
+//! Sites then compare their hosts by their announcements.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use alloc::{format, vec};
+
+use super::Site;
+use crate::attributes::Attributes;
+use crate::bounded::Text;
+use crate::container::Kind;
+use crate::effect::Effect;
+use crate::event::Event;
+use crate::handoff::Open;
+use crate::id::{ContainerId, OfferId, SiteId};
+use crate::record::Message;
+use crate::record::amendment::MeshChange;
+use crate::record::bid::Reason;
+use crate::signed::Verified;
+use crate::units::Time;
+use crate::version::{Announcement, Capabilities, FIRST_RULES, SiteStatus, Software, TAGGED_RULES, check_handoff};
+
+/// The ledger state that rules 2 adds, as far as a site decides by it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Extensions {
+    /// The rules in force.
+    pub rules: u16,
+    /// The attributes of live containers that have any.
+    pub containers: BTreeMap<ContainerId, Attributes>,
+    /// The attributes of open offers that have any.
+    pub offers: BTreeMap<OfferId, Attributes>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Versions {
+    pub(super) ledger: Extensions,
+    /// None if the host has set none: the site then behaves like the first release.
+    own: Option<Capabilities>,
+    /// The last announcement of each peer, and when it arrived.
+    peers: BTreeMap<SiteId, (Announcement, Time)>,
+    sequence: u64,
+    last: Option<(Time, Attributes)>,
+}
+
+impl Versions {
+    pub(super) const fn new(sequence: u64) -> Self {
+        let ledger = Extensions { rules: FIRST_RULES, containers: BTreeMap::new(), offers: BTreeMap::new() };
+        Self { ledger, own: None, peers: BTreeMap::new(), sequence, last: None }
+    }
+
+    pub(super) fn note(&mut self, event: &Event) {
+        match event {
+            Event::Amended { change: MeshChange::Upgrade { rules } } => self.ledger.rules = *rules,
+            Event::ContainerTagged { container, attributes } => {
+                self.ledger.containers.insert(*container, attributes.clone());
+            }
+            Event::OfferTagged { offer, attributes } => {
+                self.ledger.offers.insert(*offer, attributes.clone());
+            }
+            Event::Retired { container, .. } => {
+                self.ledger.containers.remove(container);
+            }
+            Event::Closed { offer, .. } | Event::Ended { offer, .. } | Event::Returned { offer, .. } => {
+                self.ledger.offers.remove(offer);
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Site {
+    /// Sets what the site announces, and compares with the sources of offers.
+    #[must_use]
+    pub fn with_capabilities(mut self, capabilities: Capabilities) -> Self {
+        self.versions.own = Some(capabilities);
+        self
+    }
+
+    /// Takes the rules and attributes from the state that [`Site::recover`] is about to be given.
+    pub fn recover_extensions(&mut self, extensions: Extensions) {
+        self.versions.ledger = extensions;
+    }
+
+    /// The attributes that a member has announced lately. None for a site that is silent or runs the first release.
+    #[must_use]
+    pub fn announced(&self, now: Time, site: &SiteId) -> Option<Attributes> {
+        if *site == self.config.me {
+            return self.own_announcement();
+        }
+        let (announcement, seen) = self.versions.peers.get(site)?;
+        (now.since(*seen) <= self.config.stale).then(|| announcement.attributes.clone())
+    }
+
+    /// Whether a member is known to support a rules version.
+    #[must_use]
+    pub fn is_ready_for(&self, now: Time, site: &SiteId, rules: u16) -> bool {
+        let software = self.announced(now, site).and_then(|attributes| attributes.get::<Software>());
+        software.map_or(FIRST_RULES, |software| software.newest_rules) >= rules
+    }
+
+    pub(super) fn learn_announcement(&mut self, now: Time, announcement: Verified<Announcement>) {
+        let (site, body) = (announcement.author, announcement.into_signed().body);
+        let newer = self.versions.peers.get(&site).is_none_or(|(known, _)| body.sequence > known.sequence);
+        if newer && self.members.contains_key(&site) {
+            self.versions.peers.insert(site, (body, now));
+        }
+    }
+
+    /// Announces at the gossip interval, and at once after a change.
+    pub(super) fn announce(&mut self, now: Time) -> Vec<Effect> {
+        let Some(attributes) = self.own_announcement() else { return vec![] };
+        let is_current = |(at, last): &(Time, Attributes)| now.since(*at) < self.config.gossip && *last == attributes;
+        if self.versions.last.as_ref().is_some_and(is_current) {
+            return vec![];
+        }
+        self.versions.peers.retain(|site, _| self.members.contains_key(site));
+        self.versions.sequence += 1;
+        self.versions.last = Some((now, attributes.clone()));
+        vec![Effect::Announce(Announcement { sequence: self.versions.sequence, attributes })]
+    }
+
+    fn own_announcement(&self) -> Option<Attributes> {
+        let engine_absent = self.load.as_ref().is_some_and(|load| load.engine_absent);
+        let status = SiteStatus { rules: self.versions.ledger.rules, draining: self.draining, engine_absent };
+        self.versions.own.as_ref().map(|own| own.announced(status))
+    }
+
+    fn handoff_attributes(&self) -> Attributes {
+        self.versions.own.as_ref().map(Capabilities::for_handoff).unwrap_or_default()
+    }
+
+    /// Adds this site's versions and host to an offer or bid, if the rules allow attributes.
+    pub(super) fn tag(&self, message: Message) -> Message {
+        if self.versions.ledger.rules < TAGGED_RULES {
+            return message;
+        }
+        message.with_attributes(self.handoff_attributes())
+    }
+
+    /// Checks that this site understands an offer and fits its source's versions and host.
+    pub(super) fn check_versions(&self, open: &Open) -> Result<(), Reason> {
+        let Extensions { containers, offers, .. } = &self.versions.ledger;
+        let offered = offers.get(&open.id);
+        let tagged = offered.into_iter().chain(containers.get(&open.body.container));
+        if let Some(tag) = tagged.filter_map(Attributes::unknown_critical).next() {
+            let text = format!("it does not know the critical attribute {tag}: upgrade godwit");
+            return Err(Reason::Failed(Text::clipped(&text)));
+        }
+        // An old announcement still counts here: a host changes only with a restart, which announces again.
+        let announced = self.versions.peers.get(&open.source).map(|(announcement, _)| &announcement.attributes);
+        let Some(source) = offered.or(announced) else { return Ok(()) };
+        check_handoff(source, &self.handoff_attributes(), self.is_stateful(&open.body.container))
+    }
+
+    /// Whether a peer's announcement rules it out as the target of a local container.
+    pub(super) fn is_incompatible(&self, now: Time, site: &SiteId, container: &ContainerId) -> bool {
+        let stateful = self.is_stateful(container);
+        !self.is_ready_for(now, site, self.versions.ledger.rules)
+            || self
+                .announced(now, site)
+                .is_some_and(|to| check_handoff(&self.handoff_attributes(), &to, stateful).is_err())
+    }
+
+    fn is_stateful(&self, container: &ContainerId) -> bool {
+        self.profile(container).is_some_and(|profile| profile.kind == Kind::Stateful)
+    }
+}

@@ -1,0 +1,175 @@
+//! Versions, and what a restore needs of a host: the attributes that sites announce and put into offers and bids.
+//!
+//! The *rules version* says which records a mesh accepts and how its state is hashed. A release supports every version from
+//! [`FIRST_RULES`] to its [`NEWEST_RULES`]. The *stream versions* belong to the protocols between two sites.
+
+use alloc::format;
+
+use serde::{Deserialize, Serialize};
+
+use crate::attributes::{Attributes, Tag};
+use crate::bounded::{List, Text};
+use crate::id::SiteId;
+use crate::record::bid::Reason;
+use crate::signed::Signable;
+
+/// The rules of the first release.
+pub const FIRST_RULES: u16 = 1;
+
+/// The rules that add tagged attributes and mesh parameters.
+pub const TAGGED_RULES: u16 = 2;
+
+/// The newest rules that this release supports. A new mesh begins with them.
+pub const NEWEST_RULES: u16 = 2;
+
+/// Whether this release supports a rules version.
+#[must_use]
+pub const fn supports(rules: u16) -> bool {
+    FIRST_RULES <= rules && rules <= NEWEST_RULES
+}
+
+/// A site's versions and status, gossiped on a topic that the first release does not subscribe to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Announcement {
+    /// Rises with each announcement of the site, so that an older one cannot replace a newer one.
+    pub sequence: u64,
+    /// [`Software`], [`Streams`], [`RestoreHost`] and [`SiteStatus`], as far as they apply to the site.
+    pub attributes: Attributes,
+}
+
+impl Signable for Announcement {
+    const DOMAIN: &'static str = "godwit/announcement";
+    type Author = SiteId;
+}
+
+/// The release that a site runs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Software {
+    /// As `godwit --version` prints it.
+    pub version: Text<32>,
+    /// The newest rules that it supports.
+    pub newest_rules: u16,
+}
+
+impl Tag for Software {
+    const TAG: u16 = 1;
+    const CRITICAL: bool = false;
+}
+
+/// The stream protocols that a site speaks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Streams(pub List<StreamVersions, 16>);
+
+impl Tag for Streams {
+    const TAG: u16 = 2;
+    const CRITICAL: bool = true;
+}
+
+/// The versions of one stream protocol that a site speaks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StreamVersions {
+    /// The protocol's name on the wire, without mesh and version.
+    pub name: Text<16>,
+    /// The oldest version.
+    pub oldest: u16,
+    /// The newest version.
+    pub newest: u16,
+    /// Whether a handoff from this site needs the protocol.
+    pub handoff: bool,
+}
+
+impl Streams {
+    /// The newest version of a protocol that both sites speak.
+    #[must_use]
+    pub fn common(&self, other: &Self, name: &str) -> Option<u16> {
+        let [ours, theirs] = [self, other].map(|streams| streams.0.iter().find(|stream| stream.name.as_str() == name));
+        let (ours, theirs) = (ours?, theirs?);
+        Some(ours.newest.min(theirs.newest)).filter(|newest| *newest >= ours.oldest.max(theirs.oldest))
+    }
+
+    fn for_handoff(&self) -> Self {
+        Self(List::first(self.0.iter().filter(|stream| stream.handoff).cloned()))
+    }
+}
+
+/// The properties of a host that a checkpoint depends on, beside those in [`Platform`](crate::capacity::Platform).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreHost {
+    /// The cgroup version, 1 or 2. CRIU restores a container only under the version that it was dumped under.
+    pub cgroup: u8,
+    /// The kernel's page size in bytes.
+    pub page_size: u32,
+    /// CRIU's version as major * 10,000 + minor * 100 + patch; 0 without a usable CRIU.
+    pub criu: u32,
+}
+
+impl Tag for RestoreHost {
+    const TAG: u16 = 3;
+    const CRITICAL: bool = true;
+}
+
+/// The changing part of an announcement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SiteStatus {
+    /// The rules in force after the site's last block.
+    pub rules: u16,
+    /// An operator is draining the site.
+    pub draining: bool,
+    /// The site's container engine is missing or does not answer.
+    pub engine_absent: bool,
+}
+
+impl Tag for SiteStatus {
+    const TAG: u16 = 4;
+    const CRITICAL: bool = false;
+}
+
+/// Everything that a site announces about its software and host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Capabilities {
+    /// Its release.
+    pub software: Software,
+    /// Its stream protocols.
+    pub streams: Streams,
+    /// Its host.
+    pub host: RestoreHost,
+}
+
+impl Capabilities {
+    /// The attributes of the site's announcements.
+    #[must_use]
+    pub fn announced(&self, status: SiteStatus) -> Attributes {
+        Attributes::default().with(&self.software).with(&self.streams).with(&self.host).with(&status)
+    }
+
+    /// The attributes of the site's offers and bids.
+    #[must_use]
+    pub fn for_handoff(&self) -> Attributes {
+        Attributes::default().with(&self.software).with(&self.streams.for_handoff()).with(&self.host)
+    }
+}
+
+/// Checks that a container can move between two sites, by their attributes. An attribute that either side lacks is not
+/// checked, because the first release announces none.
+///
+/// # Errors
+/// The reason to decline. It is always a text, which sites of every release can decode.
+pub fn check_handoff(source: &Attributes, target: &Attributes, stateful: bool) -> Result<(), Reason> {
+    let decline = |text: &str| Err(Reason::Failed(Text::clipped(text)));
+    if let (Some(ours), Some(theirs)) = (source.get::<Streams>(), target.get::<Streams>())
+        && let Some(stream) = ours.0.iter().find(|s| s.handoff && ours.common(&theirs, s.name.as_str()).is_none())
+    {
+        return decline(&format!("it speaks no `{}` stream version of the source's: upgrade godwit", stream.name));
+    }
+    let Some((from, to)) = source.get::<RestoreHost>().zip(target.get::<RestoreHost>()).filter(|_| stateful) else {
+        return Ok(());
+    };
+    if from.cgroup != to.cgroup {
+        return decline(&format!("it has cgroup v{}, and the source has cgroup v{}", to.cgroup, from.cgroup));
+    }
+    if from.page_size != to.page_size {
+        let (to, from) = (to.page_size >> 10, from.page_size >> 10);
+        return decline(&format!("it has pages of {to} KiB, and the source has pages of {from} KiB"));
+    }
+    if to.criu < from.criu { Err(Reason::Criu) } else { Ok(()) }
+}
