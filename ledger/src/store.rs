@@ -6,22 +6,28 @@
 //! A store may begin above height 1: after adopting a snapshot ([`Disk::adopt`]), or after pruning ([`Disk::prune`]).
 //! Proofs of validator changes are never pruned, because peers need them to verify snapshots.
 
+mod archive;
+mod error;
 mod fetched;
+mod memory;
 mod prune;
 mod schema;
 mod snapshots;
 
+pub use archive::Archive;
+pub use error::{Damage, StoreError};
+pub use memory::Memory;
 pub use prune::MIN_RETAINED;
 pub use schema::NEWEST_SCHEMA;
 pub use snapshots::OFFERED_EVERY;
 
 mod tables;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use godwit_protocol::bounded::List;
-use godwit_protocol::{Event, Hash, Malformed, MeshId, RecordId, encode};
+use godwit_protocol::{Event, Hash, RecordId, encode};
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, Options, WriteBatch,
     WriteOptions,
@@ -32,11 +38,10 @@ use serde::{Deserialize, Serialize};
 use crate::block::{Committed, Height};
 use crate::genesis::{Genesis, VersionedGenesis};
 use crate::light::bundle::Bundle;
-use crate::light::certified_record::CertifiedRecord;
 use crate::light::validator_chain::{self, ValidatorChain};
 use crate::replica::{Commit, LedgerMessage, MAX_BLOCKS};
-use crate::rules::{self, BadBlock};
-use crate::state::{BadSnapshot, State};
+use crate::rules;
+use crate::state::State;
 use tables::Tables;
 
 /// Blocks between two snapshots of a small state, while it decides. While it catches up there are [`OFFERED_EVERY`].
@@ -68,123 +73,6 @@ const TIP: &[u8] = b"tip";
 const SNAPSHOT: &[u8] = b"snapshot";
 const BASE: &[u8] = b"base";
 const FETCHING: &[u8] = b"fetching";
-
-/// An error of the block store.
-#[derive(Debug, thiserror::Error)]
-pub enum StoreError {
-    /// Another process has it open.
-    #[error("the ledger in {path} is in use by another process")]
-    Locked {
-        /// Which folder.
-        path: PathBuf,
-        /// What the database said.
-        #[source]
-        source: rocksdb::Error,
-    },
-    /// The database says no.
-    #[error("{what} the ledger in {path}")]
-    Database {
-        /// What was tried.
-        what: &'static str,
-        /// Which folder.
-        path: PathBuf,
-        /// What it said.
-        #[source]
-        source: rocksdb::Error,
-    },
-    /// It is the ledger of another mesh.
-    #[error("{path} holds the ledger of mesh {found}, not of {want}")]
-    OtherMesh {
-        /// Which folder.
-        path: PathBuf,
-        /// This genesis'.
-        want: MeshId,
-        /// The ledger's.
-        found: MeshId,
-    },
-    /// Its content is not what was written.
-    #[error(
-        "the ledger in {path} is damaged ({what}), so this site must not vote; `godwit rebuild` moves it aside and lets \
-         this site fetch it again"
-    )]
-    Damaged {
-        /// Which folder.
-        path: PathBuf,
-        /// Which part.
-        what: String,
-        /// What is wrong with it.
-        #[source]
-        source: Option<Box<Damage>>,
-    },
-    /// Nothing is wrong with it, but this version of the program cannot go on from it.
-    #[error("the ledger in {path} was written by a newer godwit: upgrade godwit")]
-    OtherVersion {
-        /// Which folder.
-        path: PathBuf,
-        /// Which version.
-        #[source]
-        source: Box<Damage>,
-    },
-    /// The caller's blocks are not in order: a fault of the program.
-    #[error("block {got} does not follow block {last}")]
-    Order {
-        /// What is stored.
-        last: Height,
-        /// What was to be.
-        got: Height,
-    },
-    /// The store's schema is newer than this release.
-    #[error("the ledger in {path} has schema {schema}, and this godwit opens up to {NEWEST_SCHEMA}: upgrade godwit")]
-    TooNew {
-        /// The store's directory.
-        path: PathBuf,
-        /// Its schema.
-        schema: u16,
-    },
-}
-
-impl StoreError {
-    /// Whether what was stored is lost for good: no restart mends it.
-    #[must_use]
-    pub fn is_loss(&self) -> bool {
-        match self {
-            Self::Damaged { .. } => true,
-            Self::Database { source, .. } => source.kind() == rocksdb::ErrorKind::Corruption,
-            Self::Locked { .. }
-            | Self::OtherMesh { .. }
-            | Self::OtherVersion { .. }
-            | Self::Order { .. }
-            | Self::TooNew { .. } => false,
-        }
-    }
-}
-
-/// The kind of corruption found in a store.
-#[derive(Debug, thiserror::Error)]
-pub enum Damage {
-    /// Not a value of its type.
-    #[error(transparent)]
-    Malformed(#[from] Malformed),
-    /// Not a state.
-    #[error(transparent)]
-    Snapshot(#[from] BadSnapshot),
-    /// Not a block of this chain.
-    #[error(transparent)]
-    Block(#[from] BadBlock),
-}
-
-impl Damage {
-    /// Whether it is none: another version of the program wrote it so.
-    const fn is_another_version(&self) -> bool {
-        matches!(
-            self,
-            Self::Malformed(Malformed::Version(_))
-                | Self::Snapshot(BadSnapshot::Chunk { source: Malformed::Version(_), .. })
-                | Self::Snapshot(BadSnapshot::Rules(_))
-                | Self::Block(BadBlock::Rules(_))
-        )
-    }
-}
 
 /// The position of a record in the ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -561,98 +449,6 @@ impl Store for Disk {
 
     fn lineage(&self, below: Height) -> Result<ValidatorChain, StoreError> {
         self.tables().lineage(below)
-    }
-}
-
-/// A read-only view of a ledger on disk, which may be a copy or belong to a running site.
-pub struct Archive {
-    db: DB,
-    path: PathBuf,
-}
-
-impl Archive {
-    /// Opens the ledger in a folder as it is now; nothing in it is believed.
-    ///
-    /// # Errors
-    /// [`StoreError::Database`] if there is none, or none that can be read.
-    pub fn open(path: &Path) -> Result<Self, StoreError> {
-        let db = DB::open_cf_for_read_only(&Options::default(), path, COLUMNS, false);
-        let db = db.map_err(|source| StoreError::Database { what: "open", path: path.to_owned(), source })?;
-        let archive = Self { db, path: path.to_owned() };
-        archive.tables().schema()?;
-        Ok(archive)
-    }
-
-    /// The bytes of its blocks in the order of their heights from one on, as far as there are any.
-    pub fn raw(&self, from: Height) -> impl Iterator<Item = Result<Vec<u8>, StoreError>> {
-        self.tables().raw(from)
-    }
-
-    /// Records whose ids begin so, at most so many.
-    ///
-    /// # Errors
-    /// [`StoreError`] if they cannot be read.
-    pub fn find(&self, beginning: &str, most: usize) -> Result<Vec<RecordId>, StoreError> {
-        self.tables().find(beginning, most)
-    }
-
-    /// What it holds as the proof of a record; none if it does not hold the record.
-    ///
-    /// # Errors
-    /// [`StoreError`] if it cannot be read.
-    pub fn prove(&self, genesis: &Genesis, record: &RecordId) -> Result<Option<Bundle>, StoreError> {
-        self.tables().prove(genesis, record)
-    }
-
-    /// The first block that this copy keeps: 1 unless older ones were pruned, or it began with a state that was fetched.
-    ///
-    /// # Errors
-    /// [`StoreError`] if that cannot be read.
-    pub fn base(&self) -> Result<Height, StoreError> {
-        Ok(self.tables().read(META, BASE, "its first height")?.unwrap_or(Height(1)))
-    }
-
-    fn tables(&self) -> Tables<'_> {
-        Tables { db: &self.db, path: &self.path }
-    }
-}
-
-/// A store in memory, for tests and simulations.
-#[derive(Clone, Debug, Default)]
-pub struct Memory {
-    chain: Vec<Committed>,
-    places: BTreeMap<RecordId, Place>,
-    links: Vec<CertifiedRecord>,
-}
-
-impl Store for Memory {
-    fn height(&self) -> Height {
-        Height(self.chain.len() as u64)
-    }
-
-    fn commit(&mut self, commit: &Commit) -> Result<(), StoreError> {
-        let got = commit.committed.block.header.height;
-        if got != self.height().next() {
-            return Err(StoreError::Order { last: self.height(), got });
-        }
-        self.places.extend(placed(got, &commit.records));
-        self.links.extend(validator_chain::link(&commit.committed, commit.state.validators_hash()));
-        self.chain.push(commit.committed.clone());
-        Ok(())
-    }
-
-    fn block(&self, height: Height) -> Result<Option<Committed>, StoreError> {
-        let index = height.0.checked_sub(1).and_then(|index| usize::try_from(index).ok());
-        Ok(index.and_then(|index| self.chain.get(index)).cloned())
-    }
-
-    fn locate(&self, record: &RecordId) -> Result<Option<Place>, StoreError> {
-        Ok(self.places.get(record).copied())
-    }
-
-    fn lineage(&self, below: Height) -> Result<ValidatorChain, StoreError> {
-        let links = self.links.iter().filter(|link| link.header.height < below).cloned();
-        Ok(ValidatorChain { links: List::first(links) })
     }
 }
 

@@ -5,6 +5,7 @@ use crate::audit::audit;
 use crate::record::record_id;
 use crate::replica::Adopted;
 use crate::testing::{Mesh, member, register, site};
+use godwit_protocol::MeshId;
 use godwit_protocol::auction::award::{Award, Ranked};
 use godwit_protocol::bounded::Text;
 use godwit_protocol::codec::LIMIT;

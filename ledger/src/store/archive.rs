@@ -1,0 +1,65 @@
+//! Read-only access to a store, for audits and proofs.
+
+use std::path::{Path, PathBuf};
+
+use godwit_protocol::RecordId;
+use rocksdb::{DB, Options};
+
+use super::tables::Tables;
+use super::{BASE, COLUMNS, META, StoreError};
+use crate::block::Height;
+use crate::genesis::Genesis;
+use crate::light::bundle::Bundle;
+
+/// A read-only view of a ledger on disk, which may be a copy or belong to a running site.
+pub struct Archive {
+    db: DB,
+    path: PathBuf,
+}
+
+impl Archive {
+    /// Opens the ledger in a folder as it is now; nothing in it is believed.
+    ///
+    /// # Errors
+    /// [`StoreError::Database`] if there is none, or none that can be read.
+    pub fn open(path: &Path) -> Result<Self, StoreError> {
+        let db = DB::open_cf_for_read_only(&Options::default(), path, COLUMNS, false);
+        let db = db.map_err(|source| StoreError::Database { what: "open", path: path.to_owned(), source })?;
+        let archive = Self { db, path: path.to_owned() };
+        archive.tables().schema()?;
+        Ok(archive)
+    }
+
+    /// The bytes of its blocks in the order of their heights from one on, as far as there are any.
+    pub fn raw(&self, from: Height) -> impl Iterator<Item = Result<Vec<u8>, StoreError>> {
+        self.tables().raw(from)
+    }
+
+    /// Records whose ids begin so, at most so many.
+    ///
+    /// # Errors
+    /// [`StoreError`] if they cannot be read.
+    pub fn find(&self, beginning: &str, most: usize) -> Result<Vec<RecordId>, StoreError> {
+        self.tables().find(beginning, most)
+    }
+
+    /// What it holds as the proof of a record; none if it does not hold the record.
+    ///
+    /// # Errors
+    /// [`StoreError`] if it cannot be read.
+    pub fn prove(&self, genesis: &Genesis, record: &RecordId) -> Result<Option<Bundle>, StoreError> {
+        self.tables().prove(genesis, record)
+    }
+
+    /// The first block that this copy keeps: 1 unless older ones were pruned, or it began with a state that was fetched.
+    ///
+    /// # Errors
+    /// [`StoreError`] if that cannot be read.
+    pub fn base(&self) -> Result<Height, StoreError> {
+        Ok(self.tables().read(META, BASE, "its first height")?.unwrap_or(Height(1)))
+    }
+
+    fn tables(&self) -> Tables<'_> {
+        Tables { db: &self.db, path: &self.path }
+    }
+}
