@@ -1,5 +1,7 @@
 //! Tests of the stores' guarantees.
 
+use std::collections::BTreeMap;
+
 use super::*;
 use crate::audit::audit;
 use crate::record::record_id;
