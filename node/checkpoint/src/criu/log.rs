@@ -124,7 +124,7 @@ mod tests {
         let said = telling(&format!("(00.2) Error (a.c:1): Unable to detach from {pid}: No such process\n"));
         child.kill().unwrap();
         child.wait().unwrap();
-        assert!(said.ends_with(&format!(" traces process {pid} (sleep): end that first")), "{said}");
+        assert!(said.ends_with(&format!(" traces process {pid} (sleep): stop the tracer first")), "{said}");
     }
 
     #[test]
@@ -161,6 +161,6 @@ mod tests {
     fn without_a_log_the_answer_counts() {
         let none = Path::new("/nowhere/dump.log");
         assert_eq!(reason(none, Some("no such process\n")), "no such process");
-        assert_eq!(reason(none, None), "its log /nowhere/dump.log says nothing");
+        assert_eq!(reason(none, None), "its log /nowhere/dump.log has no errors");
     }
 }

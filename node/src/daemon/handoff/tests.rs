@@ -217,7 +217,7 @@ fn what_a_source_says_otherwise_than_the_ledger_is_refused_by_name() {
     let lies: [(&str, Lie); 6] = [
         ("image", |spec| spec.image.id = ImageId([1; 32])),
         ("address", |spec| spec.deploy.address = Address([10, 77, 0, 1].into())),
-        ("processors", |spec| spec.deploy.cpu = MilliCpu(1)),
+        ("CPU", |spec| spec.deploy.cpu = MilliCpu(1)),
         ("memory", |spec| spec.deploy.memory = Bytes(1)),
         ("GPUs", |spec| spec.deploy.gpu = 1),
         ("kind", |spec| spec.deploy.kind = Kind::Stateless),

@@ -191,7 +191,7 @@ mod tests {
     fn a_host_with_cgroup_v1_is_warned_of_moves_to_cgroup_v2() {
         let cgroups = tempfile::tempdir().unwrap();
         let check = cgroup_version(cgroups.path());
-        assert!(check.ok && check.remedy.contains("only on cgroup v1"), "{check:?}");
+        assert!(check.ok && check.remedy.contains("others with cgroup v1"), "{check:?}");
         fs::write(cgroups.path().join("cgroup.controllers"), "").unwrap();
         assert_eq!(cgroup_version(cgroups.path()).remedy, "");
     }
