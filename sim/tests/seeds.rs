@@ -3,6 +3,7 @@
 use godwit_sim::byzantine::Behaviour;
 use godwit_sim::campaign::{Total, Until, campaign};
 use godwit_sim::marks::Mark;
+use godwit_sim::plan::Rollout;
 use godwit_sim::{Faults, Plan, Summary, World};
 
 fn run(plan: Plan) -> Summary {
@@ -21,8 +22,9 @@ fn all(first: u64, runs: u64, plan: impl Fn(u64) -> Plan + Sync) -> Total {
 
 #[test]
 fn without_faults_every_award_is_handed_over() {
-    for seed in 0..10 {
-        let summary = run(Plan::new(seed, Faults::NONE));
+    // A rolling upgrade restarts sites, which is a fault.
+    for plan in (0..12).map(|seed| Plan::new(seed, Faults::NONE)).filter(|plan| plan.rollout() != Rollout::Upgrade) {
+        let summary = run(plan);
         assert_eq!(summary.violations, Vec::<String>::new());
         assert!(summary.received > 0, "{summary:?}");
         assert_eq!(summary.received, summary.closed, "{summary:?}");

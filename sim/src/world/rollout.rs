@@ -37,7 +37,7 @@ impl World {
             }
             Rollout::Upgrade => {
                 for at in 0..sites {
-                    let latest = if self.dice.chance(2_000) { self.plan.active.0 } else { self.plan.active.0 / 3 };
+                    let latest = if at < self.plan.validators { self.plan.active.0 / 3 } else { self.plan.active.0 };
                     let after = Millis(self.dice.below(latest));
                     self.put(after, Happening::Install(at));
                 }
@@ -76,11 +76,12 @@ impl World {
     }
 
     /// Whether a validator knows by announcements that all needed sites are ready. Operators force the upgrade past sites that
-    /// are lost or lie.
+    /// are lost or lie, and for every other seed past all that are no validators.
     fn is_ready(&self) -> bool {
         let state = self.witness.state();
         let is_sound = |site: &_| self.place(site).is_some_and(|at| self.hosts[at].is_sound());
-        let needed: Vec<_> = state.needed_for_upgrade().into_iter().filter(is_sound).collect();
+        let is_awaited = |site: &_| self.plan.seed.is_multiple_of(2) || state.validators().contains(site);
+        let needed: Vec<_> = state.needed_for_upgrade().into_iter().filter(is_sound).filter(is_awaited).collect();
         let knows = |host: &Host| {
             let site = host.process.as_ref().map(|process| &process.brain);
             site.is_some_and(|site| {
