@@ -7,6 +7,7 @@
 mod amendment;
 mod attributes;
 mod bidding;
+mod clients;
 mod containers;
 mod evidence;
 mod handoff;
@@ -77,6 +78,7 @@ impl Work {
             Message::Membership(membership) => self.membership(membership),
             Message::Evidence(evidence) => self.evidence(evidence),
             Message::Amend(amendment) => self.amendment(amendment),
+            Message::Client(record) => self.client(author, record),
             Message::Tagged(_) => unreachable!("attributes do not nest"),
         }
         self.author(author).mark(body.sequence);
@@ -107,6 +109,7 @@ impl Work {
             Message::Membership(membership) => self.check_membership(&author, membership),
             Message::Evidence(evidence) => self.check_evidence(evidence),
             Message::Amend(amendment) => self.check_amendment(&author, amendment),
+            Message::Client(record) => self.check_client(&author, &record.change),
             Message::Tagged(_) => unreachable!("attributes do not nest"),
         }
     }

@@ -196,6 +196,18 @@ pub enum Refusal {
     Parameter(BadParameter),
     #[error("the attributes of a bid may have at most {most} bytes")]
     BidAttributes { most: usize },
+
+    // Clients.
+    #[error("client {0} is already enrolled")]
+    ClientKnown(ClientId),
+    #[error("client {0} is not enrolled")]
+    UnknownClient(ClientId),
+    #[error("address {address} belongs to client {client}")]
+    AddressOfClient { address: Address, client: ClientId },
+    #[error("the mesh has the most clients that its address range allows, {0}")]
+    TooManyClients(usize),
+    #[error("only a validator or the site that enrolled the client, {0}, may remove it")]
+    NotItsHome(SiteId),
 }
 
 impl Refusal {

@@ -27,7 +27,7 @@ use crate::refusal::Refusal;
 pub use auction::{Auction, Container, Phase};
 pub use author::Author;
 pub(crate) use extensions::Extensions;
-pub use extensions::OfferAttributes;
+pub use extensions::{Enrollment, OfferAttributes};
 pub use seat::Seat;
 pub use snapshot::BadSnapshot;
 pub(crate) use table::Table;

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::bounded::List;
 use crate::codec::{decode, encode};
+use crate::vehicle::Coverage;
 use crate::version::{RestoreHost, SiteStatus, Software, Streams};
 
 /// The most attributes in one list.
@@ -46,6 +47,7 @@ impl Attribute {
             || self.read::<Streams>().is_some()
             || self.read::<RestoreHost>().is_some()
             || self.read::<SiteStatus>().is_some()
+            || self.read::<Coverage>().is_some()
     }
 
     fn read<T: Tag>(&self) -> Option<T> {

@@ -7,6 +7,7 @@ use crate::auction::award::Award;
 use crate::id::{ContainerId, OfferId, SiteId};
 use crate::record::amendment::MeshChange;
 use crate::record::bid::{Bid, Reason};
+use crate::record::client::ClientChange;
 use crate::record::done::Done;
 use crate::record::evidence::Penalty;
 use crate::record::membership::Change;
@@ -158,6 +159,11 @@ pub enum Event {
         /// Its attributes.
         attributes: Attributes,
     },
+    /// A client was enrolled or unenrolled, or a container's clients changed.
+    ClientChanged {
+        /// The change.
+        change: ClientChange,
+    },
 }
 
 /// The reason why an offer ended with the container still at its source.
@@ -182,6 +188,7 @@ impl Event {
             | Self::MembershipChanged { .. }
             | Self::Punished { .. }
             | Self::Amended { .. }
+            | Self::ClientChanged { .. }
             | Self::ContainerTagged { .. } => None,
             Self::BidPlaced { bid, .. } => Some(bid.offer),
             Self::OfferTagged { offer, .. }

@@ -26,6 +26,7 @@ pub mod capacity;
 pub mod container;
 pub mod parameters;
 pub mod report;
+pub mod vehicle;
 pub mod version;
 
 pub mod event;

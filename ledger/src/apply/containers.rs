@@ -6,7 +6,7 @@
 use godwit_protocol::container::{Kind, Mode, Profile};
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::record::register::{Register, Retire};
-use godwit_protocol::{ContainerId, Epoch, Event, Millis, SiteId};
+use godwit_protocol::{Address, ContainerId, Epoch, Event, Millis, SiteId};
 
 use super::Work;
 use crate::refusal::Refusal;
@@ -21,12 +21,7 @@ impl Work {
         if self.state.containers.contains(&id) {
             return Err(Refusal::ContainerKnown(id));
         }
-        if !self.state.founding().admits(address) {
-            return Err(Refusal::AddressOutside(address));
-        }
-        if let Some(container) = self.state.container_at(&address) {
-            return Err(Refusal::AddressTaken { address, container });
-        }
+        self.check_address(address)?;
         check_profile(&register.profile)?;
         if let Some(client) = twice(&register.clients) {
             return Err(Refusal::ClientTwice(client));
@@ -50,6 +45,17 @@ impl Work {
     /// How many live containers a site owns.
     pub(super) fn count_of(&self, site: &SiteId) -> u32 {
         self.state.authors.get(site).map_or(0, |author| author.containers)
+    }
+
+    /// Checks that an address is in the mesh's range, and that no container and no client has it.
+    pub(super) fn check_address(&self, address: Address) -> Result<(), Refusal> {
+        if !self.state.founding().admits(address) {
+            return Err(Refusal::AddressOutside(address));
+        }
+        if let Some(container) = self.state.container_at(&address) {
+            return Err(Refusal::AddressTaken { address, container });
+        }
+        self.state.client_at(&address).map_or(Ok(()), |client| Err(Refusal::AddressOfClient { address, client }))
     }
 
     pub(super) fn register(&mut self, author: SiteId, register: &Register) {

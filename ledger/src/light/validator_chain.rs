@@ -58,7 +58,8 @@ pub fn after(validators: &[SiteId], message: &Message) -> Vec<SiteId> {
         | Message::Done(_)
         | Message::Reclaim(_)
         | Message::Amend(_)
-        | Message::Tagged(_) => validators.to_vec(),
+        | Message::Tagged(_)
+        | Message::Client(_) => validators.to_vec(),
     }
 }
 

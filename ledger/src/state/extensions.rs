@@ -1,4 +1,4 @@
-//! The state that rules 2 adds: the rules version, the mesh parameters, and the attributes of containers and offers.
+//! The state that rules 2 adds: the rules version, the mesh parameters, attributes, and enrolled clients.
 //!
 //! Invariant: under rules 1 all of it is empty, and the state root is the first release's.
 
@@ -6,9 +6,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use godwit_protocol::attributes::Attributes;
+use godwit_protocol::bounded::Text;
 use godwit_protocol::parameters::Parameters;
 use godwit_protocol::version::TAGGED_RULES;
-use godwit_protocol::{ContainerId, Hash, OfferId, SiteId, encode, site};
+use godwit_protocol::{Address, ClientId, ContainerId, Hash, OfferId, SiteId, encode, site};
 use serde::{Deserialize, Serialize};
 
 use super::{State, Table};
@@ -19,6 +20,22 @@ pub(crate) struct Extensions {
     pub parameters: Arc<Parameters>,
     pub containers: Table<ContainerId, Attributes>,
     pub offers: Table<OfferId, OfferAttributes>,
+    pub clients: Table<ClientId, Enrollment>,
+    /// Index: the client that has an address.
+    pub client_addresses: Table<Address, ClientId>,
+}
+
+/// An enrolled vehicle or device.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Enrollment {
+    /// For people; not unique.
+    pub name: Text<63>,
+    /// Its mesh address.
+    pub address: Address,
+    /// The site that enrolled it.
+    pub home: SiteId,
+    /// The attributes of the record that enrolled it.
+    pub attributes: Attributes,
 }
 
 /// The attributes of an open offer and of its bids.
@@ -32,7 +49,14 @@ pub struct OfferAttributes {
 
 impl Extensions {
     pub fn new(rules: u16) -> Self {
-        Self { rules, parameters: Arc::default(), containers: Table::new(), offers: Table::new() }
+        Self {
+            rules,
+            parameters: Arc::default(),
+            containers: Table::new(),
+            offers: Table::new(),
+            clients: Table::new(),
+            client_addresses: Table::new(),
+        }
     }
 
     /// Whether the state root and snapshots include these tables.
@@ -47,8 +71,12 @@ impl Extensions {
         }
         self.containers.seal();
         self.offers.seal();
+        self.clients.seal();
         let facts = encode(&(self.rules, &*self.parameters)).expect("parameters are bounded below the codec's limit");
-        Hash::of_parts("godwit/state-2", &[&first.0, &facts, &self.containers.root().0, &self.offers.root().0])
+        Hash::of_parts(
+            "godwit/state-2",
+            &[&first.0, &facts, &self.containers.root().0, &self.offers.root().0, &self.clients.root().0],
+        )
     }
 }
 
@@ -75,6 +103,23 @@ impl State {
     #[must_use]
     pub fn offer_attributes(&self, id: &OfferId) -> Option<&OfferAttributes> {
         self.extensions.offers.get(id)
+    }
+
+    /// All enrolled clients, sorted by key.
+    pub fn clients(&self) -> impl Iterator<Item = (&ClientId, &Enrollment)> {
+        self.extensions.clients.iter()
+    }
+
+    /// An enrolled client.
+    #[must_use]
+    pub fn client(&self, id: &ClientId) -> Option<&Enrollment> {
+        self.extensions.clients.get(id)
+    }
+
+    /// The enrolled client that has an address.
+    #[must_use]
+    pub fn client_at(&self, address: &Address) -> Option<ClientId> {
+        self.extensions.client_addresses.get(address).copied()
     }
 
     /// The argument of [`site::Site::recover_extensions`].

@@ -10,10 +10,10 @@ use godwit_protocol::attributes::Attributes;
 use godwit_protocol::parameters::Parameters;
 use godwit_protocol::record::membership::Member;
 use godwit_protocol::version::{NEWEST_RULES, supports};
-use godwit_protocol::{ContainerId, Hash, Malformed, MeshId, OfferId, SiteId, decode, encode};
+use godwit_protocol::{ClientId, ContainerId, Hash, Malformed, MeshId, OfferId, SiteId, decode, encode};
 use serde::{Deserialize, Serialize};
 
-use super::{Auction, Author, Container, OfferAttributes, Phase, Seat, State};
+use super::{Auction, Author, Container, Enrollment, OfferAttributes, Phase, Seat, State};
 use crate::block::Header;
 use crate::genesis::{Genesis, VersionedGenesis};
 
@@ -38,6 +38,7 @@ enum Entry {
     Rules(u16, Parameters),
     ContainerAttributes(ContainerId, Attributes),
     OfferAttributes(OfferId, OfferAttributes),
+    Client(ClientId, Enrollment),
 }
 
 /// The reason why bytes are not a valid snapshot.
@@ -182,7 +183,12 @@ impl State {
     fn extension_entries(&self) -> impl Iterator<Item = Entry> {
         let containers = self.extensions.containers.iter().map(|(id, of)| Entry::ContainerAttributes(*id, of.clone()));
         let offers = self.extensions.offers.iter().map(|(id, of)| Entry::OfferAttributes(*id, of.clone()));
-        [Entry::Rules(self.rules(), self.parameters().clone())].into_iter().chain(containers).chain(offers)
+        let clients = self.clients().map(|(id, client)| Entry::Client(*id, client.clone()));
+        [Entry::Rules(self.rules(), self.parameters().clone())]
+            .into_iter()
+            .chain(containers)
+            .chain(offers)
+            .chain(clients)
     }
 
     fn put(&mut self, entry: Entry) {
@@ -197,6 +203,7 @@ impl State {
             }
             Entry::ContainerAttributes(id, attributes) => self.extensions.containers.insert(id, attributes),
             Entry::OfferAttributes(id, attributes) => self.extensions.offers.insert(id, attributes),
+            Entry::Client(id, client) => self.extensions.clients.insert(id, client),
         }
     }
 
@@ -204,6 +211,9 @@ impl State {
     fn index(&mut self) {
         for (id, container) in self.containers.iter() {
             self.addresses.insert(container.register.address, *id);
+        }
+        for (id, client) in self.extensions.clients.iter() {
+            self.extensions.client_addresses.insert(client.address, *id);
         }
         let bidding = self.auctions.iter().filter(|(_, auction)| auction.phase == Phase::Bidding);
         self.closing = Arc::new(bidding.map(|(id, auction)| (auction.closes, *id)).collect());

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use godwit_protocol::{Address, ContainerId, Hash, OfferId, SiteId, encode};
+use godwit_protocol::{Address, ClientId, ContainerId, Hash, OfferId, SiteId, encode};
 use serde::Serialize;
 
 use crate::merkle;
@@ -28,6 +28,12 @@ impl Key for SiteId {
 }
 
 impl Key for ContainerId {
+    fn spread(&self) -> u8 {
+        self.0[0]
+    }
+}
+
+impl Key for ClientId {
     fn spread(&self) -> u8 {
         self.0[0]
     }

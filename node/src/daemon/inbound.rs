@@ -103,6 +103,14 @@ impl Host {
                     self.net.metrics().refuse(Refusal::Forged);
                 }
             },
+            DirectMessage::Attachment(attachment) => match attachment.verify(&mesh) {
+                Ok(attachment) => self.enqueue_site_input(site::Input::Attached(attachment)),
+                Err(_) => self.net.metrics().refuse(Refusal::Forged),
+            },
+            DirectMessage::Fix(fix) => match fix.verify(&mesh) {
+                Ok(fix) => self.enqueue_site_input(site::Input::Fix(fix)),
+                Err(_) => self.net.metrics().refuse(Refusal::Forged),
+            },
             DirectMessage::Preparing { offer, attempt } => {
                 self.enqueue_site_input(site::Input::Preparing { from, offer, attempt })
             }

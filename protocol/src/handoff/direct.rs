@@ -6,6 +6,7 @@ use super::yield_::Yield;
 use crate::id::OfferId;
 use crate::report::Report;
 use crate::signed::Signed;
+use crate::vehicle::{Attachment, Fix};
 
 /// A message from one site to another that bypasses the ledger.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,4 +28,8 @@ pub enum DirectMessage {
         /// The attempt.
         attempt: u32,
     },
+    /// A client's attachment, sent to the sites of its containers. Needs rules 2.
+    Attachment(Signed<Attachment>),
+    /// A client's position, sent to the owners of its containers. Needs rules 2.
+    Fix(Signed<Fix>),
 }

@@ -3,6 +3,7 @@
 pub mod abort;
 pub mod amendment;
 pub mod bid;
+pub mod client;
 pub mod done;
 pub mod evidence;
 pub mod membership;
@@ -21,6 +22,7 @@ use crate::version::{FIRST_RULES, TAGGED_RULES};
 use abort::{Abort, Reclaim};
 use amendment::{Amendment, MeshChange};
 use bid::{Bid, Decline};
+use client::{ClientChange, ClientRecord};
 use done::Done;
 use evidence::Evidence;
 use membership::Membership;
@@ -48,6 +50,7 @@ pub enum Message {
     Evidence(Evidence),
     Amend(Amendment),
     Tagged(Box<Tagged>),
+    Client(ClientRecord),
 }
 
 impl Message {
@@ -72,6 +75,11 @@ impl Message {
                 MeshChange::Parameters(_) => "parameters",
             },
             Self::Tagged(tagged) => tagged.message.name(),
+            Self::Client(record) => match record.change {
+                ClientChange::Enroll { .. } => "enroll",
+                ClientChange::Unenroll { .. } => "unenroll",
+                ClientChange::Bind { .. } => "bind",
+            },
         }
     }
 
@@ -80,7 +88,7 @@ impl Message {
     pub fn since_rules(&self) -> u16 {
         match self {
             Self::Amend(amendment) if matches!(amendment.proposal.change, MeshChange::Upgrade { .. }) => FIRST_RULES,
-            Self::Amend(_) | Self::Tagged(_) => TAGGED_RULES,
+            Self::Amend(_) | Self::Tagged(_) | Self::Client(_) => TAGGED_RULES,
             _ => FIRST_RULES,
         }
     }
@@ -100,16 +108,18 @@ impl Message {
         match self {
             Self::Tagged(tagged) => &tagged.attributes,
             Self::Amend(amendment) => &amendment.proposal.attributes,
+            Self::Client(record) => &record.attributes,
             _ => Attributes::NONE,
         }
     }
 
-    /// Replaces the attributes of a container or handoff record. Evidence and records with approvals stay as they are.
+    /// Replaces the attributes of a record. Evidence and records with approvals stay as they are.
     #[must_use]
     pub fn with_attributes(self, attributes: Attributes) -> Self {
         match self {
             Self::Tagged(tagged) => tagged.message.with_attributes(attributes),
             Self::Reclaim(_) | Self::Membership(_) | Self::Evidence(_) | Self::Amend(_) => self,
+            Self::Client(record) => Self::Client(ClientRecord { attributes, ..record }),
             _ if attributes.is_empty() => self,
             message => Self::Tagged(Box::new(Tagged { message, attributes })),
         }
@@ -132,7 +142,8 @@ impl Message {
             | Self::Offer(_)
             | Self::Membership(_)
             | Self::Evidence(_)
-            | Self::Amend(_) => None,
+            | Self::Amend(_)
+            | Self::Client(_) => None,
         }
     }
 }

@@ -13,6 +13,7 @@ use crate::handoff::{Open, Stage};
 use crate::id::{ClientId, ContainerId, OfferId, SiteId};
 use crate::policy::{fits, mobility};
 use crate::record::bid::Reason;
+use crate::record::client::ClientChange;
 use crate::record::evidence::Penalty;
 use crate::record::membership::{Change, Role};
 use crate::record::offer::{Offer, OfferReason};
@@ -264,6 +265,15 @@ impl Site {
             }
             // That it leaves is told by itself.
             Event::Punished { sentence: Penalty::Removed, .. } | Event::Declined { .. } => {}
+            Event::ClientChanged { change: ClientChange::Bind { container, clients } } => {
+                let Some(known) = self.containers.get_mut(container) else { return };
+                for entry in known.clients() {
+                    self.clients.remove(&entry);
+                }
+                known.register.clients = clients.clone();
+                self.clients.extend(known.clients());
+            }
+            Event::ClientChanged { .. } => {}
             // `Versions::note` follows these.
             Event::Amended { .. } | Event::ContainerTagged { .. } | Event::OfferTagged { .. } => {}
         }

@@ -43,6 +43,7 @@ use crate::record::offer::Offer;
 use crate::report::Report;
 use crate::signed::Verified;
 use crate::units::{Address, Bytes, Epoch, MilliCpu, Millis, Time};
+use crate::vehicle::{Attachment, Fix};
 use crate::version::Announcement;
 
 #[doc(hidden)]
@@ -197,6 +198,10 @@ pub enum Input {
     },
     /// A peer announced its versions.
     Announcement(Verified<Announcement>),
+    /// A client attached to a site, which may be this one.
+    Attached(Verified<Attachment>),
+    /// A client measured its position.
+    Fix(Verified<Fix>),
 }
 
 /// An operator's request to a site. The auction, not the operator, chooses a container's destination.
@@ -366,6 +371,7 @@ impl Site {
                 self.forget_unused_attributes(&offer);
                 effects
             }
+            Input::Attached(_) | Input::Fix(_) => vec![],
             Input::Announcement(announcement) => {
                 self.learn_announcement(now, announcement);
                 vec![]

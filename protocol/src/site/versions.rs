@@ -20,6 +20,7 @@ use crate::record::amendment::MeshChange;
 use crate::record::bid::Reason;
 use crate::signed::Verified;
 use crate::units::Time;
+use crate::vehicle::Coverage;
 use crate::version::{Announcement, Capabilities, FIRST_RULES, SiteStatus, Software, TAGGED_RULES, check_handoff};
 
 /// The ledger state that rules 2 adds, as far as a site decides by it.
@@ -38,6 +39,7 @@ pub(super) struct Versions {
     pub(super) ledger: Extensions,
     /// None if the host has set none: the site then behaves like the first release.
     own: Option<Capabilities>,
+    coverage: Option<Coverage>,
     /// The last announcement of each peer, and when it arrived.
     peers: BTreeMap<SiteId, (Announcement, Time)>,
     sequence: u64,
@@ -47,7 +49,7 @@ pub(super) struct Versions {
 impl Versions {
     pub(super) const fn new(sequence: u64) -> Self {
         let ledger = Extensions { rules: FIRST_RULES, containers: BTreeMap::new(), offers: BTreeMap::new() };
-        Self { ledger, own: None, peers: BTreeMap::new(), sequence, last: None }
+        Self { ledger, own: None, coverage: None, peers: BTreeMap::new(), sequence, last: None }
     }
 
     pub(super) fn note(&mut self, event: &Event) {
@@ -75,6 +77,13 @@ impl Site {
     #[must_use]
     pub fn with_capabilities(mut self, capabilities: Capabilities) -> Self {
         self.versions.own = Some(capabilities);
+        self
+    }
+
+    /// Sets where and how the site serves vehicles.
+    #[must_use]
+    pub fn with_coverage(mut self, coverage: Coverage) -> Self {
+        self.versions.coverage = Some(coverage);
         self
     }
 
@@ -124,7 +133,8 @@ impl Site {
     fn own_announcement(&self) -> Option<Attributes> {
         let engine_absent = self.load.as_ref().is_some_and(|load| load.engine_absent);
         let status = SiteStatus { rules: self.versions.ledger.rules, draining: self.draining, engine_absent };
-        self.versions.own.as_ref().map(|own| own.announced(status))
+        let attributes = self.versions.own.as_ref()?.announced(status);
+        Some(self.versions.coverage.iter().fold(attributes, Attributes::with))
     }
 
     fn handoff_attributes(&self) -> Attributes {

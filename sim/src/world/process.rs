@@ -258,7 +258,7 @@ impl World {
                 let from = self.hosts[from].id;
                 self.brain(at, site::Input::Preparing { from, offer, attempt })
             }
-            DirectMessage::ImageWanted { .. } => Ok(()),
+            DirectMessage::ImageWanted { .. } | DirectMessage::Attachment(_) | DirectMessage::Fix(_) => Ok(()),
         }
     }
 }

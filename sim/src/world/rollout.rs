@@ -109,7 +109,9 @@ impl World {
     /// Whether a site's release can decode these records.
     pub(super) fn decodes<'a>(&self, at: usize, mut records: impl Iterator<Item = &'a SignedRecord>) -> bool {
         self.hosts[at].capabilities().is_some()
-            || !records.any(|record| matches!(record.body.message, Message::Amend(_) | Message::Tagged(_)))
+            || !records.any(|record| {
+                matches!(record.body.message, Message::Amend(_) | Message::Tagged(_) | Message::Client(_))
+            })
     }
 
     /// Whether a site's release can decode a replica's message.

@@ -42,6 +42,8 @@ pub fn word(bytes: &[u8]) -> bool {
     match word {
         DirectMessage::Yield(signed) => drop(signed.verify(&mesh)),
         DirectMessage::Report(signed) => drop(signed.verify(&mesh)),
+        DirectMessage::Attachment(signed) => drop(signed.verify(&mesh)),
+        DirectMessage::Fix(signed) => drop(signed.verify(&mesh)),
         DirectMessage::ImageWanted { .. } | DirectMessage::Preparing { .. } => {}
     }
     true

@@ -176,7 +176,10 @@ impl Reader {
                 }
             }
             Event::MembershipChanged { .. } | Event::Punished { .. } => {}
-            Event::Amended { .. } | Event::ContainerTagged { .. } | Event::OfferTagged { .. } => {}
+            Event::Amended { .. }
+            | Event::ClientChanged { .. }
+            | Event::ContainerTagged { .. }
+            | Event::OfferTagged { .. } => {}
         }
     }
 
@@ -271,7 +274,10 @@ fn kind(event: &Event) -> &'static str {
         Event::MembershipChanged { .. } => "membership",
         Event::Punished { sentence: Penalty::Removed, .. } => "removed",
         Event::Punished { sentence: Penalty::Suspended, .. } => "suspended",
-        Event::Amended { .. } | Event::ContainerTagged { .. } | Event::OfferTagged { .. } => "of rules 2",
+        Event::Amended { .. }
+        | Event::ClientChanged { .. }
+        | Event::ContainerTagged { .. }
+        | Event::OfferTagged { .. } => "of rules 2",
     }
 }
 

@@ -5,6 +5,7 @@ use godwit_protocol::handoff::Action;
 use godwit_protocol::parameters::Setting;
 use godwit_protocol::record::amendment::MeshChange;
 use godwit_protocol::record::bid::Reason;
+use godwit_protocol::record::client::ClientChange;
 use godwit_protocol::record::membership::Change;
 use godwit_protocol::record::offer::OfferReason;
 use godwit_protocol::{Message, OfferId};
@@ -48,6 +49,13 @@ pub fn summary(message: &Message, names: &History) -> String {
             }
         },
         Message::Amend(amendment) => mesh_change(&amendment.proposal.change),
+        Message::Client(record) => match &record.change {
+            ClientChange::Enroll { client, name, address } => format!("{name} ({}) at {address}", client.short()),
+            ClientChange::Unenroll { client } => format!("client {}", client.short()),
+            ClientChange::Bind { container, clients } => {
+                format!("{}: {} clients", names.container(container), clients.len())
+            }
+        },
         Message::Tagged(_) => summary(message.untagged(), names),
         Message::Evidence(evidence) => {
             format!("{} equivocated at height {}", names.site(&evidence.culprit()), evidence.height())

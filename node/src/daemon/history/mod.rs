@@ -172,6 +172,7 @@ impl History {
             | Event::MembershipChanged { .. }
             | Event::Punished { .. }
             | Event::Amended { .. }
+            | Event::ClientChanged { .. }
             | Event::ContainerTagged { .. }
             | Event::OfferTagged { .. } => {}
         }

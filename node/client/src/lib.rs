@@ -1,0 +1,1 @@
+//! Connects a vehicle or device to its containers in a Godwit mesh.
