@@ -15,6 +15,7 @@ use godwit_net::ReachSettings;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::handoff::Timeouts;
 use godwit_protocol::policy::Limits;
+use godwit_protocol::policy::mobility::Mobility;
 use godwit_protocol::record::offer::MAX_WINDOW;
 use godwit_protocol::{Address, Dbm, Millis, PerMille};
 use libp2p::Multiaddr;
@@ -47,6 +48,8 @@ pub struct Config {
     pub api: Api,
     /// Thresholds for offering and accepting containers.
     pub limits: Limits,
+    /// How containers follow their clients.
+    pub mobility: Mobility,
     /// How long this site waits for the other side of a handoff, by its own clock.
     pub patience: Timeouts,
     /// How long bidding on this site's offers lasts at most.
@@ -138,6 +141,7 @@ impl Config {
             net: Net::check(layers)?,
             api: Api::check(layers)?,
             limits: limits(layers)?,
+            mobility: layers.get("mobility", parse::mobility)?,
             patience: timeouts(layers, deadline_scale)?,
             offer_window: Millis(offer_window * u64::from(deadline_scale)).min(MAX_WINDOW),
             retain: layers.get("retain", parse::retain)?,

@@ -14,7 +14,9 @@ use godwit_protocol::effect::Effect;
 use godwit_protocol::handoff::{JournalEntry, Timeouts};
 use godwit_protocol::planted::{self, Bug};
 use godwit_protocol::policy::Limits;
+use godwit_protocol::policy::mobility::Mobility;
 use godwit_protocol::site::{Config, Load, Site, Use};
+use godwit_protocol::vehicle::Coverage;
 use godwit_protocol::version::Capabilities;
 use godwit_protocol::{Address, Bytes, ContainerId, MilliCpu, Millis, SiteId, Time};
 
@@ -80,6 +82,8 @@ pub struct Host {
     pub retain: Option<u64>,
     /// Numbers what it forges.
     pub forged: u64,
+    /// What it announces for vehicles.
+    pub coverage: Coverage,
     config: Config,
     /// Of the installed release, and of the one that runs. None is the first release.
     installed: Option<Capabilities>,
@@ -126,6 +130,7 @@ impl Host {
             is_lost: false,
             retain: None,
             forged: 0,
+            coverage: Coverage::default(),
             config,
             installed: None,
             running: None,
@@ -158,6 +163,7 @@ impl Host {
         self.running.clone_from(&self.installed);
         if let Some(capabilities) = &self.running {
             brain = brain.with_capabilities(capabilities.clone());
+            brain = brain.with_coverage(self.coverage.clone()).with_mobility(Mobility::Predictive);
         }
         let (forgot, archives) = (self.disk.forgot, self.retain.is_none());
         let config = replica::Config { forgot, archives, ..replica::Config::new(self.key.clone()) };

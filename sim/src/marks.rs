@@ -78,6 +78,16 @@ marks! {
     /// A host was lost for good.
     HostLost = "host-lost",
 
+    // Vehicles.
+    /// The container of a waiting offer was frozen when its client attached to the winner.
+    FrozenOnArrival = "frozen-on-arrival",
+    /// A waiting offer ended because its client did not come.
+    AbortedOnTurn = "aborted-on-turn",
+    /// A waiting offer yielded to another reason to move.
+    OfferDisplaced = "waiting-offer-yielded",
+    /// The process of a waiting offer's source or winner died.
+    RestartWhileWaiting = "restart-while-waiting",
+
     // The ledger.
     /// A block was proposed again, seconds after it was built.
     Reproposal = "re-proposal-of-old-block",

@@ -32,6 +32,7 @@ mod network;
 mod operators;
 mod process;
 mod rollout;
+mod vehicle;
 
 /// When the virtual clock starts.
 const FOUNDED: Time = Time(1_000_000_000);
@@ -94,6 +95,8 @@ enum Happening {
     Install(usize),
     /// Operators upgrade the rules or set a parameter.
     Amend,
+    /// The vehicle moves and reports.
+    Drive,
 }
 
 /// A replica's message as it came off the wire, once for all who hear it.
@@ -187,6 +190,7 @@ pub struct World {
     hosts: Vec<Host>,
     clients: Vec<SigningKey>,
     reports: u64,
+    vehicle: vehicle::Vehicle,
     links: Links,
     /// Changes that enough validators have approved of, by the epoch that they approve of it in.
     approved: Vec<(u64, Change)>,
@@ -322,6 +326,10 @@ impl World {
             }
             Happening::Install(at) => self.install(at),
             Happening::Amend => self.amend(),
+            Happening::Drive => {
+                self.drive_vehicle();
+                Ok(())
+            }
         }
     }
 
@@ -410,6 +418,7 @@ impl Happening {
             Self::Announced(at, announcement) => put(23, &[*at], &announcement.signature.0),
             Self::Install(at) => put(24, &[*at], &[]),
             Self::Amend => put(25, &[], &[]),
+            Self::Drive => put(40, &[], &[]),
         }
     }
 }

@@ -56,6 +56,10 @@ fn promises_hold_whatever_goes_wrong() {
         Mark::UpgradeInHandoff,
         Mark::InstalledLate,
         Mark::ParameterSet,
+        Mark::FrozenOnArrival,
+        Mark::AbortedOnTurn,
+        Mark::OfferDisplaced,
+        Mark::RestartWhileWaiting,
     ];
     for mark in common {
         assert!(total.marks.count(mark) > 0, "{} was never reached", mark.name());

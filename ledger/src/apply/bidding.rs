@@ -32,7 +32,16 @@ impl Work {
         if u64::from(open_offers) >= self.state.parameters().max_open_offers() {
             return Err(Refusal::TooManyOffers(open_offers));
         }
-        if let OfferReason::Mobility { report } = &offer.why { self.check_report(container, report) } else { Ok(()) }
+        match &offer.why {
+            OfferReason::Approaching { site, .. } if site == author => Err(Refusal::NamedSource),
+            OfferReason::Approaching { site, .. } if !self.state.is_eligible(site) => {
+                Err(Refusal::NamedNotEligible(*site))
+            }
+            OfferReason::Mobility { report } | OfferReason::Approaching { report, .. } => {
+                self.check_report(container, report)
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn offer(&mut self, author: SiteId, id: OfferId, offer: &Offer) {

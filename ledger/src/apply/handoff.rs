@@ -14,7 +14,9 @@ use crate::state::{Auction, Container, Phase};
 impl Work {
     pub(super) fn check_ready(&self, author: &SiteId, ready: &Ready) -> Result<(), Refusal> {
         let auction = self.check_winner(author, &ready.offer, ready.attempt)?;
-        if auction.phase == Phase::Ready { Err(Refusal::AlreadyReady) } else { Ok(()) }
+        // The winner of an offer ahead of time renews its `Ready` while the source waits for the client.
+        let is_renewable = auction.body.approached().is_some();
+        if auction.phase == Phase::Ready && !is_renewable { Err(Refusal::AlreadyReady) } else { Ok(()) }
     }
 
     pub(super) fn ready(&mut self, ready: &Ready) {

@@ -3,7 +3,9 @@
 //! `refuses` checks that mempool, proposer and validator agree, and that a refused record leaves no trace.
 
 mod amendment;
+mod approaching;
 mod bidding;
+mod clients;
 mod containers;
 mod every_record;
 mod evidence;

@@ -96,6 +96,13 @@ pub const KEYS: &[Key] = &[
     ),
     key("offer_window_ms", "1000", "Longest time for bidding on this site's offers, in ms, 50 to 60000."),
     key(
+        "mobility",
+        "\"predictive\"",
+        "How this site's containers follow their clients. \"predictive\": ahead of time, and to the site that a client \
+         attaches to; this needs rules 2 (`godwit upgrade`). \"reactive\": only after a report of a weak signal. \"off\": \
+         not at all.",
+    ),
+    key(
         "client_threshold_dbm",
         "-95",
         "Signal strength of the serving site below which a container may follow its client to another site, in dBm, \

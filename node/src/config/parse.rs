@@ -8,6 +8,7 @@ use std::path::PathBuf;
 
 use godwit_ledger::store::MIN_RETAINED;
 use godwit_protocol::bounded::Text;
+use godwit_protocol::policy::mobility::Mobility;
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 use toml::Value;
@@ -166,6 +167,15 @@ fn reachable(address: &Multiaddr) -> bool {
         [Ip4(_) | Ip6(_) | Dns(_) | Dns4(_) | Dns6(_), Udp(_), QuicV1]
             | [Ip4(_) | Ip6(_) | Dns(_) | Dns4(_) | Dns6(_), Tcp(_)]
     )
+}
+
+pub(super) fn mobility(value: &Value) -> Result<Mobility, String> {
+    match text(value) {
+        Some("predictive") => Ok(Mobility::Predictive),
+        Some("reactive") => Ok(Mobility::Reactive),
+        Some("off") => Ok(Mobility::Off),
+        _ => Err("\"predictive\", \"reactive\" or \"off\"".to_owned()),
+    }
 }
 
 pub(super) fn log_format(value: &Value) -> Result<LogFormat, String> {

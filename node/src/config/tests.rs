@@ -109,6 +109,7 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("offer_window_ms", "60001"),
         ("client_threshold_dbm", "5"),
         ("client_margin_db", "61"),
+        ("mobility", "'on'"),
         ("overload_ms", "true"),
         ("retry_ms", "'later'"),
         ("prepare_timeout_ms", "0"),

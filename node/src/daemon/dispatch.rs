@@ -19,9 +19,12 @@ impl Host {
     /// One event, with everything that follows from it.
     pub(super) fn handle(&mut self, event: Event) -> Result<(), Fatal> {
         match event {
-            Event::Tick => self.ticked()?,
+            Event::Tick => {
+                self.ticked()?;
+                self.answer_deferred()?;
+            }
             Event::Net(event) => self.handle_net_event(event),
-            Event::Request(ask) => self.answer_request(ask)?,
+            Event::Request(ask) => self.answer_or_defer(ask)?,
             Event::Finished(Finished { task, outcome }) => {
                 if task.action == Action::Discard {
                     self.routes.not_coming(task.container);

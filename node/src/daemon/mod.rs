@@ -95,6 +95,8 @@ struct Host {
     context: handlers::HandlerContext,
     /// Who waits for the fate of a record of ours.
     waiting: BTreeMap<RecordId, oneshot::Sender<Fate>>,
+    /// Requests that wait for the withdrawal of an offer ahead of time, each with its deadline.
+    deferred: Vec<(Time, ApiRequest)>,
     queue: VecDeque<Step>,
     /// The site must start anew: it has another key or a ledger that was fetched, its clock was set back, or it heard
     /// late that a container is its own.

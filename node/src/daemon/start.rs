@@ -114,6 +114,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
         stale: Millis(gossip.max(USUAL_INTERVAL).0.saturating_mul(STALE_INTERVALS * u64::from(config.deadline_scale))),
     };
     let site = Site::new(site_config, first_sequence(&config.data_dir, begun)).with_capabilities(capabilities);
+    let site = site.with_mobility(config.mobility);
 
     let mut history = History::default();
     ledger.tell_past(&mut history)?;
@@ -167,6 +168,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
         load: Load::default(),
         context: HandlerContext { runtime: Arc::clone(&runtime), commands, config, range },
         waiting: BTreeMap::new(),
+        deferred: Vec::new(),
         queue: VecDeque::from([Step::Replica(replica::Input::Start)]),
         restart_requested: false,
         verified,

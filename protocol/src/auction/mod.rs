@@ -1,7 +1,8 @@
 //! The auction: scores an offer's bids and derives the award, identically on every replica.
 //!
-//! The default score is the thesis's algorithm I. In order of weight: the bidder's signal at a moving client, the
-//! operator's preference, the same network, the lowest load. Each part outweighs all parts after it.
+//! The default score is the thesis's algorithm I. In order of weight: a client's predicted site, the bidder's signal
+//! at a moving client, the operator's preference, the same network, the lowest load.
+//! Each part outweighs all parts after it.
 
 pub mod award;
 
@@ -13,7 +14,9 @@ use crate::record::bid::Bid;
 use crate::record::offer::{Offer, OfferReason};
 use award::{Award, Ranked};
 
-/// One dB of the client's signal outweighs every other part together.
+/// The predicted site outweighs any signal, which has 16 bits.
+const PREDICTED: i64 = 1 << 41;
+/// One dB of the client's signal outweighs the parts below together.
 const SIGNAL: i64 = 1 << 24;
 /// An operator's wish outweighs nearness.
 const PREFERRED: i64 = 1 << 20;
@@ -26,13 +29,16 @@ const UNHEARD_DBM: i16 = -200;
 #[must_use]
 pub fn score(offer: &Offer, bidder: &SiteId, bid: &Bid) -> i64 {
     let signal = match &offer.why {
-        OfferReason::Mobility { report } => {
+        OfferReason::Mobility { report } | OfferReason::Approaching { report, .. } => {
             report.body.signal(bidder).map_or(UNHEARD_DBM, |dbm| dbm.0.max(UNHEARD_DBM))
         }
         _ => 0,
     };
     let preferred = matches!(&offer.why, OfferReason::Manual { prefer: Some(site) } if site == bidder);
-    i64::from(signal) * SIGNAL + i64::from(preferred) * PREFERRED + i64::from(bid.same_network) * SAME_NETWORK
+    i64::from(offer.approached() == Some(*bidder)) * PREDICTED
+        + i64::from(signal) * SIGNAL
+        + i64::from(preferred) * PREFERRED
+        + i64::from(bid.same_network) * SAME_NETWORK
         - i64::from(bid.load.0)
 }
 

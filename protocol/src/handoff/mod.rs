@@ -18,6 +18,8 @@
 //! ([`Mode::completes_before_resume`](crate::container::Mode::completes_before_resume)), the target restores the
 //! container and pulls its remaining memory between `Yield` and `Receipt`.
 //!
+//! An offer ahead of time waits between H4 and H5 until its client is at the winner, which renews its `Ready` meanwhile.
+//!
 //! Invariant: the target's copy runs its first instruction only after the ledger made the target the owner.
 //! Invariant: the source resumes only from a journal without `Yield`, or on a committed end of the attempt.
 //! Invariant: the source keeps its copy until the target has reported that it has all of the state.
@@ -233,6 +235,12 @@ pub enum Input {
     Taken,
     /// The winner may neither offer nor bid any more.
     Parted,
+    /// Whether the client of an offer ahead of time is at the winner.
+    Arrived(bool),
+    /// The client of an offer ahead of time is about to reach the winner.
+    Near,
+    /// The source ends an offer ahead of time, unless it has frozen the container.
+    Withdraw(Reason),
 }
 
 /// The ledger's view of an open offer, from which a side recovers after a restart.

@@ -42,6 +42,12 @@ pub struct Source {
     said: Time,
     /// When an action that must succeed, and failed, is to be tried again.
     retry: Option<Time>,
+    /// The offer was made ahead of time: the freeze waits for the client.
+    ahead: bool,
+    /// The client is at the winner.
+    arrived: bool,
+    /// Why the offer was withdrawn, for repeating its `Abort`.
+    withdrawn: Option<Reason>,
 }
 
 /// Where the source stands. Each frozen phase leads out only by the ledger or by a promise that was never made.
@@ -51,6 +57,8 @@ enum Phase {
     Bidding,
     /// H4: until `Ready`.
     Serving,
+    /// H4, ahead of time: until the client is at the winner and the last `Ready`, of this block time, is fresh.
+    Waiting { ready: Time },
     /// H5: until all is on disk.
     Freezing,
     /// H6: `Yield` is out, the copy is kept, until then at the latest.
@@ -104,7 +112,29 @@ impl Source {
             began: now,
             said: now,
             retry: None,
+            ahead: false,
+            arrived: false,
+            withdrawn: None,
         }
+    }
+
+    /// Sets whether the freeze waits for [`Input::Arrived`].
+    #[must_use]
+    pub fn ahead_of_time(self, ahead: bool) -> Self {
+        Self { ahead, ..self }
+    }
+
+    /// Whether this is an open offer ahead of time whose container is not frozen.
+    #[must_use]
+    pub fn is_ahead(&self) -> bool {
+        use Phase::{Aborting, Bidding, Serving, Waiting};
+        self.ahead && matches!(self.phase, Bidding | Serving | Waiting { .. } | Aborting { copy: Standing::Runs, .. })
+    }
+
+    /// Whether this is an offer ahead of time whose client has not arrived.
+    #[must_use]
+    pub fn awaits_client(&self) -> bool {
+        self.is_ahead() && !self.arrived
     }
 
     /// Goes on after a restart, from what the ledger says and what was promised.
@@ -117,6 +147,7 @@ impl Source {
         patience: Timeouts,
     ) -> (Self, Vec<Effect>) {
         let mut this = Self::open(now, open.id, open.body.container, open.body.epoch, memory, patience);
+        this.ahead = open.body.approached().is_some();
         this.award.clone_from(&open.award);
         this.attempt = open.attempt;
         this.target = open.award.as_ref().and_then(|award| award.winner(open.attempt));
@@ -202,7 +233,7 @@ impl Source {
                 self.since = now;
                 vec![]
             }
-            (Phase::Serving, Input::Outcome(Action::Serve { .. }, Outcome::Failed(reason))) => {
+            (Phase::Serving | Phase::Waiting { .. }, Input::Outcome(Action::Serve { .. }, Outcome::Failed(reason))) => {
                 let mut effects = vec![self.failed(Action::Serve { target: self.peer() }, reason.clone())];
                 effects.extend(self.abort(now, Standing::Runs, Then::End, reason));
                 effects
@@ -211,6 +242,23 @@ impl Source {
                 if now.since(self.since) > self.patience.ready || now.since(self.began) > self.patience.prepare =>
             {
                 self.abort(now, Standing::Runs, Then::Next, Reason::Silent)
+            }
+
+            // H4, ahead of time
+            (Phase::Waiting { ready }, Input::Arrived(true)) if !self.arrived => {
+                (self.arrived, self.since) = (true, now);
+                self.readied(now, ready)
+            }
+            (_, Input::Arrived(arrived)) => {
+                self.arrived = arrived;
+                vec![]
+            }
+            (Phase::Waiting { .. }, Input::Tick) if self.arrived && now.since(self.since) > self.patience.ready => {
+                self.abort(now, Standing::Runs, Then::End, Reason::Silent)
+            }
+            (Phase::Bidding | Phase::Serving | Phase::Waiting { .. }, Input::Withdraw(reason)) if self.ahead => {
+                self.withdrawn = Some(reason.clone());
+                self.abort(now, Standing::Runs, Then::End, reason)
             }
 
             // H5
@@ -262,7 +310,9 @@ impl Source {
             }
 
             // Whoever has left could neither offer nor retire what it takes over.
-            (Phase::Serving, Input::Parted) => self.abort(now, Standing::Runs, Then::Next, Reason::Operator),
+            (Phase::Serving | Phase::Waiting { .. }, Input::Parted) => {
+                self.abort(now, Standing::Runs, Then::Next, Reason::Operator)
+            }
             (Phase::Freezing, Input::Parted) => {
                 let mut effects = vec![self.act(Action::Thaw)];
                 effects.extend(self.abort(now, Standing::Thaws, Then::Next, Reason::Operator));
@@ -298,7 +348,7 @@ impl Source {
                 vec![self.act(Action::Thaw)]
             }
             (Phase::Aborting { copy, then }, Input::Tick) if now.since(self.said) > self.patience.again => {
-                let mut effects = self.abort(now, copy, then, Reason::Silent);
+                let mut effects = self.abort(now, copy, then, self.withdrawn.clone().unwrap_or(Reason::Silent));
                 effects.push(self.tell(What::Undecided));
                 effects
             }
@@ -306,7 +356,7 @@ impl Source {
             (Phase::Thawing { over, ready }, Input::Outcome(Action::Thaw, Outcome::Settled | Outcome::Resumed)) => {
                 let mut effects = vec![self.tell(What::Step(Step::Thawed))];
                 effects.extend(if over { self.close() } else { self.serve(now) });
-                effects.extend(ready.into_iter().flat_map(|at| self.freeze(now, at)));
+                effects.extend(ready.into_iter().flat_map(|at| self.readied(now, at)));
                 effects
             }
 
@@ -330,15 +380,21 @@ impl Source {
     fn committed(&mut self, now: Time, at: Time, event: Event) -> Vec<Effect> {
         match (self.phase, event) {
             // H3
-            (Phase::Bidding, Event::Awarded { award, .. }) => {
+            (Phase::Bidding | Phase::Aborting { .. }, Event::Awarded { award, .. }) => {
                 self.attempt = 1;
                 self.target = award.winner(1);
                 self.award = Some(award);
-                self.serve(now)
+                match self.withdrawn.clone() {
+                    // The award overtook the `Abort`, which names no attempt and will be refused.
+                    Some(reason) => self.abort(now, Standing::Runs, Then::End, reason),
+                    None => self.serve(now),
+                }
             }
 
             // H5
-            (Phase::Serving, Event::Readied { attempt, .. }) if attempt == self.attempt => self.freeze(now, at),
+            (Phase::Serving | Phase::Waiting { .. }, Event::Readied { attempt, .. }) if attempt == self.attempt => {
+                self.readied(now, at)
+            }
             (Phase::Thawing { over: false, .. }, Event::Readied { attempt, .. }) if attempt == self.attempt => {
                 self.phase = Phase::Thawing { over: false, ready: Some(at) };
                 vec![]
@@ -393,8 +449,17 @@ impl Source {
     }
 
     /// The target is ready, by a block of this time.
-    fn freeze(&mut self, now: Time, at: Time) -> Vec<Effect> {
-        if now.since(at) > self.patience.fresh {
+    fn readied(&mut self, now: Time, at: Time) -> Vec<Effect> {
+        let is_stale = now.since(at) > self.patience.fresh;
+        if self.ahead && (is_stale || !self.arrived) {
+            // Only the first `Ready` starts the timeout: stale renewals must not extend it.
+            if self.phase == Phase::Serving {
+                self.since = now;
+            }
+            self.phase = Phase::Waiting { ready: at };
+            return vec![];
+        }
+        if is_stale {
             return self.abort(now, Standing::Runs, Then::Next, Reason::Silent);
         }
         self.enter(now, Phase::Freezing);

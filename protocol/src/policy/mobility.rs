@@ -8,6 +8,27 @@ use crate::units::{Dbm, Millis, Time};
 /// A report older than this moves nothing.
 pub const FRESH: Millis = Millis(10_000);
 
+/// The longest time for which an offer ahead of time waits for its client.
+pub const LONGEST_WAIT: Millis = Millis(60_000);
+
+/// The reason in the `Abort` of a waiting offer whose client went elsewhere or did not come.
+pub const TURNED: &str = "the client did not come to the predicted site";
+
+/// The reason in the `Abort` of a waiting offer that yields to an operator, a drain or an overload.
+pub const DISPLACED: &str = "an operator, a drain or an overload takes precedence";
+
+/// How a site's containers follow their clients.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Mobility {
+    /// Only after a report of a weak signal, as in the first release.
+    #[default]
+    Reactive,
+    /// Also ahead of time, and to the site that a client attaches to. Under rules 1 this is [`Mobility::Reactive`].
+    Predictive,
+    /// Not at all.
+    Off,
+}
+
 /// What a site that the client does not hear counts as.
 const UNHEARD: Dbm = Dbm(-200);
 

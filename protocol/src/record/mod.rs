@@ -89,6 +89,7 @@ impl Message {
         match self {
             Self::Amend(amendment) if matches!(amendment.proposal.change, MeshChange::Upgrade { .. }) => FIRST_RULES,
             Self::Amend(_) | Self::Tagged(_) | Self::Client(_) => TAGGED_RULES,
+            Self::Offer(offer) if offer.approached().is_some() => TAGGED_RULES,
             _ => FIRST_RULES,
         }
     }

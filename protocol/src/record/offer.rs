@@ -71,4 +71,19 @@ pub enum OfferReason {
         /// A wish that weighs in the score; nobody is appointed.
         prefer: Option<SiteId>,
     },
+    /// A client is expected at a site, or has attached to it. The source freezes only once the client is there. Needs rules 2.
+    Approaching {
+        /// Signed by a client of the container.
+        report: Signed<Report>,
+        /// The predicted site, which scores first.
+        site: SiteId,
+    },
+}
+
+impl Offer {
+    /// The predicted site of an offer ahead of time.
+    #[must_use]
+    pub const fn approached(&self) -> Option<SiteId> {
+        if let OfferReason::Approaching { site, .. } = &self.why { Some(*site) } else { None }
+    }
 }

@@ -144,6 +144,9 @@ impl Site {
         {
             return Err(Reason::Failed(Text::clipped("the client hears this site hardly better than the source")));
         }
+        if open.body.approached().is_some_and(|site| site != self.config.me) {
+            return Err(Reason::Failed(Text::clipped("the client is expected at another site")));
+        }
         let Some(profile) = self.profile(&open.body.container) else { return Ok(()) };
         if !self.moves(&profile) {
             return Err(Reason::GpuState);
@@ -306,6 +309,10 @@ impl Site {
     fn stays(&mut self, now: Time, offer: &OfferId, no_bids: bool) {
         let Some(open) = self.offers.get(offer) else { return };
         let (container, retry) = (open.body.container, self.config.limits.retry);
+        if open.body.approached().is_some() {
+            // It has a backoff of its own, and delays no other offer.
+            return self.known(container, |known| known.open = None);
+        }
         // The others are for a client or an operator, who asked just then.
         let repeats = matches!(open.body.why, OfferReason::Overload { .. } | OfferReason::Drain);
         self.known(container, |known| {

@@ -43,40 +43,44 @@ impl Site {
         }
         let why = OfferReason::Overload { cpu: cpu.load_with(MilliCpu(0)), memory: memory.load_with(Bytes(0)) };
         let ours = self.ours(now, self.config.limits.dwell, |tried| tried.rest);
-        let candidates = ours.filter_map(|id| self.candidate(&id)).collect();
+        let waiting = self.containers.iter().filter(|(id, known)| {
+            self.awaits_client(id) && is_rested(now, known, self.config.limits.dwell, |tried| tried.rest)
+        });
+        let candidates = ours.chain(waiting.map(|(id, _)| *id)).filter_map(|id| self.candidate(&id)).collect();
         let leaving = self.gauge.choose(&cpu, &memory, candidates, &self.config.limits);
-        leaving.first().and_then(|container| self.offer(now, *container, why)).into_iter().collect()
+        match leaving.first() {
+            // The next measurement offers it.
+            Some(container) if self.awaits_client(container) => self.make_way(now, container),
+            Some(container) => self.offer(now, *container, why).into_iter().collect(),
+            None => vec![],
+        }
     }
 
     /// *Client mobility.* A report is also told to the owners of the client's containers elsewhere.
     pub(super) fn reported(&mut self, now: Time, report: Verified<Report>) -> Vec<Effect> {
         let client = report.author;
         let newer = self.reports.get(&client).is_none_or(|known| report.body.sequence > known.body.sequence);
-        let named = self.clients.range((client, ContainerId([0; 16]))..=(client, ContainerId([0xff; 16])));
-        let theirs: Vec<(ContainerId, SiteId)> =
-            named.filter_map(|(_, id)| Some((*id, self.containers.get(id)?.owner))).collect();
+        let theirs: Vec<ContainerId> = self.containers_of(&client).collect();
         if !newer || theirs.is_empty() {
             return vec![];
         }
         self.reports.insert(client, report.clone());
-        let mut owners: Vec<SiteId> = theirs.iter().map(|(_, owner)| *owner).filter(|o| *o != self.config.me).collect();
-        owners.sort_unstable();
-        owners.dedup();
-        let mut effects: Vec<Effect> = owners
-            .into_iter()
-            .map(|to| Effect::Say { to, word: DirectMessage::Report(report.clone().into_signed()) })
-            .collect();
+        let mut effects = self.track_report(now, &report);
+        let relay = |to| Effect::Say { to, word: DirectMessage::Report(report.clone().into_signed()) };
+        effects.extend(self.followers(&client).into_iter().map(relay));
         let leaves =
             mobility::leaves(now, &self.config.me, &report.body, &self.config.limits, |site| self.is_eligible(site));
         if leaves {
             // That nobody took it for long says nothing of the sites that its client hears by now.
             let (dwell, retry) = (self.config.limits.dwell, self.config.limits.retry);
             let goes = |known: &Known| self.may_go(now, known, dwell, |_| retry);
-            let theirs = theirs.into_iter().map(|(id, _)| id);
-            let ours: Vec<ContainerId> = theirs.filter(|id| self.containers.get(id).is_some_and(goes)).collect();
+            let moves =
+                |id: &ContainerId| self.containers.get(id).is_some_and(goes) && self.may_react(now, id, &client);
+            let ours: Vec<ContainerId> = theirs.into_iter().filter(moves).collect();
             let why = OfferReason::Mobility { report: report.into_signed() };
             effects.extend(ours.into_iter().filter_map(|id| self.offer(now, id, why.clone())));
         }
+        effects.extend(self.steer_for(now, &client));
         effects
     }
 
@@ -98,6 +102,9 @@ impl Site {
                 // An operator is not made to wait for dwell or retry.
                 if self.may_offer(now, &container) {
                     self.offer(now, container, OfferReason::Manual { prefer }).into_iter().collect()
+                } else if self.is_offered_ahead(now, &container) {
+                    self.following.entry(container).or_default().migration = Some(OfferReason::Manual { prefer });
+                    self.make_way(now, &container)
                 } else {
                     vec![]
                 }
@@ -213,6 +220,11 @@ impl Site {
     pub(super) fn refused(&mut self, now: Time, message: &Message) -> Vec<Effect> {
         match message.untagged() {
             Message::Offer(offer) => {
+                if let Some(site) = offer.approached() {
+                    self.known(offer.container, |known| known.asked = None);
+                    self.back_off(now, offer.container, site, true);
+                    return self.steer(now, &offer.container);
+                }
                 let tried = Tried { at: now, rest: self.config.limits.retry, no_bids: true };
                 self.known(offer.container, |known| (known.asked, known.tried) = (None, Some(tried)));
                 vec![]
@@ -240,11 +252,12 @@ impl Site {
     }
 
     /// An offer for a container of ours.
-    fn offer(&mut self, now: Time, container: ContainerId, why: OfferReason) -> Option<Effect> {
+    pub(super) fn offer(&mut self, now: Time, container: ContainerId, why: OfferReason) -> Option<Effect> {
         let epoch = self.epoch_of(&container)?;
         let usage = self.load.as_ref().and_then(|load| load.containers.get(&container)).copied().unwrap_or_default();
         let known = self.containers.get_mut(&container)?;
         known.asked = Some(now);
+        self.following.entry(container).or_default().asked_ahead = matches!(why, OfferReason::Approaching { .. });
         let profile = known.register.profile;
         let stateful = profile.kind == Kind::Stateful;
         let platform = &self.config.platform;
@@ -311,11 +324,12 @@ impl Site {
     /// Whether a policy may offer a container: it is ours, runs, is not on its way, has been here for long enough, and is
     /// not within its `rest` after an offer in vain.
     fn may_go(&self, now: Time, known: &Known, dwell: Millis, rest: impl Fn(Tried) -> Millis) -> bool {
-        let rested = known.tried.is_none_or(|tried| now.since(tried.at) > rest(tried));
-        let settled = now.since(known.since) >= dwell;
-        // One that has stopped was not measured.
-        let runs = self.load.as_ref().is_none_or(|load| load.containers.contains_key(&known.register.container));
-        rested && settled && runs && self.is_free(now, known)
+        is_rested(now, known, dwell, rest) && self.runs(&known.register.container) && self.is_free(now, known)
+    }
+
+    /// Whether a local container runs. One that has stopped is not measured.
+    pub(super) fn runs(&self, container: &ContainerId) -> bool {
+        self.load.as_ref().is_none_or(|load| load.containers.contains_key(container))
     }
 
     /// Ours, not on its way, and nothing keeps it here.
@@ -330,7 +344,7 @@ impl Site {
 
     /// Whether a container of ours is on offer or about to be, or was handed over and still takes its memory here.
     fn is_leaving(&self, now: Time, container: &ContainerId) -> bool {
-        self.sources.values().any(|source| source.container() == *container)
+        self.sources.values().any(|source| source.container() == *container && !source.awaits_client())
             || self.containers.get(container).is_some_and(|known| known.owner == self.config.me && is_asked(now, known))
     }
 
@@ -347,6 +361,11 @@ impl Site {
     }
 }
 
-fn is_asked(now: Time, known: &Known) -> bool {
+/// Whether a container has been at its site for `dwell`, and its `rest` after a futile offer is over.
+fn is_rested(now: Time, known: &Known, dwell: Millis, rest: impl Fn(Tried) -> Millis) -> bool {
+    now.since(known.since) >= dwell && known.tried.is_none_or(|tried| now.since(tried.at) > rest(tried))
+}
+
+pub(super) fn is_asked(now: Time, known: &Known) -> bool {
     known.asked.is_some_and(|asked| now.since(asked) <= LOST)
 }

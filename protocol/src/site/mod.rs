@@ -4,12 +4,14 @@
 //! Invariant: driven only through [`Site::step`]; the node and the simulator are two callers of the same code.
 //! Invariant: it performs no IO; it returns [`Effect`]s, which the host performs in order.
 
+mod ahead;
 mod early;
 mod knowledge;
 mod market;
 mod predict;
 #[cfg(test)]
 mod tests;
+mod tracks;
 mod versions;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -18,11 +20,13 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
+use ahead::Following;
 use early::Early;
 use knowledge::Peer;
 pub use knowledge::{Known, Tried};
 use predict::Pace;
 pub use predict::{page_scan, standstill};
+use tracks::Track;
 pub use versions::Extensions;
 use versions::Versions;
 
@@ -36,6 +40,7 @@ use crate::handoff::yield_::Yield;
 use crate::handoff::{self, Action, JournalEntry, Open, Outcome, Source, Target, Timeouts};
 use crate::id::{ClientId, ContainerId, OfferId, SiteId};
 use crate::policy::Limits;
+use crate::policy::mobility::Mobility;
 use crate::policy::overload::Gauge;
 use crate::record::Message;
 use crate::record::membership::Role;
@@ -60,6 +65,9 @@ pub struct Site {
     offers: BTreeMap<OfferId, Open>,
     peers: BTreeMap<SiteId, Peer>,
     reports: BTreeMap<ClientId, Verified<Report>>,
+    tracks: BTreeMap<ClientId, Track>,
+    following: BTreeMap<ContainerId, Following>,
+    mobility: Mobility,
     sources: BTreeMap<OfferId, Source>,
     targets: BTreeMap<OfferId, Target>,
     /// Offers that this site answered before they were committed.
@@ -239,6 +247,9 @@ impl Site {
             offers: BTreeMap::new(),
             peers: BTreeMap::new(),
             reports: BTreeMap::new(),
+            tracks: BTreeMap::new(),
+            following: BTreeMap::new(),
+            mobility: Mobility::default(),
             sources: BTreeMap::new(),
             targets: BTreeMap::new(),
             early: BTreeMap::new(),
@@ -371,7 +382,8 @@ impl Site {
                 self.forget_unused_attributes(&offer);
                 effects
             }
-            Input::Attached(_) | Input::Fix(_) => vec![],
+            Input::Attached(attachment) => self.attached(now, attachment),
+            Input::Fix(fix) => self.located(now, fix),
             Input::Announcement(announcement) => {
                 self.learn_announcement(now, announcement);
                 vec![]
@@ -424,6 +436,7 @@ impl Site {
             self.sources.iter().filter(|(_, source)| has_parted(source)).map(|(offer, _)| *offer).collect();
         let mut effects: Vec<Effect> =
             parted.into_iter().flat_map(|offer| self.handoff(now, offer, handoff::Input::Parted)).collect();
+        effects.extend(self.steer_all(now));
         let offers: Vec<OfferId> = self.sources.keys().chain(self.targets.keys()).copied().collect();
         effects.extend(offers.into_iter().flat_map(|offer| self.handoff(now, offer, handoff::Input::Tick)));
         effects.extend(self.lapse(now));
@@ -461,6 +474,7 @@ impl Site {
         if matches!(event, Event::OfferTagged { .. }) {
             return vec![];
         }
+        self.note_following(now, &event);
         self.note(now, &event);
         if let Event::Closed { offer, done } = &event {
             self.measure(now, offer, done);
@@ -469,7 +483,7 @@ impl Site {
             Event::Opened { offer, source, body, .. } if *source == self.config.me => {
                 let memory = self.memory_before(&body.container);
                 let source = Source::open(now, *offer, body.container, body.epoch, memory, self.config.patience);
-                self.sources.insert(*offer, source);
+                self.sources.insert(*offer, source.ahead_of_time(body.approached().is_some()));
                 vec![]
             }
             Event::Opened { offer, .. } => self.answer(now, offer),
@@ -480,11 +494,13 @@ impl Site {
             _ => vec![],
         };
         if let Some(offer) = event.offer() {
+            let container = self.offers.get(&offer).map(|open| open.body.container);
             if matches!(event, Event::Closed { .. } | Event::Ended { .. } | Event::Returned { .. }) {
                 self.offers.remove(&offer);
                 self.unasked.remove(&offer);
             }
             effects.extend(self.handoff(now, offer, handoff::Input::Ledger(time, event)));
+            effects.extend(container.iter().flat_map(|container| self.steer(now, container)));
         }
         effects
     }

@@ -1,5 +1,6 @@
 //! Tests of the site state machine: offers, bids and reservations.
 
+mod ahead;
 mod versions;
 
 use alloc::vec;

@@ -20,7 +20,7 @@ use crate::record::amendment::MeshChange;
 use crate::record::bid::Reason;
 use crate::signed::Verified;
 use crate::units::Time;
-use crate::vehicle::Coverage;
+use crate::vehicle::{Coverage, Position};
 use crate::version::{Announcement, Capabilities, FIRST_RULES, SiteStatus, Software, TAGGED_RULES, check_handoff};
 
 /// The ledger state that rules 2 adds, as far as a site decides by it.
@@ -42,6 +42,8 @@ pub(super) struct Versions {
     coverage: Option<Coverage>,
     /// The last announcement of each peer, and when it arrived.
     peers: BTreeMap<SiteId, (Announcement, Time)>,
+    /// The positions in those announcements.
+    positions: BTreeMap<SiteId, Position>,
     sequence: u64,
     last: Option<(Time, Attributes)>,
 }
@@ -49,7 +51,15 @@ pub(super) struct Versions {
 impl Versions {
     pub(super) const fn new(sequence: u64) -> Self {
         let ledger = Extensions { rules: FIRST_RULES, containers: BTreeMap::new(), offers: BTreeMap::new() };
-        Self { ledger, own: None, coverage: None, peers: BTreeMap::new(), sequence, last: None }
+        Self {
+            ledger,
+            own: None,
+            coverage: None,
+            peers: BTreeMap::new(),
+            positions: BTreeMap::new(),
+            sequence,
+            last: None,
+        }
     }
 
     pub(super) fn note(&mut self, event: &Event) {
@@ -113,8 +123,18 @@ impl Site {
         let (site, body) = (announcement.author, announcement.into_signed().body);
         let newer = self.versions.peers.get(&site).is_none_or(|(known, _)| body.sequence > known.sequence);
         if newer && self.members.contains_key(&site) {
+            match body.attributes.get::<Coverage>().and_then(|coverage| coverage.position) {
+                Some(position) => self.versions.positions.insert(site, position),
+                None => self.versions.positions.remove(&site),
+            };
             self.versions.peers.insert(site, (body, now));
         }
+    }
+
+    /// The known positions of sites, this one's first.
+    pub(super) fn positions(&self) -> impl Iterator<Item = (SiteId, Position)> {
+        let own = self.versions.coverage.as_ref().and_then(|coverage| Some((self.config.me, coverage.position?)));
+        own.into_iter().chain(self.versions.positions.iter().map(|(site, position)| (*site, *position)))
     }
 
     /// Announces at the gossip interval, and at once after a change.
@@ -125,6 +145,7 @@ impl Site {
             return vec![];
         }
         self.versions.peers.retain(|site, _| self.members.contains_key(site));
+        self.versions.positions.retain(|site, _| self.members.contains_key(site));
         self.versions.sequence += 1;
         self.versions.last = Some((now, attributes.clone()));
         vec![Effect::Announce(Announcement { sequence: self.versions.sequence, attributes })]

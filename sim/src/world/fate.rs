@@ -67,7 +67,9 @@ impl World {
             let container = container(self.dice.index(self.clients.len()));
             let owner = self.witness.state().container(&container).map(|known| known.owner);
             let prefer = self.dice.chance(5_000).then_some(self.hosts[at].id);
-            if let Some(place) = owner.and_then(|owner| self.place(&owner)) {
+            if let Some(place) = owner.and_then(|owner| self.place(&owner))
+                && !self.spares(&container)
+            {
                 self.put(Millis(0), Happening::Wished(place, OperatorCommand::Migrate { container, prefer }));
             }
         }
@@ -85,6 +87,9 @@ impl World {
     /// A client drives towards a site and says so to some site.
     fn drive(&mut self, towards: usize) {
         let which = self.dice.index(self.clients.len());
+        if self.spares(&container(which)) {
+            return;
+        }
         self.reports += 1;
         let near = towards.saturating_sub(7)..towards + 8;
         let signals = self

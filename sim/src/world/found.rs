@@ -10,6 +10,7 @@ use godwit_protocol::site::OperatorCommand;
 use godwit_protocol::version::{FIRST_RULES, NEWEST_RULES};
 use godwit_protocol::{Address, Bytes, ContainerId, ImageId, Message, Millis};
 
+use super::vehicle::Vehicle;
 use super::{CLOCK_BOUND, FOUNDED, Happening, Summary, World, container};
 use crate::check::{Checker, Violation};
 use crate::engine::Copy;
@@ -75,6 +76,7 @@ impl World {
             places: hosts.iter().enumerate().map(|(at, host)| (host.id, at)).collect(),
             clients: (0..plan.containers).map(|index| key(b"client", index)).collect(),
             reports: 0,
+            vehicle: Vehicle::new(&plan),
             links: Links::new(hosts.len()),
             hosts,
             approved: Vec::new(),
@@ -90,6 +92,7 @@ impl World {
         world.links.thin_out(world.faults.thin, &mut world.dice);
         world.found();
         world.plan_rollout();
+        world.plan_road();
         world
     }
 

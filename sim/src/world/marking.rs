@@ -3,7 +3,9 @@
 use godwit_ledger::refusal::Refusal;
 use godwit_ledger::replica::{Commit, NotAppended};
 use godwit_ledger::state::Phase;
+use godwit_protocol::event::EndReason;
 use godwit_protocol::handoff::JournalEntry;
+use godwit_protocol::policy::mobility::{DISPLACED, TURNED};
 use godwit_protocol::record::amendment::MeshChange;
 use godwit_protocol::record::bid::Reason;
 use godwit_protocol::record::membership::Change;
@@ -37,6 +39,8 @@ impl World {
                 hit.extend((winner == Some(me)).then_some(Mark::TargetDiesDuringFill));
                 hit.extend((auction.source == me).then_some(Mark::SourceDiesDuringFill));
             }
+            let waits = auction.body.approached().is_some() && auction.phase == Phase::Ready && !froze;
+            hit.extend((waits && auction.is_party(&me)).then_some(Mark::RestartWhileWaiting));
             let before_receipt = matches!(auction.phase, Phase::Awarded | Phase::Ready);
             match (winner == Some(me), auction.source == me) {
                 (true, _) if auction.phase == Phase::Received => hit.push(Mark::TargetDiesAfterReceipt),
@@ -100,6 +104,11 @@ impl World {
                 }
                 Event::Amended { change: MeshChange::Parameters(_) } => self.mark(Mark::ParameterSet),
                 Event::Amended { .. } if commit.state.offers().next().is_some() => self.mark(Mark::UpgradeInHandoff),
+                Event::Ended { reason: EndReason::Aborted(Reason::Failed(text)), .. } => match text.as_str() {
+                    TURNED => self.mark(Mark::AbortedOnTurn),
+                    DISPLACED => self.mark(Mark::OfferDisplaced),
+                    _ => {}
+                },
                 Event::Returned { possible_loss: true, .. } => self.mark(Mark::Reclaimed),
                 Event::Passed { reason: Reason::Failed(_), .. } => self.mark(Mark::RunnerUp),
                 Event::MembershipChanged { .. } if bidding => {

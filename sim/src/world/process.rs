@@ -132,6 +132,9 @@ impl World {
     /// Goes on until the site has nothing more to do, or dies.
     pub(super) fn drain(&mut self, at: usize, mut queue: VecDeque<Step>) -> Result<(), Violation> {
         while let Some(step) = queue.pop_front() {
+            if let Step::Brain(input) = &step {
+                self.witness_client(at, input);
+            }
             let clock = self.hosts[at].clock(self.now);
             let Some(process) = &mut self.hosts[at].process else { return Ok(()) };
             match step {
@@ -194,7 +197,10 @@ impl World {
 
     fn obey_one(&mut self, at: usize, effect: Effect, queue: &mut VecDeque<Step>) -> Result<(), Violation> {
         match effect {
-            Effect::Journal(promise) => self.hosts[at].disk.journal.push(promise),
+            Effect::Journal(promise) => {
+                self.check_arrival(at, &promise)?;
+                self.hosts[at].disk.journal.push(promise);
+            }
             Effect::Append(message) => {
                 if matches!(message.untagged(), Message::Bid(_)) {
                     Checker::bid(self.now, &self.hosts[at], self.witness.state())?;
@@ -258,7 +264,8 @@ impl World {
                 let from = self.hosts[from].id;
                 self.brain(at, site::Input::Preparing { from, offer, attempt })
             }
-            DirectMessage::ImageWanted { .. } | DirectMessage::Attachment(_) | DirectMessage::Fix(_) => Ok(()),
+            DirectMessage::Attachment(_) | DirectMessage::Fix(_) => self.told_of_vehicle(from, at, word),
+            DirectMessage::ImageWanted { .. } => Ok(()),
         }
     }
 }

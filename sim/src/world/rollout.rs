@@ -110,7 +110,7 @@ impl World {
     pub(super) fn decodes<'a>(&self, at: usize, mut records: impl Iterator<Item = &'a SignedRecord>) -> bool {
         self.hosts[at].capabilities().is_some()
             || !records.any(|record| {
-                matches!(record.body.message, Message::Amend(_) | Message::Tagged(_) | Message::Client(_))
+                matches!(record.body.message, Message::Amend(_)) || record.body.message.since_rules() > FIRST_RULES
             })
     }
 

@@ -28,12 +28,15 @@ use godwit_protocol::parameters::Setting;
 use godwit_protocol::record::abort::{Abort, Then};
 use godwit_protocol::record::amendment::{Amendment, MeshChange, MeshProposal};
 use godwit_protocol::record::bid::{Bid, Decline, Reason};
+use godwit_protocol::record::client::{ClientChange, ClientRecord};
 use godwit_protocol::record::done::{Done, Spans};
 use godwit_protocol::record::evidence::Evidence;
 use godwit_protocol::record::membership::{Change, Member, Membership, Proposal, Role, Rotation};
+use godwit_protocol::record::offer::{self as offers, OfferReason};
 use godwit_protocol::record::receipt::{Ready, Receipt};
 use godwit_protocol::record::register::Retire;
 use godwit_protocol::report::{Report, Signal};
+use godwit_protocol::vehicle::{Attachment, Coverage, Fix, Position};
 use godwit_protocol::version::{Announcement, RestoreHost};
 use godwit_protocol::vote::{Vote, VoteKind};
 use godwit_protocol::{
@@ -47,6 +50,8 @@ use crate::site::OUTSIDE;
 
 /// What the validators say and write down, from a record to its block.
 static SAID: LazyLock<(Vec<LedgerMessage>, Vec<Vec<u8>>)> = LazyLock::new(talk);
+
+const POSITION: Position = Position { lat_e7: 444_949_000, lon_e7: 113_426_000 };
 
 fn bytes(value: &impl Serialize) -> Vec<u8> {
     encode(value).expect("small")
@@ -159,6 +164,9 @@ fn all_messages() -> Vec<Message> {
     };
     let setting = Setting { key: Text::clipped("max_open_offers"), value: Some(Text::clipped("8")) };
     let late_root = Hash::ZERO;
+    let why = OfferReason::Approaching { report: report(), site: site(1) };
+    let (client, address) = (report().author, Address([10, 77, 9, 9].into()));
+    let of_client = |change| Message::Client(ClientRecord { change, attributes: attributes() });
     vec![
         Message::Register(register(4)),
         Message::Retire(Retire { container: ContainerId([1; 16]) }),
@@ -182,6 +190,10 @@ fn all_messages() -> Vec<Message> {
         amend(MeshChange::Upgrade { rules: 2 }),
         amend(MeshChange::Parameters(List::first([setting]))),
         Message::Offer(offer(2, 1, &[1, 2, 3])).with_attributes(attributes()),
+        Message::Offer(offers::Offer { why, ..offer(2, 1, &[1, 2, 3]) }),
+        of_client(ClientChange::Enroll { client, name: Text::clipped("bus"), address }),
+        of_client(ClientChange::Unenroll { client }),
+        of_client(ClientChange::Bind { container: ContainerId([1; 16]), clients: List::first([client]) }),
     ]
 }
 
@@ -261,14 +273,20 @@ pub fn gossip() -> Vec<Vec<u8>> {
         height: Height(3),
         relays: List::first([site(2)]),
     };
-    let announcement = Announcement { sequence: 7, attributes: attributes() };
+    let (cells, access) = (List::first([Text::clipped("1a2b")]), List::first([Text::clipped("192.0.2.1:4102")]));
+    let coverage = Coverage { position: Some(POSITION), cells, access };
+    let announcement = Announcement { sequence: 7, attributes: attributes().with(&coverage) };
     vec![bytes(&signed(1, capacity)), bytes(&report()), bytes(&signed(1, announcement))]
 }
 
 fn report() -> Signed<Report> {
     let signals = List::first([Signal { site: site(0), dbm: Dbm(-60) }, Signal { site: site(1), dbm: Dbm(-50) }]);
     let report = Report { sequence: 1, at: Time(1_000_000), signals };
-    Signed::sign(&MESH.genesis().mesh(), &client_key(0), report).expect("small").into_signed()
+    by_client(report)
+}
+
+fn by_client<T: Signable<Author = godwit_protocol::ClientId> + Serialize>(body: T) -> Signed<T> {
+    Signed::sign(&MESH.genesis().mesh(), &client_key(0), body).expect("small").into_signed()
 }
 
 pub fn words() -> Vec<Vec<u8>> {
@@ -281,6 +299,8 @@ pub fn words() -> Vec<Vec<u8>> {
         DirectMessage::Report(report()),
         DirectMessage::ImageWanted { offer },
         DirectMessage::Preparing { offer, attempt },
+        DirectMessage::Attachment(by_client(Attachment { sequence: 1, at: Time(1_000_000), site: site(1) })),
+        DirectMessage::Fix(by_client(Fix { sequence: 1, at: Time(1_000_000), position: POSITION })),
     ];
     words.iter().map(bytes).collect()
 }

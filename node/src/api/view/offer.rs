@@ -65,7 +65,7 @@ pub struct OfferView {
     pub source: SiteId,
     /// The source's name.
     pub source_name: String,
-    /// The offer's reason: `overload`, `mobility`, `drain` or `manual`.
+    /// The offer's reason: `overload`, `mobility`, `approaching`, `drain` or `manual`.
     pub why: String,
     /// The offer's state.
     pub state: OfferState,

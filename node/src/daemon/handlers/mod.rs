@@ -1,6 +1,7 @@
 //! Handles API requests. A slow request runs in its own task, which returns to the loop with a [`LoopCommand`].
 
 mod containers;
+mod defer;
 mod health;
 mod ledger;
 mod logs;

@@ -71,6 +71,7 @@ pub fn why(why: &OfferReason) -> &'static str {
         OfferReason::Mobility { .. } => "mobility",
         OfferReason::Drain => "drain",
         OfferReason::Manual { .. } => "manual",
+        OfferReason::Approaching { .. } => "approaching",
     }
 }
 

@@ -137,8 +137,11 @@ impl History {
                 entry.push("next", time, *winner, format!("attempt {attempt}: {}", say(reason)));
             }),
             Event::Readied { offer, attempt } => self.at(*offer, |entry| {
+                // Renewals would crowd out the later steps.
+                if !matches!(entry.state, OfferState::Ready) {
+                    entry.push("ready", time, entry.winner(*attempt), format!("attempt {attempt}"));
+                }
                 entry.state = OfferState::Ready;
-                entry.push("ready", time, entry.winner(*attempt), format!("attempt {attempt}"));
             }),
             Event::Received { offer, owner, epoch, .. } => self.at(*offer, |entry| {
                 entry.state = OfferState::Received;

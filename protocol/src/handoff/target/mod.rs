@@ -15,6 +15,7 @@ use crate::container::Profile;
 use crate::event::Event;
 use crate::id::{ContainerId, Hash, OfferId, SiteId};
 use crate::planted::{self, Bug};
+use crate::policy::mobility::LONGEST_WAIT;
 use crate::record::bid::Reason;
 use crate::record::done::Spans;
 use crate::signed::Signed;
@@ -22,6 +23,9 @@ use crate::units::{Bytes, Epoch, Millis, Time};
 
 /// After what a discard or a fill that failed is tried again.
 const AFTER_FAILURE: Millis = Millis(2_000);
+
+/// The most renewals of `Ready` before the client arrives, and again as many after. Later ones follow [`Timeouts::again`].
+const RENEWALS: u8 = 8;
 
 /// A bidder's state machine for one offer, from its bid to the offer's end.
 #[derive(Clone, Debug)]
@@ -53,6 +57,8 @@ pub struct Target {
     declined: Option<Reason>,
     /// The bid was given up before it was committed after all: nothing is reserved, and a win is judged anew.
     lapsed: bool,
+    /// How often `Ready` was renewed for a client that is near or has arrived.
+    renewals: u8,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,6 +98,8 @@ impl Target {
     /// A bid of ours is to be made: the first effect reserves, on disk.
     #[must_use]
     pub fn bid(now: Time, me: SiteId, open: &Open, profile: &Profile, patience: Timeouts) -> Self {
+        let wait = open.body.approached().map_or(Millis(0), |_| LONGEST_WAIT);
+        let patience = Timeouts { yield_: patience.yield_.plus(wait), ..patience };
         let waiting = Self::waiting(now, me, open.id, open.body.container, patience);
         let limit = Some(profile.max_dependency_ms).filter(|limit| *limit > Millis(0));
         let (completes_before_resume, max_dependency) = (profile.mode.completes_before_resume(), limit);
@@ -122,6 +130,7 @@ impl Target {
             retry: None,
             declined: None,
             lapsed: false,
+            renewals: 0,
         }
     }
 
@@ -180,6 +189,10 @@ impl Target {
                 let word = DirectMessage::Preparing { offer: self.offer, attempt: self.attempt };
                 vec![Effect::Say { to: self.source, word }]
             }
+
+            // H4, ahead of time
+            (Phase::Ready, Input::Near) => self.renew(now, RENEWALS),
+            (Phase::Ready, Input::Arrived(true)) => self.renew(now, 2 * RENEWALS),
 
             // H6: the signature was checked; the rest of it is checked here.
             (Phase::Ready, Input::Yielded(yielded)) if self.is_for_me(&yielded) => {
@@ -405,6 +418,15 @@ impl Target {
                 vec![self.refusal(reason)]
             }
         }
+    }
+
+    /// Repeats `Ready` once half of its freshness has passed.
+    fn renew(&mut self, now: Time, most: u8) -> Vec<Effect> {
+        if self.renewals >= most || now.since(self.said).0 < self.patience.fresh.0 / 2 {
+            return vec![];
+        }
+        (self.renewals, self.said) = (self.renewals + 1, now);
+        vec![self.ready()]
     }
 
     fn accept(&mut self, yielded: Signed<Yield>) {

@@ -51,6 +51,8 @@ impl Target {
             }
             // A prepared copy may be half made: make it again.
             Stage::Awarded if mine => this.prepare(now),
+            // A renewed `Ready` must not promise a copy that is still being made.
+            Stage::Ready if mine && open.body.approached().is_some() => this.prepare(now),
             Stage::Ready if mine => {
                 this.enter(now, Phase::Ready);
                 vec![this.act(Action::Prepare { source: this.source })]

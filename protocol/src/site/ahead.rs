@@ -1,0 +1,258 @@
+//! Makes offers ahead of time for containers whose clients move, and decides when a waiting offer freezes or ends.
+//!
+//! Invariant: a container goes only to a site that serves more of its clients than its present site does.
+//! Invariant: a waiting offer yields to operators, drains and overloads.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec;
+use alloc::vec::Vec;
+
+use super::Site;
+use super::market::is_asked;
+use super::tracks::Whereabouts;
+use crate::bounded::Text;
+use crate::effect::Effect;
+use crate::event::{EndReason, Event};
+use crate::handoff::{Input, Source};
+use crate::id::{ClientId, ContainerId, OfferId, SiteId};
+use crate::policy::mobility::{DISPLACED, FRESH, LONGEST_WAIT, Mobility, TURNED};
+use crate::record::bid::Reason;
+use crate::record::offer::OfferReason;
+use crate::units::{Millis, Time};
+use crate::version::TAGGED_RULES;
+
+/// A waiting offer ends when no prediction has confirmed it for this long; sooner if another site is predicted.
+const UNCONFIRMED: Millis = Millis(5_000);
+const CONTRADICTED: Millis = Millis(1_500);
+
+/// The winner keeps its `Ready` fresh from this long before the predicted arrival.
+const NEAR: Millis = Millis(1_500);
+
+/// After making way, no offer is made ahead of time for this long. Stopping a container takes up to 10 s.
+const MAKE_WAY: Millis = Millis(15_000);
+
+/// The backoff after a futile offer to a site doubles between these bounds. Offers to other sites are not delayed.
+const FIRST_BACKOFF: Millis = Millis(1_000);
+const LONGEST_BACKOFF: Millis = Millis(120_000);
+
+/// The state of following clients for one local container.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Following {
+    /// Until then no offer is made ahead of time, and an open one is withdrawn.
+    paused: Time,
+    /// The last offer was made ahead of time.
+    pub(super) asked_ahead: bool,
+    /// When the waiting offer was first seen, and when a prediction or the client's arrival last confirmed it.
+    waiting: Option<(Time, Time)>,
+    backoff: BTreeMap<SiteId, Backoff>,
+    /// An operator's migration that follows the waiting offer, with its preferred site.
+    pub(super) migration: Option<OfferReason>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Backoff {
+    since: Time,
+    span: Millis,
+    /// The site declined or failed. Otherwise the prediction was wrong, which does not delay following an attachment.
+    failed: bool,
+}
+
+impl Site {
+    /// Sets how this site's containers follow their clients.
+    #[must_use]
+    pub fn with_mobility(mut self, mobility: Mobility) -> Self {
+        self.mobility = mobility;
+        self
+    }
+
+    /// Whether a local container has an offer ahead of time, pending or open, that [`Site::make_way`] ends.
+    #[must_use]
+    pub fn is_offered_ahead(&self, now: Time, container: &ContainerId) -> bool {
+        let is_pending = self.following.get(container).is_some_and(|following| following.asked_ahead)
+            && self.containers.get(container).is_some_and(|known| is_asked(now, known));
+        is_pending || self.sources.values().any(|source| source.container() == *container && source.is_ahead())
+    }
+
+    /// Withdraws a local container's offer ahead of time and pauses new ones, so that something else can be done with it.
+    pub fn make_way(&mut self, now: Time, container: &ContainerId) -> Vec<Effect> {
+        if !self.owns(container) {
+            return vec![];
+        }
+        let following = self.following.entry(*container).or_default();
+        following.paused = following.paused.max(now.after(MAKE_WAY));
+        self.steer(now, container)
+    }
+
+    /// Whether a local container has an open offer whose client has not arrived.
+    pub(super) fn awaits_client(&self, container: &ContainerId) -> bool {
+        self.sources.values().any(|source| source.container() == *container && source.awaits_client())
+    }
+
+    fn predicts(&self) -> bool {
+        self.mobility == Mobility::Predictive && self.versions.ledger.rules >= TAGGED_RULES
+    }
+
+    /// Whether a client's report of a weak signal may move a container.
+    pub(super) fn may_react(&self, now: Time, container: &ContainerId, client: &ClientId) -> bool {
+        if !self.predicts() {
+            return self.mobility != Mobility::Off;
+        }
+        let all = self.whereabouts(now, container);
+        let Some(site) = self.majority(container, all.iter().map(|one| one.serving)) else { return false };
+        // An attached client's container goes to its serving site. The signals choose only if that site cannot take it.
+        let is_refused = !self.is_eligible(&site) || self.backoff(container, &site).is_some_and(|last| last.failed);
+        all.iter().any(|one| one.client == *client && one.serving == site && (!one.is_attached || is_refused))
+    }
+
+    /// Steers every container that has a tracked client or a waiting offer.
+    pub(super) fn steer_all(&mut self, now: Time) -> Vec<Effect> {
+        self.prune_tracks(now);
+        let tracked = self.tracks.keys().flat_map(|client| self.containers_of(client));
+        let waiting = self.sources.values().filter(|source| source.is_ahead()).map(Source::container);
+        let containers: BTreeSet<ContainerId> = tracked.chain(waiting).collect();
+        containers.iter().flat_map(|container| self.steer(now, container)).collect()
+    }
+
+    pub(super) fn steer_for(&mut self, now: Time, client: &ClientId) -> Vec<Effect> {
+        let containers: Vec<ContainerId> = self.containers_of(client).collect();
+        containers.iter().flat_map(|container| self.steer(now, container)).collect()
+    }
+
+    /// Acts on the whereabouts of a container's clients, as its owner or as its predicted site.
+    pub(super) fn steer(&mut self, now: Time, container: &ContainerId) -> Vec<Effect> {
+        let Some(known) = self.containers.get(container) else { return vec![] };
+        let (me, owner) = (self.config.me, known.owner);
+        let Some(offer) = known.open else {
+            return if owner == me { self.offer_next(now, container).into_iter().collect() } else { vec![] };
+        };
+        match self.offers.get(&offer).and_then(|open| open.body.approached()) {
+            Some(site) if self.sources.get(&offer).is_some_and(Source::is_ahead) => {
+                let input = self.review(now, container, &offer, site);
+                self.handoff(now, offer, input)
+            }
+            Some(site) if site == me && owner != me => {
+                let all = self.whereabouts(now, container);
+                if all.iter().any(|one| one.serving == me) {
+                    self.handoff(now, offer, Input::Arrived(true))
+                } else if all.iter().filter_map(|one| one.next).any(|next| next.site == me && next.eta <= NEAR) {
+                    self.handoff(now, offer, Input::Near)
+                } else {
+                    vec![]
+                }
+            }
+            _ => vec![],
+        }
+    }
+
+    /// Offers a local container for an operator who waited, or to the site that its clients have attached to or approach.
+    fn offer_next(&mut self, now: Time, container: &ContainerId) -> Option<Effect> {
+        if !self.may_offer(now, container) {
+            return None;
+        }
+        if let Some(why) = self.following.get_mut(container).and_then(|following| following.migration.take()) {
+            return self.offer(now, *container, why);
+        }
+        if !self.predicts() || self.draining || self.is_paused(now, container) || !self.runs(container) {
+            return None;
+        }
+        let all = self.whereabouts(now, container);
+        let (site, has_attached) = match self.majority(container, all.iter().map(|one| one.serving)) {
+            Some(_) => {
+                let settled = |one: &Whereabouts| if one.is_settled { one.serving } else { self.config.me };
+                (self.majority(container, all.iter().map(settled))?, true)
+            }
+            None => (self.majority(container, all.iter().map(|one| self.destination(one)))?, false),
+        };
+        let waits = |last: Backoff| now.since(last.since) < last.span && (last.failed || !has_attached);
+        if !self.is_eligible(&site) || self.backoff(container, &site).is_some_and(waits) {
+            return None;
+        }
+        let movers = all.iter().filter(|one| one.serving == site || self.destination(one) == site);
+        let mut reports = movers.filter_map(|one| self.reports.get(&one.client));
+        let report = reports.find(|report| now.since(report.body.at).max(report.body.at.since(now)) <= FRESH)?;
+        let why = OfferReason::Approaching { report: report.clone().into_signed(), site };
+        self.offer(now, *container, why)
+    }
+
+    /// Decides whether a waiting offer may freeze, waits on, or ends.
+    fn review(&mut self, now: Time, container: &ContainerId, offer: &OfferId, site: SiteId) -> Input {
+        let all = self.whereabouts(now, container);
+        let serving = self.majority(container, all.iter().map(|one| one.serving));
+        let heading = |one: &Whereabouts| if one.serving == site { site } else { self.destination(one) };
+        let expected = self.majority(container, all.iter().map(heading));
+        let (arrived, is_paused) = (serving == Some(site), self.is_paused(now, container));
+        let (opened, confirmed) = self.following.entry(*container).or_default().waiting.get_or_insert((now, now));
+        if arrived || expected == Some(site) {
+            *confirmed = now;
+        }
+        let patience = if expected.is_some() { CONTRADICTED } else { UNCONFIRMED };
+        let has_lapsed = now.since(*confirmed) > patience || now.since(*opened) > LONGEST_WAIT;
+        let withdraw = |reason| Input::Withdraw(Reason::Failed(Text::clipped(reason)));
+        if is_paused || (self.draining && !arrived) {
+            withdraw(DISPLACED)
+        } else if self.sources.get(offer).and_then(Source::winner).is_some_and(|winner| winner != site) {
+            withdraw("the predicted site did not win")
+        } else if !arrived && (has_lapsed || serving.is_some()) {
+            withdraw(TURNED)
+        } else {
+            Input::Arrived(arrived)
+        }
+    }
+
+    /// Follows the ledger. Runs before the event changes containers and offers.
+    pub(super) fn note_following(&mut self, now: Time, event: &Event) {
+        let open = event.offer().and_then(|offer| self.offers.get(&offer));
+        match (event, open) {
+            (Event::Retired { container, .. }, _) => drop(self.following.remove(container)),
+            (Event::Received { container, owner, .. }, Some(open)) if *owner == self.config.me => {
+                // A container that was sent away from its clients must not return at once.
+                let follows = matches!(open.body.why, OfferReason::Mobility { .. } | OfferReason::Approaching { .. });
+                let paused = if follows { Time(0) } else { now.after(self.config.limits.dwell) };
+                self.following.insert(*container, Following { paused, ..Following::default() });
+            }
+            (Event::Closed { .. }, Some(open)) if open.source == self.config.me => {
+                self.following.remove(&open.body.container);
+            }
+            (Event::Ended { .. } | Event::Returned { .. }, Some(open)) if open.source == self.config.me => {
+                let Some(site) = open.body.approached() else { return };
+                let withdrawn = matches!(event, Event::Ended { reason: EndReason::Aborted(Reason::Failed(text)), .. }
+                    if [TURNED, DISPLACED].contains(&text.as_str()));
+                self.back_off(now, open.body.container, site, !withdrawn);
+            }
+            _ => {}
+        }
+    }
+
+    /// Notes a futile offer to a site.
+    pub(super) fn back_off(&mut self, now: Time, container: ContainerId, site: SiteId, failed: bool) {
+        let following = self.following.entry(container).or_default();
+        following.waiting = None;
+        following.backoff.retain(|_, last| now.since(last.since) < last.span.plus(LONGEST_BACKOFF));
+        let span = following.backoff.get(&site).map_or(FIRST_BACKOFF, |last| last.span.plus(last.span));
+        following.backoff.insert(site, Backoff { since: now, span: span.min(LONGEST_BACKOFF), failed });
+    }
+
+    fn backoff(&self, container: &ContainerId, site: &SiteId) -> Option<Backoff> {
+        self.following.get(container)?.backoff.get(site).copied()
+    }
+
+    fn is_paused(&self, now: Time, container: &ContainerId) -> bool {
+        self.following.get(container).is_some_and(|following| now < following.paused)
+    }
+
+    /// The site that will serve a client next. One that is away from this site is expected to stay where it is.
+    fn destination(&self, one: &Whereabouts) -> SiteId {
+        one.next.filter(|_| one.serving == self.config.me).map_or(one.serving, |next| next.site)
+    }
+
+    /// The site with the most votes, if it has more than this one. A tie goes to the predicted site of the open offer.
+    fn majority(&self, container: &ContainerId, votes: impl Iterator<Item = SiteId>) -> Option<SiteId> {
+        let mut counts: BTreeMap<SiteId, usize> = BTreeMap::new();
+        votes.for_each(|site| *counts.entry(site).or_default() += 1);
+        let here = counts.remove(&self.config.me).unwrap_or(0);
+        let open = self.containers.get(container).and_then(|known| self.offers.get(&known.open?));
+        let approached = open.and_then(|open| open.body.approached());
+        let (site, count) = counts.into_iter().max_by_key(|(site, count)| (*count, Some(*site) == approached))?;
+        (count > here).then_some(site)
+    }
+}
