@@ -25,8 +25,10 @@ const LEAST_SPAN: Millis = Millis(1_500);
 /// The least slope of a trend, in thousandths of a dB per second. One rounding step in the short window stays below it.
 const LEAST_SLOPE: i128 = 500;
 
-/// The least ratio of a trend's slope to its standard error.
-const SIGNIFICANCE: i128 = 5;
+/// A trend's slope is at least five times its standard error: `t² >= 25 + 1000 / f²` with `f` degrees of freedom. The second
+/// term covers the wide tails of Student's distribution for few samples.
+const T_SQUARED: i128 = 25;
+const FEW_SAMPLES: i128 = 1_000;
 
 /// Predictions reach this far. Signals rise faster near a site, so a line overestimates the time.
 const SIGNAL_HORIZON: Millis = Millis(15_000);
@@ -147,7 +149,7 @@ impl Trajectory {
         // Samples have different times, so `tt` is positive.
         let (tt, ty, yy) = (n * tt - t * t, n * ty - t * y, n * yy - y * y);
         let slope = ty * 1_000_000 / tt;
-        let stands_out = (n - 2) * ty * ty >= SIGNIFICANCE * SIGNIFICANCE * (tt * yy - ty * ty);
+        let stands_out = (n - 2) * ty * ty >= (T_SQUARED + FEW_SAMPLES / (n - 2).pow(2)) * (tt * yy - ty * ty);
         Some(Line {
             level: (y * 1_000 - slope * t / 1_000) / n,
             slope,
