@@ -31,7 +31,7 @@ const T_SQUARED: i128 = 25;
 const FEW_SAMPLES: i128 = 1_000;
 
 /// Predictions reach this far. Signals rise faster near a site, so a line overestimates the time.
-const SIGNAL_HORIZON: Millis = Millis(15_000);
+const SIGNAL_HORIZON: Millis = Millis(20_000);
 const COURSE_HORIZON: Millis = Millis(10_000);
 
 /// A course needs about 8 m within the short window, more than a receiver's jitter. In 10^-7 degrees of latitude.
