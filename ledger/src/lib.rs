@@ -4,6 +4,9 @@
 //! the same state.
 //! Invariant: only `wal` and `store` do IO; `replica` is driven through `step`.
 
+// Some private helpers serve only the replica.
+#![cfg_attr(not(feature = "replica"), allow(dead_code))]
+
 pub mod audit;
 pub mod author;
 pub mod block;
@@ -15,11 +18,15 @@ pub mod light;
 pub mod merkle;
 pub mod record;
 pub mod refusal;
+#[cfg(feature = "replica")]
 pub mod replica;
 pub mod rules;
 pub mod state;
+#[cfg(feature = "replica")]
 pub mod store;
+#[cfg(feature = "replica")]
 pub mod sync;
+#[cfg(feature = "replica")]
 pub mod wal;
 
 mod apply;

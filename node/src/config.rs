@@ -3,6 +3,7 @@
 //!
 //! Invariant: an invalid setting stops the program at start, with an error that names its source, its key and a remedy.
 
+mod access;
 mod keys;
 mod layers;
 mod parse;
@@ -21,6 +22,7 @@ use libp2p::Multiaddr;
 
 use crate::runtime::config::EngineKind;
 
+pub use access::Access;
 pub use keys::{KEYS, example};
 pub use layers::{BadConfig, Setting, Source};
 
@@ -43,6 +45,8 @@ pub struct Config {
     pub key: PathBuf,
     /// Where other sites reach this one, and how it finds them.
     pub net: Net,
+    /// Where and how the site serves vehicles.
+    pub access: Access,
     /// The local API.
     pub api: Api,
     /// Thresholds for offering and accepting containers.
@@ -130,12 +134,14 @@ impl Config {
     fn check(layers: &Layers) -> Result<Self, BadConfig> {
         let deadline_scale = layers.get("deadline_scale", parse::integer(1, godwit_deadline::SCALE_MAX))?;
         let offer_window: u64 = layers.get("offer_window_ms", parse::integer(50, MAX_WINDOW.0))?;
+        let net = Net::check(layers)?;
         Ok(Self {
             data_dir: layers.get("data_dir", parse::path)?,
             run_dir: layers.get("run_dir", parse::socket_dir)?,
             genesis: layers.get("genesis", parse::path)?,
             key: layers.get("key", parse::path)?,
-            net: Net::check(layers)?,
+            access: Access::check(layers, &net)?,
+            net,
             api: Api::check(layers)?,
             limits: limits(layers)?,
             patience: timeouts(layers, deadline_scale)?,

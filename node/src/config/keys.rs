@@ -65,6 +65,23 @@ pub const KEYS: &[Key] = &[
     ),
     key("gossip_ms", "5000", "Longest interval between this site's capacity announcements, in ms, 100 to 10000."),
     key(
+        "access_listen",
+        r#""auto""#,
+        "The UDP address for vehicles, such as \"0.0.0.0:4102\", or \"off\". \"auto\" uses the port after that of \
+         `listen`. The site opens it once the mesh has an enrolled client.",
+    ),
+    key(
+        "position",
+        r#""""#,
+        "Latitude and longitude of this site's antenna in degrees, such as \"44.4949,11.3426\". It helps to predict \
+         a vehicle's next site.",
+    ),
+    key(
+        "cells",
+        "[]",
+        "The cell ids and BSSIDs that this site serves, at most 16. Vehicles map their signals by them.",
+    ),
+    key(
         "cpu_threshold",
         "500",
         "CPU use above which the site offers containers, in thousandths, 1 to 1000. The site also declines a \

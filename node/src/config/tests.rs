@@ -53,6 +53,19 @@ fn the_defaults_are_the_documented_ones() {
 }
 
 #[test]
+fn vehicles_connect_at_the_port_after_the_sites_own() {
+    let access = |file: &str| load(file, &[], &[]).unwrap().access;
+    let usual = access("position = '44.4949, -11.3426'\ncells = ['AA:bb']");
+    assert_eq!(usual.listen, "0.0.0.0:4102".parse().ok());
+    assert_eq!(usual.coverage.access[0].as_str(), "192.0.2.9:4102");
+    assert_eq!(usual.coverage.position.map(|at| (at.lat_e7, at.lon_e7)), Some((444_949_000, -113_426_000)));
+    assert_eq!(usual.coverage.cells[0].as_str(), "aa:bb");
+    let local = access("listen = ['/ip4/127.0.0.1/tcp/9', '/ip4/127.0.0.1/udp/5000/quic-v1']");
+    assert_eq!(local.listen, "127.0.0.1:5001".parse().ok());
+    assert!(access("access_listen = 'off'").coverage.access.is_empty());
+}
+
+#[test]
 fn flags_win_over_variables_and_variables_over_the_file() {
     let file = "gossip_ms = 1000\ndwell_ms = 1\nlog = 'warn'";
     let config =
@@ -97,6 +110,13 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("address", "'224.0.0.1'"),
         ("network", "'0123456789012345678901234567890123456789012345678901234567890123456789'"),
         ("network", "\"a\\u0007b\""),
+        ("access_listen", "'4102'"),
+        ("access_listen", "'0.0.0.0:0'"),
+        ("position", "'91,0'"),
+        ("position", "'NaN,0'"),
+        ("position", "44.5"),
+        ("cells", "['']"),
+        ("cells", "[7]"),
         ("gossip_ms", "0"),
         ("gossip_ms", "60000"),
         ("gossip_ms", "1.5"),

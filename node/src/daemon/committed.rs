@@ -1,6 +1,7 @@
 //! Applies a committed block to everything beside the state machines: routes, admission, history, metrics and waiting requests.
 
 use godwit_ledger::record::{SignedRecord, record_id};
+use godwit_protocol::record::client::ClientChange;
 use godwit_protocol::record::evidence::Penalty;
 use godwit_protocol::record::membership::Change as Membership;
 use godwit_protocol::site;
@@ -20,6 +21,7 @@ impl Host {
             self.settle(id, Fate::Committed);
         }
         self.measure();
+        self.update_gateway();
         for event in changes {
             self.history.committed(time, &event);
             self.metrics.committed(&event);
@@ -80,6 +82,11 @@ impl Host {
                 self.stopped().clear(container);
                 self.ledger.container_went(&self.net, container);
             }
+            Change::ClientChanged { change } => match change {
+                ClientChange::Enroll { client, address, .. } => self.routes.client_enrolled(*client, *address),
+                ClientChange::Unenroll { client } => self.routes.client_unenrolled(client),
+                ClientChange::Bind { container, clients } => self.ledger.bind_clients(&self.net, *container, clients),
+            },
             Change::MembershipChanged { change } => {
                 if let Membership::Rotate(rotation) = change {
                     self.rotated(rotation.body.old, rotation.author);

@@ -21,6 +21,7 @@ impl Host {
         match event {
             Event::Tick => self.ticked()?,
             Event::Net(event) => self.handle_net_event(event),
+            Event::Vehicle(input) => self.enqueue_site_input(*input),
             Event::Request(ask) => self.answer_request(ask)?,
             Event::Finished(Finished { task, outcome }) => {
                 if task.action == Action::Discard {
@@ -120,6 +121,7 @@ impl Host {
         if self.ledger.has_ended(now()) {
             self.ledger.admit(&self.net, &mut self.history);
         }
+        self.listen_for_vehicles();
         for offer in self.tasks.taken() {
             self.enqueue_site_input(site::Input::Taken(offer));
         }

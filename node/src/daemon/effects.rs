@@ -104,7 +104,10 @@ impl Host {
                         }
                     });
                 }
-                Effect::Announce(announcement) => announce(&self.net, &self.key, announcement)?,
+                Effect::Announce(announcement) => {
+                    self.access.gateway.announce(Signed::sign(&self.net.mesh(), &self.key, announcement.clone())?);
+                    announce(&self.net, &self.key, announcement)?;
+                }
                 Effect::Tell(told) => self.tell(&told),
             }
         }
@@ -144,13 +147,7 @@ impl Host {
     }
 
     pub(super) fn send(&self, to: SiteId, word: DirectMessage) {
-        let net = self.net.clone();
-        tokio::spawn(async move {
-            // What matters is repeated by the brain.
-            if let Err(error) = net.send_word(to, &word).await {
-                debug!(to = %to.short(), %error, "cannot send a direct message");
-            }
-        });
+        send_direct(&self.net, to, word);
     }
 
     fn tell(&mut self, told: &Told) {
@@ -199,6 +196,16 @@ pub(super) fn container_of(promise: &JournalEntry) -> Option<ContainerId> {
         JournalEntry::Bid { container, .. } | JournalEntry::Freeze { container, .. } => Some(*container),
         _ => None,
     }
+}
+
+/// Sends a direct message in the background. Its sender repeats it if it matters.
+pub(super) fn send_direct(net: &Endpoint, to: SiteId, message: DirectMessage) {
+    let net = net.clone();
+    tokio::spawn(async move {
+        if let Err(error) = net.send_word(to, &message).await {
+            debug!(to = %to.short(), %error, "cannot send a direct message");
+        }
+    });
 }
 
 /// Signs an announcement and gossips it in the background.

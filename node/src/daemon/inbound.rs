@@ -41,7 +41,10 @@ impl Host {
                 self.queue.push_back(Step::Replica(replica::Input::Reach { site, height }));
             }
             NetEvent::Word { from, word } => self.handle_direct_message(from, word),
-            NetEvent::Announcement(announcement) => self.enqueue_site_input(site::Input::Announcement(*announcement)),
+            NetEvent::Announcement(announcement) => {
+                self.access.gateway.announce((*announcement).clone());
+                self.enqueue_site_input(site::Input::Announcement(*announcement));
+            }
             NetEvent::Report(report) => self.enqueue_site_input(site::Input::Report(*report)),
             NetEvent::Refused { peer, what } => debug!(peer = ?peer.map(|peer| peer.short()), %what, "refused"),
         }
@@ -104,7 +107,11 @@ impl Host {
                 }
             },
             DirectMessage::Attachment(attachment) => match attachment.verify(&mesh) {
-                Ok(attachment) => self.enqueue_site_input(site::Input::Attached(attachment)),
+                Ok(attachment) if self.access.gateway.attached(&attachment) => {
+                    self.enqueue_site_input(site::Input::Attached(attachment));
+                }
+                // A former serving site repeats an attachment until it learns the next.
+                Ok(_) => {}
                 Err(_) => self.net.metrics().refuse(Refusal::Forged),
             },
             DirectMessage::Fix(fix) => match fix.verify(&mesh) {

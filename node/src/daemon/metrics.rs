@@ -32,6 +32,8 @@ pub struct Metrics {
     pub misbehaviour: Family<Kind, Counter>,
     /// Records of this site that had no effect.
     pub refused: Family<Kind, Counter>,
+    /// Connections, messages and packets that the gateway for vehicles refused.
+    pub access_refused: Family<Kind, Counter>,
     /// How offers ended.
     pub offers: Family<Kind, Counter>,
     /// Downtime by phase, in ms, summed over the handoffs counted as `done`.
@@ -58,6 +60,12 @@ impl Metrics {
             self.refused.clone(),
         );
         registry.register(
+            "access_refused",
+            "Connections, messages and packets of vehicles that this site refused, by kind: unenrolled, forged, \
+             replayed, flooding, malformed, spoofed or unbound",
+            self.access_refused.clone(),
+        );
+        registry.register(
             "offers_ended",
             "Finished offers in the mesh, by outcome: done, ended or returned",
             self.offers.clone(),
@@ -78,6 +86,11 @@ impl Metrics {
     /// A record of this site had no effect.
     pub fn refuse(&self, kind: &'static str) {
         self.refused.get_or_create(&Kind { kind }).inc();
+    }
+
+    /// Counts a refusal by the gateway for vehicles.
+    pub fn refuse_client(&self, kind: &'static str) {
+        self.access_refused.get_or_create(&Kind { kind }).inc();
     }
 
     /// Follows the ledger.
@@ -102,8 +115,17 @@ impl Metrics {
     /// Creates one series in each labelled family, so that the generated reference sees its labels.
     pub fn create_sample_series(&self) {
         // Without `..`, so that a new metric has to be considered here.
-        let Self { height: _, open_offers: _, containers: _, misbehaviour, refused, offers, standstill_ms } = self;
-        for family in [misbehaviour, refused, offers] {
+        let Self {
+            height: _,
+            open_offers: _,
+            containers: _,
+            misbehaviour,
+            refused,
+            access_refused,
+            offers,
+            standstill_ms,
+        } = self;
+        for family in [misbehaviour, refused, access_refused, offers] {
             family.get_or_create(&Kind { kind: "sample" }).inc();
         }
         standstill_ms.get_or_create(&Part { part: "sample" }).inc();

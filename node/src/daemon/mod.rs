@@ -10,6 +10,7 @@
 //!
 //! Invariant: effects are performed in order, and a write that must be durable is synced before the next effect.
 
+mod access;
 pub(crate) mod checkpoint_space;
 mod clients;
 mod committed;
@@ -88,6 +89,7 @@ struct Host {
     net: Endpoint,
     tasks: Tasks,
     routes: Routes,
+    access: access::Access,
     history: History,
     metrics: Metrics,
     notices: broadcast::Sender<Notice>,
@@ -109,6 +111,7 @@ struct Host {
 /// Where events come from.
 struct Sources {
     net: mpsc::Receiver<NetEvent>,
+    vehicles: mpsc::Receiver<site::Input>,
     asks: mpsc::Receiver<ApiRequest>,
     finished: mpsc::UnboundedReceiver<Finished>,
     advances: mpsc::UnboundedReceiver<Advance>,
@@ -123,6 +126,8 @@ enum Event {
     Tick,
     /// From the network.
     Net(NetEvent),
+    /// From the gateway for vehicles.
+    Vehicle(Box<site::Input>),
     /// From the API.
     Request(ApiRequest),
     /// A task ended.
@@ -198,6 +203,7 @@ impl Host {
 
     /// Ends connections and tasks; what was begun with the engine goes on there, and is found again.
     async fn stop(self) {
+        drop(self.access);
         self.stopping.cancel();
         drop(self.api.await);
         self.net.shutdown().await;
@@ -224,6 +230,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
             _ = terminated.recv() => break,
             _ = ticks.tick() => Event::Tick,
             Some(event) = sources.net.recv() => Event::Net(event),
+            Some(input) = sources.vehicles.recv() => Event::Vehicle(Box::new(input)),
             Some(ask) = sources.asks.recv() => Event::Request(ask),
             Some(finished) = sources.finished.recv() => Event::Finished(finished),
             Some(load) = sources.loads.recv() => Event::Load(load),

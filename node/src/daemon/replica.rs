@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::Context;
 use ed25519_dalek::SigningKey;
 use futures::ready;
+use godwit_access::directory::Proof;
 use godwit_ledger::block::{Committed, Height};
 use godwit_ledger::genesis::VersionedGenesis;
 use godwit_ledger::light::bundle::Bundle;
@@ -24,7 +25,7 @@ use godwit_protocol::bounded::List;
 use godwit_protocol::record::evidence::Evidence;
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::record::register::Register;
-use godwit_protocol::{ContainerId, Malformed, Millis, RecordId, SiteId, Time};
+use godwit_protocol::{ClientId, ContainerId, Malformed, Millis, RecordId, SiteId, Time};
 use tokio_util::time::DelayQueue;
 use tracing::{debug, error, info, warn};
 
@@ -201,6 +202,13 @@ impl Ledger {
         self.store.prove(self.state().founding(), record)
     }
 
+    /// The proof of the present state. None while its last block is not stored, as after a fetched snapshot.
+    pub fn proof(&self) -> Result<Option<Proof>, StoreError> {
+        let height = self.state().height();
+        let Some(Committed { certificate, .. }) = self.store.block(height)? else { return Ok(None) };
+        Ok(Some(Proof { chain: self.store.lineage(height)?, certificate }))
+    }
+
     /// Tells what has happened so far, as far as it is remembered.
     pub fn tell_past(&self, history: &mut History) -> Result<(), StoreError> {
         let tip = self.state().height().0;
@@ -271,6 +279,14 @@ impl Ledger {
     /// Lets the clients of a container that was registered report.
     pub fn container_came(&mut self, net: &Endpoint, register: &Register) {
         net.admit_clients(self.clients.came(register.container, &register.clients));
+    }
+
+    /// Lets a container's new clients report in place of its former ones. Those that stay keep their connections.
+    pub fn bind_clients(&mut self, net: &Endpoint, container: ContainerId, clients: &[ClientId]) {
+        let mut former = self.clients.went(&container);
+        former.retain(|client| !clients.contains(client));
+        net.admit_clients(self.clients.came(container, clients));
+        net.dismiss_clients(former);
     }
 
     /// Lets the clients of a container that was retired report no more, unless another one names them.

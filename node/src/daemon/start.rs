@@ -22,6 +22,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use super::access::Access;
 use super::handlers::HandlerContext;
 use super::handoff::image_store::Images;
 use super::handoff::{HandoffDirs, Tasks};
@@ -113,18 +114,25 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
         gossip,
         stale: Millis(gossip.max(USUAL_INTERVAL).0.saturating_mul(STALE_INTERVALS * u64::from(config.deadline_scale))),
     };
-    let site = Site::new(site_config, first_sequence(&config.data_dir, begun)).with_capabilities(capabilities);
+    let site = Site::new(site_config, first_sequence(&config.data_dir, begun))
+        .with_capabilities(capabilities)
+        .with_coverage(config.access.coverage.clone());
 
     let mut history = History::default();
     ledger.tell_past(&mut history)?;
     ledger.admit(&net, &mut history);
     ledger.admit_clients(&net);
-    let packets = Packets::start(&net, range, &tunnel, leaving);
+    let counted = Metrics::default();
+    let (access, vehicles) = Access::start(&net, ledger.state().clone(), &tunnel, counted.clone());
+    let packets = Packets::start(&net, range, &tunnel, leaving, access.gateway.clone());
     let mut routes = Routes::new(me, runtime.clone(), packets, config.data_dir.join(ORIGINS));
     for (id, known) in ledger.state().containers() {
         // The last one to come may not be written down yet.
         let origin = history.source_of(id).filter(|_| known.owner == me);
         routes.found(*id, known.register.address, known.owner, origin);
+    }
+    for (client, enrollment) in ledger.state().clients() {
+        routes.client_enrolled(*client, enrollment.address);
     }
 
     let (finished, finished_tasks) = mpsc::unbounded_channel();
@@ -140,7 +148,6 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
     let listeners = api::Listeners::bind(&config.api.socket, loopback).await?;
     let mut registry = Registry::default();
     net.metrics().register(&mut registry);
-    let counted = Metrics::default();
     counted.register(&mut registry);
     let stopping = CancellationToken::new();
     let desk = api::routes::Api { site: handle, metrics: Arc::new(registry), stopping: stopping.clone() };
@@ -159,6 +166,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
         net,
         tasks,
         routes,
+        access,
         history,
         metrics: counted,
         notices: end.notices,
@@ -171,6 +179,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
         restart_requested: false,
         verified,
     };
+    host.update_gateway();
     host.wake()?;
     host.drain()?;
     if !host.site.is_awake() {
@@ -181,6 +190,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
     let loads = load::watch(measured, runtime, gives_gpus);
     let sources = Sources {
         net: heard,
+        vehicles,
         asks: end.asks,
         finished: finished_tasks,
         advances: advancing,

@@ -4,9 +4,10 @@ use super::Page;
 use crate::config::{DEFAULT_FILE, KEYS};
 
 /// The first setting of each section, and the section's title.
-const SECTIONS: [(&str, &str); 8] = [
+const SECTIONS: [(&str, &str); 9] = [
     ("data_dir", "Files"),
     ("listen", "Network"),
+    ("access_listen", "Vehicles"),
     ("cpu_threshold", "Migration policy"),
     ("ready_timeout_ms", "Timeouts"),
     ("retain", "Ledger"),

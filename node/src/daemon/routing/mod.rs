@@ -1,5 +1,5 @@
 //! Routes each container's address to the site that owns it: by a kernel route if that site can be a next hop, and
-//! otherwise through the [tunnel](overlay).
+//! otherwise through the [tunnel](overlay). Clients' addresses are always routed into the tunnel.
 
 pub(in crate::daemon) mod overlay;
 
@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use godwit_protocol::{Address, ContainerId, SiteId};
+use godwit_protocol::{Address, ClientId, ContainerId, SiteId};
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
@@ -32,6 +32,9 @@ pub struct Routes {
     me: SiteId,
     sites: BTreeMap<SiteId, NextHop>,
     containers: BTreeMap<ContainerId, (Address, SiteId)>,
+    clients: BTreeMap<ClientId, Address>,
+    /// The client whose route was last set again.
+    last_client: ClientId,
     /// When routes were last set again, and whose was the last.
     again: Option<(Instant, ContainerId)>,
     /// From which site containers came here, also those that have moved on: some of their connections go through it.
@@ -72,8 +75,21 @@ impl Routes {
             Some((container.parse().ok()?, site.parse().ok()?))
         };
         let origins = fs::read_to_string(&kept).unwrap_or_default().lines().filter_map(origin).collect();
-        let (sites, containers) = Default::default();
-        Self { me, sites, containers, again: None, origins, kept, is_stale: false, wishes, packets }
+        let (sites, containers, clients) = Default::default();
+        let last_client = ClientId([0; 32]);
+        Self {
+            me,
+            sites,
+            containers,
+            clients,
+            last_client,
+            again: None,
+            origins,
+            kept,
+            is_stale: false,
+            wishes,
+            packets,
+        }
     }
 
     /// Where a site says it is, and whether it is connected from there.
@@ -108,6 +124,24 @@ impl Routes {
             self.refresh(*container);
         }
         self.again = Some((now, next.last().copied().unwrap_or(last)));
+        let behind = self.clients.range((Bound::Excluded(self.last_client), Bound::Unbounded));
+        if let Some((client, address)) = behind.chain(&self.clients).next() {
+            self.last_client = *client;
+            self.wish(*address, NextHop::Tunnel);
+        }
+    }
+
+    /// Routes a client's address into the tunnel. The bridge then answers containers' ARP requests for it.
+    pub fn client_enrolled(&mut self, client: ClientId, address: Address) {
+        self.clients.insert(client, address);
+        self.wish(address, NextHop::Tunnel);
+    }
+
+    /// Removes a client's route.
+    pub fn client_unenrolled(&mut self, client: &ClientId) {
+        if let Some(address) = self.clients.remove(client) {
+            self.wish(address, NextHop::Here);
+        }
     }
 
     /// How packets get to a site's containers, once it was heard of.
@@ -299,6 +333,18 @@ mod tests {
         let (mut after, _wishes) = routes(data.path());
         after.found(id(2), address(2), ME, None);
         assert_eq!(after.packets.asked(address(2)), Some(NEXT), "after a restart, too");
+    }
+
+    #[test]
+    fn a_client_is_routed_into_the_tunnel_while_it_is_enrolled() {
+        let data = tempfile::tempdir().unwrap();
+        let (mut routes, mut wishes) = routes(data.path());
+        let client = ClientId([7; 32]);
+        routes.client_enrolled(client, address(7));
+        routes.set_again(Instant::now(), |_| false);
+        routes.client_unenrolled(&client);
+        let wished: Vec<_> = std::iter::from_fn(|| wishes.try_recv().ok()).collect();
+        assert_eq!(wished, [NextHop::Tunnel, NextHop::Tunnel, NextHop::Here].map(|way| (address(7), way)));
     }
 
     #[test]

@@ -10,6 +10,8 @@
 //! the client has sent nothing since the container arrived, the reply goes to the container's previous site, which has
 //! seen all of its connections.
 //!
+//! A packet for a vehicle's mesh address goes to the [`Gateway`], which knows where the vehicle is attached.
+//!
 //! Invariant: through this site a member can send only packets to or from a container of the mesh, and none to this
 //! site's own address in the containers' range.
 //!
@@ -22,6 +24,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::StreamExt;
+use godwit_access::gateway::Gateway;
 use godwit_net::metrics::Channel;
 use godwit_net::{Endpoint, PACKET_BYTES_MAX, PeerStream, Protocol, Refusal, Refusals, framing, greet};
 use godwit_protocol::{Address, SiteId};
@@ -45,14 +48,21 @@ pub struct Packets(Arc<Mutex<Places>>);
 impl Packets {
     /// Carries what comes out of the tunnel to other sites, and into it what comes from them. To be called once for an endpoint.
     #[must_use]
-    pub fn start(net: &Endpoint, range: Range, tunnel: &Tunnel, leaving: mpsc::Receiver<Vec<u8>>) -> Self {
+    pub fn start(
+        net: &Endpoint,
+        range: Range,
+        tunnel: &Tunnel,
+        leaving: mpsc::Receiver<Vec<u8>>,
+        vehicles: Gateway,
+    ) -> Self {
         let packets = Self(Arc::new(Mutex::new(Places::new(net.site(), range))));
-        tokio::spawn(packets.clone().carry(net.clone(), leaving));
+        tokio::spawn(packets.clone().carry(net.clone(), leaving, vehicles.clone()));
         let (served, tunnel, refusals) = (packets.clone(), tunnel.clone(), net.refusals());
         net.serve(Protocol::Packet, move |site, stream| {
             let (packets, tunnel, refusals) = (served.clone(), tunnel.clone(), refusals.clone());
+            let vehicles = vehicles.clone();
             async move {
-                if let Err(error) = packets.serve(site, stream, &tunnel, &refusals).await {
+                if let Err(error) = packets.serve(site, stream, &tunnel, &refusals, &vehicles).await {
                     debug!(%site, %error, "packets.stream_ended");
                 }
             }
@@ -75,9 +85,12 @@ impl Packets {
         self.places().renamed(old, new);
     }
 
-    async fn carry(self, net: Endpoint, mut leaving: mpsc::Receiver<Vec<u8>>) {
+    async fn carry(self, net: Endpoint, mut leaving: mpsc::Receiver<Vec<u8>>, vehicles: Gateway) {
         let send = |site, packet| net.send_packet(site, packet).map_err(io::Error::other);
         while let Some(packet) = leaving.recv().await {
+            if vehicles.deliver(&packet, None) {
+                continue;
+            }
             let onward = self.places().onward(&packet);
             let sent = match onward {
                 Onward::To(site) => send(site, packet),
@@ -97,6 +110,7 @@ impl Packets {
         mut stream: PeerStream,
         tunnel: &Tunnel,
         refusals: &Refusals,
+        vehicles: &Gateway,
     ) -> io::Result<()> {
         greet(&mut stream).await?;
         let mut packets = FramedRead::new(stream, framing(PACKET_BYTES_MAX)).ready_chunks(AT_ONCE);
@@ -110,6 +124,9 @@ impl Packets {
                     refusals.refuse(site, Refusal::Malformed);
                     return Ok(());
                 };
+                if vehicles.deliver(&packet, Some(site)) {
+                    continue;
+                }
                 if self.places().admit(header, site) {
                     admitted.push(packet);
                 } else {

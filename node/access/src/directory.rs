@@ -1,0 +1,162 @@
+//! The directory: the certified ledger state and the members' signed coverage, as a client learns them from any site.
+//!
+//! ```text
+//!  request:   the height that the client has (8)
+//!  response:  length (4) │ announcements, validator chain, certificate │ snapshot of the state, if it is newer
+//! ```
+//!
+//! Invariant: a site can withhold news from a client, but cannot forge any or take the client back to an older state.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use godwit_ledger::block::Certificate;
+use godwit_ledger::genesis::VersionedGenesis;
+use godwit_ledger::light::validator_chain::{BadLineage, Undecided, ValidatorChain};
+use godwit_ledger::state::{BadSnapshot, State};
+use godwit_protocol::bounded::List;
+use godwit_protocol::vehicle::Coverage;
+use godwit_protocol::version::Announcement;
+use godwit_protocol::{Forged, Malformed, Signed, SiteId, Verified, decode, encode};
+use quinn::Connection;
+use serde::{Deserialize, Serialize};
+
+/// The largest response: the state of some 50,000 containers.
+pub const RESPONSE_MAX: usize = 16 * 1024 * 1024;
+
+/// The sites whose coverage one response holds.
+const ANNOUNCEMENTS_MAX: usize = 1024;
+
+/// The proof that the validators decided a state's last block.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Proof {
+    /// The changes of the validators before that block.
+    pub chain: ValidatorChain,
+    /// The block's certificate.
+    pub certificate: Certificate,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Head {
+    announcements: List<Signed<Announcement>, ANNOUNCEMENTS_MAX>,
+    proof: Option<Proof>,
+}
+
+/// The reason why a response is rejected.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs)] // the messages say it
+pub enum BadDirectory {
+    #[error("it is truncated")]
+    Truncated,
+    #[error(transparent)]
+    Malformed(#[from] Malformed),
+    #[error(transparent)]
+    Snapshot(#[from] BadSnapshot),
+    #[error(transparent)]
+    Chain(#[from] BadLineage),
+    #[error("it omits a change of the validators that this client knows")]
+    Fork,
+    #[error(transparent)]
+    Undecided(#[from] Undecided),
+    #[error(transparent)]
+    Announcement(#[from] Forged),
+}
+
+/// A state with its proof, and the announcements of its members. Clones share the state.
+#[derive(Clone, Debug)]
+pub struct Directory {
+    state: State,
+    /// None for the state of the genesis.
+    proof: Option<Proof>,
+    announcements: BTreeMap<SiteId, Verified<Announcement>>,
+}
+
+impl Directory {
+    /// A directory without announcements. The caller vouches for the state.
+    #[must_use]
+    pub const fn new(state: State, proof: Option<Proof>) -> Self {
+        Self { state, proof, announcements: BTreeMap::new() }
+    }
+
+    /// The ledger's state.
+    #[must_use]
+    pub const fn state(&self) -> &State {
+        &self.state
+    }
+
+    /// The coverage that a member has announced.
+    #[must_use]
+    pub fn coverage(&self, site: &SiteId) -> Option<Coverage> {
+        self.announcements.get(site)?.body.attributes.get()
+    }
+
+    pub(crate) fn advance(&mut self, state: State, proof: Proof) {
+        self.announcements.retain(|site, _| state.member(site).is_some());
+        (self.state, self.proof) = (state, Some(proof));
+    }
+
+    /// Keeps an announcement if it is the newest of its site. Returns whether the site's coverage has changed.
+    pub(crate) fn announce(&mut self, announcement: Verified<Announcement>) -> bool {
+        let site = announcement.author;
+        if self.announcements.get(&site).is_some_and(|known| known.body.sequence >= announcement.body.sequence) {
+            return false;
+        }
+        let before = self.coverage(&site);
+        self.announcements.insert(site, announcement);
+        before != self.coverage(&site)
+    }
+
+    /// The response for a client that has the state of height `known`.
+    ///
+    /// # Errors
+    /// [`Malformed`] if announcements and validator chain exceed the codec's limit.
+    pub fn response(&self, known: u64) -> Result<Vec<u8>, Malformed> {
+        let proof = self.proof.clone().filter(|_| self.state.height().0 > known);
+        let snapshot = if proof.is_some() { self.state.encode() } else { Vec::new() };
+        let announcements = List::first(self.announcements.values().map(|known| known.clone().into_signed()));
+        let head = encode(&Head { announcements, proof })?;
+        let length = u32::try_from(head.len()).map_err(|_| Malformed::TooLong(head.len()))?;
+        Ok([&length.to_be_bytes()[..], &head, &snapshot].concat())
+    }
+
+    /// Verifies a response, and returns this directory with the news in it.
+    ///
+    /// # Errors
+    /// [`BadDirectory`] if any part of it is not proved.
+    pub fn updated(&self, genesis: &VersionedGenesis, response: &[u8]) -> Result<Self, BadDirectory> {
+        let (head, snapshot) = response
+            .split_first_chunk()
+            .and_then(|(length, rest)| rest.split_at_checked(u32::from_be_bytes(*length) as usize))
+            .ok_or(BadDirectory::Truncated)?;
+        let head: Head = decode(head)?;
+        let mut updated = self.clone();
+        if let Some(proof) = head.proof.filter(|proof| proof.certificate.height > self.state.height()) {
+            // Former validators could otherwise certify a state at any height.
+            let headers = |proof: &Proof| proof.chain.links.iter().map(|link| link.header.hash()).collect::<Vec<_>>();
+            if self.proof.as_ref().is_some_and(|known| !headers(&proof).starts_with(&headers(known))) {
+                return Err(BadDirectory::Fork);
+            }
+            let validators = proof.chain.follow_from(genesis)?;
+            let state = State::decode(&genesis.body, snapshot)?;
+            validators.check(state.header().ok_or(BadDirectory::Truncated)?, &proof.certificate)?;
+            updated.advance(state, proof);
+        }
+        for announcement in head.announcements.into_inner() {
+            if updated.state.member(&announcement.author).is_some() {
+                updated.announce(announcement.verify(&self.state.mesh())?);
+            }
+        }
+        Ok(updated)
+    }
+}
+
+/// Asks a site for its directory. The response is not yet verified.
+///
+/// # Errors
+/// If the connection ends, or the response exceeds [`RESPONSE_MAX`].
+pub async fn request(connection: &Connection, known: u64) -> io::Result<Vec<u8>> {
+    let (mut send, mut receive) = connection.open_bi().await?;
+    send.write_all(&known.to_be_bytes()).await?;
+    send.finish()?;
+    receive.read_to_end(RESPONSE_MAX).await.map_err(io::Error::other)
+}

@@ -1,0 +1,19 @@
+//! The link between a vehicle and a site: IP packets and signed messages in QUIC datagrams.
+//!
+//! ```text
+//!  application ─► TUN ─► godwit-client ══ QUIC ══► gateway ─► (overlay to the owner) ─► tunnel ─► container
+//! ```
+//!
+//! Both ends keep each packet until the other acknowledges it. After a handover they send the unacknowledged ones
+//! again, so that a connection waits for the radio gap and not for TCP's retransmission timeout.
+//!
+//! Non-goal: reliable or exactly-once delivery. A packet that is lost between handovers stays lost, and one whose
+//! acknowledgement a handover cuts off arrives twice.
+
+pub mod backlog;
+pub mod channel;
+pub mod directory;
+pub mod gateway;
+pub mod message;
+pub mod packet;
+pub mod transport;

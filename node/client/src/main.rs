@@ -1,0 +1,184 @@
+//! The `godwit-client` program.
+
+use std::io::{IsTerminal, Write};
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::Context;
+use clap::{Args, Parser};
+use godwit_client::forward::{self, Forward};
+use godwit_client::tun::Tun;
+use godwit_client::{Client, Config, files, netlink, status};
+use godwit_protocol::ClientId;
+use godwit_signals::{Sample, Source};
+use tokio::net::TcpListener;
+use tokio::sync::mpsc;
+use tracing::{info, warn};
+use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::prelude::*;
+
+const KEY: &str = "/etc/godwit-client/client.key";
+const SOCKET: &str = "/run/godwit-client/client.sock";
+
+/// Connects a vehicle or device to its containers in a Godwit mesh.
+#[derive(Parser)]
+#[command(name = "godwit-client", version)]
+#[command(after_help = "Examples:\n  godwit-client init\n  godwit-client run --source modem\n  godwit-client status")]
+enum Command {
+    /// Create the client's key unless it exists, and print the client's id.
+    #[command(after_help = "Examples:\n  godwit-client init\n  godwit-client init --key bus-7.key")]
+    Init {
+        /// The secret key file.
+        #[arg(long, value_name = "FILE", default_value = KEY)]
+        key: PathBuf,
+    },
+    /// Carry this machine's packets to its containers, and report its signals.
+    #[command(after_help = "Examples:\n  godwit-client run --source modem --source gpsd\n  \
+        godwit-client run --key bus-7.key --genesis genesis.toml --forward 8080:web:80 --socket client.sock")]
+    Run(Run),
+    /// Show the serving site, the signals, the round trip and the containers.
+    #[command(after_help = "Examples:\n  godwit-client status\n  godwit-client status --json")]
+    Status {
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+        /// The socket of the running client.
+        #[arg(long, value_name = "PATH", default_value = SOCKET)]
+        socket: PathBuf,
+    },
+}
+
+#[derive(Args)]
+struct Run {
+    /// The secret key file.
+    #[arg(long, value_name = "FILE", default_value = KEY)]
+    key: PathBuf,
+    /// The mesh's genesis file.
+    #[arg(long, value_name = "FILE", default_value = "/etc/godwit-client/genesis.toml")]
+    genesis: PathBuf,
+    /// A source of signals or positions: `stdin`, `wifi:INTERFACE`, `modem[:ID]`, `gpsd[:HOST:PORT]` or
+    /// `trace:FILE[#SELECT]`. Without a source of signals, round trips are probed.
+    #[arg(long = "source", value_name = "SOURCE")]
+    sources: Vec<Source>,
+    /// The access address of a site, if those in the genesis cannot be reached.
+    #[arg(long = "site", value_name = "HOST:PORT", value_parser = host_and_port)]
+    sites: Vec<String>,
+    /// The name of the TUN device. It stays when the client ends.
+    #[arg(long, value_name = "NAME", default_value = "godwit-mesh")]
+    tun: String,
+    /// Forward a TCP port of 127.0.0.1 to a container, in place of a TUN device. Needs no privileges.
+    #[arg(long = "forward", value_name = "LOCALPORT:CONTAINER:PORT", conflicts_with = "tun")]
+    forwards: Vec<Forward>,
+    /// The socket for `godwit-client status`.
+    #[arg(long, value_name = "PATH", default_value = SOCKET)]
+    socket: PathBuf,
+    /// The directory in which the client keeps what it has learned of the mesh. Default: that of the key.
+    #[arg(long, value_name = "DIR", env = "STATE_DIRECTORY")]
+    state_dir: Option<PathBuf>,
+    /// The log filter, such as "debug" or "info,godwit_client=debug".
+    #[arg(long, value_name = "FILTER", env = "GODWIT_CLIENT_LOG", default_value = "info")]
+    log: Targets,
+}
+
+fn host_and_port(text: &str) -> Result<String, &'static str> {
+    let is_valid = text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
+    is_valid.then(|| text.to_owned()).ok_or("expected HOST:PORT, such as 192.0.2.7:4102")
+}
+
+fn main() -> ExitCode {
+    let result = match Command::parse() {
+        Command::Init { key } => init(&key),
+        Command::Run(arguments) => block_on(arguments),
+        Command::Status { json, socket } => show_status(json, &socket),
+    };
+    result.map_or_else(
+        |error| {
+            eprintln!("error: {error:#}");
+            ExitCode::FAILURE
+        },
+        |()| ExitCode::SUCCESS,
+    )
+}
+
+fn init(path: &Path) -> anyhow::Result<()> {
+    let key = if path.exists() { files::read_key(path)? } else { files::create_key(path)? };
+    Ok(writeln!(std::io::stdout(), "{}", ClientId::from(key.verifying_key()))?)
+}
+
+fn show_status(json: bool, socket: &Path) -> anyhow::Result<()> {
+    let status = status::read(socket)
+        .with_context(|| format!("ask the client at {} (is `godwit-client run` running?)", socket.display()))?;
+    let text = if json { serde_json::to_string(&status)? + "\n" } else { status.to_string() };
+    Ok(std::io::stdout().write_all(text.as_bytes())?)
+}
+
+fn block_on(arguments: Run) -> anyhow::Result<()> {
+    let format =
+        tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(std::io::stderr().is_terminal());
+    // quinn warns of every packet that it cannot send within a radio gap.
+    let filter = arguments.log.clone().with_target("quinn_udp", LevelFilter::ERROR);
+    tracing_subscriber::registry().with(format).with(filter).init();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let result = runtime.block_on(run(arguments));
+    // A source may be blocked in a read.
+    runtime.shutdown_background();
+    result
+}
+
+async fn run(arguments: Run) -> anyhow::Result<()> {
+    let Run { key, genesis, sources, sites, tun, forwards, socket, state_dir, .. } = arguments;
+    let config = Config {
+        key: files::read_key(&key)?,
+        genesis: files::read_genesis(&genesis)?,
+        sites,
+        state_dir: state_dir.unwrap_or_else(|| key.parent().map(Path::to_owned).unwrap_or_default()),
+        probes: sources.iter().all(|source| matches!(source, Source::Gpsd(_))),
+    };
+    info!(client = %ClientId::from(config.key.verifying_key()), mesh = %config.genesis.body.name, "starting");
+    let prefix = config.genesis.body.prefix;
+    let Client { packets, samples, network_changed, status } = Client::start(config).context("open a UDP socket")?;
+    let unserved = || format!("serve the status at {} (`--socket` names another path)", socket.display());
+    match status::serve(&socket, status.clone()).with_context(unserved) {
+        // Without privileges the default path cannot be written.
+        Err(error) if socket == Path::new(SOCKET) => warn!("cannot {error:#}"),
+        served => served?,
+    }
+    for source in sources {
+        tokio::spawn(pass_on(source.open()?, samples.clone()));
+    }
+    if let Err(error) = netlink::watch(network_changed) {
+        warn!(%error, "cannot watch the network: a new address is noticed only with the next ping");
+    }
+    if forwards.is_empty() {
+        let device = Tun::open(&tun)
+            .with_context(|| format!("open the TUN device {tun} (it needs CAP_NET_ADMIN, and `--forward` does not)"))?;
+        return device.run(packets, status, prefix).await.with_context(|| format!("use the TUN device {tun}"));
+    }
+    let mut listeners = Vec::new();
+    for forward in forwards {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, forward.local)).await;
+        listeners.push((listener.with_context(|| format!("listen on 127.0.0.1:{}", forward.local))?, forward));
+    }
+    forward::run(listeners, packets, status).await;
+    Ok(())
+}
+
+/// Passes a source's samples to the client, which keeps running when the source ends.
+async fn pass_on(mut source: mpsc::Receiver<Result<Sample, godwit_signals::Error>>, samples: mpsc::Sender<Sample>) {
+    let mut last_error = None;
+    while let Some(sample) = source.recv().await {
+        match sample.map_err(|error| error.to_string()) {
+            Ok(sample) => {
+                last_error = None;
+                drop(samples.send(sample).await);
+            }
+            Err(error) if last_error.as_ref() == Some(&error) => {}
+            Err(error) => {
+                warn!("{error}");
+                last_error = Some(error);
+            }
+        }
+    }
+    info!("a source has ended");
+}

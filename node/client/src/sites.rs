@@ -1,0 +1,72 @@
+//! The sites that serve vehicles, by the directory: their names, cells and access addresses.
+
+use std::collections::{BTreeMap, HashMap};
+
+use godwit_access::directory::Directory;
+use godwit_protocol::record::membership::Role;
+use godwit_protocol::{Dbm, SiteId};
+
+/// A site that a client may attach to.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Site {
+    pub name: String,
+    /// `HOST:PORT`, the announced ones first.
+    pub addresses: Vec<String>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct Sites {
+    pub all: BTreeMap<SiteId, Site>,
+    /// By id, short id, name, cell id and BSSID, in lower case.
+    transmitters: HashMap<String, SiteId>,
+}
+
+impl Sites {
+    pub fn of(directory: &Directory) -> Self {
+        let (mut all, mut transmitters) = (BTreeMap::new(), HashMap::new());
+        for member in directory.state().members().filter(|member| member.role != Role::Observer) {
+            let coverage = directory.coverage(&member.site).unwrap_or_default();
+            let announced = coverage.access.iter().map(ToString::to_string);
+            let usual = member.addresses.iter().filter_map(|address| usual_address(address.as_str()));
+            all.insert(
+                member.site,
+                Site { name: member.name.to_string(), addresses: announced.chain(usual).collect() },
+            );
+            // A cell, which a site claims by itself, never displaces a name or id from the ledger.
+            for cell in coverage.cells.iter() {
+                transmitters.entry(cell.as_str().to_lowercase()).or_insert(member.site);
+            }
+            let names = [member.name.as_str().to_lowercase(), member.site.short(), member.site.to_string()];
+            transmitters.extend(names.map(|name| (name, member.site)));
+        }
+        Self { all, transmitters }
+    }
+
+    pub fn find(&self, transmitter: &str) -> Option<SiteId> {
+        self.transmitters.get(&transmitter.to_lowercase()).copied()
+    }
+
+    pub fn name(&self, site: &SiteId) -> String {
+        self.all.get(site).map_or_else(|| site.short(), |site| site.name.clone())
+    }
+
+    /// The strongest signal of each site, the strongest site first.
+    pub fn signals(&self, heard: &[(String, Dbm)]) -> Vec<(SiteId, Dbm)> {
+        let mut strongest = BTreeMap::new();
+        for (site, dbm) in heard.iter().filter_map(|(name, dbm)| Some((self.find(name)?, *dbm))) {
+            strongest.entry(site).and_modify(|known: &mut Dbm| *known = dbm.max(*known)).or_insert(dbm);
+        }
+        let mut signals = Vec::from_iter(strongest);
+        signals.sort_by_key(|(_, dbm)| std::cmp::Reverse(*dbm));
+        signals
+    }
+}
+
+/// The default access address of a site that listens at a multiaddress: the same host, and the next port.
+fn usual_address(multiaddress: &str) -> Option<String> {
+    let ["", kind, host, "udp" | "tcp", port, ..] = multiaddress.split('/').collect::<Vec<_>>()[..] else {
+        return None;
+    };
+    let port = port.parse::<u16>().ok()?.checked_add(1)?;
+    Some(if kind == "ip6" { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
+}

@@ -1,0 +1,123 @@
+//! Connects the gateway for vehicles to the daemon: to the tunnel, the other sites, the event loop and the ledger.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use godwit_access::gateway::{self, Gateway, Listener, Refusal};
+use godwit_ledger::state::State;
+use godwit_net::Endpoint;
+use godwit_protocol::SiteId;
+use godwit_protocol::handoff::direct::DirectMessage;
+use godwit_protocol::record::membership::Role;
+use godwit_protocol::site::Input;
+use tokio::sync::mpsc;
+use tracing::{debug, info, warn};
+
+use super::Host;
+use super::effects::send_direct;
+use super::metrics::Metrics;
+use crate::error::chain;
+use crate::runtime::network::tunnel::Tunnel;
+
+/// Clients' packets that wait for the tunnel, and their messages that wait for the event loop. Further ones are dropped.
+const QUEUE_MAX: usize = 4096;
+
+/// Packets that are written to the tunnel together.
+const BATCH: usize = 128;
+
+/// The gateway and its socket.
+pub struct Access {
+    pub gateway: Gateway,
+    listener: Option<Listener>,
+    /// Whether the operator was told that the address cannot be bound.
+    has_warned: bool,
+}
+
+impl Access {
+    /// Starts the gateway without a socket. Returns it with the inputs for the site's state machine.
+    pub fn start(net: &Endpoint, state: State, tunnel: &Tunnel, metrics: Metrics) -> (Self, mpsc::Receiver<Input>) {
+        let (local, mut arriving) = mpsc::channel::<Bytes>(QUEUE_MAX);
+        let mut entrance = tunnel.entrance();
+        tokio::spawn(async move {
+            let mut packets = Vec::new();
+            while arriving.recv_many(&mut packets, BATCH).await > 0 {
+                entrance.arrive(packets.iter().map(|packet| &packet[..])).await;
+                packets.clear();
+            }
+        });
+        let (inputs, received) = mpsc::channel(QUEUE_MAX);
+        let gateway = Gateway::start(net.site(), state, Arc::new(Outlets { net: net.clone(), local, inputs, metrics }));
+        (Self { gateway, listener: None, has_warned: false }, received)
+    }
+}
+
+impl Host {
+    /// Gives the gateway the ledger's state, with its proof if any client may ask for it.
+    pub(super) fn update_gateway(&mut self) {
+        let state = self.ledger.state();
+        let proof = state.clients().next().and_then(|_| {
+            self.ledger.proof().unwrap_or_else(|error| {
+                warn!(error = chain(&error), "cannot read the proof of the state: clients get an older one");
+                None
+            })
+        });
+        self.access.gateway.follow(state.clone(), proof);
+        self.listen_for_vehicles();
+    }
+
+    /// Opens the access port once the mesh has a client. A port that is taken is tried again, and does not stop the site.
+    pub(super) fn listen_for_vehicles(&mut self) {
+        let Some(address) = self.access_address() else { return self.access.listener = None };
+        if self.access.listener.is_some() || self.ledger.state().clients().next().is_none() {
+            return;
+        }
+        match self.access.gateway.listen(&self.key, address) {
+            Ok(listener) => {
+                info!(%address, "listening for vehicles");
+                self.access.listener = Some(listener);
+            }
+            Err(error) if !std::mem::replace(&mut self.access.has_warned, true) => self.alert(
+                format!("cannot listen for vehicles on {address}: {error}"),
+                "set `access_listen` to a free UDP port, or to \"off\"".to_owned(),
+            ),
+            Err(_) => {}
+        }
+    }
+
+    fn access_address(&self) -> Option<SocketAddr> {
+        let serves = self.ledger.state().member(&self.me).is_some_and(|member| member.role != Role::Observer);
+        self.context.config.access.listen.filter(|_| serves)
+    }
+}
+
+struct Outlets {
+    net: Endpoint,
+    local: mpsc::Sender<Bytes>,
+    inputs: mpsc::Sender<Input>,
+    metrics: Metrics,
+}
+
+impl gateway::Site for Outlets {
+    // Packets for another site bypass the kernel, so a site without an engine serves vehicles too.
+    fn send_packet(&self, to: SiteId, packet: Bytes) {
+        if to == self.net.site() {
+            drop(self.local.try_send(packet));
+        } else if let Err(error) = self.net.send_packet(to, packet.into()) {
+            debug!(%error, "dropped a packet");
+        }
+    }
+
+    fn send_message(&self, to: SiteId, message: DirectMessage) {
+        send_direct(&self.net, to, message);
+    }
+
+    fn input(&self, input: Input) {
+        // Attachments are repeated, and the next measurement replaces a lost one.
+        drop(self.inputs.try_send(input));
+    }
+
+    fn refused(&self, refusal: Refusal) {
+        self.metrics.refuse_client(refusal.name());
+    }
+}
