@@ -25,6 +25,7 @@ impl Host {
             }
             Event::Net(event) => self.handle_net_event(event),
             Event::Request(ask) => self.answer_or_defer(ask)?,
+            Event::Vehicle(input) => self.enqueue_site_input(*input),
             Event::Finished(Finished { task, outcome }) => {
                 if task.action == Action::Discard {
                     self.routes.not_coming(task.container);
@@ -123,6 +124,7 @@ impl Host {
         if self.ledger.has_ended(now()) {
             self.ledger.admit(&self.net, &mut self.history);
         }
+        self.listen_for_vehicles();
         for offer in self.tasks.taken() {
             self.enqueue_site_input(site::Input::Taken(offer));
         }
