@@ -15,6 +15,7 @@ use godwit_net::ReachSettings;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::handoff::Timeouts;
 use godwit_protocol::policy::Limits;
+use godwit_protocol::policy::warm::WarmLimits;
 use godwit_protocol::record::offer::MAX_WINDOW;
 use godwit_protocol::{Address, Dbm, Millis, PerMille};
 use libp2p::Multiaddr;
@@ -51,6 +52,8 @@ pub struct Config {
     pub patience: Timeouts,
     /// How long bidding on this site's offers lasts at most.
     pub offer_window: Millis,
+    /// The budget and lifetime of warm copies.
+    pub warm: WarmLimits,
     /// How many of the newest blocks are kept; none: all.
     pub retain: Option<u64>,
     /// The container engine.
@@ -140,6 +143,10 @@ impl Config {
             limits: limits(layers)?,
             patience: timeouts(layers, deadline_scale)?,
             offer_window: Millis(offer_window * u64::from(deadline_scale)).min(MAX_WINDOW),
+            warm: WarmLimits {
+                budget: PerMille(layers.get("warm_budget", parse::integer(0, 1000))?),
+                ttl: Millis(layers.get("warm_ttl_ms", parse::integer(1_000, 86_400_000))?),
+            },
             retain: layers.get("retain", parse::retain)?,
             engine: match layers.get("engine", parse::engine)? {
                 Engine::Docker => EngineKind::Docker(layers.get("docker", parse::unix_socket)?),

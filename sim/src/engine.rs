@@ -8,6 +8,8 @@ use godwit_protocol::handoff::{Action, Outcome, Task};
 use godwit_protocol::record::bid::Reason;
 use godwit_protocol::{Bytes, ContainerId, Hash, Millis, OfferId, Time};
 
+use crate::warm::WarmCopies;
+
 /// What was late is so much.
 const LATE: Bytes = Bytes(1 << 16);
 
@@ -58,6 +60,8 @@ pub enum Copy {
 pub struct Engine {
     /// At most one copy of a container.
     pub copies: BTreeMap<ContainerId, Copy>,
+    /// Pages and files of containers that were here.
+    pub warm: WarmCopies,
     /// The first task of each queue is being done.
     queues: BTreeMap<ContainerId, VecDeque<Asked>>,
     /// Of which containers the process lets a target pull the frozen state.
@@ -150,6 +154,7 @@ impl Engine {
     /// The process that asked is gone: only what was begun is finished, and nothing is served.
     pub fn orphan(&mut self) {
         self.served.clear();
+        self.warm = WarmCopies::default();
         for queue in self.queues.values_mut() {
             queue.truncate(1);
         }

@@ -77,6 +77,8 @@ marks! {
     DiskFull = "disk-full",
     /// A host was lost for good.
     HostLost = "host-lost",
+    /// A site prepared for a container of which it had a warm copy.
+    WarmReused = "warm-copy-reused",
 
     // The ledger.
     /// A block was proposed again, seconds after it was built.

@@ -32,6 +32,7 @@ mod network;
 mod operators;
 mod process;
 mod rollout;
+mod warm;
 
 /// When the virtual clock starts.
 const FOUNDED: Time = Time(1_000_000_000);
@@ -196,6 +197,7 @@ pub struct World {
     awarded: Vec<u64>,
     witness: Witness,
     checker: Checker,
+    entrusted: warm::Entrusted,
     hasher: blake3::Hasher,
     trace: Option<Vec<String>>,
     summary: Summary,
@@ -276,6 +278,7 @@ impl World {
             }
             Happening::Measure(at) => {
                 self.put(Millis(1_000), Happening::Measure(at));
+                self.evict_warm(at)?;
                 let load = self.hosts[at].load();
                 self.brain(at, site::Input::Load(load))
             }

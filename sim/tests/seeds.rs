@@ -50,6 +50,7 @@ fn promises_hold_whatever_goes_wrong() {
         Mark::RestartInHandoff,
         Mark::DiskFull,
         Mark::HostLost,
+        Mark::WarmReused,
         Mark::Reproposal,
         Mark::WalReplay,
         Mark::MempoolFull,

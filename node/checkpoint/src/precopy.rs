@@ -21,8 +21,11 @@
 //! A task is identified by its pid in CRIU's images, which is its innermost one. `wire` defines the frames. Their
 //! running hash, the *transcript*, is part of [`Final`], so a signature on that covers every page.
 //!
-//! If the connection breaks, both sides fail and the received pages are discarded. The handoff continues without them,
-//! and another pre-copy starts from scratch.
+//! A target may start with [`WarmPages`] from an earlier stay or attempt. It lists their hashes, and the source sends
+//! references in place of pages with the same content.
+//!
+//! If the connection breaks, both sides fail, and the handoff continues without the received pages. They can serve
+//! another pre-copy as warm pages.
 //!
 //! Invariant: a page in the store has its content at the freeze. A failure costs pages, never the tasks: dropping the
 //! [`Sender`] leaves the processes unchanged.
@@ -39,6 +42,7 @@ mod sender;
 mod shared_memory;
 #[cfg(feature = "harness")]
 pub(crate) mod testing;
+mod warm;
 mod wire;
 
 use std::io;
@@ -52,6 +56,7 @@ pub use outcome::{Final, Valid};
 pub use receiver::{Limits, Receiver};
 pub use sender::{Options, Progress, Sender, Tail};
 pub use shared_memory::Sent;
+pub use warm::WarmPages;
 
 /// Why a pre-copy ended without use. The handoff goes on without it.
 #[derive(Debug, thiserror::Error)]

@@ -32,6 +32,7 @@
 //! Invariant: input from another site is bounded before it is parsed, and no path is resolved through a symbolic link.
 
 mod bounded;
+mod cache;
 mod changes;
 mod files;
 mod parallel;
@@ -49,6 +50,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+pub use cache::ChunkCache;
 pub use changes::changes;
 pub use path::{LayerPath, NotInside};
 pub use receiver::{Receiver, Round, Session};

@@ -11,7 +11,7 @@ use crate::path::LayerPath;
 use crate::stage::{MissingChunk, Stage};
 use crate::tree::{ChunkIndex, Entry, Tree, merge};
 use crate::wire::{FromSource, FromTarget, SessionError, SourceFrame, WANT_MAX, greet, greeted};
-use crate::{Form, LayerError, Limits, files};
+use crate::{ChunkCache, Form, LayerError, Limits, files};
 
 /// What one round may tell of a tree, in bytes as [`Entry::weight`] counts them: a million names are 300 MiB, 256 GiB of content
 /// 32 MiB.
@@ -35,6 +35,8 @@ pub struct Receiver {
     told: Tree,
     /// Something failed between the disk and what is recorded of it.
     is_unsure: bool,
+    /// Chunks for the next round.
+    cache: Option<Arc<ChunkCache>>,
 }
 
 /// A connection to a source.
@@ -59,7 +61,12 @@ impl Receiver {
     /// [`LayerError`]: what cannot be read.
     pub fn open(place: &Path, form: Form, limits: Limits) -> Result<Self, LayerError> {
         let stage = Stage::open(place, form, limits)?;
-        Ok(Self { told: stage.has(), stage, form, limits, is_unsure: false })
+        Ok(Self { told: stage.has(), stage, form, limits, is_unsure: false, cache: None })
+    }
+
+    /// Takes the chunks of the next round from a cache where it has them, and requests only the others.
+    pub fn reuse(&mut self, cache: Arc<ChunkCache>) {
+        self.cache = Some(cache);
     }
 
     /// The place is the upper directory of an overlay that is now mounted at `merged`: from here on all is done there. What shows
@@ -193,6 +200,7 @@ impl Receiver {
     /// Makes what lies here like the tree, as far as the source has what is lacking.
     fn lay(&mut self, read: &mut impl Read, write: &mut impl Write) -> Result<Round, SessionError> {
         let lacks = self.stage.lay(&self.told)?;
+        let lacks = self.fill_from_cache(lacks)?;
         let places = lacks.iter().map(|lack| self.place(lack)).collect::<Result<Vec<_>, _>>()?;
         let mut asked = places.chunks(WANT_MAX);
         for batch in asked.by_ref().take(WINDOW) {
@@ -213,6 +221,25 @@ impl Receiver {
         self.stage.let_go();
         self.stage.write_back()?;
         Ok(Round { bytes, lacking })
+    }
+
+    /// Writes the cached chunks that match their hashes, and returns the chunks that are still missing.
+    fn fill_from_cache(&mut self, lacks: Vec<MissingChunk>) -> Result<Vec<MissingChunk>, LayerError> {
+        let Some(cache) = self.cache.take() else { return Ok(lacks) };
+        let mut missing = Vec::new();
+        for lack in lacks {
+            let location = &lack.locations[0];
+            let content = self.told.at(&location.path).and_then(|entry| entry.kind.content());
+            let length = content.map(|content| content.cell_length(location.cell));
+            let is_filled = match cache.get(&lack.hash) {
+                Some(bytes) if Some(bytes.len()) == length => self.stage.fill(&lack, bytes, false)?,
+                _ => false,
+            };
+            if !is_filled {
+                missing.push(lack);
+            }
+        }
+        Ok(missing)
     }
 
     /// The bytes that came.

@@ -63,17 +63,32 @@ pub enum Protocol {
 /// The version of every protocol.
 const VERSION: u16 = 1;
 
+/// The pre-copy protocol, which runs inside a [`Protocol::Pages`] stream and has versions of its own. Every site speaks
+/// version 1, announced or not.
+const PRECOPY: &str = "precopy";
+
+/// The version of [`PRECOPY`] that adds warm pages.
+const WARM_PRECOPY: u16 = 2;
+
 impl Protocol {
     /// The versions that this release speaks.
     #[must_use]
     pub fn versions() -> Streams {
         let all = [Self::Ledger, Self::Word, Self::Report, Self::Pull, Self::Pages, Self::Packet];
-        Streams(List::first(all.map(|protocol| StreamVersions {
+        let all = all.map(|protocol| StreamVersions {
             name: Text::clipped(protocol.word()),
             oldest: VERSION,
             newest: VERSION,
             handoff: matches!(protocol, Self::Word | Self::Pull | Self::Pages | Self::Packet),
-        })))
+        });
+        let precopy = StreamVersions { name: Text::clipped(PRECOPY), oldest: 1, newest: WARM_PRECOPY, handoff: false };
+        Streams(List::first(all.into_iter().chain([precopy])))
+    }
+
+    /// Whether a source that announces these versions accepts a list of warm pages at the start of a pre-copy.
+    #[must_use]
+    pub fn accepts_warm_pages(source: &Streams) -> bool {
+        Self::versions().common(source, PRECOPY).is_some_and(|version| version >= WARM_PRECOPY)
     }
 
     /// Its name on the wire. It carries the mesh, so that sites of two meshes find nothing to talk about.

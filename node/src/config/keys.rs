@@ -143,6 +143,13 @@ pub const KEYS: &[Key] = &[
          and the `_timeout_ms` settings. Raise it if migrations time out on a slow or emulated machine.",
     ),
     key(
+        "warm_budget",
+        "250",
+        "Share of the site's memory for warm copies, in thousandths, 0 to 1000. A warm copy holds the pages and files \
+         of a container that was here, so that its return sends only what differs. 0 keeps none.",
+    ),
+    key("warm_ttl_ms", "300000", "How long a warm copy is kept, in ms, 1000 to 86400000."),
+    key(
         "retain",
         r#""all""#,
         "Number of newest blocks to keep, at least 4096, or \"all\". A site that keeps all is an archive: it can be \

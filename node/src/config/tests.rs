@@ -45,6 +45,7 @@ fn the_defaults_are_the_documented_ones() {
     assert_eq!(config.limits, Limits::default());
     assert_eq!(config.patience, Timeouts::default());
     assert_eq!(config.offer_window, godwit_protocol::record::offer::DEFAULT_WINDOW);
+    assert_eq!(config.warm, WarmLimits::default());
     assert_eq!(config.retain, None);
     assert_eq!(load("retain = 5000", &[("GODWIT_RETAIN", "6000")], &[]).unwrap().retain, Some(6000));
     assert!(config.api.loopback.is_none() && config.net.mdns && config.net.peers.is_empty());
@@ -121,6 +122,9 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("ready_timeout_ms", "0"),
         ("yield_timeout_ms", "0"),
         ("receipt_timeout_ms", "0"),
+        ("warm_budget", "1001"),
+        ("warm_budget", "'1g'"),
+        ("warm_ttl_ms", "0"),
         ("retain", "0"),
         ("retain", "4095"),
         ("retain", "'some'"),

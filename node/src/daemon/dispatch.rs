@@ -36,7 +36,8 @@ impl Host {
                     total: advance.progress.total,
                 }));
             }
-            Event::Load(load) => {
+            Event::Load(mut load) => {
+                load.memory = self.warm.discount(load.memory);
                 self.load = load.clone();
                 self.enqueue_site_input(site::Input::Load(load));
             }
@@ -120,6 +121,7 @@ impl Host {
         if self.ledger.has_ended(now()) {
             self.ledger.admit(&self.net, &mut self.history);
         }
+        self.evict_warm_copies();
         for offer in self.tasks.taken() {
             self.enqueue_site_input(site::Input::Taken(offer));
         }

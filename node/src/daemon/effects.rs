@@ -81,6 +81,7 @@ impl Host {
                     known.source = state.offer(&task.offer).map(|auction| auction.source);
                     if let Action::Prepare { source } = task.action {
                         known.members = image_transfer::members_with(known.image, source, state, &self.net);
+                        known.accepts_warm_pages = self.accepts_warm_pages(&source);
                     }
                     self.tasks.start(task, known);
                 }

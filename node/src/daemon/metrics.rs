@@ -28,6 +28,10 @@ pub struct Metrics {
     pub open_offers: Gauge,
     /// Containers that this site owns.
     pub containers: Gauge,
+    /// Containers of which this site has a warm copy.
+    pub warm_copies: Gauge,
+    /// The memory that the warm copies take.
+    pub warm_bytes: Gauge,
     /// Protocol violations by members.
     pub misbehaviour: Family<Kind, Counter>,
     /// Records of this site that had no effect.
@@ -47,6 +51,8 @@ impl Metrics {
         registry.register("ledger_height", "Height of the last committed block", self.height.clone());
         registry.register("offers_open", "Open offers in the mesh", self.open_offers.clone());
         registry.register("containers", "Containers that this site owns", self.containers.clone());
+        registry.register("warm_copies", "Containers of which this site has a warm copy", self.warm_copies.clone());
+        registry.register("warm_bytes", "Memory that this site's warm copies take, in bytes", self.warm_bytes.clone());
         registry.register(
             "misbehaviour",
             "Protocol violations by members, such as equivocation, by kind",
@@ -102,7 +108,17 @@ impl Metrics {
     /// Creates one series in each labelled family, so that the generated reference sees its labels.
     pub fn create_sample_series(&self) {
         // Without `..`, so that a new metric has to be considered here.
-        let Self { height: _, open_offers: _, containers: _, misbehaviour, refused, offers, standstill_ms } = self;
+        let Self {
+            height: _,
+            open_offers: _,
+            containers: _,
+            warm_copies: _,
+            warm_bytes: _,
+            misbehaviour,
+            refused,
+            offers,
+            standstill_ms,
+        } = self;
         for family in [misbehaviour, refused, offers] {
             family.get_or_create(&Kind { kind: "sample" }).inc();
         }

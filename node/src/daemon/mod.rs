@@ -26,6 +26,7 @@ pub mod observer;
 mod replica;
 mod routing;
 mod start;
+mod warm;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -58,6 +59,7 @@ use crate::api::request::{ApiRequest, Notice, Reply};
 use crate::api::view::{ContainerView, HealthView, Problem};
 use crate::config::Config;
 use crate::runtime::migration::helpers;
+use crate::runtime::migration::warm::WarmStore;
 use crate::runtime::{Check, State, systemd, teardown};
 use crate::storage::journal::{self, Journal};
 use handoff::{Advance, Finished, Tasks};
@@ -87,6 +89,7 @@ struct Host {
     promises: Vec<JournalEntry>,
     net: Endpoint,
     tasks: Tasks,
+    warm: WarmStore,
     routes: Routes,
     history: History,
     metrics: Metrics,

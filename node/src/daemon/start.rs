@@ -38,6 +38,7 @@ use crate::error::chain;
 use crate::runtime::Range;
 use crate::runtime::config::{Config as RuntimeConfig, EngineKind};
 use crate::runtime::lazy::LazyRuntime;
+use crate::runtime::migration::warm::WarmStore;
 use crate::runtime::network::tunnel::Tunnel;
 use crate::runtime::traits::ContainerRuntime;
 use crate::storage::genesis;
@@ -81,7 +82,9 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
     let engine = engine_config(&config, &founding, tunnel.clone());
     let range = engine.range;
     let gives_gpus = matches!(config.engine, EngineKind::Docker(_));
-    let runtime: Arc<dyn ContainerRuntime> = Arc::new(LazyRuntime::new(config.engine.clone(), engine));
+    let warm = WarmStore::new(config.warm);
+    let runtime: Arc<dyn ContainerRuntime> =
+        Arc::new(LazyRuntime::new(config.engine.clone(), engine).with_warm(warm.clone()));
     let measured = monitor::watch(monitor::Scope::Auto).await.context("start the load monitor")?;
     let platform = monitor::platform(&config.criu).await;
     let host = monitor::restore_host(&platform);
@@ -158,6 +161,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
         promises,
         net,
         tasks,
+        warm,
         routes,
         history,
         metrics: counted,

@@ -15,6 +15,7 @@ use super::config::{Config, EngineKind};
 use super::containers::Containers;
 use super::engine::docker::DockerRuntime;
 use super::engine::runc::Runc;
+use super::migration::warm::WarmStore;
 use super::traits::{ContainerRuntime, ImageOps, LifecycleOps, MigrationOps, NetworkOps, StateOps};
 use super::{
     Answer, Check, Deploy, Deployed, Description, Error, Filled, Frozen, Layered, ListedContainer, LogStream, Logs,
@@ -29,13 +30,20 @@ pub struct LazyRuntime {
     engine: Mutex<Option<Arc<dyn ContainerRuntime>>>,
     /// What was asked for while there was no engine to make the network that routes lead to.
     next_hops: Mutex<BTreeMap<Address, NextHop>>,
+    warm: WarmStore,
 }
 
 impl LazyRuntime {
     /// Connects with the first request.
     #[must_use]
     pub fn new(kind: EngineKind, config: Config) -> Self {
-        Self { kind, config, engine: Mutex::new(None), next_hops: Mutex::default() }
+        Self { kind, config, engine: Mutex::new(None), next_hops: Mutex::default(), warm: WarmStore::default() }
+    }
+
+    /// Keeps warm copies in this store. Without one, none are kept.
+    #[must_use]
+    pub fn with_warm(self, warm: WarmStore) -> Self {
+        Self { warm, ..self }
     }
 
     async fn get(&self) -> Result<Arc<dyn ContainerRuntime>, Error> {
@@ -43,15 +51,15 @@ impl LazyRuntime {
         if let Some(engine) = engine.as_ref() {
             return Ok(Arc::clone(engine));
         }
-        let config = self.config.clone();
+        let (config, warm) = (self.config.clone(), self.warm.clone());
         let connected: Arc<dyn ContainerRuntime> = match &self.kind {
             EngineKind::Docker(socket) => {
                 let docker = DockerRuntime::connect(socket.clone(), config.clone());
-                Arc::new(Containers::open(self.kind.clone(), config, docker).await?)
+                Arc::new(Containers::open(self.kind.clone(), config, docker).await?.with_warm(warm))
             }
-            EngineKind::Runc => {
-                Arc::new(Containers::open(EngineKind::Runc, config.clone(), Runc::connect(config)).await?)
-            }
+            EngineKind::Runc => Arc::new(
+                Containers::open(EngineKind::Runc, config.clone(), Runc::connect(config)).await?.with_warm(warm),
+            ),
         };
         info!(engine = ?self.kind, "connected to the container engine");
         for (address, next_hop) in self.next_hops.lock().await.iter() {
@@ -112,6 +120,7 @@ impl MigrationOps for LazyRuntime {
         files(container: ContainerId) -> UnixStream;
         send_precopy(container: ContainerId, mode: Mode) -> UnixStream;
         receive_precopy(container: ContainerId, source: PathBuf) -> ();
+        receive_warm_precopy(container: ContainerId, source: PathBuf) -> ();
         precopy_remaining(container: ContainerId) -> Option<Millis>;
         freeze(container: ContainerId, dir: PathBuf) -> Frozen;
         pages(container: ContainerId) -> UnixStream;

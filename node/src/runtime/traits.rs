@@ -96,6 +96,11 @@ pub trait MigrationOps: StateOps + ImageOps {
     /// pages; without this call, or after an error, all pages come by post-copy.
     fn receive_precopy(&self, container: ContainerId, source: PathBuf) -> Answer<'_, ()>;
 
+    /// Target: as [`Self::receive_precopy`], from a source that accepts the container's warm pages in place of sending them.
+    fn receive_warm_precopy(&self, container: ContainerId, source: PathBuf) -> Answer<'_, ()> {
+        self.receive_precopy(container, source)
+    }
+
     /// Source: estimates the time to send the pages that are still dirty; none without a pre-copy or an estimate.
     fn precopy_remaining(&self, container: ContainerId) -> Answer<'_, Option<Millis>>;
 
@@ -122,12 +127,12 @@ pub trait MigrationOps: StateOps + ImageOps {
     /// [`AlreadyRan`](super::ErrorKind::AlreadyRan) if it has exited since the freeze.
     fn thaw(&self, container: ContainerId) -> Answer<'_, Resumed>;
 
-    /// Target, after an abort: removes the prepared container. Fails if it has ever run, unless it runs `elsewhere`: at a source
-    /// that lost contact with this site and reclaimed it.
+    /// Target, after an abort: removes the prepared container, and keeps a warm copy. Fails if it has ever run, unless it runs
+    /// `elsewhere`: at a source that lost contact with this site and reclaimed it.
     fn discard(&self, container: ContainerId, elsewhere: bool) -> Answer<'_, ()>;
 
-    /// Source, once the container runs elsewhere: removes the local copy, even if it was restarted through the engine. Fails if
-    /// it runs here and was never frozen.
+    /// Source, once the container runs elsewhere: removes the local copy, even if it was restarted through the engine, and
+    /// keeps a warm copy. Fails if it runs here and was never frozen.
     fn release(&self, container: ContainerId) -> Answer<'_, ()>;
 }
 

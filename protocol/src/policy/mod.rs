@@ -4,6 +4,7 @@ pub mod cpu_features;
 pub mod fits;
 pub mod mobility;
 pub mod overload;
+pub mod warm;
 
 pub use fits::fits;
 

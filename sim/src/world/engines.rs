@@ -67,6 +67,7 @@ impl World {
             self.begin(at, &next.task);
         }
         self.checker.performed(self.now, &self.hosts, at, &asked.task, before, &self.witness)?;
+        self.warm_after(at, &asked, before, &outcome)?;
         let lacked = before.is_some_and(|copy| copy.lacks().is_some());
         if lost && lacked && matches!(outcome, Outcome::Filled { .. }) {
             self.mark(Mark::SourceLostDuringFill);

@@ -82,6 +82,7 @@ impl World {
             awarded: Vec::new(),
             witness: Witness::founded(&genesis),
             checker: Checker::default(),
+            entrusted: super::warm::Entrusted::default(),
             hasher: blake3::Hasher::new(),
             trace: with_trace.then(Vec::new),
             summary: Summary { seed: plan.seed, ..Summary::default() },

@@ -241,6 +241,7 @@ impl World {
             for event in &commit.events {
                 self.say(|| format!("         block {height}: {event:?}"));
                 self.count(event);
+                self.entrust(event);
             }
         }
         let host = &mut self.hosts[at];

@@ -3,11 +3,11 @@
 //! A zero page takes no slot, and equal pages share one. A slot in use is never overwritten, which keeps sharing
 //! simple. An allocation without used slots is freed, so the arena shrinks as the restored task's memory grows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::ops::Range;
 
-use super::dedup::PageId;
+use super::dedup::{PageId, WARM_MAX, WARM_PID, warm_page};
 use super::outcome::Valid;
 use crate::dirty::ranges::{intersect, push, subtract, union};
 use crate::pages::shared::SharedMemory;
@@ -63,6 +63,42 @@ impl Arena {
     #[must_use]
     pub fn held(&self) -> u64 {
         (self.users.len() - self.free.len()) as u64 * page_size() + self.blocks * BLOCK_BYTES
+    }
+
+    /// Bytes of memory that it takes from the system: a freed slot stays resident until its whole piece is free.
+    pub(super) fn resident(&self) -> u64 {
+        let pieces = self.pieces.iter().enumerate().filter(|(_, piece)| piece.used > 0);
+        let slots: usize = pieces.map(|(number, _)| (self.users.len() - number * PIECE).min(PIECE)).sum();
+        slots as u64 * page_size() + self.blocks * BLOCK_BYTES
+    }
+
+    /// Turns each distinct page into a warm page, in place, and returns their hashes in order. Leaves `room` bytes for more.
+    pub(super) fn index_as_warm(&mut self, room: u64) -> Vec<blake3::Hash> {
+        let tasks = std::mem::take(&mut self.tasks);
+        (self.most, self.blocks) = (u64::MAX, 0);
+        let (mut hashes, mut seen) = (Vec::new(), HashSet::new());
+        for slot in tasks.values().flat_map(BTreeMap::values).flat_map(|block| block.iter().copied()) {
+            if hashes.len() < WARM_MAX
+                && let Some(hash) = self.content(slot).map(blake3::hash)
+                && seen.insert(hash)
+            {
+                self.set(warm_page(hashes.len()), slot);
+                hashes.push(hash);
+            }
+            drop(self.leave(slot));
+        }
+        self.most = self.held().saturating_add(room);
+        hashes
+    }
+
+    /// Frees the warm pages that no task has, and limits the arena to `most` bytes.
+    pub(super) fn release_warm(&mut self, most: u64) {
+        let blocks = self.tasks.remove(&WARM_PID).unwrap_or_default();
+        self.blocks -= blocks.len() as u64;
+        for slot in blocks.values().flat_map(|block| block.iter().copied()) {
+            drop(self.leave(slot));
+        }
+        self.most = most;
     }
 
     /// Keeps a page. Without room for it, it is not there.
@@ -202,13 +238,15 @@ impl Arena {
 
     fn page(&self, place: PageId) -> Option<&[u8]> {
         match self.slot(place) {
-            ABSENT => None,
             ZERO => Some(zero_page()),
-            slot => {
-                let (piece, at) = position(slot);
-                self.pieces.get(piece)?.content.get(at..at + page_bytes())
-            }
+            slot => self.content(slot),
         }
+    }
+
+    /// The bytes in a slot that holds a page.
+    fn content(&self, slot: Slot) -> Option<&[u8]> {
+        let (piece, at) = used(slot).map(|_| position(slot))?;
+        self.pieces.get(piece)?.content.get(at..at + page_bytes())
     }
 }
 

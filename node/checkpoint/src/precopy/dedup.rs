@@ -2,11 +2,24 @@
 
 use std::collections::HashMap;
 
+use crate::pages::page_size;
+
 /// Contents that are remembered: 2 GiB of pages, for which this table takes some 60 MB. When there are more, it begins again.
 const PLACES_MAX: usize = 1 << 19;
 
 /// A page of a task, by the task's pid in the images.
 pub type PageId = (i32, u64);
+
+/// The pid under which a target holds its warm pages. No task has it.
+pub(super) const WARM_PID: i32 = -1;
+
+/// Warm pages that a target may list: 4 GiB, whose hashes take 32 MiB.
+pub(super) const WARM_MAX: usize = 1 << 20;
+
+/// The place of a warm page, by its index in the target's list.
+pub(super) fn warm_page(index: usize) -> PageId {
+    (WARM_PID, index as u64 * page_size())
+}
 
 #[derive(Debug, Default)]
 pub(super) struct DedupIndex {

@@ -11,7 +11,8 @@ use super::Error;
 use super::arena::Arena;
 use super::dedup::PageId;
 use super::outcome::Final;
-use super::wire::{Entry, Reader, greet, greeted};
+use super::warm::WarmPages;
+use super::wire::{Entry, Reader, WarmList, greeted};
 use crate::pages::shared::SharedMemory;
 use crate::pages::{Close, Connection, WireError, page_bytes, page_size};
 
@@ -32,7 +33,7 @@ pub struct Receiver {
     close: Arc<Close>,
     counts: Arc<Counts>,
     settled: mpsc::Receiver<()>,
-    ended: mpsc::Receiver<Result<Received, WireError>>,
+    ended: mpsc::Receiver<Received>,
     thread: Option<JoinHandle<()>>,
     patience: Duration,
 }
@@ -46,7 +47,8 @@ struct Counts {
 /// What came until the end.
 struct Received {
     pages: Arena,
-    transcript: blake3::Hash,
+    /// Or why the stream broke.
+    transcript: Result<blake3::Hash, WireError>,
 }
 
 impl Receiver {
@@ -55,25 +57,36 @@ impl Receiver {
     /// # Errors
     /// [`Error::Start`]. All else is told by [`Receiver::finish`].
     pub fn start(connection: Connection, limits: Limits) -> Result<Self, Error> {
+        Self::start_warm(connection, limits, None)
+    }
+
+    /// As [`Receiver::start`], and offers the source warm pages, which do not count in the limit until the rounds end. Only a
+    /// source that speaks version 2 of the protocol accepts them.
+    ///
+    /// # Errors
+    /// As [`Receiver::start`].
+    pub fn start_warm(connection: Connection, limits: Limits, warm: Option<WarmPages>) -> Result<Self, Error> {
         let (tell, ended) = mpsc::sync_channel(1);
         let (settle, settled) = mpsc::sync_channel(1);
         let (close, counts) = (Arc::new(connection.close), Arc::new(Counts::default()));
         let (shut, count) = (close.clone(), counts.clone());
         let (read, mut write) = (connection.read, connection.write);
         let work = move || {
-            let received = receive(BufReader::with_capacity(BUFFER, read), &mut write, limits.bytes, &count, settle);
+            let mut pages = warm.map_or_else(Arena::default, |warm| warm.0);
+            let read = BufReader::with_capacity(BUFFER, read);
+            let transcript = receive(read, &mut write, &mut pages, limits.bytes, &count, settle);
             // The source hears of a failure by the connection's end; when all has come, it ends by itself.
-            if received.is_err() {
+            if transcript.is_err() {
                 shut();
             }
-            let _ = tell.send(received);
+            let _ = tell.send(Received { pages, transcript });
         };
         let thread = std::thread::Builder::new().name("precopy-receive".to_owned()).spawn(work);
         let thread = Some(thread.map_err(Error::Start)?);
         Ok(Self { close, counts, settled, ended, thread, patience: limits.patience })
     }
 
-    /// Bytes of frames received, and bytes of memory taken for the pages in them.
+    /// Bytes of frames received and of warm pages' hashes sent, and bytes of memory taken for the pages in them.
     #[must_use]
     pub fn progress(&self) -> (u64, u64) {
         (self.counts.wire_bytes.load(Ordering::Relaxed), self.counts.held.load(Ordering::Relaxed))
@@ -102,12 +115,19 @@ impl Receiver {
             RecvTimeoutError::Timeout => Error::Late(self.patience),
             RecvTimeoutError::Disconnected => Error::Ended,
         })?;
-        let Received { mut pages, transcript } = received?;
-        if transcript != told.transcript {
+        let Received { mut pages, transcript } = received;
+        if transcript? != told.transcript {
             return Err(Error::Transcript);
         }
         pages.keep(&told.valid, shared);
         Ok(pages)
+    }
+
+    /// Closes the connection, and keeps all pages for a later pre-copy. None if the thread has panicked.
+    #[must_use]
+    pub fn into_warm(self) -> Option<WarmPages> {
+        (self.close)();
+        self.ended.recv().ok().map(|received| WarmPages(received.pages))
     }
 }
 
@@ -124,26 +144,31 @@ impl Drop for Receiver {
 fn receive(
     mut read: impl std::io::Read,
     write: &mut impl Write,
+    pages: &mut Arena,
     most: u64,
     counts: &Counts,
     settle: mpsc::SyncSender<()>,
-) -> Result<Received, WireError> {
-    greet(write)?;
+) -> Result<blake3::Hash, WireError> {
+    let (mut reader, warm) = (Reader::new(), WarmList::of(&pages.index_as_warm(most)));
+    warm.greet(write)?;
+    reader.offered(&warm);
+    let listed = warm.bytes();
+    drop(warm);
     greeted(&mut read)?;
-    let (mut reader, mut pages) = (Reader::new(), Arena::new(most));
     while !reader.ended {
+        let was_settled = reader.settled;
         reader.read(&mut read)?;
-        reader.entries.iter().for_each(|entry| apply(entry, reader.body(), &mut pages));
-        if reader.settled {
-            // Once is enough.
+        reader.entries.iter().for_each(|entry| apply(entry, reader.body(), pages));
+        if reader.settled && !was_settled {
             let _ = settle.try_send(());
+            pages.release_warm(most);
         }
-        counts.wire_bytes.store(reader.wire_bytes, Ordering::Relaxed);
+        counts.wire_bytes.store(listed + reader.wire_bytes, Ordering::Relaxed);
         counts.held.store(pages.held(), Ordering::Relaxed);
         write.write_all(&reader.wire_bytes.to_le_bytes())?;
         write.flush()?;
     }
-    Ok(Received { pages, transcript: reader.transcript() })
+    Ok(reader.transcript())
 }
 
 pub(super) fn apply(entry: &Entry, body: &[u8], pages: &mut Arena) {

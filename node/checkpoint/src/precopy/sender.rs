@@ -31,7 +31,7 @@ pub struct Options {
     pub patience: Duration,
     /// Between two looks, once rounds have ended. Longer for a tree that takes long to look at.
     pub interval: Duration,
-    /// Bytes of memory that are sent once rounds have ended, at most.
+    /// Bytes of memory that are sent once rounds have ended, at most; one pass over shared memory may exceed it.
     pub extra_bytes: u64,
     /// Whether processes that can be tracked by [`dirty::Method::Hashes`] alone are copied, too: all of their memory is read in
     /// each look, also in [`Sender::finish`], while they are frozen.

@@ -3,6 +3,10 @@
 //!
 //! Both sides first send a greeting of 9 bytes: `"gwcopy\0\0"` and the version, 1.
 //!
+//! A target with warm pages greets with version 2, if the source has announced that version. The number of its warm pages
+//! (u32, at most 1,048,576) and the BLAKE3 of each follow. Until *settled*, the source may repeat the nth of them from
+//! pid -1, page n.
+//!
 //! The target acknowledges each frame with the total bytes of all frames so far (u64).
 //!
 //! The source sends frames (see `pages::frame`). A body, at most 327,680 bytes, holds the raw pages, then the entries,
@@ -22,20 +26,23 @@
 //! that the rounds have converged. An entry covers at most 4,096 pages, and a frame at most 16,384.
 //!
 //! The proof in a frame's head is the BLAKE3 of the entries and the number, then of the BLAKE3 of each raw page, so the
-//! source hashes a page once for both deduplication and the proof. The *transcript* is the BLAKE3 of all frame heads in
-//! order.
+//! source hashes a page once for both deduplication and the proof. The *transcript* is the BLAKE3 of the warm pages' hashes,
+//! if any, and of all frame heads in order.
 //!
 //! Invariant: the source's input is bounded before it is parsed, and verified before it is used.
 
+use std::collections::HashMap;
 use std::io::{self, Read};
 use std::ops::Range;
 
-use super::dedup::{DedupIndex, PageId};
+use super::dedup::{DedupIndex, PageId, WARM_MAX, warm_page};
 use crate::pages::frame::{Frame, HEAD, Packer, array, narrow};
 use crate::pages::wire::{self, BATCH_PAGES_MAX, RUN_MAX, checked};
 use crate::pages::{WireError, bytes, page_bytes, page_size, zero_page};
 
 const GREETING: [u8; 9] = *b"gwcopy\0\0\x01";
+const WARM_GREETING: [u8; 9] = *b"gwcopy\0\0\x02";
+
 fn body_max() -> usize {
     BATCH_PAGES_MAX * page_bytes() + (64 << 10)
 }
@@ -55,6 +62,61 @@ pub(super) fn greet(stream: &mut impl io::Write) -> io::Result<()> {
 /// Reads the other side's greeting.
 pub(super) fn greeted(stream: &mut impl Read) -> Result<(), WireError> {
     wire::expect(stream, GREETING)
+}
+
+/// The hashes of a target's warm pages, concatenated.
+#[derive(Default)]
+pub(super) struct WarmList(Vec<u8>);
+
+/// A [`WarmList`], indexed for the encoder.
+pub(super) struct WarmIndex {
+    pages: HashMap<blake3::Hash, usize>,
+    /// The transcript up to the first frame.
+    transcript: blake3::Hasher,
+}
+
+impl WarmList {
+    pub fn of(hashes: &[blake3::Hash]) -> Self {
+        Self(hashes.iter().flat_map(|hash| *hash.as_bytes()).collect())
+    }
+
+    /// Its size on the wire.
+    pub fn bytes(&self) -> u64 {
+        self.0.len() as u64
+    }
+
+    /// Sends the target's greeting: version 1 if the list is empty.
+    pub fn greet(&self, stream: &mut impl io::Write) -> io::Result<()> {
+        if self.0.is_empty() {
+            return greet(stream);
+        }
+        stream.write_all(&WARM_GREETING)?;
+        stream.write_all(&narrow((self.0.len() / blake3::OUT_LEN) as u64).to_le_bytes())?;
+        stream.write_all(&self.0)?;
+        stream.flush()
+    }
+
+    pub fn index(&self) -> WarmIndex {
+        let hashes = self.0.chunks_exact(blake3::OUT_LEN).filter_map(|hash| blake3::Hash::from_slice(hash).ok());
+        let mut transcript = blake3::Hasher::new();
+        transcript.update(&self.0);
+        WarmIndex { pages: hashes.zip(0..).collect(), transcript }
+    }
+}
+
+/// Reads the target's greeting, in either version.
+pub(super) fn target_greeted(stream: &mut impl Read) -> Result<WarmList, WireError> {
+    let greeting: [u8; 9] = array(stream)?;
+    if greeting != WARM_GREETING {
+        return greeted(&mut greeting.as_slice()).map(|()| WarmList::default());
+    }
+    let count = u32::from_le_bytes(array(stream)?) as usize;
+    if count > WARM_MAX {
+        return Err(WireError::Broken("too many warm pages"));
+    }
+    let mut hashes = vec![0; count * blake3::OUT_LEN];
+    stream.read_exact(&mut hashes)?;
+    Ok(WarmList(hashes))
 }
 
 /// Reads how many bytes have been received.
@@ -88,6 +150,8 @@ pub(super) struct Encoder {
     /// The last entry, whose run may go on: what it is, its place in `entries`, and its run.
     open: Option<(Open, usize, Run)>,
     dedup: DedupIndex,
+    /// The index of each of the target's warm pages.
+    warm: HashMap<blake3::Hash, usize>,
     packer: Packer,
     transcript: blake3::Hasher,
 }
@@ -102,9 +166,15 @@ impl Encoder {
             pages: 0,
             open: None,
             dedup: DedupIndex::default(),
+            warm: HashMap::new(),
             packer: Packer::new()?,
             transcript: blake3::Hasher::new(),
         })
+    }
+
+    /// Refers to the target's warm pages until [`Encoder::settled`]. Precedes the first frame.
+    pub fn reuse(&mut self, warm: WarmIndex) {
+        (self.warm, self.transcript) = (warm.pages, warm.transcript);
     }
 
     /// How many pages may be added to this frame.
@@ -137,6 +207,9 @@ impl Encoder {
             }
             None => {
                 self.dedup.put(place, hash);
+                if let Some(index) = self.warm.get(&hash).copied() {
+                    return self.add(Open::Repeat(warm_page(index)), place, 1);
+                }
                 self.raw += 1;
                 self.hashes.extend(hash.as_bytes());
                 self.body.extend(page);
@@ -159,8 +232,9 @@ impl Encoder {
         pages
     }
 
-    /// Waiting longer would gain nothing.
+    /// Waiting longer would gain nothing. The target frees its unused warm pages.
     pub fn settled(&mut self) {
+        self.warm = HashMap::new();
         self.open = None;
         self.entries.push(6);
     }
@@ -265,6 +339,11 @@ impl Reader {
     pub fn new() -> Self {
         let transcript = blake3::Hasher::new();
         Self { body: Vec::new(), entries: Vec::new(), ended: false, settled: false, wire_bytes: 0, transcript }
+    }
+
+    /// Adds the list of warm pages to the transcript. Precedes the first frame.
+    pub fn offered(&mut self, warm: &WarmList) {
+        self.transcript.update(&warm.0);
     }
 
     /// Reads the next frame.

@@ -9,13 +9,13 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::os::unix::net::UnixStream;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use godwit_checkpoint::dirty::{Verdict, page_size};
 use godwit_checkpoint::pages::image::LazyRun;
 use godwit_checkpoint::pages::shared::SharedMemory;
 use godwit_checkpoint::pages::{Connection, Store, WireError};
-use godwit_checkpoint::precopy::{Arena, Error, Final, Limits, Options, Receiver, Sender};
+use godwit_checkpoint::precopy::{Arena, Error, Final, Limits, Options, Progress, Receiver, Sender, WarmPages};
 use target::Process;
 
 const LIMITS: Limits = Limits { bytes: 1 << 30, patience: Duration::from_secs(60) };
@@ -165,6 +165,32 @@ fn all_memory_of_an_idle_tree_is_valid_and_travels_once() {
     }
 }
 
+#[test]
+fn warm_pages_of_a_stopped_tree_and_of_an_abandoned_pre_copy_are_not_sent() {
+    let mut process = Process::start("pair");
+    let _ = (process.number(), process.number());
+    process.stop();
+    let capture = |most| WarmPages::capture(process.pid(), most, Instant::now() + LONG).unwrap();
+    assert!((1 << 19..=1 << 20).contains(&capture(1 << 20).bytes()));
+    let captured = capture(u64::MAX);
+    process.go_on();
+    let resume = |warm| {
+        let (source, target) = connections();
+        let receiver = Receiver::start_warm(target, LIMITS, warm).unwrap();
+        let sender = Sender::start(process.pid(), source, options()).unwrap();
+        let progress = sender.wait(LONG);
+        assert!(receiver.wait(LONG).unwrap());
+        assert!(progress.copied > 32 << 20 && progress.wire_bytes < 1 << 20, "{progress:?}");
+        (sender, receiver)
+    };
+    let (sender, receiver) = resume(Some(captured));
+    drop(sender);
+    left_alone(&process);
+    let (sender, receiver) = resume(receiver.into_warm());
+    let (told, store) = end(&process, sender, receiver);
+    assert!(compare(&told, &store, &process).0 >= 8192);
+}
+
 /// A page that holds a number at its beginning.
 fn numbered(number: u8) -> [u8; 4096] {
     let mut page = [0; 4096];
@@ -191,6 +217,34 @@ fn all_memories_that_a_process_shares_are_sent() {
         store.read(home, address, &mut page).unwrap();
         assert!(page == numbered(number), "page {number} differs");
     }
+}
+
+#[test]
+fn shared_memory_stays_up_to_date_while_the_freeze_is_awaited() {
+    let mut process = Process::start("commons");
+    let (address, _, home) = (process.number(), process.number(), process.pid());
+    let (sender, receiver) = begin(&process, LIMITS);
+    let converged = sender.wait(LONG);
+    let until = |holds: &dyn Fn(&Progress) -> bool| loop {
+        let now = sender.progress();
+        assert!(!now.failed, "{now:?}");
+        if holds(&now) {
+            break now;
+        }
+        std::thread::sleep(Duration::from_millis(1));
+    };
+    let idle = until(&|now| now.rounds > converged.rounds + 5 && now.remaining == 0);
+    let memory = File::options().write(true).open(format!("/proc/{home}/mem")).unwrap();
+    memory.write_all_at(&[9], address).unwrap();
+    until(&|now| now.copied > idle.copied);
+    sender.pause();
+    process.stop();
+    let (told, tail) = sender.finish().unwrap();
+    assert!(tail.wait(LONG).unwrap());
+    let shared = SharedMemory { home, runs: vec![LazyRun { address, pages: 1 }], windows: vec![] };
+    let mut page = [0; 4096];
+    receiver.finish(&told, &[shared]).unwrap().read(home, address, &mut page).unwrap();
+    assert!(page == numbered(9));
 }
 
 #[test]

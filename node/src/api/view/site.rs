@@ -53,6 +53,15 @@ pub struct StatusView {
     pub containers: u32,
     /// Number of open offers in the mesh.
     pub open_offers: u32,
+    /// Number of containers of which this site has a warm copy.
+    #[serde(default)]
+    pub warm_copies: u32,
+    /// Memory that the warm copies take.
+    #[serde(default)]
+    pub warm_bytes: u64,
+    /// Memory that the warm copies may take.
+    #[serde(default)]
+    pub warm_budget_bytes: u64,
     /// Whether the site is draining.
     pub draining: bool,
     /// Whether the site is a validator that does not vote because it may have lost the record of its votes.

@@ -21,6 +21,7 @@ pub async fn status(api: &ApiClient, out: Out) -> Result<(), CliError> {
 
 pub(in crate::cli) fn status_table(status: &StatusView) -> String {
     let role = status.role.map(|role| format!("{role:?}").to_lowercase());
+    let (warm, budget) = (bytes(Bytes(status.warm_bytes)), bytes(Bytes(status.warm_budget_bytes)));
     fields(&[
         ("site", format!("{} ({})", status.site, or_dash(Some(status.name.clone())))),
         ("mesh", format!("{} ({})", status.mesh, status.mesh_name)),
@@ -39,6 +40,7 @@ pub(in crate::cli) fn status_table(status: &StatusView) -> String {
         ("peers", format!("{} of {} members, {} validators", status.peers, status.members, status.validators)),
         ("containers", status.containers.to_string()),
         ("open offers", status.open_offers.to_string()),
+        ("warm copies", format!("{}, {warm} of {budget}", status.warm_copies)),
         ("draining", if status.draining { "yes" } else { "no" }.to_owned()),
         ("address", status.address.to_string()),
         ("listening", or_dash(Some(status.listening.join(", ")))),

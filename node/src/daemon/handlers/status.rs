@@ -17,6 +17,7 @@ impl Host {
         let state = self.ledger.state();
         let me = state.member(&self.me);
         let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
+        let warm = self.warm.usage();
         StatusView {
             site: self.me,
             name: me.map(|member| member.name.to_string()).unwrap_or_default(),
@@ -35,6 +36,9 @@ impl Host {
             peers: count(state.members().filter(|member| self.net.is_connected(&member.site)).count()),
             containers: count(state.containers().filter(|(_, known)| known.owner == self.me).count()),
             open_offers: count(state.offers().count()),
+            warm_copies: count(warm.copies),
+            warm_bytes: warm.bytes.0,
+            warm_budget_bytes: warm.budget.0,
             draining: self.site.is_draining(),
             abstains: self.ledger.abstains(),
             base: self.ledger.base().0,

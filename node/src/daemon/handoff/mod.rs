@@ -73,6 +73,8 @@ pub struct Known {
     pub source: Option<SiteId>,
     /// It is another site's, or nobody's any more: what runs of it here must not.
     pub elsewhere: bool,
+    /// The source accepts warm pages in place of sending them; for a task that receives a pre-copy.
+    pub accepts_warm_pages: bool,
 }
 
 impl Known {
@@ -90,7 +92,7 @@ impl Known {
             max_dependency_ms: Millis(0),
         };
         let (image, address) = (ImageId([0; 32]), Address([0; 4].into()));
-        Self { image, address, profile, members: Vec::new(), source: None, elsewhere: true }
+        Self { image, address, profile, members: Vec::new(), source: None, elsewhere: true, accepts_warm_pages: false }
     }
 
     /// Of a container of the mesh, at the site `me`.
@@ -104,6 +106,7 @@ impl Known {
             members: Vec::new(),
             source: None,
             elsewhere: container.owner != *me,
+            accepts_warm_pages: false,
         }
     }
 

@@ -46,7 +46,7 @@ impl Context {
             return Err(failure);
         }
         if known.profile.mode.uses_precopy() {
-            self.receive_ahead(offer, container, source).await?;
+            self.receive_ahead(offer, container, source, known.accepts_warm_pages).await?;
         }
         self.expect_checkpoint(offer, source);
         Ok(Outcome::Prepared)
@@ -65,9 +65,20 @@ impl Context {
     }
 
     /// Memory comes while the container runs at its source. What does not comes later.
-    async fn receive_ahead(&self, offer: OfferId, container: ContainerId, source: SiteId) -> Result<(), Failure> {
+    async fn receive_ahead(
+        &self,
+        offer: OfferId,
+        container: ContainerId,
+        source: SiteId,
+        accepts_warm_pages: bool,
+    ) -> Result<(), Failure> {
         let (ahead, bridge) = self.open(offer, source, Which::Ahead)?;
-        if let Err(error) = self.unless_ended(offer, self.runtime.receive_precopy(container, ahead)).await? {
+        let receive = if accepts_warm_pages {
+            self.runtime.receive_warm_precopy(container, ahead)
+        } else {
+            self.runtime.receive_precopy(container, ahead)
+        };
+        if let Err(error) = self.unless_ended(offer, receive).await? {
             info!(offer = %offer.short(), error = chain(&error), "pre-copy failed: the memory is transferred later");
         }
         drop(bridge);

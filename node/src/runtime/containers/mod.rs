@@ -12,6 +12,7 @@ mod spec_dir;
 mod target;
 #[cfg(test)]
 mod testing;
+mod warm;
 
 use std::collections::{HashMap, HashSet};
 use std::fs;
@@ -26,6 +27,7 @@ use godwit_protocol::{Address, ContainerId, Millis};
 use super::config::EngineKind;
 use super::engine::{Container, Engine};
 use super::migration::file_sync::{Incoming, Outgoing};
+use super::migration::warm::WarmStore;
 use super::migration::work_dir::WorkDir;
 use super::network::Routes;
 use super::{Error, ErrorKind};
@@ -54,6 +56,8 @@ pub struct Containers<E> {
     cpu_samples: Mutex<HashMap<ContainerId, (Instant, Duration)>>,
     /// Addresses that the ledger places here, and whose packets are held for a frozen container.
     held_addresses: Mutex<HashSet<Address>>,
+    /// Pages and files of containers that may come here again.
+    warm: WarmStore,
 }
 
 impl<E> std::fmt::Debug for Containers<E> {
@@ -93,6 +97,7 @@ impl<E: Engine> Containers<E> {
                 incoming,
                 cpu_samples,
                 held_addresses,
+                warm: WarmStore::default(),
             };
             containers.complete_flags().await;
             Ok(containers)

@@ -101,7 +101,13 @@ impl<E: Engine> MigrationOps for Containers<E> {
     }
 
     fn receive_precopy(&self, container: ContainerId, source: PathBuf) -> Answer<'_, ()> {
-        Box::pin(within("receive the memory of", Some(container), TRANSFER, self.receive_memory(container, source)))
+        let receive = self.receive_memory(container, source, false);
+        Box::pin(within("receive the memory of", Some(container), TRANSFER, receive))
+    }
+
+    fn receive_warm_precopy(&self, container: ContainerId, source: PathBuf) -> Answer<'_, ()> {
+        let receive = self.receive_memory(container, source, true);
+        Box::pin(within("receive the memory of", Some(container), TRANSFER, receive))
     }
 
     fn precopy_remaining(&self, container: ContainerId) -> Answer<'_, Option<Millis>> {

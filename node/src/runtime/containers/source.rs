@@ -158,11 +158,14 @@ impl<E: Engine> Containers<E> {
         if runs && record.is_none() && !self.is_frozen(container) {
             return Err(ErrorKind::StillRunning);
         }
-        let deploy = found.and_then(|found| found.spec().ok()).map(|spec| spec.deploy);
+        let deploy = found.as_ref().and_then(|found| found.spec().ok()).map(|spec| spec.deploy);
         if let Some(deploy) = &deploy {
             self.routes.forward_ports(deploy.address, &deploy.ports).await;
         }
         if let Some(record) = record {
+            if let Some(found) = &found {
+                self.keep_departed(container, found, record.init).await;
+            }
             let at = work_dir.clone();
             on_thread(move || dump::kill(&at, record.init)).await?;
         }

@@ -19,6 +19,7 @@ use godwit_protocol::{ContainerId, Millis};
 use super::checkpoint_dir::{self, CheckpointInfo, IMAGES};
 use super::pending_start::PendingStart;
 use super::{Containers, millis, spec_dir};
+use crate::clock::now;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::engine::{Container, Engine};
 use crate::runtime::logs::transfer::{self, LiveImport, Replay};
@@ -99,10 +100,11 @@ impl<E: Engine> Containers<E> {
     async fn receive_files(&self, container: ContainerId, source: PathBuf) -> Result<(), ErrorKind> {
         let is_mounted = self.pending_start(container).await?.is_some();
         let (found, earlier) = (self.expect(container).await?, self.incoming().remove(&container));
+        let warm = self.warm.files(container);
         let mut files = on_thread(move || {
             drop(earlier);
             let merged = is_mounted.then(|| found.merged()).transpose()?;
-            Incoming::start(found.trees()?, merged.map(PathBuf::as_path), &source)
+            Incoming::start_warm(found.trees()?, merged.map(PathBuf::as_path), &source, warm.as_ref())
         })
         .await?;
         let settling = files.settling();
@@ -142,20 +144,32 @@ impl<E: Engine> Containers<E> {
         Ok(())
     }
 
-    /// Receives pre-copied memory until the source says that more rounds would gain nothing.
-    pub(super) async fn receive_memory(&self, container: ContainerId, source: PathBuf) -> Result<(), ErrorKind> {
+    /// Receives pre-copied memory until the source says that more rounds would gain nothing, and goes on receiving until the
+    /// restore. Offers the source the warm pages if it `accepts_warm` ones.
+    pub(super) async fn receive_memory(
+        &self,
+        container: ContainerId,
+        source: PathBuf,
+        accepts_warm: bool,
+    ) -> Result<(), ErrorKind> {
         // A stateless container does not wait.
         let Some(pending) = self.pending_start(container).await? else { return Ok(()) };
         let most = self.expect(container).await?.spec()?.deploy.memory.0;
+        let warm = self.warm.clone();
         on_thread(move || {
             let limits = precopy::Limits { bytes: most, patience: LAST_PAGES };
             let stream = UnixStream::connect(&source).map_err(ErrorKind::io("connect to", &source))?;
             let connection = Connection::unix(stream).map_err(ErrorKind::io("share", &source))?;
-            let receiver = precopy::Receiver::start(connection, limits)?;
+            let pages = if accepts_warm { warm.take_pages(container) } else { None };
+            tracing::debug!(%container, bytes = pages.as_ref().map_or(0, precopy::WarmPages::bytes), "warm.offered");
+            let receiver = precopy::Receiver::start_warm(connection, limits, pages)?;
             let settled = receiver.wait(scaled(PRECOPY));
-            if settled? {
+            if matches!(settled, Ok(true)) {
                 *pending.precopy() = Some(receiver);
+            } else if let Some(pages) = receiver.into_warm() {
+                warm.keep_pages(now(), container, pages);
             }
+            settled?;
             Ok(())
         })
         .await
@@ -301,6 +315,7 @@ impl<E: Engine> Containers<E> {
             Ok(())
         })
         .await?;
+        self.keep_prepared(container).await;
         while let Some(pending) = self.pending_start(container).await? {
             self.cancel_start(container, &pending).await;
         }

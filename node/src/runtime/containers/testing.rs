@@ -14,6 +14,7 @@ use super::Containers;
 use crate::runtime::config::{Config, EngineKind};
 use crate::runtime::engine::{Container, Engine, Starting, UsageCounters};
 use crate::runtime::logs::output::Output;
+use crate::runtime::migration::warm::WarmStore;
 use crate::runtime::network::tunnel::Tunnel;
 use crate::runtime::network::{Range, Routes};
 use crate::runtime::spec::tests::spec;
@@ -60,6 +61,7 @@ pub fn containers(directory: &Path, state: State) -> Containers<Idle> {
         incoming: Mutex::default(),
         cpu_samples: Mutex::default(),
         held_addresses: Mutex::default(),
+        warm: WarmStore::default(),
     }
 }
 

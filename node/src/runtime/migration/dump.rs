@@ -212,7 +212,9 @@ pub fn start_precopy(init: Init, mode: Mode) -> Result<(UnixStream, precopy::Sen
         UnixStream::pair().map_err(ErrorKind::io("create a socket for pages of", Path::new("/proc")))?;
     let connection =
         Connection::unix(theirs).map_err(ErrorKind::io("share a socket for pages of", Path::new("/proc")))?;
-    let options = precopy::Options { compares: mode.completes_before_resume(), ..precopy::Options::default() };
+    // An offer ahead of time may wait for minutes. The rate is bounded, and the handoff's timeouts bound the time.
+    let (compares, extra_bytes) = (mode.completes_before_resume(), u64::MAX);
+    let options = precopy::Options { compares, extra_bytes, ..precopy::Options::default() };
     Ok((ours, precopy::Sender::start(root, connection, options)?))
 }
 

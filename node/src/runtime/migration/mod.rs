@@ -1,4 +1,4 @@
-//! Dump and restore with CRIU, and file synchronisation. Knows no container engine.
+//! Dump and restore with CRIU, file synchronisation, and warm copies. Knows no container engine.
 
 pub mod dump;
 pub mod file_sync;
@@ -6,4 +6,5 @@ pub mod helpers;
 pub mod preflight;
 pub mod process;
 pub mod restore;
+pub mod warm;
 pub mod work_dir;

@@ -13,7 +13,7 @@ use crate::precopy::Error;
 use crate::precopy::copies::{Copies, Queue};
 use crate::precopy::outcome::Final;
 use crate::precopy::shared_memory::Sent;
-use crate::precopy::wire::{Encoder, greeted, received};
+use crate::precopy::wire::{Encoder, received, target_greeted};
 
 /// Pages that are read for one frame, at most: those that are zero or known already take hardly any room in it.
 const FRAME_READS: u64 = 1024;
@@ -92,8 +92,11 @@ impl Shared {
     }
 
     fn listen(&self, read: &mut impl Read) -> Result<(), WireError> {
-        greeted(read)?;
-        self.lock().greeted = true;
+        let warm = target_greeted(read)?.index();
+        let mut state = self.lock();
+        state.encoder.reuse(warm);
+        state.greeted = true;
+        drop(state);
         self.changed.notify_all();
         loop {
             let received = match received(read) {

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::Options;
 use super::state::{Shared, Stage, State};
@@ -16,6 +16,10 @@ use crate::precopy::{Error, shared_memory};
 /// Bytes that are sent and not received yet, at most: 10 Gbit/s over 7 ms, and what lies in sockets counts.
 const WINDOW: u64 = 8 << 20;
 
+/// [`WINDOW`] once the rounds have ended. The freeze may come at any moment then, and the restore waits only briefly for frames
+/// that are in flight: 17 ms at 1 Gbit/s.
+const SETTLED_WINDOW: u64 = 2 << 20;
+
 /// A shorter copy says more of the delay than of the link.
 const MEASURABLE: u64 = 1 << 20;
 
@@ -23,6 +27,11 @@ const MEASURABLE: u64 = 1 << 20;
 const LOOKING: u32 = 50;
 
 const SENDING: u64 = 4;
+
+/// Shared memory is compared in full: at most once in this interval, and for one part in so many of the time.
+const SHARED_INTERVAL: Duration = Duration::from_secs(1);
+
+const COMPARING: u32 = 20;
 
 /// The thread that tracks and sends pages.
 pub(super) struct Worker {
@@ -71,7 +80,7 @@ impl Worker {
                     }
                 }
                 verdict => {
-                    // What has changed since. Once is enough: none of it is vouched for.
+                    // What has changed since. None of it is vouched for.
                     self.send_shared()?;
                     let mut state = self.shared.lock();
                     state.progress.verdict = Some(verdict);
@@ -89,9 +98,10 @@ impl Worker {
     }
 
     /// Sends what was written and has been left alone for a whole interval. What is written in every interval is as good as not
-    /// sent, so that it waits for the end, however the rate is.
+    /// sent, so that it waits for the end, however the rate is. Shared memory is refreshed less often.
     fn keep_up(&mut self) -> Result<(), Error> {
         let (mut extra, mut pause) = (self.options.extra_bytes, self.options.interval);
+        let mut shared_due = Instant::now() + SHARED_INTERVAL;
         loop {
             let state = self.shared.wait(pause, |state| !state.runs());
             if !state.runs() {
@@ -105,6 +115,11 @@ impl Worker {
             let share = (sample.link / SENDING).saturating_mul(millis) / 1000;
             let before = self.copied();
             self.send(false, share.min(extra) / page_size() * page_size())?;
+            let comparing = Instant::now();
+            if extra > 0 && comparing >= shared_due {
+                self.send_shared()?;
+                shared_due = Instant::now() + SHARED_INTERVAL.max(comparing.elapsed() * COMPARING);
+            }
             extra = extra.saturating_sub(self.copied() - before);
         }
     }
@@ -162,7 +177,10 @@ impl Worker {
     /// Sends one frame, if there is anything to send.
     fn send_frame(&mut self) -> Result<bool, Error> {
         let begun = Instant::now();
-        let room = |state: &State| state.progress.received + WINDOW >= state.progress.wire_bytes;
+        let room = |state: &State| {
+            let window = if state.progress.is_converged() { SETTLED_WINDOW } else { WINDOW };
+            state.progress.received + window >= state.progress.wire_bytes
+        };
         let mut state = self.shared.wait_running(room);
         let waited = begun.elapsed();
         if !state.runs() {

@@ -12,7 +12,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use godwit_deadline::scaled;
-use godwit_layer::{Form, LayerError, Limits, Receiver, SessionError};
+use godwit_layer::{ChunkCache, Form, LayerError, Limits, Receiver, SessionError};
 
 use super::{LOG, SyncRoot, micros};
 use crate::runtime::ErrorKind;
@@ -90,8 +90,24 @@ impl Incoming {
     /// # Errors
     /// [`ErrorKind::Layer`], [`ErrorKind::Io`].
     pub fn start(roots: Vec<SyncRoot>, merged: Option<&Path>, source: &Path) -> Result<Self, ErrorKind> {
+        Self::start_warm(roots, merged, source, None)
+    }
+
+    /// As [`Self::start`], and requests only the chunks that a warm copy lacks.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub fn start_warm(
+        roots: Vec<SyncRoot>,
+        merged: Option<&Path>,
+        source: &Path,
+        warm: Option<&Arc<ChunkCache>>,
+    ) -> Result<Self, ErrorKind> {
         let coming = roots.into_iter().enumerate().map(|(index, root)| {
-            let receiver = open(&root, merged)?;
+            let mut receiver = open(&root, merged)?;
+            if let Some(warm) = warm {
+                receiver.reuse(Arc::clone(warm));
+            }
             Receiving::start(index, root, receiver, source)
         });
         coming.collect::<Result<_, _>>().map(Self)

@@ -119,6 +119,8 @@ impl Stage {
                     ([link.options(), &["--no-engine"]].concat(), Settings::for_bench().with("engine", "runc"))
                 }
             };
+            // Containers move back and forth here, and each move is measured as a first one.
+            let settings = settings.with("warm_budget", 0);
             self.0 = Some((link, engine, Mesh::in_lab(4, &options, &settings)?));
         }
         self.0.as_ref().map(|(_, _, mesh)| mesh).ok_or_else(|| anyhow::anyhow!("no mesh"))

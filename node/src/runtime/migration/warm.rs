@@ -1,0 +1,242 @@
+//! Stores the site's [warm copies](godwit_protocol::policy::warm), each under its container's id.
+//!
+//! They lie in this process's memory. Keeping them therefore writes nothing that a handoff's `syncfs` would wait for, only root
+//! can read them, and they end with the process.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use godwit_checkpoint::precopy::WarmPages;
+use godwit_layer::ChunkCache;
+use godwit_protocol::capacity::Share;
+use godwit_protocol::policy::warm::{self, Purpose, WarmCopy, WarmLimits};
+use godwit_protocol::{Bytes, ContainerId, PerMille, Time};
+
+/// The warm copies of a site. Clones are the same store. It keeps nothing before its first [measurement](Self::discount).
+#[derive(Clone, Debug, Default)]
+pub struct WarmStore(Arc<Mutex<Inner>>);
+
+/// The size of a [`WarmStore`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WarmUsage {
+    /// Containers with a warm copy.
+    pub copies: usize,
+    /// The memory that the copies take.
+    pub bytes: Bytes,
+    /// The memory that they may take.
+    pub budget: Bytes,
+}
+
+#[derive(Debug, Default)]
+struct Inner {
+    limits: WarmLimits,
+    /// The site's memory at the last measurement, warm copies included.
+    measured: Share<Bytes>,
+    entries: BTreeMap<ContainerId, Entry>,
+}
+
+/// The parts of one warm copy, each with the time at which it was kept.
+#[derive(Debug, Default)]
+struct Entry {
+    pages: Option<(Time, WarmPages)>,
+    files: Option<(Time, Arc<ChunkCache>)>,
+    is_awaited: bool,
+}
+
+impl WarmStore {
+    /// An empty store.
+    #[must_use]
+    pub fn new(limits: WarmLimits) -> Self {
+        Self(Arc::new(Mutex::new(Inner { limits, ..Inner::default() })))
+    }
+
+    /// Records a measurement of the site's memory, and returns it without the warm copies.
+    #[must_use]
+    pub fn discount(&self, measured: Share<Bytes>) -> Share<Bytes> {
+        let mut inner = self.lock();
+        inner.measured = measured;
+        warm::discount(measured, inner.bytes())
+    }
+
+    /// How many bytes a new copy may take: the budget, but at most half of the free memory, because the original is still there.
+    #[must_use]
+    pub fn allowance(&self) -> u64 {
+        let inner = self.lock();
+        let Share { total, used, .. } = inner.measured;
+        inner.limits.budget_of(total).0.min(total.minus(used).0 / 2)
+    }
+
+    /// Keeps a container's pages in place of earlier ones, and evicts what exceeds the budget.
+    pub fn keep_pages(&self, now: Time, container: ContainerId, pages: WarmPages) {
+        let pages = (pages.bytes() > 0).then_some((now, pages));
+        self.keep(now, container, |entry| std::mem::replace(&mut entry.pages, pages));
+    }
+
+    /// As [`Self::keep_pages`], for the contents of its files.
+    pub fn keep_files(&self, now: Time, container: ContainerId, files: ChunkCache) {
+        let files = (files.bytes() > 0).then(|| (now, Arc::new(files)));
+        self.keep(now, container, |entry| std::mem::replace(&mut entry.files, files));
+    }
+
+    /// Takes a container's pages out, for a pre-copy.
+    #[must_use]
+    pub fn take_pages(&self, container: ContainerId) -> Option<WarmPages> {
+        let mut inner = self.lock();
+        let (_, pages) = inner.entries.get_mut(&container)?.pages.take()?;
+        inner.entries.retain(|_, entry| entry.kept().is_some());
+        Some(pages)
+    }
+
+    /// The contents of a container's files.
+    #[must_use]
+    pub fn files(&self, container: ContainerId) -> Option<Arc<ChunkCache>> {
+        self.lock().entries.get(&container)?.files.as_ref().map(|(_, files)| Arc::clone(files))
+    }
+
+    /// Drops the copies that [`warm::evict`] names. `memory` is discounted, and includes reservations.
+    pub fn evict(
+        &self,
+        now: Time,
+        memory: &Share<Bytes>,
+        threshold: PerMille,
+        purpose: impl Fn(&ContainerId) -> Purpose,
+    ) {
+        self.lock().evict(now, memory, threshold, |container, _| purpose(container));
+    }
+
+    /// The store's size.
+    #[must_use]
+    pub fn usage(&self) -> WarmUsage {
+        let inner = self.lock();
+        let budget = inner.limits.budget_of(inner.measured.total);
+        WarmUsage { copies: inner.entries.len(), bytes: inner.bytes(), budget }
+    }
+
+    fn keep<T>(&self, now: Time, container: ContainerId, replace: impl FnOnce(&mut Entry) -> T) {
+        let mut inner = self.lock();
+        let earlier = replace(inner.entries.entry(container).or_default());
+        inner.entries.retain(|_, entry| entry.kept().is_some());
+        // Only the budget: the measurement still includes the container that is leaving.
+        let empty = Share { total: inner.measured.total, ..Share::default() };
+        inner.evict(now, &empty, PerMille(1000), |_, entry| Purpose::of(true, entry.is_awaited));
+        drop(inner);
+        drop(earlier);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Inner {
+    fn bytes(&self) -> Bytes {
+        self.entries.values().fold(Bytes(0), |sum, entry| sum.plus(entry.bytes()))
+    }
+
+    fn evict(
+        &mut self,
+        now: Time,
+        memory: &Share<Bytes>,
+        threshold: PerMille,
+        purpose: impl Fn(&ContainerId, &Entry) -> Purpose,
+    ) {
+        let mut copies = Vec::new();
+        for (container, entry) in &mut self.entries {
+            let (kept, purpose) = (entry.kept().unwrap_or_default(), purpose(container, entry));
+            entry.is_awaited = purpose == Purpose::Awaited;
+            copies.push(WarmCopy { container: *container, bytes: entry.bytes(), kept, purpose });
+        }
+        let evicted = warm::evict(now, copies, memory, threshold, &self.limits);
+        let entries: Vec<Entry> = evicted.iter().filter_map(|container| self.entries.remove(container)).collect();
+        if !entries.is_empty() {
+            tracing::debug!(?evicted, "warm.evicted");
+            // Unmapping takes tens of milliseconds, which the event loop must not wait for. Without a thread it is done here.
+            drop(std::thread::Builder::new().name("warm-free".into()).spawn(move || drop(entries)));
+        }
+    }
+}
+
+impl Entry {
+    fn bytes(&self) -> Bytes {
+        let pages = self.pages.as_ref().map_or(0, |(_, pages)| pages.bytes());
+        Bytes(pages + self.files.as_ref().map_or(0, |(_, files)| files.bytes()))
+    }
+
+    /// The time of its older part; none if it is empty.
+    fn kept(&self) -> Option<Time> {
+        self.pages.iter().map(|(kept, _)| *kept).chain(self.files.iter().map(|(kept, _)| *kept)).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use godwit_protocol::Millis;
+
+    use super::*;
+
+    const MEMORY: Share<Bytes> = Share { total: Bytes(100_000), used: Bytes(30_000), reserved: Bytes(0) };
+    const A: ContainerId = ContainerId([1; 16]);
+    const B: ContainerId = ContainerId([2; 16]);
+    const C: ContainerId = ContainerId([3; 16]);
+
+    /// A store with a budget for two of [`files`].
+    fn store() -> WarmStore {
+        let store = WarmStore::new(WarmLimits { budget: PerMille(250), ttl: Millis(1_000) });
+        assert_eq!(store.discount(MEMORY), MEMORY);
+        store
+    }
+
+    fn files() -> ChunkCache {
+        let root = tempfile::tempdir().unwrap();
+        std::fs::write(root.path().join("file"), [1; 9_000]).unwrap();
+        ChunkCache::collect(&[root.path().to_owned()], u64::MAX, Instant::now() + Duration::from_secs(600))
+    }
+
+    fn held(store: &WarmStore) -> [bool; 3] {
+        [A, B, C].map(|container| store.files(container).is_some())
+    }
+
+    #[test]
+    fn a_copy_serves_only_its_own_container_and_is_not_counted_as_use() {
+        let store = store();
+        store.keep_files(Time(0), A, files());
+        assert_eq!(held(&store), [true, false, false]);
+        let bytes = Bytes(files().bytes());
+        assert_eq!(store.usage(), WarmUsage { copies: 1, bytes, budget: Bytes(25_000) });
+        assert_eq!(store.discount(MEMORY).used, MEMORY.used.minus(bytes));
+        store.keep_files(Time(1), A, ChunkCache::default());
+        assert_eq!(store.usage().copies, 0);
+    }
+
+    #[test]
+    fn a_new_copy_displaces_the_oldest_that_is_not_awaited() {
+        let store = store();
+        store.keep_files(Time(0), A, files());
+        store.keep_files(Time(1), B, files());
+        store.evict(Time(2), &MEMORY, PerMille(500), |container| Purpose::of(true, *container == A));
+        store.keep_files(Time(3), C, files());
+        assert_eq!(held(&store), [true, false, true]);
+    }
+
+    #[test]
+    fn copies_go_when_they_expire_or_their_container_is_retired() {
+        let store = store();
+        store.keep_files(Time(0), A, files());
+        store.keep_files(Time(0), B, files());
+        store.evict(Time(999), &MEMORY, PerMille(500), |container| Purpose::of(*container != B, false));
+        assert_eq!(held(&store), [true, false, false]);
+        store.evict(Time(1_000), &MEMORY, PerMille(500), |_| Purpose::Spare);
+        assert_eq!(store.usage().bytes, Bytes(0));
+    }
+
+    #[test]
+    fn a_new_copy_takes_at_most_the_budget_and_half_of_the_free_memory() {
+        assert_eq!(WarmStore::default().allowance(), 0);
+        let store = store();
+        assert_eq!(store.allowance(), 25_000);
+        let _ = store.discount(Share { used: Bytes(90_000), ..MEMORY });
+        assert_eq!(store.allowance(), 5_000);
+    }
+}
