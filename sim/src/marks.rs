@@ -77,6 +77,8 @@ marks! {
     DiskFull = "disk-full",
     /// A host was lost for good.
     HostLost = "host-lost",
+    /// A site prepared for a container of which it had a warm copy.
+    WarmReused = "warm-copy-reused",
 
     // Vehicles.
     /// The container of a waiting offer was frozen when its client attached to the winner.

@@ -33,6 +33,7 @@ mod operators;
 mod process;
 mod rollout;
 mod vehicle;
+mod warm;
 
 /// When the virtual clock starts.
 const FOUNDED: Time = Time(1_000_000_000);
@@ -200,6 +201,7 @@ pub struct World {
     awarded: Vec<u64>,
     witness: Witness,
     checker: Checker,
+    entrusted: warm::Entrusted,
     hasher: blake3::Hasher,
     trace: Option<Vec<String>>,
     summary: Summary,
@@ -280,6 +282,7 @@ impl World {
             }
             Happening::Measure(at) => {
                 self.put(Millis(1_000), Happening::Measure(at));
+                self.evict_warm(at)?;
                 let load = self.hosts[at].load();
                 self.brain(at, site::Input::Load(load))
             }

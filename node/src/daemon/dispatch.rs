@@ -40,7 +40,8 @@ impl Host {
                     total: advance.progress.total,
                 }));
             }
-            Event::Load(load) => {
+            Event::Load(mut load) => {
+                load.memory = self.warm.discount(load.memory);
                 self.load = load.clone();
                 self.enqueue_site_input(site::Input::Load(load));
             }
@@ -125,6 +126,7 @@ impl Host {
             self.ledger.admit(&self.net, &mut self.history);
         }
         self.listen_for_vehicles();
+        self.evict_warm_copies();
         for offer in self.tasks.taken() {
             self.enqueue_site_input(site::Input::Taken(offer));
         }

@@ -27,6 +27,7 @@ pub mod observer;
 mod replica;
 mod routing;
 mod start;
+mod warm;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -59,6 +60,7 @@ use crate::api::request::{ApiRequest, Notice, Reply};
 use crate::api::view::{ContainerView, HealthView, Problem};
 use crate::config::Config;
 use crate::runtime::migration::helpers;
+use crate::runtime::migration::warm::WarmStore;
 use crate::runtime::{Check, State, systemd, teardown};
 use crate::storage::journal::{self, Journal};
 use handoff::{Advance, Finished, Tasks};
@@ -88,6 +90,7 @@ struct Host {
     promises: Vec<JournalEntry>,
     net: Endpoint,
     tasks: Tasks,
+    warm: WarmStore,
     routes: Routes,
     access: access::Access,
     history: History,

@@ -5,6 +5,7 @@ pub mod fits;
 pub mod mobility;
 pub mod overload;
 pub mod trajectory;
+pub mod warm;
 
 pub use fits::fits;
 
