@@ -1,0 +1,174 @@
+//! Splits bytes into bounded lines, in UTF-8, UTF-16 or Latin-1, with any line ending.
+
+use std::collections::VecDeque;
+use std::io::{self, BufRead, BufReader, Read};
+
+use crate::Error;
+
+/// The most characters of a line.
+const LINE_MAX: usize = 64 << 10;
+
+/// The most lines of one quoted CSV field, which bounds the memory that a stray quote takes.
+const QUOTED_LINES_MAX: u64 = 64;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Encoding {
+    /// UTF-8, or Latin-1 in a line that is not valid UTF-8.
+    Bytes,
+    Utf16Le,
+    Utf16Be,
+}
+
+/// The lines of an input. It never reads beyond the end of the line that it returns, so it suits pipes.
+pub struct Lines<R> {
+    input: BufReader<R>,
+    encoding: Encoding,
+    bytes_read: u64,
+    bytes_max: u64,
+    /// The last line ended with a carriage return, so a line feed may follow.
+    after_return: bool,
+    /// The rest of a line that is too long is still to be skipped.
+    is_skipping: bool,
+    returned: VecDeque<(u64, String)>,
+    /// The number of the last line.
+    pub number: u64,
+}
+
+/// Whether a line is empty or a comment.
+pub fn is_blank(line: &str) -> bool {
+    line.trim_start().chars().next().is_none_or(|first| first == '#')
+}
+
+impl<R: Read> Lines<R> {
+    pub fn new(input: R, bytes_max: u64) -> Result<Self, Error> {
+        let mut input = BufReader::new(input);
+        let encoding = match input.fill_buf().map_err(Error::io("read the trace"))? {
+            [0xff, 0xfe, 0, 0, ..] | [0, 0, ..] => {
+                return Err(Error::Trace("it is not text in UTF-8 or UTF-16".to_owned()));
+            }
+            [0xff, 0xfe, ..] | [_, 0, ..] => Encoding::Utf16Le,
+            [0xfe, 0xff, ..] | [0, _, ..] => Encoding::Utf16Be,
+            _ => Encoding::Bytes,
+        };
+        let returned = VecDeque::new();
+        Ok(Self {
+            input,
+            encoding,
+            bytes_read: 0,
+            bytes_max,
+            after_return: false,
+            is_skipping: false,
+            returned,
+            number: 0,
+        })
+    }
+
+    /// Has these lines, with their numbers, read again. The last of them must be the last that was read.
+    pub fn put_back(&mut self, lines: impl IntoIterator<Item = (u64, String)>) {
+        self.returned.extend(lines);
+    }
+
+    /// The next line without its ending. Reading can go on after an [`Error::Line`].
+    pub fn next_line(&mut self) -> Result<Option<String>, Error> {
+        if let Some((number, line)) = self.returned.pop_front() {
+            self.number = number;
+            return Ok(Some(line));
+        }
+        let mut units = Vec::new();
+        loop {
+            let Some(unit) = self.unit()? else {
+                if units.is_empty() {
+                    return Ok(None);
+                }
+                break;
+            };
+            let after_return = std::mem::replace(&mut self.after_return, unit == 0x0d);
+            match unit {
+                0x0a if after_return => {}
+                0x0a | 0x0d if self.is_skipping => self.is_skipping = false,
+                0x0a | 0x0d => break,
+                _ if self.is_skipping => {}
+                _ if units.len() == LINE_MAX => {
+                    (self.is_skipping, self.number) = (true, self.number + 1);
+                    return Err(Error::at(self.number)(format!("it is longer than {LINE_MAX} characters")));
+                }
+                _ => units.push(unit),
+            }
+        }
+        self.number += 1;
+        Ok(Some(self.decode(&units)))
+    }
+
+    fn unit(&mut self) -> Result<Option<u16>, Error> {
+        let mut bytes = [0; 2];
+        let width = if self.encoding == Encoding::Bytes { 1 } else { 2 };
+        for byte in &mut bytes[..width] {
+            let Some(read) = self.input.by_ref().bytes().next() else { return Ok(None) };
+            *byte = read.map_err(Error::io("read the trace"))?;
+            self.bytes_read += 1;
+        }
+        if self.bytes_read > self.bytes_max {
+            return Err(Error::Trace(format!("it is larger than {} MiB: split it", self.bytes_max >> 20)));
+        }
+        Ok(Some(if self.encoding == Encoding::Utf16Be { u16::from_be_bytes(bytes) } else { u16::from_le_bytes(bytes) }))
+    }
+
+    fn decode(&self, units: &[u16]) -> String {
+        let utf8 = || String::from_utf8(units.iter().map(|unit| unit.to_le_bytes()[0]).collect()).ok();
+        // Latin-1 has the first 256 code points of UTF-16.
+        let line = (self.encoding == Encoding::Bytes).then(utf8).flatten();
+        let line = line.unwrap_or_else(|| String::from_utf16_lossy(units));
+        // Byte order marks, also those of concatenated files; zero-width spaces; and the end-of-file mark of DOS.
+        let invisible = ['\u{feff}', '\u{200b}', '\u{1a}'];
+        if line.contains(invisible) { line.replace(invisible, "") } else { line }
+    }
+}
+
+/// [`Lines`] as UTF-8 for the CSV and XML parsers. It hands over one line at a time, so its line number is the parser's.
+pub struct Utf8<R> {
+    pub lines: Lines<R>,
+    /// The error behind the last failed read.
+    pub failure: Option<Error>,
+    is_table: bool,
+    /// The line of a quote that is not closed yet.
+    open_quote: Option<u64>,
+    pending: VecDeque<u8>,
+}
+
+impl<R: Read> Utf8<R> {
+    /// For a table, it drops comments and checks quotes.
+    pub fn new(lines: Lines<R>, is_table: bool) -> Self {
+        Self { lines, failure: None, is_table, open_quote: None, pending: VecDeque::new() }
+    }
+
+    fn refill(&mut self) -> Result<(), Error> {
+        while self.pending.is_empty() {
+            let line = self.lines.next_line()?;
+            if let Some(opened) = self.open_quote
+                && (line.is_none() || self.lines.number - opened > QUOTED_LINES_MAX)
+            {
+                return Err(Error::at(opened)("a quote is not closed".to_owned()));
+            }
+            let Some(line) = line else { break };
+            if self.is_table && self.open_quote.is_none() && is_blank(&line) {
+                continue;
+            }
+            if self.is_table && line.matches('"').count() % 2 == 1 {
+                self.open_quote = self.open_quote.xor(Some(self.lines.number));
+            }
+            self.pending.extend(line.as_bytes());
+            self.pending.push_back(b'\n');
+        }
+        Ok(())
+    }
+}
+
+impl<R: Read> Read for Utf8<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if let Err(error) = self.refill() {
+            self.failure = Some(error);
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        self.pending.read(buffer)
+    }
+}
