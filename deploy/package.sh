@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds Godwit's .deb and tarball into target/package/. Run it as root on Debian or Ubuntu.
+# Builds a .deb and a tarball each of godwit and godwit-client into target/package/. Run it as root on Debian or Ubuntu.
 #
 #   deploy/package.sh [--arch amd64|arm64]
 #
@@ -110,7 +110,7 @@ build() {
     shift 2
     exec chroot "$0" env -i PATH=/usr/sbin:/usr/bin LC_ALL=C.UTF-8 CARGO_HOME=/cargo bash /src/deploy/package/build.sh "$@"' \
     "$root" "$cache/work" "${CARGO_HOME:-$HOME/.cargo}/registry" "$arch" "$version" "$CRIU_VERSION" "$CRIU_SHA256"
-  printf '%s\n' "target/package/godwit_${version}_$arch".{deb,tar.gz}
+  printf '%s\n' target/package/{godwit,godwit-client}"_${version}_$arch".{deb,tar.gz}
 }
 
 main "$@"

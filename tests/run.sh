@@ -10,7 +10,7 @@
 #     lab        the remaining tests with real sites
 #     faults     every kill at every step of a handoff, and every fault
 #     install    cargo install from a git URL, then a move in the lab
-#     package    the .deb and the tarball; package-arm64 cross-builds them
+#     package    the .debs and the tarballs; package-arm64 cross-builds them
 #     vm-GUEST   the package on stock guests under QEMU: vm-debian13, vm-debian12, vm-arm64-16k
 #
 # .config/nextest.toml says which tests are in the default suite.

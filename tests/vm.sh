@@ -45,7 +45,7 @@ test_guest() {
   logs=$PWD/target/vm/$1
   rm -rf "$logs"
   mkdir -p "$logs"
-  deb=${GODWIT_DEB:-$(deploy/package.sh --arch "$arch" | grep '\.deb$')}
+  deb=${GODWIT_DEB:-$(deploy/package.sh --arch "$arch" | grep '/godwit_.*\.deb$')}
   make_image
   say "$1: booting"
   start_guests

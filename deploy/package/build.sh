@@ -27,6 +27,7 @@ main() {
   sed -i 's,/usr/local/bin/,/usr/bin/,' "$stage"/usr/lib/systemd/system/*.service
   write_control "$stage"
   dpkg-deb --root-owner-group -Zxz -z1 --build "$stage" "/out/$name.deb" >/dev/null
+  bash /src/deploy/package/client.sh "$arch" "$version" "$programs/godwit-client" /out
 }
 
 # Without GnuTLS, whose package has another name on each system; Godwit does not use CRIU's page server.
@@ -46,10 +47,16 @@ build_criu() {
 
 build_godwit() {
   say "building Godwit $version for $arch"
+  cargo_build godwit
+  # In a call of its own, so that its dependencies get none of the features that the site needs.
+  cargo_build godwit-client
+}
+
+cargo_build() {
   local upper=${triple^^}
   cd /src
   env "CARGO_TARGET_${upper//-/_}_LINKER=${tools}gcc" "CC_${triple//-/_}=${tools}gcc" "CXX_${triple//-/_}=/src/.cargo/c++.sh" \
-    cargo build --release --frozen --target "$triple" --target-dir /work/target --package godwit --bins
+    cargo build --release --frozen --target "$triple" --target-dir /work/target --package "$1" --bins
 }
 
 # godwit ARGUMENT...: runs the program that was just built.
@@ -86,7 +93,7 @@ binaries() { printf '%s\n' "$1"/bin/* "$1"/lib/godwit/criu; }
 
 check_glibc() {
   local needed
-  needed=$(binaries "$1" | xargs "${tools}objdump" -T | grep -oP 'GLIBC_\K[0-9.]+' | sort -V | tail -n 1)
+  needed=$(binaries "$1" | xargs "${tools}objdump" -T "$programs/godwit-client" | grep -oP 'GLIBC_\K[0-9.]+' | sort -V | tail -n 1)
   printf '%s\n' "$needed" "$GLIBC_MAX" | sort -CV && return
   say "the programs need glibc $needed, and Ubuntu 22.04 has $GLIBC_MAX"
   return 1
