@@ -3,6 +3,7 @@
 
 mod audit;
 mod campaign;
+mod clients;
 mod docs;
 mod layout;
 mod loopback;

@@ -10,17 +10,17 @@ use godwit_protocol::record::abort::{Abort, Then};
 use godwit_protocol::record::bid::Reason;
 use godwit_protocol::record::membership::{Member, Role};
 use godwit_protocol::{
-    Address, Bytes, ContainerId, Epoch, Event, Hash, ImageId, MeshId, Message, MilliCpu, Millis, OfferId, PerMille,
-    RecordId, SiteId, Time,
+    Address, Bytes, ClientId, ContainerId, Epoch, Event, Hash, ImageId, MeshId, Message, MilliCpu, Millis, OfferId,
+    PerMille, RecordId, SiteId, Time,
 };
 use tokio::sync::mpsc;
 
 use super::error::{ApiProblem, Kind};
 use super::request::{ApiRequest, Notice, SiteEnd, SiteHandle, channel};
 use super::view::{
-    AnnouncedView, BidView, BlockView, CapacityView, ContainerState, ContainerView, DeclineView, HealthView, ImageView,
-    LogItem, LogLine, MembersView, MeshView, OfferState, OfferView, Problem, RecordView, RouteView, ShareView,
-    SiteView, StatusView, StepView, Stream, TimelineView, UsageView,
+    AnnouncedView, BidView, BlockView, CapacityView, ClientView, ContainerState, ContainerView, DeclineView, Enrolled,
+    HealthView, ImageView, LogItem, LogLine, MembersView, MeshView, OfferState, OfferView, Problem, RecordView,
+    RouteView, ShareView, SiteView, StatusView, StepView, Stream, TimelineView, Updated, UsageView,
 };
 
 /// Three blocks, like the status says.
@@ -46,6 +46,15 @@ async fn answer(SiteEnd { mut asks, notices }: SiteEnd) {
             ApiRequest::Mesh(reply) => reply.send(Ok(mesh())),
             ApiRequest::ApproveAmendment { reply, .. } => drop(reply),
             ApiRequest::Amend { reply, .. } | ApiRequest::Submit(_, reply) => reply.send(Ok(RecordId([7; 32]))),
+            ApiRequest::Clients(reply) => reply.send(Ok(vec![client()])),
+            ApiRequest::Enroll(enroll, reply) => {
+                let name = enroll.name.to_string();
+                reply.send(Ok(Enrolled { client: enroll.client, name, address: client().address }));
+            }
+            ApiRequest::Unenroll(_, reply) => reply.send(Ok(())),
+            ApiRequest::Bind { container, add, reply, .. } => {
+                reply.send(elsewhere(container, "update").map(|()| Updated { container, clients: add }));
+            }
             ApiRequest::Containers(reply) => reply.send(Ok(containers())),
             ApiRequest::LoadImage(load, reply) => {
                 let names = load.name.iter().map(ToString::to_string).collect();
@@ -163,6 +172,17 @@ pub fn health() -> HealthView {
     let problem =
         Problem { problem: "the clock is not disciplined".to_owned(), remedy: Some("start chrony".to_owned()) };
     HealthView { healthy: false, problems: vec![problem], notes: Vec::new() }
+}
+
+fn client() -> ClientView {
+    ClientView {
+        client: ClientId([0xc7; 32]),
+        name: "car-7".to_owned(),
+        address: Address([10, 77, 3, 9].into()),
+        home: status().site,
+        home_name: status().name,
+        containers: vec!["cam".to_owned()],
+    }
 }
 
 pub fn mesh() -> MeshView {

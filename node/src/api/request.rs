@@ -10,15 +10,15 @@ use godwit_ledger::block::Height;
 use godwit_protocol::record::abort::ReclaimApproval;
 use godwit_protocol::record::amendment::{Amendment, MeshProposal};
 use godwit_protocol::record::membership::Proposal;
-use godwit_protocol::{ContainerId, Event, Message, OfferId, RecordId, Signed, SiteId, Time};
+use godwit_protocol::{ClientId, ContainerId, Event, Message, OfferId, RecordId, Signed, SiteId, Time};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{broadcast, mpsc, oneshot};
 use utoipa::ToSchema;
 
 use super::error::{ApiProblem, Kind};
 use super::view::{
-    BlockView, ContainerView, Deploy, HealthView, ImageView, LoadImage, LogItem, MembersView, MeshView, OfferView,
-    SiteView, StatusView, StepView, TimelineView,
+    BlockView, ClientView, ContainerView, Deploy, Enroll, Enrolled, HealthView, ImageView, LoadImage, LogItem,
+    MembersView, MeshView, OfferView, SiteView, StatusView, StepView, TimelineView, Updated,
 };
 
 /// Requests waiting for the site's loop. It answers in microseconds; a full queue means that it hangs.
@@ -141,6 +141,23 @@ pub enum ApiRequest {
         force: bool,
         /// The record's id, once it is committed.
         reply: Reply<RecordId>,
+    },
+    /// All enrolled clients.
+    Clients(Reply<Vec<ClientView>>),
+    /// Give a client a free address, unless it has one.
+    Enroll(Enroll, Reply<Enrolled>),
+    /// Free a client's address.
+    Unenroll(ClientId, Reply<()>),
+    /// Change the clients of a container of this site.
+    Bind {
+        /// The container.
+        container: ContainerId,
+        /// Clients to bind, unless they are bound.
+        add: Vec<ClientId>,
+        /// Clients to unbind, if they are bound.
+        remove: Vec<ClientId>,
+        /// Its clients, once the change is committed.
+        reply: Reply<Updated>,
     },
 }
 

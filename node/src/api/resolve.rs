@@ -49,6 +49,7 @@ fn listing(what: &str) -> &'static str {
     match what {
         "site" => "`godwit sites`",
         "offer" => "`godwit offers`",
+        "client" => "`godwit client list`",
         "record" => "`godwit log`",
         _ => "`godwit ps`",
     }

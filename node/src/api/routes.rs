@@ -2,6 +2,8 @@
 
 #![allow(unused_qualifications)] // `utoipa::path` qualifies the parameter types that it is given
 
+mod clients;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -103,6 +105,7 @@ fn described() -> OpenApiRouter<Api> {
         .routes(routes!(events))
         .routes(routes!(metrics))
         .routes(routes!(openapi))
+        .merge(clients::described())
 }
 
 /// The OpenAPI document of all routes.

@@ -104,6 +104,20 @@ async fn each_request_has_its_status_and_each_refusal_its_reason() {
         (Method::POST, "/v1/containers/cam2/stop".into(), None, 409),
         (Method::DELETE, "/v1/containers/cam".into(), None, 409),
         (Method::DELETE, "/v1/containers/cam?force=true".into(), None, 204),
+        (Method::GET, "/v1/clients".into(), None, 200),
+        (Method::POST, "/v1/clients".into(), Some(json!({ "client": "c8".repeat(32), "name": "car-8" })), 200),
+        (Method::POST, "/v1/clients".into(), Some(json!({ "client": "c8".repeat(32), "name": " " })), 400),
+        (Method::DELETE, "/v1/clients/car-7".into(), None, 204),
+        (Method::DELETE, "/v1/clients/car-9".into(), None, 404),
+        (Method::POST, "/v1/containers/cam/update".into(), Some(json!({ "add_clients": ["car-7"] })), 200),
+        (Method::POST, "/v1/containers/cam2/update".into(), Some(json!({ "add_clients": ["c7"] })), 409),
+        (Method::POST, "/v1/containers/cam/update".into(), Some(json!({ "remove_clients": ["car-9"] })), 404),
+        (
+            Method::POST,
+            "/v1/containers/cam/update".into(),
+            Some(json!({ "add_clients": ["car-7"], "remove_clients": ["c7"] })),
+            400,
+        ),
         (Method::POST, "/v1/images".into(), Some(json!({ "archive": "/root/redis.tar" })), 201),
         (Method::POST, "/v1/images".into(), Some(json!({ "archive": "redis.tar" })), 400),
         (Method::POST, "/v1/containers".into(), Some(deployment()), 201),
@@ -397,6 +411,9 @@ const ROUTES: &[(&str, &str)] = &[
     ("post", "/v1/approvals"),
     ("get", "/v1/blocks"),
     ("get", "/v1/blocks/raw"),
+    ("get", "/v1/clients"),
+    ("post", "/v1/clients"),
+    ("delete", "/v1/clients/{client}"),
     ("get", "/v1/containers"),
     ("post", "/v1/containers"),
     ("delete", "/v1/containers/{container}"),
@@ -405,6 +422,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("post", "/v1/containers/{container}/migrate"),
     ("post", "/v1/containers/{container}/start"),
     ("post", "/v1/containers/{container}/stop"),
+    ("post", "/v1/containers/{container}/update"),
     ("post", "/v1/drain"),
     ("get", "/v1/events"),
     ("get", "/v1/health"),
@@ -438,7 +456,11 @@ async fn the_description_lists_exactly_the_routes_that_there_are() {
     assert_eq!(listed, ROUTES);
     for path in paths.keys() {
         for method in ["get", "post", "put", "patch", "delete"] {
-            let name = path.replace("{container}", "cam").replace("{offer}", "9c").replace("{record}", "88");
+            let name = path
+                .replace("{container}", "cam")
+                .replace("{offer}", "9c")
+                .replace("{record}", "88")
+                .replace("{client}", "car-7");
             let method_name: Method = method.to_uppercase().parse().unwrap();
             let answer = served.request(method_name, &name).send().await.unwrap();
             let there = answer.status() != StatusCode::METHOD_NOT_ALLOWED;

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 
 use super::commands::{
-    audit, client, config, containers, deploy, doctor, export, follow, genesis, host, init, log, member, mesh, migrate,
-    proof, rebuild, reclaim, run, status,
+    audit, client, config, containers, deploy, doctor, enroll, export, follow, genesis, host, init, log, member, mesh,
+    migrate, proof, rebuild, reclaim, run, status,
 };
 use super::endpoint::Endpoint;
 use super::settings::SettingArgs;
@@ -96,6 +96,8 @@ pub enum Command {
     /// List the containers of the mesh
     #[command(visible_alias = "list")]
     Ps(containers::PsArgs),
+    /// Bind clients to a container of this site, or unbind them
+    Update(enroll::UpdateArgs),
     /// Start stopped containers of this site
     Start(containers::StartArgs),
     /// Stop containers of this site; they stay registered until `rm`
@@ -141,7 +143,7 @@ pub enum Command {
     /// Take a container back from a permanently lost target, with the validators' approval
     #[command(subcommand)]
     Reclaim(reclaim::ReclaimCommand),
-    /// Act as a vehicle or device that reports signal strength
+    /// Enrol vehicles and devices, or act as one that reports signal strength
     #[command(subcommand)]
     Client(client::ClientCommand),
     /// Print a shell completion script

@@ -1,7 +1,7 @@
 //! The `godwit` command line: parses the arguments, runs one command and reports its error.
 //!
 //! Commands that concern a running site call its API. `init`, `genesis`, `config`, `doctor`, `audit`, `verify`,
-//! `export` and `rebuild` work on files. `run` is the site's daemon, `follow` an observer, and `client` acts as a
+//! `export` and `rebuild` work on files. `run` is the site's daemon, `follow` an observer, and `client report` acts as a
 //! vehicle or device.
 //!
 //! Invariant: standard output carries only the command's result; progress and errors go to standard error.
@@ -34,8 +34,8 @@ pub use error::CliError;
 use args::Command;
 use client::ApiClient;
 use commands::{
-    audit, containers, deploy, doctor, export, follow, genesis, host, init, log, member, mesh, migrate, proof, rebuild,
-    reclaim, status,
+    audit, containers, deploy, doctor, enroll, export, follow, genesis, host, init, log, member, mesh, migrate, proof,
+    rebuild, reclaim, status,
 };
 use output::Out;
 
@@ -121,6 +121,7 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Load(args) => deploy::load(&api()?, &args, out).await,
         Command::Deploy(args) => deploy::deploy(&api()?, args, out).await,
         Command::Ps(args) => containers::ps(&api()?, &args, out).await,
+        Command::Update(args) => enroll::update(&api()?, args, out).await,
         Command::Start(args) => containers::start(&api()?, &args, out).await,
         Command::Stop(args) => containers::stop(&api()?, &args, out).await,
         Command::Rm(args) => containers::remove(&api()?, &args, out).await,
@@ -141,7 +142,7 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Upgrade(args) => mesh::upgrade(&api()?, &args, out).await,
         Command::Mesh(command) => mesh::run(&api()?, command, out).await,
         Command::Reclaim(command) => reclaim::run(&api()?, command, out).await,
-        Command::Client(command) => commands::client::run(command, out).await,
+        Command::Client(command) => commands::client::run(command, api, out).await,
     }
 }
 

@@ -122,6 +122,8 @@ fn what_makes_no_sense_is_refused() {
         ("godwit member approve", ErrorKind::MissingRequiredArgument),
         ("godwit member promote", ErrorKind::MissingRequiredArgument),
         ("godwit member rotate --finish --force", ErrorKind::ArgumentConflict),
+        ("godwit update cam", ErrorKind::MissingRequiredArgument),
+        ("godwit client enroll car-7 --name car-7", ErrorKind::ValueValidation),
         ("godwit client report", ErrorKind::MissingRequiredArgument),
         ("godwit client report --signal porto=5", ErrorKind::ValueValidation),
         ("godwit client report --signal porto=-5 --trace x", ErrorKind::ArgumentConflict),

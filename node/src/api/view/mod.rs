@@ -3,6 +3,7 @@
 //! Invariant: fields are added but never renamed, because scripts read them. The doc comments become the OpenAPI
 //! document.
 
+mod client;
 mod container;
 mod deploy;
 mod ledger;
@@ -10,6 +11,7 @@ mod mesh;
 mod offer;
 mod site;
 
+pub use client::*;
 pub use container::*;
 pub use deploy::*;
 pub use ledger::*;

@@ -6,6 +6,7 @@ pub mod config;
 pub mod containers;
 pub mod deploy;
 pub mod doctor;
+pub mod enroll;
 pub mod export;
 pub mod follow;
 pub mod genesis;

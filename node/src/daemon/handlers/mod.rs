@@ -1,5 +1,6 @@
 //! Handles API requests. A slow request runs in its own task, which returns to the loop with a [`LoopCommand`].
 
+mod clients;
 mod containers;
 mod health;
 mod ledger;
@@ -52,6 +53,12 @@ impl Host {
                 reply.send(self.approve_amendment(*proposal, force))
             }
             ApiRequest::Amend { amendment, force, reply } => self.amend(*amendment, force, reply)?,
+            ApiRequest::Clients(reply) => reply.send(self.enrolled_clients()),
+            ApiRequest::Enroll(enroll, reply) => self.carry_out(self.plan_enroll(enroll), reply)?,
+            ApiRequest::Unenroll(client, reply) => self.carry_out(self.plan_unenroll(client), reply)?,
+            ApiRequest::Bind { container, add, remove, reply } => {
+                self.carry_out(self.plan_bind(container, &add, &remove), reply)?;
+            }
             ApiRequest::Containers(reply) => self.containers(reply),
             ApiRequest::LoadImage(load, reply) => self.load_image(*load, reply),
             ApiRequest::Deploy(deploy, reply) => self.deploy(*deploy, reply),

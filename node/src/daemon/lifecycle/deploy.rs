@@ -1,6 +1,5 @@
 //! Deploys and removes containers: each takes a step in the engine and a record in the ledger.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use godwit_protocol::bounded::{List, Text};
@@ -40,10 +39,9 @@ impl Host {
             return reply.send(Err(fault.remedy("`godwit drain --off`, or deploy at another site")));
         }
         let container = ContainerId(rand::random());
-        let taken: BTreeSet<Address> = state.containers().map(|(_, known)| known.register.address).collect();
-        let Some(address) = address::free(state.founding(), &taken, &container) else {
-            let fault = ApiProblem::new(Kind::Conflict, "all addresses of the mesh's range are taken");
-            return reply.send(Err(fault.remedy("remove containers that are no longer needed")));
+        let address = match address::free(state, &container.0) {
+            Ok(address) => address,
+            Err(fault) => return reply.send(Err(fault)),
         };
         let name = deploy.name.clone().unwrap_or_else(|| default_name(deploy.image.as_str()));
         let (runtime, commands) = (Arc::clone(&self.context.runtime), self.context.commands.clone());

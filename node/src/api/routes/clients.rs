@@ -1,0 +1,81 @@
+//! The routes that enrol clients and bind them to containers.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use godwit_protocol::ClientId;
+use tokio::sync::Mutex;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::{ANSWER_WAIT, Answer, Api};
+use crate::api::body::{Body, PathParam};
+use crate::api::error::{ApiProblem, Kind};
+use crate::api::request::ApiRequest;
+use crate::api::resolve::{Candidate, one};
+use crate::api::view::{ClientView, Enroll, Enrolled, Update, Updated};
+
+/// A `Bind` record replaces a container's whole list, so two updates in flight would undo each other.
+static UPDATING: Mutex<()> = Mutex::const_new(());
+
+pub(super) fn described() -> OpenApiRouter<Api> {
+    OpenApiRouter::new().routes(routes!(clients, enroll)).routes(routes!(unenroll)).routes(routes!(update))
+}
+
+/// List the enrolled clients.
+#[utoipa::path(get, path = "/v1/clients", responses((status = OK, body = Vec<ClientView>), (status = "default", body = ApiProblem)))]
+async fn clients(State(api): State<Api>) -> Answer<Vec<ClientView>> {
+    api.site.ask(ANSWER_WAIT, ApiRequest::Clients).await.map(Json)
+}
+
+/// Enrol a client with a free mesh address. An enrolled client keeps its name and address.
+#[utoipa::path(post, path = "/v1/clients", request_body = Enroll,
+    responses((status = OK, body = Enrolled), (status = "default", body = ApiProblem)))]
+async fn enroll(State(api): State<Api>, Body(enroll): Body<Enroll>) -> Answer<Enrolled> {
+    let name = enroll.name.as_str();
+    if name.trim().is_empty() || name.contains(char::is_control) {
+        return Err(ApiProblem::new(Kind::Invalid, "the client's name is empty or has control characters")
+            .remedy("give a name such as car-7"));
+    }
+    let ask = || api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Enroll(enroll.clone(), reply));
+    match ask().await {
+        // Another record may have enrolled this client or taken the address first.
+        Err(problem) if problem.kind == Kind::Conflict => ask().await.map(Json),
+        answer => answer.map(Json),
+    }
+}
+
+/// End a client's enrolment and free its address. Call it at a validator or at the site that enrolled the client.
+#[utoipa::path(delete, path = "/v1/clients/{client}", params(("client" = String, Path, description = "Client name, id or unique id prefix.")),
+    responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
+async fn unenroll(State(api): State<Api>, PathParam(name): PathParam) -> Result<StatusCode, ApiProblem> {
+    let client = client_named(&name, &candidates(&api).await?)?;
+    api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Unenroll(client, reply)).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Bind clients to a container of this site, or unbind them.
+#[utoipa::path(post, path = "/v1/containers/{container}/update", params(("container" = String, Path, description = "Container name, id or unique id prefix.")), request_body = Update,
+    responses((status = OK, body = Updated), (status = "default", body = ApiProblem)))]
+async fn update(State(api): State<Api>, PathParam(name): PathParam, Body(update): Body<Update>) -> Answer<Updated> {
+    let enrolled = candidates(&api).await?;
+    let resolve =
+        |names: &[String]| names.iter().map(|name| client_named(name, &enrolled)).collect::<Result<Vec<_>, _>>();
+    let (add, remove) = (resolve(&update.add_clients)?, resolve(&update.remove_clients)?);
+    if let Some(client) = add.iter().find(|client| remove.contains(client)) {
+        return Err(ApiProblem::new(Kind::Invalid, format!("client {} is both added and removed", client.short())));
+    }
+    let container = api.container(&name).await?;
+    let _turn = UPDATING.lock().await;
+    api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Bind { container, add, remove, reply }).await.map(Json)
+}
+
+async fn candidates(api: &Api) -> Result<Vec<Candidate<ClientId>>, ApiProblem> {
+    let enrolled = api.site.ask(ANSWER_WAIT, ApiRequest::Clients).await?;
+    Ok(enrolled.into_iter().map(|view| Candidate { id: view.client, name: view.name }).collect())
+}
+
+/// A full id needs no enrolment: a client that only reports signals has none.
+fn client_named(name: &str, enrolled: &[Candidate<ClientId>]) -> Result<ClientId, ApiProblem> {
+    name.parse().or_else(|_| one("client", name, enrolled))
+}

@@ -1,0 +1,74 @@
+//! Enrolled vehicles and devices, and their binding to containers.
+
+use godwit_protocol::bounded::{List, Text};
+use godwit_protocol::{Address, ClientId, ContainerId, SiteId};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// A request to enrol a client.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Enroll {
+    /// The client's id, which `godwit-client init` prints.
+    #[schema(value_type = String)]
+    pub client: ClientId,
+    /// A name for the client, of 1 to 63 bytes.
+    #[schema(value_type = String)]
+    pub name: Text<63>,
+}
+
+/// A client's enrolment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Enrolled {
+    /// The client's id.
+    #[schema(value_type = String)]
+    pub client: ClientId,
+    /// The name that it was first enrolled with.
+    pub name: String,
+    /// Its mesh address.
+    #[schema(value_type = String)]
+    pub address: Address,
+}
+
+/// An enrolled client.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ClientView {
+    /// The client's id.
+    #[schema(value_type = String)]
+    pub client: ClientId,
+    /// The client's name.
+    pub name: String,
+    /// Its mesh address.
+    #[schema(value_type = String)]
+    pub address: Address,
+    /// Id of the site that enrolled it.
+    #[schema(value_type = String)]
+    pub home: SiteId,
+    /// That site's name.
+    pub home_name: String,
+    /// Names of the containers that it is bound to.
+    pub containers: Vec<String>,
+}
+
+/// Changes to a container. A client is given by its id, or by the name or a unique id prefix of an enrolled client.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct Update {
+    /// Clients to bind to the container.
+    #[schema(value_type = Vec<String>)]
+    pub add_clients: List<String, 16>,
+    /// Clients to unbind from it.
+    #[schema(value_type = Vec<String>)]
+    pub remove_clients: List<String, 16>,
+}
+
+/// A container after an update.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Updated {
+    /// The container's id.
+    #[schema(value_type = String)]
+    pub container: ContainerId,
+    /// Ids of all clients that are bound to it.
+    #[schema(value_type = Vec<String>)]
+    pub clients: Vec<ClientId>,
+}

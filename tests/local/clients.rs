@@ -1,0 +1,64 @@
+//! `godwit client enroll`, `list` and `unenroll`, and `godwit update`, on a mesh of local processes.
+
+use anyhow::{Context, Result, ensure};
+use godwit_tests::genesis::{self, Settings};
+use godwit_tests::upgrade::{amend, refusal};
+use godwit_tests::wait::LONG;
+use godwit_tests::{Mesh, Node, artifacts};
+use serde_json::Value;
+
+fn new_client(node: &Node, key: &str) -> Result<String> {
+    let made: Value = node.ask(&["client", "init", "--key", &node.path(key)])?;
+    Ok(made["client"].as_str().context("no client id")?.to_owned())
+}
+
+fn refuses(node: &Node, arguments: &[&str], cause: &str) -> Result<()> {
+    let said = refusal(node, arguments)?;
+    ensure!(said.contains(cause), "godwit {arguments:?}: {said}");
+    Ok(())
+}
+
+#[test]
+fn clients_are_enrolled_once_after_the_upgrade_and_unenrolled_by_name() -> Result<()> {
+    let folder = artifacts::scratch("clients")?;
+    let nodes = (1..=2).map(|n| Node::here(&format!("n{n}"), &folder.join(n.to_string()))).collect::<Result<_>>()?;
+    let mesh = Mesh { nodes };
+    genesis::found_with(&mesh.nodes, &[], &["--rules", "1"], &Settings::for_tests())?;
+    mesh.nodes.iter().try_for_each(Node::start)?;
+    mesh.until("the sites agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
+    let (first, second) = (mesh.node(1), mesh.node(2));
+    let (car, bus) = (new_client(first, "car.key")?, new_client(first, "bus.key")?);
+    let enroll_car = ["client", "enroll", &car, "--name", "car-7"];
+    let commands: [&[&str]; 4] =
+        [&enroll_car, &["client", "list"], &["client", "unenroll", &car], &["update", "cam", "--client", &car]];
+    commands.iter().try_for_each(|arguments| refuses(first, arguments, "godwit upgrade"))?;
+
+    amend(&mesh, &mesh.nodes, &["upgrade", "--force"], &["upgrade", "--force"])?;
+    let enrolled: Value = mesh.until("the car is enrolled", LONG, |_| first.ask(&enroll_car))?;
+    ensure!(enrolled["client"] == car.as_str() && enrolled["name"] == "car-7", "{enrolled}");
+    let again: Value =
+        mesh.until("it is enrolled again", LONG, |_| second.ask(&["client", "enroll", &car, "--name", "other"]))?;
+    ensure!(again == enrolled, "{again}");
+    let address = second.show(&["client", "enroll", &bus, "--name", "bus-1"])?;
+    ensure!(address.trim().parse::<std::net::Ipv4Addr>().is_ok() && enrolled["address"] != address.trim(), "{address}");
+    mesh.until("the first site lists both", LONG, |_| {
+        let listed = first.show(&["client", "list"])?;
+        let has = |words: [&str; 2]| listed.lines().any(|line| words.iter().all(|word| line.contains(word)));
+        ensure!(has(["car-7", "n1"]) && has(["bus-1", address.trim()]), "{listed}");
+        Ok(())
+    })?;
+
+    refuses(first, &["client", "enroll", &car, "--name", ""], "name is empty")?;
+    refuses(first, &["client", "enroll", &car, "--name", "car-7", "--container", "cam"], "no container")?;
+    refuses(first, &["update", "cam", "--client", "tram"], "godwit client list")?;
+    refuses(first, &["update", "cam", "--client", "car-7", "--remove-client", &car], "both added and removed")?;
+    refuses(first, &["update", &"31".repeat(16), "--client", "car-7"], "is not in the mesh")?;
+
+    second.say(&["client", "unenroll", "car-7"])?;
+    refuses(second, &["client", "unenroll", &car], "is not enrolled")?;
+    let left: Vec<Value> = second.ask(&["client", "list"])?;
+    ensure!(left.len() == 1 && left[0]["client"] == bus.as_str(), "{left:?}");
+    let audit: Value = second.ask(&["audit", "--live", "--genesis", &second.genesis()])?;
+    ensure!(audit["records"]["enroll"] == 2 && audit["records"]["unenroll"] == 1, "{audit}");
+    Ok(())
+}
