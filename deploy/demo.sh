@@ -3,15 +3,19 @@
 #
 #   deploy/demo.sh          installs what is missing, builds, shows two handoffs and their audit, leaves nothing running
 #   deploy/demo.sh --keep   leaves the sites running afterwards, and says how to look around
+#   deploy/demo.sh --drive  shows a vehicle that passes the four sites, with two services that follow it
 set -euo pipefail
 cd "$(dirname "$0")/.."
+# shellcheck source=deploy/lib/demo-drive.sh
+. deploy/lib/demo-drive.sh
 
-keep=no
+keep=no with_vehicle=no
 for argument in "$@"; do
   case $argument in
     --keep) keep=yes ;;
+    --drive) with_vehicle=yes ;;
     -h | --help)
-      sed -n '2,5s/^# \{0,1\}//p' "$0"
+      sed -n '2,6s/^# \{0,1\}//p' "$0"
       exit 0
       ;;
     *)
@@ -49,7 +53,8 @@ until_true() {
 cleanup() {
   local code=$?
   if ((code != 0)); then
-    for site in "${sites[@]}"; do
+    for site in "${sites[@]}" car; do
+      [[ -e $logs/$site.log ]] || continue
       printf '\n-- the end of %s/%s.log:\n' "$logs" "$site" >&2
       tail -n 15 "$logs/$site.log" 2>/dev/null >&2 || true
     done
@@ -68,22 +73,30 @@ main() {
   step "build (the first time takes a while: RocksDB is compiled from source)"
   # The whole workspace, as the tests build it: another selection of crates would be built again for them.
   cargo build --workspace --bins
-  image=$logs/workload.tar
-  tests/workload/image.sh "$image"
   target=$(realpath "${CARGO_TARGET_DIR:-target}")
   godwit=$target/debug/godwit
-  workload=$target/$(rustc -vV | sed -n 's/^host: //p')/release/workload
+  static=$target/$(rustc -vV | sed -n 's/^host: //p')/release
+  workload=$static/workload profiler=$static/profiler image=$logs/workload.tar
+  if [[ $with_vehicle == yes ]]; then build_services; else tests/workload/image.sh "$image"; fi
 
   trap cleanup EXIT
   step "four sites, each with its own network, disk and Docker engine"
   "$lab" up 4 --memory 2g --rate 1gbit --bin "$godwit"
   found_mesh
-  start_sites
-  deploy_workload
-  by_memory_pressure
-  by_signal_reports
-  verdict
-  beside_the_usual_way
+  if [[ $with_vehicle == yes ]]; then
+    start_sites --set memory_threshold=1000
+    enrol_vehicle
+    deploy_services
+    start_vehicle
+    pass_four_sites
+  else
+    start_sites --set overload_ms=1000 --set dwell_ms=3000
+    deploy_workload
+    by_memory_pressure
+    by_signal_reports
+    verdict
+    beside_the_usual_way
+  fi
   finished=yes
   look_further
 }
@@ -101,13 +114,13 @@ found_mesh() {
   in_site s1 genesis show
 }
 
+# start_sites OPTION...: with these options of `godwit run`.
 start_sites() {
   step "godwit run, on each site"
   local site
   for site in "${sites[@]}"; do
-    # Four sites share this machine's processors: only memory is to make one of them red, and soon.
-    setsid "$lab" exec "$site" godwit run --set cpu_threshold=1000 --set overload_ms=1000 --set dwell_ms=3000 \
-      --set gossip_ms=1000 </dev/null >"$logs/$site.log" 2>&1 &
+    # Four sites share this machine's processors, so their load must not move a container.
+    setsid "$lab" exec "$site" godwit run --set cpu_threshold=1000 --set gossip_ms=1000 "$@" </dev/null >"$logs/$site.log" 2>&1 &
     disown
   done
   until_true 60 "all sites see each other" all_connected
@@ -231,6 +244,15 @@ look_further() {
     return
   fi
   step "look further (logs are in $logs)"
+  if [[ $with_vehicle == yes ]]; then
+    cat <<TEXT
+$prefix vehicle exec car godwit-client status --socket $logs/client.sock
+$prefix vehicle exec car curl --data-binary @PHOTO.jpg http://$recognition:8000/
+$prefix vehicle handover car s2 && echo s1=-105 s2=-75 serving=s2 >$logs/modem
+$prefix down            # ends all of it
+TEXT
+    return
+  fi
   cat <<TEXT
 $prefix exec s1 godwit sites
 $prefix exec s2 godwit ps

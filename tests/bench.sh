@@ -4,6 +4,7 @@
 #
 #   tests/bench.sh [handoff|ledger] [--quick] [--no-lab] [--only CELL]... [--runs N] [--json FILE [--fresh]]
 #                  [--markdown FILE] [--report]
+#   tests/bench.sh drive [--only PART]... [--handovers N] [--gaps FILE] [--json FILE]
 #
 # handoff: downtime, stalls, throughput, total time and bytes: a base (256 MB, idle, 1 Gbit/s; a hundred times) and one
 #          factor at a time around it; beside it docker checkpoint + scp, runc + rsync, docker + post-copy, podman, and CRIU
@@ -19,13 +20,17 @@
 # --markdown FILE  writes the handoff tables between the markers of a document, or creates one
 # --report         measures nothing; prints the tables from the --json file
 # --quick          fewer cells and runs, to see that it works; --no-lab: on loopback only, without privileges
+#
+# drive:   a vehicle passes a cell every 12 s, in under ten minutes. Its parts are predictive, reactive and off (the setting
+#          `mobility`), return and client. --handovers N shortens each drive; --gaps FILE draws the radio's gaps from a CSV
+#          file's column ho_exec_s; --json FILE is overwritten with the results after each part
 # Prints tables; asserts nothing.
 set -euo pipefail
 lab=yes
 for argument in "$@"; do
   case $argument in
     -h | --help)
-      sed -n '2,25s/^# \{0,1\}//p' "$0"
+      sed -n '2,/^[^#]/s/^# \{0,1\}//p' "$0"
       exit 0
       ;;
     --no-lab | --report) lab=no ;;

@@ -34,6 +34,11 @@ lint() {
   step "scripts"
   git ls-files -z '*.sh' .ci/run deploy/lab/{lab,site-init,test} deploy/package/{postinst,prerm,postrm} |
     xargs -0 shellcheck --external-sources
+  step "Python"
+  local python=$target/python-linters/bin/python example=deploy/examples/recognition
+  "$python" -m ruff check --quiet --no-cache "$example"
+  "$python" -m ruff format --quiet --no-cache --diff "$example"
+  "$python" -m mypy --config-file "$example/pyproject.toml" --cache-dir "$target/mypy" "$example"
   step "format"
   cargo fmt --all --check
   step "lints"

@@ -7,8 +7,9 @@ say() { printf '%s\n' "$*" >&2; }
 die() { say "setup: $*"; exit 1; }
 
 # clang: compiles RocksDB, and bindgen reads its C API with libclang. debootstrap, iproute2, iptables: the lab. strace: the order of
-# fdatasync and send. jq: the scripts' reading of JSON.
-packages=(build-essential clang libclang-dev debootstrap debian-archive-keyring iproute2 iptables nftables procps curl jq strace shellcheck ca-certificates e2fsprogs openssh-client)
+# fdatasync and send. jq: the scripts' reading of JSON. iputils-ping: the lab's test of vehicles. python3-venv: the
+# lints and the image of the Python example.
+packages=(build-essential clang libclang-dev debootstrap debian-archive-keyring iproute2 iptables nftables procps curl jq strace shellcheck ca-certificates e2fsprogs openssh-client iputils-ping python3-venv)
 
 missing=()
 for package in "${packages[@]}"; do
@@ -27,4 +28,12 @@ command -v cargo >/dev/null || die "cargo is missing: install Rust 1.89 or newer
 cargo nextest show-config version >/dev/null 2>&1 || {
   say "setup: installing cargo-nextest"
   cargo install --locked cargo-nextest >&2
+}
+
+# The linters of the Python example, in the build directory.
+linters=${CARGO_TARGET_DIR:-target}/python-linters
+"$linters/bin/python" -c 'import mypy, ruff' 2>/dev/null || {
+  say "setup: installing ruff and mypy in $linters"
+  python3 -m venv --clear "$linters"
+  "$linters/bin/pip" install --quiet --no-compile ruff==0.17.8 mypy==2.5.0 >&2
 }

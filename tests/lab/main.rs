@@ -21,3 +21,4 @@ mod runtime;
 mod shared;
 mod stock;
 mod upgrade;
+mod vehicles;

@@ -93,8 +93,10 @@ install_binary() {
   [ -f "$1" ] && [ -x "$1" ] || die "godwit binary '$1': no such executable file"
   local beside program
   beside=$(dirname -- "$1")
-  # Built beside it: the engines' OCI runtime, and the lab's cables with a length. A running binary cannot be written to.
-  for program in "$1:godwit" "$beside/godwit-runtime:godwit-runtime" "$beside/godwit-link:godwit-link"; do
+  # Built beside it: the engines' OCI runtime, the lab's links with a delay, and the vehicles' client. A running binary cannot
+  # be written to.
+  for program in "$1:godwit" "$beside/godwit-runtime:godwit-runtime" "$beside/godwit-link:godwit-link" \
+    "$beside/godwit-client:godwit-client"; do
     [ -e "${program%:*}" ] || continue
     cp -- "${program%:*}" "$RUN/bin/.${program##*:}.new"
     mv -f -- "$RUN/bin/.${program##*:}.new" "$RUN/bin/${program##*:}"

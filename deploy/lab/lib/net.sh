@@ -61,6 +61,7 @@ site_plug() {
     ip link set eth0 up
     [ -z "$2" ] || { ip route add "$2" dev eth0; ip route add default via "$2"; }' - "$(site_ip "$site")/$prefix" "$router"
   site_rate "$site" "$pid"
+  access_plug "$site" "$pid"
 }
 
 # long_cable SITE PID MAC: what is sent into it comes out DELAY later. The program that carries it ends with either end.
@@ -76,7 +77,10 @@ long_cable() {
   ip -n "$NETNS" link set "$1-far" netns "$2" name eth0 address "$3"
 }
 
-site_unplug() { ip -n "$NETNS" link del "$1" 2>/dev/null || true; }
+site_unplug() {
+  ip -n "$NETNS" link del "$1" 2>/dev/null || true
+  access_unplug "$1"
+}
 
 # site_rate SITE PID: a token bucket on both ends of the cable. The burst is 4 ms of the rate, but holds a 64 KB segment; the
 # queue holds 50 ms.

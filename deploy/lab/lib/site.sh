@@ -129,4 +129,5 @@ status_command() {
       printf '%-5s %-12s off\n' "$site" "$(site_ip "$site")"
     fi
   done
+  vehicles_status
 }

@@ -4,6 +4,7 @@
 //! Results are appended to the [`journal`], and the tables are made from it. Nothing here asserts a time.
 
 mod award;
+mod drive;
 mod handoff;
 mod idle;
 mod journal;
@@ -14,7 +15,7 @@ use std::fmt::Write;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
-use clap::{Parser, ValueEnum};
+use clap::{Parser, Subcommand, ValueEnum};
 
 use handoff::{Stage, Wish, table};
 use journal::{Journal, Line};
@@ -22,8 +23,10 @@ use report::Session;
 
 /// Measures Godwit in the lab, beside other ways to move a container, and its ledger on loopback, beside what limits it.
 #[derive(Debug, Parser)]
-#[command(bin_name = "tests/bench.sh")]
+#[command(bin_name = "tests/bench.sh", args_conflicts_with_subcommands = true)]
 struct Plan {
+    #[command(subcommand)]
+    separate: Option<Separate>,
     /// What to measure [default: all of it]
     what: Vec<Part>,
     #[command(flatten)]
@@ -45,6 +48,13 @@ struct Plan {
     report: bool,
 }
 
+/// A benchmark with its own options and results.
+#[derive(Debug, Subcommand)]
+enum Separate {
+    /// Measure a vehicle's drive through four cells
+    Drive(drive::DriveArgs),
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Part {
     Handoff,
@@ -59,6 +69,9 @@ impl Plan {
 
 fn main() -> Result<()> {
     let plan = Plan::parse();
+    if let Some(Separate::Drive(args)) = &plan.separate {
+        return drive::run(args);
+    }
     let mut journal = Journal::open(plan.json.as_deref(), plan.fresh)?;
     if !plan.report {
         let session = Session::here();
