@@ -21,4 +21,5 @@ mod runtime;
 mod shared;
 mod stock;
 mod upgrade;
+mod vehicles;
 mod warm;
