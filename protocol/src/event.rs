@@ -19,6 +19,7 @@ use crate::vote::Height;
 /// One change that a block made. A block's events are in the order in which they occurred.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+#[allow(clippy::large_enum_variant)] // `Opened` holds its offer unboxed in the released API
 pub enum Event {
     /// A container entered the mesh.
     Registered {

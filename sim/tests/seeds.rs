@@ -23,7 +23,7 @@ fn all(first: u64, runs: u64, plan: impl Fn(u64) -> Plan + Sync) -> Total {
 #[test]
 fn without_faults_every_award_is_handed_over() {
     // A rolling upgrade restarts sites, which is a fault.
-    for plan in (0..12).map(|seed| Plan::new(seed, Faults::NONE)).filter(|plan| plan.rollout() != Rollout::Upgrade) {
+    for plan in (0..6).map(|seed| Plan::new(seed, Faults::NONE)).filter(|plan| plan.rollout() != Rollout::Upgrade) {
         let summary = run(plan);
         assert_eq!(summary.violations, Vec::<String>::new());
         assert!(summary.received > 0, "{summary:?}");

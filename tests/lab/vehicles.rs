@@ -10,7 +10,7 @@ use godwit_tests::artifacts::run;
 use godwit_tests::genesis::Settings;
 use godwit_tests::profiler::Profiler;
 use godwit_tests::vehicle::{TUN, Vehicle};
-use godwit_tests::view::Offer;
+use godwit_tests::view::{Offer, Offered};
 use godwit_tests::wait::{LONG, until};
 use godwit_tests::{Mesh, inspect};
 
@@ -44,6 +44,7 @@ fn a_container_follows_its_vehicle_through_four_cells() -> Result<()> {
 fn a_connection_outlives_a_wrong_prediction_and_faults_and_a_vehicle_is_confined() -> Result<()> {
     play(&[
         ("turning back", turning_back_ends_the_offer_without_a_freeze),
+        ("an operator's move", a_waiting_offer_yields_to_an_operator),
         ("another's container", a_vehicle_cannot_reach_a_container_that_does_not_name_it),
         ("another's address", a_vehicle_cannot_send_as_another),
         ("restarted client", the_connection_outlives_a_restart_of_the_client),
@@ -109,6 +110,19 @@ fn turning_back_ends_the_offer_without_a_freeze(Scene { mesh, car, service }: &S
     runs_only_at(mesh, "s1")?;
     let after = source.container(SERVICE)?;
     ensure!((&after.owner, after.epoch) == (&before.owner, before.epoch), "{before:?}, then {after:?}");
+    driver.goes_on().map(drop)
+}
+
+fn a_waiting_offer_yields_to_an_operator(Scene { mesh, car, service }: &Scene) -> Result<()> {
+    let (source, mut driver) = (mesh.node(1), service.drive(car, "bodo")?);
+    approach_until_awarded(mesh, car)?;
+    let offered: Offered = source.ask(&["migrate", SERVICE, "--prefer", "s3"])?;
+    car.head_for(0.0, CELL);
+    let offer = mesh.ended(source, &offered.offer)?;
+    ensure!(offer.state == "done" && offer.winner_name.as_deref() == Some("s3"), "{offer:?}");
+    // It then follows the vehicle back.
+    car.sees("s1", SERVICE, "s1")?;
+    runs_only_at(mesh, "s1")?;
     driver.goes_on().map(drop)
 }
 

@@ -38,5 +38,6 @@ mv "$work/model" "$root/srv/model"
 install -m 644 "$here/service.py" "$root/srv/service.py"
 rm -rf --one-file-system "${root:?}"/{dev/*,var/cache/apt,var/lib/apt/lists,usr/share/{doc,info,locale,man}}
 
+# ONNX Runtime's telemetry would keep an SQLite database open, and Godwit refuses to move a container with one.
 image_pack "$work" "$1" godwit-recognition:latest deploy/examples/recognition/image.sh \
-  '{"Entrypoint":["/usr/bin/python3","-B","/srv/service.py","/srv/model"],"Env":["PYTHONPATH=/srv/lib","OPENBLAS_NUM_THREADS=1"],"ExposedPorts":{"8000/tcp":{}}}'
+  '{"Entrypoint":["/usr/bin/python3","-B","/srv/service.py","/srv/model"],"Env":["PYTHONPATH=/srv/lib","OPENBLAS_NUM_THREADS=1","ORT_DISABLE_TELEMETRY=1"],"ExposedPorts":{"8000/tcp":{}}}'

@@ -36,7 +36,7 @@ enum Command {
     /// Carry this machine's packets to its containers, and report its signals.
     #[command(after_help = "Examples:\n  godwit-client run --source modem --source gpsd\n  \
         godwit-client run --key bus-7.key --genesis genesis.toml --forward 8080:web:80 --socket client.sock")]
-    Run(Run),
+    Run(Box<Run>),
     /// Show the serving site, the signals, the round trip and the containers.
     #[command(after_help = "Examples:\n  godwit-client status\n  godwit-client status --json")]
     Status {
@@ -89,7 +89,7 @@ fn host_and_port(text: &str) -> Result<String, &'static str> {
 fn main() -> ExitCode {
     let result = match Command::parse() {
         Command::Init { key } => init(&key),
-        Command::Run(arguments) => block_on(arguments),
+        Command::Run(arguments) => block_on(*arguments),
         Command::Status { json, socket } => show_status(json, &socket),
     };
     result.map_or_else(

@@ -193,9 +193,13 @@ impl Sites {
 
     /// Vehicle 0. It is told the address of site 1 if it `is_new`.
     pub fn client(&self, state_dir: &Path, is_new: bool) -> Client {
+        Client::start(self.config(state_dir, is_new)).unwrap()
+    }
+
+    pub fn config(&self, state_dir: &Path, is_new: bool) -> Config {
         let sites = is_new.then(|| self.first.to_string()).into_iter().collect();
         let (key, genesis) = (client_key(0), genesis(&self.mesh));
-        Client::start(Config { key, genesis, sites, state_dir: state_dir.to_owned(), probes: false }).unwrap()
+        Config { key, genesis, sites, state_dir: state_dir.to_owned(), probes: false }
     }
 
     /// A connection to site 1 on which the test sends what it likes.

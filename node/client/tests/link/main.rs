@@ -9,6 +9,7 @@ use godwit_access::directory::{BadDirectory, Directory, Proof};
 use godwit_access::gateway::Refusal;
 use godwit_access::message::{NOT_ENROLLED, Uplink};
 use godwit_client::forward::{self, Device};
+use godwit_client::tun::Tun;
 use godwit_ledger::state::State;
 use godwit_ledger::testing::{Mesh, client_key, container, member, site};
 use godwit_protocol::bounded::List;
@@ -108,7 +109,8 @@ async fn the_strongest_site_serves_and_the_owner_learns_attachment_and_position(
         .send(Sample { signals: Some(signals.into()), serving: None, position: Some(position) })
         .await
         .unwrap();
-    let expected: [&dyn Fn(&(_, Input)) -> bool; 3] = [
+    type Check<'a> = &'a dyn Fn(&(godwit_protocol::SiteId, Input)) -> bool;
+    let expected: [Check<'_>; 3] = [
         &|seen| matches!(seen, (at, Input::Attached(new)) if *at == site(0) && new.body.site == site(2)),
         &|seen| matches!(seen, (at, Input::Fix(fix)) if *at == site(0) && fix.body.position == position),
         &|seen| matches!(seen, (_, Input::Report(report)) if report.body.signal(&site(2)) == Some(Dbm(-60))),
@@ -254,6 +256,40 @@ async fn a_forwarded_connection_outlives_handovers_and_closes_in_order() {
         }
         stream.shutdown().await.unwrap();
         assert_eq!(stream.read(&mut [0]).await.unwrap(), 0);
+    };
+    tokio::select! {
+        () = soon(application) => {}
+        () = echo(&mut sites) => {}
+    }
+}
+
+#[tokio::test]
+async fn a_connection_through_the_tun_device_outlives_a_restart_of_the_client() {
+    // The runtime has only this thread.
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("this test needs root");
+    assert!(std::process::Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
+    let (mut sites, dir) = (Sites::start().await, tempfile::tempdir().unwrap());
+    let config = sites.config(dir.path(), true);
+    let application = async {
+        let mut stream = None;
+        for _ in ["started", "restarted"] {
+            let mut client = godwit_client::Client::start(config.clone()).unwrap();
+            godwit_client::netlink::watch(client.network_changed.clone()).unwrap();
+            let tun = tokio::spawn(Tun::open("godwit-test").unwrap().run(client.packets, client.status.clone(), 16));
+            client.status.wait_for(|status| status.serving.is_some()).await.unwrap();
+            while stream.is_none() {
+                // There is no route until the device has its address.
+                tokio::time::sleep(Duration::from_millis(10)).await;
+                stream = TcpStream::connect((CONTAINER, 80)).await.ok();
+            }
+            let (stream, mut reply) = (stream.as_mut().unwrap(), [0; 20_000]);
+            stream.write_all(&[7; 20_000]).await.unwrap();
+            stream.read_exact(&mut reply).await.unwrap();
+            assert_eq!((reply, stream.local_addr().unwrap().ip()), ([7; 20_000], VEHICLE.into()));
+            tun.abort();
+            assert!(tun.await.unwrap_err().is_cancelled());
+            stream.write_all(&[7]).await.unwrap();
+        }
     };
     tokio::select! {
         () = soon(application) => {}
