@@ -12,8 +12,10 @@ mod containers;
 mod evidence;
 mod handoff;
 mod membership;
+mod profiles;
 #[cfg(test)]
 mod tests;
+mod track_records;
 
 use std::sync::Arc;
 
@@ -64,6 +66,7 @@ impl Work {
         self.check(record)?;
         let (author, body) = (record.author, &record.body);
         self.keep_attributes(author, id, &body.message);
+        self.keep_track(&body.message);
         match body.message.untagged() {
             Message::Register(register) => self.register(author, register),
             Message::Retire(retire) => self.retire(author, retire),
@@ -79,6 +82,7 @@ impl Work {
             Message::Evidence(evidence) => self.evidence(evidence),
             Message::Amend(amendment) => self.amendment(amendment),
             Message::Client(record) => self.client(author, record),
+            Message::Profile(record) => self.profile_record(record),
             Message::Tagged(_) => unreachable!("attributes do not nest"),
         }
         self.author(author).mark(body.sequence);
@@ -96,7 +100,7 @@ impl Work {
         }
         self.check_rules(&body.message)?;
         match body.message.untagged() {
-            Message::Register(register) => self.check_register(&author, register),
+            Message::Register(register) => self.check_register(&author, register, body.message.attributes()),
             Message::Retire(retire) => self.check_retire(&author, retire),
             Message::Offer(offer) => self.check_offer(&author, offer),
             Message::Bid(bid) => self.check_bid(&author, bid),
@@ -110,6 +114,7 @@ impl Work {
             Message::Evidence(evidence) => self.check_evidence(evidence),
             Message::Amend(amendment) => self.check_amendment(&author, amendment),
             Message::Client(record) => self.check_client(&author, &record.change),
+            Message::Profile(record) => self.check_profile_record(&author, record),
             Message::Tagged(_) => unreachable!("attributes do not nest"),
         }
     }
@@ -139,6 +144,13 @@ impl Work {
         {
             self.retire_all(*site);
         }
+        if let Change::Rotate(rotation) = &change {
+            for container in self.state.rotate_homes(rotation.body.old, rotation.author) {
+                let attributes = self.state.container_attributes(&container).clone();
+                self.events.push(Event::ContainerTagged { container, attributes });
+            }
+        }
+        self.move_track_record(&change);
         self.state.change(change);
     }
 

@@ -1,7 +1,9 @@
 //! The reasons for refusing a record. A refused record has no effect, and a block that holds one is invalid.
 
+use godwit_protocol::bounded::Text;
 use godwit_protocol::container::Mode;
 use godwit_protocol::parameters::BadParameter;
+use godwit_protocol::profile::BadProfile;
 use godwit_protocol::record::membership::MAX_VALIDATORS;
 use godwit_protocol::record::offer::MAX_WINDOW;
 use godwit_protocol::vote::Height;
@@ -208,6 +210,32 @@ pub enum Refusal {
     TooManyClients(usize),
     #[error("only a validator or the site that enrolled the client, {0}, may remove it")]
     NotItsHome(SiteId),
+
+    // Profiles.
+    #[error(transparent)]
+    Profile(BadProfile),
+    #[error("the profile's home is not its author, or the mandate in it is invalid")]
+    ProfileHome,
+    #[error("a profile of this name exists already")]
+    ProfileKnown,
+    #[error("the profile does not exist")]
+    UnknownProfile,
+    #[error("only the site that added the profile, {0}, or its operator may change it")]
+    ForeignProfile(SiteId),
+    #[error("the limit of {0} profiles is reached: remove one")]
+    TooManyProfiles(usize),
+
+    // Homes and names.
+    #[error("the container's home cannot be decoded, or its tenant's name is empty")]
+    MalformedHome,
+    #[error("the container's home is {0}, and not the record's author")]
+    HomeNotAuthor(SiteId),
+    #[error("the mandate is for {0}, and not for the record's author")]
+    MandateOfOther(SiteId),
+    #[error("the mandate's signature is invalid")]
+    MandateForged,
+    #[error("the name `{0}` is taken in the container's tenant")]
+    NameTaken(Text<63>),
 }
 
 impl Refusal {

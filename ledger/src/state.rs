@@ -6,6 +6,7 @@
 mod auction;
 mod author;
 mod extensions;
+mod homes;
 mod recovery;
 mod roll;
 mod seat;
@@ -27,7 +28,7 @@ use crate::refusal::Refusal;
 pub use auction::{Auction, Container, Phase};
 pub use author::Author;
 pub(crate) use extensions::Extensions;
-pub use extensions::{Enrollment, OfferAttributes};
+pub use extensions::{Enrollment, OfferAttributes, StoredProfile};
 pub use seat::Seat;
 pub use snapshot::BadSnapshot;
 pub(crate) use table::Table;

@@ -25,6 +25,7 @@ mod tables;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use godwit_protocol::bounded::List;
 use godwit_protocol::{Event, Hash, RecordId, encode};
@@ -204,7 +205,7 @@ impl Pace {
 
 /// A store in RocksDB.
 pub struct Disk {
-    db: DB,
+    db: Arc<DB>,
     path: PathBuf,
     tip: Tip,
     base: Height,
@@ -231,7 +232,7 @@ impl Disk {
     /// # Errors
     /// [`StoreError`] says what is wrong, and what to do.
     pub fn open_versioned(path: &Path, genesis: &VersionedGenesis) -> Result<(Self, State), StoreError> {
-        let db = open(path)?;
+        let db = Arc::new(open(path)?);
         let founding = State::founded(genesis);
         let tip = tip_of(&founding);
         let mut store = Self { db, path: path.to_owned(), tip, base: Height(1), pace: Pace::default() };
@@ -258,8 +259,7 @@ impl Disk {
     /// # Errors
     /// [`StoreError`] if it cannot be read.
     pub fn events(&self, height: Height) -> Result<Vec<Event>, StoreError> {
-        let events = self.read(EVENTS, &height.0.to_be_bytes(), &format!("the events of block {height}"))?;
-        Ok(events.unwrap_or_default())
+        self.tables().events(height)
     }
 
     /// The canonical bytes of committed blocks from a height on: at least one if there is one, `most` at most, and no more
@@ -268,13 +268,7 @@ impl Disk {
     /// # Errors
     /// [`StoreError`] if they cannot be read.
     pub fn raw(&self, from: Height, most: usize) -> Result<Vec<Vec<u8>>, StoreError> {
-        let mut size = 0;
-        let blocks = self.tables().raw(from).take(most).take_while(|block| {
-            let first = size == 0;
-            size += block.as_ref().map_or(0, Vec::len);
-            first || size <= MAX_SERVED
-        });
-        blocks.collect()
+        self.tables().page(from, most)
     }
 
     /// Committed records whose ids begin so, at most so many.
@@ -291,6 +285,12 @@ impl Disk {
     /// [`StoreError`] if it cannot be read.
     pub fn prove(&self, genesis: &Genesis, record: &RecordId) -> Result<Option<Bundle>, StoreError> {
         self.tables().prove(genesis, record)
+    }
+
+    /// A view for other threads, which sees each block once it is committed. The database stays open while it exists.
+    #[must_use]
+    pub fn archive(&self) -> Archive {
+        Archive::sharing(Arc::clone(&self.db), self.path.clone())
     }
 
     fn found(&self, state: &State) -> Result<(), StoreError> {
@@ -440,7 +440,7 @@ impl Store for Disk {
         if height > self.tip.height {
             return Ok(None);
         }
-        self.read(BLOCKS, &height.0.to_be_bytes(), &format!("block {height}"))
+        self.tables().block(height)
     }
 
     fn locate(&self, record: &RecordId) -> Result<Option<Place>, StoreError> {

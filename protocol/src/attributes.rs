@@ -10,8 +10,13 @@ use alloc::vec::Vec;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::availability::Witnessed;
 use crate::bounded::List;
 use crate::codec::{decode, encode};
+use crate::operator::Home;
+use crate::policy::facts::{ImageVariants, OfferFacts, Omissions, Quote, RoundTrips, SiteTraits};
+use crate::policy::reliable::Fallback;
+use crate::profile::{Instance, Urgency};
 use crate::vehicle::Coverage;
 use crate::version::{RestoreHost, SiteStatus, Software, Streams};
 
@@ -47,7 +52,18 @@ impl Attribute {
             || self.read::<Streams>().is_some()
             || self.read::<RestoreHost>().is_some()
             || self.read::<SiteStatus>().is_some()
+            || self.read::<Urgency>().is_some()
+            || self.read::<Instance>().is_some()
+            || self.read::<Fallback>().is_some()
+            || self.read::<Witnessed>().is_some()
+            || self.read::<SiteTraits>().is_some()
+            || self.read::<RoundTrips>().is_some()
+            || self.read::<Quote>().is_some()
+            || self.read::<OfferFacts>().is_some()
+            || self.read::<Omissions>().is_some()
+            || self.read::<ImageVariants>().is_some()
             || self.read::<Coverage>().is_some()
+            || self.read::<Home>().is_some()
     }
 
     fn read<T: Tag>(&self) -> Option<T> {
@@ -100,10 +116,28 @@ impl Attributes {
         Self::new(self.0).expect("attribute types are bounded")
     }
 
+    /// Adds the attributes of another list whose tags are new, as far as they fit.
+    #[must_use]
+    pub fn merged(mut self, other: &Self) -> Self {
+        for attribute in &other.0 {
+            let fits = self.0.len() < MAX_ATTRIBUTES && self.bytes() + attribute.value.len() <= MAX_BYTES;
+            if let (true, Err(index)) = (fits, self.0.binary_search_by_key(&attribute.tag, |known| known.tag)) {
+                self.0.insert(index, attribute.clone());
+            }
+        }
+        self
+    }
+
     /// The value of a type, unless it is absent or malformed.
     #[must_use]
     pub fn get<T: Tag>(&self) -> Option<T> {
         self.0.iter().find_map(Attribute::read)
+    }
+
+    /// Whether a type's tag is present, even with a malformed value.
+    #[must_use]
+    pub fn has<T: Tag>(&self) -> bool {
+        self.0.iter().any(|attribute| attribute.tag == T::TAG)
     }
 
     /// The first critical tag that this release does not understand.

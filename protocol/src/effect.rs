@@ -44,6 +44,19 @@ pub enum Effect {
     Tell(Notice),
     /// Sign and gossip.
     Announce(Announcement),
+    /// Run one of the operator's power hooks.
+    Power(Power),
+}
+
+/// A change of a site's power state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Power {
+    /// This site has announced that it sleeps.
+    Sleep,
+    /// This site wakes. The tasks that follow wait for the hook.
+    Wake,
+    /// This site needs a peer that fell silent in its sleep.
+    WakePeer(SiteId),
 }
 
 /// A notification to the operator about a handoff.

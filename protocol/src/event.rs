@@ -1,10 +1,14 @@
 //! Events: the changes that a committed block made, for the site state machine, the API and the log.
 
+use alloc::vec::Vec;
+
 use serde::{Deserialize, Serialize};
 
 use crate::attributes::Attributes;
 use crate::auction::award::Award;
 use crate::id::{ContainerId, OfferId, SiteId};
+use crate::policy::Policy;
+use crate::policy::score::Scorecard;
 use crate::record::amendment::MeshChange;
 use crate::record::bid::{Bid, Reason};
 use crate::record::client::ClientChange;
@@ -146,7 +150,7 @@ pub enum Event {
         /// The change.
         change: MeshChange,
     },
-    /// The container of the following [`Event::Registered`] has attributes.
+    /// The container of the following [`Event::Registered`] has attributes, or the key of a container's home was rotated.
     ContainerTagged {
         /// The container.
         container: ContainerId,
@@ -164,6 +168,15 @@ pub enum Event {
     ClientChanged {
         /// The change.
         change: ClientChange,
+    },
+    /// The terms of the scores in the following [`Event::Awarded`]. The policy `classic` has no such event.
+    Scored {
+        /// The offer.
+        offer: OfferId,
+        /// The policy in force.
+        policy: Policy,
+        /// One for each bidder in the award.
+        cards: Vec<Scorecard>,
     },
 }
 
@@ -193,6 +206,7 @@ impl Event {
             | Self::ContainerTagged { .. } => None,
             Self::BidPlaced { bid, .. } => Some(bid.offer),
             Self::OfferTagged { offer, .. }
+            | Self::Scored { offer, .. }
             | Self::Opened { offer, .. }
             | Self::Declined { offer, .. }
             | Self::Awarded { offer, .. }

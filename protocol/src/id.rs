@@ -105,6 +105,10 @@ identity!(
     ClientId, 32
 );
 identity!(
+    /// An operator of a group of sites: its ed25519 public key.
+    OperatorId, 32
+);
+identity!(
     /// A container in the whole mesh; an engine's own id for it is local to that engine.
     ContainerId, 16
 );
@@ -127,6 +131,10 @@ identity!(
 identity!(
     /// An offer: the id of the record that made it.
     OfferId, 32
+);
+identity!(
+    /// A named profile: the BLAKE3 hash of its tenant and name.
+    ProfileId, 32
 );
 
 /// BLAKE3 takes 16 KiB at once several times as fast as in small pieces: from so many on parts are put together first.
@@ -190,6 +198,12 @@ impl From<RecordId> for OfferId {
 }
 
 impl From<VerifyingKey> for SiteId {
+    fn from(key: VerifyingKey) -> Self {
+        Self(key.to_bytes())
+    }
+}
+
+impl From<VerifyingKey> for OperatorId {
     fn from(key: VerifyingKey) -> Self {
         Self(key.to_bytes())
     }

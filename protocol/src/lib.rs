@@ -22,9 +22,13 @@ pub mod planted;
 pub mod signed;
 pub mod units;
 
+pub mod availability;
 pub mod capacity;
 pub mod container;
+pub mod delay;
+pub mod operator;
 pub mod parameters;
+pub mod profile;
 pub mod report;
 pub mod vehicle;
 pub mod version;
@@ -46,7 +50,7 @@ pub use compat::root::*;
 
 pub use codec::{Malformed, decode, encode};
 pub use event::Event;
-pub use id::{ClientId, ContainerId, Hash, ImageId, LayerId, MeshId, OfferId, RecordId, SiteId};
+pub use id::{ClientId, ContainerId, Hash, ImageId, LayerId, MeshId, OfferId, OperatorId, ProfileId, RecordId, SiteId};
 pub use record::Message;
 pub use signed::{Forged, Signable, Signature, Signed, Verified};
 pub use units::{Address, Bytes, Dbm, Epoch, MilliCpu, Millis, PerMille, Time};

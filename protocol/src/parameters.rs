@@ -3,10 +3,13 @@
 //! Invariant: the parameters that the ledger interprets are fixed by the rules version. It stores any other key unchanged.
 
 use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString};
 
 use serde::{Deserialize, Serialize};
 
 use crate::bounded::{List, Text};
+use crate::policy::{eco, placement, weighted};
 use crate::units::Millis;
 
 /// The most parameters that a mesh has set, and that one record changes.
@@ -18,7 +21,7 @@ pub type Key = Text<64>;
 /// A parameter's value.
 pub type Value = Text<255>;
 
-/// A parameter that this release knows: a whole number within a range.
+/// A parameter that this release knows: a whole number within a range, or one of several names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Definition {
     /// Its name.
@@ -29,31 +32,72 @@ pub struct Definition {
     pub least: u64,
     /// Its greatest value.
     pub most: u64,
+    /// The names of its values from 0 on; empty for a number.
+    pub names: &'static [&'static str],
     /// One sentence for operators.
     pub help: &'static str,
 }
 
-const MAX_OPEN_OFFERS: Definition = Definition {
-    key: "max_open_offers",
-    default: 64,
-    least: 1,
-    most: 256,
-    help: "Offers that one site may have open, and so the containers that leave it at once",
-};
+const MAX_OPEN_OFFERS: Definition = Definition::number(
+    "max_open_offers",
+    64,
+    1,
+    256,
+    "Offers that one site may have open, and so the containers that leave it at once",
+);
 
 /// A vehicle at 50 km/h moves about 400 m in the default time.
-const MAX_REPORT_AGE: Definition = Definition {
-    key: "max_report_age_ms",
-    default: 30_000,
-    least: 1_000,
-    most: 600_000,
-    help: "Age after which a client's signal report cannot move its containers, in milliseconds",
-};
+const MAX_REPORT_AGE: Definition = Definition::number(
+    "max_report_age_ms",
+    30_000,
+    1_000,
+    600_000,
+    "Age after which a client's signal report cannot move its containers, in milliseconds",
+);
 
 /// All parameters that this release knows.
-pub const DEFINITIONS: &[Definition] = &[MAX_OPEN_OFFERS, MAX_REPORT_AGE];
+pub const DEFINITIONS: &[Definition] = &[
+    MAX_OPEN_OFFERS,
+    MAX_REPORT_AGE,
+    placement::POLICY,
+    weighted::LATENCY,
+    weighted::LOAD,
+    weighted::NETWORK,
+    weighted::DOWNTIME,
+    weighted::TIME,
+    weighted::WARM,
+    weighted::AVAILABILITY,
+    weighted::ENERGY,
+    weighted::RECORD,
+    eco::LIGHT,
+    eco::IDLE,
+];
 
 impl Definition {
+    /// A parameter that is a whole number.
+    #[must_use]
+    pub const fn number(key: &'static str, default: u64, least: u64, most: u64, help: &'static str) -> Self {
+        Self { key, default, least, most, names: &[], help }
+    }
+
+    /// A parameter that is one of several names. The first is the default.
+    #[must_use]
+    pub const fn named(key: &'static str, names: &'static [&'static str], help: &'static str) -> Self {
+        Self { key, default: 0, least: 0, most: names.len() as u64 - 1, names, help }
+    }
+
+    /// Its default, as an operator would write it.
+    #[must_use]
+    pub fn default_text(&self) -> String {
+        self.names.first().map_or_else(|| self.default.to_string(), ToString::to_string)
+    }
+
+    /// Its valid values, for operators.
+    #[must_use]
+    pub fn range_text(&self) -> String {
+        if self.names.is_empty() { format!("{} to {}", self.least, self.most) } else { self.names.join(", ") }
+    }
+
     /// The definition of a key.
     #[must_use]
     pub fn of(key: &str) -> Option<&'static Self> {
@@ -61,6 +105,10 @@ impl Definition {
     }
 
     fn parse(&self, value: &Value) -> Result<u64, BadParameter> {
+        if !self.names.is_empty() {
+            let found = (0..).zip(self.names).find(|(_, name)| **name == value.as_str());
+            return found.map(|(index, _)| index).ok_or(BadParameter::Name { key: self.key, names: self.names });
+        }
         let number = value.as_str().parse().ok().filter(|number| (self.least..=self.most).contains(number));
         number.ok_or(BadParameter::Value { key: self.key, least: self.least, most: self.most })
     }
@@ -92,6 +140,8 @@ pub enum BadParameter {
     Twice(Key),
     #[error("a mesh can have at most {MAX_PARAMETERS} parameters set")]
     TooMany,
+    #[error("`{key}` must be one of: {}", .names.join(", "))]
+    Name { key: &'static str, names: &'static [&'static str] },
 }
 
 impl Parameters {
@@ -143,14 +193,15 @@ impl Parameters {
         Millis(self.number(&MAX_REPORT_AGE))
     }
 
-    fn number(&self, definition: &Definition) -> u64 {
+    /// The value of a known parameter, or its default.
+    #[must_use]
+    pub fn number(&self, definition: &Definition) -> u64 {
         self.get(definition.key).and_then(|value| definition.parse(value).ok()).unwrap_or(definition.default)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use alloc::format;
     use alloc::vec::Vec;
 
     use super::*;
@@ -180,5 +231,19 @@ mod tests {
         assert!(matches!(change(&[set("a", Some("1")), set("a", None)]), BadParameter::Twice(_)));
         let many: Vec<Setting> = (0..=MAX_PARAMETERS).map(|n| set(&format!("k{n}"), Some("1"))).collect();
         assert_eq!(change(&many), BadParameter::TooMany);
+    }
+
+    #[test]
+    fn a_policy_is_set_by_its_name_and_holds_from_rules_2_on() {
+        use crate::policy::{Policy, Strategy};
+        assert_eq!(Strategy::of(2, &Parameters::default()).policy.name(), placement::POLICY.default_text());
+        for policy in Policy::ALL {
+            let parameters = Parameters::default().changed(&[set("policy", Some(policy.name()))]).unwrap();
+            assert_eq!([1, 2].map(|rules| Strategy::of(rules, &parameters).policy), [Policy::Classic, policy]);
+        }
+        for value in ["Eco", "2", ""] {
+            let error = Parameters::default().changed(&[set("policy", Some(value))]).unwrap_err().to_string();
+            assert_eq!(error, "`policy` must be one of: weighted, balance, eco, deadline, reliable, classic");
+        }
     }
 }

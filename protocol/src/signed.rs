@@ -197,6 +197,13 @@ impl<T: Signable> Signed<T> {
 }
 
 impl<T: Signable> Verified<T> {
+    /// A value with an invalid signature, for simulations that exchange millions of honest messages.
+    #[cfg(feature = "unsigned")]
+    #[must_use]
+    pub const fn unsigned(author: T::Author, body: T) -> Self {
+        Self(Signed { body, author, signature: Signature([0; 64]) })
+    }
+
     /// The word with its signature, to be sent on.
     #[must_use]
     pub fn into_signed(self) -> Signed<T> {

@@ -1,4 +1,4 @@
-//! Keeps the attributes of containers, offers and bids in the state, uninterpreted, for as long as their subject is there.
+//! Keeps the attributes of containers, offers and bids in the state, for as long as their subject is there.
 //! The attributes of other records are only in their blocks.
 
 use godwit_protocol::{Event, Message, OfferId, RecordId, SiteId};

@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
+use godwit_protocol::attributes::Attributes;
+use godwit_protocol::auction::award::Award;
 use godwit_protocol::event::EndReason;
+use godwit_protocol::policy::score::{Bidder, OfferContext, Scorecard};
+use godwit_protocol::policy::{Policy, Strategy};
 use godwit_protocol::record::bid::{Bid, Decline};
 use godwit_protocol::record::offer::{MAX_WINDOW, MIN_NAMED, Offer, OfferReason};
 use godwit_protocol::report::Report;
@@ -120,10 +124,36 @@ impl Work {
         if bids.is_empty() {
             return self.end(offer, EndReason::NoBids);
         }
-        let award = auction::close(&self.parent(), &offer, &auction.body, &bids);
+        let strategy = self.state.strategy();
+        let (award, cards) = self.rank(&strategy, &offer, auction, &bids);
+        if strategy.policy != Policy::Classic {
+            self.events.push(Event::Scored { offer, policy: strategy.policy, cards });
+        }
         let auction = self.change_auction(&offer);
         (auction.award, auction.attempt, auction.phase) = (Some(award.clone()), 1, Phase::Awarded);
         self.events.push(Event::Awarded { offer, award });
+    }
+
+    fn rank(
+        &self,
+        strategy: &Strategy,
+        id: &OfferId,
+        auction: &Auction,
+        bids: &[(SiteId, Bid)],
+    ) -> (Award, Vec<Scorecard>) {
+        let kept = self.state.offer_attributes(id);
+        let bidder = |(site, bid): &(SiteId, Bid)| {
+            let own = kept.and_then(|kept| kept.bids.iter().find(|(bidder, _)| bidder == site));
+            let attributes = own.map_or(Attributes::NONE, |(_, attributes)| attributes);
+            Bidder::new(*site, *bid, attributes, self.state.discount(site, self.at))
+        };
+        let offer = OfferContext {
+            source: auction.source,
+            body: &auction.body,
+            attributes: kept.map_or(Attributes::NONE, |kept| &kept.offer),
+            container: self.state.container_attributes(&auction.body.container),
+        };
+        auction::close_by(strategy, &self.parent(), id, &offer, &bids.iter().map(bidder).collect::<Vec<_>>())
     }
 
     fn check_named(&self, author: &SiteId, offer: &Offer) -> Result<(), Refusal> {

@@ -3,7 +3,9 @@
 //! The id of a retired container can be reused. Records about the retired container cannot be replayed: each sequence
 //! number is used once, and the signed messages of a handoff name their offer, whose id is that of its record.
 
+use godwit_protocol::attributes::Attributes;
 use godwit_protocol::container::{Kind, Mode, Profile};
+use godwit_protocol::operator::Home;
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::record::register::{Register, Retire};
 use godwit_protocol::{Address, ContainerId, Epoch, Event, Millis, SiteId};
@@ -16,7 +18,12 @@ use crate::state::Container;
 pub const MAX_CONTAINERS: usize = 65_536;
 
 impl Work {
-    pub(super) fn check_register(&self, author: &SiteId, register: &Register) -> Result<(), Refusal> {
+    pub(super) fn check_register(
+        &self,
+        author: &SiteId,
+        register: &Register,
+        attributes: &Attributes,
+    ) -> Result<(), Refusal> {
         let (id, address) = (register.container, register.address);
         if self.state.containers.contains(&id) {
             return Err(Refusal::ContainerKnown(id));
@@ -26,11 +33,35 @@ impl Work {
         if let Some(client) = twice(&register.clients) {
             return Err(Refusal::ClientTwice(client));
         }
+        self.check_home(author, register, attributes)?;
         if self.state.containers.len() >= MAX_CONTAINERS {
             return Err(Refusal::MeshFull(MAX_CONTAINERS));
         }
         let owned = self.count_of(author);
         if owned as usize >= self.share() { Err(Refusal::TooManyContainers(owned)) } else { Ok(()) }
+    }
+
+    /// Checks that a home is the author's, and that the name is free in its tenant. A record without a home counts as one of
+    /// rules 1, because a site may have written it just before the upgrade.
+    fn check_home(&self, author: &SiteId, register: &Register, attributes: &Attributes) -> Result<(), Refusal> {
+        if !attributes.has::<Home>() {
+            return Ok(());
+        }
+        let home: Home = attributes.get().ok_or(Refusal::MalformedHome)?;
+        if home.tenant.as_ref().is_some_and(|tenant| tenant.as_str().is_empty()) {
+            return Err(Refusal::MalformedHome);
+        }
+        if home.site != *author {
+            return Err(Refusal::HomeNotAuthor(home.site));
+        }
+        if self.state.is_name_taken(&home, register.name.as_str()) {
+            return Err(Refusal::NameTaken(register.name.clone()));
+        }
+        match home.mandate {
+            Some(mandate) if mandate.body.site != *author => Err(Refusal::MandateOfOther(mandate.body.site)),
+            Some(mandate) => mandate.verify(&self.state.mesh()).map(drop).map_err(|_| Refusal::MandateForged),
+            None => Ok(()),
+        }
     }
 
     /// Who owns so many containers registers no more, so that no member takes all that the mesh has room for: a quarter
@@ -64,6 +95,7 @@ impl Work {
             Container { owner: author, epoch: Epoch(1), register: register.clone(), open: None, last_done: None };
         self.state.containers.insert(id, container);
         self.state.addresses.insert(address, id);
+        self.state.index_name(&id);
         self.author(author).containers += 1;
         self.events.push(Event::Registered { owner: author, register: register.clone() });
     }
@@ -78,6 +110,7 @@ impl Work {
     pub(super) fn retire(&mut self, author: SiteId, retire: &Retire) {
         let id = retire.container;
         let address = self.state.container(&id).expect("its owner was checked").register.address;
+        self.state.unindex_name(&id);
         self.state.containers.remove(&id);
         self.state.extensions.containers.remove(&id);
         self.state.addresses.remove(&address);

@@ -59,7 +59,8 @@ pub fn after(validators: &[SiteId], message: &Message) -> Vec<SiteId> {
         | Message::Reclaim(_)
         | Message::Amend(_)
         | Message::Tagged(_)
-        | Message::Client(_) => validators.to_vec(),
+        | Message::Client(_)
+        | Message::Profile(_) => validators.to_vec(),
     }
 }
 

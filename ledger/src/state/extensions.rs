@@ -1,15 +1,19 @@
-//! The state that rules 2 adds: the rules version, the mesh parameters, attributes, and enrolled clients.
+//! The state that rules 2 adds: the rules version, the mesh parameters, attributes, clients, profiles, and track records.
 //!
-//! Invariant: under rules 1 all of it is empty, and the state root is the first release's.
+//! Invariant: under rules 1 all of it but the index of names is empty, and the state root is the first release's.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::Text;
+use godwit_protocol::operator::Home;
 use godwit_protocol::parameters::Parameters;
+use godwit_protocol::policy::Strategy;
+use godwit_protocol::policy::track_record::TrackRecord;
+use godwit_protocol::profile::NamedProfile;
 use godwit_protocol::version::TAGGED_RULES;
-use godwit_protocol::{Address, ClientId, ContainerId, Hash, OfferId, SiteId, encode, site};
+use godwit_protocol::{Address, ClientId, ContainerId, Hash, OfferId, PerMille, ProfileId, SiteId, Time, encode, site};
 use serde::{Deserialize, Serialize};
 
 use super::{State, Table};
@@ -20,9 +24,25 @@ pub(crate) struct Extensions {
     pub parameters: Arc<Parameters>,
     pub containers: Table<ContainerId, Attributes>,
     pub offers: Table<OfferId, OfferAttributes>,
+    /// Of the members that have a discount.
+    pub track_records: Table<SiteId, TrackRecord>,
     pub clients: Table<ClientId, Enrollment>,
     /// Index: the client that has an address.
     pub client_addresses: Table<Address, ClientId>,
+    /// Index: how many live containers have a name in a scope. It is kept under rules 1 too, for the upgrade.
+    pub names: Table<Hash, u32>,
+    pub profiles: Table<ProfileId, StoredProfile>,
+}
+
+/// A named profile in the state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredProfile {
+    /// The site that added it, and its tenant.
+    pub home: Home,
+    /// Its content.
+    pub profile: NamedProfile,
+    /// The attributes of the record that added or replaced it.
+    pub attributes: Attributes,
 }
 
 /// An enrolled vehicle or device.
@@ -54,8 +74,11 @@ impl Extensions {
             parameters: Arc::default(),
             containers: Table::new(),
             offers: Table::new(),
+            track_records: Table::new(),
             clients: Table::new(),
             client_addresses: Table::new(),
+            profiles: Table::new(),
+            names: Table::new(),
         }
     }
 
@@ -71,11 +94,21 @@ impl Extensions {
         }
         self.containers.seal();
         self.offers.seal();
+        self.track_records.seal();
         self.clients.seal();
+        self.profiles.seal();
         let facts = encode(&(self.rules, &*self.parameters)).expect("parameters are bounded below the codec's limit");
         Hash::of_parts(
             "godwit/state-2",
-            &[&first.0, &facts, &self.containers.root().0, &self.offers.root().0, &self.clients.root().0],
+            &[
+                &first.0,
+                &facts,
+                &self.containers.root().0,
+                &self.offers.root().0,
+                &self.track_records.root().0,
+                &self.clients.root().0,
+                &self.profiles.root().0,
+            ],
         )
     }
 }
@@ -91,6 +124,18 @@ impl State {
     #[must_use]
     pub fn parameters(&self) -> &Parameters {
         &self.extensions.parameters
+    }
+
+    /// The placement policy in force, with its parameters.
+    #[must_use]
+    pub fn strategy(&self) -> Strategy {
+        Strategy::of(self.rules(), self.parameters())
+    }
+
+    /// The discount of a member's bids by its track record, at a block time.
+    #[must_use]
+    pub fn discount(&self, site: &SiteId, at: Time) -> PerMille {
+        self.extensions.track_records.get(site).map_or(PerMille(0), |record| record.discount(at))
     }
 
     /// The attributes that a live container was registered with.
@@ -122,6 +167,17 @@ impl State {
         self.extensions.client_addresses.get(address).copied()
     }
 
+    /// All named profiles, sorted by id.
+    pub fn profiles(&self) -> impl Iterator<Item = (&ProfileId, &StoredProfile)> {
+        self.extensions.profiles.iter()
+    }
+
+    /// A named profile.
+    #[must_use]
+    pub fn profile(&self, id: &ProfileId) -> Option<&StoredProfile> {
+        self.extensions.profiles.get(id)
+    }
+
     /// The argument of [`site::Site::recover_extensions`].
     #[must_use]
     pub fn site_extensions(&self) -> site::Extensions {
@@ -129,6 +185,7 @@ impl State {
         let tagged = offers.iter().filter(|(_, attributes)| !attributes.offer.is_empty());
         site::Extensions {
             rules: *rules,
+            parameters: self.parameters().clone(),
             containers: containers.iter().map(|(id, attributes)| (*id, attributes.clone())).collect(),
             offers: tagged.map(|(id, attributes)| (*id, attributes.offer.clone())).collect(),
         }

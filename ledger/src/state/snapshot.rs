@@ -8,12 +8,13 @@ use std::sync::Arc;
 
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::parameters::Parameters;
+use godwit_protocol::policy::track_record::TrackRecord;
 use godwit_protocol::record::membership::Member;
 use godwit_protocol::version::{NEWEST_RULES, supports};
-use godwit_protocol::{ClientId, ContainerId, Hash, Malformed, MeshId, OfferId, SiteId, decode, encode};
+use godwit_protocol::{ClientId, ContainerId, Hash, Malformed, MeshId, OfferId, ProfileId, SiteId, decode, encode};
 use serde::{Deserialize, Serialize};
 
-use super::{Auction, Author, Container, Enrollment, OfferAttributes, Phase, Seat, State};
+use super::{Auction, Author, Container, Enrollment, OfferAttributes, Phase, Seat, State, StoredProfile};
 use crate::block::Header;
 use crate::genesis::{Genesis, VersionedGenesis};
 
@@ -39,6 +40,8 @@ enum Entry {
     ContainerAttributes(ContainerId, Attributes),
     OfferAttributes(OfferId, OfferAttributes),
     Client(ClientId, Enrollment),
+    Profile(ProfileId, Box<StoredProfile>),
+    TrackRecord(SiteId, TrackRecord),
 }
 
 /// The reason why bytes are not a valid snapshot.
@@ -189,6 +192,8 @@ impl State {
             .chain(containers)
             .chain(offers)
             .chain(clients)
+            .chain(self.profiles().map(|(id, stored)| Entry::Profile(*id, Box::new(stored.clone()))))
+            .chain(self.extensions.track_records.iter().map(|(site, record)| Entry::TrackRecord(*site, *record)))
     }
 
     fn put(&mut self, entry: Entry) {
@@ -204,6 +209,8 @@ impl State {
             Entry::ContainerAttributes(id, attributes) => self.extensions.containers.insert(id, attributes),
             Entry::OfferAttributes(id, attributes) => self.extensions.offers.insert(id, attributes),
             Entry::Client(id, client) => self.extensions.clients.insert(id, client),
+            Entry::Profile(id, stored) => self.extensions.profiles.insert(id, *stored),
+            Entry::TrackRecord(site, record) => self.extensions.track_records.insert(site, record),
         }
     }
 
@@ -211,6 +218,9 @@ impl State {
     fn index(&mut self) {
         for (id, container) in self.containers.iter() {
             self.addresses.insert(container.register.address, *id);
+        }
+        for id in self.containers.iter().map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.index_name(&id);
         }
         for (id, client) in self.extensions.clients.iter() {
             self.extensions.client_addresses.insert(client.address, *id);

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use godwit_protocol::{Address, ClientId, ContainerId, Hash, OfferId, SiteId, encode};
+use godwit_protocol::{Address, ClientId, ContainerId, Hash, OfferId, ProfileId, SiteId, encode};
 use serde::Serialize;
 
 use crate::merkle;
@@ -40,6 +40,18 @@ impl Key for ClientId {
 }
 
 impl Key for OfferId {
+    fn spread(&self) -> u8 {
+        self.0[0]
+    }
+}
+
+impl Key for Hash {
+    fn spread(&self) -> u8 {
+        self.0[0]
+    }
+}
+
+impl Key for ProfileId {
     fn spread(&self) -> u8 {
         self.0[0]
     }

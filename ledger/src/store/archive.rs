@@ -1,19 +1,20 @@
-//! Read-only access to a store, for audits and proofs.
+//! Read-only access to a store, for audits, proofs and the API.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use godwit_protocol::RecordId;
+use godwit_protocol::{Event, RecordId};
 use rocksdb::{DB, Options};
 
 use super::tables::Tables;
-use super::{BASE, COLUMNS, META, StoreError};
-use crate::block::Height;
+use super::{BASE, COLUMNS, META, Place, StoreError};
+use crate::block::{Committed, Height};
 use crate::genesis::Genesis;
 use crate::light::bundle::Bundle;
 
 /// A read-only view of a ledger on disk, which may be a copy or belong to a running site.
 pub struct Archive {
-    db: DB,
+    db: Arc<DB>,
     path: PathBuf,
 }
 
@@ -25,7 +26,7 @@ impl Archive {
     pub fn open(path: &Path) -> Result<Self, StoreError> {
         let db = DB::open_cf_for_read_only(&Options::default(), path, COLUMNS, false);
         let db = db.map_err(|source| StoreError::Database { what: "open", path: path.to_owned(), source })?;
-        let archive = Self { db, path: path.to_owned() };
+        let archive = Self::sharing(Arc::new(db), path.to_owned());
         archive.tables().schema()?;
         Ok(archive)
     }
@@ -33,6 +34,42 @@ impl Archive {
     /// The bytes of its blocks in the order of their heights from one on, as far as there are any.
     pub fn raw(&self, from: Height) -> impl Iterator<Item = Result<Vec<u8>, StoreError>> {
         self.tables().raw(from)
+    }
+
+    pub(super) const fn sharing(db: Arc<DB>, path: PathBuf) -> Self {
+        Self { db, path }
+    }
+
+    /// As [`Disk::raw`](super::Disk::raw).
+    ///
+    /// # Errors
+    /// [`StoreError`] if the blocks cannot be read.
+    pub fn page(&self, from: Height, most: usize) -> Result<Vec<Vec<u8>>, StoreError> {
+        self.tables().page(from, most)
+    }
+
+    /// A block, if it is kept.
+    ///
+    /// # Errors
+    /// [`StoreError`] if it cannot be read.
+    pub fn block(&self, height: Height) -> Result<Option<Committed>, StoreError> {
+        self.tables().block(height)
+    }
+
+    /// As [`Disk::events`](super::Disk::events).
+    ///
+    /// # Errors
+    /// [`StoreError`] if they cannot be read.
+    pub fn events(&self, height: Height) -> Result<Vec<Event>, StoreError> {
+        self.tables().events(height)
+    }
+
+    /// The position of a record, if its block is kept.
+    ///
+    /// # Errors
+    /// [`StoreError`] if the index cannot be read.
+    pub fn locate(&self, record: &RecordId) -> Result<Option<Place>, StoreError> {
+        self.tables().locate(record)
     }
 
     /// Records whose ids begin so, at most so many.

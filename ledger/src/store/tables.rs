@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use godwit_protocol::bounded::List;
-use godwit_protocol::{RecordId, decode};
+use godwit_protocol::{Event, RecordId, decode};
 use rocksdb::{ColumnFamily, DB, Direction, IteratorMode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{BLOCKS, Damage, LINKS, Place, RECORDS, StoreError};
+use super::{BLOCKS, Damage, EVENTS, LINKS, MAX_SERVED, Place, RECORDS, StoreError};
 use crate::block::{Committed, Height};
 use crate::genesis::Genesis;
 use crate::light::bundle::Bundle;
@@ -52,6 +52,26 @@ impl<'a> Tables<'a> {
 
     pub fn locate(self, record: &RecordId) -> Result<Option<Place>, StoreError> {
         self.read(RECORDS, &record.0, &format!("the index entry of record {record}"))
+    }
+
+    pub fn block(self, height: Height) -> Result<Option<Committed>, StoreError> {
+        self.read(BLOCKS, &height.0.to_be_bytes(), &format!("block {height}"))
+    }
+
+    pub fn events(self, height: Height) -> Result<Vec<Event>, StoreError> {
+        let events = self.read(EVENTS, &height.0.to_be_bytes(), &format!("the events of block {height}"))?;
+        Ok(events.unwrap_or_default())
+    }
+
+    /// The bytes of at most `most` blocks: at least one if there is one, and no more than a message holds.
+    pub fn page(self, from: Height, most: usize) -> Result<Vec<Vec<u8>>, StoreError> {
+        let mut size = 0;
+        let blocks = self.raw(from).take(most).take_while(|block| {
+            let first = size == 0;
+            size += block.as_ref().map_or(0, Vec::len);
+            first || size <= MAX_SERVED
+        });
+        blocks.collect()
     }
 
     /// The bytes of the blocks from a height on, in order.

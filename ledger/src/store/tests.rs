@@ -231,7 +231,7 @@ fn a_store_of_a_newer_schema_with_more_columns_asks_for_an_upgrade() {
     let folder = tempfile::tempdir().expect("a folder");
     let mesh = Mesh::new();
     let (mut store, _) = Disk::open(folder.path(), &mesh.genesis).expect("founds");
-    store.db.create_cf("later", &Options::default()).expect("a column");
+    Arc::get_mut(&mut store.db).expect("not shared").create_cf("later", &Options::default()).expect("a column");
     store.db.put_cf(store.column(META), schema::SCHEMA, canonical(&(NEWEST_SCHEMA + 1))).expect("puts");
     drop(store);
     for refused in [Disk::open(folder.path(), &mesh.genesis).err(), Archive::open(folder.path()).err()] {

@@ -1,7 +1,8 @@
 //! Checks whether a site can take a container. A site checks itself; its peers estimate from its gossip.
 
 use super::{Limits, cpu_features};
-use crate::capacity::Capacity;
+use crate::capacity::{Capacity, Platform};
+use crate::container::Needs;
 use crate::record::bid::Reason;
 use crate::record::offer::Offer;
 use crate::units::{Bytes, MilliCpu};
@@ -11,7 +12,15 @@ use crate::units::{Bytes, MilliCpu};
 /// # Errors
 /// The first [`Reason`] why not; what no waiting changes comes first.
 pub fn fits(offer: &Offer, site: &Capacity, limits: &Limits) -> Result<(), Reason> {
-    let (needs, has) = (&offer.needs, &site.platform);
+    restores(&offer.needs, &site.platform)?;
+    has_room(site, offer.cpu, offer.memory, offer.gpu, limits)
+}
+
+/// Checks that a platform meets a container's needs.
+///
+/// # Errors
+/// The first need that it misses.
+pub fn restores(needs: &Needs, has: &Platform) -> Result<(), Reason> {
     if needs.architecture != has.architecture {
         return Err(Reason::Architecture);
     }
@@ -23,10 +32,7 @@ pub fn fits(offer: &Offer, site: &Capacity, limits: &Limits) -> Result<(), Reaso
     if has.kernel < needs.kernel {
         return Err(Reason::Kernel);
     }
-    if has.criu < needs.criu {
-        return Err(Reason::Criu);
-    }
-    has_room(site, offer.cpu, offer.memory, offer.gpu, limits)
+    if has.criu < needs.criu { Err(Reason::Criu) } else { Ok(()) }
 }
 
 /// Whether a site takes containers, and one that needs so much without passing its limits.

@@ -1,13 +1,31 @@
-//! Placement policies: when to offer a container and which sites can take it. Each file is one pure policy.
+//! Placement: when a site offers a container, which sites can take it, and how their bids are ranked.
+//!
+//! A mesh follows one [`Policy`], a mesh parameter. Each policy implements [`Placement`] in a file of its own. The other
+//! files hold the rules that apply under every policy, and the attributes that carry a score's inputs.
 
+pub mod balance;
+pub mod classic;
+pub mod deadline;
+pub mod eco;
+pub mod reliable;
+pub mod weighted;
+
+pub mod cloud;
 pub mod cpu_features;
+pub mod facts;
 pub mod fits;
+pub mod mdp;
 pub mod mobility;
 pub mod overload;
+pub mod placement;
+pub mod room;
+pub mod score;
+pub mod track_record;
 pub mod trajectory;
 pub mod warm;
 
 pub use fits::fits;
+pub use placement::{Departure, Placement, Policy, Strategy};
 
 use serde::{Deserialize, Serialize};
 

@@ -44,6 +44,12 @@ impl Gauge {
     pub fn measure(&mut self, now: Time, cpu: &Share<MilliCpu>, memory: &Share<Bytes>, limits: &Limits) -> bool {
         self.cpu.measure(now, cpu.load_with(MilliCpu(0)), limits.cpu, limits);
         self.memory.measure(now, memory.load_with(Bytes(0)), limits.memory, limits);
+        self.is_red()
+    }
+
+    /// Whether containers should leave, by the last measurement.
+    #[must_use]
+    pub const fn is_red(&self) -> bool {
         self.cpu.is_red || self.memory.is_red
     }
 

@@ -69,6 +69,12 @@ impl Trajectory {
         push(&mut self.reports, report.clone(), LONG, |report| report.at);
     }
 
+    /// The position of the last fix.
+    #[must_use]
+    pub fn position(&self) -> Option<Position> {
+        self.fixes.back().map(|fix| fix.position)
+    }
+
     /// Adds a fix.
     pub fn locate(&mut self, fix: Fix) {
         push(&mut self.fixes, fix, SHORT, |fix| fix.at);

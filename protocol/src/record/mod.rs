@@ -8,6 +8,7 @@ pub mod done;
 pub mod evidence;
 pub mod membership;
 pub mod offer;
+pub mod profile;
 pub mod receipt;
 pub mod register;
 pub mod tagged;
@@ -27,6 +28,7 @@ use done::Done;
 use evidence::Evidence;
 use membership::Membership;
 use offer::Offer;
+use profile::{ProfileChange, ProfileRecord};
 use receipt::{Ready, Receipt};
 use register::{Register, Retire};
 use tagged::Tagged;
@@ -51,6 +53,7 @@ pub enum Message {
     Amend(Amendment),
     Tagged(Box<Tagged>),
     Client(ClientRecord),
+    Profile(Box<ProfileRecord>),
 }
 
 impl Message {
@@ -80,6 +83,11 @@ impl Message {
                 ClientChange::Unenroll { .. } => "unenroll",
                 ClientChange::Bind { .. } => "bind",
             },
+            Self::Profile(record) => match record.change {
+                ProfileChange::Add(_) => "add-profile",
+                ProfileChange::Replace(_) => "replace-profile",
+                ProfileChange::Remove(_) => "remove-profile",
+            },
         }
     }
 
@@ -88,8 +96,8 @@ impl Message {
     pub fn since_rules(&self) -> u16 {
         match self {
             Self::Amend(amendment) if matches!(amendment.proposal.change, MeshChange::Upgrade { .. }) => FIRST_RULES,
-            Self::Amend(_) | Self::Tagged(_) | Self::Client(_) => TAGGED_RULES,
-            Self::Offer(offer) if offer.approached().is_some() => TAGGED_RULES,
+            Self::Amend(_) | Self::Tagged(_) | Self::Client(_) | Self::Profile(_) => TAGGED_RULES,
+            Self::Offer(offer) if offer.approached().is_some() || offer.why.is_elective() => TAGGED_RULES,
             _ => FIRST_RULES,
         }
     }
@@ -110,6 +118,7 @@ impl Message {
             Self::Tagged(tagged) => &tagged.attributes,
             Self::Amend(amendment) => &amendment.proposal.attributes,
             Self::Client(record) => &record.attributes,
+            Self::Profile(record) => &record.attributes,
             _ => Attributes::NONE,
         }
     }
@@ -121,6 +130,7 @@ impl Message {
             Self::Tagged(tagged) => tagged.message.with_attributes(attributes),
             Self::Reclaim(_) | Self::Membership(_) | Self::Evidence(_) | Self::Amend(_) => self,
             Self::Client(record) => Self::Client(ClientRecord { attributes, ..record }),
+            Self::Profile(record) => Self::Profile(Box::new(ProfileRecord { attributes, ..*record })),
             _ if attributes.is_empty() => self,
             message => Self::Tagged(Box::new(Tagged { message, attributes })),
         }
@@ -144,7 +154,8 @@ impl Message {
             | Self::Membership(_)
             | Self::Evidence(_)
             | Self::Amend(_)
-            | Self::Client(_) => None,
+            | Self::Client(_)
+            | Self::Profile(_) => None,
         }
     }
 }

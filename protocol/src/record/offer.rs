@@ -78,9 +78,40 @@ pub enum OfferReason {
         /// The predicted site, which scores first.
         site: SiteId,
     },
+    /// A lightly used site empties itself in order to sleep. Needs rules 2.
+    Consolidate {
+        /// Its load.
+        load: PerMille,
+    },
+    /// A cloud site sees room at the edge. Needs rules 2.
+    Return,
+    /// The container makes room for one with a tighter deadline. Needs rules 2.
+    Displaced,
+    /// The site's forecast availability has fallen. Needs rules 2.
+    Unreliable,
+}
+
+impl OfferReason {
+    /// Whether a policy chose to make the offer, while the container could also stay.
+    #[must_use]
+    pub const fn is_elective(&self) -> bool {
+        matches!(self, Self::Consolidate { .. } | Self::Return | Self::Displaced | Self::Unreliable)
+    }
+
+    /// Whether the container follows a client.
+    #[must_use]
+    pub const fn follows_client(&self) -> bool {
+        matches!(self, Self::Mobility { .. } | Self::Approaching { .. })
+    }
 }
 
 impl Offer {
+    /// The site that the operator prefers.
+    #[must_use]
+    pub const fn preferred(&self) -> Option<SiteId> {
+        if let OfferReason::Manual { prefer } = &self.why { *prefer } else { None }
+    }
+
     /// The predicted site of an offer ahead of time.
     #[must_use]
     pub const fn approached(&self) -> Option<SiteId> {

@@ -12,7 +12,7 @@ use crate::units::Address;
 pub struct Register {
     /// Drawn at random; no other live container has it.
     pub container: ContainerId,
-    /// For people; not unique.
+    /// For people. It is unique within its tenant if the record has a [`Home`](crate::operator::Home).
     pub name: Text<63>,
     /// What it runs.
     pub image: Image,

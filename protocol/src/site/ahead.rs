@@ -206,7 +206,7 @@ impl Site {
             (Event::Retired { container, .. }, _) => drop(self.following.remove(container)),
             (Event::Received { container, owner, .. }, Some(open)) if *owner == self.config.me => {
                 // A container that was sent away from its clients must not return at once.
-                let follows = matches!(open.body.why, OfferReason::Mobility { .. } | OfferReason::Approaching { .. });
+                let follows = open.body.why.follows_client();
                 let paused = if follows { Time(0) } else { now.after(self.config.limits.dwell) };
                 self.following.insert(*container, Following { paused, ..Following::default() });
             }

@@ -3,7 +3,7 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::{Gossip, Load, Site};
+use super::{Gossip, Load, Site, Use};
 use crate::bounded::{List, Text};
 use crate::capacity::{Capacity, Share};
 use crate::container::{Kind, Profile};
@@ -12,6 +12,7 @@ use crate::event::{EndReason, Event};
 use crate::handoff::{Open, Stage};
 use crate::id::{ClientId, ContainerId, OfferId, SiteId};
 use crate::policy::{fits, mobility};
+use crate::profile::Instance;
 use crate::record::bid::Reason;
 use crate::record::client::ClientChange;
 use crate::record::evidence::Penalty;
@@ -117,15 +118,25 @@ impl Site {
         let reserving = self.targets.iter().filter(|(id, target)| Some(*id) != offer && target.is_reserving());
         let open = |id| self.offers.get(id).or_else(|| self.early.get(id).map(|early| &early.open));
         for body in reserving.filter_map(|(id, _)| open(id)).map(|open| &open.body) {
-            capacity.cpu.reserved = capacity.cpu.reserved.plus(body.cpu);
-            capacity.memory.reserved = capacity.memory.reserved.plus(body.memory);
+            // The measured use of a container that has arrived is not counted twice.
+            let Use { cpu, memory, .. } =
+                self.usage(&body.container).filter(|_| !self.is_classic()).unwrap_or_default();
+            capacity.cpu.reserved = capacity.cpu.reserved.plus(body.cpu.minus(cpu));
+            capacity.memory.reserved = capacity.memory.reserved.plus(body.memory.minus(memory));
             capacity.gpu.reserved = capacity.gpu.reserved.saturating_add(body.gpu);
         }
         // A container keeps its GPUs, whether or not it computes on them just now. For one that arrives they are reserved.
         let arrives = |id: &ContainerId| self.targets.values().any(|target| target.container() == *id);
-        let ours = self.containers.iter().filter(|(id, known)| known.owner == self.config.me && !arrives(id));
+        let ours = self.own_containers().filter(|(id, known)| known.register.profile.gpu > 0 && !arrives(id));
         let given = ours.fold(0, |sum: u16, (_, known)| sum.saturating_add(known.register.profile.gpu));
         capacity.gpu.used = capacity.gpu.used.max(given);
+        // A service's container meets its deadlines only with its whole limits, so it keeps them while it is idle.
+        let is_instance = |id: &ContainerId| self.container_attributes(id).has::<Instance>() && !arrives(id);
+        for (id, known) in self.own_containers().filter(|(id, _)| is_instance(id)) {
+            let (limits, usage) = (&known.register.profile, self.usage(id).unwrap_or_default());
+            capacity.cpu.reserved = capacity.cpu.reserved.plus(limits.cpu.minus(usage.cpu));
+            capacity.memory.reserved = capacity.memory.reserved.plus(limits.memory.minus(usage.memory));
+        }
         Some(capacity)
     }
 
@@ -137,7 +148,8 @@ impl Site {
             return Err(Reason::Failed(Text::clipped("it has no container engine, or the engine does not answer")));
         }
         self.check_versions(open)?;
-        fits(&open.body, &capacity, &self.config.limits)?;
+        self.fits(&open.body, &capacity)?;
+        self.admit(now, open, &capacity)?;
         // Without the margin it would go back and forth between two that hardly differ, while the best one is full.
         if let OfferReason::Mobility { report } = &open.body.why
             && !mobility::gains(&report.body, &open.source, &self.config.me, &self.config.limits)
@@ -152,6 +164,22 @@ impl Site {
             return Err(Reason::GpuState);
         }
         self.pace.allows(now, &profile, &open.body)
+    }
+
+    /// As [`fits()`], for a container that may have images for several architectures.
+    pub(super) fn fits(&self, offer: &Offer, site: &Capacity) -> Result<(), Reason> {
+        self.check_platform(&offer.container, &offer.needs, &site.platform)?;
+        fits::has_room(site, offer.cpu, offer.memory, offer.gpu, &self.config.limits)
+    }
+
+    /// The containers that this site owns, sorted by id.
+    pub(super) fn own_containers(&self) -> impl Iterator<Item = (&ContainerId, &Known)> {
+        self.owned.iter().filter_map(|id| self.containers.get_key_value(id))
+    }
+
+    pub(super) fn index_owned(&mut self) {
+        let ours = self.containers.iter().filter(|(_, known)| known.owner == self.config.me);
+        self.owned = ours.map(|(id, _)| *id).collect();
     }
 
     /// An offer with what its container was registered with: by that a site judges and reserves, whatever the offer claims.
@@ -211,8 +239,10 @@ impl Site {
                 };
                 self.clients.extend(known.clients());
                 self.containers.insert(register.container, known);
+                self.reindex(register.container);
             }
             Event::Retired { container, .. } => {
+                self.owned.remove(container);
                 if let Some(known) = self.containers.remove(container) {
                     for entry in known.clients() {
                         self.clients.remove(&entry);
@@ -243,9 +273,11 @@ impl Site {
             Event::Received { offer, container, owner, epoch, .. } => {
                 self.open(*offer, |open| open.stage = Stage::Received);
                 self.known(*container, |known| (known.owner, known.epoch, known.since) = (*owner, *epoch, now));
+                self.reindex(*container);
             }
             Event::Returned { offer, container, owner, epoch, .. } => {
                 self.known(*container, |known| (known.owner, known.epoch, known.open) = (*owner, *epoch, None));
+                self.reindex(*container);
                 self.stays(now, offer, false);
             }
             Event::Closed { offer, .. } => self.has_moved(offer),
@@ -255,7 +287,7 @@ impl Site {
             }
             Event::MembershipChanged { change: Change::Remove(site) } => {
                 self.members.remove(site);
-                self.peers.remove(site);
+                self.forget_site(site);
             }
             Event::MembershipChanged { change: Change::Rotate(rotation) } => {
                 self.rotated(&rotation.body.old, rotation.author);
@@ -279,6 +311,7 @@ impl Site {
             Event::ClientChanged { .. } => {}
             // `Versions::note` follows these.
             Event::Amended { .. } | Event::ContainerTagged { .. } | Event::OfferTagged { .. } => {}
+            Event::Scored { .. } => {}
         }
     }
 
@@ -287,9 +320,19 @@ impl Site {
         if let Some(role) = self.members.remove(old) {
             self.members.insert(new, role);
         }
-        self.peers.remove(old);
+        self.forget_site(old);
         for known in self.containers.values_mut().filter(|known| known.owner == *old) {
             (known.owner, known.epoch) = (new, known.epoch.next());
+        }
+        self.index_owned();
+    }
+
+    /// Updates the index of owned containers after a change of owner.
+    fn reindex(&mut self, container: ContainerId) {
+        if self.containers.get(&container).is_some_and(|known| known.owner == self.config.me) {
+            self.owned.insert(container);
+        } else {
+            self.owned.remove(&container);
         }
     }
 
@@ -313,8 +356,15 @@ impl Site {
             // It has a backoff of its own, and delays no other offer.
             return self.known(container, |known| known.open = None);
         }
+        if open.body.why.is_elective() {
+            self.hold(now, container);
+            return self.known(container, |known| known.open = None);
+        }
         // The others are for a client or an operator, who asked just then.
         let repeats = matches!(open.body.why, OfferReason::Overload { .. } | OfferReason::Drain);
+        if no_bids && self.retries_alone(now, &container) {
+            return self.known(container, |known| known.open = None);
+        }
         self.known(container, |known| {
             let before = known.tried.filter(|tried| repeats && now.since(tried.at) <= LONGEST_REST.plus(LONGEST_REST));
             let longer = |tried: Tried| tried.rest.plus(tried.rest).clamp(Millis(1_000), LONGEST_REST).max(retry);

@@ -6,6 +6,7 @@ use core::cmp::Reverse;
 
 use super::predict::Forecast;
 use super::{Known, Load, OperatorCommand, Site, Tried};
+use crate::attributes::Attributes;
 use crate::auction::score;
 use crate::bounded::{List, Text};
 use crate::container::{Kind, Needs};
@@ -13,7 +14,7 @@ use crate::effect::Effect;
 use crate::handoff::direct::DirectMessage;
 use crate::handoff::{JournalEntry, Open, Stage, Target};
 use crate::id::{ContainerId, OfferId, SiteId};
-use crate::policy::{cpu_features, fits, mobility, overload};
+use crate::policy::{Departure, cpu_features, mobility, overload};
 use crate::record::Message;
 use crate::record::bid::{Bid, Decline, Reason};
 use crate::record::membership::Role;
@@ -30,8 +31,13 @@ impl Site {
     pub(super) fn measured(&mut self, now: Time, load: Load) -> Vec<Effect> {
         let (cpu, memory) = (load.cpu, load.memory);
         self.set_load(load);
-        if !self.gauge.measure(now, &cpu, &memory, &self.config.limits) || self.is_selling(now) {
+        let is_red = self.gauge.measure(now, &cpu, &memory, &self.config.limits);
+        self.gauge_placement(now);
+        if self.is_selling(now) {
             return vec![];
+        }
+        if !is_red {
+            return self.depart(now);
         }
         // What is leaving already counts as gone.
         let (mut cpu, mut memory) = (cpu, memory);
@@ -43,7 +49,7 @@ impl Site {
         }
         let why = OfferReason::Overload { cpu: cpu.load_with(MilliCpu(0)), memory: memory.load_with(Bytes(0)) };
         let ours = self.ours(now, self.config.limits.dwell, |tried| tried.rest);
-        let waiting = self.containers.iter().filter(|(id, known)| {
+        let waiting = self.own_containers().filter(|(id, known)| {
             self.awaits_client(id) && is_rested(now, known, self.config.limits.dwell, |tried| tried.rest)
         });
         let candidates = ours.chain(waiting.map(|(id, _)| *id)).filter_map(|id| self.candidate(&id)).collect();
@@ -51,8 +57,12 @@ impl Site {
         match leaving.first() {
             // The next measurement offers it.
             Some(container) if self.awaits_client(container) => self.make_way(now, container),
-            Some(container) => self.offer(now, *container, why).into_iter().collect(),
-            None => vec![],
+            Some(_) => {
+                let free = leaving.iter().filter(|container| !self.awaits_client(container));
+                let departures = free.map(|id| Departure { container: *id, why: why.clone() }).collect();
+                self.offer_all(now, departures)
+            }
+            None => self.depart(now),
         }
     }
 
@@ -124,9 +134,8 @@ impl Site {
     /// Whether an offer of ours still waits for its award. All who bid on it keep room free, which the next would lack:
     /// auctions follow each other, and what they award travels side by side.
     fn is_selling(&self, now: Time) -> bool {
-        let waits = |known: &Known| known.owner == self.config.me && is_asked(now, known);
         let bidding = |open: &Open| open.source == self.config.me && open.stage == Stage::Bidding;
-        self.containers.values().any(waits) || self.offers.values().any(bidding)
+        self.own_containers().any(|(_, known)| is_asked(now, known)) || self.offers.values().any(bidding)
     }
 
     /// H2: judges itself and answers an offer that was just committed, unless it did when it heard of it.
@@ -181,13 +190,13 @@ impl Site {
         }
         let Some(capacity) = self.capacity(now) else { return vec![] };
         let near = self.peers.get(&open.source).is_some_and(|peer| peer.capacity.network == self.config.network);
-        let load = capacity.memory.load_with(open.body.memory).max(capacity.cpu.load_with(open.body.cpu));
         let Some(profile) = self.profile(&open.body.container) else { return vec![] };
+        let (load, attributes) = self.appraise(open, &profile, &capacity);
         let Forecast { downtime_ms, total_ms } = self.pace.forecast_offer(now, profile.mode, &open.body);
         let bid = Bid { offer: open.id, same_network: near, load, downtime_ms, total_ms };
         self.targets.insert(open.id, Target::bid(now, self.config.me, open, &profile, self.config.patience));
         let promise = JournalEntry::Bid { offer: open.id, container: open.body.container };
-        vec![Effect::Journal(promise), Effect::Append(self.tag(Message::Bid(bid)))]
+        vec![Effect::Journal(promise), Effect::Append(self.tag(Message::Bid(bid), &attributes))]
     }
 
     /// Whether this site may offer and bid.
@@ -225,6 +234,11 @@ impl Site {
                     self.back_off(now, offer.container, site, true);
                     return self.steer(now, &offer.container);
                 }
+                if offer.why.is_elective() {
+                    self.known(offer.container, |known| known.asked = None);
+                    self.hold(now, offer.container);
+                    return vec![];
+                }
                 let tried = Tried { at: now, rest: self.config.limits.retry, no_bids: true };
                 self.known(offer.container, |known| (known.asked, known.tried) = (None, Some(tried)));
                 vec![]
@@ -251,54 +265,56 @@ impl Site {
             || self.targets.values().any(|target| target.container() == *container)
     }
 
-    /// An offer for a container of ours.
-    pub(super) fn offer(&mut self, now: Time, container: ContainerId, why: OfferReason) -> Option<Effect> {
-        let epoch = self.epoch_of(&container)?;
-        let usage = self.load.as_ref().and_then(|load| load.containers.get(&container)).copied().unwrap_or_default();
-        let known = self.containers.get_mut(&container)?;
-        known.asked = Some(now);
-        self.following.entry(container).or_default().asked_ahead = matches!(why, OfferReason::Approaching { .. });
-        let profile = known.register.profile;
-        let stateful = profile.kind == Kind::Stateful;
-        let platform = &self.config.platform;
-        let is_needed =
-            |flag: &&Text<24>| stateful && cpu_features::is_needed(platform.architecture.as_str(), flag.as_str());
-        let needs = Needs {
-            architecture: platform.architecture.clone(),
-            cpu_features: List::first(platform.cpu_features.iter().filter(is_needed).cloned()),
-            kernel: if stateful { platform.kernel } else { (0, 0) },
-            criu: if stateful { platform.criu } else { 0 },
-            image: known.register.image.id,
-        };
-        let mut offer = Offer {
+    /// An offer for a local container that names no site yet.
+    pub(super) fn draft(&self, container: ContainerId, why: OfferReason) -> Option<Offer> {
+        let (profile, usage) = (self.profile(&container)?, self.usage(&container).unwrap_or_default());
+        Some(Offer {
             container,
-            epoch,
+            epoch: self.epoch_of(&container)?,
             source_address: self.config.address,
-            size: if stateful { usage.memory.plus(usage.layer) } else { Bytes(0) },
+            size: if profile.kind == Kind::Stateful { usage.memory.plus(usage.layer) } else { Bytes(0) },
             cpu: profile.cpu,
             gpu: profile.gpu,
             memory: profile.memory,
             why,
-            needs,
+            needs: self.needs(&container)?,
             named: List::default(),
             window: self.config.window,
-        };
-        offer.named = self.named(now, &offer);
-        Some(Effect::Append(self.tag(Message::Offer(offer))))
+        })
     }
 
-    /// The sites that gossip says are able, filled up with others that are there to answer; none at all if there are too
+    /// What a local container needs of its next site.
+    pub(super) fn needs(&self, container: &ContainerId) -> Option<Needs> {
+        let (stateful, platform) = (self.profile(container)?.kind == Kind::Stateful, &self.config.platform);
+        let is_needed =
+            |flag: &&Text<24>| stateful && cpu_features::is_needed(platform.architecture.as_str(), flag.as_str());
+        Some(Needs {
+            architecture: platform.architecture.clone(),
+            cpu_features: List::first(platform.cpu_features.iter().filter(is_needed).cloned()),
+            kernel: if stateful { platform.kernel } else { (0, 0) },
+            criu: if stateful { platform.criu } else { 0 },
+            image: self.image_of(container)?.id,
+        })
+    }
+
+    /// Appends an offer, and notes that it awaits its commit.
+    pub(super) fn submit(&mut self, now: Time, offer: Offer, attributes: &Attributes) -> Effect {
+        self.known(offer.container, |known| known.asked = Some(now));
+        self.following.entry(offer.container).or_default().asked_ahead = offer.approached().is_some();
+        Effect::Append(self.tag(Message::Offer(offer), attributes))
+    }
+
+    /// Under `classic`: the sites that gossip says are able, filled up with others; none at all if there are too
     /// few for the ledger. The best by score come first: bidding ends when all that are named have answered, so whoever
     /// should win must be among them.
-    fn named(&self, now: Time, offer: &Offer) -> List<SiteId, MAX_NAMED> {
+    pub(super) fn named(&self, now: Time, offer: &Offer) -> List<SiteId, MAX_NAMED> {
         let eligible =
             self.members.iter().filter(|(site, role)| **role != Role::Observer && **site != self.config.me).count();
         let mut heard: Vec<(bool, Reverse<i64>, SiteId)> = self
             .heard(now)
             .filter(|(site, _)| self.is_eligible(site))
             .map(|(site, has)| {
-                let unable =
-                    fits(offer, has, &self.config.limits).is_err() || self.is_incompatible(now, site, &offer.container);
+                let unable = self.fits(offer, has).is_err() || self.is_incompatible(now, site, &offer.container);
                 let load = has.memory.load_with(offer.memory).max(has.cpu.load_with(offer.cpu));
                 let same_network = has.network == self.config.network;
                 // Its bid, as this site expects it.
@@ -318,12 +334,12 @@ impl Site {
 
     /// The containers that a policy may offer.
     fn ours(&self, now: Time, dwell: Millis, rest: impl Fn(Tried) -> Millis) -> impl Iterator<Item = ContainerId> {
-        self.containers.iter().filter(move |(_, known)| self.may_go(now, known, dwell, &rest)).map(|(id, _)| *id)
+        self.own_containers().filter(move |(_, known)| self.may_go(now, known, dwell, &rest)).map(|(id, _)| *id)
     }
 
     /// Whether a policy may offer a container: it is ours, runs, is not on its way, has been here for long enough, and is
     /// not within its `rest` after an offer in vain.
-    fn may_go(&self, now: Time, known: &Known, dwell: Millis, rest: impl Fn(Tried) -> Millis) -> bool {
+    pub(super) fn may_go(&self, now: Time, known: &Known, dwell: Millis, rest: impl Fn(Tried) -> Millis) -> bool {
         is_rested(now, known, dwell, rest) && self.runs(&known.register.container) && self.is_free(now, known)
     }
 
@@ -343,19 +359,22 @@ impl Site {
     }
 
     /// Whether a container of ours is on offer or about to be, or was handed over and still takes its memory here.
-    fn is_leaving(&self, now: Time, container: &ContainerId) -> bool {
+    pub(super) fn is_leaving(&self, now: Time, container: &ContainerId) -> bool {
         self.sources.values().any(|source| source.container() == *container && !source.awaits_client())
             || self.containers.get(container).is_some_and(|known| known.owner == self.config.me && is_asked(now, known))
     }
 
-    fn candidate(&self, container: &ContainerId) -> Option<overload::Candidate> {
+    pub(super) fn candidate(&self, container: &ContainerId) -> Option<overload::Candidate> {
         let known = self.containers.get(container)?;
         let usage = self.load.as_ref()?.containers.get(container)?;
         Some(overload::Candidate {
             container: *container,
             cpu: usage.cpu,
             memory: usage.memory,
-            max_delay: known.register.profile.max_delay_ms,
+            max_delay: self
+                .policy()
+                .placement()
+                .tolerance(&known.register.profile, self.container_attributes(container)),
             size: usage.memory.plus(usage.layer),
         })
     }

@@ -5,14 +5,21 @@
 //! Invariant: it performs no IO; it returns [`Effect`]s, which the host performs in order.
 
 mod ahead;
+mod departures;
 mod early;
 mod knowledge;
 mod market;
+mod placement;
+mod power;
 mod predict;
+mod round_trips;
+mod sightings;
+mod survey;
 #[cfg(test)]
 mod tests;
 mod tracks;
 mod versions;
+mod view;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
@@ -24,11 +31,15 @@ use ahead::Following;
 use early::Early;
 use knowledge::Peer;
 pub use knowledge::{Known, Tried};
+use placement::PlacementState;
+pub use placement::{Observation, PlacementConfig};
 use predict::Pace;
 pub use predict::{page_scan, standstill};
+pub use sightings::Sighting;
 use tracks::Track;
 pub use versions::Extensions;
 use versions::Versions;
+pub use view::{Arrival, Prospect, Resident, View};
 
 use crate::attributes::Attributes;
 use crate::bounded::Text;
@@ -60,6 +71,8 @@ pub struct Site {
     config: Config,
     members: BTreeMap<SiteId, Role>,
     containers: BTreeMap<ContainerId, Known>,
+    /// Index: the containers that this site owns, so that no periodic work grows with the mesh's containers.
+    owned: BTreeSet<ContainerId>,
     /// Index: the containers of a client, which may report every second.
     clients: BTreeSet<(ClientId, ContainerId)>,
     offers: BTreeMap<OfferId, Open>,
@@ -81,6 +94,7 @@ pub struct Site {
     draining: bool,
     gossip: Gossip,
     versions: Versions,
+    placement: PlacementState,
     /// What the ledger says is known here.
     awake: bool,
 }
@@ -210,6 +224,12 @@ pub enum Input {
     Attached(Verified<Attachment>),
     /// A client measured its position.
     Fix(Verified<Fix>),
+    /// The host measured something that placement uses.
+    Observed(Observation),
+    /// A local container has to make room for one with a tighter deadline.
+    Displace(ContainerId),
+    /// The site is about to stop as planned.
+    Stopping,
 }
 
 /// An operator's request to a site. The auction, not the operator, chooses a container's destination.
@@ -243,6 +263,7 @@ impl Site {
             config,
             members: BTreeMap::new(),
             containers: BTreeMap::new(),
+            owned: BTreeSet::new(),
             clients: BTreeSet::new(),
             offers: BTreeMap::new(),
             peers: BTreeMap::new(),
@@ -260,6 +281,7 @@ impl Site {
             draining: false,
             gossip: Gossip { sequence: gossiped, last: None },
             versions: Versions::new(gossiped),
+            placement: PlacementState::default(),
             awake: false,
         }
     }
@@ -277,6 +299,7 @@ impl Site {
         promises: &[JournalEntry],
     ) -> Vec<Effect> {
         (self.members, self.containers, self.awake) = (members, containers, true);
+        self.index_owned();
         self.clients = self.containers.values().flat_map(Known::clients).collect();
         self.offers = offers.into_iter().map(|open| (open.id, open)).collect();
         // What an ended handoff left of a container goes before its next one begins here.
@@ -341,18 +364,32 @@ impl Site {
     }
 
     fn owns(&self, container: &ContainerId) -> bool {
-        self.containers.get(container).is_some_and(|known| known.owner == self.config.me)
+        self.owned.contains(container)
     }
 
     /// What follows from an input.
     pub fn step(&mut self, now: Time, input: Input) -> Vec<Effect> {
+        let effects = self.dispatch(now, input);
+        self.with_power(now, effects)
+    }
+
+    fn dispatch(&mut self, now: Time, input: Input) -> Vec<Effect> {
         match input {
+            Input::Observed(observation) => {
+                self.observe(observation);
+                vec![]
+            }
             Input::Load(load) if !self.awake => {
                 self.set_load(load);
                 vec![]
             }
             _ if !self.awake => vec![],
             Input::Tick => self.tick(now),
+            Input::Displace(container) => self.displace(now, container),
+            Input::Stopping => {
+                self.placement.stopping = true;
+                self.announce(now)
+            }
             Input::Load(load) => self.measured(now, load),
             Input::Capacity(capacity) => {
                 self.learn(now, &capacity);
@@ -430,6 +467,11 @@ impl Site {
         self.sources.values().any(|source| source.container() == *container && source.is_frozen())
     }
 
+    /// The containers of this site that are frozen in a handoff.
+    pub fn frozen(&self) -> impl Iterator<Item = ContainerId> {
+        self.sources.values().filter(|source| source.is_frozen()).map(Source::container)
+    }
+
     fn tick(&mut self, now: Time) -> Vec<Effect> {
         let has_parted = |source: &Source| source.winner().is_some_and(|site| !self.is_eligible(&site));
         let parted: Vec<OfferId> =
@@ -442,6 +484,7 @@ impl Site {
         effects.extend(self.lapse(now));
         effects.extend(self.help_out(now));
         effects.extend(self.empty(now));
+        effects.extend(self.doze(now));
         effects.extend(self.announce(now));
         effects.extend(self.gossip(now));
         effects
@@ -453,7 +496,7 @@ impl Site {
             let effects = source.step(now, input);
             (effects, source.is_over().then(|| source.container()))
         } else {
-            // Most handoffs are others', and to judge is to look at all containers.
+            // Most handoffs are those of other sites, and need no judgement.
             let open = self.offers.get(&offer).filter(|_| self.targets.contains_key(&offer));
             let verdict = open.map(|open| self.judge(now, open));
             let Some(target) = self.targets.get_mut(&offer) else { return vec![] };
@@ -471,9 +514,12 @@ impl Site {
 
     fn committed(&mut self, now: Time, time: Time, event: Event) -> Vec<Effect> {
         self.versions.note(&event);
-        if matches!(event, Event::OfferTagged { .. }) {
-            return vec![];
+        match event {
+            Event::OfferTagged { .. } | Event::Scored { .. } => return vec![],
+            Event::Amended { .. } => self.adopt_strategy(),
+            _ => {}
         }
+        self.note_stay(now, &event);
         self.note_following(now, &event);
         self.note(now, &event);
         if let Event::Closed { offer, done } = &event {

@@ -1,6 +1,8 @@
 //! Tests of the site state machine: offers, bids and reservations.
 
 mod ahead;
+mod mesh;
+mod placement;
 mod versions;
 
 use alloc::vec;
@@ -232,7 +234,9 @@ impl Bench {
 fn offers(effects: &[Effect]) -> Vec<&Offer> {
     let mut offers = vec![];
     for effect in effects {
-        if let Effect::Append(Message::Offer(offer)) = effect {
+        if let Effect::Append(message) = effect
+            && let Message::Offer(offer) = message.untagged()
+        {
             offers.push(offer);
         }
     }
@@ -245,7 +249,9 @@ fn offered(effects: &[Effect]) -> Vec<ContainerId> {
 
 fn bid(effects: &[Effect]) -> Option<Bid> {
     match effects {
-        [Effect::Journal(JournalEntry::Bid { .. }), Effect::Append(Message::Bid(bid))] => Some(*bid),
+        [Effect::Journal(JournalEntry::Bid { .. }), Effect::Append(message)] => {
+            if let Message::Bid(bid) = message.untagged() { Some(*bid) } else { None }
+        }
         _ => None,
     }
 }

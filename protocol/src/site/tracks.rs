@@ -5,6 +5,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::Site;
+use super::sightings::{SHOWN, Sighting};
 use crate::effect::Effect;
 use crate::handoff::direct::DirectMessage;
 use crate::id::{ClientId, ContainerId, SiteId};
@@ -46,6 +47,21 @@ pub(super) struct Track {
     /// The sequence of the last fix, and when it arrived.
     located: Option<(u64, Time)>,
     attached: Option<Attached>,
+}
+
+impl Track {
+    /// None for a client that has been silent for a while.
+    pub(super) fn sighting(&self, now: Time) -> Option<Sighting> {
+        let is_recent = |at: Time| now.since(at) <= SHOWN;
+        let is_located = self.located.is_some_and(|(_, at)| is_recent(at));
+        let attached = self.attached.as_ref();
+        let is_heard =
+            is_located || is_recent(self.reported) || attached.is_some_and(|attached| is_recent(attached.since));
+        is_heard.then(|| Sighting {
+            serving: attached.map(|attached| attached.message.body.site),
+            position: self.trajectory.position().filter(|_| is_located),
+        })
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -145,6 +161,14 @@ impl Site {
 
     pub(super) fn containers_of(&self, client: &ClientId) -> impl Iterator<Item = ContainerId> + use<'_> {
         self.clients.range((*client, ContainerId([0; 16]))..=(*client, ContainerId([0xff; 16]))).map(|(_, id)| *id)
+    }
+
+    /// Whether a client is attached to this site, and has attached or reported lately.
+    pub(super) fn serves_client(&self, now: Time) -> bool {
+        self.tracks.values().any(|track| {
+            let here = track.attached.as_ref().filter(|attached| attached.message.body.site == self.config.me);
+            here.is_some_and(|attached| now.since(attached.relayed.max(track.reported)) <= PING_PONG)
+        })
     }
 
     /// Drops the tracks of clients that have no container.

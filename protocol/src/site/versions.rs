@@ -15,6 +15,8 @@ use crate::effect::Effect;
 use crate::event::Event;
 use crate::handoff::Open;
 use crate::id::{ContainerId, OfferId, SiteId};
+use crate::parameters::Parameters;
+use crate::policy::Strategy;
 use crate::record::Message;
 use crate::record::amendment::MeshChange;
 use crate::record::bid::Reason;
@@ -28,6 +30,8 @@ use crate::version::{Announcement, Capabilities, FIRST_RULES, SiteStatus, Softwa
 pub struct Extensions {
     /// The rules in force.
     pub rules: u16,
+    /// The mesh parameters.
+    pub parameters: Parameters,
     /// The attributes of live containers that have any.
     pub containers: BTreeMap<ContainerId, Attributes>,
     /// The attributes of open offers that have any.
@@ -45,12 +49,21 @@ pub(super) struct Versions {
     /// The positions in those announcements.
     positions: BTreeMap<SiteId, Position>,
     sequence: u64,
-    last: Option<(Time, Attributes)>,
+    last: Option<(Time, Urgent, Attributes)>,
 }
 
+/// The announced facts whose change does not wait for the interval: the status, and whether the site sleeps, is occupied,
+/// is red and is stopping.
+type Urgent = (SiteStatus, [bool; 4]);
+
 impl Versions {
-    pub(super) const fn new(sequence: u64) -> Self {
-        let ledger = Extensions { rules: FIRST_RULES, containers: BTreeMap::new(), offers: BTreeMap::new() };
+    pub(super) fn new(sequence: u64) -> Self {
+        let ledger = Extensions {
+            rules: FIRST_RULES,
+            parameters: Parameters::default(),
+            containers: BTreeMap::new(),
+            offers: BTreeMap::new(),
+        };
         Self {
             ledger,
             own: None,
@@ -65,6 +78,11 @@ impl Versions {
     pub(super) fn note(&mut self, event: &Event) {
         match event {
             Event::Amended { change: MeshChange::Upgrade { rules } } => self.ledger.rules = *rules,
+            Event::Amended { change: MeshChange::Parameters(settings) } => {
+                if let Ok(changed) = self.ledger.parameters.changed(settings) {
+                    self.ledger.parameters = changed;
+                }
+            }
             Event::ContainerTagged { container, attributes } => {
                 self.ledger.containers.insert(*container, attributes.clone());
             }
@@ -100,6 +118,25 @@ impl Site {
     /// Takes the rules and attributes from the state that [`Site::recover`] is about to be given.
     pub fn recover_extensions(&mut self, extensions: Extensions) {
         self.versions.ledger = extensions;
+        self.adopt_strategy();
+    }
+
+    pub(super) fn adopt_strategy(&mut self) {
+        self.placement.strategy = Strategy::of(self.versions.ledger.rules, &self.versions.ledger.parameters);
+    }
+
+    pub(super) fn container_attributes(&self, container: &ContainerId) -> &Attributes {
+        self.versions.ledger.containers.get(container).unwrap_or(Attributes::NONE)
+    }
+
+    pub(super) fn offer_attributes(&self, offer: &OfferId) -> &Attributes {
+        self.versions.ledger.offers.get(offer).unwrap_or(Attributes::NONE)
+    }
+
+    /// The attributes in a member's last announcement, however old.
+    pub(super) fn last_announced(&self, site: &SiteId) -> &Attributes {
+        let own = self.versions.last.as_ref().filter(|_| *site == self.config.me).map(|(.., attributes)| attributes);
+        own.or_else(|| Some(&self.versions.peers.get(site)?.0.attributes)).unwrap_or(Attributes::NONE)
     }
 
     /// The attributes that a member has announced lately. None for a site that is silent or runs the first release.
@@ -127,6 +164,7 @@ impl Site {
                 Some(position) => self.versions.positions.insert(site, position),
                 None => self.versions.positions.remove(&site),
             };
+            self.learn_traits(site, &body.attributes);
             self.versions.peers.insert(site, (body, now));
         }
     }
@@ -137,37 +175,55 @@ impl Site {
         own.into_iter().chain(self.versions.positions.iter().map(|(site, position)| (*site, *position)))
     }
 
-    /// Announces at the gossip interval, and at once after a change.
+    /// Announces at the gossip interval, and at once after an [`Urgent`] change.
     pub(super) fn announce(&mut self, now: Time) -> Vec<Effect> {
-        let Some(attributes) = self.own_announcement() else { return vec![] };
-        let is_current = |(at, last): &(Time, Attributes)| now.since(*at) < self.config.gossip && *last == attributes;
-        if self.versions.last.as_ref().is_some_and(is_current) {
+        let urgent =
+            (self.status(), [self.is_asleep(), !self.owned.is_empty(), self.gauge.is_red(), self.placement.stopping]);
+        if self
+            .versions
+            .last
+            .as_ref()
+            .is_some_and(|(at, last, _)| now.since(*at) < self.config.gossip && *last == urgent)
+        {
             return vec![];
         }
-        self.versions.peers.retain(|site, _| self.members.contains_key(site));
-        self.versions.positions.retain(|site, _| self.members.contains_key(site));
+        let Some(attributes) = self.own_announcement() else { return vec![] };
         self.versions.sequence += 1;
-        self.versions.last = Some((now, attributes.clone()));
+        self.versions.last = Some((now, urgent, attributes.clone()));
         vec![Effect::Announce(Announcement { sequence: self.versions.sequence, attributes })]
     }
 
-    fn own_announcement(&self) -> Option<Attributes> {
+    /// Drops all that is known of a site that has left the mesh or changed its key.
+    pub(super) fn forget_site(&mut self, site: &SiteId) {
+        self.peers.remove(site);
+        self.versions.peers.remove(site);
+        self.versions.positions.remove(site);
+        self.placement.peers.remove(site);
+        self.placement.round_trips.remove(site);
+        self.placement.power.woken.remove(site);
+    }
+
+    fn status(&self) -> SiteStatus {
         let engine_absent = self.load.as_ref().is_some_and(|load| load.engine_absent);
-        let status = SiteStatus { rules: self.versions.ledger.rules, draining: self.draining, engine_absent };
-        let attributes = self.versions.own.as_ref()?.announced(status);
-        Some(self.versions.coverage.iter().fold(attributes, Attributes::with))
+        SiteStatus { rules: self.versions.ledger.rules, draining: self.draining, engine_absent }
+    }
+
+    fn own_announcement(&self) -> Option<Attributes> {
+        let attributes = self.versions.own.as_ref()?.announced(self.status());
+        let placement = Attributes::default().with(&self.own_traits(None)).with(&self.announced_round_trips());
+        Some(self.versions.coverage.iter().fold(attributes, Attributes::with).merged(&placement))
     }
 
     fn handoff_attributes(&self) -> Attributes {
         self.versions.own.as_ref().map(Capabilities::for_handoff).unwrap_or_default()
     }
 
-    /// Adds this site's versions and host to an offer or bid, if the rules allow attributes.
-    pub(super) fn tag(&self, message: Message) -> Message {
+    /// Adds this site's versions and host, and further attributes, to an offer or bid, if the rules allow attributes.
+    pub(super) fn tag(&self, message: Message, further: &Attributes) -> Message {
         if self.versions.ledger.rules < TAGGED_RULES {
             return message;
         }
-        message.with_attributes(self.handoff_attributes())
+        message.with_attributes(self.handoff_attributes().merged(further))
     }
 
     /// Checks that this site understands an offer and fits its source's versions and host.

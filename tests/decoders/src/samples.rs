@@ -194,7 +194,44 @@ fn all_messages() -> Vec<Message> {
         of_client(ClientChange::Enroll { client, name: Text::clipped("bus"), address }),
         of_client(ClientChange::Unenroll { client }),
         of_client(ClientChange::Bind { container: ContainerId([1; 16]), clients: List::first([client]) }),
+        profile(),
     ]
+}
+
+fn profile() -> Message {
+    use godwit_protocol::delay::{Curve, DelayModel};
+    use godwit_protocol::profile::{NamedProfile, Priority, Service, Workload};
+    use godwit_protocol::record::profile::{ProfileChange, ProfileRecord};
+
+    let limits = register(1).profile;
+    let model = DelayModel::new(Curve::Inverse { a_us: 40_000, b_us: -5 }, limits.cpu, limits.cpu);
+    let service = Service {
+        image: Text::clipped("frames:1"),
+        command: List::first([Text::clipped("serve")]),
+        port: 8000,
+        publish: true,
+        max_containers: 4,
+        idle: Millis(60_000),
+        move_time: Millis(1_000),
+        workloads: List::first([Workload {
+            name: Text::clipped("720p"),
+            model,
+            points: List::first([(limits.cpu, 9)]),
+        }]),
+    };
+    let profile = NamedProfile {
+        name: Text::clipped("frames"),
+        cpu: limits.cpu,
+        memory: limits.memory,
+        gpu: 0,
+        kind: limits.kind,
+        priority: Priority::default(),
+        deadline: Millis(200),
+        service: Some(service),
+    };
+    let home = godwit_protocol::operator::Home { site: site(0), mandate: None, tenant: None };
+    let change = ProfileChange::Add(Box::new(profile));
+    Message::Profile(Box::new(ProfileRecord { home, change, attributes: attributes() }))
 }
 
 fn attributes() -> Attributes {

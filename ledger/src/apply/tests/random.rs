@@ -179,6 +179,7 @@ impl Reader {
             Event::Amended { .. }
             | Event::ClientChanged { .. }
             | Event::ContainerTagged { .. }
+            | Event::Scored { .. }
             | Event::OfferTagged { .. } => {}
         }
     }
@@ -277,6 +278,7 @@ fn kind(event: &Event) -> &'static str {
         Event::Amended { .. }
         | Event::ClientChanged { .. }
         | Event::ContainerTagged { .. }
+        | Event::Scored { .. }
         | Event::OfferTagged { .. } => "of rules 2",
     }
 }

@@ -1,0 +1,143 @@
+//! Offers containers for reasons other than CPU and memory: an overload of the GPUs, and the policy's own departures.
+
+use alloc::vec;
+use alloc::vec::Vec;
+
+use super::{Arrival, Known, Resident, Site};
+use crate::effect::Effect;
+use crate::event::Event;
+use crate::id::{ContainerId, SiteId};
+use crate::policy::cloud::{self, LONGEST_STAY};
+use crate::policy::facts::SiteClass;
+use crate::policy::overload::Candidate;
+use crate::policy::room::GpuUse;
+use crate::policy::{Departure, Limits};
+use crate::record::offer::OfferReason;
+use crate::units::{Bytes, Epoch, MilliCpu, Millis, Time};
+
+/// The history of a container at this site. It outlives a return to the edge by [`LONGEST_STAY`].
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Stay {
+    came_from: Option<SiteId>,
+    was_preferred: bool,
+    /// No elective offer is made before this time.
+    held_until: Time,
+    /// The stay that was imposed on arrival.
+    span: Millis,
+    /// The wait after the last futile elective offer.
+    backoff: Millis,
+    returned: Option<Time>,
+    /// Its last offer was one of a batch.
+    pub(super) in_batch: bool,
+}
+
+impl Site {
+    /// Updates the GPU gauge and the time of light use after a measurement.
+    pub(super) fn gauge_placement(&mut self, now: Time) {
+        if self.is_classic() {
+            return;
+        }
+        let (mut gpu, limits) = (self.placement.gpu, self.gpu_limits());
+        // A total of zero would count as full.
+        gpu.compute.total = gpu.compute.total.max(MilliCpu(1));
+        gpu.memory.total = gpu.memory.total.max(Bytes(1));
+        self.placement.gpu_gauge.measure(now, &gpu.compute, &gpu.memory, &limits);
+        // Reservations do not count: a bid that loses must not restart the wait.
+        let is_light = self.policy().placement().sleeps()
+            && self.view(now).room().is_some_and(|room| room.unreserved().load() < self.placement.strategy.eco.light);
+        self.placement.light_since = is_light.then(|| self.placement.light_since.unwrap_or(now));
+    }
+
+    /// Offers the containers that overload the GPUs, or else those that the policy sends away.
+    pub(super) fn depart(&mut self, now: Time) -> Vec<Effect> {
+        if self.is_classic() || self.draining || self.owned.is_empty() {
+            return vec![];
+        }
+        let mut departures = if self.placement.gpu_gauge.is_red() { self.gpu_overload(now) } else { vec![] };
+        if departures.is_empty() {
+            departures = self.policy().placement().departures(&self.view(now));
+        }
+        departures.retain(|departure| self.may_offer(now, &departure.container));
+        self.offer_all(now, departures)
+    }
+
+    /// Offers a container to make room for one with a tighter deadline.
+    pub(super) fn displace(&mut self, now: Time, container: ContainerId) -> Vec<Effect> {
+        if self.is_classic() || !self.may_offer(now, &container) {
+            return vec![];
+        }
+        self.offer(now, container, OfferReason::Displaced).into_iter().collect()
+    }
+
+    fn gpu_limits(&self) -> Limits {
+        let config = &self.placement.config;
+        Limits { cpu: config.gpu_threshold, memory: config.gpu_memory_threshold, ..self.config.limits.clone() }
+    }
+
+    fn gpu_overload(&self, now: Time) -> Vec<Departure> {
+        let (view, GpuUse { mut compute, mut memory }) = (self.view(now), self.placement.gpu);
+        let (residents, Some(room)) = (view.residents(), view.room()) else { return vec![] };
+        for leaving in residents.iter().filter(|one| one.is_leaving) {
+            compute.used = compute.used.minus(leaving.demand.gpu_compute);
+            memory.used = memory.used.minus(leaving.demand.gpu_memory);
+        }
+        let candidate = |one: &Resident<'_>| {
+            let (cpu, memory) = (one.demand.gpu_compute, one.demand.gpu_memory);
+            Some(Candidate { cpu, memory, ..self.candidate(&one.container)? })
+        };
+        let candidates = residents.iter().filter(|one| one.may_go).filter_map(candidate).collect();
+        let leaving = self.placement.gpu_gauge.choose(&compute, &memory, candidates, &self.gpu_limits());
+        let why =
+            OfferReason::Overload { cpu: room.cpu.load_with(MilliCpu(0)), memory: room.memory.load_with(Bytes(0)) };
+        leaving.into_iter().map(|container| Departure { container, why: why.clone() }).collect()
+    }
+
+    /// Follows the ledger. Runs before the event changes containers and offers.
+    pub(super) fn note_stay(&mut self, now: Time, event: &Event) {
+        let (me, dwell, stays) = (self.config.me, self.config.limits.dwell, &mut self.placement.stays);
+        match (event, event.offer().and_then(|offer| self.offers.get(&offer))) {
+            (Event::Retired { container, .. }, _) => drop(stays.remove(container)),
+            (Event::Received { container, owner, .. }, Some(open)) if *owner == me => {
+                let last = stays.get(container).and_then(|last| Some((last.span, now.since(last.returned?))));
+                let span = cloud::stay(dwell, last);
+                let (came_from, was_preferred) = (Some(open.source), open.body.preferred() == Some(me));
+                let stay = Stay { came_from, was_preferred, held_until: now.after(span), span, ..Stay::default() };
+                stays.insert(*container, stay);
+            }
+            (Event::Closed { .. }, Some(open)) if open.source == me && open.body.why == OfferReason::Return => {
+                stays.retain(|_, stay| stay.returned.is_none_or(|at| now.since(at) <= LONGEST_STAY));
+                stays.entry(open.body.container).or_default().returned = Some(now);
+            }
+            (Event::Closed { .. }, Some(open)) if open.source == me => drop(stays.remove(&open.body.container)),
+            _ => {}
+        }
+    }
+
+    /// Delays the next elective offer of a local container after a futile one. Offers for other reasons are not delayed.
+    pub(super) fn hold(&mut self, now: Time, container: ContainerId) {
+        if self.owns(&container) {
+            let stay = self.placement.stays.entry(container).or_default();
+            stay.backoff =
+                stay.backoff.plus(stay.backoff).clamp(Millis(1_000), LONGEST_STAY).max(self.config.limits.retry);
+            stay.held_until = now.after(stay.backoff);
+        }
+    }
+
+    pub(super) fn is_held(&self, now: Time, container: &ContainerId) -> bool {
+        self.placement.stays.get(container).is_some_and(|stay| now < stay.held_until)
+    }
+
+    pub(super) fn arrival(&self, known: &Known) -> Arrival {
+        match self.placement.stays.get(&known.register.container) {
+            Some(stay) if stay.was_preferred => Arrival::Preferred,
+            _ if known.epoch == Epoch(1) => Arrival::Deployed,
+            _ => Arrival::Moved,
+        }
+    }
+
+    /// The site near which a local container without clients should stay: this one, or the one that sent it to the cloud.
+    pub(super) fn origin(&self, container: &ContainerId) -> SiteId {
+        let stay = self.placement.stays.get(container).filter(|_| self.placement.config.class == SiteClass::Cloud);
+        stay.and_then(|stay| stay.came_from).unwrap_or(self.config.me)
+    }
+}

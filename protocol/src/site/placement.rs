@@ -1,0 +1,336 @@
+//! A site's state for placement: its class, GPU use and availability, its peers' traits, and its judgement as a bidder.
+
+use alloc::collections::BTreeMap;
+
+use super::departures::Stay;
+use super::power::PowerState;
+use super::round_trips::Samples;
+use super::{Known, Prospect, Site, Use};
+use crate::attributes::Attributes;
+use crate::availability::Outlook;
+use crate::bounded::Text;
+use crate::capacity::{Capacity, Platform};
+use crate::container::{Image, Kind, Needs, Profile};
+use crate::handoff::Open;
+use crate::id::{ContainerId, OfferId, SiteId};
+use crate::parameters::Parameters;
+use crate::policy::facts::{ImageVariants, OfferFacts, Quote, RoundTrips, SiteClass, SiteTraits};
+use crate::policy::overload::Gauge;
+use crate::policy::room::{Demand, GpuUse, Room, Thresholds};
+use crate::policy::score::OfferContext;
+use crate::policy::{Policy, Strategy, fits};
+use crate::record::bid::Reason;
+use crate::record::membership::Role;
+use crate::record::offer::{Offer, OfferReason};
+use crate::units::{Bytes, MilliCpu, PerMille, Time};
+use crate::version::FIRST_RULES;
+
+/// The operator's settings for placement. The policy `classic` ignores them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PlacementConfig {
+    /// The site's class.
+    pub class: SiteClass,
+    /// The threshold of the GPUs' busy time.
+    pub gpu_threshold: PerMille,
+    /// The threshold of the GPUs' memory.
+    pub gpu_memory_threshold: PerMille,
+    /// The power that one busy core adds.
+    pub milliwatts_per_core: u32,
+}
+
+impl Default for PlacementConfig {
+    /// The GPU thresholds are high because a container gets whole GPUs, and slows no other by using them.
+    fn default() -> Self {
+        Self {
+            class: SiteClass::Edge,
+            gpu_threshold: PerMille(900),
+            gpu_memory_threshold: PerMille(900),
+            milliwatts_per_core: 10_000,
+        }
+    }
+}
+
+/// A measurement of the host that placement uses beside [`Load`](super::Load). Each replaces the last of its kind.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Observation {
+    /// One sample of the round trip to a peer.
+    RoundTrip {
+        /// The peer.
+        site: SiteId,
+        /// The sample in microseconds.
+        micros: u32,
+    },
+    /// The use of the site's GPUs.
+    Gpu(GpuUse),
+    /// The sizes of the site's warm copies.
+    Warm(BTreeMap<ContainerId, Bytes>),
+    /// The forecasts for the sites that have failed, from this site's failure log.
+    Outlooks(BTreeMap<SiteId, Outlook>),
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct PlacementState {
+    pub(super) config: PlacementConfig,
+    /// Derived from the ledger's rules and parameters.
+    pub(super) strategy: Strategy,
+    /// Decoded from each member's last announcement.
+    pub(super) peers: BTreeMap<SiteId, PeerFacts>,
+    pub(super) round_trips: BTreeMap<SiteId, Samples>,
+    pub(super) gpu: GpuUse,
+    pub(super) gpu_gauge: Gauge,
+    pub(super) light_since: Option<Time>,
+    pub(super) stays: BTreeMap<ContainerId, Stay>,
+    /// No batch of offers is made before this time.
+    pub(super) single_until: Time,
+    pub(super) power: PowerState,
+    warm: BTreeMap<ContainerId, Bytes>,
+    pub(super) outlooks: BTreeMap<SiteId, Outlook>,
+    pub(super) stopping: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct PeerFacts {
+    pub(super) traits: SiteTraits,
+    pub(super) round_trips: RoundTrips,
+}
+
+impl Default for PlacementState {
+    fn default() -> Self {
+        Self {
+            config: PlacementConfig::default(),
+            strategy: Strategy::of(FIRST_RULES, &Parameters::default()),
+            peers: BTreeMap::new(),
+            round_trips: BTreeMap::new(),
+            gpu: GpuUse::default(),
+            gpu_gauge: Gauge::default(),
+            light_since: None,
+            stays: BTreeMap::new(),
+            single_until: Time(0),
+            power: PowerState::default(),
+            warm: BTreeMap::new(),
+            outlooks: BTreeMap::new(),
+            stopping: false,
+        }
+    }
+}
+
+impl Site {
+    /// Sets the site's class, GPU thresholds and power draw.
+    #[must_use]
+    pub fn with_placement(mut self, config: PlacementConfig) -> Self {
+        self.placement.config = config;
+        self
+    }
+
+    /// The policy in force.
+    #[must_use]
+    pub const fn policy(&self) -> Policy {
+        self.placement.strategy.policy
+    }
+
+    /// A member's traits by its last announcement, however old: a sleeping site may be silent.
+    #[must_use]
+    pub fn traits(&self, site: &SiteId) -> Option<SiteTraits> {
+        if *site == self.config.me {
+            return Some(self.own_traits(None));
+        }
+        self.placement.peers.get(site).map(|peer| peer.traits)
+    }
+
+    /// A site's forecast: the worse of its own claim and of this site's observations.
+    #[must_use]
+    pub fn outlook(&self, site: &SiteId) -> Outlook {
+        let claimed = self.placement.peers.get(site).map(|peer| peer.traits.outlook).unwrap_or_default();
+        self.placement.outlooks.get(site).map_or(claimed, |observed| observed.worse(claimed))
+    }
+
+    /// The image from which a container runs at this site.
+    #[must_use]
+    pub fn image_of(&self, container: &ContainerId) -> Option<Image> {
+        let variant = self.variant(container, &self.config.platform);
+        variant.or_else(|| Some(self.containers.get(container)?.register.image.clone()))
+    }
+
+    pub(super) fn observe(&mut self, observation: Observation) {
+        match observation {
+            Observation::RoundTrip { site, micros } => self.sample_round_trip(site, micros),
+            Observation::Gpu(gpu) => self.placement.gpu = gpu,
+            Observation::Warm(copies) => self.placement.warm = copies,
+            Observation::Outlooks(outlooks) => self.placement.outlooks = outlooks,
+        }
+    }
+
+    pub(super) fn learn_traits(&mut self, site: SiteId, attributes: &Attributes) {
+        let round_trips = attributes.get().unwrap_or_default();
+        match attributes.get() {
+            Some(traits) => self.placement.peers.insert(site, PeerFacts { traits, round_trips }),
+            None => self.placement.peers.remove(&site),
+        };
+    }
+
+    pub(super) fn is_classic(&self) -> bool {
+        self.policy() == Policy::Classic
+    }
+
+    /// This site's traits, without the GPU use that it has reserved for one offer.
+    pub(super) fn own_traits(&self, without: Option<&OfferId>) -> SiteTraits {
+        let PlacementState { config, mut gpu, stopping, .. } = self.placement;
+        let reserving = self.targets.iter().filter(|(id, target)| Some(*id) != without && target.is_reserving());
+        for (id, target) in reserving {
+            if self.profile(&target.container()).is_some_and(|profile| profile.gpu > 0) {
+                gpu.reserve(&self.offer_attributes(id).get::<OfferFacts>().unwrap_or_default().demand);
+            }
+        }
+        SiteTraits {
+            class: config.class,
+            asleep: self.is_asleep(),
+            occupied: !self.owned.is_empty(),
+            red: self.gauge.is_red(),
+            thresholds: self.thresholds(),
+            gpu,
+            milliwatts_per_core: config.milliwatts_per_core,
+            outlook: self.outlook(&self.config.me),
+            stopping,
+        }
+    }
+
+    fn thresholds(&self) -> Thresholds {
+        let (limits, config) = (&self.config.limits, &self.placement.config);
+        Thresholds {
+            cpu: limits.cpu,
+            memory: limits.memory,
+            gpu: config.gpu_threshold,
+            gpu_memory: config.gpu_memory_threshold,
+        }
+    }
+
+    /// A peer that may bid. One that has announced no traits counts as an edge site with this site's thresholds.
+    pub(super) fn prospect<'a>(&'a self, site: &SiteId, capacity: &'a Capacity) -> Option<Prospect<'a>> {
+        let role = *self.members.get(site).filter(|role| **role != Role::Observer)?;
+        let traits = self.traits(site).unwrap_or_else(|| SiteTraits {
+            class: SiteClass::Edge,
+            asleep: false,
+            occupied: false,
+            red: false,
+            thresholds: self.thresholds(),
+            gpu: GpuUse::default(),
+            milliwatts_per_core: self.placement.config.milliwatts_per_core,
+            outlook: Outlook::default(),
+            stopping: false,
+        });
+        let traits = SiteTraits { outlook: self.outlook(site), ..traits };
+        let room = Room::new(capacity, traits.gpu, traits.thresholds);
+        Some(Prospect { site: *site, role, traits, room, capacity, attributes: self.last_announced(site) })
+    }
+
+    /// This site as a bidder. `capacity` is without its reservation for the offer.
+    pub(super) fn own_prospect<'a>(&'a self, offer: &OfferId, capacity: &'a Capacity) -> Prospect<'a> {
+        let (site, traits) = (self.config.me, self.own_traits(Some(offer)));
+        let role = self.members.get(&site).copied().unwrap_or(Role::Observer);
+        let room = Room::new(capacity, traits.gpu, traits.thresholds);
+        Prospect { site, role, traits, room, capacity, attributes: self.last_announced(&site) }
+    }
+
+    pub(super) fn context<'a>(&'a self, open: &'a Open) -> OfferContext<'a> {
+        let container = self.container_attributes(&open.body.container);
+        OfferContext { source: open.source, body: &open.body, attributes: self.offer_attributes(&open.id), container }
+    }
+
+    /// Checks that a platform meets a container's needs, or that the container has an image for its architecture.
+    pub(super) fn check_platform(&self, container: &ContainerId, needs: &Needs, has: &Platform) -> Result<(), Reason> {
+        match fits::restores(needs, has) {
+            Err(Reason::Architecture) if self.variant(container, has).is_some() => Ok(()),
+            verdict => verdict,
+        }
+    }
+
+    fn variant(&self, container: &ContainerId, platform: &Platform) -> Option<Image> {
+        self.profile(container).filter(|profile| profile.kind == Kind::Stateless)?;
+        self.container_attributes(container).get::<ImageVariants>()?.of(platform.architecture.as_str()).cloned()
+    }
+
+    /// Checks that a site has room for an offered container, under any policy but `classic`.
+    pub(super) fn check_room(&self, offer: &Offer, facts: &OfferFacts, site: &Prospect<'_>) -> Result<(), Reason> {
+        let Some(profile) = self.profile(&offer.container) else { return Ok(()) };
+        site.room.check(&facts.demand.as_registered(&profile), PerMille(0))?;
+        // A move that could be left undone must not bring the next overload near.
+        if matches!(offer.why, OfferReason::Consolidate { .. } | OfferReason::Return) {
+            site.room.check(&facts.demand.at_least(&profile), self.config.limits.hysteresis)?;
+        }
+        if site.traits.red && !offer.why.follows_client() && offer.preferred() != Some(site.site) {
+            return Err(Reason::Failed(Text::clipped("it is overloaded itself")));
+        }
+        Ok(())
+    }
+
+    /// Checks that the policy lets a site with room take an offered container.
+    pub(super) fn check_policy(
+        &self,
+        now: Time,
+        offer: &OfferContext<'_>,
+        facts: &OfferFacts,
+        site: &Prospect<'_>,
+    ) -> Result<(), Reason> {
+        if (facts.edge_only || offer.body.why == OfferReason::Return) && site.traits.class == SiteClass::Cloud {
+            return Err(Reason::Failed(Text::clipped("it is a cloud site, and only edge sites are asked")));
+        }
+        self.policy().placement().admits(&self.view(now), offer, site)
+    }
+
+    /// The policy's part of a bidder's judgement of itself.
+    pub(super) fn admit(&self, now: Time, open: &Open, capacity: &Capacity) -> Result<(), Reason> {
+        if self.is_classic() {
+            return Ok(());
+        }
+        let (offer, me) = (self.context(open), self.own_prospect(&open.id, capacity));
+        let facts = offer.attributes.get().unwrap_or_default();
+        self.check_room(offer.body, &facts, &me)?;
+        self.check_policy(now, &offer, &facts, &me)
+    }
+
+    /// The load and the attributes of this site's bid.
+    pub(super) fn appraise(&self, open: &Open, profile: &Profile, has: &Capacity) -> (PerMille, Attributes) {
+        let (offer, me) = (self.context(open), self.own_prospect(&open.id, has));
+        let facts: OfferFacts = offer.attributes.get().unwrap_or_default();
+        let mut demand = facts.demand.as_registered(profile);
+        if self.is_classic() {
+            demand.gpus = 0;
+        }
+        let kept = self.placement.warm.get(&open.body.container).filter(|_| open.body.size > Bytes(0));
+        let warm = kept.map_or(PerMille(0), |kept| PerMille::of(kept.0, open.body.size.0).min(PerMille(1_000)));
+        let quote = Quote { warm, ..self.quote(&me, &facts, &demand) };
+        (me.room.load_with(&demand), Attributes::default().with(&quote))
+    }
+
+    /// A site's quote as far as gossip tells it, which is without warm copies.
+    pub(super) fn quote(&self, site: &Prospect<'_>, facts: &OfferFacts, demand: &Demand) -> Quote {
+        let milliwatts = u64::from(site.traits.milliwatts_per_core) * u64::from(demand.cpu.0) / 1_000;
+        Quote {
+            class: site.traits.class,
+            asleep: site.traits.asleep,
+            latency_us: self.latency_us(&site.site, &facts.audience),
+            warm: PerMille(0),
+            outlook: site.traits.outlook,
+            milliwatts: u32::try_from(milliwatts).unwrap_or(u32::MAX),
+        }
+    }
+
+    pub(super) fn usage(&self, container: &ContainerId) -> Option<Use> {
+        self.load.as_ref()?.containers.get(container).copied()
+    }
+
+    /// The GPUs of the containers that run here.
+    pub(super) fn gpus_given(&self) -> u64 {
+        self.own_containers().filter(|(id, _)| self.runs(id)).map(|(_, it)| u64::from(it.register.profile.gpu)).sum()
+    }
+
+    /// A local container's demand. GPU use is measured for the whole site, and is divided by the number of GPUs.
+    pub(super) fn demand(&self, known: &Known, gpus_given: u64) -> Demand {
+        let (profile, gpu) = (&known.register.profile, &self.placement.gpu);
+        let usage = self.usage(&known.register.container).unwrap_or_default();
+        let share = |used: u64| used.saturating_mul(profile.gpu.into()) / gpus_given.max(profile.gpu.into()).max(1);
+        let gpu_compute = MilliCpu(u32::try_from(share(gpu.compute.used.0.into())).unwrap_or(u32::MAX));
+        let gpu_memory = Bytes(share(gpu.memory.used.0));
+        Demand { cpu: usage.cpu, memory: usage.memory, gpus: profile.gpu, gpu_compute, gpu_memory }.at_least(profile)
+    }
+}
