@@ -12,6 +12,7 @@ use godwit_protocol::auction::award::Award;
 use godwit_protocol::capacity::Capacity;
 use godwit_protocol::container::Kind;
 use godwit_protocol::handoff::{Action, JournalEntry, Task};
+use godwit_protocol::policy::Policy;
 use godwit_protocol::record::membership::Change;
 use godwit_protocol::{Bytes, ContainerId, Epoch, Event, Hash, MilliCpu, OfferId, SiteId, Time, auction};
 
@@ -80,9 +81,11 @@ impl Checker {
             }
             Event::Awarded { offer, award } => {
                 let Some(known) = commit.state.offer(offer) else { return Ok(()) };
+                let is_scored = |event: &Event| matches!(event, Event::Scored { offer: scored, .. } if scored == offer);
+                let is_classic = before.strategy().policy == Policy::Classic && !commit.events.iter().any(is_scored);
                 // Who joins or leaves by the same block may be ranked or not.
                 let takes_part = |site: &SiteId| before.is_eligible(site) && commit.state.is_eligible(site);
-                return best_wins(&commit.committed.block.header, offer, known, award, takes_part);
+                return best_wins(&commit.committed.block.header, offer, known, award, is_classic, takes_part);
             }
             _ => return Ok(()),
         };
@@ -238,8 +241,11 @@ impl Checker {
     pub fn bid(now: Time, host: &Host, state: &State) -> Check {
         let Some(Capacity { memory, cpu, .. }) = host.capacity(now).filter(|_| host.is_sound()) else { return Ok(()) };
         let arriving = state.offers().filter(|(_, auction)| auction.receiver() == Some(host.id));
-        let needed = arriving.fold((CONTAINER_MEMORY, CONTAINER_CPU), |(memory, cpu), _| {
-            (memory.plus(CONTAINER_MEMORY), cpu.plus(CONTAINER_CPU))
+        // The measured use of an arriving container is part of the site's load, and need not be reserved too.
+        let running = host.load().containers;
+        let needed = arriving.fold((CONTAINER_MEMORY, CONTAINER_CPU), |(memory, cpu), (_, auction)| {
+            let used = running.get(&auction.body.container).copied().unwrap_or_default();
+            (memory.plus(CONTAINER_MEMORY.minus(used.memory)), cpu.plus(CONTAINER_CPU.minus(used.cpu)))
         });
         if memory.reserved < needed.0 || cpu.reserved < needed.1 {
             return refuse(format!("{:?} bids and keeps only {} and {} free", host.id, memory.reserved, cpu.reserved));
@@ -336,21 +342,27 @@ fn keeps_cgroup_version(before: &State, hosts: &[Host], container: &ContainerId,
     }
 }
 
-/// The award is what DESIGN says: best score first, ties by a hash over the parent block.
+/// The award ranks all bidders, the best score first, and ties by a hash over the parent block. Scores are recomputed only
+/// for the policy `classic`, which needs no attributes.
 fn best_wins(
     header: &Header,
     id: &OfferId,
     known: &Auction,
     award: &Award,
+    is_classic: bool,
     takes_part: impl Fn(&SiteId) -> bool,
 ) -> Check {
     let tie = |site: &SiteId| Hash::of_parts("godwit/tie", &[&header.parent.0, &id.0, &site.0]);
     let awarded: Vec<SiteId> = award.ranking.iter().map(|ranked| ranked.site).collect();
+    let score = |site: &SiteId, bid| match award.ranking.iter().find(|ranked| ranked.site == *site) {
+        Some(ranked) if !is_classic => ranked.score,
+        _ => auction::score(&known.body, site, bid),
+    };
     let mut ranked: Vec<_> = known
         .bids
         .iter()
         .filter(|(site, _)| takes_part(site) || awarded.contains(site))
-        .map(|(site, bid)| (std::cmp::Reverse(auction::score(&known.body, site, bid)), tie(site), *site))
+        .map(|(site, bid)| (std::cmp::Reverse(score(site, bid)), tie(site), *site))
         .collect();
     ranked.sort_unstable();
     let expected: Vec<SiteId> = ranked.into_iter().map(|(.., site)| site).collect();

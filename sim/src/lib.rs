@@ -9,6 +9,7 @@
 pub mod byzantine;
 pub mod campaign;
 pub mod check;
+pub mod compare;
 pub mod disk;
 pub mod engine;
 pub mod host;

@@ -1,5 +1,7 @@
 //! The `godwit-sim` command: replays a seed, searches for seeds that violate an invariant, and shrinks a failing run.
 
+mod compare_command;
+
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::str::FromStr;
@@ -22,6 +24,7 @@ const RARELY: u64 = 100;
 #[command(
     name = "godwit-sim",
     version,
+    args_conflicts_with_subcommands = true,
     after_help = "\
 Examples:
   godwit-sim --seed 7                                   run one seed
@@ -31,10 +34,13 @@ Examples:
   godwit-sim --seed 9 --sites 4 --validators 4 --faults crash=40,loss=300 --liars flooder@0
   godwit-sim --sites 4 --validators 4 --faults none --liars none --delay 20   a mesh with 20 ms of latency
   godwit-sim --seed 9 --shrink                          find a smaller plan that also fails
+  godwit-sim compare --scenario FILE                    compare the placement policies
 
 Exit code 1 if an invariant was violated; the arguments that replay the run are then printed."
 )]
 struct Arguments {
+    #[command(subcommand)]
+    command: Option<Command>,
     /// The seed, or the first of several
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -87,6 +93,11 @@ struct Arguments {
     #[cfg(feature = "planted")]
     #[arg(long)]
     plant: Option<usize>,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    Compare(compare_command::Arguments),
 }
 
 /// Drawn from the seed, or given.
@@ -158,6 +169,9 @@ impl Arguments {
 
 fn main() -> anyhow::Result<ExitCode> {
     let arguments = Arguments::parse();
+    if let Some(Command::Compare(compare)) = &arguments.command {
+        return compare_command::run(compare).map(|()| ExitCode::SUCCESS);
+    }
     #[cfg(feature = "planted")]
     godwit_protocol::planted::plant(
         arguments.plant.and_then(|number| godwit_protocol::planted::Bug::ALL.get(number).copied()),

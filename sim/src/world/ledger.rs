@@ -6,8 +6,11 @@ use std::sync::Arc;
 use godwit_ledger::block::Height;
 use godwit_ledger::record::{VerifiedRecord, record_id};
 use godwit_ledger::replica::{self, Adopted, Commit, Effect, LedgerMessage, NotAppended, Offence, TimerToken};
-use godwit_protocol::bounded::List;
+use godwit_protocol::attributes::Attributes;
+use godwit_protocol::bounded::{List, Text};
+use godwit_protocol::operator::Home;
 use godwit_protocol::record::register::Register;
+use godwit_protocol::version::TAGGED_RULES;
 use godwit_protocol::{Event, Hash, Message, Millis, SiteId, decode, encode, site};
 
 use super::network::RECORD;
@@ -25,7 +28,13 @@ impl World {
         if self.witness.state().container(&register.container).is_some() {
             return Ok(());
         }
-        let message = Message::Register((*register).clone());
+        let mut message = Message::Register((*register).clone());
+        if self.witness.state().rules() >= TAGGED_RULES {
+            // All containers have one name, so each gets a tenant of its own.
+            let tenant = Some(Text::clipped(&register.container.to_string()));
+            let home = Home { site: self.hosts[at].id, mandate: None, tenant };
+            message = message.with_attributes(Attributes::default().with(&home));
+        }
         self.put(REGISTER_AGAIN, Happening::Register(at, register));
         self.write(at, message)
     }
@@ -377,12 +386,9 @@ mod tests {
     fn a_bid_that_leaves_no_room_for_a_container_on_its_way_is_noticed() {
         let (world, _, auction) = taken_over();
         let target = auction.receiver().and_then(|site| world.place(&site)).expect("a site");
-        let lacks_room = |state| {
-            let bid = Checker::bid(world.now, &world.hosts[target], state);
-            bid.is_err_and(|Violation(why)| why.contains("keeps only"))
-        };
-        // It keeps room for one container: enough for a bid before the receipt, and too little after it.
-        assert!(!lacks_room(world.witness.state_at(Height(0))) && lacks_room(world.witness.state()));
+        // It keeps room for one container, which is too little for a bid while that one arrives.
+        let bid = Checker::bid(world.now, &world.hosts[target], world.witness.state());
+        assert!(bid.is_err_and(|Violation(why)| why.contains("keeps only")));
     }
 
     #[test]

@@ -235,6 +235,7 @@ impl World {
                     }
                 }
             }
+            Effect::Power(_) => {}
             Effect::Tell(told) => {
                 if matches!(told.what, What::Undecided) {
                     self.mark(Mark::Undecided);
