@@ -6,6 +6,7 @@
 pub mod files;
 pub mod forward;
 pub mod netlink;
+pub mod offload;
 pub mod status;
 pub mod tun;
 

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::{Args, Parser};
 use godwit_client::forward::{self, Forward};
+use godwit_client::offload::Application;
 use godwit_client::tun::Tun;
 use godwit_client::{Client, Config, files, netlink, status};
 use godwit_protocol::ClientId;
@@ -46,6 +47,24 @@ enum Command {
         /// The socket of the running client.
         #[arg(long, value_name = "PATH", default_value = SOCKET)]
         socket: PathBuf,
+    },
+    /// Run a graph of tasks, each on this device, at an edge site or in the cloud.
+    #[command(
+        after_help = "Examples:\n  godwit-client offload app.toml > result\n  godwit-client offload app.toml --plan\n\n\
+        Prints the outputs of the last tasks, and on standard error where each task ran."
+    )]
+    Offload {
+        /// The application's TOML file.
+        file: PathBuf,
+        /// Only choose the places, and run nothing.
+        #[arg(long, conflicts_with = "outputs")]
+        plan: bool,
+        /// Also write each task's output to a file of its name in this directory.
+        #[arg(long, value_name = "DIR")]
+        outputs: Option<PathBuf>,
+        /// Print the report as JSON, in place of the outputs.
+        #[arg(long)]
+        json: bool,
     },
 }
 
@@ -91,6 +110,7 @@ fn main() -> ExitCode {
         Command::Init { key } => init(&key),
         Command::Run(arguments) => block_on(*arguments),
         Command::Status { json, socket } => show_status(json, &socket),
+        Command::Offload { file, plan, outputs, json } => offload(&file, plan, outputs.as_deref(), json),
     };
     result.map_or_else(
         |error| {
@@ -111,6 +131,26 @@ fn show_status(json: bool, socket: &Path) -> anyhow::Result<()> {
         .with_context(|| format!("ask the client at {} (is `godwit-client run` running?)", socket.display()))?;
     let text = if json { serde_json::to_string(&status)? + "\n" } else { status.to_string() };
     Ok(std::io::stdout().write_all(text.as_bytes())?)
+}
+
+fn offload(file: &Path, only_plan: bool, outputs: Option<&Path>, json: bool) -> anyhow::Result<()> {
+    let application = Application::read(file)?;
+    if let Some(directory) = outputs {
+        std::fs::create_dir_all(directory).with_context(|| format!("create {}", directory.display()))?;
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let reports = runtime.block_on(application.run(only_plan, |report| {
+        if !json {
+            eprintln!("{report}");
+        }
+    }))?;
+    for (path, report) in reports.iter().filter_map(|report| Some((outputs?.join(&report.task), report))) {
+        std::fs::write(&path, &report.output).with_context(|| format!("write {}", path.display()))?;
+    }
+    if json {
+        return Ok(writeln!(std::io::stdout(), "{}", serde_json::to_string(&reports)?)?);
+    }
+    Ok(reports.iter().filter(|report| report.is_last).try_for_each(|last| std::io::stdout().write_all(&last.output))?)
 }
 
 fn block_on(arguments: Run) -> anyhow::Result<()> {
