@@ -2,7 +2,7 @@
 # Godwit in one command: four edge sites on this machine, one container that moves twice. As root on Debian or Ubuntu:
 #
 #   deploy/demo.sh          installs what is missing, builds, shows two handoffs and their audit, leaves nothing running
-#   deploy/demo.sh --keep   leaves the sites running afterwards, and says how to look around
+#   deploy/demo.sh --keep   leaves the sites running afterwards, and prints the address of their dashboard
 #   deploy/demo.sh --drive  shows a vehicle that passes the four sites, with two services that follow it
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -29,6 +29,8 @@ export GODWIT_LAB_NAME=demo
 lab=deploy/lab/lab
 logs=$(mktemp -d /tmp/godwit-demo.XXXXXX)
 sites=(s1 s2 s3 s4)
+# Four places on Bologna's ring road, for the dashboard's map.
+declare -A positions=([s1]="44.5052,11.3441" [s2]="44.4941,11.3568" [s3]="44.4843,11.3452" [s4]="44.4949,11.3281")
 finished=no
 
 step() { printf '\n\033[1m== %s\033[0m\n' "$*"; }
@@ -82,6 +84,7 @@ main() {
   trap cleanup EXIT
   step "four sites, each with its own network, disk and Docker engine"
   "$lab" up 4 --memory 2g --rate 1gbit --bin "$godwit"
+  dashboard_port=$(free_port 4180)
   found_mesh
   if [[ $with_vehicle == yes ]]; then
     start_sites --set memory_threshold=1000
@@ -97,6 +100,7 @@ main() {
     verdict
     beside_the_usual_way
   fi
+  [[ $keep == no ]] || open_dashboard
   finished=yes
   look_further
 }
@@ -120,7 +124,8 @@ start_sites() {
   local site
   for site in "${sites[@]}"; do
     # Four sites share this machine's processors, so their load must not move a container.
-    setsid "$lab" exec "$site" godwit run --set cpu_threshold=1000 --set gossip_ms=1000 "$@" </dev/null >"$logs/$site.log" 2>&1 &
+    setsid "$lab" exec "$site" godwit run --set cpu_threshold=1000 --set gossip_ms=1000 --set "position=${positions[$site]}" \
+      --set "api_listen=127.0.0.1:$dashboard_port" "$@" </dev/null >"$logs/$site.log" 2>&1 &
     disown
   done
   until_true 60 "all sites see each other" all_connected
@@ -236,6 +241,24 @@ beside_the_usual_way() {
   echo "Godwit, the longer of two moves: $ours ms. The usual way: $theirs ms."
 }
 
+# free_port FIRST: the first TCP port from that one on that nothing on this machine listens on.
+free_port() {
+  local port=$1
+  while [[ -n $(ss -Hltn "sport = :$port") ]]; do port=$((port + 1)); done
+  echo "$port"
+}
+
+# Forwards a port on this machine's loopback to that of s1. The forwarder is a process of s1, so it ends with the lab.
+open_dashboard() {
+  local init
+  init=$("$lab" pid s1)
+  setsid nsenter --target "$init" --pid -- socat "TCP-LISTEN:$dashboard_port,bind=127.0.0.1,fork,reuseaddr" \
+    "EXEC:nsenter --net=/proc/$init/ns/net socat STDIO TCP\\:127.0.0.1\\:$dashboard_port" </dev/null >"$logs/dashboard.log" 2>&1 &
+  disown
+  until_true 30 "the dashboard answers" curl -fso /dev/null --noproxy '*' "http://127.0.0.1:$dashboard_port/v1/auth"
+  sign_in_link=$(in_site s1 user invite --role admin 2>/dev/null)
+}
+
 look_further() {
   local prefix="GODWIT_LAB_NAME=demo $lab"
   if [[ $keep == no ]]; then
@@ -243,6 +266,8 @@ look_further() {
     echo "To look around: deploy/demo.sh --keep"
     return
   fi
+  step "the dashboard: http://127.0.0.1:$dashboard_port/"
+  echo "Choose a name and a password at $sign_in_link"
   step "look further (logs are in $logs)"
   if [[ $with_vehicle == yes ]]; then
     cat <<TEXT

@@ -1,0 +1,65 @@
+// The inputs for a container's limits and kind, which the forms of a deployment and of a profile share.
+
+import { NativeSelect, TextInput } from "@mantine/core";
+import { api } from "../api/client";
+import { useIdentity } from "../api/session";
+import type { Schemas } from "../api/types";
+import { MIB } from "../format";
+import type { Fields } from "./actions";
+
+/** The defaults of `godwit deploy`. */
+const DEFAULTS = { cpu_m: 1000, memory_bytes: 256 * MIB, gpu: 0, kind: "stateful", deadline_ms: 100 };
+
+const KINDS = [
+  { value: "stateful", label: "Stateful: moves with its memory" },
+  { value: "stateless", label: "Stateless: restarts at the target" },
+];
+
+/** With a profile the inputs start at its values. */
+export function ResourceInputs({ profile, delayLabel }: { profile?: Schemas["ProfileView"]; delayLabel: string }) {
+  const start = profile ?? DEFAULTS;
+  const number = { type: "number", required: true, withAsterisk: false };
+  return (
+    <>
+      <div className="fields">
+        <TextInput
+          name="cpu"
+          label="CPU (cores)"
+          {...number}
+          min={0.001}
+          step={0.001}
+          defaultValue={start.cpu_m / 1000}
+        />
+        <TextInput
+          name="memory"
+          label="Memory (MiB)"
+          {...number}
+          min={1}
+          step="any"
+          defaultValue={start.memory_bytes / MIB}
+        />
+        <TextInput name="gpu" label="GPUs" {...number} min={0} max={65_535} defaultValue={start.gpu} />
+        <TextInput name="delay" label={`${delayLabel} (ms)`} {...number} min={0} defaultValue={start.deadline_ms} />
+      </div>
+      <NativeSelect name="kind" label="Kind" data={KINDS} defaultValue={start.kind} />
+    </>
+  );
+}
+
+export function resourcesOf(fields: Fields) {
+  return {
+    cpu_m: fields.number("cpu", 1000) ?? 0,
+    memory_bytes: fields.number("memory", MIB) ?? 0,
+    gpu: fields.number("gpu") ?? 0,
+    kind: fields.text("kind"),
+  };
+}
+
+/** The choice of a tenant, for a user who has none at a site that has some. */
+export function TenantInput({ initial }: { initial?: string | null }) {
+  const isConfined = Boolean(useIdentity().tenant);
+  const { data = [] } = api.useQuery("get", "/v1/tenants");
+  if (isConfined || data.length === 0) return null;
+  const tenants = [{ value: "", label: "None" }, ...data.map(({ name }) => name)];
+  return <NativeSelect name="tenant" label="Tenant" data={tenants} defaultValue={initial ?? ""} />;
+}

@@ -1,0 +1,101 @@
+// Small displays of one value: a state, a load, a time, a link to a site or container.
+
+import { ArrowRight } from "lucide-react";
+import { Link } from "wouter";
+import { useMesh } from "../api/live";
+import type { Schemas, Site } from "../api/types";
+import { fromNow, NONE, percent, shortId, time } from "../format";
+
+export type Tone = "good" | "bad" | "busy" | "warn" | "idle";
+
+export function Status({ tone, children }: { tone: Tone; children: string }) {
+  return <span className={`status ${tone}`}>{children}</span>;
+}
+
+export const SITE_TONES: Record<Site["state"], Tone> = { green: "good", red: "bad", away: "idle" };
+
+export const CONTAINER_TONES: Record<Schemas["ContainerState"], Tone> = {
+  running: "good",
+  moving: "busy",
+  frozen: "busy",
+  stopped: "idle",
+  failed: "bad",
+  unknown: "warn",
+};
+
+export const isOpen = (state: Schemas["OfferState"]) => state !== "done" && state !== "ended";
+
+export function SiteStatus({ site }: { site: Site }) {
+  return <Status tone={SITE_TONES[site.state]}>{site.state}</Status>;
+}
+
+export function ContainerStatus({ state }: { state: Schemas["ContainerState"] }) {
+  return <Status tone={CONTAINER_TONES[state]}>{state}</Status>;
+}
+
+export function OfferStatus({ state }: { state: Schemas["OfferState"] }) {
+  if (state === "ended") return <Status tone="warn">not moved</Status>;
+  return <Status tone={state === "done" ? "good" : "busy"}>{state}</Status>;
+}
+
+/** The share of a resource that is used or reserved, from 0 to 1. */
+export const loadOf = ({ total, used, reserved }: Schemas["ShareView"]) =>
+  total > 0 ? Math.min((used + reserved) / total, 1) : 0;
+
+export function Bar({ share, label }: { share: number; label: string }) {
+  const value = Math.min(Math.round(share * 100), 100);
+  return (
+    <span className="bar" role="meter" aria-label={label} aria-valuenow={value}>
+      <span className={share >= 0.9 ? "bad" : "busy"} style={{ width: `${value}%` }} />
+    </span>
+  );
+}
+
+export function Load({ share, label }: { share: Schemas["ShareView"] | undefined; label: string }) {
+  if (!share?.total) return NONE;
+  return (
+    <span className="load">
+      <Bar share={loadOf(share)} label={label} />
+      {percent(loadOf(share))}
+    </span>
+  );
+}
+
+export function When({ ms }: { ms: number }) {
+  return (
+    <time className="nowrap" title={time(ms)}>
+      {fromNow(ms)}
+    </time>
+  );
+}
+
+export function Id({ id }: { id: string }) {
+  return <code title={id}>{shortId(id)}</code>;
+}
+
+/** A link to a member. A site that has left is shown by `name`, or by its id. */
+export function SiteLink({ id, name }: { id: string; name?: string | null }) {
+  const site = useMesh().sites.get(id);
+  if (!site) return <bdi>{name ?? shortId(id)}</bdi>;
+  return <Link href={`/sites/${id}`}>{site.name || shortId(id)}</Link>;
+}
+
+export function ContainerLink({ id, name }: { id: string; name?: string }) {
+  const container = useMesh().containers.get(id);
+  if (!container) return <bdi>{name ?? shortId(id)}</bdi>;
+  return <Link href={`/containers/${id}`}>{container.name || shortId(id)}</Link>;
+}
+
+interface RouteProps {
+  move: { source: string; source_name?: string; target?: string | null; target_name?: string | null };
+}
+
+export function MoveRoute({ move }: RouteProps) {
+  return (
+    <span className="route">
+      <SiteLink id={move.source} name={move.source_name} />
+      <ArrowRight size={14} role="img" aria-label="to" />
+      {move.target ? <SiteLink id={move.target} name={move.target_name} /> : <span className="muted">{NONE}</span>}
+    </span>
+  );
+}

@@ -1,0 +1,59 @@
+// The list of the mesh's containers.
+
+import { NativeSelect } from "@mantine/core";
+import { Box } from "lucide-react";
+import { useMemo, useState } from "react";
+import { useMesh } from "../api/live";
+import { useHasRole } from "../api/session";
+import { DownloadButton, SearchInput } from "../components/actions";
+import { DeployButton } from "../components/DeployButton";
+import { Empty } from "../components/feedback";
+import { Card, Page } from "../components/layout";
+import { ContainersTable } from "../components/tables";
+import { CONTAINER_TONES } from "../components/values";
+import { compareNames, matches } from "../format";
+
+const STATES = [{ value: "", label: "Any state" }, ...Object.keys(CONTAINER_TONES)];
+
+export default function Containers() {
+  const { containers, sites } = useMesh();
+  const mayDeploy = useHasRole("deployer");
+  const [search, setSearch] = useState("");
+  const [state, setState] = useState("");
+  const sorted = useMemo(() => [...containers.values()].sort(compareNames), [containers]);
+  const rows = sorted.filter(
+    (row) =>
+      (!state || row.state === state) &&
+      (matches(search, row.name, row.image, row.tenant, sites.get(row.owner)?.name) ||
+        row.container.startsWith(search)),
+  );
+  const empty =
+    containers.size > 0 ? (
+      <Empty title="No container matches">Search by name, image, site, tenant or id, or choose another state.</Empty>
+    ) : (
+      <Empty icon={Box} title="No containers yet" action={<DeployButton label="Deploy a container" />}>
+        {mayDeploy
+          ? "Name an image or upload an archive to run the first one."
+          : "A deployer or an admin can deploy one."}
+      </Empty>
+    );
+  return (
+    <Page title="Containers" actions={<DeployButton />}>
+      <div className="toolbar">
+        <SearchInput label="Search containers" value={search} onChange={setSearch} />
+        <NativeSelect
+          aria-label="State"
+          data={STATES}
+          value={state}
+          onChange={(event) => setState(event.currentTarget.value)}
+        />
+        <DownloadButton url="/v1/export/containers.csv" file="containers.csv">
+          All as CSV
+        </DownloadButton>
+      </div>
+      <Card flush>
+        <ContainersTable key={`${state} ${search}`} rows={rows} empty={empty} />
+      </Card>
+    </Page>
+  );
+}

@@ -1,0 +1,93 @@
+// The lists of sites and of vehicles.
+
+import { useState } from "react";
+import { sortedSites, useMesh } from "../api/live";
+import { SearchInput } from "../components/actions";
+import { DataTable } from "../components/DataTable";
+import { Empty } from "../components/feedback";
+import { Card, Page } from "../components/layout";
+import { ContainerLink, Id, Load, SiteLink, SiteStatus } from "../components/values";
+import { compareNames, count, matches, NONE } from "../format";
+
+export default function Sites() {
+  const mesh = useMesh();
+  const [search, setSearch] = useState("");
+  const all = sortedSites(mesh.sites);
+  const sites = all.filter(
+    (site) => matches(search, site.name, site.state, site.role, site.class) || site.site.startsWith(search),
+  );
+  const vehicles = [...mesh.vehicles.values()].filter((vehicle) => matches(search, vehicle.name)).sort(compareNames);
+  return (
+    <Page
+      title="Sites"
+      lead="The machines of the mesh, with the load that each last reported."
+      actions={<SearchInput label="Search sites" value={search} onChange={setSearch} />}
+    >
+      <Card flush>
+        <DataTable
+          rows={sites}
+          rowKey={(site) => site.site}
+          empty={<Empty title="No site matches">Search by name, state, role, class or id.</Empty>}
+          columns={[
+            {
+              title: "Name",
+              cell: ({ site }) => (
+                <>
+                  <SiteLink id={site} /> {site === mesh.site && <span className="muted nowrap">this site</span>}
+                </>
+              ),
+            },
+            {
+              title: "State",
+              cell: (site) => (
+                <>
+                  <SiteStatus site={site} /> <span className="muted optional">{site.reason}</span>
+                </>
+              ),
+            },
+            { title: "Role", cell: (site) => site.role, optional: true },
+            all.some((site) => site.class === "cloud") && {
+              title: "Class",
+              cell: (site) => site.class ?? NONE,
+              optional: true,
+            },
+            { title: "CPU", cell: (site) => <Load label="CPU" share={site.load?.cpu_m} />, optional: true },
+            {
+              title: "Memory",
+              cell: (site) => <Load label="Memory" share={site.load?.memory_bytes} />,
+              optional: true,
+            },
+            all.some((site) => site.load?.gpu.total) && {
+              title: "GPU",
+              cell: (site) => <Load label="GPU" share={site.load?.gpu} />,
+              optional: true,
+            },
+            { title: "Containers", cell: (site) => count(site.containers), numeric: true },
+          ]}
+        />
+      </Card>
+      {mesh.vehicles.size > 0 && (
+        <Card title="Vehicles" flush>
+          <DataTable
+            rows={vehicles}
+            rowKey={(vehicle) => vehicle.client}
+            empty={<Empty title="No vehicle matches" />}
+            columns={[
+              { title: "Name", cell: (vehicle) => vehicle.name },
+              { title: "Attached to", cell: ({ serving }) => (serving ? <SiteLink id={serving} /> : "not heard") },
+              {
+                title: "Containers",
+                cell: ({ containers }) => (
+                  <span className="actions">
+                    {containers.length === 0 ? NONE : containers.map((id) => <ContainerLink key={id} id={id} />)}
+                  </span>
+                ),
+              },
+              { title: "Id", cell: (vehicle) => <Id id={vehicle.client} />, optional: true },
+            ]}
+          />
+        </Card>
+      )}
+    </Page>
+  );
+}
