@@ -19,9 +19,11 @@ use godwit_protocol::policy::Limits;
 use godwit_protocol::policy::mobility::Mobility;
 use godwit_protocol::policy::warm::WarmLimits;
 use godwit_protocol::record::offer::MAX_WINDOW;
-use godwit_protocol::{Address, Dbm, Millis, PerMille};
+use godwit_protocol::site::PlacementConfig;
+use godwit_protocol::{Address, Dbm, Millis, OperatorId, PerMille};
 use libp2p::Multiaddr;
 
+use crate::api::view::Registration;
 use crate::runtime::config::EngineKind;
 
 pub use access::Access;
@@ -53,6 +55,12 @@ pub struct Config {
     pub api: Api,
     /// Thresholds for offering and accepting containers.
     pub limits: Limits,
+    /// The site's class, GPU thresholds and power draw.
+    pub placement: PlacementConfig,
+    /// The operator's programs for sleep and wake.
+    pub hooks: Hooks,
+    /// The address of the HTTP ingress for services.
+    pub ingress: Option<SocketAddr>,
     /// How containers follow their clients.
     pub mobility: Mobility,
     /// How long this site waits for the other side of a handoff, by its own clock.
@@ -61,6 +69,8 @@ pub struct Config {
     pub offer_window: Millis,
     /// The budget and lifetime of warm copies.
     pub warm: WarmLimits,
+    /// The largest image archive that the API accepts, in bytes.
+    pub upload_limit: u64,
     /// How many of the newest blocks are kept; none: all.
     pub retain: Option<u64>,
     /// The container engine.
@@ -71,6 +81,8 @@ pub struct Config {
     pub deadline_scale: u32,
     /// Whether containers are started again after a reboot.
     pub revive: bool,
+    /// The operators whose proposals and commands this site obeys, beside the author of its own mandate.
+    pub operators: Vec<OperatorId>,
     /// Logging.
     pub log: Log,
     /// Warnings about unknown `GODWIT_*` variables.
@@ -101,8 +113,27 @@ pub struct Net {
 pub struct Api {
     /// The UNIX socket.
     pub socket: PathBuf,
-    /// Loopback, with the file that holds the token.
+    /// `listen` with `token_file`, if both are set and the address is loopback.
     pub loopback: Option<(SocketAddr, PathBuf)>,
+    /// The TCP address.
+    pub listen: Option<SocketAddr>,
+    /// The file with a bearer token that has an admin's rights.
+    pub token_file: Option<PathBuf>,
+    /// The files of the operator's TLS certificate and of its key.
+    pub certificate: Option<(PathBuf, PathBuf)>,
+    /// How new users get an account.
+    pub registration: Registration,
+}
+
+/// The operator's programs for sleep and wake.
+#[derive(Clone, Debug, Default)]
+pub struct Hooks {
+    /// Runs when this site goes to sleep.
+    pub sleep: Option<PathBuf>,
+    /// Runs when this site wakes or starts.
+    pub wake: Option<PathBuf>,
+    /// Runs when this site needs a sleeping peer that is silent.
+    pub wake_peer: Option<PathBuf>,
 }
 
 /// Settings of the site's log on standard error.
@@ -150,6 +181,18 @@ impl Config {
             net,
             api: Api::check(layers)?,
             limits: limits(layers)?,
+            placement: PlacementConfig {
+                class: layers.get("class", parse::class)?,
+                gpu_threshold: PerMille(layers.get("gpu_threshold", parse::integer(1, 1000))?),
+                gpu_memory_threshold: PerMille(layers.get("gpu_memory_threshold", parse::integer(1, 1000))?),
+                milliwatts_per_core: layers.get("milliwatts_per_core", parse::integer(0, 1_000_000))?,
+            },
+            hooks: Hooks {
+                sleep: layers.get("sleep_hook", parse::optional_path)?,
+                wake: layers.get("wake_hook", parse::optional_path)?,
+                wake_peer: layers.get("wake_peer_hook", parse::optional_path)?,
+            },
+            ingress: layers.get("ingress_listen", parse::optional_socket)?,
             mobility: layers.get("mobility", parse::mobility)?,
             patience: timeouts(layers, deadline_scale)?,
             offer_window: Millis(offer_window * u64::from(deadline_scale)).min(MAX_WINDOW),
@@ -157,6 +200,7 @@ impl Config {
                 budget: PerMille(layers.get("warm_budget", parse::integer(0, 1000))?),
                 ttl: Millis(layers.get("warm_ttl_ms", parse::integer(1_000, 86_400_000))?),
             },
+            upload_limit: layers.get("upload_limit_mb", parse::integer(0_u64, 1 << 20))? << 20,
             retain: layers.get("retain", parse::retain)?,
             engine: match layers.get("engine", parse::engine)? {
                 Engine::Docker => EngineKind::Docker(layers.get("docker", parse::unix_socket)?),
@@ -165,6 +209,7 @@ impl Config {
             criu: layers.get("criu", parse::auto_or_path)?.unwrap_or_else(default_criu),
             deadline_scale,
             revive: layers.get("revive", parse::boolean)?,
+            operators: layers.get("operators", parse::operators)?,
             log: Log {
                 format: layers.get("log_format", parse::log_format)?,
                 filter: layers.get("log", parse::log_filter)?,
@@ -196,17 +241,23 @@ impl Net {
 
 impl Api {
     fn check(layers: &Layers) -> Result<Self, BadConfig> {
-        let listen = layers.get("api_listen", parse::loopback)?;
-        let token = layers.get("api_token_file", parse::optional_path)?;
-        let loopback = match (listen, token) {
-            (Some(listen), Some(token)) => Some((listen, token)),
-            (None, _) => None,
-            (Some(_), None) => {
-                return Err(layers
-                    .refuse("api_listen", "`api_token_file` to be set too: every local user can connect to loopback"));
-            }
-        };
-        Ok(Self { socket: layers.get("api_socket", parse::path)?, loopback })
+        let listen = layers.get("api_listen", parse::optional_socket)?;
+        let token_file = layers.get("api_token_file", parse::optional_path)?;
+        let certificate = layers.get("api_tls_cert", parse::optional_path)?;
+        let key = layers.get("api_tls_key", parse::optional_path)?;
+        if certificate.is_some() != key.is_some() {
+            let (set, other) =
+                if key.is_some() { ("api_tls_key", "api_tls_cert") } else { ("api_tls_cert", "api_tls_key") };
+            return Err(layers.refuse(set, &format!("`{other}` to be set too")));
+        }
+        Ok(Self {
+            socket: layers.get("api_socket", parse::path)?,
+            loopback: listen.filter(|address| address.ip().is_loopback()).zip(token_file.clone()),
+            listen,
+            token_file,
+            certificate: certificate.zip(key),
+            registration: layers.get("registration", parse::registration)?,
+        })
     }
 }
 

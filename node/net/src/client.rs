@@ -96,18 +96,7 @@ impl Client {
     }
 
     async fn connect_to(key: &SigningKey, mesh: MeshId, address: &Multiaddr) -> Result<Self, ConnectError> {
-        let behaviour =
-            Behaviour { ping: ping::Behaviour::new(ping::Config::new()), streams: libp2p_stream::Behaviour::new() };
-        let keys = keypair(key);
-        let mut swarm = transport::swarm(&keys, transport::direct(&keys)?, behaviour);
-        let peer = dial(&mut swarm, address).await?;
-        let site = site_of(&peer)?;
-        let mut control = swarm.behaviour().streams.new_control();
-        let driver = AbortOnDropHandle::new(tokio::spawn(async move {
-            loop {
-                swarm.select_next_some().await;
-            }
-        }));
+        let Dialled { peer, site, mut control, driver } = Dialled::at(key, address).await?;
         let opened = stream::open(&mut control, &mesh, site, peer, Protocol::Report).await;
         let reports = opened.map(ReportStream::new).map_err(|source| ConnectError::NotAdmitted { site, source })?;
         Ok(Self { key: key.clone(), mesh, site, reports, _driver: driver })
@@ -134,6 +123,31 @@ impl Client {
     /// As for [`Client::report`].
     pub async fn send(&mut self, report: &Signed<Report>) -> Result<Answer, ReportError> {
         self.reports.send(report).await
+    }
+}
+
+/// A connection to a site, under a key that is no member's.
+pub(crate) struct Dialled {
+    pub peer: PeerId,
+    pub site: SiteId,
+    pub control: libp2p_stream::Control,
+    pub driver: AbortOnDropHandle<()>,
+}
+
+impl Dialled {
+    pub async fn at(key: &SigningKey, address: &Multiaddr) -> Result<Self, ConnectError> {
+        let behaviour =
+            Behaviour { ping: ping::Behaviour::new(ping::Config::new()), streams: libp2p_stream::Behaviour::new() };
+        let keys = keypair(key);
+        let mut swarm = transport::swarm(&keys, transport::direct(&keys)?, behaviour);
+        let peer = dial(&mut swarm, address).await?;
+        let control = swarm.behaviour().streams.new_control();
+        let driver = AbortOnDropHandle::new(tokio::spawn(async move {
+            loop {
+                swarm.select_next_some().await;
+            }
+        }));
+        Ok(Self { peer, site: site_of(&peer)?, control, driver })
     }
 }
 

@@ -20,6 +20,7 @@ pub mod client;
 mod direct;
 mod gossip;
 pub mod identity;
+pub mod invited;
 pub mod metrics;
 mod pace;
 mod peers;
@@ -41,6 +42,7 @@ use std::future::Future;
 use std::io;
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use ed25519_dalek::SigningKey;
 use godwit_ledger::record::VerifiedRecord;
@@ -211,6 +213,8 @@ struct Inner {
     commands: mpsc::Sender<Command>,
     events: mpsc::Sender<NetEvent>,
     control: libp2p_stream::Control,
+    /// The streams of peers that are no members.
+    client_control: libp2p_stream::Control,
     acceptor: Acceptor,
     tasks: TaskTracker,
     cancel: CancellationToken,
@@ -318,16 +322,17 @@ impl Endpoint {
             commands,
             events,
             control,
+            client_control,
             acceptor,
             tasks,
             cancel,
         }));
-        endpoint.accept_own(client_control);
+        endpoint.accept_own();
         Ok((endpoint, consumer))
     }
 
     /// Accepts what this module itself consumes.
-    fn accept_own(&self, mut client_control: libp2p_stream::Control) {
+    fn accept_own(&self) {
         let inner = &self.0;
         let inbound = {
             let (metrics, events) = (inner.metrics.clone(), inner.events.clone());
@@ -342,7 +347,8 @@ impl Endpoint {
             events: inner.events.clone(),
             last: Arc::new(Mutex::new(HashMap::new())),
         };
-        let incoming = client_control.accept(Protocol::Report.name(&inner.mesh)).expect("registered once");
+        let incoming =
+            inner.client_control.clone().accept(Protocol::Report.name(&inner.mesh)).expect("registered once");
         let client = |peers: &PeerTable, peer: &PeerId| match peers.standing(peer) {
             Some(Standing::Client(client)) => Some(client),
             _ => None,
@@ -419,6 +425,12 @@ impl Endpoint {
             Way::Direct => None,
             Way::Relayed(relay) => identity::site_of(&relay).ok(),
         }
+    }
+
+    /// The round trips to members that were measured since the last call. Each connection is pinged every 5 s.
+    #[must_use]
+    pub fn take_round_trips(&self) -> HashMap<SiteId, Duration> {
+        self.0.peers.take_round_trips()
     }
 
     /// How other sites reach this one.

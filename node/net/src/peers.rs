@@ -1,12 +1,13 @@
 //! The peer table: the admitted members and clients, and the members' addresses. The swarm's behaviours and the streams
 //! share it.
 //!
-//! Only the swarm's task changes the admitted set, so each connection is checked against one consistent state of the
-//! table.
+//! Only the swarm's task changes the members and clients, so each connection is checked against one consistent state of
+//! the table.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Duration;
 
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::{ClientId, SiteId};
@@ -15,7 +16,7 @@ use libp2p::{Multiaddr, PeerId};
 use tokio::sync::Notify;
 use tracing::warn;
 
-use super::identity::{client_of, peer_of};
+use super::identity::{client_of, peer_of, site_of};
 
 /// Addresses kept for a peer: the ledger's, at most 8, and as many that were configured.
 const ADDRESSES_MAX: usize = 16;
@@ -74,6 +75,8 @@ pub enum Standing {
     Member(SiteId),
     /// A vehicle or device: reports, nothing else.
     Client(ClientId),
+    /// The holder of an invitation, by the invitation's key: asks to join, nothing else.
+    Invited(SiteId),
 }
 
 /// How a member is connected.
@@ -95,6 +98,9 @@ struct Pages {
     /// The members' peers: to make one from a site's key takes ten microseconds, more than all else that sends a packet.
     peers: HashMap<SiteId, PeerId>,
     clients: HashSet<ClientId>,
+    invitations: HashSet<SiteId>,
+    /// Each member's last round trip, until it is taken.
+    round_trips: HashMap<SiteId, Duration>,
     configured: HashMap<PeerId, Vec<Multiaddr>>,
     connected: HashMap<PeerId, Way>,
     /// From which IPv4 addresses each member is connected, or was last: its kernel goes on forwarding while it is away.
@@ -146,6 +152,24 @@ impl PeerTable {
         }
     }
 
+    /// Replaces the keys of the invitations.
+    pub fn set_invitations(&self, keys: HashSet<SiteId>) {
+        self.write().invitations = keys;
+    }
+
+    /// Notes a round trip to a peer, if it is a member.
+    pub fn note_round_trip(&self, peer: &PeerId, took: Duration) {
+        if let Some(site) = self.member(peer) {
+            self.write().round_trips.insert(site, took);
+        }
+    }
+
+    /// The round trips that were measured since the last call.
+    #[must_use]
+    pub fn take_round_trips(&self) -> HashMap<SiteId, Duration> {
+        std::mem::take(&mut self.write().round_trips)
+    }
+
     /// Adds an address that an operator configured or a dial proved.
     pub fn learn(&self, peer: PeerId, address: Multiaddr) {
         let mut pages = self.write();
@@ -161,7 +185,8 @@ impl PeerTable {
         let pages = self.read();
         let member = pages.members.get(peer).map(|(site, _)| Standing::Member(*site));
         let client = || client_of(peer).ok().filter(|client| pages.clients.contains(client));
-        member.or_else(|| client().map(Standing::Client))
+        let invited = || site_of(peer).ok().filter(|key| pages.invitations.contains(key));
+        member.or_else(|| client().map(Standing::Client)).or_else(|| invited().map(Standing::Invited))
     }
 
     /// The site, if the peer is a member.

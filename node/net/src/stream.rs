@@ -58,6 +58,14 @@ pub enum Protocol {
     Pages,
     /// Packets from and for containers.
     Packet,
+    /// One command for another site, and its answer.
+    Command,
+    /// The states of a site's containers, whenever they change.
+    States,
+    /// One request about a proposal, and a validator's answer.
+    Proposal,
+    /// One request of an invitation's holder, and the inviter's answer.
+    Join,
 }
 
 /// The version of every protocol.
@@ -74,7 +82,17 @@ impl Protocol {
     /// The versions that this release speaks.
     #[must_use]
     pub fn versions() -> Streams {
-        let all = [Self::Ledger, Self::Word, Self::Report, Self::Pull, Self::Pages, Self::Packet];
+        let all = [
+            Self::Ledger,
+            Self::Word,
+            Self::Report,
+            Self::Pull,
+            Self::Pages,
+            Self::Packet,
+            Self::Command,
+            Self::States,
+            Self::Proposal,
+        ];
         let all = all.map(|protocol| StreamVersions {
             name: Text::clipped(protocol.word()),
             oldest: VERSION,
@@ -109,6 +127,10 @@ impl Protocol {
             Self::Pull => "pull",
             Self::Pages => "pages",
             Self::Packet => "packet",
+            Self::Command => "command",
+            Self::States => "states",
+            Self::Proposal => "proposal",
+            Self::Join => "join",
         }
     }
 
@@ -119,6 +141,10 @@ impl Protocol {
         match self {
             Self::Ledger | Self::Word | Self::Report | Self::Packet => 4,
             Self::Pull => 24,
+            // Followed logs and exec sessions hold theirs.
+            Self::Command => 64,
+            Self::States | Self::Proposal => 4,
+            Self::Join => 2,
             // Of a handoff one for memory and one for each tree of files, and as many more while broken ones are not given up yet.
             Self::Pages => 32,
         }

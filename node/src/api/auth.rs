@@ -1,4 +1,4 @@
-//! Bearer-token authentication for the loopback listener, to which every local user can connect.
+//! The bearer token in `api_token_file`, which gives an admin's rights without a user.
 
 use std::fs::File;
 use std::io::Read;
@@ -85,7 +85,7 @@ impl Token {
         file.sync_all()
     }
 
-    fn admits(&self, request: &Request) -> bool {
+    pub(super) fn admits(&self, request: &Request) -> bool {
         let given = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
         // `blake3::Hash` compares in constant time.
         given

@@ -25,12 +25,14 @@ pub struct ApiProblem {
 /// The class of an error.
 ///
 /// - `invalid` (400): the request is malformed.
-/// - `unauthorized` (401): the bearer token is missing or wrong.
+/// - `unauthorized` (401): the token, session or password is missing or wrong.
+/// - `forbidden` (403): the caller's role or tenant does not permit the request.
 /// - `not-found` (404): no such route or object.
 /// - `method` (405): the route does not support the method.
 /// - `conflict` (409): the current state forbids the request, or a name is ambiguous.
 /// - `too-large` (413): the body exceeds the limit.
 /// - `media-type` (415): the body is not declared as JSON.
+/// - `too-many` (429): there were too many attempts.
 /// - `failed` (500): the operation failed at the site.
 /// - `unavailable` (503): the site is starting, stopping or overloaded.
 /// - `timeout` (504): the request timed out.
@@ -57,6 +59,10 @@ pub enum Kind {
     Unavailable,
     /// The site did not answer in time.
     Timeout,
+    /// The caller may not do that.
+    Forbidden,
+    /// There were too many attempts.
+    TooMany,
 }
 
 impl Kind {
@@ -74,6 +80,8 @@ impl Kind {
             Self::Failed => StatusCode::INTERNAL_SERVER_ERROR,
             Self::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
             Self::Timeout => StatusCode::GATEWAY_TIMEOUT,
+            Self::Forbidden => StatusCode::FORBIDDEN,
+            Self::TooMany => StatusCode::TOO_MANY_REQUESTS,
         }
     }
 }

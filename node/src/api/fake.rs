@@ -1,5 +1,7 @@
 //! A site that answers from constants, for tests of the API and of the command line.
 
+mod query;
+
 use std::collections::BTreeMap;
 
 use godwit_ledger::block::Height;
@@ -18,9 +20,10 @@ use tokio::sync::mpsc;
 use super::error::{ApiProblem, Kind};
 use super::request::{ApiRequest, Notice, SiteEnd, SiteHandle, channel};
 use super::view::{
-    AnnouncedView, BidView, BlockView, CapacityView, ClientView, ContainerState, ContainerView, DeclineView, Enrolled,
-    HealthView, ImageView, LogItem, LogLine, MembersView, MeshView, OfferState, OfferView, Problem, RecordView,
-    RouteView, ShareView, SiteView, StatusView, StepView, Stream, TimelineView, Updated, UsageView,
+    AnnouncedView, Base64, BidView, BlockView, CapacityView, ClientView, ContainerState, ContainerView, DeclineView,
+    Enrolled, ExecInput, ExecOutput, HealthView, ImageView, LogItem, LogLine, MembersView, MeshView, OfferState,
+    OfferView, Problem, RecordView, RouteView, ShareView, SiteView, StatsView, StatusView, StepView, Stream,
+    TimelineView, Updated, UsageView,
 };
 
 /// Three blocks, like the status says.
@@ -43,6 +46,8 @@ async fn answer(SiteEnd { mut asks, notices }: SiteEnd) {
             // What a site does that stops: it answers nothing.
             ApiRequest::Approve(_, reply) => drop(reply),
             ApiRequest::ApproveReclaim(_, reply) => drop(reply),
+            ApiRequest::Membership(request) => drop(request),
+            ApiRequest::Service(request) => drop(request),
             ApiRequest::Mesh(reply) => reply.send(Ok(mesh())),
             ApiRequest::ApproveAmendment { reply, .. } => drop(reply),
             ApiRequest::Amend { reply, .. } | ApiRequest::Submit(_, reply) => reply.send(Ok(RecordId([7; 32]))),
@@ -102,6 +107,24 @@ async fn answer(SiteEnd { mut asks, notices }: SiteEnd) {
             ApiRequest::Drain { on, reply } => {
                 let here = containers().into_iter().filter(|c| on && c.local).map(|c| c.container);
                 reply.send(Ok(here.collect()));
+            }
+            ApiRequest::Query(asked) => query::answer(*asked),
+            ApiRequest::DrainSite { reply, .. } => reply.send(Ok(Vec::new())),
+            ApiRequest::Stats(id, reply) => {
+                let ContainerView { name, owner, owner_name, cpu_m, memory_bytes, usage, .. } = containers().remove(0);
+                reply.send(Ok(StatsView { container: id, name, owner, owner_name, cpu_m, memory_bytes, usage }));
+            }
+            // Prints the caller's name, and echoes its input.
+            ApiRequest::Exec { mut input, reply, .. } => {
+                let (output, read) = mpsc::channel(8);
+                drop(output.try_send(ExecOutput::Stderr { data: Base64(reply.caller().name.clone().into_bytes()) }));
+                reply.send(Ok(read));
+                tokio::spawn(async move {
+                    while let Some(ExecInput::Stdin { data }) = input.recv().await {
+                        drop(output.send(ExecOutput::Stdout { data }).await);
+                    }
+                    drop(output.send(ExecOutput::Exit { code: 3 }).await);
+                });
             }
             ApiRequest::Offers(reply) => reply.send(Ok(offers())),
             ApiRequest::Timeline(_, reply) => reply.send(Ok(timeline())),
@@ -163,6 +186,8 @@ pub fn status() -> StatusView {
         draining: false,
         rules: 2,
         abstains: false,
+        operator: None,
+        dashboard: None,
         base: 1,
         address: Address([192, 0, 2, 7].into()),
         listening: vec!["/ip4/192.0.2.7/tcp/4101".to_owned()],
@@ -174,7 +199,7 @@ pub fn status() -> StatusView {
 pub fn health() -> HealthView {
     let problem =
         Problem { problem: "the clock is not disciplined".to_owned(), remedy: Some("start chrony".to_owned()) };
-    HealthView { healthy: false, problems: vec![problem], notes: Vec::new() }
+    HealthView { healthy: false, problems: vec![problem], notes: Vec::new(), validators: None }
 }
 
 fn client() -> ClientView {
@@ -223,6 +248,7 @@ pub fn sites() -> Vec<SiteView> {
         route: None,
         height: Some(TIP),
         capacity: Some(capacity),
+        placement: None,
         announced: Some(AnnouncedView {
             version: "0.2.0".to_owned(),
             newest_rules: 2,
@@ -246,6 +272,7 @@ pub fn sites() -> Vec<SiteView> {
         height: None,
         capacity: None,
         announced: None,
+        placement: None,
     };
     vec![porto, faro]
 }
@@ -263,6 +290,11 @@ pub fn members() -> MembersView {
 
 pub fn containers() -> Vec<ContainerView> {
     let container = |n: u8, name: &str, local: bool| ContainerView {
+        home: None,
+        tenant: None,
+        foreign: false,
+        exit_code: None,
+        profile: None,
         container: ContainerId([n; 16]),
         name: name.to_owned(),
         image: format!("{name}:1"),

@@ -1,21 +1,29 @@
-//! The site's local HTTP API, used by the CLI, scripts and dashboards.
+//! The site's HTTP API, used by the CLI, scripts and the dashboard.
 //!
-//! Each route sends an [`request::ApiRequest`] with a typed reply channel to the site's event loop. The API makes no
-//! decisions and holds no state besides that channel.
+//! Each route sends an [`request::ApiRequest`] with a typed reply channel to the site. The API itself decides only who may
+//! do what, by the [`users`] that it keeps.
 //!
-//! It listens on a UNIX socket that only its owner can open and, if configured, on loopback behind a bearer token.
-//! Invariant: it never listens on an address that another machine can reach.
+//! It listens on a UNIX socket that only its owner can open and, if configured, on TCP, where callers authenticate.
+//! Invariant: on an address that another machine can reach it speaks only TLS.
 //! Invariant: every body, wait and connection count is bounded.
 
 pub mod auth;
+pub mod caller;
+pub mod dashboard;
 pub mod error;
+pub mod query;
 pub mod raw;
 pub mod request;
 pub mod routes;
 pub mod serve;
+pub mod tls;
+pub mod users;
 pub mod view;
 
 mod body;
+mod csv;
+mod guard;
+pub(crate) mod permissions;
 pub(crate) mod resolve;
 mod stream;
 

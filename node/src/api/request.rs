@@ -3,6 +3,7 @@
 //! The loop receives [`ApiRequest`]s from a bounded channel. Each variant carries its own [`Reply`], so a reply of the
 //! wrong type does not compile, and a slow operation can move its `Reply` into a task.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use godwit_deadline::scaled;
@@ -15,10 +16,13 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{broadcast, mpsc, oneshot};
 use utoipa::ToSchema;
 
+use super::caller::Caller;
 use super::error::{ApiProblem, Kind};
+use super::query::{MembershipRequest, Query, Reader, ServiceRequest};
 use super::view::{
-    BlockView, ClientView, ContainerView, Deploy, Enroll, Enrolled, HealthView, ImageView, LoadImage, LogItem,
-    MembersView, MeshView, OfferView, SiteView, StatusView, StepView, TimelineView, Updated,
+    BlockView, ClientView, ContainerView, Deploy, Enroll, Enrolled, Exec, ExecInput, ExecOutput, HealthView, ImageView,
+    LoadImage, LogItem, MembersView, MeshView, OfferView, SiteView, StatsView, StatusView, StepView, TimelineView,
+    Updated,
 };
 
 /// Requests waiting for the site's loop. It answers in microseconds; a full queue means that it hangs.
@@ -159,13 +163,53 @@ pub enum ApiRequest {
         /// Its clients, once the change is committed.
         reply: Reply<Updated>,
     },
+    /// A request of the dashboard.
+    Query(Box<Query>),
+    /// The current use of a container at any site.
+    Stats(ContainerId, Reply<StatsView>),
+    /// Run a command in a container at any site.
+    Exec {
+        /// The container.
+        container: ContainerId,
+        /// The command.
+        exec: Box<Exec>,
+        /// Its input.
+        input: mpsc::Receiver<ExecInput>,
+        /// Its output, once it runs. Dropping the receiver kills it.
+        reply: Reply<mpsc::Receiver<ExecOutput>>,
+    },
+    /// As [`Self::Drain`], for any site.
+    DrainSite {
+        /// The site.
+        site: SiteId,
+        /// Begin or end.
+        on: bool,
+        /// The containers that are still there.
+        reply: Reply<Vec<ContainerId>>,
+    },
+    /// A request about proposals and invitations.
+    Membership(Box<MembershipRequest>),
+    /// A request about profiles and their services.
+    Service(Box<ServiceRequest>),
 }
 
 /// Where an answer goes. Dropped unused it answers "unavailable".
 #[derive(Debug)]
-pub struct Reply<T>(oneshot::Sender<Result<T, ApiProblem>>);
+pub struct Reply<T>(oneshot::Sender<Result<T, ApiProblem>>, Box<Caller>);
 
 impl<T> Reply<T> {
+    /// A reply to the current task's caller, and its receiver.
+    pub(crate) fn channel() -> (Self, oneshot::Receiver<Result<T, ApiProblem>>) {
+        let (answer, answered) = oneshot::channel();
+        (Self(answer, Box::new(Caller::current())), answered)
+    }
+
+    /// The user who waits for the reply.
+    #[must_use]
+    pub fn caller(&self) -> &Caller {
+        &self.1
+    }
+
     /// Sends the reply; it is dropped if the caller has disconnected.
     pub fn send(self, answer: Result<T, ApiProblem>) {
         drop(self.0.send(answer));
@@ -244,6 +288,7 @@ impl Notice {
 pub struct SiteHandle {
     asks: mpsc::Sender<ApiRequest>,
     notices: broadcast::Sender<Notice>,
+    reader: Option<Arc<dyn Reader>>,
 }
 
 /// The site's ends of the channels.
@@ -260,23 +305,37 @@ pub struct SiteEnd {
 pub fn channel() -> (SiteHandle, SiteEnd) {
     let (asks, asked) = mpsc::channel(ASKS_MAX);
     let notices = broadcast::Sender::new(NOTICES_MAX);
-    (SiteHandle { asks, notices: notices.clone() }, SiteEnd { asks: asked, notices })
+    (SiteHandle { asks, notices: notices.clone(), reader: None }, SiteEnd { asks: asked, notices })
 }
 
 impl SiteHandle {
+    /// Passes each request to a reader first, and only those that it returns to the loop.
+    #[must_use]
+    pub fn with_reader(mut self, reader: Arc<dyn Reader>) -> Self {
+        self.reader = Some(reader);
+        self
+    }
+
     /// Asks, and waits for the answer.
     ///
     /// # Errors
     /// What the site answers; [`Kind::Unavailable`] if it cannot take the request, [`Kind::Timeout`] after `wait`.
     pub async fn ask<T>(&self, wait: Duration, ask: impl FnOnce(Reply<T>) -> ApiRequest) -> Result<T, ApiProblem> {
         let wait = scaled(wait);
-        let (answer, answered) = oneshot::channel();
-        self.asks.try_send(ask(Reply(answer))).map_err(|refused| match refused {
-            mpsc::error::TrySendError::Full(_) => {
-                ApiProblem::new(Kind::Unavailable, format!("the site has {ASKS_MAX} requests waiting"))
-                    .remedy("try again in a moment; if it persists, check the site's log and load")
+        let (reply, answered) = Reply::channel();
+        let request = ask(reply);
+        let for_loop = match &self.reader {
+            Some(reader) => reader.answer(request),
+            None => Some(request),
+        };
+        for_loop.map_or(Ok(()), |request| self.asks.try_send(request).map_err(Box::new)).map_err(|refused| {
+            match *refused {
+                mpsc::error::TrySendError::Full(_) => {
+                    ApiProblem::new(Kind::Unavailable, format!("the site has {ASKS_MAX} requests waiting"))
+                        .remedy("try again in a moment; if it persists, check the site's log and load")
+                }
+                mpsc::error::TrySendError::Closed(_) => ApiProblem::new(Kind::Unavailable, "the site is stopping"),
             }
-            mpsc::error::TrySendError::Closed(_) => ApiProblem::new(Kind::Unavailable, "the site is stopping"),
         })?;
         match tokio::time::timeout(wait, answered).await {
             Ok(Ok(answer)) => answer,

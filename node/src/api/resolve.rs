@@ -50,6 +50,9 @@ fn listing(what: &str) -> &'static str {
         "site" => "`godwit sites`",
         "offer" => "`godwit offers`",
         "client" => "`godwit client list`",
+        "proposal" => "`godwit member pending`",
+        "invitation" => "`godwit invite --list`",
+        "profile" => "`godwit profile list`",
         "record" => "`godwit log`",
         _ => "`godwit ps`",
     }

@@ -2,21 +2,33 @@
 
 #![allow(unused_qualifications)] // `utoipa::path` qualifies the parameter types that it is given
 
+mod auth;
 mod clients;
+mod deploy;
+mod export;
+mod images;
+mod lookup;
+mod membership;
+mod overview;
+mod placement;
+mod records;
+mod remote;
+mod users;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::StatusCode;
-use axum::http::header::CONTENT_TYPE;
+use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
+use futures::StreamExt;
 use godwit_ledger::block::Height;
 use godwit_protocol::record::abort::{Reclaim, ReclaimApproval};
 use godwit_protocol::record::amendment::{Amendment, MeshProposal};
 use godwit_protocol::record::membership::{Membership, Proposal};
-use godwit_protocol::{ContainerId, Message, OfferId, RecordId, Signed, SiteId};
+use godwit_protocol::{Message, Signed};
 use prometheus_client::registry::Registry;
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
@@ -25,15 +37,17 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::body::{BODY_MAX, Body, Params, PathParam};
+use super::caller::Caller;
 use super::error::{ApiProblem, Kind};
+use super::guard::{Visit, guard};
 use super::request::{ApiRequest, Notice, SiteHandle};
-use super::resolve::{Candidate, SHORT_ID_LEN, one};
+use super::users::Users;
 use super::view::{
     Appended, BlockView, ContainerView, Deploy, Drain, Draining, HealthView, ImageView, LoadImage, LogItem,
     MembersView, MeshView, Migrate, OfferView, Offered, SiteView, StatusView, TimelineView,
 };
 use super::{raw, stream};
-use crate::volume::is_volume;
+use lookup::{NoticeFilter, container_named};
 
 /// The site's loop answers from memory; this long means that it hangs.
 const ANSWER_WAIT: Duration = Duration::from_secs(10);
@@ -60,18 +74,20 @@ pub struct Api {
 
 #[derive(OpenApi)]
 #[openapi(
-    info(title = "Godwit", description = "The local API of a Godwit site.", license(name = "Apache-2.0")),
+    info(title = "Godwit", description = "The API of a Godwit site.", license(name = "Apache-2.0")),
     components(schemas(ApiProblem, Notice, LogItem))
 )]
 struct Document;
 
 type Answer<T> = Result<Json<T>, ApiProblem>;
+type Created<T> = Result<(StatusCode, Json<T>), ApiProblem>;
 
 /// All routes.
 pub fn router(api: Api) -> Router {
     Router::from(described())
-        .fallback(no_such_route)
+        .fallback(page_or_no_such_route)
         .method_not_allowed_fallback(no_such_method)
+        .layer(axum::middleware::from_fn(guard))
         .layer(axum::extract::DefaultBodyLimit::max(BODY_MAX))
         .with_state(api)
 }
@@ -106,6 +122,15 @@ fn described() -> OpenApiRouter<Api> {
         .routes(routes!(metrics))
         .routes(routes!(openapi))
         .merge(clients::described())
+        .merge(overview::described())
+        .merge(records::described())
+        .merge(export::described())
+        .merge(images::described())
+        .merge(remote::described())
+        .merge(auth::described())
+        .merge(users::described())
+        .merge(membership::described())
+        .merge(placement::described())
 }
 
 /// The OpenAPI document of all routes.
@@ -113,8 +138,9 @@ pub(crate) fn document() -> utoipa::openapi::OpenApi {
     described().into_openapi()
 }
 
-async fn no_such_route() -> ApiProblem {
-    ApiProblem::new(Kind::NotFound, "no such route").remedy("GET /v1/openapi.json lists all routes")
+async fn page_or_no_such_route(request: axum::extract::Request) -> Result<Response, ApiProblem> {
+    super::dashboard::respond(request.method(), request.uri().path(), request.headers())
+        .ok_or_else(|| ApiProblem::new(Kind::NotFound, "no such route").remedy("GET /v1/openapi.json lists all routes"))
 }
 
 async fn no_such_method() -> ApiProblem {
@@ -236,7 +262,7 @@ struct Scope {
 #[utoipa::path(get, path = "/v1/containers", params(Scope),
     responses((status = OK, body = Vec<ContainerView>), (status = "default", body = ApiProblem)))]
 async fn containers(State(api): State<Api>, Params(scope): Params<Scope>) -> Answer<Vec<ContainerView>> {
-    let mut containers = api.site.ask(ANSWER_WAIT, ApiRequest::Containers).await?;
+    let mut containers = api.containers().await?;
     containers.retain(|container| container.local || !scope.local);
     Ok(Json(containers))
 }
@@ -255,57 +281,29 @@ async fn load_image(
     Ok((StatusCode::CREATED, Json(image)))
 }
 
-/// Run a container on this site and register it in the mesh.
+/// Run a container on this site, or on the one that `site` names, and register it in the mesh.
 #[utoipa::path(post, path = "/v1/containers", request_body = Deploy,
     responses((status = CREATED, body = ContainerView), (status = "default", body = ApiProblem)))]
 async fn deploy(
     State(api): State<Api>,
-    Body(deploy): Body<Deploy>,
-) -> Result<(StatusCode, Json<ContainerView>), ApiProblem> {
-    check(&deploy)?;
+    caller: Caller,
+    users: Result<Users, ApiProblem>,
+    visit: Visit,
+    Body(mut deploy): Body<Deploy>,
+) -> Created<ContainerView> {
+    visit.describe(
+        &deploy.name.as_ref().map_or_else(|| deploy.image.to_string(), |name| format!("{name}, {}", deploy.image)),
+    );
+    let _claim = api.admit(&caller, users, &mut deploy).await?;
     let container = api.site.ask(DEPLOY_WAIT, |reply| ApiRequest::Deploy(Box::new(deploy), reply)).await?;
     Ok((StatusCode::CREATED, Json(container)))
-}
-
-/// Validates the parts of a deployment that its types cannot.
-fn check(deploy: &Deploy) -> Result<(), ApiProblem> {
-    let refuse = |error: String| Err(ApiProblem::new(Kind::Invalid, error));
-    if deploy.image.as_str().trim().is_empty() {
-        return refuse("`image` is empty".to_owned());
-    }
-    if deploy.cpu_m.0 == 0 || deploy.memory_bytes.0 == 0 {
-        return refuse(
-            "`cpu_m` and `memory_bytes` must be greater than zero: sites admit containers by them".to_owned(),
-        );
-    }
-    if let Some(port) = deploy.ports.iter().find(|port| port.host == 0 || port.container == 0) {
-        return refuse(format!("port {}:{}: ports are 1 to 65535", port.host, port.container));
-    }
-    // To `docker run` that is a directory of the host; the engine would make a volume of that name.
-    if let Some(volume) = deploy.volumes.iter().find(|volume| volume.as_str().contains(':')) {
-        return refuse(format!(
-            "volume `{volume}`: host directories cannot be migrated; name the path inside the container: -v /data"
-        ));
-    }
-    if let Some(volume) = deploy.volumes.iter().find(|volume| !is_volume(volume.as_str())) {
-        return refuse(format!(
-            "volume `{volume}`: expected an absolute path in the container, such as /var/lib/redis"
-        ));
-    }
-    match deploy.env.iter().find(|variable| variable.as_str().split_once('=').is_none_or(|(key, _)| key.is_empty())) {
-        Some(variable) => refuse(format!("`{variable}` is not an environment variable of the form KEY=VALUE")),
-        None => Ok(()),
-    }
 }
 
 /// Get one container.
 #[utoipa::path(get, path = "/v1/containers/{container}", params(("container" = String, Path, description = "Container name, id or unique id prefix.")),
     responses((status = OK, body = ContainerView), (status = "default", body = ApiProblem)))]
 async fn container(State(api): State<Api>, PathParam(name): PathParam) -> Answer<ContainerView> {
-    let containers = api.site.ask(ANSWER_WAIT, ApiRequest::Containers).await?;
-    let id = container_named(&name, &containers)?;
-    let found = containers.into_iter().find(|container| container.container == id);
-    found.map(Json).ok_or_else(|| ApiProblem::new(Kind::NotFound, format!("container {id} is gone")))
+    container_named(&name, &api.containers().await?).map(Json)
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -317,7 +315,7 @@ struct Removal {
     force: bool,
 }
 
-/// Remove a container of this site and retire it in the ledger.
+/// Remove a container and retire it in the ledger.
 #[utoipa::path(delete, path = "/v1/containers/{container}", params(("container" = String, Path, description = "Container name, id or unique id prefix."), Removal),
     responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
 async fn remove(
@@ -330,7 +328,7 @@ async fn remove(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Start a stopped container of this site from its entrypoint, with its files.
+/// Start a stopped container from its entrypoint, with its files.
 #[utoipa::path(post, path = "/v1/containers/{container}/start", params(("container" = String, Path, description = "Container name, id or unique id prefix.")),
     responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
 async fn start(State(api): State<Api>, PathParam(name): PathParam) -> Result<StatusCode, ApiProblem> {
@@ -339,7 +337,7 @@ async fn start(State(api): State<Api>, PathParam(name): PathParam) -> Result<Sta
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Stop a container of this site.
+/// Stop a container.
 #[utoipa::path(post, path = "/v1/containers/{container}/stop", params(("container" = String, Path, description = "Container name, id or unique id prefix.")),
     responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
 async fn stop(State(api): State<Api>, PathParam(name): PathParam) -> Result<StatusCode, ApiProblem> {
@@ -354,12 +352,12 @@ async fn stop(State(api): State<Api>, PathParam(name): PathParam) -> Result<Stat
 struct LogParams {
     /// Return only this many of the last lines.
     tail: Option<u32>,
-    /// Keep streaming new output.
+    /// Keep streaming new output, also when the container moves.
     #[serde(default)]
     follow: bool,
 }
 
-/// Stream the log of a container of this site, one JSON object per line.
+/// Stream the log of a container, one JSON object per line.
 #[utoipa::path(get, path = "/v1/containers/{container}/logs", params(("container" = String, Path, description = "Container name, id or unique id prefix."), LogParams),
     responses((status = OK, body = LogItem, content_type = "application/x-ndjson"), (status = "default", body = ApiProblem)))]
 async fn logs(
@@ -372,7 +370,7 @@ async fn logs(
     Ok(stream::log_lines(lines, api.stopping))
 }
 
-/// Offer a container of this site for migration.
+/// Offer a container for migration.
 #[utoipa::path(post, path = "/v1/containers/{container}/migrate", params(("container" = String, Path, description = "Container name, id or unique id prefix.")), request_body = Migrate,
     responses((status = ACCEPTED, body = Offered), (status = "default", body = ApiProblem)))]
 async fn migrate(
@@ -399,18 +397,20 @@ async fn drain(State(api): State<Api>, Body(Drain { on }): Body<Drain>) -> Answe
 
 /// List open and recently ended offers, newest first.
 #[utoipa::path(get, path = "/v1/offers", responses((status = OK, body = Vec<OfferView>), (status = "default", body = ApiProblem)))]
-async fn offers(State(api): State<Api>) -> Answer<Vec<OfferView>> {
-    api.site.ask(ANSWER_WAIT, ApiRequest::Offers).await.map(Json)
+async fn offers(State(api): State<Api>, caller: Caller) -> Answer<Vec<OfferView>> {
+    api.offers(&caller).await.map(Json)
 }
 
 /// Get one offer.
 #[utoipa::path(get, path = "/v1/offers/{offer}", params(("offer" = String, Path, description = "Offer id or unique id prefix.")),
     responses((status = OK, body = OfferView), (status = "default", body = ApiProblem)))]
-async fn offer(State(api): State<Api>, PathParam(name): PathParam) -> Answer<OfferView> {
-    let offers = api.site.ask(ANSWER_WAIT, ApiRequest::Offers).await?;
-    let id = one("offer", &name, &offer_candidates(&offers))?;
-    let found = offers.into_iter().find(|offer| offer.offer == id);
-    found.map(Json).ok_or_else(|| ApiProblem::new(Kind::NotFound, format!("offer {id} is gone")))
+async fn offer(State(api): State<Api>, caller: Caller, PathParam(name): PathParam) -> Answer<OfferView> {
+    let id = api.offer(&name).await?;
+    let found = api.offers(&caller).await?.into_iter().find(|offer| offer.offer == id);
+    found.map(Json).ok_or_else(|| {
+        ApiProblem::new(Kind::NotFound, format!("offer {id} is not among the recent ones"))
+            .remedy("list them with `godwit offers`")
+    })
 }
 
 /// Get the steps of one handoff.
@@ -457,7 +457,9 @@ async fn raw_blocks(
     responses((status = OK, body = Vec<u8>, content_type = "application/octet-stream"), (status = "default", body = ApiProblem)))]
 async fn proof(State(api): State<Api>, PathParam(name): PathParam) -> Result<Response, ApiProblem> {
     let record = api.record(&name).await?;
-    api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Prove(record, reply)).await.map(octets)
+    let proof = api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Prove(record, reply)).await?;
+    let disposition = format!("attachment; filename=\"{}.proof\"", record.short());
+    Ok(([(CONTENT_DISPOSITION, disposition)], octets(proof)).into_response())
 }
 
 fn octets(bytes: Vec<u8>) -> Response {
@@ -489,8 +491,20 @@ async fn blocks(State(api): State<Api>, Params(Range { from, most }): Params<Ran
 /// Stream the site's events as server-sent events, each with a `Notice` as its data.
 #[utoipa::path(get, path = "/v1/events",
     responses((status = OK, body = Notice, content_type = "text/event-stream"), (status = "default", body = ApiProblem)))]
-async fn events(State(api): State<Api>) -> Response {
-    stream::events(api.site.notices(), api.stopping)
+async fn events(State(api): State<Api>, caller: Caller) -> Response {
+    let (notices, stopping) = (stream::notices(api.site.notices()), api.stopping.clone());
+    let passed = futures::stream::unfold(
+        (notices, NoticeFilter { api, caller, last: None }),
+        async |(mut notices, mut filter)| {
+            loop {
+                let notice = notices.next().await?;
+                if filter.passes(&notice).await {
+                    return Some((notice, (notices, filter)));
+                }
+            }
+        },
+    );
+    stream::events(passed, stopping)
 }
 
 /// Get the metrics in the OpenMetrics text format.
@@ -507,58 +521,4 @@ async fn metrics(State(api): State<Api>) -> Result<Response, ApiProblem> {
 #[utoipa::path(get, path = "/v1/openapi.json", responses((status = OK, body = Object)))]
 async fn openapi() -> Json<utoipa::openapi::OpenApi> {
     Json(document())
-}
-
-impl Api {
-    async fn container(&self, name: &str) -> Result<ContainerId, ApiProblem> {
-        if let Ok(id) = name.parse() {
-            return Ok(id);
-        }
-        container_named(name, &self.site.ask(ANSWER_WAIT, ApiRequest::Containers).await?)
-    }
-
-    async fn offer(&self, name: &str) -> Result<OfferId, ApiProblem> {
-        if let Ok(id) = name.parse() {
-            return Ok(id);
-        }
-        let offers = self.site.ask(ANSWER_WAIT, ApiRequest::Offers).await?;
-        one("offer", name, &offer_candidates(&offers))
-    }
-
-    async fn record(&self, name: &str) -> Result<RecordId, ApiProblem> {
-        if let Ok(id) = name.parse() {
-            return Ok(id);
-        }
-        let found = self.site.ask(ANSWER_WAIT, |reply| ApiRequest::Find(name.to_owned(), reply)).await?;
-        let candidates: Vec<_> = found.into_iter().map(|id| Candidate { id, name: String::new() }).collect();
-        one("record", name, &candidates)
-    }
-
-    async fn site_named(&self, name: &str) -> Result<SiteId, ApiProblem> {
-        let sites = self.site.ask(ANSWER_WAIT, ApiRequest::Sites).await?;
-        let candidates: Vec<_> =
-            sites.iter().map(|site| Candidate { id: site.site, name: site.name.clone() }).collect();
-        one("site", name, &candidates)
-    }
-}
-
-/// Resolves a container, preferring this site's own: other sites can give theirs any name. An id prefix shorter than
-/// the displayed one gets no such preference, since it may be the name of a container that has left.
-fn container_named(name: &str, containers: &[ContainerView]) -> Result<ContainerId, ApiProblem> {
-    if let Ok(id) = name.parse() {
-        return Ok(id);
-    }
-    let candidate = |c: &ContainerView| Candidate { id: c.container, name: c.name.clone() };
-    let is_meant = |c: &&ContainerView| c.local && (c.name == name || name.len() >= SHORT_ID_LEN);
-    let here: Vec<_> = containers.iter().filter(is_meant).map(candidate).collect();
-    match one("container", name, &here) {
-        Err(problem) if problem.kind == Kind::NotFound => {
-            one("container", name, &containers.iter().map(candidate).collect::<Vec<_>>())
-        }
-        found => found,
-    }
-}
-
-fn offer_candidates(offers: &[OfferView]) -> Vec<Candidate<OfferId>> {
-    offers.iter().map(|offer| Candidate { id: offer.offer, name: String::new() }).collect()
 }

@@ -1,26 +1,34 @@
-//! Binds and serves the API's listeners: a UNIX socket of mode 0600 and, if configured, loopback with a token.
+//! Binds and serves the API's listeners: a UNIX socket of mode 0600 and, if configured, TCP.
 
 use std::fs::Permissions;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::serve::Listener;
+use axum::{Extension, Router};
+use futures::future::{OptionFuture, ready};
 use godwit_deadline::scaled;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;
-use tokio::net::{TcpListener, UnixListener, UnixStream};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::Semaphore;
+use tokio::time::timeout;
+use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
+use tower::ServiceExt;
 use tracing::debug;
 
-use super::auth::{BadToken, Token, require};
+use super::auth::{BadToken, Token};
+use super::guard::{Peer, TcpEntrance};
 use super::routes::{Api, router};
+use super::tls::Identity;
+use super::users::Users;
 
 /// Connections at a time on each listener: an operator's shells, a dashboard, a scraper, with room.
 const CONNECTIONS_MAX: usize = 128;
@@ -30,6 +38,12 @@ const HEAD_WAIT: Duration = Duration::from_secs(10);
 
 /// How long open requests may go on after the site was told to stop.
 const DRAIN_WAIT: Duration = Duration::from_secs(3);
+
+/// The first byte of a TLS handshake.
+const TLS_HANDSHAKE: u8 = 22;
+
+const USE_TLS: &str = "HTTP/1.1 400 Bad Request\r\ncontent-type: application/json\r\nconnection: close\r\n\r\n\
+    {\"kind\":\"invalid\",\"error\":\"this port speaks only TLS\",\"remedy\":\"use https:// in the address\"}\n";
 
 /// Why the API cannot listen.
 #[derive(Debug, thiserror::Error)]
@@ -59,12 +73,12 @@ pub enum ServeError {
         source: io::Error,
     },
     /// An address that other machines can reach.
-    #[error("the API must not listen on {0}: `api_listen` must be a loopback address such as 127.0.0.1:4180")]
+    #[error("the API must not listen on {0} without TLS, because other machines can reach it")]
     NotLoopback(SocketAddr),
     /// The token for loopback.
     #[error(transparent)]
     Token(#[from] BadToken),
-    /// The loopback listener.
+    /// The TCP listener.
     #[error("listen for the API on {address}")]
     Loopback {
         /// Where.
@@ -75,19 +89,29 @@ pub enum ServeError {
     },
 }
 
+/// How the API listens on TCP.
+pub struct Tcp<'a> {
+    /// The address to bind.
+    pub address: SocketAddr,
+    /// The address for links, if `address` is unspecified.
+    pub public: IpAddr,
+    /// The file with a bearer token that has an admin's rights.
+    pub token_file: Option<&'a Path>,
+    /// Required unless the address is loopback.
+    pub tls: Option<Identity>,
+}
+
 /// Bound listeners, so that a site knows before it starts that its API will answer.
-#[derive(Debug)]
 pub struct Listeners {
     socket: UnixListener,
     path: PathBuf,
-    loopback: Option<(TcpListener, TokenBox)>,
+    tcp: Option<(TcpListener, TcpEntrance, Option<Identity>)>,
+    users: Option<Users>,
 }
 
-struct TokenBox(Token);
-
-impl std::fmt::Debug for TokenBox {
+impl std::fmt::Debug for Listeners {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Token")
+        f.debug_struct("Listeners").field("path", &self.path).field("url", &self.url()).finish_non_exhaustive()
     }
 }
 
@@ -97,40 +121,90 @@ impl Listeners {
     /// # Errors
     /// [`ServeError`] says what cannot be bound and what to do.
     pub async fn bind(path: &Path, loopback: Option<(SocketAddr, &Path)>) -> Result<Self, ServeError> {
-        let loopback = match loopback {
-            Some((address, token)) => Some(bind_loopback(address, token).await?),
-            None => None,
-        };
-        Ok(Self { socket: bind_socket(path).await?, path: path.to_owned(), loopback })
+        let tcp =
+            loopback.map(|(address, token)| Tcp { address, public: address.ip(), token_file: Some(token), tls: None });
+        Self::bind_with(path, tcp).await
     }
 
-    /// Where it listens on loopback.
+    /// Binds the UNIX socket, and TCP if given.
+    ///
+    /// # Errors
+    /// [`ServeError`] says what cannot be bound and what to do.
+    pub async fn bind_with(path: &Path, tcp: Option<Tcp<'_>>) -> Result<Self, ServeError> {
+        let tcp = OptionFuture::from(tcp.map(bind_tcp)).await.transpose()?;
+        Ok(Self { socket: bind_socket(path).await?, path: path.to_owned(), tcp, users: None })
+    }
+
+    /// Lets these users call the API, and logs all actions in their store.
+    #[must_use]
+    pub fn with_users(mut self, users: Users) -> Self {
+        self.users = Some(users);
+        self
+    }
+
+    /// Where it listens on TCP.
     #[must_use]
     pub fn loopback_address(&self) -> Option<SocketAddr> {
-        self.loopback.as_ref().and_then(|(listener, _)| listener.local_addr().ok())
+        self.tcp.as_ref().and_then(|(listener, ..)| listener.local_addr().ok())
+    }
+
+    /// The dashboard's address.
+    #[must_use]
+    pub fn url(&self) -> Option<&str> {
+        self.tcp.as_ref().map(|(_, entrance, _)| entrance.url.as_str())
     }
 
     /// Answers requests until `api.stopping` is cancelled.
     pub async fn serve(self, api: Api) {
         let stopping = api.stopping.clone();
-        let open = router(api);
-        let loopback = self.loopback.map(|(listener, TokenBox(token))| {
-            let guarded = open.clone().layer(axum::middleware::from_fn_with_state(token, require));
-            accept(listener, guarded, stopping.clone())
+        let mut routes = router(api);
+        if let Some(users) = self.users {
+            routes = routes.layer(Extension(users));
+        }
+        if let Some((_, entrance, _)) = &self.tcp {
+            routes = routes.layer(Extension(entrance.clone()));
+        }
+        let tcp = self.tcp.map(|(listener, _, tls)| {
+            accept(listener, routes.clone(), stopping.clone(), move |stream, from| open_tcp(stream, from, tls.clone()))
         });
-        let loopback = futures::future::OptionFuture::from(loopback);
-        tokio::join!(accept(self.socket, open, stopping.clone()), loopback);
+        let socket = accept(self.socket, routes, stopping, |stream, _| ready(Ok((stream, None))));
+        tokio::join!(socket, OptionFuture::from(tcp));
         drop(std::fs::remove_file(&self.path));
     }
 }
 
-async fn bind_loopback(address: SocketAddr, token: &Path) -> Result<(TcpListener, TokenBox), ServeError> {
-    if !address.ip().is_loopback() {
+async fn bind_tcp(tcp: Tcp<'_>) -> Result<(TcpListener, TcpEntrance, Option<Identity>), ServeError> {
+    let Tcp { address, public, token_file, tls } = tcp;
+    if !address.ip().is_loopback() && tls.is_none() {
         return Err(ServeError::NotLoopback(address));
     }
-    let token = Token::read(token)?;
-    let listener = TcpListener::bind(address).await.map_err(|source| ServeError::Loopback { address, source })?;
-    Ok((listener, TokenBox(token)))
+    let token = token_file.map(Token::read).transpose()?;
+    let failed = |source| ServeError::Loopback { address, source };
+    let listener = TcpListener::bind(address).await.map_err(failed)?;
+    let port = listener.local_addr().map_err(failed)?.port();
+    let shown = SocketAddr::new(if address.ip().is_unspecified() { public } else { address.ip() }, port);
+    let url = format!("{}://{shown}", if tls.is_some() { "https" } else { "http" });
+    let fingerprint = tls.as_ref().map(|tls| tls.fingerprint.clone());
+    Ok((listener, TcpEntrance { token, url, port, fingerprint }, tls))
+}
+
+/// Completes the TLS handshake, if the listener has an identity.
+async fn open_tcp(
+    mut stream: TcpStream,
+    from: SocketAddr,
+    tls: Option<Identity>,
+) -> io::Result<(impl AsyncRead + AsyncWrite + Unpin, Option<Peer>)> {
+    stream.set_nodelay(true)?;
+    let (peer, mut first) = (Some(Peer(from.ip())), [0]);
+    let Some(tls) = tls else { return Ok((Either::Left(stream), peer)) };
+    if stream.peek(&mut first).await? == 1 && first[0] != TLS_HANDSHAKE {
+        stream.write_all(USE_TLS.as_bytes()).await?;
+        stream.shutdown().await?;
+        // Closing with the request unread would reset the connection, and discard the response.
+        tokio::io::copy(&mut stream.take(1 << 16), &mut tokio::io::sink()).await?;
+        return Err(io::Error::other("the client does not speak TLS"));
+    }
+    Ok((Either::Right(tls.acceptor.accept(stream).await?), peer))
 }
 
 /// Binds beside the final path and renames, so that nobody can connect before the mode is 0600 and a stale socket of a
@@ -155,8 +229,17 @@ async fn bind_socket(path: &Path) -> Result<UnixListener, ServeError> {
     Ok(listener)
 }
 
-/// Serves what the listener accepts until told to stop, then lets open requests end.
-async fn accept<L: Listener>(mut listener: L, router: Router, stopping: CancellationToken) {
+/// Serves what the listener accepts until told to stop, then lets open requests end. `begin` prepares each connection.
+pub(crate) async fn accept<L, S, F>(
+    mut listener: L,
+    router: Router,
+    stopping: CancellationToken,
+    begin: impl Fn(L::Io, L::Addr) -> F,
+) where
+    L: Listener,
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    F: Future<Output = io::Result<(S, Option<Peer>)>> + Send + 'static,
+{
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let open = GracefulShutdown::new();
     loop {
@@ -166,22 +249,29 @@ async fn accept<L: Listener>(mut listener: L, router: Router, stopping: Cancella
             slot = slots.clone().acquire_owned() => slot,
         };
         // Axum's listener logs what goes wrong and tries again.
-        let (stream, _) = tokio::select! {
+        let (stream, from) = tokio::select! {
             () = stopping.cancelled() => break,
             accepted = listener.accept() => accepted,
         };
-        let service = TowerToHyperService::new(router.clone());
-        let connection = hyper::server::conn::http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(scaled(HEAD_WAIT))
-            .serve_connection(TokioIo::new(stream), service);
-        let connection = open.watch(connection);
+        let (begun, router, watcher) =
+            (timeout(scaled(HEAD_WAIT), begin(stream, from)), router.clone(), open.watcher());
         tokio::spawn(async move {
-            if let Err(error) = connection.await {
+            let _slot = slot;
+            let Ok(Ok((stream, peer))) = begun.await else { return };
+            let service = router.map_request(move |mut request: hyper::Request<hyper::body::Incoming>| {
+                if let Some(peer) = peer {
+                    request.extensions_mut().insert(peer);
+                }
+                request
+            });
+            let connection = hyper::server::conn::http1::Builder::new()
+                .timer(TokioTimer::new())
+                .header_read_timeout(scaled(HEAD_WAIT))
+                .serve_connection(TokioIo::new(stream), TowerToHyperService::new(service));
+            if let Err(error) = watcher.watch(connection).await {
                 debug!(%error, "api.connection ended");
             }
-            drop(slot);
         });
     }
-    drop(tokio::time::timeout(DRAIN_WAIT, open.shutdown()).await);
+    drop(timeout(DRAIN_WAIT, open.shutdown()).await);
 }

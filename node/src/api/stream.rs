@@ -16,16 +16,20 @@ use tokio_util::sync::CancellationToken;
 
 use super::error::{ApiProblem, Kind};
 use super::request::Notice;
-use super::view::LogItem;
+use super::view::{LogItem, OverviewEvent};
 
 /// A comment this often keeps proxies from closing an idle stream, and finds readers that went away.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 
+/// The notices of a subscription, with a count of those that a slow reader has missed.
+pub fn notices(notices: broadcast::Receiver<Notice>) -> impl Stream<Item = Notice> + Unpin {
+    BroadcastStream::new(notices)
+        .map(|notice| notice.unwrap_or_else(|BroadcastStreamRecvError::Lagged(notices)| Notice::Missed { notices }))
+}
+
 /// Notices from now on, until the reader goes or the site stops. A comment comes first: whoever reads it misses nothing
 /// that follows.
-pub fn events(notices: broadcast::Receiver<Notice>, stopping: CancellationToken) -> Response {
-    let notices = BroadcastStream::new(notices)
-        .map(|notice| notice.unwrap_or_else(|BroadcastStreamRecvError::Lagged(notices)| Notice::Missed { notices }));
+pub fn events(notices: impl Stream<Item = Notice> + Send + 'static, stopping: CancellationToken) -> Response {
     let begun = stream::once(async { Ok(Event::default().comment("listening")) });
     Sse::new(begun.chain(notices.map(event)).take_until(stopping.cancelled_owned()))
         .keep_alive(KeepAlive::new().interval(KEEP_ALIVE))
@@ -35,6 +39,17 @@ pub fn events(notices: broadcast::Receiver<Notice>, stopping: CancellationToken)
 #[allow(clippy::needless_pass_by_value)] // the shape that `map` wants
 fn event(notice: Notice) -> Result<Event, axum::Error> {
     Event::default().event(notice.kind()).json_data(&notice)
+}
+
+/// An overview and its changes, until the reader goes or the site stops.
+pub fn overview(events: mpsc::Receiver<OverviewEvent>, stopping: CancellationToken) -> Response {
+    let events = ReceiverStream::new(events).map(|event| {
+        let name = if matches!(event, OverviewEvent::Overview(_)) { "overview" } else { "changes" };
+        Event::default().event(name).json_data(&event)
+    });
+    Sse::new(events.take_until(stopping.cancelled_owned()))
+        .keep_alive(KeepAlive::new().interval(KEEP_ALIVE))
+        .into_response()
 }
 
 /// Log lines, one JSON object a line, until the container's output ends, the reader goes or the site stops.

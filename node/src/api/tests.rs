@@ -1,5 +1,7 @@
 //! Tests of the API against a fake site, over real sockets.
 
+mod access;
+
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -49,7 +51,7 @@ async fn serve(site: SiteHandle) -> Served {
     let stopping = CancellationToken::new();
     let api = Api { site, metrics: Arc::new(metrics), stopping: stopping.clone() };
     Served {
-        http: Client::builder().unix_socket(socket.as_path()).build().unwrap(),
+        http: Client::builder().tls_certs_only([]).unix_socket(socket.as_path()).build().unwrap(),
         token: std::fs::read_to_string(&token).unwrap().trim().to_owned(),
         serving: tokio::spawn(listeners.serve(api)),
         dir,
@@ -280,7 +282,7 @@ async fn a_body_that_is_too_large_or_no_json_is_not_read() {
 #[tokio::test]
 async fn loopback_admits_the_bearer_of_the_token_only() {
     let served = serve(fake::site()).await;
-    let http = Client::builder().no_proxy().build().unwrap();
+    let http = Client::builder().tls_certs_only([]).no_proxy().build().unwrap();
     for (path, token, status) in [
         ("/v1/status", None, StatusCode::UNAUTHORIZED),
         ("/v1/status", Some("0".repeat(64)), StatusCode::UNAUTHORIZED),
@@ -404,70 +406,6 @@ async fn metrics_are_those_of_the_registry() {
     assert!(answer.headers()["content-type"].to_str().unwrap().starts_with("application/openmetrics-text"));
     let text = answer.text().await.unwrap();
     assert!(text.contains("godwit_refused_total 3") && text.ends_with("# EOF\n"), "{text}");
-}
-
-const ROUTES: &[(&str, &str)] = &[
-    ("get", "/metrics"),
-    ("post", "/v1/approvals"),
-    ("get", "/v1/blocks"),
-    ("get", "/v1/blocks/raw"),
-    ("get", "/v1/clients"),
-    ("post", "/v1/clients"),
-    ("delete", "/v1/clients/{client}"),
-    ("get", "/v1/containers"),
-    ("post", "/v1/containers"),
-    ("delete", "/v1/containers/{container}"),
-    ("get", "/v1/containers/{container}"),
-    ("get", "/v1/containers/{container}/logs"),
-    ("post", "/v1/containers/{container}/migrate"),
-    ("post", "/v1/containers/{container}/start"),
-    ("post", "/v1/containers/{container}/stop"),
-    ("post", "/v1/containers/{container}/update"),
-    ("post", "/v1/drain"),
-    ("get", "/v1/events"),
-    ("get", "/v1/health"),
-    ("post", "/v1/images"),
-    ("get", "/v1/members"),
-    ("post", "/v1/members"),
-    ("get", "/v1/mesh"),
-    ("post", "/v1/mesh"),
-    ("post", "/v1/mesh/approvals"),
-    ("get", "/v1/offers"),
-    ("get", "/v1/offers/{offer}"),
-    ("get", "/v1/offers/{offer}/timeline"),
-    ("get", "/v1/openapi.json"),
-    ("post", "/v1/reclaims"),
-    ("post", "/v1/reclaims/approvals"),
-    ("get", "/v1/records/{record}/proof"),
-    ("get", "/v1/sites"),
-    ("get", "/v1/status"),
-];
-
-#[tokio::test]
-async fn the_description_lists_exactly_the_routes_that_there_are() {
-    let served = serve(fake::site()).await;
-    let document: Value = served.get("/v1/openapi.json").await.json().await.unwrap();
-    let paths = document["paths"].as_object().unwrap();
-    let mut listed: Vec<(&str, &str)> = paths
-        .iter()
-        .flat_map(|(path, methods)| methods.as_object().unwrap().keys().map(|m| (m.as_str(), path.as_str())))
-        .collect();
-    listed.sort_by_key(|(method, path)| (*path, *method));
-    assert_eq!(listed, ROUTES);
-    for path in paths.keys() {
-        for method in ["get", "post", "put", "patch", "delete"] {
-            let name = path
-                .replace("{container}", "cam")
-                .replace("{offer}", "9c")
-                .replace("{record}", "88")
-                .replace("{client}", "car-7");
-            let method_name: Method = method.to_uppercase().parse().unwrap();
-            let answer = served.request(method_name, &name).send().await.unwrap();
-            let there = answer.status() != StatusCode::METHOD_NOT_ALLOWED;
-            assert_eq!(there, ROUTES.contains(&(method, path)), "{method} {path}: {}", answer.status());
-            assert_ne!(answer.status(), StatusCode::NOT_FOUND, "{method} {path}");
-        }
-    }
 }
 
 #[tokio::test]

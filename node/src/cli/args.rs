@@ -5,18 +5,19 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 
 use super::commands::{
-    audit, client, config, containers, deploy, doctor, enroll, export, follow, genesis, host, init, log, member, mesh,
-    migrate, proof, rebuild, reclaim, run, status,
+    audit, client, config, containers, deploy, doctor, enroll, exec, export, follow, genesis, host, init, load, log,
+    login, member, mesh, migrate, placement, profile, proof, rebuild, reclaim, run, setup, stats, status, tenants,
+    users,
 };
 use super::endpoint::Endpoint;
 use super::settings::SettingArgs;
 use crate::runtime::migration::helpers;
 
 const EXAMPLES: &str = "\
-Create a mesh of four sites:
-  each site:    godwit init --name porto            prints the site's member line
-  one site:     godwit genesis create --name harbour --out genesis.toml porto.json faro.json lagos.json sines.json
-  each site:    copy genesis.toml to /etc/godwit/genesis.toml; godwit doctor; godwit run
+Create a mesh:
+  first machine:   godwit up; godwit invite          prints the command for the next machine
+  next machine:    godwit join TOKEN
+  with four:       godwit member promote --auto
 Run a container and migrate it:
   godwit deploy --memory 128m --cpus 0.5 redis:7
   godwit ps
@@ -28,10 +29,10 @@ Run a container and migrate it:
 #[derive(Debug, Parser)]
 #[command(name = "godwit", version, after_help = EXAMPLES, disable_help_subcommand = true, max_term_width = 100)]
 pub struct Cli {
-    /// The site's API: a socket path, or http://127.0.0.1:PORT [default: the configured socket]
+    /// The site's API: a socket path or a URL [default: the site of `godwit login`, or else the configured socket]
     #[arg(long, global = true, env = "GODWIT_API", value_name = "SOCKET|URL")]
     pub api: Option<Endpoint>,
-    /// File with the bearer token for an http:// API; GODWIT_API_TOKEN can hold the token instead
+    /// File with the bearer token for a URL; GODWIT_API_TOKEN can hold the token instead
     #[arg(long, global = true, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
     /// Print JSON instead of tables
@@ -49,6 +50,22 @@ pub struct Cli {
 #[derive(Debug, Subcommand)]
 #[allow(missing_docs)] // fields are documented as the help that they become
 pub enum Command {
+    /// Turn this machine into a mesh of one, or start the site that it has
+    Up(setup::up::UpArgs),
+    /// Print the command by which another machine joins this mesh
+    Invite(setup::invite::InviteArgs),
+    /// Join a mesh with an invitation, and start this site
+    Join(setup::join::JoinArgs),
+    /// Move this site's containers away, remove it from the mesh, and stop it
+    Leave(setup::leave::LeaveArgs),
+    /// Log in to a site, so that later commands go there
+    Login(login::LoginArgs),
+    /// Revoke and forget the token of `godwit login`
+    #[command(after_help = login::LOGOUT_EXAMPLES)]
+    Logout,
+    /// Show the site that commands go to, and the user's role there
+    #[command(after_help = login::WHOAMI_EXAMPLES)]
+    Whoami,
     /// Create this site's key and configuration, and print its member line
     Init(init::InitArgs),
     /// Create or inspect the genesis file that founds a mesh
@@ -90,31 +107,43 @@ pub enum Command {
     #[command(after_help = status::SITES_EXAMPLES)]
     Sites,
     /// Load an image from a `docker save` archive or an OCI layout in a tar file
-    Load(deploy::LoadArgs),
-    /// Run a container on this site and register it in the mesh
+    Load(load::LoadArgs),
+    /// Run a container on this or another site, and register it in the mesh
     Deploy(deploy::DeployArgs),
     /// List the containers of the mesh
     #[command(visible_alias = "list")]
     Ps(containers::PsArgs),
-    /// Bind clients to a container of this site, or unbind them
+    /// Bind clients to a container, or unbind them
     Update(enroll::UpdateArgs),
-    /// Start stopped containers of this site
+    /// Start stopped containers
     Start(containers::StartArgs),
-    /// Stop containers of this site; they stay registered until `rm`
+    /// Stop containers; they stay registered until `rm`
     Stop(containers::StopArgs),
-    /// Remove containers of this site from the engine and the mesh
+    /// Remove containers from their engines and the mesh
     Rm(containers::RmArgs),
-    /// Print the log of a container of this site
+    /// Print the log of a container
     Logs(containers::LogsArgs),
+    /// Show the CPU and memory use of containers
+    Stats(stats::StatsArgs),
+    /// Run a command in a container
+    Exec(exec::ExecArgs),
     /// List open and recently ended offers
     #[command(after_help = migrate::OFFERS_EXAMPLES)]
     Offers,
-    /// Migrate a container of this site to the site that wins the bidding for it
+    /// Migrate a container to the site that wins the bidding for it
     Migrate(migrate::MigrateArgs),
-    /// Migrate all containers away and accept no new ones, for maintenance
+    /// Migrate all of a site's containers away and accept no new ones, for maintenance
     Drain(migrate::DrainArgs),
     /// Show the steps of one handoff with their durations
     Timeline(migrate::TimelineArgs),
+    /// Explain why a site won an offer, and the others did not
+    Explain(placement::ExplainArgs),
+    /// List each site's forecast availability and its failures
+    #[command(after_help = placement::AVAILABILITY_EXAMPLES)]
+    Availability,
+    /// Manage profiles: named quotas, priorities and deadlines, and services
+    #[command(subcommand)]
+    Profile(profile::ProfileCommand),
     /// Print the ledger's blocks and records
     Log(log::LogArgs),
     /// Stream the site's events as JSON lines
@@ -146,6 +175,15 @@ pub enum Command {
     /// Enrol vehicles and devices, or act as one that reports signal strength
     #[command(subcommand)]
     Client(client::ClientCommand),
+    /// Manage this site's users
+    #[command(subcommand)]
+    User(users::UserCommand),
+    /// Manage API tokens
+    #[command(subcommand)]
+    Token(users::TokenCommand),
+    /// Manage this site's tenants and their quotas
+    #[command(subcommand)]
+    Tenant(tenants::TenantCommand),
     /// Print a shell completion script
     Completions(host::CompletionsArgs),
     /// Write a man page for each command

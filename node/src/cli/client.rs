@@ -1,6 +1,7 @@
-//! HTTP client for a site's API, over its UNIX socket or over loopback with a bearer token.
+//! HTTP client for a site's API, over its UNIX socket or over TCP with a bearer token.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt, TryStreamExt};
@@ -11,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::endpoint::Endpoint;
 use super::error::{ApiError, CliError};
+use super::login::{Pin, SavedLogin};
 use crate::api::error::ApiProblem;
 use crate::api::request::Notice;
 use crate::api::view::HealthView;
@@ -30,30 +32,70 @@ pub struct ApiClient {
 }
 
 impl ApiClient {
-    /// Connects to nothing yet. Without an endpoint it takes the configured socket.
+    /// Connects to nothing yet. Without an endpoint it takes the saved login, or else the configured socket.
     pub fn new(endpoint: Option<Endpoint>, config: Option<&Path>, token: Option<&Path>) -> Result<Self, CliError> {
-        let endpoint = match endpoint {
-            Some(endpoint) => endpoint,
+        let is_local = matches!(endpoint, Some(Endpoint::Socket(_))) || (endpoint.is_none() && config.is_some());
+        let login = if is_local { None } else { SavedLogin::load()? };
+        let login = login.filter(|login| endpoint.as_ref().is_none_or(|endpoint| endpoint.to_string() == login.url));
+        let endpoint = match (endpoint, &login) {
+            (Some(endpoint), _) => endpoint,
+            (None, Some(login)) => Self::endpoint_of(login)?,
             // No fallback if the file cannot be read: the default socket may be another site's.
-            None => Endpoint::Socket(Config::api_socket(config, std::env::vars())?),
+            (None, None) => Endpoint::Socket(Config::api_socket(config, std::env::vars())?),
         };
         let token = match token {
             Some(path) => {
                 let text = std::fs::read_to_string(path).map_err(CliError::file("read the token file", path))?;
-                Some(text.trim().to_owned())
+                Some(text.trim_start_matches('\u{feff}').trim().to_owned())
             }
             None => std::env::var("GODWIT_API_TOKEN").ok(),
         };
+        let (saved_token, saved_pin) = login.map(|login| (Some(login.token), login.fingerprint)).unwrap_or_default();
+        let pin = std::env::var("GODWIT_API_FINGERPRINT").ok().or(saved_pin).as_deref().map(Pin::new);
+        Self::at(endpoint, token.or(saved_token), pin.as_ref())
+    }
+
+    /// The client for this machine's own site.
+    pub fn local(config: &Config) -> Result<Self, CliError> {
+        Self::at(Endpoint::Socket(config.api.socket.clone()), None, None)
+    }
+
+    /// The client for a saved login.
+    pub fn logged_in(login: &SavedLogin) -> Result<Self, CliError> {
+        Self::at(
+            Self::endpoint_of(login)?,
+            Some(login.token.clone()),
+            login.fingerprint.as_deref().map(Pin::new).as_ref(),
+        )
+    }
+
+    fn endpoint_of(login: &SavedLogin) -> Result<Endpoint, CliError> {
+        login.url.parse().map_err(|reason| CliError::Input {
+            what: "the saved login".to_owned(),
+            reason,
+            remedy: "run `godwit login` again".to_owned(),
+        })
+    }
+
+    /// Where the API is.
+    pub const fn endpoint(&self) -> &Endpoint {
+        &self.endpoint
+    }
+
+    /// A client that accepts only the pinned certificate, or without a pin those of the system's authorities.
+    pub fn at(endpoint: Endpoint, token: Option<String>, pin: Option<&Arc<Pin>>) -> Result<Self, CliError> {
+        let failed = |source| CliError::Part { what: "set up the HTTP client", source, remedy: None };
         let builder = reqwest::Client::builder().connect_timeout(scaled(CONNECT_WAIT)).no_proxy();
+        let builder = match (&endpoint, pin) {
+            (_, Some(pin)) => builder.tls_backend_preconfigured(pin.config().map_err(|error| failed(error.into()))?),
+            (Endpoint::Http(url), None) if url.scheme() == "https" => builder,
+            _ => builder.tls_certs_only([]),
+        };
         let builder = match &endpoint {
             Endpoint::Socket(path) => builder.unix_socket(path.as_path()),
             Endpoint::Http(_) => builder,
         };
-        let http = builder.build().map_err(|source| CliError::Part {
-            what: "set up the HTTP client",
-            source: source.into(),
-            remedy: None,
-        })?;
+        let http = builder.build().map_err(|error| failed(error.into()))?;
         Ok(Self { http, endpoint, token })
     }
 
@@ -131,6 +173,18 @@ impl ApiClient {
         Ok(Box::pin(lines(response, what).map(move |line| parse_line(what, &line?))))
     }
 
+    /// Streams a body of JSON lines, and returns those of the response while it does.
+    pub async fn exchange_lines<T: DeserializeOwned>(
+        &self,
+        path: &[&str],
+        body: reqwest::Body,
+        what: &'static str,
+    ) -> Result<impl Stream<Item = Result<T, ApiError>> + Unpin + use<T>, ApiError> {
+        let request = self.http.post(self.url(path)).header("content-type", "application/x-ndjson").body(body);
+        let response = Self::accepted(self.execute(request).await?, path).await?;
+        Ok(Box::pin(lines(response, what).map(move |line| parse_line(what, &line?))))
+    }
+
     async fn send<B: Serialize>(
         &self,
         method: Method,
@@ -138,7 +192,35 @@ impl ApiClient {
         query: &[(&str, String)],
         body: Option<&B>,
     ) -> Result<Response, ApiError> {
-        let response = self.request(method, path, query, body).await?;
+        Self::accepted(self.request(method, path, query, body).await?, path).await
+    }
+
+    /// Streams a body of a known length, and reads the answer.
+    pub async fn upload<T: DeserializeOwned>(
+        &self,
+        path: &[&str],
+        query: &[(&str, String)],
+        length: u64,
+        body: reqwest::Body,
+    ) -> Result<T, ApiError> {
+        let request = self.http.post(self.url(path)).query(query).header("content-length", length).body(body);
+        read(Self::accepted(self.execute(request).await?, path).await?, path).await
+    }
+
+    /// Whether the API is a URL.
+    pub fn is_url(&self) -> bool {
+        !matches!(self.endpoint, Endpoint::Socket(_))
+    }
+
+    /// Whether the API is a URL on loopback.
+    pub fn is_loopback(&self) -> bool {
+        let Endpoint::Http(url) = &self.endpoint else { return false };
+        let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+        host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
+    }
+
+    /// The response, or the site's refusal.
+    async fn accepted(response: Response, path: &[&str]) -> Result<Response, ApiError> {
         let status = response.status();
         if status.is_success() {
             return Ok(response);
@@ -160,10 +242,14 @@ impl ApiClient {
         if let Some(body) = body {
             request = request.json(body);
         }
+        self.execute(request).await
+    }
+
+    async fn execute(&self, mut request: reqwest::RequestBuilder) -> Result<Response, ApiError> {
         if let Some(token) = &self.token {
             request = request.bearer_auth(token);
         }
-        request.send().await.map_err(|source| ApiError::Unreachable {
+        request.header("x-godwit-csrf", "1").send().await.map_err(|source| ApiError::Unreachable {
             endpoint: self.endpoint.clone(),
             io: io_kind(&source),
             source,

@@ -10,7 +10,7 @@ use reqwest::Url;
 pub enum Endpoint {
     /// A UNIX socket.
     Socket(PathBuf),
-    /// Loopback HTTP.
+    /// HTTPS, or HTTP on loopback.
     Http(Url),
 }
 
@@ -18,11 +18,11 @@ impl FromStr for Endpoint {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        if text.starts_with("http://") {
+        if text.starts_with("http://") || text.starts_with("https://") {
             return text.parse().map(Self::Http).map_err(|error| format!("not a URL: {error}"));
         }
         if text.contains("://") && !text.starts_with("unix://") {
-            return Err("expected the path of a socket or http://127.0.0.1:PORT".to_owned());
+            return Err("expected the path of a socket, https://HOST:PORT or http://127.0.0.1:PORT".to_owned());
         }
         Ok(Self::Socket(text.trim_start_matches("unix://").into()))
     }
@@ -42,11 +42,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_endpoint_is_a_path_or_a_loopback_url() {
+    fn an_endpoint_is_a_path_or_a_url() {
         assert_eq!("/run/a.sock".parse(), Ok(Endpoint::Socket("/run/a.sock".into())));
         assert_eq!("unix:///run/a.sock".parse(), Ok(Endpoint::Socket("/run/a.sock".into())));
         assert!(matches!("http://127.0.0.1:4180".parse(), Ok(Endpoint::Http(_))));
-        assert!("https://example.org".parse::<Endpoint>().is_err());
+        assert!(matches!("https://example.org".parse(), Ok(Endpoint::Http(_))));
+        assert!("ftp://example.org".parse::<Endpoint>().is_err());
         assert!("http://".parse::<Endpoint>().is_err());
     }
 }

@@ -77,6 +77,9 @@ pub enum CliError {
         /// What to do.
         remedy: Option<String>,
     },
+    /// A command in a container exited with this code, which becomes godwit's own.
+    #[error("the command exited with code {0}")]
+    Exit(u8),
 }
 
 impl CliError {
@@ -96,7 +99,7 @@ impl CliError {
             Self::Genesis(error) => Some(error.remedy()),
             Self::Input { remedy, .. } => Some(remedy.clone()),
             Self::Stayed { remedy, .. } | Self::Part { remedy, .. } => remedy.clone(),
-            Self::Encode { .. } | Self::Io { .. } | Self::Verdict(_) => None,
+            Self::Encode { .. } | Self::Io { .. } | Self::Verdict(_) | Self::Exit(_) => None,
         }
     }
 
@@ -165,9 +168,13 @@ impl ApiError {
             Self::Unreachable { io: Some(io::ErrorKind::PermissionDenied), .. } => {
                 Some("only the socket's owner may connect: run as that user, or with sudo".to_owned())
             }
-            Self::Unreachable { endpoint: Endpoint::Socket(_), .. } => {
-                Some("is `godwit run` running? `--api` or GODWIT_API selects another socket".to_owned())
-            }
+            Self::Unreachable { endpoint: Endpoint::Socket(_), .. } => Some(
+                "is the site running? `godwit up` starts it; `--api` or GODWIT_API selects another socket".to_owned(),
+            ),
+            Self::Unreachable { source, .. } if chain(source).contains("certificate") => Some(
+                "`godwit login URL` confirms a site's certificate; GODWIT_API_FINGERPRINT names one for scripts"
+                    .to_owned(),
+            ),
             Self::Unreachable { .. } => {
                 Some("is `godwit run` running, with `api_listen` set to this address?".to_owned())
             }

@@ -15,6 +15,7 @@ mod error;
 mod input;
 pub(crate) mod ledger_source;
 mod logging;
+mod login;
 mod output;
 mod settings;
 
@@ -35,7 +36,7 @@ use args::Command;
 use client::ApiClient;
 use commands::{
     audit, containers, deploy, doctor, enroll, export, follow, genesis, host, init, log, member, mesh, migrate, proof,
-    rebuild, reclaim, status,
+    rebuild, reclaim, setup, status,
 };
 use output::Out;
 
@@ -59,6 +60,7 @@ pub fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         // The reader closed the pipe, as `head` does.
         Err(failure) if failure.is_broken_pipe() => ExitCode::SUCCESS,
+        Err(CliError::Exit(code)) => ExitCode::from(code),
         Err(failure) => failed(&failure, json),
     };
     runtime.shutdown_timeout(SHUTDOWN_WAIT);
@@ -104,6 +106,19 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
     let config = cli.config.as_deref();
     let api = || ApiClient::new(cli.api.clone(), config, cli.token_file.as_deref());
     match cli.command {
+        Command::Up(args) => setup::up::up(&args, config, out).await,
+        Command::Invite(args) => setup::invite::invite(&api()?, &args, out).await,
+        Command::Join(args) => setup::join::join(&args, config, out).await,
+        Command::Leave(args) => setup::leave::leave(&args, config, out).await,
+        Command::Login(args) => commands::login::login(args, out).await,
+        Command::Logout => commands::login::logout(out).await,
+        Command::Whoami => commands::login::whoami(&api()?, out).await,
+        Command::User(command) => commands::users::user(&api()?, command, out).await,
+        Command::Token(command) => commands::users::token(&api()?, command, out).await,
+        Command::Tenant(command) => commands::tenants::run(&api()?, command, out).await,
+        Command::Explain(args) => commands::placement::explain(&api()?, &args, out).await,
+        Command::Availability => commands::placement::availability(&api()?, out).await,
+        Command::Profile(command) => commands::profile::run(command, api, out).await,
         Command::Init(args) => init::init(&args, config, out),
         Command::Genesis(command) => genesis::run(command, out),
         Command::Config(args) => commands::config::config(&args, config, out),
@@ -118,7 +133,7 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Status => status::status(&api()?, out).await,
         Command::Health => status::health(&api()?, out).await,
         Command::Sites => status::sites(&api()?, out).await,
-        Command::Load(args) => deploy::load(&api()?, &args, out).await,
+        Command::Load(args) => commands::load::load(&api()?, &args, out).await,
         Command::Deploy(args) => deploy::deploy(&api()?, args, out).await,
         Command::Ps(args) => containers::ps(&api()?, &args, out).await,
         Command::Update(args) => enroll::update(&api()?, args, out).await,
@@ -126,6 +141,8 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Stop(args) => containers::stop(&api()?, &args, out).await,
         Command::Rm(args) => containers::remove(&api()?, &args, out).await,
         Command::Logs(args) => containers::logs(&api()?, &args, out).await,
+        Command::Stats(args) => commands::stats::stats(&api()?, &args, out).await,
+        Command::Exec(args) => commands::exec::exec(&api()?, args, out).await,
         Command::Offers => migrate::offers(&api()?, out).await,
         Command::Migrate(args) => migrate::migrate(&api()?, args, out).await,
         Command::Drain(args) => migrate::drain(&api()?, &args, out).await,

@@ -48,7 +48,7 @@ fn the_examples_in_the_help_can_be_typed() {
         let after = command.get_after_help().map(ToString::to_string).unwrap_or_default();
         for line in after.lines().map(str::trim).filter(|line| line.starts_with("godwit ") && !line.contains("COMMAND"))
         {
-            let typed = line.split(['|', '>', ';']).next().unwrap_or_default().trim();
+            let typed = line.split(['|', '>', '<', ';', '\\']).next().unwrap_or_default().trim();
             // The founding example explains itself after two spaces, and ids are abridged.
             let typed = typed.split("  ").next().unwrap_or_default().replace("5f0c...e1", &"5f".repeat(32));
             let typed = typed.replace("0f3c...9a", &"0f".repeat(32));
@@ -145,8 +145,11 @@ fn deploy_takes_all_that_it_documents() {
     let cli = parse(&line).unwrap();
     let Command::Deploy(args) = cli.command else { panic!("not deploy") };
     assert!(cli.json && args.stateless);
-    assert_eq!((args.image.as_str(), args.cpus.0, args.memory.0, args.gpu), ("cam:2", 500, 256 << 20, 1));
-    assert_eq!((args.ports.len(), args.max_delay.0, args.clients.len()), (2, 50, 1));
+    assert_eq!(
+        (args.image.as_str(), args.cpus.unwrap().0, args.memory.unwrap().0, args.gpu),
+        ("cam:2", 500, 256 << 20, Some(1))
+    );
+    assert_eq!((args.ports.len(), args.max_delay.unwrap().0, args.clients.len()), (2, 50, 1));
     assert_eq!((args.mode, args.max_downtime.0, args.max_dependency.0), (MoveMode::Hybrid, 2_000, 0));
     assert_eq!((args.volumes, args.env), (vec!["/data".to_owned()], vec!["A=B".to_owned()]));
     assert_eq!(args.command, ["run", "--fast"]);
@@ -201,17 +204,17 @@ fn completions_know_the_commands() {
 fn tables_are_aligned_and_readable() {
     console::set_colors_enabled(false);
     let expected = "\
-NAME   CONTAINER     IMAGE    SITE   STATE    MODE    ADDRESS     IPV6                 CPU             MEMORY  GPU  MAX DELAY  MOVES
-cam    313131313131  cam:1    porto  running  hybrid  10.77.0.49  fd67::a4d:31  0.25 / 0.5  100 MiB / 256 MiB    0     100 ms      2
-redis  323232323232  redis:1  porto  running  hybrid  10.77.0.50  fd67::a4d:32  0.25 / 0.5  100 MiB / 256 MiB    0     100 ms      2
-cam2   414141414141  cam2:1   faro   moving   hybrid  10.77.0.65  fd67::a4d:41         0.5            256 MiB    0     100 ms      2
+NAME   CONTAINER     IMAGE    SITE   STATE    MODE    ADDRESS     IPV6                 CPU             MEMORY  GPU  MAX DELAY  MOVES  EXIT  TENANT
+cam    313131313131  cam:1    porto  running  hybrid  10.77.0.49  fd67::a4d:31  0.25 / 0.5  100 MiB / 256 MiB    0     100 ms      2     -  -
+redis  323232323232  redis:1  porto  running  hybrid  10.77.0.50  fd67::a4d:32  0.25 / 0.5  100 MiB / 256 MiB    0     100 ms      2     -  -
+cam2   414141414141  cam2:1   faro   moving   hybrid  10.77.0.65  fd67::a4d:41         0.5            256 MiB    0     100 ms      2     -  -
 ";
     assert_eq!(containers::containers_table(&fake::containers()), expected);
 
     let expected = "\
-NAME   SITE          ROLE       STATE  ADDRESS    NETWORK  ROUTE       CPU         MEMORY   MEM %  GPU  CONTAINERS    HEARD  VERSION  RULES  CGROUP  PAGES  CRIU
-porto  a1a1a1a1a1a1  validator  here   192.0.2.7  quay     -       0.5 / 4  3 GiB / 8 GiB  50.0 %    0           2  1.200 s  0.2.0        2  v2      4k     4.1.1
-faro   a2a2a2a2a2a2  validator  away   -          -        tunnel        -              -       -    -           1        -  -            -  -       -      -
+NAME   SITE          ROLE       STATE  ADDRESS    NETWORK  ROUTE       CPU         MEMORY   MEM %  GPU  CONTAINERS    HEARD  VERSION  RULES  CGROUP  PAGES  CRIU   CLASS  RTT
+porto  a1a1a1a1a1a1  validator  here   192.0.2.7  quay     -       0.5 / 4  3 GiB / 8 GiB  50.0 %    0           2  1.200 s  0.2.0        2  v2      4k     4.1.1  -        -
+faro   a2a2a2a2a2a2  validator  away   -          -        tunnel        -              -       -    -           1        -  -            -  -       -      -      -        -
 ";
     assert_eq!(status::sites_table(&fake::sites()), expected);
 
@@ -387,7 +390,7 @@ async fn an_absent_site_is_told_from_a_forbidden_one() {
     let absent = run(parse(&format!("godwit --api {} ps", socket.display())).unwrap()).await.unwrap_err();
     let text = absent.text(false);
     assert!(text.contains(&format!("cannot reach the site at {}", socket.display())), "{text}");
-    assert!(text.contains("is `godwit run` running?"), "{text}");
+    assert!(text.contains("`godwit up` starts it"), "{text}");
 }
 
 #[tokio::test]

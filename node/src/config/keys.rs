@@ -28,6 +28,12 @@ pub const KEYS: &[Key] = &[
     key("genesis", r#""/etc/godwit/genesis.toml""#, "The mesh's genesis file, identical on all sites."),
     key("key", r#""/etc/godwit/site.key""#, "The site's secret key file, mode 600. `godwit init` creates it."),
     key(
+        "operators",
+        "[]",
+        "Public keys of the operators that this site obeys, at most 64. Their sites may deploy here, drain this site, and \
+         operate every container that runs here. The site also obeys the operator of its own key or mandate.",
+    ),
+    key(
         "listen",
         r#"["/ip4/0.0.0.0/udp/4101/quic-v1", "/ip4/0.0.0.0/tcp/4101"]"#,
         "Multiaddresses to listen on for other sites, over QUIC or TCP.",
@@ -92,6 +98,44 @@ pub const KEYS: &[Key] = &[
         "500",
         "Memory use above which the site offers containers, in thousandths, 1 to 1000. The site also declines a \
          container that could take it above this.",
+    ),
+    key(
+        "gpu_threshold",
+        "900",
+        "Busy time of all GPUs above which the site offers containers that use them, in thousandths, 1 to 1000.",
+    ),
+    key("gpu_memory_threshold", "900", "The same for the GPUs' memory."),
+    key(
+        "class",
+        r#""edge""#,
+        "\"edge\" or \"cloud\". A cloud site wins a container only if no edge site fits, and gives it back when one does.",
+    ),
+    key(
+        "milliwatts_per_core",
+        "10000",
+        "Power that one busy core adds, in mW, 0 to 1000000. The default policy weighs it.",
+    ),
+    key(
+        "sleep_hook",
+        r#""""#,
+        "Absolute path of a program that runs when this site goes to sleep under the policy `eco`. It may suspend the machine.",
+    ),
+    key(
+        "wake_hook",
+        r#""""#,
+        "Absolute path of a program that runs when this site wakes, and when it starts. Handoffs wait for it, at most 60 s.",
+    ),
+    key(
+        "wake_peer_hook",
+        r#""""#,
+        "Absolute path of a program that resumes a suspended peer, for example by Wake-on-LAN. It gets the variables \
+         PEER_NAME, PEER_ID and PEER_ADDRESS.",
+    ),
+    key(
+        "ingress_listen",
+        r#""""#,
+        "Address of the HTTP ingress, for example \"0.0.0.0:4181\". Anyone who reaches it can use the published services. \
+         Empty disables it.",
     ),
     key(
         "hysteresis",
@@ -206,10 +250,28 @@ pub const KEYS: &[Key] = &[
     key(
         "api_listen",
         r#""""#,
-        "Also serve the API on this loopback address, for example \"127.0.0.1:4180\". Requires `api_token_file`. \
-         Empty disables it.",
+        "Serve the API and the dashboard on this address, for example \"0.0.0.0:4180\". Any address but loopback speaks \
+         only TLS. Empty disables it.",
     ),
-    key("api_token_file", r#""""#, "File with the bearer token for `api_listen`, mode 600."),
+    key("api_token_file", r#""""#, "File with a bearer token for `api_listen` that has an admin's rights, mode 600."),
+    key(
+        "api_tls_cert",
+        r#""""#,
+        "PEM file with the certificate chain for `api_listen`. Without it the site makes a self-signed certificate, and \
+         logs its fingerprint.",
+    ),
+    key("api_tls_key", r#""""#, "PEM file with the key of `api_tls_cert`."),
+    key(
+        "registration",
+        r#""approval""#,
+        "How users get an account: \"approval\" lets anyone register and wait for an admin; \"invitation\" needs an \
+         admin's link.",
+    ),
+    key(
+        "upload_limit_mb",
+        "4096",
+        "The largest image archive that the API accepts as an upload, in MiB, 0 to 1048576. 0 refuses all uploads.",
+    ),
     key(
         "log",
         r#""info,arc_malachitebft_core_consensus=warn""#,

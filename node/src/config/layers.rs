@@ -10,7 +10,7 @@ use super::keys::{KEYS, help, nearest};
 use super::{Config, DEFAULT_FILE, parse};
 
 /// Variables that begin like settings and are none: they are the CLI's own.
-const OTHER_VARIABLES: [&str; 3] = ["GODWIT_CONFIG", "GODWIT_API", "GODWIT_API_TOKEN"];
+const OTHER_VARIABLES: [&str; 4] = ["GODWIT_CONFIG", "GODWIT_API", "GODWIT_API_TOKEN", "GODWIT_API_FINGERPRINT"];
 
 /// A configuration file is a few KB.
 const FILE_MAX: u64 = 1024 * 1024;

@@ -7,7 +7,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use godwit_ledger::store::MIN_RETAINED;
+use godwit_protocol::OperatorId;
 use godwit_protocol::bounded::Text;
+use godwit_protocol::policy::facts::SiteClass;
 use godwit_protocol::policy::mobility::Mobility;
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
@@ -15,6 +17,7 @@ use toml::Value;
 use tracing_subscriber::EnvFilter;
 
 use super::LogFormat;
+use crate::api::view::Registration;
 use crate::runtime::migration::work_dir::WorkDir;
 
 /// Addresses in one list; the ledger's members have at most 8.
@@ -116,14 +119,26 @@ pub(super) fn address(value: &Value) -> Result<Option<Ipv4Addr>, String> {
     Ok(Some(address))
 }
 
-pub(super) fn loopback(value: &Value) -> Result<Option<SocketAddr>, String> {
+pub(super) fn optional_socket(value: &Value) -> Result<Option<SocketAddr>, String> {
     match text(value) {
         Some("") => Ok(None),
         text => text
             .and_then(|text| text.parse().ok())
-            .filter(|address: &SocketAddr| address.ip().is_loopback())
             .map(Some)
-            .ok_or_else(|| "a loopback address with a port, such as 127.0.0.1:4180".to_owned()),
+            .ok_or_else(|| "an IP address with a port, such as 127.0.0.1:4180".to_owned()),
+    }
+}
+
+pub(super) fn class(value: &Value) -> Result<SiteClass, String> {
+    let named = [SiteClass::Edge, SiteClass::Cloud].into_iter().find(|class| text(value) == Some(class.name()));
+    named.ok_or_else(|| "\"edge\" or \"cloud\"".to_owned())
+}
+
+pub(super) fn registration(value: &Value) -> Result<Registration, String> {
+    match text(value) {
+        Some("approval") => Ok(Registration::Approval),
+        Some("invitation") => Ok(Registration::Invitation),
+        _ => Err("\"approval\" or \"invitation\"".to_owned()),
     }
 }
 
@@ -167,6 +182,18 @@ fn reachable(address: &Multiaddr) -> bool {
         [Ip4(_) | Ip6(_) | Dns(_) | Dns4(_) | Dns6(_), Udp(_), QuicV1]
             | [Ip4(_) | Ip6(_) | Dns(_) | Dns4(_) | Dns6(_), Tcp(_)]
     )
+}
+
+pub(super) fn operators(value: &Value) -> Result<Vec<OperatorId>, String> {
+    let keys: Option<Vec<OperatorId>> = match value {
+        Value::Array(items) => items.iter().map(|item| text(item)?.parse().ok()).collect(),
+        Value::String(text) => {
+            text.split(',').map(str::trim).filter(|key| !key.is_empty()).map(|key| key.parse().ok()).collect()
+        }
+        _ => None,
+    };
+    keys.filter(|keys| keys.len() <= LIST_MAX)
+        .ok_or_else(|| format!("a list of at most {LIST_MAX} operators' public keys, each of 64 hexadecimal digits"))
 }
 
 pub(super) fn mobility(value: &Value) -> Result<Mobility, String> {

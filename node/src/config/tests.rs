@@ -146,6 +146,8 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("warm_budget", "1001"),
         ("warm_budget", "'1g'"),
         ("warm_ttl_ms", "0"),
+        ("operators", "['porto']"),
+        ("upload_limit_mb", "-1"),
         ("retain", "0"),
         ("retain", "4095"),
         ("retain", "'some'"),
@@ -153,9 +155,10 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("engine", "'podman'"),
         ("revive", "'perhaps'"),
         ("api_socket", "'api.sock'"),
-        ("api_listen", "'0.0.0.0:4180'"),
+        ("api_tls_cert", "'/etc/godwit/cert.pem'"), // without its key
+        ("class", "'fog'"),
+        ("ingress_listen", "'4181'"),
         ("api_listen", "'127.0.0.1'"),
-        ("api_listen", "'127.0.0.1:4180'"), // without a token
         ("api_token_file", "'token'"),
         ("log", "'a=b=c'"),
         ("log_format", "'xml'"),

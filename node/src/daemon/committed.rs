@@ -15,17 +15,23 @@ use crate::clock::now;
 impl Host {
     /// A committed block: its records are settled, and what it changed is told to everybody in order.
     pub(super) fn committed(&mut self, height: u64, time: Time, ids: &[RecordId], changes: Vec<Change>) {
+        self.committed_state.send_replace(self.ledger.state().clone());
+        for event in &changes {
+            self.history.committed(time, event);
+            self.metrics.committed(event);
+            self.failures.committed(time, event, &self.history);
+            self.follow(event);
+        }
+        self.measure();
+        // Before anybody hears of the block.
+        self.publish();
         self.author.seen(self.ledger.state().next_sequence(&self.me));
         for id in ids {
             self.author.settle(id);
             self.settle(id, Fate::Committed);
         }
-        self.measure();
         self.update_gateway();
         for event in changes {
-            self.history.committed(time, &event);
-            self.metrics.committed(&event);
-            self.follow(&event);
             drop(self.notices.send(Notice::Committed { height, time, event: Box::new(event.clone()) }));
             // While this site does not know the ledger it acts on none of what was long ago.
             if self.site.is_awake() {
@@ -42,6 +48,19 @@ impl Host {
         self.metrics.height.set(i64::try_from(state.height().0).unwrap_or(i64::MAX));
         self.metrics.open_offers.set(gauge(state.offers().count()));
         self.metrics.containers.set(gauge(owned));
+    }
+
+    /// Updates the gauges that change without a block.
+    pub(super) fn measure_governance(&self) {
+        let validators = self.ledger.state().validators();
+        let down = validators.iter().filter(|site| **site != self.me && !self.net.is_connected(site)).count();
+        let gauge = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
+        self.metrics.validators.set(gauge(validators.len()));
+        self.metrics.validators_down.set(gauge(down));
+        self.metrics
+            .validator_margin
+            .set(gauge(validators.len() - down) - gauge(super::membership::quorum(validators.len())));
+        self.metrics.proposals_pending.set(gauge(self.desk.governance.pending()));
     }
 
     /// A record of ours had no effect.
@@ -64,6 +83,13 @@ impl Host {
         let ends = matches!(event, Change::Closed { .. } | Change::Ended { .. } | Change::Returned { .. });
         if ends && self.ledger.dismiss_guests(now()) {
             self.ledger.admit(&self.net, &mut self.history);
+        }
+        // A site that leaves stays connected for a while, to learn that it has left.
+        if let Some(departed) = self.desk.governance.committed(event, self.ledger.state().membership_epoch()) {
+            self.ledger.give_up(now(), departed);
+        }
+        if matches!(event, Change::ContainerTagged { .. } | Change::Retired { .. } | Change::ClientChanged { .. }) {
+            self.tenants.changed();
         }
         match event {
             Change::Registered { owner, register } => {

@@ -3,7 +3,8 @@
 use godwit_ledger::block::may_decide;
 use godwit_ledger::replica;
 use godwit_protocol::handoff::{Action, JournalEntry};
-use godwit_protocol::site;
+use godwit_protocol::policy::room::GpuUse;
+use godwit_protocol::site::{self, Observation};
 use godwit_protocol::{Message, Millis};
 use tracing::{info, warn};
 
@@ -18,19 +19,29 @@ const SET_BACK: Millis = Millis(5_000);
 impl Host {
     /// One event, with everything that follows from it.
     pub(super) fn handle(&mut self, event: Event) -> Result<(), Fatal> {
+        let is_tick = matches!(event, Event::Tick);
         match event {
             Event::Tick => {
                 self.ticked()?;
                 self.answer_deferred()?;
+                self.publish_states();
             }
             Event::Net(event) => self.handle_net_event(event),
-            Event::Request(ask) => self.answer_or_defer(ask)?,
+            Event::Request(ask) => {
+                if let Some(ask) = self.route_request(ask) {
+                    self.answer_or_defer(ask)?;
+                }
+            }
             Event::Vehicle(input) => self.enqueue_site_input(*input),
             Event::Finished(Finished { task, outcome }) => {
                 if task.action == Action::Discard {
                     self.routes.not_coming(task.container);
                 }
                 self.enqueue_site_input(site::Input::Outcome { offer: task.offer, action: task.action, outcome });
+                if matches!(task.action, Action::Resume | Action::Thaw) {
+                    self.drain()?;
+                    self.resumed(task.container);
+                }
             }
             Event::Advance(advance) => {
                 drop(self.notices.send(Notice::Progress {
@@ -40,26 +51,41 @@ impl Host {
                     total: advance.progress.total,
                 }));
             }
-            Event::Load(mut load) => {
+            Event::Load((mut load, gpu)) => {
                 load.memory = self.warm.discount(load.memory);
+                self.metrics.measured(&load);
+                self.measure_governance();
                 self.load = load.clone();
+                self.observe_states();
+                self.observe_for_placement(gpu);
                 self.enqueue_site_input(site::Input::Load(load));
             }
             Event::Command(LoopCommand::Append(message, fate)) => {
                 let id = self.append(*message)?;
                 self.waiting.insert(id, fate);
             }
-            Event::Command(LoopCommand::List(states, reply)) => reply.send(Ok(self.list(&states))),
-            Event::Command(LoopCommand::Health(checks, states, filling, reply)) => {
-                reply.send(Ok(self.diagnose(checks, &states, filling)));
-            }
+            Event::Command(LoopCommand::Call(call)) => call(self)?,
             Event::Command(LoopCommand::Show(container, reply)) => reply.send(self.show(&container)),
             Event::Command(LoopCommand::IsNamed(container, tell)) => drop(tell.send(self.is_named(&container))),
             Event::Command(LoopCommand::Revive(container, tell)) => self.revive(container, tell),
             Event::Timer(token) => self.queue.push_back(Step::Replica(replica::Input::Timer(token))),
             Event::Verified(records) => self.queue.push_back(Step::Replica(replica::Input::Records(records))),
         }
-        self.drain()
+        self.drain()?;
+        if is_tick {
+            self.observe();
+        }
+        Ok(())
+    }
+
+    fn observe_for_placement(&mut self, gpu: GpuUse) {
+        let round_trips = self.net.take_round_trips().into_iter().map(|(site, span)| Observation::RoundTrip {
+            site,
+            micros: u32::try_from(span.as_micros()).unwrap_or(u32::MAX),
+        });
+        for observation in round_trips.chain([Observation::Gpu(gpu), Observation::Warm(self.warm.sizes())]) {
+            self.enqueue_site_input(site::Input::Observed(observation));
+        }
     }
 
     pub(super) fn enqueue_site_input(&mut self, input: site::Input) {
@@ -127,6 +153,7 @@ impl Host {
         }
         self.listen_for_vehicles();
         self.evict_warm_copies();
+        self.watch_failures();
         for offer in self.tasks.taken() {
             self.enqueue_site_input(site::Input::Taken(offer));
         }
@@ -144,7 +171,8 @@ impl Host {
     /// Whether so many validators are there that the rest, with as many liars as there can be, decides nothing. Else a
     /// site that starts does not go on with what it takes over, and a container that lacks memory for long is ended.
     pub(super) fn may_restart(&self) -> bool {
-        let (present, total) = self.present();
-        !may_decide(total - present, total)
+        let validators = self.ledger.state().validators();
+        let absent = validators.iter().filter(|site| **site != self.me && !self.net.is_connected(site)).count();
+        !may_decide(absent, validators.len())
     }
 }

@@ -31,6 +31,7 @@ impl Host {
             Some(Left::Committed(commit)) => {
                 let header = &commit.committed.block.header;
                 debug!(height = %header.height, records = commit.records.len(), "committed");
+                self.publisher.stored = commit.state;
                 self.committed(header.height.0, header.time, &commit.records, commit.events);
             }
             Some(Left::Adopted) => self.restart_requested = true,
@@ -78,10 +79,20 @@ impl Host {
                     let state = self.ledger.state();
                     let known = state.container(&task.container);
                     let mut known = known.map_or_else(Known::gone, |known| Known::of(known, &self.me));
-                    known.source = state.offer(&task.offer).map(|auction| auction.source);
+                    let (auction, image) = (state.offer(&task.offer), self.site.image_of(&task.container));
+                    known.source = auction.map(|auction| auction.source);
+                    known.image = image.as_ref().map_or(known.image, |image| image.id);
+                    known.variant = image.filter(|image| auction.is_some_and(|open| open.body.needs.image != image.id));
                     if let Action::Prepare { source } = task.action {
                         known.members = image_transfer::members_with(known.image, source, state, &self.net);
                         known.accepts_warm_pages = self.accepts_warm_pages(&source);
+                        known.isolation = self.isolation_of(&task.container);
+                    }
+                    if let Action::Serve { .. } = task.action {
+                        self.end_exec_sessions(task.container);
+                    }
+                    if let Some(awake) = self.hook.end() {
+                        self.tasks.start_other(task.container, awake.cancelled_owned());
                     }
                     self.tasks.start(task, known);
                 }
@@ -109,6 +120,7 @@ impl Host {
                     self.access.gateway.announce(Signed::sign(&self.net.mesh(), &self.key, announcement.clone())?);
                     announce(&self.net, &self.key, announcement)?;
                 }
+                Effect::Power(power) => self.power(power),
                 Effect::Tell(told) => self.tell(&told),
             }
         }
@@ -153,6 +165,7 @@ impl Host {
 
     fn tell(&mut self, told: &Told) {
         if let Some(step) = self.history.local(now(), self.me, told.offer, &told.what) {
+            self.publish();
             drop(self.notices.send(Notice::Step { offer: told.offer, step }));
         }
         let alert = match &told.what {

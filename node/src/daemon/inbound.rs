@@ -17,8 +17,14 @@ use crate::clock::now;
 impl Host {
     pub(super) fn handle_net_event(&mut self, event: NetEvent) {
         match event {
-            NetEvent::Connected(site) => self.queue.push_back(Step::Replica(replica::Input::Connected(site))),
-            NetEvent::Disconnected(site) => self.queue.push_back(Step::Replica(replica::Input::Disconnected(site))),
+            NetEvent::Connected(site) => {
+                self.subscriptions.connected(site);
+                self.queue.push_back(Step::Replica(replica::Input::Connected(site)));
+            }
+            NetEvent::Disconnected(site) => {
+                self.subscriptions.disconnected(site);
+                self.queue.push_back(Step::Replica(replica::Input::Disconnected(site)));
+            }
             NetEvent::Ledger { from, bytes } => match LedgerMessage::decode(&bytes) {
                 Ok(LedgerMessage::Records(records)) => self.verify(from, bytes, records.into_inner()),
                 Ok(message) => self.queue.push_back(Step::Replica(replica::Input::Message { from, message })),
@@ -124,7 +130,7 @@ impl Host {
             DirectMessage::ImageWanted { offer } => {
                 let state = self.ledger.state();
                 let Some(auction) = state.offer(&offer) else { return };
-                let image = state.container(&auction.body.container).map(|container| container.register.image.id);
+                let image = self.site.image_of(&auction.body.container).map(|image| image.id);
                 match image {
                     Some(image) if auction.source == self.me && auction.winner() == Some(from) => {
                         self.tasks.serve_image(auction.body.container, offer, image, from);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use godwit_protocol::Bytes;
-use godwit_protocol::capacity::Share;
+use godwit_protocol::policy::room::GpuUse;
 use godwit_protocol::site::{Load, Use};
 use tokio::sync::{mpsc, watch};
 use tracing::warn;
@@ -16,14 +16,14 @@ pub fn watch(
     mut site: watch::Receiver<SiteLoad>,
     runtime: Arc<dyn LifecycleOps>,
     gives_gpus: bool,
-) -> mpsc::Receiver<Load> {
+) -> mpsc::Receiver<(Load, GpuUse)> {
     // One waits while the loop is busy: an older measurement is worth nothing.
     let (loads, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
         let mut absent = false;
         loop {
             let measured = *site.borrow_and_update();
-            let gpu = if gives_gpus { measured.gpu } else { Share::default() };
+            let (gpu, gpu_use) = if gives_gpus { (measured.gpu, measured.gpu_use) } else { Default::default() };
             let mut load = Load { cpu: measured.cpu, memory: measured.memory, gpu, ..Load::default() };
             match runtime.usage().await {
                 Ok(usage) => {
@@ -41,7 +41,7 @@ pub fn watch(
                     }
                 }
             }
-            if loads.send(load).await.is_err() || site.changed().await.is_err() {
+            if loads.send((load, gpu_use)).await.is_err() || site.changed().await.is_err() {
                 return;
             }
         }

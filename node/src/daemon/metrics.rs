@@ -1,6 +1,7 @@
 //! The daemon's Prometheus metrics: ledger height, offers, containers, misbehaviour and downtime.
 
 use godwit_protocol::Event;
+use godwit_protocol::site::Load;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -32,6 +33,22 @@ pub struct Metrics {
     pub warm_copies: Gauge,
     /// The memory that the warm copies take.
     pub warm_bytes: Gauge,
+    /// The site's CPU in thousandths of a core, `used` and `total`.
+    pub cpu_m: Family<Kind, Gauge>,
+    /// The site's memory, `used` and `total`.
+    pub memory_bytes: Family<Kind, Gauge>,
+    /// The site's GPUs, `used` and `total`.
+    pub gpus: Family<Kind, Gauge>,
+    /// 1 while the container engine answers.
+    pub engine_up: Gauge,
+    /// The mesh's validators.
+    pub validators: Gauge,
+    /// Validators that this site is not connected to.
+    pub validators_down: Gauge,
+    /// Validators that may still fail.
+    pub validator_margin: Gauge,
+    /// Proposals that wait for approvals.
+    pub proposals_pending: Gauge,
     /// Protocol violations by members.
     pub misbehaviour: Family<Kind, Counter>,
     /// Records of this site that had no effect.
@@ -55,6 +72,26 @@ impl Metrics {
         registry.register("containers", "Containers that this site owns", self.containers.clone());
         registry.register("warm_copies", "Containers of which this site has a warm copy", self.warm_copies.clone());
         registry.register("warm_bytes", "Memory that this site's warm copies take, in bytes", self.warm_bytes.clone());
+        registry.register("cpu_millicores", "This site's CPU, by kind: used or total", self.cpu_m.clone());
+        registry.register("memory_bytes", "This site's memory, by kind: used or total", self.memory_bytes.clone());
+        registry.register("gpus", "This site's GPUs, by kind: used or total", self.gpus.clone());
+        registry.register("engine_up", "1 while this site's container engine answers, else 0", self.engine_up.clone());
+        registry.register("validators", "Validators of the mesh", self.validators.clone());
+        registry.register(
+            "validators_down",
+            "Validators that this site is not connected to",
+            self.validators_down.clone(),
+        );
+        registry.register(
+            "validator_margin",
+            "Connected validators beyond the quorum; negative without a quorum",
+            self.validator_margin.clone(),
+        );
+        registry.register(
+            "proposals_pending",
+            "Proposals that this site knows of, and that wait for approvals",
+            self.proposals_pending.clone(),
+        );
         registry.register(
             "misbehaviour",
             "Protocol violations by members, such as equivocation, by kind",
@@ -82,6 +119,19 @@ impl Metrics {
              commit or switch",
             self.standstill_ms.clone(),
         );
+    }
+
+    /// Takes a measurement of the site.
+    pub fn measured(&self, Load { cpu, memory, gpu, engine_absent, .. }: &Load) {
+        let set = |family: &Family<Kind, Gauge>, used: u64, total: u64| {
+            for (kind, value) in [("used", used), ("total", total)] {
+                family.get_or_create(&Kind { kind }).set(i64::try_from(value).unwrap_or(i64::MAX));
+            }
+        };
+        set(&self.cpu_m, cpu.used.0.into(), cpu.total.0.into());
+        set(&self.memory_bytes, memory.used.0, memory.total.0);
+        set(&self.gpus, gpu.used.into(), gpu.total.into());
+        self.engine_up.set((!engine_absent).into());
     }
 
     /// Counts a protocol violation by a member.
@@ -127,12 +177,21 @@ impl Metrics {
             containers: _,
             warm_copies: _,
             warm_bytes: _,
+            cpu_m: _,
+            memory_bytes: _,
+            gpus: _,
+            engine_up: _,
+            validators: _,
+            validators_down: _,
+            validator_margin: _,
+            proposals_pending: _,
             misbehaviour,
             refused,
             access_refused,
             offers,
             standstill_ms,
         } = self;
+        self.measured(&Load::default());
         for family in [misbehaviour, refused, access_refused, offers] {
             family.get_or_create(&Kind { kind: "sample" }).inc();
         }

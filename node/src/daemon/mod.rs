@@ -4,7 +4,7 @@
 //! ```text
 //!  network ─┐                                   ┌─► journal, write-ahead log, store (synced before what follows)
 //!  API      ├─► event ─► site.step / replica.step ─► network, tasks (engine, transfer), routes
-//!  tasks    │                                   └─► history, notices
+//!  tasks    │                                   └─► history, snapshots for reads, notices
 //!  monitor, timers
 //! ```
 //!
@@ -14,19 +14,28 @@ mod access;
 pub(crate) mod checkpoint_space;
 mod clients;
 mod committed;
+mod desk;
 mod dispatch;
 mod effects;
+mod failures;
 mod handlers;
 mod handoff;
 mod history;
+mod images;
 mod inbound;
 mod lifecycle;
 mod load;
+mod membership;
 pub(crate) mod metrics;
 pub mod observer;
+mod power;
+mod reads;
+mod remote;
 mod replica;
 mod routing;
+mod services;
 mod start;
+mod states;
 mod warm;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -51,34 +60,46 @@ use nix::sys::wait::waitpid;
 use nix::unistd::Pid;
 use procfs::process::Process;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::{broadcast, mpsc, oneshot};
+use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use crate::api::error::{ApiProblem, Kind};
 use crate::api::request::{ApiRequest, Notice, Reply};
-use crate::api::view::{ContainerView, HealthView, Problem};
+use crate::api::view::ContainerView;
 use crate::config::Config;
 use crate::runtime::migration::helpers;
 use crate::runtime::migration::warm::WarmStore;
-use crate::runtime::{Check, State, systemd, teardown};
+use crate::runtime::{systemd, teardown};
 use crate::storage::journal::{self, Journal};
+use crate::storage::operator::Credentials;
+use godwit_protocol::policy::room::GpuUse;
 use handoff::{Advance, Finished, Tasks};
 use metrics::Metrics;
 use replica::Ledger;
 use routing::Routes;
 
+pub(crate) use membership::wire as membership_wire;
+pub use remote::wire as command_wire;
+pub use states::report as state_report;
+
 pub(crate) use history::History;
 pub(crate) use history::describe::{mesh_change, say, summary};
+pub(crate) use membership::preview;
 pub(crate) use start::engine_config;
 
 /// How often the brain is asked what time it is. A tenth of its shortest patience.
 const TICK: Duration = Duration::from_millis(200);
 
+/// The time that the announcement of a planned stop gets to leave.
+const LAST_GOSSIP: Duration = Duration::from_millis(50);
+
 /// Everything of a running site.
 struct Host {
     me: SiteId,
     key: SigningKey,
+    operator: Credentials,
     started: Time,
     /// The latest time that its clock has shown.
     latest: Time,
@@ -92,8 +113,20 @@ struct Host {
     tasks: Tasks,
     warm: WarmStore,
     routes: Routes,
+    tenants: routing::tenants::Tenants,
     access: access::Access,
+    remote: Arc<remote::Remote>,
+    execs: remote::ExecSessions,
+    states: states::States,
+    observed: states::Observations,
+    subscriptions: states::Subscriptions,
+    /// The ledger's state, for tasks outside the loop.
+    committed_state: watch::Sender<godwit_ledger::state::State>,
     history: History,
+    publisher: reads::Publisher,
+    desk: Arc<desk::Desk>,
+    failures: failures::Failures,
+    hook: power::RunningHook,
     metrics: Metrics,
     notices: broadcast::Sender<Notice>,
     load: Load,
@@ -120,7 +153,7 @@ struct Sources {
     asks: mpsc::Receiver<ApiRequest>,
     finished: mpsc::UnboundedReceiver<Finished>,
     advances: mpsc::UnboundedReceiver<Advance>,
-    loads: mpsc::Receiver<Load>,
+    loads: mpsc::Receiver<(Load, GpuUse)>,
     commands: mpsc::UnboundedReceiver<LoopCommand>,
     verified: mpsc::UnboundedReceiver<Vec<VerifiedRecord>>,
 }
@@ -140,7 +173,7 @@ enum Event {
     /// A transfer advances.
     Advance(Advance),
     /// A measurement.
-    Load(Load),
+    Load((Load, GpuUse)),
     /// From a task of the site's own.
     Command(LoopCommand),
     /// A timer of the replica.
@@ -153,17 +186,34 @@ enum Event {
 enum LoopCommand {
     /// Say this in the ledger, and tell what became of it.
     Append(Box<Message>, oneshot::Sender<Fate>),
-    /// Answer with all containers, given what has become of those here by the engine.
-    List(BTreeMap<ContainerId, State>, Reply<Vec<ContainerView>>),
-    /// Answer with what is wrong, given that and how the engine is, if that was found out in time, and what there is to
-    /// tell of the disk.
-    Health(Option<Vec<Check>>, BTreeMap<ContainerId, State>, Option<Problem>, Reply<HealthView>),
+    /// Run a closure on the loop.
+    Call(Call),
     /// Answer with a container that was just deployed.
     Show(ContainerId, Reply<ContainerView>),
     /// Tell whether the ledger names a container, if that is certain.
     IsNamed(ContainerId, oneshot::Sender<Option<bool>>),
     /// Start a container again that ended with the machine, if it is to run here, and tell whether that is settled.
     Revive(ContainerId, oneshot::Sender<bool>),
+}
+
+type Call = Box<dyn FnOnce(&mut Host) -> Result<(), Fatal> + Send>;
+
+/// Runs a closure on the loop, and returns its result.
+async fn on_loop<T: Send + 'static>(
+    commands: &mpsc::UnboundedSender<LoopCommand>,
+    call: impl FnOnce(&mut Host) -> T + Send + 'static,
+) -> Result<T, ApiProblem> {
+    let (result, received) = oneshot::channel();
+    let call = move |host: &mut Host| {
+        drop(result.send(call(host)));
+        Ok(())
+    };
+    drop(commands.send(LoopCommand::Call(Box::new(call))));
+    received.await.map_err(|_| stopping())
+}
+
+fn stopping() -> ApiProblem {
+    ApiProblem::new(Kind::Unavailable, "the site is stopping")
 }
 
 /// What became of a record.
@@ -208,6 +258,7 @@ impl Host {
 
     /// Ends connections and tasks; what was begun with the engine goes on there, and is found again.
     async fn stop(self) {
+        self.failures.stop();
         drop(self.access);
         self.stopping.cancel();
         drop(self.api.await);
@@ -252,6 +303,11 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     }
     let restart_requested = host.restart_requested;
     info!("stopping; containers keep running");
+    if !restart_requested {
+        host.enqueue_site_input(site::Input::Stopping);
+        tokio::task::block_in_place(|| host.drain())?;
+        tokio::time::sleep(LAST_GOSSIP).await;
+    }
     let runtime = Arc::clone(&host.context.runtime);
     host.stop().await;
     if restart_requested {

@@ -11,27 +11,28 @@ use futures::ready;
 use godwit_access::directory::Proof;
 use godwit_ledger::block::{Committed, Height};
 use godwit_ledger::genesis::VersionedGenesis;
-use godwit_ledger::light::bundle::Bundle;
 use godwit_ledger::record::SignedRecord;
 use godwit_ledger::replica::{
     self, Adopted, Commit, Effect, Input, LedgerMessage, NotAppended, Offence, Replica, TimerToken,
 };
 use godwit_ledger::rules::BadBlock;
 use godwit_ledger::state::State;
-use godwit_ledger::store::{Disk, Store, StoreError};
+use godwit_ledger::store::{Archive, Disk, Store, StoreError};
 use godwit_ledger::wal::{Wal, WalError};
+use godwit_net::identity::site_of;
 use godwit_net::{Endpoint, MemberInfo, MemberSet};
 use godwit_protocol::bounded::List;
 use godwit_protocol::record::evidence::Evidence;
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::record::register::Register;
 use godwit_protocol::{ClientId, ContainerId, Malformed, Millis, RecordId, SiteId, Time};
+use libp2p::Multiaddr;
+use libp2p::multiaddr::Protocol;
 use tokio_util::time::DelayQueue;
 use tracing::{debug, error, info, warn};
 
 use super::clients::Clients;
 use super::history::History;
-use crate::api::request::FOUND_MAX;
 use crate::clock::now;
 use crate::config::Config;
 use crate::error::chain;
@@ -94,6 +95,8 @@ pub struct Ledger {
     clients: Clients,
     /// Sites that have left the mesh, and are parties of handoffs that they may finish.
     guests: BTreeSet<SiteId>,
+    /// The sites that the setting `peers` names by key. A new site catches up from them, since the founders may have left.
+    introducers: Vec<SiteId>,
 }
 
 impl Ledger {
@@ -120,8 +123,13 @@ impl Ledger {
             warn!("{ABSTAINS}");
         }
         let (timers, given_up, clients) = (DelayQueue::new(), BTreeMap::new(), Clients::default());
-        let guests = BTreeSet::new();
-        Ok((Self { replica, wal: log.wal, store, retain: config.retain, timers, given_up, clients, guests }, key))
+        let named = |address: &Multiaddr| match address.iter().last()? {
+            Protocol::P2p(peer) => site_of(&peer).ok(),
+            _ => None,
+        };
+        let (guests, introducers) = (BTreeSet::new(), config.net.peers.iter().filter_map(named).collect());
+        let (wal, retain) = (log.wal, config.retain);
+        Ok((Self { replica, wal, store, retain, timers, given_up, clients, guests, introducers }, key))
     }
 
     /// Whether all that this site can have acted on is known here.
@@ -186,20 +194,9 @@ impl Ledger {
         )
     }
 
-    pub fn blocks(&self, from: Height, most: u16) -> Result<Vec<Committed>, StoreError> {
-        self.store.blocks(from).take(usize::from(most)).collect()
-    }
-
-    pub fn raw(&self, from: Height, most: u16) -> Result<Vec<Vec<u8>>, StoreError> {
-        self.store.raw(from, most.into())
-    }
-
-    pub fn find(&self, beginning: &str) -> Result<Vec<RecordId>, StoreError> {
-        self.store.find(beginning, FOUND_MAX)
-    }
-
-    pub fn prove(&self, record: &RecordId) -> Result<Option<Bundle>, StoreError> {
-        self.store.prove(self.state().founding(), record)
+    /// The store, for readers on other threads.
+    pub fn archive(&self) -> Archive {
+        self.store.archive()
     }
 
     /// The proof of the present state. None while its last block is not stored, as after a fetched snapshot.
@@ -243,7 +240,8 @@ impl Ledger {
         }
         let parties = self.state().offers().flat_map(|(_, auction)| [Some(auction.source), auction.winner()]).flatten();
         self.guests = parties.filter(|site| !members.contains_key(site)).collect();
-        for guest in self.guests.iter().chain(self.given_up.keys()) {
+        let introducers = if members.contains_key(&net.site()) { &[][..] } else { &self.introducers };
+        for guest in self.guests.iter().chain(self.given_up.keys()).chain(introducers) {
             members.entry(*guest).or_insert(MemberInfo { role: Role::Observer, addresses: Vec::new() });
         }
         net.admit(members);

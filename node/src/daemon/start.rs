@@ -18,21 +18,34 @@ use godwit_protocol::site::{Config as SiteConfig, Load, Site};
 use godwit_protocol::version::Capabilities;
 use godwit_protocol::{Millis, SiteId, Time};
 use prometheus_client::registry::Registry;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::access::Access;
+use super::desk::Desk;
+use super::failures::Failures;
 use super::handlers::HandlerContext;
 use super::handoff::image_store::Images;
 use super::handoff::{HandoffDirs, Tasks};
 use super::history::History;
+use super::images::ImageDesk;
 use super::lifecycle::autostart;
+use super::membership::Governance;
 use super::metrics::Metrics;
+use super::power::RunningHook;
+use super::reads::{self, Publisher, Reads};
+use super::remote::{ExecSessions, Remote};
 use super::replica::Ledger;
 use super::routing::Routes;
 use super::routing::overlay::Packets;
+use super::routing::tenants::Tenants;
+use super::services::Services;
+use super::states::{Observations, States, Subscriptions};
 use super::{Host, Sources, Step, checkpoint_space, load};
+use crate::api::serve::Tcp;
+use crate::api::tls::Identity;
+use crate::api::users::Users;
 use crate::clock::now;
 use crate::config::Config;
 use crate::error::chain;
@@ -44,7 +57,11 @@ use crate::runtime::network::tunnel::Tunnel;
 use crate::runtime::traits::ContainerRuntime;
 use crate::storage::genesis;
 use crate::storage::journal::Journal;
-use crate::storage::layout::{BEGUN, ENGINE, HANDOFFS, IMAGES, JOURNAL, ORIGINS};
+use crate::storage::layout::{
+    API_IDENTITY, BEGUN, ENGINE, HANDOFFS, IMAGES, JOURNAL, ORIGINS, UNSETTLED, UPLOADS, USERS,
+};
+use crate::storage::markers::Markers;
+use crate::storage::operator::Credentials;
 use crate::{api, chunks, monitor};
 
 /// Gossip of a peer is believed for three intervals: this site's own, or the usual ones if those are longer.
@@ -74,6 +91,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
     }
     let (mut ledger, key) = Ledger::open(&config, &founding)?;
     let me = SiteId::from(key.verifying_key());
+    let operator = Credentials::load(&config.key, &mesh, me)?;
     let (journal, promises) = Journal::<JournalEntry>::open(config.data_dir.join(JOURNAL))?;
     if ledger.state().member(&me).is_none() {
         warn!(site = %me, "this site is not a member of mesh {}: waiting to be admitted", founding.body.name);
@@ -101,6 +119,8 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
         reach: config.net.reach,
     })?;
     let server = chunks::Server::start(&net);
+    let states = States::default();
+    let subscriptions = Subscriptions::start(&net, &states);
 
     let begun = now();
     let gossip = Millis(u64::try_from(config.net.gossip.as_millis()).unwrap_or(u64::MAX));
@@ -117,8 +137,10 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
         gossip,
         stale: Millis(gossip.max(USUAL_INTERVAL).0.saturating_mul(STALE_INTERVALS * u64::from(config.deadline_scale))),
     };
+    let failures = Failures::start(&config.data_dir, me, site_config.stale);
     let site = Site::new(site_config, first_sequence(&config.data_dir, begun))
         .with_capabilities(capabilities)
+        .with_placement(config.placement)
         .with_mobility(config.mobility)
         .with_coverage(config.access.coverage.clone());
 
@@ -147,19 +169,52 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
     let images = Images::open(runtime.clone(), config.data_dir.join(IMAGES)).context("open the image store")?;
     let tasks = Tasks::new(runtime.clone(), server, images, net.clone(), dirs, finished, advances);
     let author = Author::new(ledger.state(), key.clone());
+    let publisher = Publisher::new(ledger.archive(), ledger.state().clone());
+    let uploads = ImageDesk::open(runtime.clone(), config.data_dir.join(UPLOADS), config.upload_limit);
     let (handle, end) = api::request::channel();
-    let loopback = config.api.loopback.as_ref().map(|(address, token)| (*address, token.as_path()));
-    let listeners = api::Listeners::bind(&config.api.socket, loopback).await?;
+    let committed_state = watch::Sender::new(ledger.state().clone());
+    let unsettled = Markers(config.data_dir.join(UNSETTLED));
+    let tenants = Tenants::start(range, committed_state.subscribe(), unsettled)?;
+    let remote = Remote {
+        net: net.clone(),
+        key: key.clone(),
+        ledger: committed_state.subscribe(),
+        commands: commands.clone(),
+        runtime: Arc::clone(&runtime),
+        images: tasks.image_transfers(),
+        notices: end.notices.clone(),
+        binding: tokio::sync::Mutex::default(),
+        usage: reads::UsageLog::default(),
+    };
+    let remote = remote.serve();
+    let listeners = listen(&config).await?;
+    let parts = reads::Parts {
+        started: begun,
+        config: Arc::clone(&config),
+        url: listeners.url().map(str::to_owned),
+        runtime: runtime.clone(),
+        remote: Arc::clone(&remote),
+        net: net.clone(),
+        warm: warm.clone(),
+        states: states.clone(),
+        images: uploads.context("empty the directory for uploads")?,
+    };
+    let (reads, stopping) = (Reads::start(&publisher, parts), CancellationToken::new());
+    let governance =
+        Governance::start(Arc::clone(&remote), reads.clone(), Arc::clone(&config), operator.clone(), stopping.clone())?;
+    let services = Services::start(Arc::clone(&remote), reads.clone(), config.ingress, stopping.clone()).await?;
+    let desk = Arc::new(Desk { reads, governance, services });
     let mut registry = Registry::default();
     net.metrics().register(&mut registry);
     counted.register(&mut registry);
-    let stopping = CancellationToken::new();
-    let desk = api::routes::Api { site: handle, metrics: Arc::new(registry), stopping: stopping.clone() };
-    let api = tokio::spawn(listeners.serve(desk));
+    let site_handle = handle.with_reader(desk.clone());
+    let routes_api = api::routes::Api { site: site_handle, metrics: Arc::new(registry), stopping: stopping.clone() };
+    let api = tokio::spawn(listeners.serve(routes_api));
 
     let mut host = Host {
         me,
         key,
+        operator,
         started: begun,
         latest: begun,
         site,
@@ -171,8 +226,19 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
         tasks,
         warm,
         routes,
+        tenants,
         access,
+        remote,
+        execs: ExecSessions::default(),
+        states,
+        observed: Observations::default(),
+        subscriptions,
+        committed_state,
         history,
+        publisher,
+        desk,
+        failures,
+        hook: RunningHook::default(),
         metrics: counted,
         notices: end.notices,
         stopping,
@@ -185,6 +251,8 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
         restart_requested: false,
         verified,
     };
+    // The last process may have ended in its sleep.
+    host.run_own_hook(host.context.config.hooks.wake.clone());
     host.update_gateway();
     host.wake()?;
     host.drain()?;
@@ -192,6 +260,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
         warn!("{}", super::replica::UNAWARE);
     }
     host.measure();
+    host.observe();
     info!(mesh = %mesh, height = %host.ledger.state().height(), open = host.promises.len(), "recovered");
     let loads = load::watch(measured, runtime, gives_gpus);
     let sources = Sources {
@@ -205,6 +274,26 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
         verified: records,
     };
     Ok((host, sources))
+}
+
+/// Opens the store of users, and binds the API's listeners.
+async fn listen(config: &Config) -> anyhow::Result<api::Listeners> {
+    let (settings, public) = (&config.api, config.net.address.0);
+    let tcp = settings.listen.map(|address| {
+        let names = vec![public.to_string(), "localhost".to_owned()];
+        let tls = match &settings.certificate {
+            Some((certificate, key)) => Some(Identity::read(certificate, key)?),
+            None if address.ip().is_loopback() => None,
+            None => Some(Identity::self_signed(&config.data_dir.join(API_IDENTITY), names)?),
+        };
+        if let Some(tls) = &tls {
+            info!(%address, fingerprint = tls.fingerprint, "the API speaks TLS");
+        }
+        anyhow::Ok(Tcp { address, public: public.into(), token_file: settings.token_file.as_deref(), tls })
+    });
+    let listeners = api::Listeners::bind_with(&settings.socket, tcp.transpose()?).await?;
+    let users = Users::open(&config.data_dir.join(USERS), settings.registration).context("open the store of users")?;
+    Ok(listeners.with_users(users))
 }
 
 /// What the container engine needs to know of the site and its mesh.

@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use godwit_protocol::capacity::Share;
+use godwit_protocol::policy::room::GpuUse;
+use godwit_protocol::{Bytes, MilliCpu};
 use nvml_wrapper::Nvml;
 
 use super::platform;
@@ -62,6 +64,23 @@ impl Gpus {
     /// The library is loaded at run time: a machine without it has no GPUs that we could hand out.
     pub(super) fn find() -> Self {
         Self(Nvml::init().inspect_err(|error| tracing::debug!(%error, "monitor.no_gpu")).ok())
+    }
+
+    /// The busy time and the memory of all GPUs. One that does not answer is left out.
+    pub(super) fn usage(&self) -> GpuUse {
+        let Some(nvml) = &self.0 else { return GpuUse::default() };
+        let mut sum = GpuUse::default();
+        for gpu in (0..nvml.device_count().unwrap_or(0)).filter_map(|index| nvml.device_by_index(index).ok()) {
+            if let Ok(rates) = gpu.utilization_rates() {
+                sum.compute.total = sum.compute.total.plus(MilliCpu(1_000));
+                sum.compute.used = sum.compute.used.plus(MilliCpu(rates.gpu.min(100) * 10));
+            }
+            if let Ok(memory) = gpu.memory_info() {
+                sum.memory.total = sum.memory.total.plus(Bytes(memory.total));
+                sum.memory.used = sum.memory.used.plus(Bytes(memory.used));
+            }
+        }
+        sum
     }
 
     /// How many there are, and on how many a process computes.

@@ -35,6 +35,9 @@ pub struct SiteLoad {
     pub memory: Share<Bytes>,
     /// GPUs; one counts as used while a process computes on it.
     pub gpu: Share<u16>,
+    /// The GPUs' busy time and memory.
+    #[serde(default)]
+    pub gpu_use: godwit_protocol::policy::room::GpuUse,
 }
 
 /// What is measured.
@@ -153,6 +156,7 @@ impl Sampler {
             cpu: Share { total: reading.cpu_total, used, reserved: MilliCpu(0) },
             memory: Share { total: reading.memory_total, used: reading.memory_used, reserved: Bytes(0) },
             gpu: self.gpu.share(),
+            gpu_use: self.gpu.usage(),
         })
     }
 

@@ -5,13 +5,16 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::{Page, link, one_line};
+use crate::api::caller::UserRole;
+use crate::api::permissions::Access;
 
 pub fn page() -> Page {
     let document = serde_json::to_value(crate::api::routes::document()).unwrap();
     let mut page = Page::new("HTTP API", "node/src/api");
     page.block(
         "A site serves its API on the UNIX socket `api_socket`, which only its owner can open. With `api_listen` in the\n\
-         [settings](settings.md#api) it also listens on loopback, where every request needs the bearer token.",
+         [settings](settings.md#api) it also listens on TCP, where a request needs a session or a bearer token: see\n\
+         [Users and the dashboard](../users.md). The table of routes gives the least role of each.",
     );
     page.code(
         "sh",
@@ -30,8 +33,8 @@ pub fn page() -> Page {
         .collect();
     page.block("## Routes");
     page.table(
-        ["Route", "Purpose"],
-        routes.iter().map(|(title, route)| [link(title), text(&route["summary"]).to_owned()]),
+        ["Route", "Purpose", "Role"],
+        routes.iter().map(|(title, route)| [link(title), text(&route["summary"]).to_owned(), role(title)]),
     );
     for (title, operation) in &routes {
         page.block(&format!("### {title}"));
@@ -43,6 +46,15 @@ pub fn page() -> Page {
         schema(&mut page, definition);
     }
     page
+}
+
+fn role(title: &str) -> String {
+    let (method, path) = title.trim_matches('`').split_once(' ').unwrap();
+    match Access::of(&method.parse().unwrap(), path) {
+        Access::Public => "anyone".to_owned(),
+        Access::Any(role) | Access::Site(role @ UserRole::Admin) => role.to_string(),
+        Access::Site(role) => format!("{role} without a tenant"),
+    }
 }
 
 fn route(page: &mut Page, operation: &Value) {

@@ -71,3 +71,16 @@ fn section(page: &mut Page, title: &str, register: impl FnOnce(&mut Registry)) -
     page.table(["Metric", "Type", "Labels", "Description"], rows);
     values
 }
+
+#[test]
+fn the_grafana_board_and_the_alert_rules_name_only_metrics_that_exist() {
+    let board = include_str!("../../../deploy/monitoring/grafana.json");
+    serde_json::from_str::<serde_json::Value>(board).expect("the board is JSON");
+    let known = page().0;
+    for file in [board, include_str!("../../../deploy/monitoring/alerts.yml")] {
+        let words = file.split(|character: char| !character.is_ascii_alphanumeric() && character != '_');
+        let named: BTreeSet<&str> = words.filter(|word| word.starts_with("godwit_")).collect();
+        let unknown: Vec<_> = named.iter().filter(|name| !known.contains(&format!("| `{name}` |"))).collect();
+        assert!(named.len() >= 10 && unknown.is_empty(), "{unknown:?} of {named:?}");
+    }
+}

@@ -82,6 +82,13 @@ fn the_api_reference_is_current() {
     assert_current("docs/reference/api.md", &api::page().0);
 }
 
+/// The dashboard's types are generated from this file.
+#[test]
+fn the_openapi_document_is_current() {
+    let document = crate::api::routes::document().to_pretty_json().unwrap();
+    assert_current("docs/reference/openapi.json", &format!("{document}\n"));
+}
+
 #[test]
 fn the_metrics_reference_is_current() {
     assert_current("docs/reference/metrics.md", &metrics::page().0);

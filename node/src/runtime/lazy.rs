@@ -15,11 +15,12 @@ use super::config::{Config, EngineKind};
 use super::containers::Containers;
 use super::engine::docker::DockerRuntime;
 use super::engine::runc::Runc;
+use super::exec::{ExecSession, ExecSpec};
 use super::migration::warm::WarmStore;
 use super::traits::{ContainerRuntime, ImageOps, LifecycleOps, MigrationOps, NetworkOps, StateOps};
 use super::{
     Answer, Check, Deploy, Deployed, Description, Error, Filled, Frozen, Layered, ListedContainer, LogStream, Logs,
-    NextHop, Resumed, Spec, State, Usage, doctor,
+    NamedImage, NextHop, Resumed, Spec, State, Usage, doctor,
 };
 
 /// A runtime that connects to its engine on first use.
@@ -90,6 +91,9 @@ impl StateOps for LazyRuntime {
 impl LifecycleOps for LazyRuntime {
     delegate! {
         deploy(deploy: Deploy) -> Deployed;
+        deploy_image(deploy: Deploy, image: ImageId) -> Deployed;
+        image_named(reference: String) -> Option<ImageId>;
+        exec(container: ContainerId, spec: ExecSpec) -> ExecSession;
         list() -> Vec<ListedContainer>;
         start(container: ContainerId) -> ();
         stop(container: ContainerId) -> ();
@@ -106,7 +110,9 @@ impl LifecycleOps for LazyRuntime {
 impl ImageOps for LazyRuntime {
     delegate! {
         image_present(image: ImageId) -> bool;
+        obtain_image(reference: String) -> ImageId;
         images() -> Vec<Layered>;
+        named_images() -> Vec<NamedImage>;
         save_image(image: ImageId, dir: PathBuf) -> ();
         load_image(image: ImageId, dir: PathBuf) -> ();
         add_image(archive: PathBuf, name: Option<String>) -> (ImageId, Vec<String>);

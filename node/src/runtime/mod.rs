@@ -33,6 +33,7 @@ pub(crate) mod disk;
 pub mod doctor;
 pub mod engine;
 mod error;
+pub mod exec;
 pub mod image;
 pub mod lazy;
 pub mod logs;
@@ -55,6 +56,6 @@ pub use error::{Error, ErrorKind};
 pub use network::{NextHop, Range};
 pub use spec::{BadSpec, Deploy, Port, Protocol, Spec, is_volume};
 pub use types::{
-    Answer, Deployed, Description, Filled, Frozen, Layered, ListedContainer, LogLine, LogStream, Logs, Resumed, State,
-    Usage,
+    Answer, Deployed, Description, Filled, Frozen, Layered, ListedContainer, LogLine, LogStream, Logs, NamedImage,
+    Resumed, State, Usage,
 };

@@ -11,9 +11,10 @@ use futures::future::BoxFuture;
 use godwit_protocol::container::Mode;
 use godwit_protocol::{Address, ContainerId, ImageId, Millis};
 
+use super::exec::{ExecSession, ExecSpec};
 use super::{
-    Answer, Check, Deploy, Deployed, Description, Filled, Frozen, Layered, ListedContainer, LogStream, Logs, NextHop,
-    Resumed, Spec, State, Usage,
+    Answer, Check, Deploy, Deployed, Description, Error, ErrorKind, Filled, Frozen, Layered, ListedContainer,
+    LogStream, Logs, NamedImage, NextHop, Resumed, Spec, State, Usage,
 };
 
 /// All operations. An `Arc<dyn ContainerRuntime>` coerces to an `Arc` of any of its parts.
@@ -31,6 +32,12 @@ pub trait StateOps: Send + Sync + Debug {
 pub trait LifecycleOps: StateOps {
     /// Creates and starts a new container, pulling its image if it is absent.
     fn deploy(&self, deploy: Deploy) -> Answer<'_, Deployed>;
+
+    /// As [`Self::deploy`], from an image that is present, whatever its name on this site.
+    fn deploy_image(&self, deploy: Deploy, image: ImageId) -> Answer<'_, Deployed>;
+
+    /// The image that a deployment of this reference would run, if it is present. Nothing is pulled.
+    fn image_named(&self, reference: String) -> Answer<'_, Option<ImageId>>;
 
     /// The mesh's containers on this engine, running or not.
     fn list(&self) -> Answer<'_, Vec<ListedContainer>>;
@@ -50,6 +57,9 @@ pub trait LifecycleOps: StateOps {
     /// The container's standard output and standard error.
     fn logs(&self, container: ContainerId, logs: Logs) -> Answer<'_, LogStream>;
 
+    /// Starts a process in a running container. The container cannot migrate until the session has ended.
+    fn exec(&self, container: ContainerId, spec: ExecSpec) -> Answer<'_, ExecSession>;
+
     /// CPU and memory use of the running containers.
     fn usage(&self) -> Answer<'_, Vec<Usage>>;
 
@@ -62,8 +72,19 @@ pub trait ImageOps: Send + Sync + Debug {
     /// Whether the engine has the image.
     fn image_present(&self, image: ImageId) -> Answer<'_, bool>;
 
+    /// The image with this reference, which is pulled from its registry if it is absent.
+    fn obtain_image(&self, reference: String) -> Answer<'_, ImageId> {
+        let cause = ErrorKind::Unsupported(format!("this runtime cannot pull {reference}"));
+        Box::pin(std::future::ready(Err(Error { operation: "pull an image", container: None, cause })))
+    }
+
     /// All of the engine's images, intermediate ones included.
     fn images(&self) -> Answer<'_, Vec<Layered>>;
+
+    /// The engine's images that have a tag.
+    fn named_images(&self) -> Answer<'_, Vec<NamedImage>> {
+        Box::pin(std::future::ready(Ok(Vec::new())))
+    }
 
     /// Exports an image with all its layers into the directory.
     fn save_image(&self, image: ImageId, dir: PathBuf) -> Answer<'_, ()>;

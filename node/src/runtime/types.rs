@@ -21,6 +21,17 @@ pub struct Layered {
     pub layers: Vec<LayerId>,
 }
 
+/// An image that has a tag.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NamedImage {
+    /// The image's id.
+    pub image: ImageId,
+    /// Its tags.
+    pub names: Vec<String>,
+    /// Its size in bytes, as the engine counts it.
+    pub size: Option<u64>,
+}
+
 /// A container that was just deployed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deployed {

@@ -21,6 +21,9 @@ pub(crate) const ENGINE: &str = "engine";
 /// Cached image layers and partial image transfers.
 pub(crate) const IMAGES: &str = "images";
 
+/// Image archives while they are uploaded. Emptied at each start.
+pub(crate) const UPLOADS: &str = "uploads";
+
 /// One directory for each open handoff. The run directory has one of the same name.
 pub(crate) const HANDOFFS: &str = "handoffs";
 
@@ -38,3 +41,25 @@ pub(crate) const STOPPED: &str = "stopped";
 
 /// Markers of containers whose deployment or removal may be incomplete.
 pub(crate) const UNSETTLED: &str = "unsettled";
+
+/// The RocksDB store of users and tenants.
+pub(crate) const USERS: &str = "users";
+
+/// The API's self-signed certificate, with its key.
+pub(crate) const API_IDENTITY: &str = "api.pem";
+
+/// The proposals that the site has made or was asked to approve.
+pub(crate) const PROPOSALS: &str = "proposals.json";
+
+/// The invitations that the site has issued, without their secrets.
+pub(crate) const INVITATIONS: &str = "invitations.json";
+
+/// The failures that the site has seen.
+pub(crate) const FAILURES: &str = "failures.json";
+
+/// Exists while the site runs, and after a crash. Its modification time is the site's last sign of life.
+pub(crate) const RUNNING: &str = "running";
+
+/// The log and the process id of a site that `godwit up` or `join` started without systemd.
+pub(crate) const DETACHED_LOG: &str = "godwit.log";
+pub(crate) const DETACHED_PID: &str = "godwit.pid";

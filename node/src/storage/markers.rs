@@ -1,4 +1,4 @@
-//! A set of containers that survives a restart: a directory with one empty marker file for each.
+//! A set of containers that survives a restart: a directory with one marker file for each.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -24,6 +24,16 @@ impl Markers {
         if fs::remove_file(self.file(container)).is_ok() {
             let _ = File::open(&self.0).and_then(|folder| folder.sync_all());
         }
+    }
+
+    /// Writes a note into a marker that is set. It is not synced: it is about a running container, which a reboot ends.
+    pub fn annotate(&self, container: &ContainerId, note: &str) -> io::Result<()> {
+        fs::write(self.file(container), note)
+    }
+
+    /// The notes of all markers.
+    pub fn notes(&self) -> Vec<String> {
+        self.all().iter().filter_map(|container| fs::read_to_string(self.file(container)).ok()).collect()
     }
 
     pub fn has(&self, container: &ContainerId) -> bool {

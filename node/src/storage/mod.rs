@@ -2,7 +2,9 @@
 
 pub mod genesis;
 pub mod journal;
+pub(crate) mod json;
 pub mod key;
 pub mod layout;
 pub(crate) mod markers;
+pub mod operator;
 pub mod rebuild;

@@ -268,6 +268,9 @@ impl Task {
                 debug!(net.peer = %peer, %error, "closing a connection after a failed ping");
                 self.swarm.close_connection(connection);
             }
+            SwarmEvent::Behaviour(BehaviourEvent::Ping(ping::Event { peer, result: Ok(took), .. })) => {
+                self.peers.note_round_trip(&peer, took);
+            }
             SwarmEvent::ConnectionEstablished { peer_id, connection_id, endpoint, .. } => {
                 self.established(peer_id, connection_id, &endpoint);
             }

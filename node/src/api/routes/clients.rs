@@ -4,7 +4,6 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use godwit_protocol::ClientId;
-use tokio::sync::Mutex;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
@@ -14,9 +13,6 @@ use crate::api::error::{ApiProblem, Kind};
 use crate::api::request::ApiRequest;
 use crate::api::resolve::{Candidate, one};
 use crate::api::view::{ClientView, Enroll, Enrolled, Update, Updated};
-
-/// A `Bind` record replaces a container's whole list, so two updates in flight would undo each other.
-static UPDATING: Mutex<()> = Mutex::const_new(());
 
 pub(super) fn described() -> OpenApiRouter<Api> {
     OpenApiRouter::new().routes(routes!(clients, enroll)).routes(routes!(unenroll)).routes(routes!(update))
@@ -54,7 +50,7 @@ async fn unenroll(State(api): State<Api>, PathParam(name): PathParam) -> Result<
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Bind clients to a container of this site, or unbind them.
+/// Bind clients to a container, or unbind them.
 #[utoipa::path(post, path = "/v1/containers/{container}/update", params(("container" = String, Path, description = "Container name, id or unique id prefix.")), request_body = Update,
     responses((status = OK, body = Updated), (status = "default", body = ApiProblem)))]
 async fn update(State(api): State<Api>, PathParam(name): PathParam, Body(update): Body<Update>) -> Answer<Updated> {
@@ -66,7 +62,6 @@ async fn update(State(api): State<Api>, PathParam(name): PathParam, Body(update)
         return Err(ApiProblem::new(Kind::Invalid, format!("client {} is both added and removed", client.short())));
     }
     let container = api.container(&name).await?;
-    let _turn = UPDATING.lock().await;
     api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Bind { container, add, remove, reply }).await.map(Json)
 }
 

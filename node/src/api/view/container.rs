@@ -11,22 +11,22 @@ use crate::api::error::ApiProblem;
 
 /// The state of a container.
 ///
-/// - `running`: it runs at its owner. For another site's container this is inferred from the ledger.
+/// - `running`: it runs at its owner. If the owner runs the first release, this is inferred from the ledger.
 /// - `moving`: it runs and has an open offer.
 /// - `frozen`: it is frozen in a handoff.
-/// - `stopped`: it was stopped.
+/// - `stopped`: it was stopped, or has exited or crashed; see `exit_code`.
 /// - `failed`: its owner cannot run it; see that site's health.
 /// - `unknown`: its site or that site's engine does not respond, or has not reported yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum ContainerState {
-    /// It runs at its owner. Of another site's container this is what the ledger implies.
+    /// It runs at its owner.
     Running,
     /// It runs and is offered.
     Moving,
     /// It is frozen in a handoff.
     Frozen,
-    /// It was stopped.
+    /// It was stopped, or has exited.
     Stopped,
     /// Its owner cannot run it: see the site's health.
     Failed,
@@ -97,6 +97,22 @@ pub struct ContainerView {
     /// Id of the container's open offer, if any.
     #[schema(value_type = Option<String>)]
     pub offer: Option<OfferId>,
+    /// Id of the site that registered the container; null if it was registered under rules 1.
+    #[serde(default)]
+    #[schema(value_type = Option<String>)]
+    pub home: Option<SiteId>,
+    /// The container's tenant; null for the default tenant.
+    #[serde(default)]
+    pub tenant: Option<String>,
+    /// Whether another operator's site registered the container. Its tenant is then that operator's, whatever its name.
+    #[serde(default)]
+    pub foreign: bool,
+    /// The name of the profile that it was deployed with.
+    #[serde(default)]
+    pub profile: Option<String>,
+    /// The exit code of a stopped container: 128 + N after signal N.
+    #[serde(default)]
+    pub exit_code: Option<i64>,
 }
 
 /// A container's current resource use.

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::{Kind, Mode};
+use godwit_protocol::operator::TenantName;
+use godwit_protocol::profile::ProfileName;
 use godwit_protocol::{Bytes, ClientId, ImageId, MilliCpu, Millis};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -27,7 +29,7 @@ pub struct Deploy {
     /// The image reference.
     #[schema(value_type = String, example = "docker.io/library/redis:7")]
     pub image: Text<255>,
-    /// The container's name; derived from the image's name if absent.
+    /// The container's name, which is unique within its tenant; derived from the image's name if absent.
     #[serde(default)]
     #[schema(value_type = Option<String>)]
     pub name: Option<Text<63>>,
@@ -80,6 +82,44 @@ pub struct Deploy {
     #[serde(default)]
     #[schema(value_type = Vec<String>)]
     pub clients: List<ClientId, 16>,
+    /// The container's tenant; the caller's if absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub tenant: Option<TenantName>,
+    /// The site that is to run the container, by name, id or unique id prefix; this site if absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
+    /// The name of a profile. The container gets its priority, and must stay within its quotas.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub profile: Option<ProfileName>,
+}
+
+impl Deploy {
+    /// A stateful container with these limits, and the defaults of all other fields.
+    #[must_use]
+    pub fn new(image: Text<255>, cpu_m: MilliCpu, memory_bytes: Bytes, max_delay_ms: Millis) -> Self {
+        Self {
+            image,
+            name: None,
+            cpu_m,
+            memory_bytes,
+            gpu: 0,
+            ports: List::default(),
+            volumes: List::default(),
+            env: List::default(),
+            command: List::default(),
+            kind: stateful(),
+            mode: None,
+            max_delay_ms,
+            max_downtime_ms: Millis(0),
+            max_dependency_ms: Millis(0),
+            clients: List::default(),
+            tenant: None,
+            site: None,
+            profile: None,
+        }
+    }
 }
 
 fn stateful() -> Kind {

@@ -2,11 +2,11 @@
 
 use godwit_protocol::record::membership::{Member, Role};
 use godwit_protocol::version::FIRST_RULES;
-use godwit_protocol::{Address, ContainerId, Hash, MeshId, Millis, SiteId, Time};
+use godwit_protocol::{Address, ContainerId, Hash, MeshId, Millis, OperatorId, SiteId, Time};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::AnnouncedView;
+use super::{AnnouncedView, ValidatorsView};
 
 /// The status of this site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -81,6 +81,13 @@ pub struct StatusView {
     /// Names of the sites that relay for this site if it cannot be dialled.
     #[serde(default)]
     pub relays: Vec<String>,
+    /// The public key of the operator whose mandate this site has.
+    #[serde(default)]
+    #[schema(value_type = Option<String>)]
+    pub operator: Option<OperatorId>,
+    /// The dashboard's address; null without `api_listen`.
+    #[serde(default)]
+    pub dashboard: Option<String>,
 }
 
 const fn first_rules() -> u16 {
@@ -101,6 +108,9 @@ pub struct HealthView {
     /// Conditions that are not faults but may need the operator, such as stopped containers.
     #[serde(default)]
     pub notes: Vec<Problem>,
+    /// The validators that are up, and the margin that is left.
+    #[serde(default)]
+    pub validators: Option<ValidatorsView>,
 }
 
 /// A condition that needs the operator.
@@ -142,6 +152,9 @@ pub struct SiteView {
     /// Its versions and host; absent if it is silent or runs the first release.
     #[serde(default)]
     pub announced: Option<AnnouncedView>,
+    /// Its inputs to placement; null if it has announced none.
+    #[serde(default)]
+    pub placement: Option<super::PlacementView>,
 }
 
 /// The route of container traffic to another site: `direct` by the kernel, when both sites are on one network, or

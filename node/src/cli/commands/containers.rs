@@ -22,11 +22,7 @@ pub struct PsArgs {
 /// `godwit ps`.
 pub async fn ps(api: &ApiClient, args: &PsArgs, out: Out) -> Result<(), CliError> {
     let containers: Vec<ContainerView> = api.get(&["v1", "containers"], &[("local", args.local.to_string())]).await?;
-    out.show(&containers, |containers| containers_table(containers))?;
-    if containers.iter().any(|container| !container.local && container.state == ContainerState::Running) {
-        out.remark("a container at another site is listed as running while that site responds; `godwit ps` there shows whether it has stopped");
-    }
-    Ok(())
+    out.show(&containers, |containers| containers_table(containers))
 }
 
 pub(in crate::cli) fn containers_table(containers: &[ContainerView]) -> String {
@@ -52,6 +48,8 @@ pub(in crate::cli) fn containers_table(containers: &[ContainerView]) -> String {
             container.gpu.to_string(),
             span(container.max_delay_ms),
             container.epoch.0.saturating_sub(1).to_string(),
+            or_dash(container.exit_code.map(|code| code.to_string())),
+            or_dash(container.tenant.clone()),
         ]
     };
     let headings = [
@@ -68,6 +66,8 @@ pub(in crate::cli) fn containers_table(containers: &[ContainerView]) -> String {
         ">GPU",
         ">MAX DELAY",
         ">MOVES",
+        ">EXIT",
+        "TENANT",
     ];
     table(&headings, &containers.iter().map(row).collect::<Vec<_>>())
 }
@@ -160,7 +160,7 @@ pub struct LogsArgs {
     /// Print only the last LINES lines
     #[arg(long, short = 'n', value_name = "LINES")]
     pub tail: Option<u32>,
-    /// Keep printing new output
+    /// Keep printing new output, also when the container moves
     #[arg(long, short)]
     pub follow: bool,
 }

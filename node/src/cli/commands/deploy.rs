@@ -1,7 +1,6 @@
-//! `godwit load` and `deploy`: bring an image to this site, and run a container from it.
+//! `godwit deploy`: runs a container and registers it in the mesh.
 
-use std::path::PathBuf;
-
+use clap::builder::ArgPredicate::IsPresent;
 use clap::{Args, ValueEnum};
 use futures::StreamExt;
 use godwit_protocol::bounded::{List, Text, TooLong};
@@ -9,33 +8,11 @@ use godwit_protocol::container::{Kind, Mode};
 use godwit_protocol::{Bytes, ClientId, MilliCpu, Millis};
 
 use crate::api::request::Notice;
-use crate::api::view::{ContainerView, Deploy, ImageView, LoadImage, Port, SiteView};
+use crate::api::view::{ContainerView, Deploy, Port, ProfileView, SiteView};
 use crate::cli::client::ApiClient;
 use crate::cli::error::CliError;
 use crate::cli::input;
 use crate::cli::output::{Out, measure_bytes};
-
-/// Arguments of `godwit load`.
-#[derive(Args, Debug)]
-#[command(after_help = "\
-Examples:
-  godwit load redis.tar
-  skopeo copy docker://redis:7 docker-archive:redis.tar:redis:7 && godwit load redis.tar")]
-pub struct LoadArgs {
-    /// The archive's path on the site's machine
-    pub archive: PathBuf,
-    /// The image's name [default: the name in the archive]
-    #[arg(long)]
-    pub name: Option<String>,
-}
-
-/// `godwit load`.
-pub async fn load(api: &ApiClient, args: &LoadArgs, out: Out) -> Result<(), CliError> {
-    let archive = args.archive.canonicalize().map_err(CliError::file("find", &args.archive))?;
-    let name = args.name.as_deref().map(|name| plain(name, "--name")).transpose()?;
-    let image: ImageView = api.post(&["v1", "images"], &LoadImage { archive, name }).await?;
-    out.show(&image, |image| format!("{}  {}\n", image.image, image.names.join(" ")))
-}
 
 /// Arguments of `godwit deploy`.
 #[derive(Args, Debug)]
@@ -43,6 +20,8 @@ pub async fn load(api: &ApiClient, args: &LoadArgs, out: Out) -> Result<(), CliE
 Examples:
   godwit deploy redis:7
   godwit deploy --name cam --cpus 0.5 --memory 256m -p 8080:80 -e MODE=fast registry.example/cam:2 -- --verbose
+  godwit deploy --site faro --tenant acme redis:7
+  godwit deploy --profile camera registry.example/cam:2
   godwit deploy --stateless --memory 64m nginx:1.29
   godwit deploy --client 5f0c...e1 --max-delay 50ms driving-assistant:1")]
 pub struct DeployArgs {
@@ -51,18 +30,27 @@ pub struct DeployArgs {
     /// Arguments that replace the image's CMD
     #[arg(last = true, value_name = "CMD")]
     pub command: Vec<String>,
-    /// The container's name [default: derived from the image's name]
+    /// The container's name, unique within its tenant [default: derived from the image's name]
     #[arg(long)]
     pub name: Option<String>,
+    /// The site that is to run it; an image that this site has is sent along [default: this site]
+    #[arg(long, value_name = "SITE")]
+    pub site: Option<String>,
+    /// The container's tenant; it reaches only that tenant's containers [default: the user's tenant]
+    #[arg(long)]
+    pub tenant: Option<String>,
+    /// Take the limits, the kind, the priority and the tolerated delay from this profile
+    #[arg(long, value_name = "NAME")]
+    pub profile: Option<String>,
     /// CPU limit in cores, in steps of 0.001; a site bids only if it would stay below its `cpu_threshold`
-    #[arg(long, default_value = "1", value_name = "CORES", value_parser = input::cpus)]
-    pub cpus: MilliCpu,
+    #[arg(long, default_value = "1", default_value_if("profile", IsPresent, None), value_name = "CORES", value_parser = input::cpus)]
+    pub cpus: Option<MilliCpu>,
     /// Memory limit, such as 256m, 1g or 1.5g
-    #[arg(long, short, default_value = "256m", value_name = "SIZE", value_parser = input::bytes)]
-    pub memory: Bytes,
+    #[arg(long, short, default_value = "256m", default_value_if("profile", IsPresent, None), value_name = "SIZE", value_parser = input::bytes)]
+    pub memory: Option<Bytes>,
     /// Number of GPUs that the container needs
-    #[arg(long, default_value_t = 0, value_name = "N")]
-    pub gpu: u16,
+    #[arg(long, default_value = "0", default_value_if("profile", IsPresent, None), value_name = "N")]
+    pub gpu: Option<u16>,
     /// Publish a port on all addresses of the site that runs the container: HOST:CONTAINER[/tcp|/udp]
     #[arg(long = "publish", short = 'p', value_name = "PORT", value_parser = input::port)]
     pub ports: Vec<Port>,
@@ -85,8 +73,8 @@ pub struct DeployArgs {
     #[arg(long, default_value = "0ms", hide_default_value = true, value_name = "TIME", value_parser = input::span)]
     pub max_dependency: Millis,
     /// The delay that the container's users tolerate; an overloaded site offers the most tolerant container first
-    #[arg(long, default_value = "100ms", value_name = "TIME", value_parser = input::span)]
-    pub max_delay: Millis,
+    #[arg(long, default_value = "100ms", default_value_if("profile", IsPresent, None), value_name = "TIME", value_parser = input::span)]
+    pub max_delay: Option<Millis>,
     /// Id of a client whose signal reports may trigger a migration; repeatable, and fixed after deployment
     #[arg(long = "client", value_name = "KEY")]
     pub clients: Vec<ClientId>,
@@ -119,7 +107,11 @@ impl From<MoveMode> for Mode {
 
 /// `godwit deploy`.
 pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), CliError> {
-    let deploy = request(args)?;
+    let profile = match &args.profile {
+        Some(name) => Some(super::profile::named(api, name, args.tenant.as_deref()).await?),
+        None => None,
+    };
+    let deploy = request(args, profile.as_ref())?;
     let bar = out.progress(&format!("deploy {}", deploy.image));
     // Listening first: the pull may begin at once.
     let mut notices = api.notices().await?;
@@ -141,7 +133,10 @@ pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), C
         format!("{}  {}  at {}\n", container.container, container.name, container.address)
     })?;
     // Warn at deployment, not at the first failed migration.
-    let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await.unwrap_or_default();
+    let mut sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await.unwrap_or_default();
+    if !container.local {
+        sites.iter_mut().for_each(|site| site.local = site.site == container.owner);
+    }
     if is_too_large(container.cpu_m, &sites) {
         out.remark(
             "warning: this container may not be able to migrate. It requests at least half of every other site's CPUs, \
@@ -159,23 +154,27 @@ pub(in crate::cli) fn is_too_large(cpu: MilliCpu, sites: &[SiteView]) -> bool {
     others.peek().is_some() && others.all(|has| u64::from(cpu.0) * 2 >= has.cpu_m.total)
 }
 
-fn request(args: DeployArgs) -> Result<Deploy, CliError> {
+fn request(args: DeployArgs, profile: Option<&ProfileView>) -> Result<Deploy, CliError> {
+    let stateless = args.stateless || profile.is_some_and(|profile| profile.kind == Kind::Stateless);
     let texts = |items: Vec<String>, what: &str| {
         items.iter().map(|item| plain(item, what)).collect::<Result<Vec<Text<4096>>, CliError>>()
     };
     Ok(Deploy {
+        tenant: args.tenant.as_deref().map(|tenant| plain(tenant, "--tenant")).transpose()?,
+        site: args.site,
         image: plain(&args.image, "IMAGE")?,
         name: args.name.as_deref().map(|name| plain(name, "--name")).transpose()?,
-        cpu_m: args.cpus,
-        memory_bytes: args.memory,
-        gpu: args.gpu,
+        profile: profile.map(|profile| Text::clipped(&profile.name)),
+        cpu_m: args.cpus.or(profile.map(|profile| profile.cpu_m)).unwrap_or_default(),
+        memory_bytes: args.memory.or(profile.map(|profile| profile.memory_bytes)).unwrap_or_default(),
+        gpu: args.gpu.or(profile.map(|profile| profile.gpu)).unwrap_or(0),
         ports: List::new(args.ports).map_err(|long| too_long("--publish", long))?,
         volumes: List::new(texts(args.volumes, "--volume")?).map_err(|long| too_long("--volume", long))?,
         env: List::new(texts(args.env, "--env")?).map_err(|long| too_long("--env", long))?,
         command: List::new(texts(args.command, "CMD")?).map_err(|long| too_long("CMD", long))?,
-        kind: if args.stateless { Kind::Stateless } else { Kind::Stateful },
-        mode: (!args.stateless).then_some(args.mode.into()),
-        max_delay_ms: args.max_delay,
+        kind: if stateless { Kind::Stateless } else { Kind::Stateful },
+        mode: (!stateless).then_some(args.mode.into()),
+        max_delay_ms: args.max_delay.or(profile.map(|profile| profile.deadline_ms)).unwrap_or_default(),
         max_downtime_ms: args.max_downtime,
         max_dependency_ms: args.max_dependency,
         clients: List::new(args.clients).map_err(|long| too_long("--client", long))?,
@@ -183,7 +182,7 @@ fn request(args: DeployArgs) -> Result<Deploy, CliError> {
 }
 
 /// A text of the wire, which has no control characters.
-fn plain<const MAX: usize>(text: &str, what: &str) -> Result<Text<MAX>, CliError> {
+pub(super) fn plain<const MAX: usize>(text: &str, what: &str) -> Result<Text<MAX>, CliError> {
     if text.chars().any(char::is_control) {
         let reason = "it contains a control character, such as a line break".to_owned();
         return Err(CliError::Input {
@@ -195,6 +194,6 @@ fn plain<const MAX: usize>(text: &str, what: &str) -> Result<Text<MAX>, CliError
     Text::new(text).map_err(|long| too_long(what, long))
 }
 
-fn too_long(what: &str, long: TooLong) -> CliError {
+pub(super) fn too_long(what: &str, long: TooLong) -> CliError {
     CliError::Input { what: what.to_owned(), reason: long.to_string(), remedy: "shorten it".to_owned() }
 }

@@ -26,7 +26,7 @@ pub struct EnrollArgs {
     /// A name for the client
     #[arg(long, value_parser = name)]
     pub name: Text<63>,
-    /// Also bind the client to this container of this site; repeatable
+    /// Also bind the client to this container; repeatable
     #[arg(long = "container", value_name = "CONTAINER")]
     pub containers: Vec<String>,
 }

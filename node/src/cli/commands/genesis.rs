@@ -18,6 +18,10 @@ use crate::cli::output::Out;
 use crate::cli::output::table::{fields, moment, short, table};
 use crate::storage::genesis;
 
+/// The defaults of a new mesh.
+pub(super) const DEFAULT_RANGE: &str = "10.77.0.0/16";
+pub(super) const DEFAULT_CLOCK_BOUND_MS: u64 = 500;
+
 /// `godwit genesis`.
 #[derive(Debug, Subcommand)]
 pub enum GenesisCommand {
@@ -50,10 +54,10 @@ pub struct CreateArgs {
     #[arg(long)]
     pub name: String,
     /// The address range for containers; it must not overlap any site's own network
-    #[arg(long, value_name = "IPV4/PREFIX", default_value = "10.77.0.0/16", value_parser = input::range)]
+    #[arg(long, value_name = "IPV4/PREFIX", default_value = DEFAULT_RANGE, value_parser = input::range)]
     pub network: (std::net::Ipv4Addr, u8),
     /// The largest clock skew between validators, in milliseconds
-    #[arg(long, value_name = "MS", default_value_t = 500, value_parser = clap::value_parser!(u64).range(1..=60_000))]
+    #[arg(long, value_name = "MS", default_value_t = DEFAULT_CLOCK_BOUND_MS, value_parser = clap::value_parser!(u64).range(1..=60_000))]
     pub clock_bound_ms: u64,
     /// The rules version that the mesh begins at; sites of the first release need 1
     #[arg(long, value_name = "VERSION", default_value_t = NEWEST_RULES,

@@ -55,8 +55,8 @@ pub struct InitArgs {
     /// The path that the mesh's genesis file will have
     #[arg(long, value_name = "FILE")]
     pub genesis: Option<PathBuf>,
-    /// Also serve the API on loopback, and create a token file beside the configuration
-    #[arg(long, value_name = "127.0.0.1:PORT")]
+    /// Serve the API and the dashboard on this address, and create a token file beside the configuration
+    #[arg(long, value_name = "IP:PORT")]
     pub api_listen: Option<std::net::SocketAddr>,
 }
 
@@ -68,7 +68,7 @@ pub fn init(args: &InitArgs, config: Option<&Path>, out: Out) -> Result<(), CliE
         refuse_changes(args, &file)?;
         out.remark(&format!("kept the configuration {}", file.display()));
     } else {
-        check(&given)?;
+        check_text(&example(&given))?;
         write_config(&file, &given)?;
         out.remark(&format!("wrote the configuration {}", file.display()));
     }
@@ -81,7 +81,7 @@ pub fn init(args: &InitArgs, config: Option<&Path>, out: Out) -> Result<(), CliE
         out.remark(&format!("created the key {}: keep it secret and back it up", config.key.display()));
         new
     };
-    if let Some((_, token)) = &config.api.loopback
+    if let Some(token) = &config.api.token_file
         && !token.exists()
     {
         Token::write_new(token).map_err(CliError::file("write the token", token))?;
@@ -100,7 +100,7 @@ pub fn init(args: &InitArgs, config: Option<&Path>, out: Out) -> Result<(), CliE
 }
 
 /// What the flags set, as TOML. Paths that are not given lie beside a configuration file that is not the default one.
-fn given(args: &InitArgs, file: &Path) -> Result<Vec<(&'static str, String)>, CliError> {
+pub(super) fn given(args: &InitArgs, file: &Path) -> Result<Vec<(&'static str, String)>, CliError> {
     let dir = file.parent().filter(|_| file != Path::new(DEFAULT_FILE));
     let place = |given: &Option<PathBuf>, name: &str| -> Result<Option<String>, CliError> {
         let path = match (given, dir) {
@@ -132,20 +132,20 @@ fn given(args: &InitArgs, file: &Path) -> Result<Vec<(&'static str, String)>, Cl
     Ok(set.into_iter().filter_map(|(key, value)| Some((key, value?))).collect())
 }
 
-fn quoted(text: &str) -> String {
+pub(super) fn quoted(text: &str) -> String {
     toml::Value::String(text.to_owned()).to_string()
 }
 
-fn absolute(path: &Path) -> Result<PathBuf, CliError> {
+pub(super) fn absolute(path: &Path) -> Result<PathBuf, CliError> {
     std::path::absolute(path).map_err(CliError::file("resolve the path", path))
 }
 
-/// Refuses what the configuration would refuse before it is written.
-fn check(given: &[(&'static str, String)]) -> Result<(), CliError> {
+/// Validates the text of a configuration before it is written.
+pub(super) fn check_text(text: &str) -> Result<(), CliError> {
     let dir = tempfile::tempdir()
         .map_err(|source| CliError::Io { what: "create a temporary directory".to_owned(), source })?;
     let scratch = dir.path().join("godwit.toml");
-    std::fs::write(&scratch, example(given)).map_err(CliError::file("write", &scratch))?;
+    std::fs::write(&scratch, text).map_err(CliError::file("write", &scratch))?;
     Config::load(Some(&scratch), [], &[])?;
     Ok(())
 }
@@ -181,7 +181,12 @@ fn refuse_changes(args: &InitArgs, file: &Path) -> Result<(), CliError> {
 }
 
 /// Name and role stay those of the line `before`, unless they are given.
-fn member_of(args: &InitArgs, config: &Config, site: SiteId, before: Option<Member>) -> Result<Member, CliError> {
+pub(super) fn member_of(
+    args: &InitArgs,
+    config: &Config,
+    site: SiteId,
+    before: Option<Member>,
+) -> Result<Member, CliError> {
     let before = before.filter(|member| member.site == site);
     let role = args.role.or(before.as_ref().map(|member| member.role)).unwrap_or(Role::Validator);
     let name = match (&args.name, &before) {

@@ -1,7 +1,7 @@
 //! `godwit upgrade` and `godwit mesh`: amendments to the mesh's rules version and parameters.
 //!
-//! At each validator one command adds that site's approval. It appends the record if the approvals are enough, and otherwise
-//! prints the proposal for the next validator.
+//! A proposal is sent through the mesh, or printed. For a printed one, a command at each validator adds that site's approval,
+//! and appends the record once the approvals are enough.
 
 use clap::{Args, Subcommand};
 use godwit_protocol::Signed;
@@ -11,7 +11,8 @@ use godwit_protocol::parameters::{Parameters, Setting};
 use godwit_protocol::record::amendment::{Amendment, MeshChange, MeshProposal};
 use godwit_protocol::version::TAGGED_RULES;
 
-use crate::api::view::{Appended, MeshView, OutdatedView, ParameterView};
+use super::member::proposals::{self, Delivery};
+use crate::api::view::{Appended, MeshView, OutdatedView, ParameterView, ProposedChange};
 use crate::cli::approvals::{PendingApproval, bad};
 use crate::cli::client::ApiClient;
 use crate::cli::error::{ApiError, CliError};
@@ -24,10 +25,10 @@ use crate::daemon::mesh_change;
 #[command(after_help = "\
 Examples:
   godwit upgrade --check
-  godwit upgrade | ssh faro godwit upgrade - | ssh lagos godwit upgrade -
+  godwit upgrade --send
+  godwit upgrade --print | ssh faro godwit upgrade - | ssh lagos godwit upgrade -
 
-Install the new release on every site first. Each validator adds its approval and prints the proposal for the next; the one
-that completes more than two thirds appends it. A mesh cannot go back to older rules.")]
+Install the new release on every site first. More than two thirds of the validators must approve. A mesh cannot go back to older rules.")]
 pub struct UpgradeArgs {
     /// Proposals that other validators printed, or - for standard input
     #[arg(value_name = "FILE")]
@@ -38,6 +39,9 @@ pub struct UpgradeArgs {
     /// Upgrade although validators, owners or bidders are too old; they stop following until they are upgraded
     #[arg(long)]
     pub force: bool,
+    #[command(flatten)]
+    #[allow(missing_docs)]
+    pub delivery: Delivery,
 }
 
 /// Subcommands of `godwit mesh`.
@@ -49,7 +53,8 @@ pub enum MeshCommand {
     /// Propose new values for parameters, and approve them as this site
     #[command(after_help = "\
 Examples:
-  godwit mesh set max_open_offers=8 | ssh faro godwit mesh approve - | ssh lagos godwit mesh approve -")]
+  godwit mesh set policy=eco
+  godwit mesh set --print max_open_offers=8 | ssh faro godwit mesh approve - | ssh lagos godwit mesh approve -")]
     Set {
         /// The parameters and their values
         #[arg(required = true, value_name = "KEY=VALUE", value_parser = assignment)]
@@ -57,13 +62,19 @@ Examples:
         /// Accept a parameter that this release does not know
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        #[allow(missing_docs)]
+        delivery: Delivery,
     },
     /// Propose to restore the defaults of parameters, and approve that as this site
-    #[command(after_help = "Examples:\n  godwit mesh unset max_open_offers > proposal.json")]
+    #[command(after_help = "Examples:\n  godwit mesh unset max_open_offers")]
     Unset {
         /// The parameters
         #[arg(required = true, value_name = "KEY", value_parser = removal)]
         keys: Vec<Setting>,
+        #[command(flatten)]
+        #[allow(missing_docs)]
+        delivery: Delivery,
     },
     /// Approve a proposal as this site, and append it once it has enough approvals
     #[command(after_help = "Examples:\n  godwit mesh approve proposal.json > approved.json")]
@@ -117,8 +128,11 @@ pub async fn upgrade(api: &ApiClient, args: &UpgradeArgs, out: Out) -> Result<()
         out.remark(&format!("the mesh is ready to go from rules {} to {}", mesh.rules, mesh.newest_rules));
         return Ok(());
     }
-    let pending =
-        received.transpose()?.unwrap_or_else(|| propose(&mesh, MeshChange::Upgrade { rules: mesh.newest_rules }));
+    let change = MeshChange::Upgrade { rules: mesh.newest_rules };
+    if received.is_none() && args.delivery.is_sent(api).await? {
+        return proposals::send(api, ProposedChange::Mesh(change), args.force, out).await;
+    }
+    let pending = received.transpose()?.unwrap_or_else(|| propose(&mesh, change));
     if !matches!(pending.proposal.change, MeshChange::Upgrade { .. }) {
         return Err(bad("FILE", "it proposes parameters, which `godwit mesh approve` takes".to_owned()));
     }
@@ -127,14 +141,14 @@ pub async fn upgrade(api: &ApiClient, args: &UpgradeArgs, out: Out) -> Result<()
 
 /// Runs a subcommand of `godwit mesh`.
 pub async fn run(api: &ApiClient, command: MeshCommand, out: Out) -> Result<(), CliError> {
-    let (settings, force) = match command {
+    let (settings, force, delivery) = match command {
         MeshCommand::Show => return out.show(&view(api).await?, mesh_text),
         MeshCommand::Approve { files, force } => {
             let pending = PendingApproval::read(&files)?;
             return advance(api, &view(api).await?, pending, force, out).await;
         }
-        MeshCommand::Set { settings, force } => (settings, force),
-        MeshCommand::Unset { keys } => (keys, false),
+        MeshCommand::Set { settings, force, delivery } => (settings, force, delivery),
+        MeshCommand::Unset { keys, delivery } => (keys, false, delivery),
     };
     let mesh = view(api).await?;
     if mesh.rules < TAGGED_RULES {
@@ -145,7 +159,11 @@ pub async fn run(api: &ApiClient, command: MeshCommand, out: Out) -> Result<(), 
         });
     }
     let settings = List::new(settings).map_err(|long| bad("KEY", long.to_string()))?;
-    advance(api, &mesh, propose(&mesh, MeshChange::Parameters(settings)), force, out).await
+    let change = MeshChange::Parameters(settings);
+    if delivery.is_sent(api).await? {
+        return proposals::send(api, ProposedChange::Mesh(change), force, out).await;
+    }
+    advance(api, &mesh, propose(&mesh, change), force, out).await
 }
 
 async fn view(api: &ApiClient) -> Result<MeshView, CliError> {

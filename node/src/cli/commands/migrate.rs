@@ -205,11 +205,14 @@ fn why(reason: &EndReason) -> String {
 #[command(after_help = "\
 Examples:
   godwit drain
+  godwit drain faro
   godwit drain --off
 
 Repeat the command until it reports that nothing runs here. A container that is still here loses its memory if the
 machine reboots.")]
 pub struct DrainArgs {
+    /// Site name, id or unique id prefix [default: this site]
+    pub site: Option<String>,
     /// Stop draining and accept containers again
     #[arg(long)]
     pub off: bool,
@@ -218,7 +221,10 @@ pub struct DrainArgs {
 /// `godwit drain`.
 pub async fn drain(api: &ApiClient, args: &DrainArgs, out: Out) -> Result<(), CliError> {
     let on = !args.off;
-    let draining: Draining = api.post(&["v1", "drain"], &Drain { on }).await?;
+    let draining: Draining = match &args.site {
+        Some(site) => api.post(&["v1", "sites", site, "drain"], &Drain { on }).await?,
+        None => api.post(&["v1", "drain"], &Drain { on }).await?,
+    };
     if draining.containers.is_empty() {
         let text = if on {
             "draining: nothing runs here any more, and the site accepts nothing\n"

@@ -45,6 +45,8 @@ pub(in crate::cli) fn status_table(status: &StatusView) -> String {
         ("address", status.address.to_string()),
         ("listening", or_dash(Some(status.listening.join(", ")))),
         ("reached", reached(status)),
+        ("dashboard", or_dash(status.dashboard.clone())),
+        ("operator", or_dash(status.operator.map(|key| key.to_string()))),
     ])
 }
 
@@ -81,6 +83,11 @@ pub(in crate::cli) fn health_text(health: &HealthView) -> String {
     let notes = health.notes.iter().map(|note| (Verdict::Warn, note));
     let told: String =
         problems.chain(notes).map(|(verdict, it)| finding(verdict, &it.problem, it.remedy.as_deref())).collect();
+    let margin = health.validators.as_ref().filter(|it| it.margin >= 0).map(|it| {
+        let verdict = if it.margin == 0 && !it.down.is_empty() { Verdict::Warn } else { Verdict::Pass };
+        finding(verdict, &format!("{} of {} validators are up; {} more may fail", it.up, it.total, it.margin), None)
+    });
+    let told = margin.unwrap_or_default() + &told;
     if health.problems.is_empty() { finding(Verdict::Pass, "the site is healthy", None) + &told } else { told }
 }
 
@@ -118,6 +125,8 @@ pub(in crate::cli) fn sites_table(sites: &[SiteView]) -> String {
             or_dash(announced.and_then(|a| a.cgroup).map(|version| format!("v{version}"))),
             or_dash(announced.and_then(|a| a.page_size_bytes).map(|size| format!("{}k", size >> 10))),
             or_dash(announced.and_then(|a| a.criu.clone())),
+            or_dash(site.placement.map(|it| it.class.to_string())),
+            or_dash(site.placement.and_then(|it| it.round_trip_us).map(|us| format!("{:.1} ms", f64::from(us) / 1e3))),
         ]
     };
     let headings = [
@@ -139,6 +148,8 @@ pub(in crate::cli) fn sites_table(sites: &[SiteView]) -> String {
         "CGROUP",
         "PAGES",
         "CRIU",
+        "CLASS",
+        ">RTT",
     ];
     table(&headings, &sites.iter().map(row).collect::<Vec<_>>())
 }
@@ -153,6 +164,7 @@ fn state(site: &SiteView) -> String {
         _ if site.announced.as_ref().is_some_and(|announced| announced.draining) => "draining",
         // The first release does not announce which.
         Some(capacity) if !capacity.accepting => "draining/no-engine",
+        _ if site.placement.is_some_and(|placement| placement.asleep) => "asleep",
         _ if site.local => "here",
         _ if !site.connected => "away",
         Some(capacity) if capacity.stale => "silent",

@@ -22,6 +22,11 @@ impl Out {
         if self.json { self.json(answer) } else { self.text(&table(answer)) }
     }
 
+    /// The result of a command that has nothing else to show.
+    pub fn done(self, what: &str) -> Result<(), CliError> {
+        self.show(&serde_json::json!({ "done": what }), |_| format!("{what}\n"))
+    }
+
     /// A JSON document.
     pub fn json<T: Serialize>(self, answer: &T) -> Result<(), CliError> {
         let text = serde_json::to_string_pretty(answer).map_err(|error| print_failed(error.into()))?;

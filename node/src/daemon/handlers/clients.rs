@@ -1,7 +1,6 @@
-//! Lists, enrols and unenrols clients, and binds them to containers.
+//! Enrols and unenrols clients, and binds them to containers.
 
-use std::collections::BTreeMap;
-
+use godwit_ledger::state::State;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::List;
 use godwit_protocol::record::client::{ClientChange, ClientRecord};
@@ -12,7 +11,7 @@ use tokio::sync::oneshot;
 use super::{settled, unknown};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::request::Reply;
-use crate::api::view::{ClientView, Enroll, Enrolled, Updated};
+use crate::api::view::{Enroll, Enrolled, Updated};
 use crate::daemon::lifecycle::address;
 use crate::daemon::{Fatal, Host};
 
@@ -20,28 +19,8 @@ use crate::daemon::{Fatal, Host};
 type Plan<T> = Result<(Option<ClientChange>, T), ApiProblem>;
 
 impl Host {
-    pub(super) fn enrolled_clients(&self) -> Result<Vec<ClientView>, ApiProblem> {
-        self.check_client_rules()?;
-        let state = self.ledger.state();
-        let mut bound: BTreeMap<ClientId, Vec<String>> = BTreeMap::new();
-        for (_, known) in state.containers() {
-            for client in known.register.clients.iter() {
-                bound.entry(*client).or_default().push(known.register.name.to_string());
-            }
-        }
-        let views = state.clients().map(|(client, known)| ClientView {
-            client: *client,
-            name: known.name.to_string(),
-            address: known.address,
-            home: known.home,
-            home_name: self.history.site(&known.home),
-            containers: bound.remove(client).unwrap_or_default(),
-        });
-        Ok(views.collect())
-    }
-
     pub(super) fn plan_enroll(&self, Enroll { client, name }: Enroll) -> Plan<Enrolled> {
-        self.check_client_rules()?;
+        check_client_rules(self.ledger.state())?;
         self.is_aware()?;
         let state = self.ledger.state();
         if let Some(known) = state.client(&client) {
@@ -53,7 +32,7 @@ impl Host {
     }
 
     pub(super) fn plan_unenroll(&self, client: ClientId) -> Plan<()> {
-        self.check_client_rules()?;
+        check_client_rules(self.ledger.state())?;
         self.is_aware()?;
         let state = self.ledger.state();
         let Some(known) = state.client(&client) else {
@@ -69,7 +48,7 @@ impl Host {
     }
 
     pub(super) fn plan_bind(&self, container: ContainerId, add: &[ClientId], remove: &[ClientId]) -> Plan<Updated> {
-        self.check_client_rules()?;
+        check_client_rules(self.ledger.state())?;
         self.is_aware()?;
         let known = self.ledger.state().container(&container).ok_or_else(|| unknown(&container))?;
         if known.owner != self.me {
@@ -93,17 +72,16 @@ impl Host {
         }
         Ok(())
     }
+}
 
-    fn check_client_rules(&self) -> Result<(), ApiProblem> {
-        match self.ledger.state().rules() {
-            rules if rules < TAGGED_RULES => {
-                let text = format!(
-                    "enrolling and binding clients needs rules {TAGGED_RULES}, and the mesh follows rules {rules}"
-                );
-                Err(ApiProblem::new(Kind::Conflict, text).remedy("run `godwit upgrade` first"))
-            }
-            _ => Ok(()),
+pub(in crate::daemon) fn check_client_rules(state: &State) -> Result<(), ApiProblem> {
+    match state.rules() {
+        rules if rules < TAGGED_RULES => {
+            let text =
+                format!("enrolling and binding clients needs rules {TAGGED_RULES}, and the mesh follows rules {rules}");
+            Err(ApiProblem::new(Kind::Conflict, text).remedy("run `godwit upgrade` first"))
         }
+        _ => Ok(()),
     }
 }
 

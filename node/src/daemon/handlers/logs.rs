@@ -37,41 +37,65 @@ impl Host {
 }
 
 /// Passes on what a container writes, until its reader has gone: it may write nothing for days.
-///
-/// Engines keep a line in parts if it is long, or was begun at another site.
-async fn pass_on(mut output: LogStream, lines: mpsc::Sender<LogItem>) {
-    /// Bytes after which a line is passed on though it has not ended.
-    const LINE_MAX: usize = 64 << 10;
-    let send = async |stream, bytes: Vec<u8>| {
-        let line = String::from_utf8_lossy(&bytes).trim_end_matches(['\n', '\r']).to_owned();
-        // That its reader has gone is seen below.
-        let _ = lines.send(LogItem::Line(LogLine { stream, line })).await;
-    };
-    let mut begun = [Stream::Stdout, Stream::Stderr].map(|stream| (stream, Vec::new()));
+async fn pass_on(output: LogStream, out: mpsc::Sender<LogItem>) {
+    let mut lines = Lines::new(output);
     let failure = loop {
-        let part = tokio::select! {
-            () = lines.closed() => return,
-            part = output.next() => part,
+        let line = tokio::select! {
+            () = out.closed() => return,
+            line = lines.next() => line,
         };
-        let part = match part {
-            Some(Ok(part)) => part,
-            Some(Err(error)) => break Some(error),
-            None => break None,
-        };
-        let (stream, line) = &mut begun[usize::from(part.stderr)];
-        line.extend(part.bytes);
-        if line.ends_with(b"\n") || line.len() >= LINE_MAX {
-            send(*stream, std::mem::take(line)).await;
+        match line {
+            Ok(Some(line)) => drop(out.send(LogItem::Line(line)).await),
+            ended => break ended.err(),
         }
     };
-    for (stream, line) in begun {
-        if !line.is_empty() {
-            send(stream, line).await;
+    let cut = failure.map(|error| LogItem::Cut(engine(error)));
+    for item in lines.unfinished().into_iter().map(LogItem::Line).chain(cut) {
+        drop(out.send(item).await);
+    }
+}
+
+/// Joins an engine's output into lines. Engines keep a line in parts if it is long, or was begun at another site.
+pub(in crate::daemon) struct Lines {
+    output: LogStream,
+    /// The bytes of the standard output and of the standard error that were not returned yet.
+    begun: [(Stream, Vec<u8>); 2],
+}
+
+impl Lines {
+    /// A longer line is split after exactly this many bytes, so that every site counts the same lines.
+    const LINE_MAX: usize = 64 << 10;
+
+    pub fn new(output: LogStream) -> Self {
+        Self { output, begun: [Stream::Stdout, Stream::Stderr].map(|stream| (stream, Vec::new())) }
+    }
+
+    /// The next complete line; none at the end of the output.
+    pub async fn next(&mut self) -> Result<Option<LogLine>, runtime::Error> {
+        loop {
+            for (stream, bytes) in &mut self.begun {
+                let is_complete = bytes.ends_with(b"\n");
+                if bytes.len() - usize::from(is_complete) > Self::LINE_MAX {
+                    let rest = bytes.split_off(Self::LINE_MAX);
+                    return Ok(Some(line(*stream, &std::mem::replace(bytes, rest))));
+                }
+                if is_complete {
+                    return Ok(Some(line(*stream, &std::mem::take(bytes))));
+                }
+            }
+            let Some(part) = self.output.next().await.transpose()? else { return Ok(None) };
+            self.begun[usize::from(part.stderr)].1.extend(part.bytes);
         }
     }
-    if let Some(error) = failure {
-        let _ = lines.send(LogItem::Cut(engine(error))).await;
+
+    /// The lines that have no end yet.
+    pub fn unfinished(self) -> Vec<LogLine> {
+        self.begun.iter().filter(|(_, bytes)| !bytes.is_empty()).map(|(stream, bytes)| line(*stream, bytes)).collect()
     }
+}
+
+fn line(stream: Stream, bytes: &[u8]) -> LogLine {
+    LogLine { stream, line: String::from_utf8_lossy(bytes).trim_end_matches(['\n', '\r']).to_owned() }
 }
 
 #[cfg(test)]
@@ -96,5 +120,19 @@ mod tests {
         drop(reader);
         let passing = pass_on(futures::stream::pending().boxed(), lines);
         tokio::time::timeout(Duration::from_secs(10), passing).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_long_line_is_split_at_the_same_places_whatever_its_parts() {
+        let long = [vec![b'x'; 2 * Lines::LINE_MAX + 5], vec![b'\n']].concat();
+        for size in [1000, 16 << 10, long.len()] {
+            let parts: Vec<_> =
+                long.chunks(size).map(|bytes| Ok(runtime::LogLine { stderr: false, bytes: bytes.to_vec() })).collect();
+            let (mut lines, mut lengths) = (Lines::new(futures::stream::iter(parts).boxed()), Vec::new());
+            while let Some(line) = lines.next().await.unwrap() {
+                lengths.push(line.line.len());
+            }
+            assert_eq!(lengths, [Lines::LINE_MAX, Lines::LINE_MAX, 5]);
+        }
     }
 }

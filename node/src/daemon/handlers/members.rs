@@ -1,4 +1,4 @@
-//! Lists the members, and signs approvals as a validator.
+//! Signs approvals as a validator.
 
 use godwit_ledger::state::Phase;
 use godwit_protocol::record::abort::ReclaimApproval;
@@ -6,21 +6,9 @@ use godwit_protocol::record::membership::Proposal;
 use godwit_protocol::{Signable, Signed, SiteId, Verified};
 
 use crate::api::error::{ApiProblem, Kind};
-use crate::api::view::MembersView;
 use crate::daemon::Host;
 
 impl Host {
-    pub(super) fn members(&self) -> MembersView {
-        let state = self.ledger.state();
-        let needed = state.validators().len() * 2 / 3 + 1;
-        MembersView {
-            epoch: state.membership_epoch(),
-            approvals_needed: u32::try_from(needed).unwrap_or(u32::MAX),
-            members: state.members().cloned().collect(),
-            suspended: state.members().map(|member| member.site).filter(|site| state.is_suspended(site)).collect(),
-        }
-    }
-
     pub(super) fn approve(&self, proposal: Proposal) -> Result<Signed<Proposal>, ApiProblem> {
         let state = self.ledger.state();
         if proposal.epoch != state.membership_epoch() {

@@ -3,24 +3,24 @@
 use godwit_protocol::parameters::{DEFINITIONS, Definition};
 use godwit_protocol::record::amendment::{Amendment, MeshChange, MeshProposal};
 use godwit_protocol::record::membership::Member;
-use godwit_protocol::version::{NEWEST_RULES, SiteStatus, Software};
+use godwit_protocol::version::{NEWEST_RULES, Software};
 use godwit_protocol::{Message, RecordId, Signed};
 
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::request::Reply;
-use crate::api::view::{MeshView, OutdatedView, ParameterView, Problem};
+use crate::api::view::{MeshView, OutdatedView, ParameterView};
 use crate::clock::now;
 use crate::daemon::{Fatal, Host};
 
 impl Host {
     pub(super) fn mesh(&self) -> MeshView {
-        let (state, members) = (self.ledger.state(), self.members());
+        let (state, members) = (self.ledger.state(), self.snapshot().members());
         let set = state.parameters();
         let known = DEFINITIONS.iter().map(|known| ParameterView {
             key: known.key.to_owned(),
-            value: set.get(known.key).map_or_else(|| known.default.to_string(), ToString::to_string),
+            value: set.get(known.key).map_or_else(|| known.default_text(), ToString::to_string),
             set: set.get(known.key).is_some(),
-            help: Some(format!("{}; {} to {}", known.help, known.least, known.most)),
+            help: Some(format!("{}; {}", known.help, known.range_text())),
         });
         let unknown = set.iter().filter(|(key, _)| Definition::of(key.as_str()).is_none());
         let unknown = unknown.map(|(key, value)| ParameterView {
@@ -115,16 +115,5 @@ impl Host {
                 }
             }
         }
-    }
-
-    /// The health problem of a site whose mesh was upgraded past its release.
-    pub(super) fn too_old(&self) -> Option<Problem> {
-        let announced = self.ledger.state().validators().iter().filter_map(|site| self.site.announced(now(), site));
-        let rules =
-            announced.filter_map(|attributes| attributes.get::<SiteStatus>()).map(|status| status.rules).max()?;
-        (rules > NEWEST_RULES).then(|| Problem {
-            problem: format!("a validator follows rules {rules}, and this godwit supports rules up to {NEWEST_RULES}"),
-            remedy: Some("upgrade godwit on this site; its data is kept, and it catches up by itself".to_owned()),
-        })
     }
 }

@@ -3,26 +3,31 @@
 mod clients;
 mod containers;
 mod defer;
-mod health;
 mod ledger;
 mod logs;
 mod members;
 mod mesh;
 mod offers;
-mod status;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use godwit_deadline::scaled;
-use godwit_protocol::ContainerId;
+use godwit_protocol::{ContainerId, Millis, SiteId};
 use tokio::sync::{mpsc, oneshot};
 
+pub(super) use logs::Lines;
+
+use super::remote::Target;
+use super::remote::wire::Operation;
 use super::{Fatal, Fate, Host, LoopCommand};
 use crate::api::error::{ApiProblem, Kind};
+use crate::api::query::Reader;
 use crate::api::request::ApiRequest;
+use crate::clock::now;
 use crate::runtime::traits::ContainerRuntime;
 use crate::runtime::{self, ErrorKind};
+pub(super) use clients::check_client_rules;
 
 /// What answering needs besides the host's own state.
 pub struct HandlerContext {
@@ -36,16 +41,15 @@ pub struct HandlerContext {
 /// Whoever asks waits for ten seconds. An engine that hangs is not worth them: the ledger knows most of the answer.
 const ENGINE_WAIT: Duration = Duration::from_secs(7);
 
+/// Every site gossips at least every ten seconds, so a site that has run for this long has heard all that are up.
+pub(in crate::daemon) const SETTLED: Millis = Millis(15_000);
+
 pub(in crate::daemon) const UNAWARE_REMEDY: &str =
     "wait a moment; if this persists, check the other sites and the network between them";
 
 impl Host {
     pub(in crate::daemon) fn answer_request(&mut self, ask: ApiRequest) -> Result<(), Fatal> {
         match ask {
-            ApiRequest::Status(reply) => reply.send(Ok(self.status())),
-            ApiRequest::Health(reply) => self.health(reply),
-            ApiRequest::Sites(reply) => reply.send(Ok(self.sites())),
-            ApiRequest::Members(reply) => reply.send(Ok(self.members())),
             ApiRequest::Approve(proposal, reply) => reply.send(self.approve(*proposal)),
             ApiRequest::ApproveReclaim(consent, reply) => reply.send(self.approve_reclaim(consent)),
             ApiRequest::Submit(message, reply) => self.submit(*message, reply)?,
@@ -54,31 +58,44 @@ impl Host {
                 reply.send(self.approve_amendment(*proposal, force))
             }
             ApiRequest::Amend { amendment, force, reply } => self.amend(*amendment, force, reply)?,
-            ApiRequest::Clients(reply) => reply.send(self.enrolled_clients()),
             ApiRequest::Enroll(enroll, reply) => self.carry_out(self.plan_enroll(enroll), reply)?,
             ApiRequest::Unenroll(client, reply) => self.carry_out(self.plan_unenroll(client), reply)?,
             ApiRequest::Bind { container, add, remove, reply } => {
                 self.carry_out(self.plan_bind(container, &add, &remove), reply)?;
             }
-            ApiRequest::Containers(reply) => self.containers(reply),
             ApiRequest::LoadImage(load, reply) => self.load_image(*load, reply),
-            ApiRequest::Deploy(deploy, reply) => self.deploy(*deploy, reply),
+            ApiRequest::Deploy(deploy, reply) => self.deploy(*deploy, None, reply),
             ApiRequest::Start(container, reply) => self.start(container, reply),
             ApiRequest::Stop(container, reply) => self.halt(container, reply),
             ApiRequest::Remove { container, force, reply } => self.remove(container, force, reply),
             ApiRequest::Logs { container, tail, follow, reply } => self.logs(container, tail, follow, reply),
             ApiRequest::Migrate { container, prefer, reply } => self.migrate(container, prefer, reply)?,
             ApiRequest::Drain { on, reply } => self.drained(on, reply)?,
-            ApiRequest::Offers(reply) => reply.send(Ok(self.history.offers())),
-            ApiRequest::Timeline(offer, reply) => reply.send(self.timeline(&offer)),
-            ApiRequest::Log { from, most, reply } => reply.send(self.log(from, most)),
-            ApiRequest::Raw { from, most, reply } => {
-                reply.send(self.ledger.raw(from, most).map_err(|e| ApiProblem::failed(&e)))
+            ApiRequest::DrainSite { site, on, reply } => {
+                self.remote.forward(Target::Site(site), Operation::Drain { on }, reply);
             }
-            ApiRequest::Find(beginning, reply) => {
-                reply.send(self.ledger.find(&beginning).map_err(|e| ApiProblem::failed(&e)))
+            ApiRequest::Stats(container, reply) => {
+                self.remote.reply(reply, move |remote, caller| remote.stats(container, caller));
             }
-            ApiRequest::Prove(record, reply) => reply.send(self.prove(&record)),
+            ApiRequest::Exec { container, exec, input, reply } => {
+                self.remote.reply(reply, move |remote, caller| remote.exec(container, caller, exec, input));
+            }
+            // The API passes these to the reader directly.
+            read @ (ApiRequest::Status(_)
+            | ApiRequest::Health(_)
+            | ApiRequest::Containers(_)
+            | ApiRequest::Membership(_)
+            | ApiRequest::Service(_)
+            | ApiRequest::Sites(_)
+            | ApiRequest::Members(_)
+            | ApiRequest::Clients(_)
+            | ApiRequest::Offers(_)
+            | ApiRequest::Timeline(..)
+            | ApiRequest::Log { .. }
+            | ApiRequest::Raw { .. }
+            | ApiRequest::Find(..)
+            | ApiRequest::Prove(..)
+            | ApiRequest::Query(_)) => drop(self.desk.answer(read)),
         }
         Ok(())
     }
@@ -108,12 +125,18 @@ impl Host {
         Err(ApiProblem::new(Kind::Unavailable, super::replica::UNAWARE).remedy(UNAWARE_REMEDY))
     }
 
-    fn elsewhere(&self, container: &ContainerId) -> ApiProblem {
+    /// Whether a site does not answer. A connection to one that was cut off stays open for half a minute.
+    fn is_away(&self, site: &SiteId) -> bool {
+        let now = now();
+        now.since(self.started) > SETTLED && self.site.heard(now).all(|(heard, _)| heard != site)
+    }
+
+    pub(in crate::daemon) fn elsewhere(&self, container: &ContainerId) -> ApiProblem {
         match self.ledger.state().container(container) {
             Some(known) => {
                 let owner = self.history.site(&known.owner);
                 ApiProblem::new(Kind::Conflict, format!("the container is at {owner}"))
-                    .remedy("run the command at that site")
+                    .remedy("run the command at that site; after `godwit upgrade`, commands reach other sites")
             }
             None => unknown(container),
         }
@@ -127,7 +150,7 @@ pub(in crate::daemon) async fn in_time<T: Send + 'static>(
     tokio::time::timeout(scaled(ENGINE_WAIT), tokio::spawn(question)).await.ok()?.ok()
 }
 
-fn unknown(container: &ContainerId) -> ApiProblem {
+pub(super) fn unknown(container: &ContainerId) -> ApiProblem {
     ApiProblem::new(Kind::NotFound, format!("container {container} is not in the mesh"))
         .remedy("`godwit ps` lists the containers")
 }

@@ -1,4 +1,4 @@
-//! Starts a migration or a drain at an operator's request, and shows an offer's timeline.
+//! Starts a migration or a drain at an operator's request.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -67,6 +67,7 @@ impl Host {
         }
         let effects = self.site.step(now(), site::Input::Operator(OperatorCommand::Drain(on)));
         self.apply_effects(effects)?;
+        self.observe();
         // The wish holds, but a site that may have missed what was decided does not know what it has.
         let left = if on { self.is_aware().map(|()| still_at(&self.me, self.ledger.state())) } else { Ok(Vec::new()) };
         reply.send(left);
@@ -81,13 +82,6 @@ impl Host {
             _ => {}
         }
         File::open(folder)?.sync_all()
-    }
-
-    pub(super) fn timeline(&self, offer: &OfferId) -> Result<crate::api::view::TimelineView, ApiProblem> {
-        self.history.timeline(offer).ok_or_else(|| {
-            ApiProblem::new(Kind::NotFound, format!("offer {offer} is not in this site's recent history"))
-                .remedy("`godwit offers` lists recent offers; older ones are in `godwit log`")
-        })
     }
 }
 

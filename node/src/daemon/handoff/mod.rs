@@ -8,6 +8,7 @@
 //! streamed and have no directory: see [`streams`].
 
 mod context;
+mod deployment;
 mod dirs;
 pub(in crate::daemon) mod image_store;
 pub(super) mod image_transfer;
@@ -23,7 +24,7 @@ use futures::future::BoxFuture;
 use godwit_ledger::state::Container;
 use godwit_net::Endpoint;
 use godwit_protocol::bounded::Text;
-use godwit_protocol::container::{Kind, Mode, Profile};
+use godwit_protocol::container::{Image, Kind, Mode, Profile};
 use godwit_protocol::handoff::{Action, Outcome, Task};
 use godwit_protocol::record::bid::Reason;
 use godwit_protocol::{Address, Bytes, ContainerId, ImageId, MilliCpu, Millis, OfferId, SiteId};
@@ -31,10 +32,12 @@ use tokio::sync::mpsc;
 use tracing::{info, warn};
 
 use crate::chunks::{self, Part, Progress};
+use crate::daemon::routing::tenants::Tenants;
 use crate::error::chain;
 use crate::runtime::Spec;
 use crate::runtime::traits::MigrationOps;
 use context::{Context, Failure};
+pub use deployment::ImageTransfers;
 pub use dirs::HandoffDirs;
 use image_store::Images;
 
@@ -63,6 +66,8 @@ pub struct Advance {
 pub struct Known {
     /// Its image.
     pub image: ImageId,
+    /// That image with its reference, if the source runs the image of another architecture.
+    pub variant: Option<Image>,
     /// Its own address.
     pub address: Address,
     /// What it takes and tolerates.
@@ -75,6 +80,8 @@ pub struct Known {
     pub elsewhere: bool,
     /// The source accepts warm pages in place of sending them; for a task that receives a pre-copy.
     pub accepts_warm_pages: bool,
+    /// The rules that must be in force before a tenant's container is prepared.
+    pub(in crate::daemon) isolation: Option<Tenants>,
 }
 
 impl Known {
@@ -92,7 +99,17 @@ impl Known {
             max_dependency_ms: Millis(0),
         };
         let (image, address) = (ImageId([0; 32]), Address([0; 4].into()));
-        Self { image, address, profile, members: Vec::new(), source: None, elsewhere: true, accepts_warm_pages: false }
+        Self {
+            image,
+            variant: None,
+            address,
+            profile,
+            members: Vec::new(),
+            source: None,
+            elsewhere: true,
+            accepts_warm_pages: false,
+            isolation: None,
+        }
     }
 
     /// Of a container of the mesh, at the site `me`.
@@ -101,12 +118,14 @@ impl Known {
         let register = &container.register;
         Self {
             image: register.image.id,
+            variant: None,
             address: register.address,
             profile: register.profile,
             members: Vec::new(),
             source: None,
             elsewhere: container.owner != *me,
             accepts_warm_pages: false,
+            isolation: None,
         }
     }
 
@@ -140,7 +159,7 @@ struct Worker {
 
 enum Job {
     /// With what the ledger knows of the container.
-    Do(Task, Known),
+    Do(Task, Box<Known>),
     /// What an operator wants.
     Other(BoxFuture<'static, ()>),
     /// The target lacks the image.
@@ -195,7 +214,7 @@ impl Tasks {
         if matches!(task.action, Action::Discard | Action::Serve { .. }) {
             self.context.end(task.offer).cancel();
         }
-        self.queue(task.container, Job::Do(task, known));
+        self.queue(task.container, Job::Do(task, Box::new(known)));
     }
 
     /// Queues what an operator wants done with a container: handoffs that begin meanwhile wait for it.
@@ -243,7 +262,7 @@ async fn work(context: Arc<Context>, mut queue: mpsc::UnboundedReceiver<(Job, Ar
         match job {
             Job::Do(task, known) => {
                 info!(offer = %task.offer.short(), container = %task.container.short(), action = ?task.action, "begin");
-                let outcome = context.perform(&task, known).await;
+                let outcome = context.perform(&task, *known).await;
                 info!(offer = %task.offer.short(), container = %task.container.short(), ?outcome, "end");
                 drop(context.finished.send(Finished { task, outcome }));
             }
@@ -268,6 +287,11 @@ impl Context {
             && let Err(failure) = self.bridge(offer, source)
         {
             warn!(offer = %offer.short(), failure = chain(&failure), "cannot open the page stream to the source");
+        }
+        if let Some(isolation) = &known.isolation
+            && let Err(error) = isolation.enforce().await
+        {
+            return Outcome::Failed(Failure::from(error).into());
         }
         let result = match task.action {
             Action::Serve { target } => self.serve(offer, container, known.profile.mode, target).await,

@@ -1,5 +1,8 @@
 //! The target's tasks in a handoff: prepare, fetch, restore, resume and fill, or discard.
 
+use crate::runtime::Spec;
+use godwit_protocol::container::Image;
+use std::path::Path;
 use std::time::Duration;
 
 use godwit_protocol::bounded::Text;
@@ -36,7 +39,10 @@ impl Context {
     ) -> Result<Outcome, Failure> {
         let dir = self.disk(offer, "spec");
         self.pull(self.part(offer, Part::Spec, source, &dir)).await?;
-        self.obtain_image(offer, known.image, source, known.members.clone()).await?;
+        match &known.variant {
+            Some(variant) => self.substitute_image(offer, container, variant, &dir).await?,
+            None => self.obtain_image(offer, known.image, source, known.members.clone()).await?,
+        }
         let (files, bridge) = self.open(offer, source, Which::Files)?;
         let spec = self.runtime.prepare(container, dir, files).await?;
         // What has come through it goes on.
@@ -50,6 +56,23 @@ impl Context {
         }
         self.expect_checkpoint(offer, source);
         Ok(Outcome::Prepared)
+    }
+
+    /// Makes a container from another architecture run this one's image, which the source cannot send.
+    async fn substitute_image(
+        &self,
+        offer: OfferId,
+        container: ContainerId,
+        image: &Image,
+        spec: &Path,
+    ) -> Result<(), Failure> {
+        if !self.runtime.image_present(image.id).await? {
+            let pulled = self.unless_ended(offer, self.runtime.obtain_image(image.reference.to_string())).await??;
+            if pulled != image.id {
+                return Err(Failure::Other("image"));
+            }
+        }
+        Ok(Spec::replace_image(spec, container, image.clone())?)
     }
 
     /// Asks for the frozen state before there is one, so that no round trip for it lies in the standstill.

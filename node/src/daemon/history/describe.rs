@@ -8,6 +8,7 @@ use godwit_protocol::record::bid::Reason;
 use godwit_protocol::record::client::ClientChange;
 use godwit_protocol::record::membership::Change;
 use godwit_protocol::record::offer::OfferReason;
+use godwit_protocol::record::profile::ProfileChange;
 use godwit_protocol::{Message, OfferId};
 
 use super::History;
@@ -56,6 +57,10 @@ pub fn summary(message: &Message, names: &History) -> String {
                 format!("{}: {} clients", names.container(container), clients.len())
             }
         },
+        Message::Profile(record) => match &record.change {
+            ProfileChange::Add(profile) | ProfileChange::Replace(profile) => format!("profile {}", profile.name),
+            ProfileChange::Remove(profile) => format!("profile {}", profile.short()),
+        },
         Message::Tagged(_) => summary(message.untagged(), names),
         Message::Evidence(evidence) => {
             format!("{} equivocated at height {}", names.site(&evidence.culprit()), evidence.height())
@@ -72,6 +77,10 @@ pub fn why(why: &OfferReason) -> &'static str {
         OfferReason::Drain => "drain",
         OfferReason::Manual { .. } => "manual",
         OfferReason::Approaching { .. } => "approaching",
+        OfferReason::Consolidate { .. } => "consolidate",
+        OfferReason::Return => "return",
+        OfferReason::Displaced => "displaced",
+        OfferReason::Unreliable => "unreliable",
     }
 }
 

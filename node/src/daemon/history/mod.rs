@@ -3,13 +3,20 @@
 //! Invariant: no decision depends on this history.
 
 pub(crate) mod describe;
+mod explain;
+mod moves;
+mod shared_map;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
+use std::sync::Arc;
 
 use godwit_ledger::state::{Auction, Phase};
 use godwit_protocol::auction::award::Award;
 use godwit_protocol::effect::What;
 use godwit_protocol::event::EndReason;
+use godwit_protocol::policy::Policy;
+use godwit_protocol::policy::facts::Omissions;
+use godwit_protocol::policy::score::Scorecard;
 use godwit_protocol::record::bid::{Bid, Reason};
 use godwit_protocol::record::done::Done;
 use godwit_protocol::record::membership::Change;
@@ -18,6 +25,7 @@ use godwit_protocol::{ContainerId, Event, Millis, OfferId, SiteId, Time, auction
 
 use crate::api::view::{BidView, DeclineView, OfferState, OfferView, StepView, TimelineView};
 use describe::{action_name, say, step_name, why};
+use shared_map::SharedMap;
 
 /// Offers remembered, some 8 KB each. Beyond it the oldest are forgotten that have ended.
 const OFFERS_MAX: usize = 512;
@@ -25,18 +33,20 @@ const OFFERS_MAX: usize = 512;
 /// Steps remembered of one offer; a handoff has some twenty.
 const STEPS_MAX: usize = 256;
 
-/// All that is remembered.
-#[derive(Debug, Default)]
+/// All that is remembered. A clone shares its data.
+#[derive(Clone, Debug, Default)]
 pub struct History {
-    offers: BTreeMap<OfferId, Entry>,
-    order: VecDeque<OfferId>,
+    offers: SharedMap<OfferId, Entry>,
+    order: Arc<VecDeque<OfferId>>,
     /// Names of the members, past ones too.
-    sites: BTreeMap<SiteId, String>,
+    sites: SharedMap<SiteId, String>,
     /// Names of the containers, past ones too while an offer of theirs is remembered.
-    containers: BTreeMap<ContainerId, String>,
+    containers: SharedMap<ContainerId, String>,
+    /// The omissions of the offer that is about to open.
+    opening: Omissions,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Entry {
     source: SiteId,
     body: Offer,
@@ -45,6 +55,11 @@ struct Entry {
     bids: Vec<(SiteId, Bid)>,
     declines: Vec<(SiteId, Reason)>,
     award: Option<Award>,
+    /// None under the policy `classic`.
+    scores: Option<(Policy, Vec<Scorecard>)>,
+    omissions: Omissions,
+    /// The winners that did not take the container.
+    failures: Vec<(SiteId, Reason)>,
     attempt: u32,
     state: OfferState,
     ended: Option<String>,
@@ -90,7 +105,7 @@ impl History {
             return;
         }
         self.open(auction.opened, offer, auction.source, &auction.body, auction.closes);
-        self.order.rotate_right(1);
+        Arc::make_mut(&mut self.order).rotate_right(1);
         self.at(offer, |entry| {
             entry.bids.clone_from(&auction.bids);
             entry.declines.clone_from(&auction.declines);
@@ -112,18 +127,23 @@ impl History {
             Event::Opened { offer, source, body, closes } => self.open(time, *offer, *source, body, *closes),
             Event::BidPlaced { bidder, bid } => self.at(bid.offer, |entry| {
                 entry.bids.push((*bidder, *bid));
-                let score = auction::score(&entry.body, bidder, bid);
-                entry.push(
-                    "bid",
-                    time,
-                    *bidder,
-                    format!("score {score}, load {}, predicted {} of {}", bid.load, bid.downtime_ms, bid.total_ms),
-                );
+                let detail = format!("load {}, predicted {} of {}", bid.load, bid.downtime_ms, bid.total_ms);
+                entry.push("bid", time, *bidder, detail);
             }),
             Event::Declined { offer, site, reason } => self.at(*offer, |entry| {
                 entry.declines.push((*site, reason.clone()));
                 entry.push("decline", time, *site, say(reason));
             }),
+            Event::OfferTagged { offer, attributes } => {
+                let omissions = attributes.get().unwrap_or_default();
+                match self.offers.get_mut(offer) {
+                    Some(entry) => entry.omissions = omissions,
+                    None => self.opening = omissions,
+                }
+            }
+            Event::Scored { offer, policy, cards } => {
+                self.at(*offer, |entry| entry.scores = Some((*policy, cards.clone())))
+            }
             Event::Awarded { offer, award } => self.at(*offer, |entry| {
                 entry.award = Some(award.clone());
                 entry.attempt = 1;
@@ -132,6 +152,7 @@ impl History {
                 entry.push("award", time, winner, format!("{} bids, derived by every replica", award.ranking.len()));
             }),
             Event::Passed { offer, attempt, winner, reason } => self.at(*offer, |entry| {
+                entry.failures.push((entry.winner(entry.attempt), reason.clone()));
                 entry.attempt = *attempt;
                 entry.state = OfferState::Awarded;
                 entry.push("next", time, *winner, format!("attempt {attempt}: {}", say(reason)));
@@ -155,6 +176,9 @@ impl History {
                 entry.push("done", time, entry.winner(entry.attempt), detail);
             }),
             Event::Ended { offer, reason } => self.at(*offer, |entry| {
+                if let EndReason::NoneLeft(last) = reason {
+                    entry.failures.push((entry.winner(entry.attempt), last.clone()));
+                }
                 let why = match reason {
                     EndReason::NoBids => "nobody bid".to_owned(),
                     EndReason::NoneLeft(last) => format!("no bidder is left: {}", say(last)),
@@ -176,8 +200,7 @@ impl History {
             | Event::Punished { .. }
             | Event::Amended { .. }
             | Event::ClientChanged { .. }
-            | Event::ContainerTagged { .. }
-            | Event::OfferTagged { .. } => {}
+            | Event::ContainerTagged { .. } => {}
         }
     }
 
@@ -198,6 +221,12 @@ impl History {
         entry.push(name, now, me, detail.clone());
         let since_previous_ms = now.since(before);
         Some(StepView { name: name.to_owned(), at_ms: now, site, detail, since_previous_ms })
+    }
+
+    /// The last winner of an offer that did not take the container, with the reason.
+    #[must_use]
+    pub fn last_failure(&self, offer: &OfferId) -> Option<&(SiteId, Reason)> {
+        self.offers.get(offer)?.failures.last()
     }
 
     /// Whose offer it is.
@@ -266,7 +295,7 @@ impl History {
             .map(|(site, bid)| BidView {
                 site: *site,
                 name: self.site(site),
-                score: auction::score(&entry.body, site, bid),
+                score: entry.score(site).unwrap_or_else(|| auction::score(&entry.body, site, bid)),
                 load_per_mille: bid.load,
                 same_network: bid.same_network,
                 predicted_downtime_ms: bid.downtime_ms,
@@ -310,6 +339,9 @@ impl History {
             bids: Vec::new(),
             declines: Vec::new(),
             award: None,
+            scores: None,
+            omissions: std::mem::take(&mut self.opening),
+            failures: Vec::new(),
             attempt: 0,
             state: OfferState::Bidding,
             ended: None,
@@ -323,11 +355,11 @@ impl History {
             format!("{}, {} to move, {} sites named", why(&body.why), body.size, body.named.len()),
         );
         self.offers.insert(offer, entry);
-        self.order.push_back(offer);
+        Arc::make_mut(&mut self.order).push_back(offer);
         let is_over = |id: &OfferId| self.offers.get(id).is_none_or(Entry::is_over);
         if self.order.len() > OFFERS_MAX
             && let Some(oldest) = self.order.iter().position(is_over)
-            && let Some(oldest) = self.order.remove(oldest)
+            && let Some(oldest) = Arc::make_mut(&mut self.order).remove(oldest)
         {
             self.offers.remove(&oldest);
         }
@@ -351,6 +383,10 @@ impl Entry {
         self.state = OfferState::Ended;
         self.push("ended", time, self.source, why.clone());
         self.ended = Some(why);
+    }
+
+    fn score(&self, site: &SiteId) -> Option<i64> {
+        self.award.as_ref()?.ranking.iter().find(|ranked| ranked.site == *site).map(|ranked| ranked.score)
     }
 
     fn is_over(&self) -> bool {

@@ -17,7 +17,7 @@ use tracing::{info, warn};
 
 use crate::daemon::{Host, LoopCommand};
 use crate::runtime::traits::ContainerRuntime;
-use crate::runtime::{ErrorKind, State};
+use crate::runtime::{Error, ErrorKind, State};
 use crate::storage::layout::{BEGUN, ENDED, HANDOFFS, RESTARTED, STOPPED};
 use crate::storage::markers::Markers;
 
@@ -108,9 +108,9 @@ impl Host {
             let _ = tell.send(is_to_run.is_some());
             return;
         }
-        let (runtime, name) = (Arc::clone(&self.context.runtime), self.history.container(&container));
+        let (starting, name) = (self.starting(container), self.history.container(&container));
         self.tasks.start_other(container, async move {
-            let is_settled = match runtime.start(container).await {
+            let is_settled = match starting.await {
                 Ok(()) => {
                     info!(%container, %name, "started a container after the reboot");
                     true
@@ -125,6 +125,23 @@ impl Host {
             };
             let _ = tell.send(is_settled);
         });
+    }
+
+    /// Starts a stopped container when it is polled: after its tenant is isolated, and before its state is reported.
+    pub(in crate::daemon) fn starting(
+        &self,
+        container: ContainerId,
+    ) -> impl Future<Output = Result<(), Error>> + use<> {
+        let (runtime, isolation) = (Arc::clone(&self.context.runtime), self.isolation_of(&container));
+        let inspection = self.inspection(container);
+        async move {
+            if let Some(isolation) = isolation {
+                isolation.enforce().await?;
+            }
+            let started = runtime.start(container).await;
+            inspection.await;
+            started
+        }
     }
 
     /// Whether a container that ended with the machine is to run here; unknown while it may be another site's by now,

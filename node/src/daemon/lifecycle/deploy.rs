@@ -2,52 +2,96 @@
 
 use std::sync::Arc;
 
+use futures::future::OptionFuture;
+use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::{Kind as ContainerKind, Mode, Profile};
+use godwit_protocol::operator::Home;
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::record::register::{Register, Retire};
-use godwit_protocol::{Address, ContainerId, Message};
+use godwit_protocol::{Address, ContainerId, ImageId, Message};
 use tokio::sync::{mpsc, oneshot};
 
-use super::address;
 use super::reconcile::Unsettled;
+use super::{address, names};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::request::Reply;
 use crate::api::view::{ContainerView, Deploy, Transport};
 use crate::daemon::handlers::{engine, settled};
+use crate::daemon::remote::VariantSearch;
+use crate::daemon::routing::tenants;
 use crate::daemon::{Host, LoopCommand};
 use crate::runtime::traits::LifecycleOps;
 use crate::runtime::{self, State};
 
-/// The default name of a container is the last part of its image's reference.
-fn default_name(image: &str) -> Text<63> {
-    let base = image.rsplit('/').next().unwrap_or(image);
-    Text::clipped(base.split(['@', ':']).next().unwrap_or(base))
+/// What the site has decided about a new container.
+struct Plan {
+    container: ContainerId,
+    name: Text<63>,
+    address: Address,
+    /// Its image, if another site has sent it.
+    image: Option<ImageId>,
+    /// Those of its `Register`.
+    attributes: Attributes,
+    /// For a stateless container in a mesh of several architectures.
+    search: Option<VariantSearch>,
 }
 
 impl Host {
-    pub(in crate::daemon) fn deploy(&self, deploy: Deploy, mut reply: Reply<ContainerView>) {
-        if let Err(fault) = self.is_aware() {
-            return reply.send(Err(fault));
-        }
-        let state = self.ledger.state();
-        if state.member(&self.me).is_none_or(|member| member.role == Role::Observer) {
-            return reply.send(Err(ApiProblem::new(Kind::Conflict, "this site is an observer: it runs no containers")));
+    /// Checks that this site takes a deployment, before any image is pulled. Returns the container's name and home.
+    pub(in crate::daemon) fn admit_deploy(&self, deploy: &Deploy) -> Result<(Text<63>, Option<Home>), ApiProblem> {
+        self.is_aware()?;
+        if self.ledger.state().member(&self.me).is_none_or(|member| member.role == Role::Observer) {
+            return Err(ApiProblem::new(Kind::Conflict, "this site is an observer: it runs no containers"));
         }
         if self.site.is_draining() {
             let fault = ApiProblem::new(Kind::Conflict, "this site is being drained");
-            return reply.send(Err(fault.remedy("`godwit drain --off`, or deploy at another site")));
+            return Err(fault.remedy("`godwit drain --off`, or deploy at another site"));
         }
+        let home = self.home_for(deploy)?;
+        Ok((self.name_for(deploy, home.as_ref())?, home))
+    }
+
+    /// Deploys a container from `image` if that is given, and else from the image that the request names.
+    pub(in crate::daemon) fn deploy(&self, deploy: Deploy, image: Option<ImageId>, reply: Reply<ContainerView>) {
+        self.deploy_with(deploy, image, &Attributes::default(), reply);
+    }
+
+    /// As [`Self::deploy`], with further attributes of the container.
+    pub(in crate::daemon) fn deploy_with(
+        &self,
+        deploy: Deploy,
+        image: Option<ImageId>,
+        further: &Attributes,
+        mut reply: Reply<ContainerView>,
+    ) {
+        let admitted =
+            self.admit_deploy(&deploy).and_then(|(name, home)| Ok((name, self.urgency(&deploy, home.as_ref())?, home)));
+        let (name, urgency, home) = match admitted {
+            Ok(admitted) => admitted,
+            Err(fault) => return reply.send(Err(fault)),
+        };
         let container = ContainerId(rand::random());
-        let address = match address::free(state, &container.0) {
+        let address = match address::free(self.ledger.state(), &container.0) {
             Ok(address) => address,
             Err(fault) => return reply.send(Err(fault)),
         };
-        let name = deploy.name.clone().unwrap_or_else(|| default_name(deploy.image.as_str()));
+        let attributes = home.iter().fold(urgency.iter().fold(further.clone(), Attributes::with), Attributes::with);
+        // A tenant's uploaded image has a name that holds at this site alone, and then no other site resolves it.
+        let search = self.variant_search().filter(|_| deploy.kind == ContainerKind::Stateless && home.is_some());
+        let (note, tenants) = (home.as_ref().and_then(|home| tenants::note(address, home)), self.tenants.clone());
+        let plan = Plan { container, name, address, image, attributes, search };
         let (runtime, commands) = (Arc::clone(&self.context.runtime), self.context.commands.clone());
         let unsettled = self.unsettled();
         tokio::spawn(async move {
-            let brought = bring_up(runtime.as_ref(), &commands, container, name, address, deploy, &mut reply);
+            let marks = unsettled.marks.clone();
+            let brought = async {
+                if let Some(note) = note {
+                    marks.annotate(&container, &note).map_err(|error| ApiProblem::failed(&error))?;
+                    tenants.enforce().await.map_err(engine)?;
+                }
+                bring_up(runtime.as_ref(), &commands, plan, deploy, &mut reply).await
+            };
             let brought = unsettled.carry_out(container, brought).await;
             match brought {
                 Ok(()) => drop(commands.send(LoopCommand::Show(container, reply))),
@@ -61,15 +105,20 @@ impl Host {
             return reply.send(Err(fault));
         }
         let (runtime, commands) = (Arc::clone(&self.context.runtime), self.context.commands.clone());
-        let unsettled = self.unsettled();
+        let (unsettled, state) = (self.unsettled(), self.ledger.state());
+        let known = state.container(&container).zip(state.home(&container));
+        let note = known.and_then(|(known, home)| tenants::note(known.register.address, &home));
         tokio::spawn(async move {
-            reply.send(take_down(runtime.as_ref(), &commands, unsettled, container, force).await);
+            reply.send(take_down(runtime.as_ref(), &commands, unsettled, container, note, force).await);
         });
     }
 }
 
 /// Says something in the ledger and waits for what becomes of it.
-async fn append(commands: &mpsc::UnboundedSender<LoopCommand>, message: Message) -> Result<(), ApiProblem> {
+pub(in crate::daemon) async fn append(
+    commands: &mpsc::UnboundedSender<LoopCommand>,
+    message: Message,
+) -> Result<(), ApiProblem> {
     let (fate, told) = oneshot::channel();
     drop(commands.send(LoopCommand::Append(Box::new(message), fate)));
     settled(told.await)
@@ -79,9 +128,7 @@ async fn append(commands: &mpsc::UnboundedSender<LoopCommand>, message: Message)
 async fn bring_up(
     runtime: &dyn LifecycleOps,
     commands: &mpsc::UnboundedSender<LoopCommand>,
-    container: ContainerId,
-    name: Text<63>,
-    address: Address,
+    Plan { container, name, address, image, attributes, search }: Plan,
     deploy: Deploy,
     reply: &mut Reply<ContainerView>,
 ) -> Result<(), ApiProblem> {
@@ -112,17 +159,27 @@ async fn bring_up(
         hostname: None,
         kind: deploy.kind,
     };
+    let deploying = async {
+        let found = OptionFuture::from(search.as_ref().map(|search| search.resolve(&deploy.image))).await;
+        let deployed = match image {
+            Some(image) => runtime.deploy_image(wanted, image),
+            None => runtime.deploy(wanted),
+        };
+        deployed.await.map(|deployed| (deployed, found.unwrap_or_default()))
+    };
     let deployed = tokio::select! {
         biased;
         () = reply.abandoned() => None,
-        deployed = runtime.deploy(wanted) => Some(deployed),
+        deployed = deploying => Some(deployed),
     };
     let Some(deployed) = deployed else {
         // At once: whoever asks again wants its ports.
         runtime.remove(container).await.map_err(engine)?;
         return Err(ApiProblem::new(Kind::Unavailable, "the deployment was cancelled: the client disconnected"));
     };
-    let deployed = deployed.map_err(engine)?;
+    let (deployed, found) = deployed.map_err(engine)?;
+    let variants = search.and_then(|search| search.variants(&deployed.image, found));
+    let attributes = variants.iter().fold(attributes, Attributes::with);
     let register = Register {
         container,
         name,
@@ -140,7 +197,16 @@ async fn bring_up(
         address,
         clients: List::first(deploy.clients.iter().copied()),
     };
-    let registered = append(commands, Message::Register(register)).await;
+    let message = |register| Message::Register(register).with_attributes(attributes.clone());
+    let mut registered = append(commands, message(register.clone())).await;
+    // A concurrent deployment may have derived the same name.
+    if deploy.name.is_none()
+        && attributes.has::<Home>()
+        && registered.as_ref().is_err_and(|fault| fault.kind == Kind::Conflict)
+    {
+        let name = names::with_suffix(&register.name, &container.short());
+        registered = append(commands, message(Register { name, ..register })).await;
+    }
     if registered.as_ref().is_err_and(|fault| fault.kind == Kind::Conflict) {
         // Refused for good: it must not run on unknown to the mesh. If the ledger has not answered, it may still take it.
         runtime.remove(container).await.map_err(engine)?;
@@ -153,6 +219,7 @@ async fn take_down(
     commands: &mpsc::UnboundedSender<LoopCommand>,
     unsettled: Unsettled,
     container: ContainerId,
+    note: Option<String>,
     force: bool,
 ) -> Result<(), ApiProblem> {
     let state = runtime.state(container).await.map_err(engine)?;
@@ -160,7 +227,10 @@ async fn take_down(
         return Err(ApiProblem::new(Kind::Conflict, "the container is running")
             .remedy("`godwit stop` it first, or `godwit rm --force`"));
     }
+    let marks = unsettled.marks.clone();
     let taken = async {
+        // A tenant's container stays isolated until it is gone from the engine.
+        note.map_or(Ok(()), |note| marks.annotate(&container, &note)).map_err(|error| ApiProblem::failed(&error))?;
         // First out of the mesh: a container that nobody may offer any more can be removed in peace.
         append(commands, Message::Retire(Retire { container })).await?;
         runtime.remove(container).await.map_err(|error| {
@@ -169,20 +239,4 @@ async fn take_down(
         })
     };
     unsettled.carry_out(container, taken).await
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_container_is_named_after_its_image() {
-        for (image, name) in [
-            ("redis", "redis"),
-            ("docker.io/library/redis:7", "redis"),
-            ("registry.example:5000/team/app@sha256:00", "app"),
-        ] {
-            assert_eq!(default_name(image).as_str(), name);
-        }
-    }
 }

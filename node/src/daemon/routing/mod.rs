@@ -2,6 +2,7 @@
 //! otherwise through the [tunnel](overlay). Clients' addresses are always routed into the tunnel.
 
 pub(in crate::daemon) mod overlay;
+pub(in crate::daemon) mod tenants;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -6,7 +6,7 @@ use std::time::Instant;
 use futures::{StreamExt, TryStreamExt};
 use godwit_protocol::bounded::Text;
 use godwit_protocol::container::{Image, Kind};
-use godwit_protocol::{Bytes, ContainerId, MilliCpu};
+use godwit_protocol::{Bytes, ContainerId, ImageId, MilliCpu};
 
 use super::{Containers, spec_dir};
 use crate::monitor::milli_cpu;
@@ -20,12 +20,15 @@ use crate::runtime::{
 };
 
 impl<E: Engine> Containers<E> {
-    pub(super) async fn deploy_new(&self, deploy: Deploy) -> Result<Deployed, ErrorKind> {
+    pub(super) async fn deploy_new(&self, deploy: Deploy, image: Option<ImageId>) -> Result<Deployed, ErrorKind> {
         deploy.check()?;
         if self.find(deploy.container).await?.is_some() {
             return Err(ErrorKind::Occupied);
         }
-        let id = self.engine.obtain_image(&deploy.image).await?;
+        let id = match image {
+            Some(id) => id,
+            None => self.engine.obtain_image(&deploy.image).await?,
+        };
         let image = Image { id, reference: Text::clipped(&deploy.image) };
         let spec = Spec { deploy, image: image.clone() };
         let engine_id = self.engine.create(&spec).await?;

@@ -1,6 +1,7 @@
 //! Manages the mesh's containers on this site, over any [`Engine`]: their lifecycle, both sides of a migration, and their routes.
 
 mod checkpoint_dir;
+mod exec;
 mod freeze;
 mod frozen_flag;
 mod lifecycle;
@@ -85,6 +86,8 @@ impl<E: Engine> Containers<E> {
             // At startup, and not during the first migration's downtime. `doctor` says what is wrong, if anything is.
             let criu = Criu::at(&config.criu);
             drop(tokio::task::spawn_blocking(move || criu.look_at_kernel(Instant::now() + scaled(QUICK))));
+            let run = config.run.clone();
+            tokio::task::spawn_blocking(move || super::exec::end_leftovers(&run)).await?;
             let held_addresses = Mutex::default();
             let containers = Self {
                 kind,

@@ -9,10 +9,11 @@ use godwit_protocol::container::Mode;
 use godwit_protocol::{Address, ContainerId, ImageId, Millis};
 
 use crate::runtime::engine::Engine;
+use crate::runtime::exec::{ExecSession, ExecSpec};
 use crate::runtime::network::NextHop;
 use crate::runtime::{
-    Answer, Check, Deploy, Deployed, Description, Filled, Frozen, Layered, ListedContainer, LogStream, Logs, Resumed,
-    Spec, State, Usage, doctor,
+    Answer, Check, Deploy, Deployed, Description, Filled, Frozen, Layered, ListedContainer, LogStream, Logs,
+    NamedImage, Resumed, Spec, State, Usage, doctor,
 };
 
 use super::Containers;
@@ -29,7 +30,20 @@ impl<E: Engine> StateOps for Containers<E> {
 impl<E: Engine> LifecycleOps for Containers<E> {
     fn deploy(&self, deploy: Deploy) -> Answer<'_, Deployed> {
         let container = deploy.container;
-        Box::pin(within("deploy", Some(container), TRANSFER, self.deploy_new(deploy)))
+        Box::pin(within("deploy", Some(container), TRANSFER, self.deploy_new(deploy, None)))
+    }
+
+    fn deploy_image(&self, deploy: Deploy, image: ImageId) -> Answer<'_, Deployed> {
+        let container = deploy.container;
+        Box::pin(within("deploy", Some(container), TRANSFER, self.deploy_new(deploy, Some(image))))
+    }
+
+    fn image_named(&self, reference: String) -> Answer<'_, Option<ImageId>> {
+        Box::pin(within("look for an image", None, QUICK, async move { self.engine.image_named(&reference).await }))
+    }
+
+    fn exec(&self, container: ContainerId, spec: ExecSpec) -> Answer<'_, ExecSession> {
+        Box::pin(within("run a command in", Some(container), QUICK, self.exec_in(container, spec)))
     }
 
     fn list(&self) -> Answer<'_, Vec<ListedContainer>> {
@@ -62,12 +76,20 @@ impl<E: Engine> LifecycleOps for Containers<E> {
 }
 
 impl<E: Engine> ImageOps for Containers<E> {
+    fn obtain_image(&self, reference: String) -> Answer<'_, ImageId> {
+        Box::pin(within("pull an image", None, TRANSFER, async move { self.engine.obtain_image(&reference).await }))
+    }
+
     fn image_present(&self, image: ImageId) -> Answer<'_, bool> {
         Box::pin(within("look for an image", None, QUICK, self.engine.has_image(image)))
     }
 
     fn images(&self) -> Answer<'_, Vec<Layered>> {
         Box::pin(within("list images", None, SLOW, self.engine.images()))
+    }
+
+    fn named_images(&self) -> Answer<'_, Vec<NamedImage>> {
+        Box::pin(within("list images", None, SLOW, self.engine.named_images()))
     }
 
     fn save_image(&self, image: ImageId, dir: PathBuf) -> Answer<'_, ()> {

@@ -5,7 +5,9 @@ use std::io::{Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use crate::runtime::Error;
 use godwit_protocol::ContainerId;
+use godwit_protocol::container::Image;
 
 use super::checkpoint_dir::JSON_MAX;
 use crate::runtime::disk::{read_at_most, write_json};
@@ -24,6 +26,12 @@ impl Spec {
         let json = self.to_json()?;
         let write = |mut file: File| file.write_all(json.as_bytes()).and_then(|()| file.sync_all());
         options.open(&path).and_then(write).map_err(ErrorKind::io("write", &path))
+    }
+
+    /// Changes the image in a container's `spec.json`.
+    pub(crate) fn replace_image(dir: &Path, container: ContainerId, image: Image) -> Result<(), Error> {
+        let replaced = Self::read(dir, container).and_then(|spec| Self { image, ..spec }.write(dir));
+        replaced.map_err(|cause| Error { operation: "prepare", container: Some(container), cause })
     }
 
     /// Reads the `spec.json` of a container.

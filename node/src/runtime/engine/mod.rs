@@ -20,7 +20,7 @@ use tokio::task::JoinHandle;
 
 use super::logs::output::Output;
 use super::migration::file_sync::SyncRoot;
-use super::{ErrorKind, Layered, LogLine, Logs, Port, Protocol, Spec, State};
+use super::{ErrorKind, Layered, LogLine, Logs, NamedImage, Port, Protocol, Spec, State};
 use crate::error::chain;
 
 #[doc(hidden)]
@@ -61,6 +61,11 @@ pub trait Engine: Clone + Send + Sync + 'static {
     /// The image of that name, which is fetched if it is absent and the engine can.
     fn obtain_image(&self, reference: &str) -> impl Future<Output = Result<ImageId, ErrorKind>> + Send;
 
+    /// The image of that name, if it is present.
+    fn image_named(&self, _reference: &str) -> impl Future<Output = Result<Option<ImageId>, ErrorKind>> + Send {
+        std::future::ready(Ok(None))
+    }
+
     /// Whether an image is here.
     fn has_image(&self, image: ImageId) -> impl Future<Output = Result<bool, ErrorKind>> + Send;
 
@@ -69,6 +74,11 @@ pub trait Engine: Clone + Send + Sync + 'static {
 
     /// See [`ImageOps::images`](super::traits::ImageOps::images).
     fn images(&self) -> impl Future<Output = Result<Vec<Layered>, ErrorKind>> + Send;
+
+    /// See [`ImageOps::named_images`](super::traits::ImageOps::named_images).
+    fn named_images(&self) -> impl Future<Output = Result<Vec<NamedImage>, ErrorKind>> + Send {
+        std::future::ready(Ok(Vec::new()))
+    }
 
     /// See [`ImageOps::save_image`](super::traits::ImageOps::save_image).
     fn save_image(&self, image: ImageId, dir: PathBuf) -> impl Future<Output = Result<(), ErrorKind>> + Send;

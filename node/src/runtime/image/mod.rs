@@ -10,7 +10,9 @@
 //!
 //! Invariant: an engine receives only the image from such a directory: no other file, and no tag.
 
+pub(crate) mod archive;
 pub mod manifest;
+pub(crate) mod repack;
 
 use std::collections::{BTreeSet, HashSet};
 use std::fs::{self, File};

@@ -104,6 +104,12 @@ impl WarmStore {
         self.lock().evict(now, memory, threshold, |container, _| purpose(container));
     }
 
+    /// The size of each copy.
+    #[must_use]
+    pub fn sizes(&self) -> BTreeMap<ContainerId, Bytes> {
+        self.lock().entries.iter().map(|(container, entry)| (*container, entry.bytes())).collect()
+    }
+
     /// The store's size.
     #[must_use]
     pub fn usage(&self) -> WarmUsage {

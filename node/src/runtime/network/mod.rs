@@ -19,11 +19,13 @@
 //! an address that the client never contacted.
 
 mod arp;
+pub(crate) mod bridge_ports;
 pub(super) mod conntrack;
 pub(super) mod fin_rst_filter;
 pub(super) mod interface;
 pub(super) mod iptables;
 pub(super) mod ipv6;
+pub(crate) mod isolation;
 pub(super) mod netlink;
 pub(super) mod nft;
 pub(super) mod packet_buffer;

@@ -47,7 +47,7 @@ pub async fn doctor(args: &DoctorArgs, config: Option<&Path>, out: Out) -> Resul
     }
 }
 
-fn checks_table(checks: &[CheckResult]) -> String {
+pub(super) fn checks_table(checks: &[CheckResult]) -> String {
     let line = |check: &CheckResult| {
         finding(check.verdict, &format!("{}: {}", check.name, check.found), check.remedy.as_deref())
     };

@@ -177,7 +177,8 @@ impl<W: Write> CsvSink<W> {
 
 impl<W: Write> Sink for CsvSink<W> {
     fn row(&mut self, row: Row) -> Result<(), BoxError> {
-        let message = row.json()?;
+        // A spreadsheet that is set to semicolons would begin a cell, and so perhaps a formula, inside a member's text.
+        let message = row.json()?.replace(';', "\\u003b");
         let optional = |id: Option<String>| id.unwrap_or_default();
         let written = self.0.write_record([
             row.height.to_string(),

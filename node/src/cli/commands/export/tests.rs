@@ -5,8 +5,10 @@ use std::sync::{Arc, Mutex};
 
 use godwit_ledger::block::{Block, Committed};
 use godwit_ledger::light::bundle::Bundle;
-use godwit_protocol::bounded::List;
-use godwit_protocol::encode;
+use godwit_ledger::testing::{Mesh, register};
+use godwit_protocol::bounded::{List, Text};
+use godwit_protocol::record::register::Register;
+use godwit_protocol::{Message, encode};
 use parquet::file::reader::{FileReader, SerializedFileReader};
 
 use super::columns::ParquetSink;
@@ -89,4 +91,20 @@ fn only_the_wanted_heights_are_written() {
         assert_eq!(written, count);
         assert_eq!(bytes.iter().filter(|byte| **byte == b'\n').count() as u64, count);
     }
+}
+
+#[test]
+fn a_members_text_begins_no_cell_of_the_csv_even_if_semicolons_separate_cells() {
+    let mut mesh = Mesh::new();
+    let name = Text::clipped("=1+1;=2+2\t=3\n=4");
+    let message = Message::Register(Register { name, ..register(1) });
+    mesh.say(0, message.clone());
+    let kept = Kept::default();
+    let exporter = RowExporter::new(1..=1, Box::new(CsvSink::new(kept.clone()).unwrap()));
+    exporter.write(&mut mesh.chain.iter().map(|block| Ok(encode(block).unwrap())), &mut |_| ()).unwrap();
+    let text = String::from_utf8(kept.0.lock().unwrap().clone()).unwrap();
+    assert!(!text.contains([';', '\t']) && text.lines().count() == 2, "{text}");
+    let row = csv::Reader::from_reader(text.as_bytes()).records().next().unwrap().unwrap();
+    assert!(row.iter().all(|cell| !cell.starts_with(['=', '+', '-', '@'])), "{text}");
+    assert_eq!(serde_json::from_str::<Message>(&row[8]).unwrap(), message);
 }

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use super::proposals::Delivery;
+
 /// `godwit member`.
 #[derive(Debug, Subcommand)]
 #[allow(missing_docs)] // fields are documented as the help that they become
@@ -14,10 +16,11 @@ pub enum MemberCommand {
     /// Propose to admit a site, or to change a member's name or addresses
     #[command(after_help = "\
 Examples:
-  godwit member admit lagos.json > proposal.json
+  godwit member admit lagos.json --send
+  godwit member admit lagos.json --print > proposal.json
 
-Prints a proposal, on which the operator of each validator runs `godwit member approve`. Admit a future validator as a
-member first, and promote it once it has caught up.")]
+`godwit invite` adds a site without any file. Admit a future validator as a member first, and promote it once it has caught
+up.")]
     Admit {
         /// A file with the line that `godwit init` printed, the line itself, or - for standard input
         #[arg(value_name = "MEMBER")]
@@ -25,14 +28,29 @@ member first, and promote it once it has caught up.")]
         /// Proceed even if this site is not connected to a quorum of the resulting validators
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        delivery: Delivery,
+    },
+    /// List the proposals that wait for approvals
+    #[command(after_help = "Examples:\n  godwit member pending\n  godwit member approve 9c1f")]
+    Pending {
+        /// List ended proposals too
+        #[arg(long)]
+        all: bool,
+    },
+    /// Reject a pending proposal as this site, or withdraw one that this site has made
+    #[command(after_help = "Examples:\n  godwit member reject 9c1f")]
+    Reject {
+        /// Proposal id or unique id prefix
+        id: String,
     },
     /// Propose to promote an observer to member, or a member to validator
-    #[command(after_help = "Examples:\n  godwit member promote lagos > proposal.json")]
-    Promote(ProposeArgs),
+    #[command(after_help = "Examples:\n  godwit member promote --auto\n  godwit member promote lagos")]
+    Promote(PromoteArgs),
     /// Propose to demote a validator to member, or a member to observer
     #[command(after_help = "\
 Examples:
-  godwit member demote faro > proposal.json
+  godwit member demote faro
 
 An observer cannot open offers. A thief with a site's key can block its rotation by always keeping an offer open: demote
 the site to observer, wait until its offers have ended, run `godwit member rotate`, and promote it again.")]
@@ -40,8 +58,8 @@ the site to observer, wait until its offers have ended, run `godwit member rotat
     /// Propose to remove a member from the mesh
     #[command(after_help = "\
 Examples:
-  godwit member remove faro > proposal.json
-  godwit member remove 0f3c...9a > proposal.json
+  godwit member remove faro
+  godwit member remove 0f3c...9a
 
 Drain the site first: it keeps the containers that it owns, and they cannot be migrated. If it will not return, remove it
 a second time by its full id (`owner` in `godwit ps --json`) to retire those containers.")]
@@ -49,7 +67,7 @@ a second time by its full id (`owner` in `godwit ps --json`) to retire those con
     /// Propose to readmit a member that was suspended for equivocation
     #[command(after_help = "\
 Examples:
-  godwit member readmit faro > proposal.json
+  godwit member readmit faro
 
 Find the cause first: two machines with one key, or a data directory restored from a backup, would equivocate again.")]
     Readmit(ProposeArgs),
@@ -62,13 +80,14 @@ Examples:
 Run it on the site itself; it writes the new key beside the old one. When the change commits, the site restarts with the
 new key. If the site was down at that moment, its peers reject the old key: run `--finish`, then start it.")]
     Rotate(RotateArgs),
-    /// Sign a proposal with this site's key; the site must be a validator
+    /// Approve a proposal as this site, by its id or from a file
     #[command(after_help = "\
 Examples:
+  godwit member approve 9c1f
   godwit member approve proposal.json > porto.json
   godwit member approve porto.json > porto-faro.json
 
-Describes the proposal, and prints it with this site's approval added.")]
+`godwit member pending` lists the ids. A proposal from a file is printed with this site's approval added.")]
     Approve(ApprovalArgs),
     /// Submit a proposal that enough validators have approved
     #[command(after_help = "\
@@ -80,13 +99,32 @@ Accepts several copies that were approved separately, or one copy that carries a
     Submit(ApprovalArgs),
 }
 
-/// `godwit member promote`, `demote`, `remove`, `readmit`.
+/// `godwit member promote`.
+#[derive(Args, Debug)]
+#[allow(missing_docs)]
+pub struct PromoteArgs {
+    /// Site name, id or unique id prefix
+    #[arg(value_name = "SITE", required_unless_present = "auto")]
+    pub site: Option<String>,
+    /// Promote connected members, one after the other, until the mesh has four validators
+    #[arg(long, conflicts_with_all = ["site", "force", "print"])]
+    pub auto: bool,
+    /// Proceed even if this site is not connected to a quorum of the resulting validators
+    #[arg(long)]
+    pub force: bool,
+    #[command(flatten)]
+    pub delivery: Delivery,
+}
+
+/// `godwit member demote`, `remove`, `readmit`.
 #[derive(Args, Debug)]
 #[allow(missing_docs)]
 pub struct ProposeArgs {
     /// Site name, id or unique id prefix
     #[arg(value_name = "SITE")]
     pub site: String,
+    #[command(flatten)]
+    pub delivery: Delivery,
     /// Proceed even if this site is not connected to a quorum of the resulting validators
     #[arg(long)]
     pub force: bool,
@@ -105,13 +143,15 @@ pub struct RotateArgs {
     /// Replace the old key file with the new one, while the site is stopped
     #[arg(long, conflicts_with = "force")]
     pub finish: bool,
+    #[command(flatten)]
+    pub delivery: Delivery,
 }
 
 /// `godwit member approve`, `submit`.
 #[derive(Args, Debug)]
 #[allow(missing_docs)]
 pub struct ApprovalArgs {
-    /// Copies of one proposal, or - for standard input
+    /// Copies of one proposal, or - for standard input; for `approve` also a pending proposal's id
     #[arg(required = true, value_name = "FILE")]
     pub files: Vec<String>,
     /// Proceed even if this site is not connected to a quorum of the resulting validators

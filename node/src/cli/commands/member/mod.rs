@@ -1,7 +1,7 @@
 //! `godwit member`: proposes, approves and submits membership changes, which a quorum of validators must sign.
 
 mod args;
-mod preview;
+pub(in crate::cli) mod proposals;
 
 use std::path::Path;
 
@@ -9,15 +9,16 @@ use godwit_protocol::record::membership::{Change, Member, Membership, Proposal, 
 use godwit_protocol::{Signed, SiteId};
 
 use super::genesis::{members_table, read_members};
-use crate::api::view::{Appended, MembersView, SiteView, StatusView};
+use crate::api::view::{Appended, MembersView, ProposedChange, SiteView, StatusView};
 use crate::cli::approvals::{PendingApproval, bad};
 use crate::cli::client::ApiClient;
 use crate::cli::error::CliError;
 use crate::cli::output::Out;
 use crate::config::Config;
+use crate::daemon::preview::ChangePreview;
 use crate::storage::key;
-use args::{ProposeArgs, RotateArgs};
-use preview::{ChangePreview, find_member};
+use args::{PromoteArgs, ProposeArgs, RotateArgs};
+use proposals::Delivery;
 
 pub use args::MemberCommand;
 
@@ -30,15 +31,40 @@ pub async fn run(
 ) -> Result<(), CliError> {
     match command {
         MemberCommand::List => list(&api()?, out).await,
-        MemberCommand::Admit { member, force } => admit(&api()?, &member, force, out).await,
-        MemberCommand::Promote(args) => change(&api()?, MemberAction::Promote, &args, out).await,
+        MemberCommand::Admit { member, force, delivery } => admit(&api()?, &member, force, delivery, out).await,
+        MemberCommand::Pending { all } => proposals::pending(&api()?, all, out).await,
+        MemberCommand::Reject { id } => proposals::decide(&api()?, &id, false, out).await,
+        MemberCommand::Promote(PromoteArgs { site: Some(site), force, delivery, .. }) => {
+            change(&api()?, MemberAction::Promote, &ProposeArgs { site, force, delivery }, out).await
+        }
+        MemberCommand::Promote(_) => proposals::promote(&api()?, out).await,
         MemberCommand::Demote(args) => change(&api()?, MemberAction::Demote, &args, out).await,
         MemberCommand::Remove(args) => change(&api()?, MemberAction::Remove, &args, out).await,
         MemberCommand::Readmit(args) => change(&api()?, MemberAction::Readmit, &args, out).await,
         MemberCommand::Rotate(args) if args.finish => finish_rotation(config, &args, out),
         MemberCommand::Rotate(args) => rotate(&api()?, config, &args, out).await,
-        MemberCommand::Approve(args) => approve(&api()?, &args.files, args.force, out).await,
+        MemberCommand::Approve(args) => match args.files.as_slice() {
+            [id] if is_id(id) => proposals::decide(&api()?, id, true, out).await,
+            files => approve(&api()?, files, args.force, out).await,
+        },
         MemberCommand::Submit(args) => submit(&api()?, &args.files, args.force, out).await,
+    }
+}
+
+/// Whether an argument is a proposal's id. A file of that name comes first.
+fn is_id(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_hexdigit()) && !Path::new(text).exists()
+}
+
+/// The member with this name or id prefix.
+fn find_member(members: &MembersView, name: &str) -> Result<Member, CliError> {
+    let named = |member: &&Member| member.name.as_str() == name;
+    let is_name = members.members.iter().any(|member| named(&member));
+    let fits = |member: &&Member| if is_name { named(member) } else { member.site.to_string().starts_with(name) };
+    match members.members.iter().filter(fits).collect::<Vec<_>>().as_slice() {
+        [one] => Ok((*one).clone()),
+        [] => Err(bad(name, "no member has this name or id prefix".to_owned())),
+        _ => Err(bad(name, "it matches several members: give a longer id prefix".to_owned())),
     }
 }
 
@@ -86,12 +112,12 @@ impl MemberAction {
 }
 
 /// `godwit member admit`.
-async fn admit(api: &ApiClient, source: &str, force: bool, out: Out) -> Result<(), CliError> {
+async fn admit(api: &ApiClient, source: &str, force: bool, delivery: Delivery, out: Out) -> Result<(), CliError> {
     let member = match read_members(source)?.as_slice() {
         [member] => member.clone(),
         several => return Err(bad(source, format!("it holds {} members; admit one at a time", several.len()))),
     };
-    propose(api, Change::Put(member), force, out).await
+    propose(api, Change::Put(member), force, delivery, out).await
 }
 
 /// `godwit member promote`, `demote`, `remove`, `readmit`.
@@ -106,7 +132,7 @@ async fn change(api: &ApiClient, action: MemberAction, args: &ProposeArgs, out: 
             change.map_err(|reason| bad(&args.site, reason.to_owned()))?
         }
     };
-    propose(api, change, args.force, out).await
+    propose(api, change, args.force, args.delivery, out).await
 }
 
 /// `godwit member rotate`, on the site itself.
@@ -132,7 +158,7 @@ async fn rotate(api: &ApiClient, config: Option<&Path>, args: &RotateArgs, out: 
     let rotation = Signed::sign(&status.mesh, &new, Rotation { old: status.site })
         .map_err(|source| CliError::Encode { what: "the rotation", source })?;
     out.remark("leave both key files in place: when the change commits, the site restarts with the new key");
-    propose(api, Change::Rotate(rotation.into_signed()), args.force, out).await
+    propose(api, Change::Rotate(rotation.into_signed()), args.force, args.delivery, out).await
 }
 
 /// `godwit member rotate --finish`, for a site that was away when its new key came into force.
@@ -166,10 +192,13 @@ async fn submit(api: &ApiClient, sources: &[String], force: bool, out: Out) -> R
     out.show(&appended, |appended| format!("appended as {}: {what}\n", appended.record))
 }
 
-async fn propose(api: &ApiClient, change: Change, force: bool, out: Out) -> Result<(), CliError> {
+async fn propose(api: &ApiClient, change: Change, force: bool, delivery: Delivery, out: Out) -> Result<(), CliError> {
     let members = members(api).await?;
     let status: StatusView = api.get(&["v1", "status"], &[]).await?;
     let what = review(api, &change, &members, force, out).await?;
+    if delivery.is_sent(api).await? {
+        return proposals::send(api, ProposedChange::Membership(change), force, out).await;
+    }
     out.remark(&format!(
         "proposed: {what}\nhave {} validators approve it: `godwit member approve FILE`, then `submit` their output",
         members.approvals_needed

@@ -15,7 +15,7 @@ use tokio_util::io::ReaderStream;
 use super::{DockerRuntime, Store};
 use crate::runtime::blocking::on_thread;
 use crate::runtime::disk::{free_bytes, tree_size};
-use crate::runtime::{ErrorKind, Layered, image};
+use crate::runtime::{ErrorKind, Layered, NamedImage, image};
 
 /// Beside an image's own size, for its configuration and its archives' headers.
 const ROOM: u64 = 16 << 20;
@@ -41,6 +41,10 @@ impl DockerRuntime {
         let pulled = self.docker.create_image(Some(options), None, None).try_for_each(|_| async { Ok(()) }).await;
         pulled.map_err(|error| ErrorKind::Pull { reference: name.clone(), reason: error.to_string() })?;
         self.inspect_image(&name).await?.map(|seen| seen.image.image).ok_or(ErrorKind::ImageAbsent(name))
+    }
+
+    pub(super) async fn find_named_image(&self, reference: &str) -> Result<Option<ImageId>, ErrorKind> {
+        Ok(self.inspect_image(reference).await?.map(|seen| seen.image.image))
     }
 
     pub(super) async fn has_image(&self, image: ImageId) -> Result<bool, ErrorKind> {
@@ -70,6 +74,16 @@ impl DockerRuntime {
 
     async fn list_images(&self) -> Result<Vec<ImageSummary>, ErrorKind> {
         Ok(self.docker.list_images(Some(ListImagesOptionsBuilder::new().all(true).build())).await?)
+    }
+
+    pub(super) async fn tagged_images(&self) -> Result<Vec<NamedImage>, ErrorKind> {
+        let (listed, store, root) = (self.list_images().await?, self.store, self.store_root.clone());
+        let named = move |summary: ImageSummary| {
+            let names: Vec<String> = summary.repo_tags.into_iter().filter(|name| name != "<none>:<none>").collect();
+            names.first()?;
+            Some(NamedImage { image: store.image(&root, &summary.id)?, names, size: summary.size.try_into().ok() })
+        };
+        on_thread(move || Ok(listed.into_iter().filter_map(named).collect())).await
     }
 
     /// Those that other images were made from too.

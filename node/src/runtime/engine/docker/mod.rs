@@ -39,7 +39,7 @@ use crate::runtime::config::Config;
 use crate::runtime::logs::flush;
 use crate::runtime::logs::output::Output;
 use crate::runtime::migration::work_dir::WorkDir;
-use crate::runtime::{ErrorKind, Layered, LogLine, Logs, Spec};
+use crate::runtime::{ErrorKind, Layered, LogLine, Logs, NamedImage, Spec};
 pub use create::RUNTIME;
 pub(in crate::runtime) use create::{GATEWAY_MODE, NETWORK, routes_directly};
 pub use store::Store;
@@ -149,6 +149,10 @@ impl Engine for DockerRuntime {
         Self::obtain_image(self, reference).await
     }
 
+    async fn image_named(&self, reference: &str) -> Result<Option<ImageId>, ErrorKind> {
+        self.find_named_image(reference).await
+    }
+
     async fn has_image(&self, image: ImageId) -> Result<bool, ErrorKind> {
         Self::has_image(self, image).await
     }
@@ -159,6 +163,10 @@ impl Engine for DockerRuntime {
 
     async fn images(&self) -> Result<Vec<Layered>, ErrorKind> {
         self.all_images().await
+    }
+
+    async fn named_images(&self) -> Result<Vec<NamedImage>, ErrorKind> {
+        self.tagged_images().await
     }
 
     async fn save_image(&self, image: ImageId, dir: PathBuf) -> Result<(), ErrorKind> {

@@ -180,7 +180,7 @@ fn counts_swap() -> bool {
 }
 
 /// Who `USER[:GROUP]` is in this root file system.
-fn user(root: &Path, named: &str) -> Result<User, ErrorKind> {
+pub(in crate::runtime) fn user(root: &Path, named: &str) -> Result<User, ErrorKind> {
     let (user, group) = named.split_once(':').map_or((named, None), |(user, group)| (user, Some(group)));
     let (users, groups) = (entries(root, "etc/passwd")?, entries(root, "etc/group")?);
     let number = |entry: &Vec<String>, field: usize| entry.get(field).and_then(|text| text.parse::<u32>().ok());

@@ -22,12 +22,12 @@ use godwit_protocol::{ImageId, LayerId};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use super::archive::Archive;
 use super::container_dir::CONTAINER;
 use super::layer;
 use crate::runtime::disk::{free_bytes, list_dir, sync, write_json_synced};
 use crate::runtime::engine::Container;
-use crate::runtime::{ErrorKind, Layered, image};
+use crate::runtime::image::archive::Archive;
+use crate::runtime::{ErrorKind, Layered, NamedImage, image};
 
 /// What an image takes besides its layers.
 const SPACE: u64 = 16 << 20;
@@ -128,6 +128,16 @@ impl Images {
         let files = fs::read_dir(&directory).map_err(ErrorKind::io("list", &directory))?.flatten();
         let ids = files.filter_map(|file| file.file_name().to_str()?.strip_suffix(".json")?.parse().ok());
         ids.map(|image| Ok(Layered { image, layers: self.get(image)?.digests().collect() })).collect()
+    }
+
+    /// The images that have a tag.
+    #[must_use]
+    pub fn tagged(&self) -> Vec<NamedImage> {
+        let mut tags: BTreeMap<ImageId, Vec<String>> = BTreeMap::new();
+        for (name, image) in self.names() {
+            tags.entry(image).or_default().push(name);
+        }
+        tags.into_iter().map(|(image, names)| NamedImage { image, names, size: self.size(image).ok() }).collect()
     }
 
     /// How many bytes it takes here, packed.
@@ -385,9 +395,9 @@ mod tests {
     use sha2::{Digest, Sha256};
 
     use super::*;
-    use crate::runtime::engine::runc::archive::tests::tar;
     use crate::runtime::engine::runc::testing::{apart, lose_power};
     use crate::runtime::engine::runc::tests::made;
+    use crate::runtime::image::archive::tests::tar;
     use crate::runtime::spec::tests::spec;
 
     /// An archive of an image with a layer for each of these, which has it in one file.

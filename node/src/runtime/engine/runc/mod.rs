@@ -14,7 +14,6 @@
 //! ```
 
 pub(in crate::runtime) mod apparmor;
-mod archive;
 mod bundle;
 pub(in crate::runtime) mod conmon;
 mod container_dir;
@@ -44,15 +43,17 @@ use crate::monitor::cgroup::Cgroup;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::config::Config;
 use crate::runtime::disk::list_dir;
+use crate::runtime::image::archive::Archive;
 use crate::runtime::logs::flush;
 use crate::runtime::logs::output::Output;
 use crate::runtime::migration::work_dir::WorkDir;
-use crate::runtime::{Deploy, ErrorKind, Layered, LogLine, Logs, Spec, State, oci_runtime};
-use archive::Archive;
+use crate::runtime::{Deploy, ErrorKind, Layered, LogLine, Logs, NamedImage, Spec, State, oci_runtime};
 use bundle::Bundle;
 use conmon::Conmon;
 use container_dir::{CONTAINER, LOOK, RAN, clear, tidy};
 use images::Images;
+
+pub(in crate::runtime) use bundle::user as resolve_user;
 
 /// How long a container may take to end when it is asked to.
 const GRACE: Duration = Duration::from_secs(10);
@@ -302,6 +303,13 @@ impl Engine for Runc {
         Ok(self.add_image(archive, Some(reference.to_owned())).await?.0)
     }
 
+    async fn image_named(&self, reference: &str) -> Result<Option<ImageId>, ErrorKind> {
+        match self.images.named(reference) {
+            Err(ErrorKind::ImageAbsent(_)) => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
     async fn has_image(&self, image: ImageId) -> Result<bool, ErrorKind> {
         Ok(self.images.has(image))
     }
@@ -313,6 +321,11 @@ impl Engine for Runc {
     async fn images(&self) -> Result<Vec<Layered>, ErrorKind> {
         let images = self.images.clone();
         on_thread(move || images.all()).await
+    }
+
+    async fn named_images(&self) -> Result<Vec<NamedImage>, ErrorKind> {
+        let images = self.images.clone();
+        on_thread(move || Ok(images.tagged())).await
     }
 
     async fn save_image(&self, image: ImageId, dir: PathBuf) -> Result<(), ErrorKind> {

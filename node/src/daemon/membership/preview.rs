@@ -4,9 +4,8 @@ use godwit_ledger::block::is_quorum;
 use godwit_protocol::SiteId;
 use godwit_protocol::record::membership::{Change, MAX_VALIDATORS, Member, Role};
 
-use crate::api::view::{MembersView, SiteView};
-use crate::cli::approvals::bad;
-use crate::cli::error::CliError;
+use super::quorum;
+use crate::api::view::SiteView;
 
 /// Blocks by which a site may lag without a warning: one fetch batch.
 const LAG_MAX: u64 = 64;
@@ -20,6 +19,8 @@ pub struct ChangePreview {
     pub fatal: Option<String>,
     /// What an operator should know before.
     pub warnings: Vec<String>,
+    /// The warning that a new validator has not caught up.
+    pub lagging: Option<String>,
 }
 
 impl ChangePreview {
@@ -32,13 +33,13 @@ impl ChangePreview {
         let known = |site: &SiteId| members.iter().find(|member| member.site == *site);
         let mut after: Vec<SiteId> =
             members.iter().filter(|member| member.role == Role::Validator).map(|member| member.site).collect();
-        let (before, mut warnings) = (after.len(), Vec::new());
+        let (before, mut lagging) = (after.len(), None);
         let description = match change {
             Change::Put(member) => {
                 after.retain(|site| *site != member.site);
                 if member.role == Role::Validator {
                     after.push(member.site);
-                    warnings.extend(not_caught_up(member, sites));
+                    lagging = not_caught_up(member, sites);
                 }
                 let (who, role) = (format!("{} ({})", member.name, member.site.short()), role(member.role));
                 match known(&member.site) {
@@ -74,12 +75,13 @@ impl ChangePreview {
         let present = after.iter().filter(|site| is_connected(site)).count();
         let validators = match after.len() {
             now if now == before => String::new(),
-            now => format!("; then {now} validate, of which {} must agree", now * 2 / 3 + 1),
+            now => format!("; then {now} validate, of which {} must agree", quorum(now)),
         };
+        let mut warnings: Vec<String> = lagging.iter().cloned().collect();
         if matches!(after.len(), 2 | 3) && after.len() < before {
             warnings.push(format!("{} validators commit only while all of them are up", after.len()));
         }
-        Self { what: description + &validators, fatal: fatal(after.len(), present), warnings }
+        Self { what: description + &validators, fatal: fatal(after.len(), present), warnings, lagging }
     }
 }
 
@@ -117,19 +119,6 @@ fn role(role: Role) -> &'static str {
     }
 }
 
-/// The member of this name, or whose id begins so.
-pub fn find_member(members: &MembersView, name: &str) -> Result<Member, CliError> {
-    let fits = |site: &SiteId| site.to_string().starts_with(name);
-    let by_name: Vec<_> = members.members.iter().filter(|member| member.name.as_str() == name).collect();
-    let found =
-        if by_name.is_empty() { members.members.iter().filter(|member| fits(&member.site)).collect() } else { by_name };
-    match found.as_slice() {
-        [one] => Ok((*one).clone()),
-        [] => Err(bad(name, "no member has this name or id prefix".to_owned())),
-        _ => Err(bad(name, "it matches several members: give a longer id prefix".to_owned())),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use ed25519_dalek::SigningKey;
@@ -161,6 +150,7 @@ mod tests {
             height,
             capacity: None,
             announced: None,
+            placement: None,
         }
     }
 

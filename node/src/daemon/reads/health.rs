@@ -4,50 +4,65 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use godwit_ledger::block::is_quorum;
 use godwit_ledger::state::Auction;
 use godwit_net::{ALONE_PROBLEM, ALONE_REMEDY};
+use godwit_protocol::record::membership::Role;
+use godwit_protocol::version::{NEWEST_RULES, SiteStatus};
 use godwit_protocol::{ContainerId, Millis, SiteId};
 use tokio::task::spawn_blocking;
 
-use super::{UNAWARE_REMEDY, in_time};
-use crate::api::request::Reply;
-use crate::api::view::{HealthView, Problem};
+use super::snapshot::Snapshot;
+use super::{Parts, Reads};
+use crate::api::error::ApiProblem;
+use crate::api::view::{HealthView, Problem, ValidatorsView};
 use crate::clock::now;
 use crate::daemon::committed::suspended_remedy;
+use crate::daemon::handlers::{UNAWARE_REMEDY, in_time};
 use crate::daemon::history::History;
+use crate::daemon::membership::{ENOUGH_VALIDATORS, quorum};
 use crate::daemon::replica::{ABSTAINS, UNAWARE};
-use crate::daemon::{Host, LoopCommand};
 use crate::runtime::disk::free_bytes;
 use crate::runtime::{Check, State};
 
-/// Whoever lives gossips every ten seconds at least: by then a site that has just started has heard him.
-const SETTLED: Millis = Millis(15_000);
+/// An event loop that has not ticked for this long hangs.
+const HANGS: Millis = Millis(5_000);
 
-impl Host {
-    /// Asks the engine, then the loop again: the ledger may have moved on meanwhile.
-    pub(in crate::daemon) fn health(&self, reply: Reply<HealthView>) {
-        let (runtime, commands) = (Arc::clone(&self.context.runtime), self.context.commands.clone());
-        let (states, config) = (self.states(), &self.context.config);
+impl Reads {
+    /// Asks the engine, and then takes the newest snapshot: the ledger may have moved on meanwhile.
+    pub(super) async fn health(self) -> Result<HealthView, ApiProblem> {
+        let (before, config) = (self.snapshot().await?, &self.parts.config);
         let archive = config.retain.is_none().then(|| config.data_dir.join(crate::storage::layout::LEDGER));
-        let room = spawn_blocking(move || room(&archive?));
-        tokio::spawn(async move {
-            let checks = in_time(async move { runtime.checks().await });
-            let (checks, states, room) = tokio::join!(checks, states, in_time(room));
-            let filling = room.and_then(Result::ok).flatten().and_then(|(ledger, free)| filling(ledger, free));
-            drop(commands.send(LoopCommand::Health(checks, states, filling, reply)));
-        });
+        let (checked, listed) = (Arc::clone(&self.parts.runtime), Arc::clone(&self.parts.runtime));
+        let (checks, found, room) = tokio::join!(
+            in_time(async move { checked.checks().await }),
+            in_time(async move { listed.list().await }),
+            in_time(spawn_blocking(move || room(&archive?)))
+        );
+        let mut states = BTreeMap::new();
+        if let Some(Ok(found)) = found {
+            // A container counts as absent only if it was at rest here before the engine was asked.
+            let at_rest = before.state.containers().filter(|(id, _)| before.is_awake && before.is_at_rest(id));
+            states.extend(at_rest.map(|(id, _)| (*id, State::Absent)));
+            states.extend(found.into_iter().map(|found| (found.spec.deploy.container, found.state)));
+        }
+        let filling = room.and_then(Result::ok).flatten().and_then(|(ledger, free)| filling(ledger, free));
+        Ok(self.snapshot().await?.diagnose(&self.parts, checks, &states, filling))
     }
+}
 
+impl Snapshot {
     /// All that is wrong, by what was found of the engine, if that was found in time, and by what it has; with what
     /// there is to tell of the disk.
-    pub(in crate::daemon) fn diagnose(
+    fn diagnose(
         &self,
+        parts: &Parts,
         checks: Option<Vec<Check>>,
         states: &BTreeMap<ContainerId, State>,
         filling: Option<Problem>,
     ) -> HealthView {
-        let state = self.ledger.state();
+        let state = &self.state;
+        let is_away =
+            |site: &SiteId| now().since(parts.started) > crate::daemon::handlers::SETTLED && !self.is_heard(site);
         let mut problems: Vec<Problem> = state
             .members()
             .filter(|member| state.is_suspended(&member.site))
@@ -57,36 +72,41 @@ impl Host {
             })
             .collect();
         let has_ended = |auction: &Auction| matches!(states.get(&auction.body.container), Some(State::Ended { .. }));
-        problems.extend(state.offers().filter_map(|(_, auction)| {
-            stranded(auction, &self.me, has_ended(auction), |site| self.is_away(site), &self.history)
-        }));
+        problems.extend(
+            state
+                .offers()
+                .filter_map(|(_, auction)| stranded(auction, &self.me, has_ended(auction), is_away, &self.history)),
+        );
         let remedy = "check the container engine's log and the machine's load";
         let checks = checks.unwrap_or_else(|| vec![Check::new("engine", false, "no answer", remedy)]);
-        problems.extend(checks.into_iter().filter(|check| !check.ok).map(|check| {
+        let needs_engine = state.member(&self.me).is_none_or(|me| me.role != Role::Observer);
+        problems.extend(checks.into_iter().filter(|check| !check.ok && needs_engine).map(|check| {
             let problem = format!("{}: {}", check.name, check.found);
             Problem { problem, remedy: Some(check.remedy) }
         }));
         let names = |is_so: fn(&State) -> bool| -> Vec<String> {
-            let so = states.iter().filter(|(id, state)| is_so(state) && self.is_ours_and_at_rest(id).is_ok());
+            let so = states.iter().filter(|(id, state)| is_so(state) && self.is_at_rest(id));
             so.map(|(id, _)| self.history.container(id)).collect()
         };
         let absent = names(|state| *state == State::Absent);
         problems.extend(common("the engine no longer has", &absent, "to deploy them again, first run: godwit rm"));
         problems.extend(self.too_old());
-        let (present, total) = self.present();
-        if !is_quorum(present, total) {
-            problems.push(Problem {
-                problem: format!("{present} of {total} validators are connected: the ledger has no quorum"),
-                remedy: Some("check the other sites and the network between them".to_owned()),
-            });
+        let validators = self.validators(|site| parts.net.is_connected(site));
+        let (problem, notes) = judge(&validators);
+        problems.extend(problem);
+        let stalled = now().since(self.observed.at);
+        if stalled.0 > HANGS.0 * u64::from(godwit_deadline::scale()) {
+            let remedy = Some("check the data directory's disk and the machine's load".to_owned());
+            problems
+                .push(Problem { problem: format!("the event loop has not run for {} s", stalled.0 / 1000), remedy });
         }
-        if self.net.reach().is_alone() {
+        if parts.net.reach().is_alone() {
             problems.push(Problem { problem: ALONE_PROBLEM.to_owned(), remedy: Some(ALONE_REMEDY.to_owned()) });
         }
-        if !self.site.is_awake() {
+        if !self.is_awake {
             problems.push(Problem { problem: UNAWARE.to_owned(), remedy: Some(UNAWARE_REMEDY.to_owned()) });
         }
-        if self.ledger.abstains() {
+        if self.abstains {
             problems.push(Problem {
                 problem: ABSTAINS.to_owned(),
                 remedy: Some(
@@ -99,21 +119,71 @@ impl Host {
         // Their operator may want that.
         let stopped = names(|state| matches!(state, State::Ended { .. }));
         let stopped = common("stopped", &stopped, "to start them with fresh processes: godwit start");
-        HealthView { healthy: problems.is_empty(), problems, notes: stopped.into_iter().chain(filling).collect() }
+        let notes = stopped.into_iter().chain(filling).chain(notes).collect();
+        HealthView { healthy: problems.is_empty(), problems, notes, validators: Some(validators) }
     }
 
-    /// How many of the validators are connected, this site among them; and how many there are.
-    pub(in crate::daemon) fn present(&self) -> (usize, usize) {
-        let validators = self.ledger.state().validators();
-        let present = validators.iter().filter(|site| **site == self.me || self.net.is_connected(site)).count();
-        (present, validators.len())
+    /// Whether a container is this site's, and is neither offered nor frozen.
+    fn is_at_rest(&self, id: &ContainerId) -> bool {
+        self.state.container(id).is_some_and(|known| known.owner == self.me && known.open.is_none())
+            && !self.frozen.contains(id)
     }
 
-    /// Whether a site does not answer. A connection to one that was cut off stays open for half a minute.
-    pub(in crate::daemon) fn is_away(&self, site: &SiteId) -> bool {
-        let now = now();
-        now.since(self.started) > SETTLED && self.site.heard(now).all(|(heard, _)| heard != site)
+    fn validators(&self, is_connected: impl Fn(&SiteId) -> bool) -> ValidatorsView {
+        let all = self.state.validators();
+        let down = all.iter().filter(|site| **site != self.me && !is_connected(site));
+        let down: Vec<String> = down.map(|site| self.history.site(site)).collect();
+        let (total, up, needed) = (all.len(), all.len() - down.len(), quorum(all.len()));
+        let sites = self.state.members().filter(|member| self.state.is_eligible(&member.site)).count();
+        let margin = up.cast_signed() as i64 - needed.cast_signed() as i64;
+        ValidatorsView {
+            total,
+            up,
+            needed,
+            margin,
+            down,
+            should_promote: total < ENOUGH_VALIDATORS && sites >= ENOUGH_VALIDATORS,
+        }
     }
+
+    /// The problem of a site whose mesh was upgraded past its release.
+    fn too_old(&self) -> Option<Problem> {
+        let peers = self.state.validators().iter().filter_map(|site| self.observed.sites.get(site));
+        let statuses =
+            peers.filter(|peer| peer.announces).filter_map(|peer| peer.attributes.as_ref()?.get::<SiteStatus>());
+        let rules = statuses.map(|status| status.rules).max()?;
+        (rules > NEWEST_RULES).then(|| Problem {
+            problem: format!("a validator follows rules {rules}, and this godwit supports rules up to {NEWEST_RULES}"),
+            remedy: Some("upgrade godwit on this site; its data is kept, and it catches up by itself".to_owned()),
+        })
+    }
+}
+
+/// The problem and the notes that follow from the validators' margin.
+fn judge(validators: &ValidatorsView) -> (Option<Problem>, Vec<Problem>) {
+    let ValidatorsView { total, up, margin, .. } = *validators;
+    let tell = |problem: String, remedy: &str| Problem { problem, remedy: Some(remedy.to_owned()) };
+    let down = |consequence: &str| {
+        let problem =
+            format!("{up} of {total} validators are connected: {consequence} (down: {})", validators.down.join(", "));
+        tell(problem, "check those sites and the network to them")
+    };
+    let (problem, mut notes) = match margin {
+        _ if up == total => (None, Vec::new()),
+        ..0 => (Some(down("the ledger has no quorum")), Vec::new()),
+        0 => (Some(down("no margin is left, and one more failure stops the ledger")), Vec::new()),
+        _ => (None, vec![down(&format!("{margin} more may fail"))]),
+    };
+    if validators.should_promote {
+        notes.push(tell(
+            format!("the mesh should have four validators, and has {total}"),
+            "godwit member promote --auto",
+        ));
+    } else if matches!(total, 2 | 3) {
+        let remedy = "add sites until there are four (godwit invite), then run: godwit member promote --auto";
+        notes.push(tell(format!("the ledger stops if any of its {total} validators fails"), remedy));
+    }
+    (problem, notes)
 }
 
 /// What keeps a container that was taken over from getting all that it still lacks, as one of its two sites sees it.
@@ -180,6 +250,20 @@ fn common(problem: &str, names: &[String], remedy: &str) -> Option<Problem> {
 mod tests {
     use super::*;
     use godwit_ledger::testing::{Mesh, site};
+
+    #[test]
+    fn a_validator_that_is_down_is_a_problem_only_without_a_margin() {
+        let judged = |total: usize, up: usize| {
+            let (needed, down) = (quorum(total), vec!["faro".to_owned(); total - up]);
+            let margin = i64::try_from(up).unwrap() - i64::try_from(needed).unwrap();
+            let (problem, notes) = judge(&ValidatorsView { total, up, needed, margin, down, should_promote: false });
+            (problem.map(|problem| problem.problem).unwrap_or_default(), notes.len())
+        };
+        assert_eq!([judged(1, 1), judged(4, 4)], [(String::new(), 0), (String::new(), 0)]);
+        assert!(judged(4, 3).0.contains("no margin is left") && judged(4, 3).0.contains("faro"));
+        assert!(judged(4, 2).0.contains("no quorum"));
+        assert_eq!([judged(7, 6), judged(3, 3)], [(String::new(), 1), (String::new(), 1)]);
+    }
 
     #[test]
     fn a_container_that_has_ended_without_all_of_its_memory_is_told_of_with_the_way_back() {

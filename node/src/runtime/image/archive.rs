@@ -141,7 +141,7 @@ impl Archive {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use super::*;
 
     /// A tar file of these files.

@@ -1,0 +1,87 @@
+//! The connection between the holder of an invitation and the site that issued it.
+//!
+//! An invitation's secret is an ed25519 key, under which its holder connects. So the secret is never sent, the handshake
+//! authenticates both sides, and a peer without an invitation is refused like any stranger.
+
+use std::collections::HashSet;
+use std::future::Future;
+
+use ed25519_dalek::SigningKey;
+use godwit_protocol::{MeshId, SiteId};
+use libp2p::{Multiaddr, PeerId};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::Endpoint;
+use super::client::{ConnectError, Dialled};
+use super::peers::{PeerTable, Standing};
+use super::stream::{self, OpenError, PeerStream, Protocol};
+
+/// Why the inviter was not reached.
+#[derive(Debug, thiserror::Error)]
+pub enum CallError {
+    /// No address answered.
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    /// The key at an address is not the inviter's.
+    #[error("the site at {0} is not the one that issued the invitation")]
+    OtherSite(Multiaddr),
+    /// The inviter closed the connection.
+    #[error("the inviting site does not know this invitation")]
+    Unknown(#[source] OpenError),
+}
+
+/// A `join` stream, with the connection that carries it.
+pub struct Call {
+    /// The stream.
+    pub stream: PeerStream,
+    _driver: AbortOnDropHandle<()>,
+}
+
+/// Opens a `join` stream to the inviter, at the first of its addresses that answers.
+///
+/// # Errors
+/// [`CallError`] of the last address.
+pub async fn call(
+    secret: &SigningKey,
+    mesh: &MeshId,
+    inviter: SiteId,
+    addresses: &[Multiaddr],
+) -> Result<Call, CallError> {
+    let mut last = CallError::Connect(ConnectError::NoAddress);
+    for address in addresses {
+        last = match Dialled::at(secret, address).await {
+            Ok(Dialled { peer, site, mut control, driver }) if site == inviter => {
+                let stream = stream::open(&mut control, mesh, site, peer, Protocol::Join).await;
+                return Ok(Call { stream: stream.map_err(CallError::Unknown)?, _driver: driver });
+            }
+            Ok(_) => CallError::OtherSite(address.clone()),
+            Err(error) => error.into(),
+        };
+    }
+    Err(last)
+}
+
+impl Endpoint {
+    /// Replaces the public keys of the invitations whose holders may connect.
+    pub fn admit_invited(&self, keys: HashSet<SiteId>) {
+        self.0.peers.set_invitations(keys);
+    }
+
+    /// Serves the `join` streams, each with the public key of its invitation.
+    ///
+    /// # Panics
+    /// If they are served already.
+    pub fn serve_invited<S, F>(&self, serve: S)
+    where
+        S: Fn(SiteId, PeerStream) -> F + Send + 'static,
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let inner = &self.0;
+        let incoming = inner.client_control.clone().accept(Protocol::Join.name(&inner.mesh)).expect("registered once");
+        let invited = |peers: &PeerTable, peer: &PeerId| match peers.standing(peer) {
+            Some(Standing::Invited(key)) => Some(key),
+            _ => None,
+        };
+        inner.acceptor.serve(Protocol::Join, incoming, invited, serve);
+    }
+}

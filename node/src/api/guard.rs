@@ -1,0 +1,234 @@
+//! The middleware around every request: authenticates the caller, checks the route's permissions, and logs the action.
+
+use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
+
+use axum::body::{Body, HttpBody};
+use axum::extract::{FromRequestParts, MatchedPath, Request};
+use axum::http::header::{AUTHORIZATION, CACHE_CONTROL, COOKIE};
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, Method};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use cookie::time::Duration;
+use cookie::{Cookie, SameSite};
+use futures::StreamExt;
+use godwit_protocol::Time;
+use godwit_protocol::bounded::Text;
+
+use super::auth::Token;
+use super::caller::{CALLER, Caller};
+use super::dashboard;
+use super::error::{ApiProblem, Kind};
+use super::permissions::Access;
+use super::users::{SESSION_LIFETIME, Users};
+use super::view::ActionView;
+use crate::clock::now;
+
+/// A page of another origin cannot send this header, because the API answers no preflight request.
+const CSRF_HEADER: &str = "x-godwit-csrf";
+
+/// The UI library writes its theme into a style element, so styles may be inline. Scripts may not.
+const POLICY: &str = "default-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; object-src 'none'; \
+    base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
+
+const HEADERS: [(&str, &str); 5] = [
+    ("content-security-policy", POLICY),
+    ("x-content-type-options", "nosniff"),
+    ("referrer-policy", "no-referrer"),
+    ("cross-origin-opener-policy", "same-origin"),
+    ("cross-origin-resource-policy", "same-origin"),
+];
+
+/// Requests that change nothing, or are too frequent for the log of actions.
+const UNLOGGED: [&str; 3] = ["/v1/assignments", "/v1/auth/invitation", "/v1/proofs/check"];
+
+/// The TCP listener. All requests know it, also those on the socket.
+#[derive(Clone)]
+pub(super) struct TcpEntrance {
+    pub token: Option<Token>,
+    /// Its address for people, with the scheme.
+    pub url: String,
+    pub port: u16,
+    /// The fingerprint of its certificate, if it speaks TLS.
+    pub fingerprint: Option<String>,
+}
+
+/// The source of a request over TCP. Requests on the socket have none.
+#[derive(Clone, Copy)]
+pub(crate) struct Peer(pub IpAddr);
+
+/// What the guard knows of a request, for its route.
+#[derive(Clone, Default)]
+pub(super) struct Visit {
+    pub from: Option<IpAddr>,
+    pub entrance: Option<TcpEntrance>,
+    /// The key and the expiry of the caller's session or token.
+    pub credential: Option<(String, Option<Time>)>,
+    notes: Arc<Notes>,
+}
+
+/// A route's additions to the log of actions.
+#[derive(Default)]
+struct Notes {
+    user: OnceLock<String>,
+    detail: OnceLock<String>,
+}
+
+impl Visit {
+    /// Names the subject of the request in the log of actions.
+    pub fn describe(&self, detail: &str) {
+        drop(self.notes.detail.set(Text::<256>::clipped(detail).to_string()));
+    }
+
+    /// Names the user that an unauthenticated request has proved to be.
+    pub fn identify(&self, user: &str) {
+        drop(self.notes.user.set(user.to_owned()));
+    }
+
+    /// Cookies ignore ports, so two sites on one host need two names.
+    fn cookie_name(&self) -> String {
+        let prefix = if self.is_tls() { "__Host-" } else { "" };
+        format!("{prefix}godwit-{}", self.entrance.as_ref().map_or(0, |entrance| entrance.port))
+    }
+
+    fn is_tls(&self) -> bool {
+        self.entrance.as_ref().is_some_and(|entrance| entrance.fingerprint.is_some())
+    }
+
+    /// The value of `set-cookie` that begins a session, or without a secret ends it.
+    pub fn cookie(&self, secret: Option<String>) -> String {
+        let lifetime = secret.as_ref().map_or(0, |_| SESSION_LIFETIME.0.cast_signed());
+        let cookie = Cookie::build((self.cookie_name(), secret.unwrap_or_default())).path("/").secure(self.is_tls());
+        let cookie = cookie.http_only(true).same_site(SameSite::Strict);
+        cookie.max_age(Duration::milliseconds(lifetime)).to_string()
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for Visit {
+    type Rejection = std::convert::Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Self::Rejection> {
+        Ok(parts.extensions.get().cloned().unwrap_or_default())
+    }
+}
+
+pub(super) async fn guard(request: Request, next: Next) -> Response {
+    let mut response = match request.extensions().get::<MatchedPath>().cloned() {
+        None if dashboard::is_page(request.method(), request.uri().path()) => next.run(request).await,
+        route => serve(route.as_ref().map(MatchedPath::as_str), request, next).await,
+    };
+    let headers = response.headers_mut();
+    HEADERS.into_iter().for_each(|(name, value)| drop(headers.insert(name, HeaderValue::from_static(value))));
+    headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
+    response
+}
+
+async fn serve(route: Option<&str>, mut request: Request, next: Next) -> Response {
+    let (users, extensions) = (request.extensions().get::<Users>().cloned(), request.extensions());
+    let from = extensions.get::<Peer>().map(|peer| peer.0);
+    let mut visit = Visit { from, entrance: extensions.get().cloned(), ..Visit::default() };
+    let access = route.map(|route| Access::of(request.method(), route));
+    let caller = match identify(&request, access, users.as_ref(), &mut visit) {
+        Ok(caller) => caller,
+        Err(problem) => return problem.into_response(),
+    };
+    let changes = !is_safe(request.method());
+    let is_logged = |route: &str| (changes && !UNLOGGED.contains(&route)) || route.ends_with("/logs");
+    let logged = users.as_ref().filter(|_| route.is_some_and(is_logged));
+    let mut entry = logged.map(|users| Entry::begin(users, &request, &visit, caller.as_ref()));
+    request.extensions_mut().insert(visit.clone());
+    let response = match &caller {
+        Some(caller) => match access.map_or(Ok(()), |access| access.check(caller)) {
+            Ok(()) => {
+                request.extensions_mut().insert(caller.clone());
+                CALLER.scope(caller.clone(), next.run(request)).await
+            }
+            Err(problem) => problem.into_response(),
+        },
+        None => next.run(request).await,
+    };
+    if let Some(entry) = &mut entry {
+        entry.action.status = Some(response.status().as_u16());
+    }
+    match (users, visit.credential, caller) {
+        // A stream ends with the credential that opened it.
+        (Some(users), Some((key, _)), Some(caller)) if response.body().size_hint().exact().is_none() => {
+            response.map(|body| Body::from_stream(body.into_data_stream().take_until(users.ended(key, caller))))
+        }
+        _ => response,
+    }
+}
+
+fn is_safe(method: &Method) -> bool {
+    method == Method::GET || method == Method::HEAD
+}
+
+/// The caller; none on a public route.
+fn identify(
+    request: &Request,
+    access: Option<Access>,
+    users: Option<&Users>,
+    visit: &mut Visit,
+) -> Result<Option<Caller>, ApiProblem> {
+    let (headers, is_public) = (request.headers(), access == Some(Access::Public));
+    if visit.from.is_none() {
+        return Ok((!is_public).then(Caller::local));
+    }
+    let bearer = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
+    let cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok()).flat_map(Cookie::split_parse);
+    let session = cookies.flatten().find(|cookie| cookie.name() == visit.cookie_name());
+    let is_forgeable = is_public || (bearer.is_none() && session.is_some());
+    if is_forgeable && !is_safe(request.method()) && !headers.contains_key(CSRF_HEADER) {
+        return Err(ApiProblem::new(Kind::Forbidden, format!("the request lacks the header `{CSRF_HEADER}`"))
+            .remedy(format!("send `{CSRF_HEADER}: 1`; it keeps other web pages from acting for you")));
+    }
+    if is_public {
+        return Ok(None);
+    }
+    if visit.entrance.as_ref().and_then(|entrance| entrance.token).is_some_and(|token| token.admits(request)) {
+        return Ok(Some(Caller { name: "(token file)".to_owned(), ..Caller::local() }));
+    }
+    let secret = bearer.or(session.as_ref().map(Cookie::value));
+    let found = users.zip(secret).map(|(users, secret)| users.authenticate(secret)).transpose()?.flatten();
+    let Some((key, credential, caller)) = found else {
+        return Err(ApiProblem::new(Kind::Unauthorized, "the token or session is missing, wrong, expired or revoked")
+            .remedy("sign in, run `godwit login URL`, or send the header `authorization: Bearer TOKEN`"));
+    };
+    visit.credential = Some((key, credential.expires));
+    Ok(Some(caller))
+}
+
+/// An entry of the log of actions. Dropping it completes it, also if the caller has left.
+struct Entry {
+    users: Users,
+    notes: Arc<Notes>,
+    action: ActionView,
+}
+
+impl Entry {
+    fn begin(users: &Users, request: &Request, visit: &Visit, caller: Option<&Caller>) -> Self {
+        let mut action = ActionView {
+            sequence: 0,
+            time_ms: now(),
+            user: caller.map(|caller| caller.name.clone()),
+            from: visit.from.map_or_else(|| "socket".to_owned(), |from| from.to_canonical().to_string()),
+            method: Text::<16>::clipped(request.method().as_str()).to_string(),
+            path: Text::<256>::clipped(request.uri().path()).to_string(),
+            detail: None,
+            status: None,
+            times: 1,
+        };
+        if caller.is_some() {
+            users.begin_action(&mut action);
+        }
+        Self { users: users.clone(), notes: Arc::clone(&visit.notes), action }
+    }
+}
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        let user = self.action.user.take().or_else(|| self.notes.user.get().cloned());
+        self.users.end_action(ActionView { user, detail: self.notes.detail.get().cloned(), ..self.action.clone() });
+    }
+}

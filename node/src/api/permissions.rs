@@ -1,0 +1,172 @@
+//! Who may call each route.
+//!
+//! Invariant: a route that is not listed is an admin's. A test holds the table against the OpenAPI document.
+
+use axum::http::Method;
+
+use super::caller::{Caller, UserRole};
+use super::error::{ApiProblem, Kind};
+
+/// The callers of a route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// Anyone, without credentials.
+    Public,
+    /// Users of at least this role. The route shows a tenant's user only what is the tenant's.
+    Any(UserRole),
+    /// Users of at least this role who have no tenant.
+    Site(UserRole),
+}
+
+const VIEWER: Access = Access::Any(UserRole::Viewer);
+const DEPLOYER: Access = Access::Any(UserRole::Deployer);
+const SITE_VIEWER: Access = Access::Site(UserRole::Viewer);
+const SITE_DEPLOYER: Access = Access::Site(UserRole::Deployer);
+const ADMIN: Access = Access::Site(UserRole::Admin);
+
+const ROUTES: &[(Access, &[&str])] = &[
+    (
+        Access::Public,
+        &[
+            "GET /v1/auth",
+            "POST /v1/auth/invitation",
+            "POST /v1/auth/login",
+            "POST /v1/auth/redeem",
+            "POST /v1/auth/register",
+            "POST /v1/auth/token",
+        ],
+    ),
+    (
+        VIEWER,
+        &[
+            "GET /v1/auth/me",
+            "POST /v1/auth/logout",
+            "POST /v1/auth/password",
+            "GET /v1/containers",
+            "GET /v1/containers/{container}",
+            "GET /v1/containers/{container}/logs",
+            "GET /v1/containers/{container}/moves",
+            "GET /v1/containers/{container}/stats",
+            "GET /v1/containers/{container}/usage",
+            "GET /v1/events",
+            "GET /v1/export/containers.csv",
+            "GET /v1/export/handoffs.csv",
+            "GET /v1/export/records.csv",
+            "GET /v1/handoffs",
+            "GET /v1/handoffs/{offer}",
+            "GET /v1/images",
+            "GET /v1/offers",
+            "GET /v1/offers/{offer}",
+            "GET /v1/offers/{offer}/explain",
+            "GET /v1/offers/{offer}/timeline",
+            "GET /v1/openapi.json",
+            "GET /v1/overview",
+            "GET /v1/overview/containers",
+            "GET /v1/overview/events",
+            "GET /v1/profiles",
+            "POST /v1/proofs/check",
+            "GET /v1/records",
+            "GET /v1/records/{record}/proof",
+            "GET /v1/sites",
+            "GET /v1/sites/{site}/usage",
+            "GET /v1/status",
+            "GET /v1/tenants",
+            "GET /v1/tokens",
+            "POST /v1/tokens",
+            "DELETE /v1/tokens/{token}",
+        ],
+    ),
+    (
+        SITE_VIEWER,
+        &[
+            "GET /metrics",
+            "GET /v1/availability",
+            "GET /v1/blocks",
+            "GET /v1/blocks/raw",
+            "GET /v1/clients",
+            "GET /v1/health",
+            "GET /v1/members",
+            "GET /v1/mesh",
+            "GET /v1/proposals",
+        ],
+    ),
+    (
+        DEPLOYER,
+        &[
+            "POST /v1/containers",
+            "DELETE /v1/containers/{container}",
+            "POST /v1/containers/{container}/exec",
+            "POST /v1/containers/{container}/migrate",
+            "POST /v1/containers/{container}/start",
+            "POST /v1/containers/{container}/stop",
+            "POST /v1/images/upload",
+            "POST /v1/profiles",
+            "DELETE /v1/profiles/{profile}",
+        ],
+    ),
+    (SITE_DEPLOYER, &["POST /v1/assignments", "POST /v1/containers/{container}/update"]),
+    (
+        ADMIN,
+        &[
+            "GET /v1/actions",
+            "POST /v1/approvals",
+            "POST /v1/clients",
+            "DELETE /v1/clients/{client}",
+            "POST /v1/drain",
+            "POST /v1/images",
+            "GET /v1/invitations",
+            "POST /v1/invitations",
+            "DELETE /v1/invitations/{invitation}",
+            "POST /v1/members",
+            "POST /v1/mesh",
+            "POST /v1/mesh/approvals",
+            "POST /v1/proposals",
+            "POST /v1/proposals/{proposal}/approve",
+            "POST /v1/proposals/{proposal}/reject",
+            "POST /v1/reclaims",
+            "POST /v1/reclaims/approvals",
+            "POST /v1/sites/{site}/drain",
+            "POST /v1/tenants",
+            "POST /v1/tenants/{tenant}",
+            "DELETE /v1/tenants/{tenant}",
+            "GET /v1/user-invitations",
+            "POST /v1/user-invitations",
+            "DELETE /v1/user-invitations/{id}",
+            "GET /v1/users",
+            "POST /v1/users",
+            "POST /v1/users/{user}",
+            "DELETE /v1/users/{user}",
+            "POST /v1/users/{user}/approve",
+            "POST /v1/users/{user}/reset",
+            "POST /v1/validators/promote",
+        ],
+    ),
+];
+
+/// The entry of a method and a route's pattern.
+pub fn listed(method: &Method, route: &str) -> Option<Access> {
+    let method = if method == Method::HEAD { "GET" } else { method.as_str() };
+    let is_it = |entry: &&str| entry.split_once(' ') == Some((method, route));
+    ROUTES.iter().find(|(_, routes)| routes.iter().any(is_it)).map(|(access, _)| *access)
+}
+
+impl Access {
+    /// The callers of a method and a route's pattern.
+    pub fn of(method: &Method, route: &str) -> Self {
+        listed(method, route).unwrap_or(ADMIN)
+    }
+
+    pub fn check(self, caller: &Caller) -> Result<(), ApiProblem> {
+        match (self, &caller.tenant) {
+            (Self::Any(role) | Self::Site(role), _) if caller.role < role => {
+                let error = format!("this needs the role {role}, and `{}` has the role {}", caller.name, caller.role);
+                Err(ApiProblem::new(Kind::Forbidden, error).remedy("ask an admin of this site"))
+            }
+            (Self::Site(_), Some(tenant)) => {
+                let error = format!("this concerns all tenants, and `{}` is confined to `{tenant}`", caller.name);
+                Err(ApiProblem::new(Kind::Forbidden, error).remedy("ask an admin of this site"))
+            }
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! Checks a deployment before it reaches the site: its fields, its tenant and that tenant's quota.
+
+use godwit_protocol::bounded::Text;
+
+use super::Api;
+use crate::api::caller::Caller;
+use crate::api::error::{ApiProblem, Kind};
+use crate::api::users::{Claim, Users};
+use crate::api::view::Deploy;
+use crate::volume::is_volume;
+
+/// A tenant's published port would take over these ports of every site that its container moves to.
+const FIRST_TENANT_PORT: u16 = 1024;
+const GODWIT_PORTS: [u16; 3] = [4101, 4102, 4180];
+
+impl Api {
+    /// Confines a deployment to the caller's tenant. The claim must be held until the deployment has ended.
+    pub(super) async fn admit(
+        &self,
+        caller: &Caller,
+        users: Result<Users, ApiProblem>,
+        deploy: &mut Deploy,
+    ) -> Result<Option<Claim>, ApiProblem> {
+        check(deploy)?;
+        let Some(tenant) = caller.tenant_for(deploy.tenant.as_ref().map(Text::as_str))? else { return Ok(None) };
+        if caller.tenant.is_some() {
+            check_for_tenant(deploy)?;
+        }
+        deploy.tenant = Some(Text::clipped(&tenant));
+        let claim = users?.claim(&tenant, deploy)?;
+        claim.check(&self.containers().await?)?;
+        self.confine_image(caller, deploy).await?;
+        Ok(Some(claim))
+    }
+}
+
+/// Refuses what would let a tenant's user reach beyond the tenant.
+fn check_for_tenant(deploy: &Deploy) -> Result<(), ApiProblem> {
+    if !deploy.clients.is_empty() {
+        return Err(ApiProblem::new(
+            Kind::Forbidden,
+            "clients belong to the whole mesh, so a tenant's user cannot bind one",
+        )
+        .remedy("deploy without clients, and ask an admin to run `godwit update --client`"));
+    }
+    match deploy.ports.iter().find(|port| port.host < FIRST_TENANT_PORT || GODWIT_PORTS.contains(&port.host)) {
+        Some(port) => {
+            Err(ApiProblem::new(Kind::Forbidden, format!("a tenant's user cannot publish port {}", port.host))
+                .remedy(format!("publish a port from {FIRST_TENANT_PORT} on that Godwit does not use")))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Validates the parts of a deployment that its types cannot.
+fn check(deploy: &Deploy) -> Result<(), ApiProblem> {
+    let refuse = |error: String| Err(ApiProblem::new(Kind::Invalid, error));
+    if deploy.image.as_str().trim().is_empty() {
+        return refuse("`image` is empty".to_owned());
+    }
+    if deploy.cpu_m.0 == 0 || deploy.memory_bytes.0 == 0 {
+        return refuse(
+            "`cpu_m` and `memory_bytes` must be greater than zero: sites admit containers by them".to_owned(),
+        );
+    }
+    if let Some(port) = deploy.ports.iter().find(|port| port.host == 0 || port.container == 0) {
+        return refuse(format!("port {}:{}: ports are 1 to 65535", port.host, port.container));
+    }
+    // To `docker run` that is a directory of the host; the engine would make a volume of that name.
+    if let Some(volume) = deploy.volumes.iter().find(|volume| volume.as_str().contains(':')) {
+        return refuse(format!(
+            "volume `{volume}`: host directories cannot be migrated; name the path inside the container: -v /data"
+        ));
+    }
+    if let Some(volume) = deploy.volumes.iter().find(|volume| !is_volume(volume.as_str())) {
+        return refuse(format!(
+            "volume `{volume}`: expected an absolute path in the container, such as /var/lib/redis"
+        ));
+    }
+    match deploy.env.iter().find(|variable| variable.as_str().split_once('=').is_none_or(|(key, _)| key.is_empty())) {
+        Some(variable) => refuse(format!("`{variable}` is not an environment variable of the form KEY=VALUE")),
+        None => Ok(()),
+    }
+}

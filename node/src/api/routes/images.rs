@@ -1,0 +1,69 @@
+//! The routes that list a site's images and receive one as an upload.
+
+use std::sync::Mutex;
+
+use axum::Json;
+use axum::body::{Body, HttpBody};
+use axum::extract::State;
+use axum::http::StatusCode;
+use godwit_protocol::bounded::Text;
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::{Answer, Api, DEPLOY_WAIT, STOP_WAIT};
+use crate::api::body::Params;
+use crate::api::caller::Caller;
+use crate::api::error::ApiProblem;
+use crate::api::query::{Query, Upload};
+use crate::api::request::ApiRequest;
+use crate::api::view::{Deploy, ImageList, ImageView};
+
+pub(super) fn described() -> OpenApiRouter<Api> {
+    OpenApiRouter::new().routes(routes!(list_images)).routes(routes!(upload_image))
+}
+
+impl Api {
+    /// Confines the image of a deployment by a tenant's user to the tenant's uploads and to shared names.
+    pub(super) async fn confine_image(&self, caller: &Caller, deploy: &mut Deploy) -> Result<(), ApiProblem> {
+        if caller.tenant.is_some() {
+            let query = |reply| Box::new(Query::ResolveImage(caller.clone(), deploy.image.to_string(), reply));
+            let image = self.site.ask(STOP_WAIT, |reply| ApiRequest::Query(query(reply))).await?;
+            deploy.image = Text::clipped(&image);
+        }
+        Ok(())
+    }
+}
+
+/// List this site's named images.
+#[utoipa::path(get, path = "/v1/images", responses((status = OK, body = ImageList), (status = "default", body = ApiProblem)))]
+async fn list_images(State(api): State<Api>, caller: Caller) -> Answer<ImageList> {
+    api.site.ask(STOP_WAIT, |reply| ApiRequest::Query(Box::new(Query::Images(caller, reply)))).await.map(Json)
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct Naming {
+    /// The image's name; taken from the archive if absent.
+    name: Option<String>,
+}
+
+/// Upload an image as an archive.
+///
+/// The body is a `docker save` archive or an OCI layout in a tar file, of one image, and may be compressed with gzip or
+/// zstd. The setting `upload_limit_mb` bounds its size. The image gets one name, by which it can be deployed.
+#[utoipa::path(post, path = "/v1/images/upload", params(Naming), request_body(content = Vec<u8>, content_type = "application/octet-stream"),
+    responses((status = CREATED, body = ImageView), (status = "default", body = ApiProblem)))]
+async fn upload_image(
+    State(api): State<Api>,
+    caller: Caller,
+    Params(Naming { name }): Params<Naming>,
+    body: Body,
+) -> Result<(StatusCode, Json<ImageView>), ApiProblem> {
+    let (name, length) = (name.filter(|name| !name.is_empty()), body.size_hint().exact());
+    let upload = Upload { caller, name, length, body: Mutex::new(body) };
+    let image = api.site.ask(DEPLOY_WAIT, |reply| ApiRequest::Query(Box::new(Query::Upload(upload, reply)))).await?;
+    Ok((StatusCode::CREATED, Json(image)))
+}

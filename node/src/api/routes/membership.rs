@@ -1,0 +1,102 @@
+//! The routes for proposals and for invitations of sites.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::{ANSWER_WAIT, Answer, Api, Created};
+use crate::api::body::{Body, PathParam};
+use crate::api::error::ApiProblem;
+use crate::api::guard::Visit;
+use crate::api::query::MembershipRequest;
+use crate::api::request::{ApiRequest, Reply};
+use crate::api::resolve::{Candidate, one};
+use crate::api::view::{InvitationView, Invite, Invited, ProposalView, Propose};
+
+pub(super) fn described() -> OpenApiRouter<Api> {
+    OpenApiRouter::new()
+        .routes(routes!(proposals, propose))
+        .routes(routes!(approve_proposal))
+        .routes(routes!(reject_proposal))
+        .routes(routes!(promote))
+        .routes(routes!(invitations, invite))
+        .routes(routes!(revoke_invitation))
+}
+
+impl Api {
+    async fn membership<T>(&self, request: impl FnOnce(Reply<T>) -> MembershipRequest) -> Result<T, ApiProblem> {
+        self.site.ask(ANSWER_WAIT, |reply| ApiRequest::Membership(Box::new(request(reply)))).await
+    }
+
+    async fn decide(&self, visit: &Visit, name: &str, approves: bool) -> Answer<ProposalView> {
+        let all = self.membership(MembershipRequest::Proposals).await?;
+        let all: Vec<_> = all.iter().map(|view| Candidate { id: view.proposal, name: String::new() }).collect();
+        let id = one("proposal", name, &all)?;
+        let decided = self.membership(|reply| MembershipRequest::Decide(id, approves, reply)).await?;
+        visit.describe(&decided.what);
+        Ok(Json(decided))
+    }
+}
+
+/// List the proposals that this site has made or was asked to approve, newest first.
+#[utoipa::path(get, path = "/v1/proposals", responses((status = OK, body = Vec<ProposalView>), (status = "default", body = ApiProblem)))]
+async fn proposals(State(api): State<Api>) -> Answer<Vec<ProposalView>> {
+    api.membership(MembershipRequest::Proposals).await.map(Json)
+}
+
+/// Approve a change as this site, and send it to the validators. This site appends it once enough have approved.
+#[utoipa::path(post, path = "/v1/proposals", request_body = Propose,
+    responses((status = ACCEPTED, body = ProposalView), (status = "default", body = ApiProblem)))]
+async fn propose(State(api): State<Api>, visit: Visit, Body(propose): Body<Propose>) -> Created<ProposalView> {
+    let proposal = api.membership(|reply| MembershipRequest::Propose(propose, reply)).await?;
+    visit.describe(&proposal.what);
+    Ok((StatusCode::ACCEPTED, Json(proposal)))
+}
+
+/// Approve a proposal as this site. A site with an operator key approves for all of that operator's sites.
+#[utoipa::path(post, path = "/v1/proposals/{proposal}/approve", params(("proposal" = String, Path, description = "Proposal id or unique id prefix.")),
+    responses((status = OK, body = ProposalView), (status = "default", body = ApiProblem)))]
+async fn approve_proposal(State(api): State<Api>, visit: Visit, PathParam(name): PathParam) -> Answer<ProposalView> {
+    api.decide(&visit, &name, true).await
+}
+
+/// Reject a proposal as this site, or withdraw one that this site has made.
+#[utoipa::path(post, path = "/v1/proposals/{proposal}/reject", params(("proposal" = String, Path, description = "Proposal id or unique id prefix.")),
+    responses((status = OK, body = ProposalView), (status = "default", body = ApiProblem)))]
+async fn reject_proposal(State(api): State<Api>, visit: Visit, PathParam(name): PathParam) -> Answer<ProposalView> {
+    api.decide(&visit, &name, false).await
+}
+
+/// Propose the promotions that give the mesh four validators.
+#[utoipa::path(post, path = "/v1/validators/promote",
+    responses((status = ACCEPTED, body = Vec<ProposalView>), (status = "default", body = ApiProblem)))]
+async fn promote(State(api): State<Api>) -> Created<Vec<ProposalView>> {
+    Ok((StatusCode::ACCEPTED, Json(api.membership(MembershipRequest::Promote).await?)))
+}
+
+/// List the invitations that this site has issued, newest first.
+#[utoipa::path(get, path = "/v1/invitations", responses((status = OK, body = Vec<InvitationView>), (status = "default", body = ApiProblem)))]
+async fn invitations(State(api): State<Api>) -> Answer<Vec<InvitationView>> {
+    api.membership(MembershipRequest::Invitations).await.map(Json)
+}
+
+/// Invite a site. The invitation works once.
+#[utoipa::path(post, path = "/v1/invitations", request_body = Invite,
+    responses((status = CREATED, body = Invited), (status = "default", body = ApiProblem)))]
+async fn invite(State(api): State<Api>, visit: Visit, Body(invite): Body<Invite>) -> Created<Invited> {
+    let invited = api.membership(|reply| MembershipRequest::Invite(invite, reply)).await?;
+    visit.describe(&invited.invitation.short());
+    Ok((StatusCode::CREATED, Json(invited)))
+}
+
+/// Revoke an open invitation.
+#[utoipa::path(delete, path = "/v1/invitations/{invitation}", params(("invitation" = String, Path, description = "Invitation id or unique id prefix.")),
+    responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
+async fn revoke_invitation(State(api): State<Api>, PathParam(name): PathParam) -> Result<StatusCode, ApiProblem> {
+    let all = api.membership(MembershipRequest::Invitations).await?;
+    let all: Vec<_> = all.iter().map(|view| Candidate { id: view.invitation, name: String::new() }).collect();
+    let id = one("invitation", &name, &all)?;
+    api.membership(|reply| MembershipRequest::Revoke(id, reply)).await.map(|()| StatusCode::NO_CONTENT)
+}

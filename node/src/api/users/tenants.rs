@@ -1,0 +1,174 @@
+//! Tenants, and the quotas that their deployments must stay within.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::accounts::Account;
+use super::invitations::Invitation;
+use super::store::{Batch, Row, Store};
+use super::{Users, lock};
+use crate::api::error::{ApiProblem, Kind};
+use crate::api::view::{AddTenant, ContainerView, Deploy, Quota, QuotaUse, TenantView};
+
+const TENANTS_MAX: usize = 1_024;
+
+/// A tenant, stored under its name.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Tenant {
+    quota: Quota,
+}
+
+impl Row for Tenant {
+    const TABLE: &'static str = "tenant";
+}
+
+/// The deployments in progress, which the ledger does not show yet.
+#[derive(Default)]
+pub(super) struct Deploying {
+    next: u64,
+    all: BTreeMap<u64, (String, QuotaUse)>,
+}
+
+/// A deployment's claim on its tenant's quota, until it is dropped.
+pub struct Claim {
+    users: Users,
+    number: u64,
+    tenant: String,
+    quota: Quota,
+    /// This deployment with those that began before it.
+    claimed: QuotaUse,
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        lock(&self.users.0.deploying).all.remove(&self.number);
+    }
+}
+
+impl Claim {
+    /// Checks the quota, given the containers as listed after the claim was made.
+    pub fn check(&self, containers: &[ContainerView]) -> Result<(), ApiProblem> {
+        let (quota, total) = (self.quota, plus(used(&self.tenant, containers), self.claimed));
+        let limits = [
+            (total.cpu_m, quota.cpu_m, "thousandths of a core"),
+            (total.memory_bytes, quota.memory_bytes, "bytes of memory"),
+            (total.gpu, quota.gpu, "GPUs"),
+            (total.containers, quota.containers, "containers"),
+        ];
+        let passed =
+            limits.into_iter().find_map(|(total, most, unit)| Some((total, most.filter(|most| total > *most)?, unit)));
+        let Some((total, most, unit)) = passed else { return Ok(()) };
+        let error = format!("the tenant `{}` would have {total} {unit}, and its quota is {most}", self.tenant);
+        Err(ApiProblem::new(Kind::Conflict, error)
+            .remedy("remove a container, ask for less, or have an admin raise the quota: `godwit tenant set`"))
+    }
+}
+
+fn plus(one: QuotaUse, other: QuotaUse) -> QuotaUse {
+    QuotaUse {
+        cpu_m: one.cpu_m.saturating_add(other.cpu_m),
+        memory_bytes: one.memory_bytes.saturating_add(other.memory_bytes),
+        gpu: one.gpu.saturating_add(other.gpu),
+        containers: one.containers.saturating_add(other.containers),
+    }
+}
+
+fn used(tenant: &str, containers: &[ContainerView]) -> QuotaUse {
+    let own = containers.iter().filter(|one| !one.foreign && one.tenant.as_deref() == Some(tenant));
+    own.map(|one| QuotaUse {
+        cpu_m: one.cpu_m.0.into(),
+        memory_bytes: one.memory_bytes.0,
+        gpu: one.gpu.into(),
+        containers: 1,
+    })
+    .fold(QuotaUse::default(), plus)
+}
+
+pub(super) fn tenant(store: &Store, name: &str) -> Result<Tenant, ApiProblem> {
+    store.get(name)?.ok_or_else(|| {
+        ApiProblem::new(Kind::NotFound, format!("this site has no tenant `{name}`"))
+            .remedy("`godwit tenant list` lists them, and `godwit tenant add` adds one")
+    })
+}
+
+impl Users {
+    pub(in crate::api) fn tenants(&self, containers: &[ContainerView]) -> Result<Vec<TenantView>, ApiProblem> {
+        let users = self.users()?;
+        let view = |(name, Tenant { quota }): (String, Tenant)| TenantView {
+            quota,
+            used: used(&name, containers),
+            users: users.iter().filter(|user| user.tenant.as_ref() == Some(&name)).count(),
+            name,
+        };
+        Ok(self.0.store.all()?.into_iter().map(view).collect())
+    }
+
+    pub(in crate::api) fn check_tenant(&self, name: &str) -> Result<(), ApiProblem> {
+        tenant(&self.0.store, name).map(drop)
+    }
+
+    pub(in crate::api) async fn add_tenant(&self, AddTenant { name, quota }: AddTenant) -> Result<(), ApiProblem> {
+        // The name is part of image references.
+        let is_plain = name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
+        if !is_plain || !(1..=63).contains(&name.len()) || name.starts_with('-') || name.ends_with('-') {
+            return Err(ApiProblem::new(Kind::Invalid, "the tenant's name is not valid")
+                .remedy("use up to 63 lower-case letters and digits, with hyphens between them"));
+        }
+        self.change(move |store| {
+            let all = store.all::<Tenant>()?;
+            if all.iter().any(|(taken, _)| *taken == name) {
+                return Err(ApiProblem::new(Kind::Conflict, format!("the tenant `{name}` exists"))
+                    .remedy("`godwit tenant set` changes its quota"));
+            }
+            if all.len() >= TENANTS_MAX {
+                return Err(ApiProblem::new(Kind::Conflict, format!("this site has {TENANTS_MAX} tenants")));
+            }
+            store.write(Batch::default().put(&name, &Tenant { quota }))
+        })
+        .await
+    }
+
+    pub(in crate::api) async fn set_quota(&self, name: String, quota: Quota) -> Result<(), ApiProblem> {
+        self.change(move |store| {
+            tenant(store, &name).and_then(|_| store.write(Batch::default().put(&name, &Tenant { quota })))
+        })
+        .await
+    }
+
+    pub(in crate::api) async fn remove_tenant(
+        &self,
+        name: String,
+        containers: &[ContainerView],
+    ) -> Result<(), ApiProblem> {
+        let containers = used(&name, containers).containers;
+        self.change(move |store| {
+            tenant(store, &name)?;
+            let users =
+                store.all::<Account>()?.iter().filter(|(_, one)| one.rights.tenant.as_ref() == Some(&name)).count();
+            if users > 0 || containers > 0 {
+                let error = format!("the tenant `{name}` has {users} users and {containers} containers");
+                return Err(ApiProblem::new(Kind::Conflict, error).remedy("remove them first"));
+            }
+            let batch =
+                store.deleting(Batch::default(), |_, link: &Invitation| link.rights.tenant.as_ref() == Some(&name))?;
+            store.write(batch.delete::<Tenant>(&name))
+        })
+        .await
+    }
+
+    /// Counts a deployment against a tenant's quota.
+    pub(in crate::api) fn claim(&self, name: &str, deploy: &Deploy) -> Result<Claim, ApiProblem> {
+        let Tenant { quota } = tenant(&self.0.store, name)?;
+        let (cpu_m, memory_bytes) = (deploy.cpu_m.0.into(), deploy.memory_bytes.0);
+        let mut deploying = lock(&self.0.deploying);
+        deploying.next += 1;
+        let number = deploying.next;
+        deploying
+            .all
+            .insert(number, (name.to_owned(), QuotaUse { cpu_m, memory_bytes, gpu: deploy.gpu.into(), containers: 1 }));
+        let own = deploying.all.values().filter(|(tenant, _)| tenant == name);
+        let claimed = own.map(|(_, claimed)| *claimed).fold(QuotaUse::default(), plus);
+        Ok(Claim { users: self.clone(), number, tenant: name.to_owned(), quota, claimed })
+    }
+}

@@ -1,0 +1,154 @@
+//! `godwit exec`: runs a command in a container, with this process's standard streams or terminal.
+
+use std::convert::Infallible;
+use std::io::{self, Read, Write};
+
+use clap::Args;
+use futures::StreamExt;
+use godwit_protocol::bounded::List;
+use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
+use serde::Serialize;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::deploy::{plain, too_long};
+use crate::api::view::{Base64, Exec, ExecInput, ExecOutput, TerminalSize};
+use crate::cli::client::ApiClient;
+use crate::cli::error::{ApiError, CliError};
+use crate::cli::input;
+use crate::cli::output::Out;
+
+/// Bytes of the standard input in one line of the request.
+const CHUNK: usize = 32 * 1024;
+
+/// Lines that wait for the connection.
+const LINES_MAX: usize = 4;
+
+/// Arguments of `godwit exec`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  godwit exec redis -- redis-cli ping
+  godwit exec -it cam -- sh
+  godwit exec -i -u postgres db -- psql < dump.sql
+godwit exits with the command's exit code. The command and its children are killed when godwit exits, and when the
+container migrates.")]
+pub struct ExecArgs {
+    /// Container name, id or unique id prefix
+    pub container: String,
+    /// The program and its arguments
+    #[arg(last = true, required = true, value_name = "CMD")]
+    pub command: Vec<String>,
+    /// Pass the standard input to the command
+    #[arg(long, short)]
+    pub interactive: bool,
+    /// Give the command a terminal
+    #[arg(long, short)]
+    pub tty: bool,
+    /// Set an environment variable; KEY alone takes the value from this environment
+    #[arg(long = "env", short, value_name = "KEY=VALUE", value_parser = input::variable)]
+    pub env: Vec<String>,
+    /// Run as this user, by name or number [default: the container's user]
+    #[arg(long, short, value_name = "USER[:GROUP]")]
+    pub user: Option<String>,
+    /// The working directory [default: the container's]
+    #[arg(long, short, value_name = "PATH")]
+    pub workdir: Option<String>,
+}
+
+/// `godwit exec`. With `--json` it prints the lines of the API's response.
+pub async fn exec(api: &ApiClient, args: ExecArgs, out: Out) -> Result<(), CliError> {
+    let exec = Exec {
+        command: List::new(args.command).map_err(|long| too_long("CMD", long))?,
+        env: List::new(args.env).map_err(|long| too_long("--env", long))?,
+        user: args.user.as_deref().map(|user| plain(user, "--user")).transpose()?,
+        workdir: args.workdir.as_deref().map(|path| plain(path, "--workdir")).transpose()?,
+        stdin: args.interactive,
+        terminal: args.tty.then(terminal_size),
+    };
+    let (lines, request) = mpsc::channel(LINES_MAX);
+    drop(lines.try_send(line(&exec)));
+    let body = reqwest::Body::wrap_stream(ReceiverStream::new(request).map(Ok::<_, Infallible>));
+    let path = ["v1", "containers", &args.container, "exec"];
+    let mut output = api.exchange_lines::<ExecOutput>(&path, body, "output of the command").await?;
+    let _raw_mode = if args.tty && args.interactive && !out.json { RawMode::enter() } else { None };
+    if args.tty {
+        tokio::spawn(send_sizes(lines.clone()));
+    }
+    if args.interactive {
+        // A read of the standard input cannot be cancelled, and the runtime would wait for one of its own threads.
+        let lines = lines.clone();
+        std::thread::spawn(move || send_stdin(&lines));
+    }
+    while let Some(item) = output.next().await {
+        let item = item?;
+        if out.json && item != ExecOutput::KeepAlive {
+            out.json_line(&item)?;
+        }
+        match item {
+            ExecOutput::Stdout { data } if !out.json => print(io::stdout(), &data)?,
+            ExecOutput::Stderr { data } if !out.json => print(io::stderr(), &data)?,
+            ExecOutput::Exit { code: 0 } => return Ok(()),
+            ExecOutput::Exit { code } => return Err(CliError::Exit(code)),
+            ExecOutput::Error { problem } => return Err(ApiError::Refused(problem).into()),
+            _ => {}
+        }
+    }
+    Err(CliError::Verdict("the site ended the session before the command exited".to_owned()))
+}
+
+fn line(value: &impl Serialize) -> String {
+    // These values always serialize.
+    serde_json::to_string(value).unwrap_or_default() + "\n"
+}
+
+fn print(mut to: impl Write, data: &Base64) -> Result<(), CliError> {
+    to.write_all(&data.0).and_then(|()| to.flush()).map_err(|source| CliError::Io { what: "print".to_owned(), source })
+}
+
+fn send_stdin(lines: &mpsc::Sender<String>) {
+    let mut buffer = vec![0; CHUNK];
+    loop {
+        let data = match io::stdin().read(&mut buffer) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            Ok(0) | Err(_) => return drop(lines.blocking_send(line(&ExecInput::Eof))),
+            Ok(length) => Base64(buffer[..length].to_vec()),
+        };
+        if lines.blocking_send(line(&ExecInput::Stdin { data })).is_err() {
+            return;
+        }
+    }
+}
+
+async fn send_sizes(lines: mpsc::Sender<String>) {
+    let Ok(mut changes) = signal(SignalKind::window_change()) else { return };
+    while changes.recv().await.is_some() {
+        drop(lines.send(line(&ExecInput::Resize { size: terminal_size() })).await);
+    }
+}
+
+/// The size of this process's terminal, or the usual one without a terminal.
+fn terminal_size() -> TerminalSize {
+    let size = tcgetwinsize(io::stdout()).or_else(|_| tcgetwinsize(io::stdin())).ok().filter(|size| size.ws_row > 0);
+    size.map_or(TerminalSize { rows: 24, columns: 80 }, |size| TerminalSize { rows: size.ws_row, columns: size.ws_col })
+}
+
+/// Keeps the terminal in raw mode until it is dropped, so that every key, Ctrl-C too, goes to the command.
+struct RawMode(Termios);
+
+impl RawMode {
+    /// None if the standard input is not a terminal.
+    fn enter() -> Option<Self> {
+        let before = tcgetattr(io::stdin()).ok()?;
+        let mut raw = before.clone();
+        raw.make_raw();
+        tcsetattr(io::stdin(), OptionalActions::Now, &raw).ok().map(|()| Self(before))
+    }
+}
+
+impl Drop for RawMode {
+    fn drop(&mut self) {
+        let _ = tcsetattr(io::stdin(), OptionalActions::Drain, &self.0);
+    }
+}

@@ -1,0 +1,131 @@
+//! `godwit login`, `logout` and `whoami`: the command line on another machine than the site.
+
+use std::io::IsTerminal;
+
+use clap::Args;
+use console::Term;
+use reqwest::Method;
+
+use crate::api::view::{AuthView, IdentityView, NewToken, TokenLogin};
+use crate::cli::client::ApiClient;
+use crate::cli::endpoint::Endpoint;
+use crate::cli::error::CliError;
+use crate::cli::login::{Pin, SavedLogin};
+use crate::cli::output::Out;
+use crate::cli::output::table::{fields, or_dash};
+
+/// Arguments of `godwit login`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  godwit login https://porto.example:4180
+  godwit login https://192.0.2.7:4180 --user ana --fingerprint 3F:A1:...:9C < password.txt
+
+Later commands go to that site until `godwit logout`, unless they have `--api` or `--config`. The password is read from the
+terminal, or from standard input.")]
+pub struct LoginArgs {
+    /// The site's dashboard address
+    pub url: String,
+    /// The user's name [default: ask]
+    #[arg(long, short)]
+    pub user: Option<String>,
+    /// The SHA-256 fingerprint of a self-signed certificate, as `godwit up` prints it [default: ask]
+    #[arg(long, value_name = "HEX")]
+    pub fingerprint: Option<String>,
+}
+
+/// The end of `godwit logout --help`.
+pub const LOGOUT_EXAMPLES: &str = "Examples:\n  godwit logout";
+
+/// The end of `godwit whoami --help`.
+pub const WHOAMI_EXAMPLES: &str = "Examples:\n  godwit whoami";
+
+fn refused(reason: String, remedy: &str) -> CliError {
+    CliError::Input { what: "log in".to_owned(), reason, remedy: remedy.to_owned() }
+}
+
+fn terminal(error: std::io::Error) -> CliError {
+    CliError::Io { what: "read from the terminal".to_owned(), source: error }
+}
+
+/// Asks a question; none without a terminal.
+fn ask(question: &str) -> Result<Option<String>, CliError> {
+    if !std::io::stdin().is_terminal() {
+        return Ok(None);
+    }
+    eprint!("{question} ");
+    let mut line = String::new();
+    std::io::stdin().read_line(&mut line).map_err(terminal)?;
+    Ok(Some(line.trim().to_owned()))
+}
+
+/// Reads a password from the terminal without echo, or else the first line of standard input.
+pub(super) fn read_password() -> Result<String, CliError> {
+    if std::io::stdin().is_terminal() {
+        eprint!("Password: ");
+        return Term::stderr().read_secure_line().map_err(terminal);
+    }
+    Ok(crate::cli::input::read_text("-")?.lines().next().unwrap_or_default().to_owned())
+}
+
+/// `godwit login`.
+pub async fn login(args: LoginArgs, out: Out) -> Result<(), CliError> {
+    let url = if args.url.contains("://") { args.url } else { format!("https://{}", args.url) };
+    let Ok(Endpoint::Http(mut parsed)) = url.parse() else {
+        return Err(refused(format!("`{url}` is not a site's address"), "give one such as https://192.0.2.7:4180"));
+    };
+    parsed.set_fragment(None);
+    let (is_tls, endpoint) = (parsed.scheme() == "https", Endpoint::Http(parsed));
+    let fingerprint = match args.fingerprint {
+        None if is_tls => confirm_certificate(&endpoint).await?,
+        given => given,
+    };
+    let api = ApiClient::at(endpoint.clone(), None, fingerprint.as_deref().map(Pin::new).as_ref())?;
+    if !is_tls && !api.is_loopback() {
+        return Err(refused("the password would cross the network unencrypted".to_owned(), "use https://"));
+    }
+    let name = args.user.map_or_else(|| ask("User:"), |user| Ok(Some(user)))?;
+    let name = name.ok_or_else(|| refused("no user is named".to_owned(), "pass `--user NAME`"))?;
+    let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().chars().take(40).collect::<String>();
+    let request =
+        TokenLogin { name: name.clone(), password: read_password()?, label: format!("godwit login at {host}") };
+    let NewToken { id, secret, .. } = api.post(&["v1", "auth", "token"], &request).await?;
+    let path = SavedLogin { url: endpoint.to_string(), token: secret, token_id: id, fingerprint }.save()?;
+    out.done(&format!("logged in to {endpoint} as {name}; the token is in {}", path.display()))
+}
+
+/// None if the system's authorities vouch for the site's certificate, and else its fingerprint if the user confirms it.
+async fn confirm_certificate(endpoint: &Endpoint) -> Result<Option<String>, CliError> {
+    let probe = async |pin| {
+        Ok::<AuthView, CliError>(ApiClient::at(endpoint.clone(), None, pin)?.get(&["v1", "auth"], &[]).await?)
+    };
+    let Err(unverified) = probe(None).await else { return Ok(None) };
+    let nothing = Pin::new("");
+    drop(probe(Some(&nothing)).await);
+    let found = nothing.other.get().ok_or(unverified)?;
+    let reason = format!("no known authority has signed the site's certificate. Its SHA-256 fingerprint is {found}");
+    match ask(&format!("{reason}\nIs that the one that `godwit up` has printed at the site? [y/N]"))? {
+        Some(answer) if matches!(answer.to_lowercase().as_str(), "y" | "yes") => Ok(Some(found.clone())),
+        _ => Err(refused(reason, "compare it with the one in the site's log, and pass that as `--fingerprint`")),
+    }
+}
+
+/// `godwit logout`.
+pub async fn logout(out: Out) -> Result<(), CliError> {
+    let (Some(login), Some(path)) = (SavedLogin::load()?, SavedLogin::path()) else { return out.done("not logged in") };
+    if let Err(error) = ApiClient::logged_in(&login)?.act(Method::DELETE, &["v1", "tokens", &login.token_id], &[]).await
+    {
+        out.remark(&format!("warning: the token {} was not revoked: {error}", login.token_id));
+    }
+    std::fs::remove_file(&path).map_err(CliError::file("remove", &path))?;
+    out.done(&format!("logged out of {}", login.url))
+}
+
+/// `godwit whoami`.
+pub async fn whoami(api: &ApiClient, out: Out) -> Result<(), CliError> {
+    let me: IdentityView = api.get(&["v1", "auth", "me"], &[]).await?;
+    out.show(&me, |me| {
+        let (site, tenant) = (api.endpoint().to_string(), or_dash(me.tenant.clone()));
+        fields(&[("site", site), ("user", me.name.clone()), ("role", me.role.to_string()), ("tenant", tenant)])
+    })
+}

@@ -1,0 +1,98 @@
+//! Reads measurements of delays from a CSV file.
+
+use godwit_protocol::MilliCpu;
+use godwit_protocol::profile::{MAX_POINTS, MAX_WORKLOADS, ProfileName, check_name};
+
+use crate::api::view::DelayPoint;
+
+/// The measurements of each workload, in the order of the file.
+pub type Samples = Vec<(ProfileName, Vec<DelayPoint>)>;
+
+/// A CPU limit, the sum of its delays, and their number.
+type Sum = (MilliCpu, f64, f64);
+
+const COLUMNS: [&str; 3] = ["workload", "cpu_percent", "delay_s"];
+
+/// Parses the text. Rows with the same workload and limit are averaged.
+pub fn parse(text: &str) -> Result<Samples, String> {
+    let text = text.trim_start_matches('\u{feff}').trim_start();
+    let header = text.lines().next().unwrap_or_default();
+    let delimiter =
+        [b',', b';', b'\t'].into_iter().max_by_key(|mark| header.bytes().filter(|byte| byte == mark).count());
+    let mut reader = csv::ReaderBuilder::new();
+    let mut reader =
+        reader.delimiter(delimiter.unwrap_or(b',')).trim(csv::Trim::All).flexible(true).from_reader(text.as_bytes());
+    let names = reader.headers().map_err(|error| error.to_string())?.clone();
+    let column = |name: &str| {
+        names.iter().position(|found| found.eq_ignore_ascii_case(name)).ok_or(format!("it has no column `{name}`"))
+    };
+    let columns = [column(COLUMNS[0])?, column(COLUMNS[1])?, column(COLUMNS[2])?];
+    let mut sums: Vec<(ProfileName, Vec<Sum>)> = Vec::new();
+    for row in reader.records() {
+        let row = row.map_err(|error| error.to_string())?;
+        if row.iter().all(str::is_empty) {
+            continue;
+        }
+        let line = row.position().map_or(0, csv::Position::line);
+        let (name, cpu, delay_ms) = point(columns.map(|column| row.get(column).unwrap_or_default()))
+            .map_err(|why| format!("line {line}: {why}"))?;
+        let index = sums.iter().position(|(known, _)| *known == name).unwrap_or(sums.len());
+        if index == sums.len() {
+            sums.push((name, Vec::new()));
+        }
+        let points = &mut sums[index].1;
+        match points.iter_mut().find(|(limit, ..)| *limit == cpu) {
+            Some((_, sum, count)) => (*sum, *count) = (*sum + delay_ms, *count + 1.0),
+            None => points.push((cpu, delay_ms, 1.0)),
+        }
+        if points.len() > MAX_POINTS || sums.len() > MAX_WORKLOADS {
+            return Err(format!(
+                "line {line}: a service has at most {MAX_WORKLOADS} workloads with {MAX_POINTS} CPU limits each"
+            ));
+        }
+    }
+    if let Some((name, _)) = sums.iter().find(|(_, points)| points.len() < 2) {
+        return Err(format!("the workload `{name}` has only one CPU limit, and a fit needs two"));
+    }
+    let mean = |(cpu_m, sum, count): Sum| DelayPoint { cpu_m, delay_ms: sum / count };
+    let samples: Samples =
+        sums.into_iter().map(|(name, points)| (name, points.into_iter().map(mean).collect())).collect();
+    if samples.is_empty() { Err("it has no rows".to_owned()) } else { Ok(samples) }
+}
+
+fn point([name, percent, seconds]: [&str; 3]) -> Result<(ProfileName, MilliCpu, f64), String> {
+    let name =
+        ProfileName::new(&name.to_lowercase()).map_err(|long| format!("the workload's name is too long: {long}"))?;
+    check_name(&name).map_err(|bad| bad.to_string())?;
+    let number = |text: &str, column: &str, least: f64| {
+        let value: Option<f64> = text.trim_end_matches(['%', ' ']).replace(',', ".").parse().ok();
+        value
+            .filter(|value| (least..=1e5).contains(value))
+            .ok_or(format!("`{column}` must be a number from {least} to 100000"))
+    };
+    #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // the range is checked
+    let cpu = MilliCpu((number(percent, COLUMNS[1], 1.0)? * 10.0).round() as u32);
+    Ok((name, cpu, number(seconds, COLUMNS[2], 1e-6)? * 1e3))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_spreadsheets_export_reads_like_the_plain_file() {
+        let plain = parse("workload,cpu_percent,delay_s\nhd,10,2.5\nhd,50,0.5\n").unwrap();
+        let exported =
+            "\u{feff}Delay_s;note;Workload;CPU_percent\r\n2,0;;HD;10 %\r\n3,0;;HD;10\r\n\"0,5\";x;hd;50\r\n;;;\r\n";
+        assert_eq!(parse(exported).unwrap(), plain);
+    }
+
+    #[test]
+    fn a_bad_file_is_refused_by_its_cause() {
+        let refusal = |rows: &str| parse(&format!("workload,cpu_percent,delay_s\n{rows}")).unwrap_err();
+        assert!(refusal("hd,10,1\nhd,50,NaN").starts_with("line 3: `delay_s`"));
+        assert!(refusal("hd,10,1\nhd,10,2").contains("only one CPU limit"));
+        assert_eq!(refusal(""), "it has no rows");
+        assert_eq!(parse("a,b\n1,2").unwrap_err(), "it has no column `workload`");
+    }
+}

@@ -1,0 +1,159 @@
+//! `godwit join`: applies to the inviting site, writes what it answers, and starts the site.
+
+use std::path::Path;
+use std::time::Duration;
+
+use clap::Args;
+use ed25519_dalek::SigningKey;
+use godwit_deadline::scaled;
+use godwit_net::invited::call;
+use godwit_protocol::record::membership::Role;
+use godwit_protocol::{Signed, SiteId};
+use libp2p::Multiaddr;
+use tokio::time::{Instant, sleep};
+
+use super::files::SiteFiles;
+use super::{POLL, SiteArgs, launch};
+use crate::cli::commands::member::proposals::pending_text;
+use crate::cli::error::{ApiError, CliError};
+use crate::cli::input;
+use crate::cli::output::Out;
+use crate::clock::now;
+use crate::daemon::membership_wire::{ADMISSION_MAX, Admission, Application, Invitation, Token, Welcome, ask};
+use crate::error::chain;
+use crate::storage::{genesis, json, operator};
+
+/// How long an inviter that has answered once may be out of reach.
+const AWAY_WAIT: Duration = Duration::from_secs(60);
+
+/// An admission that takes longer waits for people.
+const PROMPT: Duration = Duration::from_secs(3);
+
+/// Arguments of `godwit join`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  godwit join godwit1Ac3...9Q
+  godwit join --independent --name lagos godwit1Ac3...9Q
+  ssh porto godwit invite | godwit join -
+
+`godwit invite` at any site of the mesh prints the invitation. If the command is interrupted, run it again.")]
+#[allow(missing_docs)] // flattened fields have no help
+pub struct JoinArgs {
+    /// The invitation, or - for standard input
+    pub token: String,
+    /// Join with an operator key of this site's own: it then obeys no other operator, and approves changes by itself
+    #[arg(long)]
+    pub independent: bool,
+    /// member, or observer for an auditor [default: as invited]
+    #[arg(long, value_parser = input::role)]
+    pub role: Option<Role>,
+    #[command(flatten)]
+    pub site: SiteArgs,
+}
+
+/// `godwit join`.
+pub async fn join(args: &JoinArgs, config: Option<&Path>, out: Out) -> Result<(), CliError> {
+    let text = if args.token == "-" { input::read_text("-")? } else { args.token.clone() };
+    let Token(signed) = text.parse().map_err(|bad| refused(&bad, "copy the whole line that `godwit invite` prints"))?;
+    let (invitation, role) = (&signed.body, args.role.unwrap_or(signed.body.role));
+    let mut files = SiteFiles::configure(&args.site, config, out)?;
+    check_machine_is_free(&files, invitation)?;
+    let (key, member) = files.identity(&args.site, role, out)?;
+    let secret = SigningKey::from_bytes(&invitation.secret.0);
+    let independent = args.independent || operator::key_path(&files.config.key).exists();
+    let application = Application { invitation: SiteId::from(secret.verifying_key()), member, independent };
+    let application = Signed::sign(&invitation.mesh, &key, application)
+        .map_err(|source| CliError::Encode { what: "the application", source })?;
+    let welcome = apply(&signed, &secret, &application.into_signed(), out).await?;
+    if independent && role != Role::Observer {
+        files.create_operator_key(out)?;
+    }
+    install(&mut files, invitation, &welcome, !independent && role != Role::Observer)?;
+    launch(&files.file, &files.config, &args.site, role != Role::Observer, out).await
+}
+
+fn refused(reason: &dyn std::fmt::Display, remedy: &str) -> CliError {
+    CliError::Input { what: "join the mesh".to_owned(), reason: reason.to_string(), remedy: remedy.to_owned() }
+}
+
+fn check_machine_is_free(files: &SiteFiles, invitation: &Invitation) -> Result<(), CliError> {
+    let (path, data) = (&files.config.genesis, files.config.data_dir.display());
+    match path.exists().then(|| genesis::load(path)).transpose()? {
+        Some(other) if other.mesh() != invitation.mesh => Err(refused(
+            &format!("this machine has a site of another mesh, {}", other.body.name),
+            &format!("run `godwit leave` and `godwit teardown`, then move {} and {data} away", path.display()),
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Repeats the application until the site is admitted or refused.
+async fn apply(
+    invitation: &Signed<Invitation>,
+    secret: &SigningKey,
+    application: &Signed<Application>,
+    out: Out,
+) -> Result<Welcome, CliError> {
+    let Invitation { mesh, addresses, expires, .. } = &invitation.body;
+    let dialled: Vec<Multiaddr> = addresses.iter().filter_map(|address| address.as_str().parse().ok()).collect();
+    let (bar, begun) = (out.progress("ask the inviting site"), Instant::now());
+    let (mut answered, mut shown) = (None, String::new());
+    loop {
+        let answer = match call(secret, mesh, invitation.author, &dialled).await {
+            Ok(mut call) => ask(&mut call.stream, ADMISSION_MAX, application).await.map_err(|error| chain(&error)),
+            Err(error) => Err(chain(&error)),
+        };
+        match answer {
+            Ok(Admission::Admitted(welcome)) => {
+                bar.finish_and_clear();
+                return Ok(*welcome);
+            }
+            Ok(Admission::Refused(problem)) => return Err(ApiError::Refused(problem).into()),
+            Ok(Admission::Pending(proposal)) => {
+                answered = Some(Instant::now());
+                let text = pending_text(&proposal);
+                if begun.elapsed() > scaled(PROMPT) && std::mem::replace(&mut shown, text.clone()) != text {
+                    bar.suspend(|| out.remark(text.trim_end()));
+                }
+            }
+            Err(_) if answered.is_some_and(|at| at.elapsed() < scaled(AWAY_WAIT)) => {}
+            Err(_) if answered.is_none() && *expires < now() => {
+                return Err(refused(&"the invitation has expired", "get a new one with `godwit invite`"));
+            }
+            Err(cause) => {
+                let tried = addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+                return Err(refused(
+                    &cause,
+                    &format!("check that the inviting site runs, and that this machine reaches {tried}"),
+                ));
+            }
+        }
+        sleep(if begun.elapsed() > PROMPT { POLL * 5 } else { POLL }).await;
+    }
+}
+
+/// Writes the mandate, the peers and the genesis.
+fn install(files: &mut SiteFiles, invitation: &Invitation, welcome: &Welcome, obeys: bool) -> Result<(), CliError> {
+    let founding = genesis::from_text(&welcome.genesis).ok().filter(|founding| founding.mesh() == invitation.mesh);
+    let founding = founding.ok_or_else(|| {
+        refused(&"the inviting site has sent another mesh's genesis", "get an invitation from another site")
+    })?;
+    let operator = invitation.operator.filter(|_| obeys);
+    if let Some(mandate) = welcome.mandate.as_ref().filter(|mandate| Some(mandate.author) == operator) {
+        let path = operator::mandate_path(&files.config.key);
+        json::write(&path, mandate).map_err(CliError::file("write", &path))?;
+    }
+    let list = |mut items: Vec<String>| {
+        items.sort();
+        items.dedup();
+        toml::Value::from(items).to_string()
+    };
+    let peers = files.config.net.peers.iter().map(ToString::to_string).chain(welcome.peers.iter().cloned()).collect();
+    let operators = files.config.operators.iter().copied().chain(operator).map(|key| key.to_string()).collect();
+    files.set(&[("peers", list(peers)), ("operators", list(operators))])?;
+    if !files.config.genesis.exists() {
+        genesis::create(&files.config.genesis, &founding)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,179 @@
+//! `godwit up`, `invite`, `join` and `leave`: a machine's way into a mesh and out of it.
+
+mod files;
+pub mod invite;
+pub mod join;
+pub mod leave;
+mod service;
+pub mod up;
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::time::Duration;
+
+use clap::Args;
+use godwit_deadline::scaled;
+use godwit_protocol::record::membership::Role;
+use godwit_protocol::{MeshId, SiteId};
+use libp2p::Multiaddr;
+use serde::Serialize;
+
+use super::doctor::{self, check::Verdict};
+use crate::api::caller::UserRole;
+use crate::api::view::{AuthView, NewUserInvitation, Rights, StatusView};
+use crate::cli::client::ApiClient;
+use crate::cli::error::CliError;
+use crate::cli::input;
+use crate::cli::output::Out;
+use crate::cli::output::table::fields;
+use crate::config::Config;
+
+const POLL: Duration = Duration::from_millis(200);
+
+/// How long a new site may take to answer, and to find itself in the ledger.
+const START_WAIT: Duration = Duration::from_secs(120);
+
+/// The arguments that `up` and `join` share.
+#[derive(Args, Debug)]
+#[allow(missing_docs)] // fields are documented as the help that they become
+pub struct SiteArgs {
+    /// The site's name in the mesh [default: the host name]
+    #[arg(long)]
+    pub name: Option<String>,
+    /// The IPv4 address at which other sites reach this one [default: that of the default route]
+    #[arg(long, value_name = "IPV4")]
+    pub address: Option<Ipv4Addr>,
+    /// Address to listen on for other sites; repeatable
+    #[arg(long, value_name = "MULTIADDR")]
+    pub listen: Vec<Multiaddr>,
+    /// Label of the network that this site is on
+    #[arg(long, value_name = "LABEL")]
+    pub network: Option<String>,
+    /// Address of the dashboard and the API [default: 0.0.0.0:4180]
+    #[arg(long, value_name = "IP:PORT")]
+    pub api_listen: Option<SocketAddr>,
+    /// Write a setting to the configuration, such as engine=runc or class=cloud; repeatable
+    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = input::setting)]
+    pub set: Vec<(String, String)>,
+    /// Leave the engine's configuration as it is, in place of `godwit doctor --fix`
+    #[arg(long)]
+    pub no_fix: bool,
+    /// Only write the files; `godwit run` starts the site
+    #[arg(long)]
+    pub no_start: bool,
+}
+
+/// The result of `up` and `join`.
+#[derive(Serialize)]
+struct Started {
+    site: SiteId,
+    name: String,
+    role: Option<Role>,
+    mesh: MeshId,
+    mesh_name: String,
+    dashboard: Option<String>,
+    /// The link that sets the first admin's password.
+    link: Option<String>,
+    fingerprint: Option<String>,
+}
+
+/// Checks the machine, starts the site unless it runs, and prints how to reach it.
+async fn launch(
+    file: &Path,
+    config: &Config,
+    args: &SiteArgs,
+    runs_containers: bool,
+    out: Out,
+) -> Result<(), CliError> {
+    if !service::is_running(config) {
+        check_machine(config, runs_containers, !args.no_fix, out).await;
+        if args.no_start {
+            let written = serde_json::json!({ "config": file });
+            return out.show(&written, |_| format!("start the site with `godwit -c {} run`\n", file.display()));
+        }
+        service::start(file, config, out).await?;
+    }
+    let api = ApiClient::local(config)?;
+    let status = admitted(&api, config, out).await?;
+    let auth: AuthView = api.get(&["v1", "auth"], &[]).await?;
+    let mut first: Option<NewUserInvitation> = None;
+    if !auth.has_admin && status.dashboard.is_some() {
+        first = Some(api.post(&["v1", "user-invitations"], &Rights { role: UserRole::Admin, tenant: None }).await?);
+    }
+    let (link, fingerprint) = first.map(|first| (first.link, first.fingerprint)).unwrap_or_default();
+    let StatusView { site, name, role, mesh, mesh_name, dashboard, .. } = status;
+    out.show(&Started { site, name, role, mesh, mesh_name, dashboard, link, fingerprint }, started_text)
+}
+
+/// Runs `doctor`, and prints what fails. A site without an engine can still validate, so nothing here stops the start.
+async fn check_machine(config: &Config, runs_containers: bool, fix: bool, out: Out) {
+    if runs_containers && fix {
+        match doctor::engine::register_runtime(config).await {
+            Ok(done) => out.remark(done),
+            Err(error) => out.remark(&error.text(false)),
+        }
+    }
+    let mut found = doctor::site::checks(config).await;
+    if runs_containers {
+        found.extend(doctor::engine::engine_checks(config).await);
+    }
+    found.retain(|check| check.verdict != Verdict::Pass);
+    if !found.is_empty() {
+        out.remark(doctor::checks_table(&found).trim_end());
+    }
+    if found.iter().any(|check| check.verdict == Verdict::Fail) {
+        out.remark("fix these failures, then check again with `godwit doctor`");
+    }
+}
+
+/// Waits until the site answers, and has the ledger up to its own admission.
+async fn admitted(api: &ApiClient, config: &Config, out: Out) -> Result<StatusView, CliError> {
+    let bar = out.progress("start the site");
+    let (mut height, mut deadline) = (0, tokio::time::Instant::now() + scaled(START_WAIT));
+    loop {
+        let reason = match api.get::<StatusView>(&["v1", "status"], &[]).await {
+            Ok(status) if status.role.is_some() => {
+                bar.finish_and_clear();
+                return Ok(status);
+            }
+            Ok(status) => {
+                if std::mem::replace(&mut height, status.height) != status.height {
+                    deadline = tokio::time::Instant::now() + scaled(START_WAIT);
+                }
+                bar.set_message(format!("fetch the ledger: block {height}"));
+                "it runs, and the ledger that it has does not list it as a member"
+            }
+            Err(_) if service::has_failed(config).await => return Err(service::failure("it has exited", config).await),
+            Err(_) => "it does not answer",
+        };
+        if tokio::time::Instant::now() > deadline {
+            return Err(service::failure(reason, config).await);
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+fn started_text(started: &Started) -> String {
+    let role = started.role.map(|role| format!("{role:?}").to_lowercase()).unwrap_or_default();
+    let rows = [
+        ("site", Some(format!("{} ({role})", started.name))),
+        ("mesh", Some(started.mesh_name.clone())),
+        ("dashboard", started.dashboard.clone()),
+        ("first admin", started.link.clone()),
+        ("certificate", started.fingerprint.clone()),
+    ];
+    let rows: Vec<_> = rows.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
+    let mut text = fields(&rows);
+    if started.link.is_some() {
+        text.push_str("\nOpen the link `first admin` to choose a name and a password. It works once.\n");
+    }
+    if started.fingerprint.is_some() {
+        text.push_str(
+            "If the browser warns about the certificate, compare its SHA-256 fingerprint with the one above.\n",
+        );
+    }
+    if started.role != Some(Role::Observer) {
+        text.push_str("Next: `godwit deploy IMAGE` runs a container, and `godwit invite` adds a site.\n");
+    }
+    text
+}

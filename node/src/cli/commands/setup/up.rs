@@ -1,0 +1,73 @@
+//! `godwit up`: turns this machine into a mesh of one, or starts the site that it has.
+
+use std::path::Path;
+
+use clap::Args;
+use godwit_ledger::genesis::{Genesis, VersionedGenesis};
+use godwit_protocol::Address;
+use godwit_protocol::bounded::List;
+use godwit_protocol::record::membership::Role;
+use godwit_protocol::version::NEWEST_RULES;
+
+use super::files::SiteFiles;
+use super::{SiteArgs, launch};
+use crate::cli::commands::deploy::plain;
+use crate::cli::commands::genesis::{DEFAULT_CLOCK_BOUND_MS, DEFAULT_RANGE};
+use crate::cli::error::CliError;
+use crate::cli::input;
+use crate::cli::output::Out;
+use crate::clock::now;
+use crate::storage::genesis;
+
+/// Arguments of `godwit up`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  godwit up
+  godwit up --name porto --mesh harbour --set engine=runc
+
+Creates the keys, the configuration and a new mesh, checks the machine, starts the service, and prints the dashboard's
+address. On a machine that has a site already, it only starts that site. To enter an existing mesh, use `godwit join`.")]
+#[allow(missing_docs)] // flattened fields have no help
+pub struct UpArgs {
+    /// The new mesh's name [default: the site's name]
+    #[arg(long, value_name = "NAME")]
+    pub mesh: Option<String>,
+    /// The new mesh's address range for containers; it must not overlap any site's own network
+    #[arg(long, value_name = "IPV4/PREFIX", default_value = DEFAULT_RANGE, value_parser = input::range)]
+    pub range: (std::net::Ipv4Addr, u8),
+    #[command(flatten)]
+    pub site: SiteArgs,
+}
+
+/// `godwit up`.
+pub async fn up(args: &UpArgs, config: Option<&Path>, out: Out) -> Result<(), CliError> {
+    let files = SiteFiles::configure(&args.site, config, out)?;
+    if files.config.genesis.exists() {
+        out.remark(&format!("this machine has a site of the mesh {}", genesis::load(&files.config.genesis)?.body.name));
+    } else {
+        found(args, &files, out)?;
+    }
+    launch(&files.file, &files.config, &args.site, true, out).await
+}
+
+fn found(args: &UpArgs, files: &SiteFiles, out: Out) -> Result<(), CliError> {
+    let (_, member) = files.identity(&args.site, Role::Validator, out)?;
+    let body = Genesis {
+        name: plain(args.mesh.as_deref().unwrap_or(member.name.as_str()), "--mesh")?,
+        founded: now(),
+        network: Address(args.range.0),
+        prefix: args.range.1,
+        clock_bound_ms: DEFAULT_CLOCK_BOUND_MS,
+        members: List::first([member]),
+    };
+    let founding = VersionedGenesis { rules: NEWEST_RULES, body };
+    founding.check().map_err(|bad| CliError::Input {
+        what: "the new mesh".to_owned(),
+        reason: bad.to_string(),
+        remedy: "see `godwit up --help`".to_owned(),
+    })?;
+    files.create_operator_key(out)?;
+    // Last, because the genesis marks the site as complete.
+    Ok(genesis::create(&files.config.genesis, &founding)?)
+}

@@ -1,0 +1,103 @@
+//! `godwit stats`: the current CPU and memory use of containers, from their sites.
+
+use std::io::IsTerminal;
+use std::time::Duration;
+
+use clap::Args;
+use futures::{StreamExt, stream};
+use godwit_protocol::PerMille;
+
+use crate::api::view::{ContainerState, ContainerView, StatsView};
+use crate::cli::client::ApiClient;
+use crate::cli::error::{ApiError, CliError};
+use crate::cli::output::Out;
+use crate::cli::output::table::{bytes, cores, or_dash, percent, short, table};
+
+/// Containers that are asked for at the same time.
+const AT_ONCE: usize = 8;
+
+/// Between two tables of `--follow`. Sites measure once a second.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// Moves the cursor to the top of a terminal, and clears it.
+const CLEAR: &str = "\x1b[H\x1b[2J";
+
+/// Arguments of `godwit stats`.
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:\n  godwit stats\n  godwit stats --follow cam redis")]
+pub struct StatsArgs {
+    /// Container name, id or unique id prefix [default: the running containers of this site and of its operator]
+    #[arg(value_name = "CONTAINER")]
+    pub containers: Vec<String>,
+    /// Print the figures again every 2 s; with --json, as one line each time
+    #[arg(long, short)]
+    pub follow: bool,
+}
+
+/// `godwit stats`.
+pub async fn stats(api: &ApiClient, args: &StatsArgs, out: Out) -> Result<(), CliError> {
+    let mut is_first = true;
+    loop {
+        let (rows, mut problems) = measure(api, &args.containers).await?;
+        // A container that was named must answer once. Later its site may be away for a while.
+        if std::mem::take(&mut is_first) && !args.containers.is_empty() && !problems.is_empty() {
+            return Err(problems.remove(0).1.into());
+        }
+        match (args.follow, out.json) {
+            (false, _) => out.show(&rows, |rows| stats_table(rows))?,
+            (true, true) => out.json_line(&rows)?,
+            (true, false) if std::io::stdout().is_terminal() => out.text(&format!("{CLEAR}{}", stats_table(&rows)))?,
+            (true, false) => out.text(&format!("{}\n", stats_table(&rows)))?,
+        }
+        problems.iter().for_each(|(name, problem)| eprintln!("no figures for {name}: {problem}"));
+        if !args.follow {
+            return Ok(());
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+/// The figures, and the names of the containers whose sites refused or did not answer.
+async fn measure(api: &ApiClient, named: &[String]) -> Result<(Vec<StatsView>, Vec<(String, ApiError)>), ApiError> {
+    let mut wanted: Vec<(String, String)> = named.iter().map(|name| (name.clone(), name.clone())).collect();
+    if wanted.is_empty() {
+        let all: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await?;
+        let runs = |c: &ContainerView| matches!(c.state, ContainerState::Running | ContainerState::Moving);
+        let ours = all.into_iter().filter(|c| runs(c) && (c.local || (c.home.is_some() && !c.foreign)));
+        wanted.extend(ours.map(|c| (c.name, c.container.to_string())));
+        wanted.sort();
+    }
+    let ask = |(name, id): (String, String)| async move {
+        (name, api.get::<StatsView>(&["v1", "containers", &id, "stats"], &[]).await)
+    };
+    let (mut rows, mut problems) = (Vec::new(), Vec::new());
+    for (name, answer) in stream::iter(wanted).map(ask).buffered(AT_ONCE).collect::<Vec<_>>().await {
+        match answer {
+            Ok(row) => rows.push(row),
+            Err(problem @ ApiError::Refused(_)) => problems.push((name, problem)),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok((rows, problems))
+}
+
+fn stats_table(rows: &[StatsView]) -> String {
+    let share = |used: u64, limit: u64| {
+        let per_mille = used.saturating_mul(1000).checked_div(limit).unwrap_or(0);
+        percent(PerMille(u16::try_from(per_mille).unwrap_or(u16::MAX)))
+    };
+    let row = |stats: &StatsView| {
+        let (cpu, memory) = (stats.usage.map(|usage| usage.cpu_m), stats.usage.map(|usage| usage.memory_bytes));
+        vec![
+            stats.name.clone(),
+            short(&stats.container),
+            stats.owner_name.clone(),
+            format!("{} / {}", or_dash(cpu.map(cores)), cores(stats.cpu_m)),
+            or_dash(cpu.map(|cpu| share(cpu.0.into(), stats.cpu_m.0.into()))),
+            format!("{} / {}", or_dash(memory.map(bytes)), bytes(stats.memory_bytes)),
+            or_dash(memory.map(|memory| share(memory.0, stats.memory_bytes.0))),
+        ]
+    };
+    let headings = ["NAME", "CONTAINER", "SITE", ">CPU", ">OF LIMIT", ">MEMORY", ">OF LIMIT"];
+    table(&headings, &rows.iter().map(row).collect::<Vec<_>>())
+}

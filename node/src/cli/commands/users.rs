@@ -1,0 +1,223 @@
+//! `godwit user` and `godwit token`: this site's users, their API tokens, and the log of their actions.
+
+use clap::{Args, Subcommand};
+use godwit_protocol::Millis;
+use reqwest::Method;
+
+use super::login::read_password;
+use crate::api::caller::UserRole;
+use crate::api::view::{ActionView, AddUser, CreateToken, NewToken, NewUserInvitation, Rights, TokenView, UserView};
+use crate::cli::client::ApiClient;
+use crate::cli::error::CliError;
+use crate::cli::input;
+use crate::cli::output::Out;
+use crate::cli::output::table::{moment, or_dash, table};
+
+/// `godwit user`.
+#[derive(Debug, Subcommand)]
+#[allow(missing_docs)] // fields are documented as the help that they become
+pub enum UserCommand {
+    /// List this site's users, and the registrations that wait for approval
+    #[command(after_help = "Examples:\n  godwit user list")]
+    List,
+    /// Print a link by which one person creates an account
+    #[command(
+        after_help = "Examples:\n  godwit user invite --role admin\n  godwit user invite --role deployer --tenant acme"
+    )]
+    Invite(RightsArgs),
+    /// Add a user
+    #[command(
+        after_help = "Examples:\n  godwit user add ci --role deployer\n  godwit user add ana --role viewer --password"
+    )]
+    Add {
+        /// The user's name
+        name: String,
+        #[command(flatten)]
+        rights: RightsArgs,
+        /// Read a password from the terminal or from standard input; without one the user has only tokens
+        #[arg(long)]
+        password: bool,
+    },
+    /// Approve a registration
+    #[command(after_help = "Examples:\n  godwit user approve ana --role deployer --tenant acme")]
+    Approve {
+        /// The user's name
+        name: String,
+        #[command(flatten)]
+        rights: RightsArgs,
+    },
+    /// Replace a user's role and tenant
+    #[command(after_help = "Examples:\n  godwit user set ana --role viewer --tenant acme")]
+    Set {
+        /// The user's name
+        name: String,
+        #[command(flatten)]
+        rights: RightsArgs,
+    },
+    /// Print a link by which a user sets a new password
+    #[command(after_help = "Examples:\n  godwit user reset ana")]
+    Reset {
+        /// The user's name
+        name: String,
+    },
+    /// Remove a user or a registration, with its sessions and tokens
+    #[command(after_help = "Examples:\n  godwit user rm ana")]
+    Rm {
+        /// The user's name
+        name: String,
+    },
+    /// Show who did what at this site, newest first
+    #[command(after_help = "Examples:\n  godwit user log --most 200")]
+    Log {
+        /// The most entries, up to 1000
+        #[arg(long, default_value_t = 50, value_name = "N")]
+        most: u16,
+        /// Show only entries with a lower number
+        #[arg(long, value_name = "N")]
+        before: Option<u64>,
+    },
+}
+
+/// A role and a tenant.
+#[derive(Args, Debug)]
+pub struct RightsArgs {
+    /// viewer, deployer or admin
+    #[arg(long, value_parser = role)]
+    pub role: UserRole,
+    /// Confine the user to this tenant [default: the user sees all containers]
+    #[arg(long)]
+    pub tenant: Option<String>,
+}
+
+impl From<RightsArgs> for Rights {
+    fn from(RightsArgs { role, tenant }: RightsArgs) -> Self {
+        Self { role, tenant }
+    }
+}
+
+/// `godwit token`.
+#[derive(Debug, Subcommand)]
+pub enum TokenCommand {
+    /// List API tokens: all for an admin, and else the caller's
+    #[command(after_help = "Examples:\n  godwit token list")]
+    List,
+    /// Create an API token, and print it once
+    #[command(after_help = "Examples:\n  godwit token create nightly --user ci --expires 720h > ci.token")]
+    Create {
+        /// The token's purpose
+        label: String,
+        /// The user for whom it acts [default: the caller]
+        #[arg(long)]
+        user: Option<String>,
+        /// Its lifetime [default: until it is revoked]
+        #[arg(long, value_name = "TIME", value_parser = input::span)]
+        expires: Option<Millis>,
+    },
+    /// Revoke an API token
+    #[command(after_help = "Examples:\n  godwit token revoke 9c1f03aa77e2")]
+    Revoke {
+        /// The token's id
+        id: String,
+    },
+}
+
+fn role(text: &str) -> Result<UserRole, String> {
+    let all = [UserRole::Viewer, UserRole::Deployer, UserRole::Admin];
+    all.into_iter().find(|role| role.to_string() == text).ok_or_else(|| "expected viewer, deployer or admin".to_owned())
+}
+
+/// Runs a subcommand of `godwit user`.
+pub async fn user(api: &ApiClient, command: UserCommand, out: Out) -> Result<(), CliError> {
+    let changed: UserView = match command {
+        UserCommand::List => return out.show(&api.get(&["v1", "users"], &[]).await?, |all: &Vec<_>| users_table(all)),
+        UserCommand::Invite(rights) => {
+            return link(&api.post(&["v1", "user-invitations"], &Rights::from(rights)).await?, out);
+        }
+        UserCommand::Reset { name } => return link(&api.post(&["v1", "users", &name, "reset"], &()).await?, out),
+        UserCommand::Rm { name } => {
+            api.act(Method::DELETE, &["v1", "users", &name], &[]).await?;
+            return out.done(&format!("removed the user {name}"));
+        }
+        UserCommand::Log { most, before } => {
+            let mut query = vec![("most", most.to_string())];
+            query.extend(before.map(|before| ("before", before.to_string())));
+            return out.show(&api.get(&["v1", "actions"], &query).await?, |all: &Vec<_>| actions_table(all));
+        }
+        UserCommand::Add { name, rights: RightsArgs { role, tenant }, password } => {
+            let password = password.then(read_password).transpose()?;
+            api.post(&["v1", "users"], &AddUser { name, role, tenant, password }).await?
+        }
+        UserCommand::Approve { name, rights } => {
+            api.post(&["v1", "users", &name, "approve"], &Rights::from(rights)).await?
+        }
+        UserCommand::Set { name, rights } => api.post(&["v1", "users", &name], &Rights::from(rights)).await?,
+    };
+    out.show(&changed, |user| users_table(std::slice::from_ref(user)))
+}
+
+fn link(invitation: &NewUserInvitation, out: Out) -> Result<(), CliError> {
+    out.remark(&format!("the link works once, until {} UTC", moment(invitation.expires_ms)));
+    if let Some(fingerprint) = &invitation.fingerprint {
+        out.remark(&format!("the site's certificate has the SHA-256 fingerprint {fingerprint}"));
+    }
+    if invitation.link.is_none() {
+        out.remark("this site has no dashboard: set `api_listen`, restart the site, and append this to its address");
+    }
+    out.show(invitation, |it| it.link.clone().unwrap_or_else(|| format!("/#/invite/{}", it.secret)) + "\n")
+}
+
+fn users_table(users: &[UserView]) -> String {
+    let row = |user: &UserView| {
+        let role = if user.pending { "waits for approval".to_owned() } else { user.role.to_string() };
+        vec![user.name.clone(), role, or_dash(user.tenant.clone()), moment(user.created_ms)]
+    };
+    table(&["NAME", "ROLE", "TENANT", "CREATED (UTC)"], &users.iter().map(row).collect::<Vec<_>>())
+}
+
+fn actions_table(actions: &[ActionView]) -> String {
+    let row = |action: &ActionView| {
+        let times = if action.times > 1 { format!(" ({} times)", action.times) } else { String::new() };
+        vec![
+            action.sequence.to_string(),
+            moment(action.time_ms),
+            or_dash(action.user.clone()),
+            action.from.clone(),
+            format!("{} {}{times}", action.method, action.path),
+            or_dash(action.status.map(|status| status.to_string())),
+            or_dash(action.detail.clone()),
+        ]
+    };
+    table(
+        &[">N", "TIME (UTC)", "USER", "FROM", "REQUEST", ">STATUS", "SUBJECT"],
+        &actions.iter().map(row).collect::<Vec<_>>(),
+    )
+}
+
+/// Runs a subcommand of `godwit token`.
+pub async fn token(api: &ApiClient, command: TokenCommand, out: Out) -> Result<(), CliError> {
+    match command {
+        TokenCommand::List => {
+            let all: Vec<TokenView> = api.get(&["v1", "tokens"], &[]).await?;
+            let row = |one: &TokenView| {
+                vec![
+                    one.id.clone(),
+                    one.user.clone(),
+                    one.label.clone(),
+                    moment(one.created_ms),
+                    or_dash(one.expires_ms.map(moment)),
+                ]
+            };
+            let headings = ["ID", "USER", "LABEL", "CREATED (UTC)", "EXPIRES (UTC)"];
+            out.show(&all, |all| table(&headings, &all.iter().map(row).collect::<Vec<_>>()))
+        }
+        TokenCommand::Create { label, user, expires } => {
+            let new: NewToken = api.post(&["v1", "tokens"], &CreateToken { label, user, ttl_ms: expires }).await?;
+            out.remark(&format!("created the token {}; it is not shown again", new.id));
+            out.show(&new, |new| format!("{}\n", new.secret))
+        }
+        TokenCommand::Revoke { id } => {
+            api.act(Method::DELETE, &["v1", "tokens", &id], &[]).await?;
+            out.done(&format!("revoked the token {id}"))
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Chooses a new container's home, name and priority.
+
+use godwit_protocol::Verified;
+use godwit_protocol::bounded::Text;
+use godwit_protocol::operator::Home;
+use godwit_protocol::profile::{Urgency, profile_id};
+use godwit_protocol::version::TAGGED_RULES;
+
+use crate::api::error::{ApiProblem, Kind};
+use crate::api::view::Deploy;
+use crate::daemon::Host;
+use crate::daemon::services::unknown_profile;
+
+/// The most bytes of a name.
+const NAME_MAX: usize = 63;
+
+impl Host {
+    /// The home of a container that this site registers; none under rules 1.
+    pub(super) fn home_for(&self, deploy: &Deploy) -> Result<Option<Home>, ApiProblem> {
+        let (rules, tenant) = (self.ledger.state().rules(), deploy.tenant.clone());
+        match &tenant {
+            None if rules < TAGGED_RULES => Ok(None),
+            Some(_) if rules < TAGGED_RULES => {
+                let error = format!("tenants need rules {TAGGED_RULES}, and the mesh follows rules {rules}");
+                Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"))
+            }
+            Some(name) if name.as_str().is_empty() => Err(ApiProblem::new(Kind::Invalid, "`tenant` is empty")),
+            _ => Ok(Some(Home {
+                site: self.me,
+                mandate: self.operator.mandate.clone().map(Verified::into_signed),
+                tenant,
+            })),
+        }
+    }
+
+    /// The priority from the deployment's profile, which is the tenant's own or else the one without a tenant.
+    pub(super) fn urgency(&self, deploy: &Deploy, home: Option<&Home>) -> Result<Option<Urgency>, ApiProblem> {
+        let Some(name) = &deploy.profile else { return Ok(None) };
+        let homes = home.into_iter().flat_map(|home| [home.clone(), Home { tenant: None, ..home.clone() }]);
+        let mut found = homes.filter_map(|home| self.ledger.state().profile(&profile_id(&home, name.as_str())));
+        let profile = &found.next().ok_or_else(|| unknown_profile(name.as_str()))?.profile;
+        if deploy.cpu_m > profile.cpu || deploy.memory_bytes > profile.memory || deploy.gpu > profile.gpu {
+            let quotas = format!("{} of CPU, {} of memory and {} GPUs", profile.cpu, profile.memory, profile.gpu);
+            return Err(ApiProblem::new(Kind::Conflict, format!("the profile `{name}` allows at most {quotas}"))
+                .remedy("lower the container's limits, or choose another profile: `godwit profile list`"));
+        }
+        Ok(Some(Urgency { profile: name.clone(), priority: profile.priority }))
+    }
+
+    pub(super) fn name_for(&self, deploy: &Deploy, home: Option<&Home>) -> Result<Text<NAME_MAX>, ApiProblem> {
+        let is_taken = |name: &str| home.is_some_and(|home| self.ledger.state().is_name_taken(home, name));
+        match &deploy.name {
+            Some(name) if is_taken(name.as_str()) => {
+                Err(ApiProblem::new(Kind::Conflict, format!("the name `{name}` is taken by another container")).remedy(
+                    format!("choose another `--name`, or remove that container first: `godwit rm --force {name}`"),
+                ))
+            }
+            Some(name) => Ok(name.clone()),
+            None => Ok(derived(deploy.image.as_str(), is_taken)),
+        }
+    }
+}
+
+/// The last part of an image's reference, with the first suffix that makes it free.
+fn derived(image: &str, is_taken: impl Fn(&str) -> bool) -> Text<NAME_MAX> {
+    let base = image.rsplit('/').next().unwrap_or(image);
+    let base = Text::clipped(base.split(['@', ':']).next().unwrap_or(base));
+    let (mut name, mut number) = (base.clone(), 1_u32);
+    while is_taken(name.as_str()) {
+        number += 1;
+        name = with_suffix(&base, &number.to_string());
+    }
+    name
+}
+
+/// Appends `-suffix`, in place of the name's end if necessary.
+pub(super) fn with_suffix(name: &Text<NAME_MAX>, suffix: &str) -> Text<NAME_MAX> {
+    let mut name = name.to_string();
+    while name.len() + 1 + suffix.len() > NAME_MAX && name.pop().is_some() {}
+    Text::clipped(&format!("{name}-{suffix}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_derived_name_gets_the_first_free_suffix_and_still_fits() {
+        let derive = |image: &str, taken: &[&str]| derived(image, |name| taken.contains(&name)).to_string();
+        assert_eq!(derive("redis", &[]), "redis");
+        assert_eq!(derive("registry.example:5000/team/redis:7", &[]), "redis");
+        assert_eq!(derive("redis@sha256:00", &["redis", "redis-2", "redis-4"]), "redis-3");
+        let long = "x".repeat(NAME_MAX);
+        assert_eq!(derive(&long, &[&long]), format!("{}-2", &long[2..]));
+    }
+}

@@ -1,0 +1,201 @@
+//! The proposals that a site has made or was asked to approve, with its admin's decisions.
+//!
+//! Invariant: a decision ends with any committed change of the same subject, so an old approval cannot undo a later change.
+
+use godwit_ledger::state::State;
+use godwit_protocol::operator::Mandate;
+use godwit_protocol::record::membership::Change;
+use godwit_protocol::{Hash, Millis, Signed, SiteId, Time};
+use serde::{Deserialize, Serialize};
+
+use super::wire::Petition;
+use crate::api::error::{ApiProblem, Kind};
+use crate::api::view::{ProposalState, ProposedChange};
+
+const LIFETIME: Millis = Millis(7 * 86_400_000);
+
+/// Pending proposals of one proposer, and of all together.
+const OF_PROPOSER_MAX: usize = 16;
+const PENDING_MAX: usize = 256;
+
+/// Ended proposals that are kept.
+const ENDED_MAX: usize = 64;
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Book {
+    /// The membership epoch up to which the pending entries have seen all changes.
+    pub epoch: u64,
+    /// The oldest first.
+    pub entries: Vec<Entry>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Entry {
+    pub id: Hash,
+    pub proposer: SiteId,
+    pub petition: Petition,
+    /// The change in words, as of its arrival.
+    pub what: String,
+    pub created: Time,
+    pub state: ProposalState,
+    /// Whether this site's admin has approved or rejected it.
+    pub decision: Option<bool>,
+    /// The new member's mandate, at the proposer.
+    pub mandate: Option<Signed<Mandate>>,
+    #[serde(skip)]
+    pub approved_by: Vec<SiteId>,
+    #[serde(skip)]
+    pub blocked: Option<String>,
+}
+
+impl Entry {
+    pub fn new(now: Time, proposer: SiteId, petition: Petition, what: String) -> Self {
+        Self {
+            id: petition.id(&proposer),
+            proposer,
+            petition,
+            what,
+            created: now,
+            state: ProposalState::Pending,
+            decision: None,
+            mandate: None,
+            approved_by: Vec::new(),
+            blocked: None,
+        }
+    }
+
+    pub fn is_pending(&self) -> bool {
+        self.state == ProposalState::Pending
+    }
+
+    /// Whether its proposer asks for its own removal.
+    pub fn is_departure(&self) -> bool {
+        self.petition.action == ProposedChange::Membership(Change::Remove(self.proposer))
+    }
+}
+
+/// The member that a change concerns; none for an amendment.
+fn subject(change: &ProposedChange) -> Option<SiteId> {
+    match change {
+        ProposedChange::Membership(Change::Put(member)) => Some(member.site),
+        ProposedChange::Membership(Change::Remove(site)) => Some(*site),
+        ProposedChange::Membership(Change::Rotate(rotation)) => Some(rotation.body.old),
+        ProposedChange::Mesh(_) => None,
+    }
+}
+
+impl Book {
+    pub fn entry(&mut self, id: &Hash) -> Option<&mut Entry> {
+        self.entries.iter_mut().find(|entry| entry.id == *id)
+    }
+
+    fn pending(&mut self) -> impl Iterator<Item = &mut Entry> {
+        self.entries.iter_mut().filter(|entry| entry.is_pending())
+    }
+
+    pub fn add(&mut self, entry: Entry) -> Result<(), ApiProblem> {
+        let own = self.pending().filter(|other| other.proposer == entry.proposer).count();
+        if own >= OF_PROPOSER_MAX || self.pending().count() >= PENDING_MAX {
+            return Err(ApiProblem::new(Kind::Conflict, "too many proposals are pending")
+                .remedy("approve or reject some: `godwit member pending`"));
+        }
+        let mut surplus = (self.entries.len() - self.pending().count()).saturating_sub(ENDED_MAX);
+        self.entries.retain(|entry| {
+            let goes = surplus > 0 && !entry.is_pending();
+            surplus -= usize::from(goes);
+            !goes
+        });
+        self.entries.push(entry);
+        Ok(())
+    }
+
+    pub fn expire(&mut self, now: Time) {
+        self.pending()
+            .filter(|entry| now.since(entry.created) > LIFETIME)
+            .for_each(|entry| entry.state = ProposalState::Expired);
+    }
+
+    /// Follows a committed change. Returns whether any entry was pending.
+    pub fn committed(&mut self, change: &ProposedChange, epoch: u64) -> bool {
+        self.epoch = epoch;
+        let any = self.pending().next().is_some();
+        for entry in self.pending().filter(|entry| subject(&entry.petition.action) == subject(change)) {
+            entry.state =
+                if entry.petition.action == *change { ProposalState::Committed } else { ProposalState::Superseded };
+        }
+        any
+    }
+
+    /// Ends all pending entries if the ledger has changes that the book has not seen, as after a snapshot.
+    pub fn recover(&mut self, state: &State) {
+        if std::mem::replace(&mut self.epoch, state.membership_epoch()) == state.membership_epoch() {
+            return;
+        }
+        for entry in self.pending() {
+            let holds = match &entry.petition.action {
+                ProposedChange::Membership(Change::Put(member)) => state.member(&member.site) == Some(member),
+                ProposedChange::Membership(Change::Remove(site)) => state.member(site).is_none(),
+                ProposedChange::Membership(Change::Rotate(rotation)) => state.member(&rotation.author).is_some(),
+                ProposedChange::Mesh(_) => false,
+            };
+            entry.state = if holds { ProposalState::Committed } else { ProposalState::Superseded };
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use godwit_ledger::testing::{Mesh, member, site};
+    use godwit_protocol::record::membership::Role;
+
+    use super::*;
+
+    fn put(n: u8, role: Role) -> ProposedChange {
+        ProposedChange::Membership(Change::Put(member(n, role)))
+    }
+
+    fn entry(action: ProposedChange) -> Entry {
+        Entry::new(
+            Time(0),
+            site(0),
+            Petition { nonce: Hash(rand::random()), action, force: false, mandate: None },
+            String::new(),
+        )
+    }
+
+    fn states(book: &Book) -> Vec<ProposalState> {
+        book.entries.iter().map(|entry| entry.state).collect()
+    }
+
+    #[test]
+    fn a_change_ends_the_proposals_about_its_member_and_no_others() {
+        let mut book = Book::default();
+        [put(7, Role::Validator), put(8, Role::Member), put(9, Role::Member)]
+            .into_iter()
+            .for_each(|action| book.add(entry(action)).unwrap());
+        book.committed(&ProposedChange::Membership(Change::Remove(site(7))), 1);
+        book.committed(&put(8, Role::Member), 2);
+        assert_eq!(states(&book), [ProposalState::Superseded, ProposalState::Committed, ProposalState::Pending]);
+        book.expire(Time(LIFETIME.0 + 1));
+        assert_eq!(book.entries[2].state, ProposalState::Expired);
+    }
+
+    #[test]
+    fn decisions_do_not_outlive_changes_that_the_book_has_missed() {
+        let (mut book, state) = (Book::default(), Mesh::new().state);
+        book.add(entry(put(9, Role::Validator))).unwrap();
+        book.recover(&state);
+        assert_eq!(states(&book), [ProposalState::Pending]);
+        book.epoch += 1;
+        book.recover(&state);
+        assert_eq!(states(&book), [ProposalState::Superseded]);
+    }
+
+    #[test]
+    fn one_proposer_cannot_fill_the_book() {
+        let mut book = Book::default();
+        (0..OF_PROPOSER_MAX).for_each(|_| book.add(entry(put(9, Role::Member))).unwrap());
+        assert!(book.add(entry(put(9, Role::Member))).is_err());
+        book.add(Entry { proposer: site(1), ..entry(put(9, Role::Member)) }).unwrap();
+    }
+}

@@ -1,0 +1,198 @@
+//! Carries proposals to the validators and their approvals back, and admits the holders of invitations.
+//!
+//! ```text
+//! admin or invitation ─► proposer ══ `proposal` stream ══► each validator: its admin, or an operator key that it obeys
+//!                           ▲                                   │
+//!                           └── more than two thirds of the approvals ─► a validator appends the record
+//! ```
+//!
+//! All of it runs beside the event loop, which only signs and appends.
+//!
+//! Invariant: a site signs an approval only after its admin's decision, an endorsement by an operator that it obeys, or a
+//! member's request for its own removal.
+
+mod approver;
+mod book;
+mod invitations;
+pub mod preview;
+mod proposer;
+pub mod wire;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use anyhow::Context;
+use godwit_ledger::state::State;
+use godwit_net::Protocol;
+use godwit_protocol::{Event, Hash, OperatorId, SiteId};
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, warn};
+
+use super::reads::Reads;
+use super::remote::Remote;
+use crate::api::error::{ApiProblem, Kind};
+use crate::api::query::MembershipRequest;
+use crate::api::view::{ProposalView, ProposedChange};
+use crate::clock::now;
+use crate::config::Config;
+use crate::storage::json;
+use crate::storage::layout::{INVITATIONS, PROPOSALS};
+use crate::storage::operator::Credentials;
+use book::{Book, Entry};
+pub(super) use proposer::ENOUGH_VALIDATORS;
+
+/// A site's part in changes of the mesh.
+pub(super) struct Governance {
+    remote: Arc<Remote>,
+    reads: Reads,
+    config: Arc<Config>,
+    operator: Credentials,
+    book: Mutex<Book>,
+    invitations: Mutex<Vec<invitations::Issued>>,
+    /// Notified when this site makes or withdraws a proposal.
+    proposed: Notify,
+}
+
+impl Governance {
+    /// Reads the site's proposals and invitations, and serves them until `stopping` is cancelled.
+    pub fn start(
+        remote: Arc<Remote>,
+        reads: Reads,
+        config: Arc<Config>,
+        operator: Credentials,
+        stopping: CancellationToken,
+    ) -> anyhow::Result<Arc<Self>> {
+        let [proposals, invitations] = [PROPOSALS, INVITATIONS].map(|name| config.data_dir.join(name));
+        let unreadable = |path: &std::path::Path| format!("read {}; remove it to start without it", path.display());
+        let mut book: Book = json::read(&proposals).with_context(|| unreadable(&proposals))?.unwrap_or_default();
+        book.recover(&remote.ledger.borrow());
+        let issued = json::read(&invitations).with_context(|| unreadable(&invitations))?.unwrap_or_default();
+        let (book, invitations, proposed) = (Mutex::new(book), Mutex::new(issued), Notify::new());
+        let this = Arc::new(Self { remote, reads, config, operator, book, invitations, proposed });
+        this.admit_invited(&lock(&this.invitations));
+        // The endpoint owns these closures, and `this` owns the endpoint.
+        let weak = Arc::downgrade(&this);
+        this.remote.net.serve(Protocol::Proposal, move |from, stream| {
+            let this = weak.upgrade();
+            async move {
+                let Some(this) = this else { return };
+                let served = wire::answer(stream, wire::PROPOSAL_MAX, async |request| this.answer(from, request).await);
+                served.await.unwrap_or_else(|error| debug!(from = %from.short(), %error, "a proposal's stream broke"));
+            }
+        });
+        let weak = Arc::downgrade(&this);
+        this.remote.net.serve_invited(move |key, stream| {
+            let this = weak.upgrade();
+            async move {
+                let Some(this) = this else { return };
+                let served = wire::answer(stream, wire::APPLICATION_MAX, async |asked| this.apply(key, asked).await);
+                served.await.unwrap_or_else(|error| debug!(%error, "the stream of an invitation's holder broke"));
+            }
+        });
+        tokio::spawn(stopping.run_until_cancelled_owned(Arc::clone(&this).collect_approvals()));
+        Ok(this)
+    }
+
+    /// Answers a request of the API.
+    pub async fn serve(self: Arc<Self>, request: MembershipRequest) {
+        match request {
+            MembershipRequest::Proposals(reply) => reply.send(Ok(self.proposals())),
+            MembershipRequest::Propose(propose, reply) => {
+                reply.send(self.propose(propose.action, propose.force, None).await)
+            }
+            MembershipRequest::Decide(id, approves, reply) => reply.send(self.decide(&id, approves).await),
+            MembershipRequest::Promote(reply) => reply.send(self.promote().await),
+            MembershipRequest::Invitations(reply) => reply.send(Ok(self.invitations())),
+            MembershipRequest::Invite(invite, reply) => reply.send(self.invite(&invite)),
+            MembershipRequest::Revoke(id, reply) => reply.send(self.revoke(&id)),
+        }
+    }
+
+    /// The number of proposals that wait for approvals.
+    pub fn pending(&self) -> usize {
+        lock(&self.book).entries.iter().filter(|entry| entry.is_pending()).count()
+    }
+
+    /// Follows the ledger. Returns the member that has left at its own request, if the event says so.
+    pub fn committed(&self, event: &Event, epoch: u64) -> Option<SiteId> {
+        let change = match event {
+            Event::MembershipChanged { change } => ProposedChange::Membership(change.clone()),
+            Event::Amended { change } => ProposedChange::Mesh(change.clone()),
+            _ => return None,
+        };
+        let mut book = lock(&self.book);
+        let is_it = |entry: &&Entry| entry.is_pending() && entry.is_departure() && entry.petition.action == change;
+        let departed = book.entries.iter().find(is_it).map(|entry| entry.proposer);
+        if book.committed(&change, epoch)
+            && let Err(error) = self.save(&book)
+        {
+            warn!(%error, "cannot save the proposals: a restart ends those that are pending");
+        }
+        departed
+    }
+
+    fn me(&self) -> SiteId {
+        self.remote.net.site()
+    }
+
+    fn state(&self) -> State {
+        self.remote.ledger.borrow().clone()
+    }
+
+    fn own_operator(&self) -> Option<OperatorId> {
+        self.operator.mandate.as_ref().map(|mandate| mandate.author)
+    }
+
+    fn save(&self, book: &Book) -> Result<(), ApiProblem> {
+        json::write(&self.config.data_dir.join(PROPOSALS), book).map_err(unsaved)
+    }
+
+    /// Changes one entry in memory, if the book has it.
+    fn with_entry<T>(&self, id: &Hash, change: impl FnOnce(&mut Entry) -> T) -> Option<T> {
+        lock(&self.book).entry(id).map(change)
+    }
+
+    fn proposals(&self) -> Vec<ProposalView> {
+        let (state, mut book) = (self.state(), lock(&self.book));
+        book.expire(now());
+        book.entries.iter().rev().map(|entry| self.view(&state, entry)).collect()
+    }
+
+    fn view(&self, state: &State, entry: &Entry) -> ProposalView {
+        let (validators, name) = (state.validators(), |site: &SiteId| self.remote.name_of(site));
+        let waiting = validators.iter().filter(|site| entry.is_pending() && !entry.approved_by.contains(site));
+        let is_asked = validators.contains(&self.me()) && !entry.approved_by.contains(&self.me());
+        ProposalView {
+            proposal: entry.id,
+            what: entry.what.clone(),
+            action: entry.petition.action.clone(),
+            proposer: entry.proposer,
+            proposer_name: name(&entry.proposer),
+            state: entry.state,
+            created: entry.created,
+            approved_by: entry.approved_by.iter().map(name).collect(),
+            waiting_for: waiting.map(name).collect(),
+            approvals_needed: quorum(validators.len()),
+            blocked: entry.blocked.clone().filter(|_| entry.is_pending()),
+            can_decide: entry.is_pending() && entry.decision.is_none() && is_asked,
+        }
+    }
+}
+
+/// More than two thirds of so many validators.
+pub(super) const fn quorum(validators: usize) -> usize {
+    validators * 2 / 3 + 1
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[allow(clippy::needless_pass_by_value)] // the shape that `map_err` wants
+fn unsaved(error: std::io::Error) -> ApiProblem {
+    ApiProblem::failed(&error).remedy("free space on the data directory's disk or repair it, then try again")
+}
+
+fn conflict(error: impl Into<String>) -> ApiProblem {
+    ApiProblem::new(Kind::Conflict, error)
+}

@@ -1,0 +1,289 @@
+//! The proposer's side: asks the validators until enough have approved, and has one of them append the record.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use godwit_ledger::state::State;
+use godwit_net::{OpenError, Protocol};
+use godwit_protocol::attributes::Attributes;
+use godwit_protocol::bounded::{List, Text};
+use godwit_protocol::operator::Mandate;
+use godwit_protocol::record::amendment::{Amendment, MeshProposal};
+use godwit_protocol::record::membership::{Change, Member, Membership, Proposal, Role};
+use godwit_protocol::{Hash, Message, Millis, OperatorId, Signable, Signed, SiteId, Verified};
+use tokio::time::timeout;
+
+use super::book::Entry;
+use super::preview::ChangePreview;
+use super::wire::{self, Answer, Approval, Ask, OperatorApproval, Petition, Request};
+use super::{Governance, conflict, lock, quorum};
+use crate::api::error::ApiProblem;
+use crate::api::view::{ProposalView, ProposedChange, SiteView};
+use crate::clock::now;
+use crate::daemon::history::describe::mesh_change;
+
+/// The pause between two rounds of requests: short while a command waits for the outcome, long while people decide.
+const EAGER: Duration = Duration::from_millis(200);
+const EAGER_FOR: Millis = Millis(20_000);
+const PATIENT: Duration = Duration::from_secs(2);
+
+/// The fewest validators that tolerate a failure.
+pub const ENOUGH_VALIDATORS: usize = 4;
+
+impl Governance {
+    async fn preview(&self, change: &Change) -> Result<ChangePreview, ApiProblem> {
+        let snapshot = self.reads.snapshot().await?;
+        Ok(ChangePreview::of(change, &snapshot.members().members, &snapshot.sites(now())))
+    }
+
+    /// A proposal in this site's own words.
+    pub(super) async fn describe(&self, petition: &Petition) -> Result<String, ApiProblem> {
+        let what = match &petition.action {
+            ProposedChange::Membership(change) => self.preview(change).await?.what,
+            ProposedChange::Mesh(change) => mesh_change(change),
+        };
+        let mandate = petition.mandate.map(|(operator, commands)| {
+            format!(", for operator {}{}", operator.short(), if commands { ", whose sites it may command" } else { "" })
+        });
+        Ok([what.as_str(), mandate.as_deref().unwrap_or_default(), if petition.force { " (forced)" } else { "" }]
+            .concat())
+    }
+
+    /// Enters a proposal of this site's admin, unless the same change is pending.
+    pub(super) async fn propose(
+        &self,
+        action: ProposedChange,
+        force: bool,
+        mandate: Option<(OperatorId, bool)>,
+    ) -> Result<ProposalView, ApiProblem> {
+        let state = self.state();
+        if state.member(&self.me()).is_none() {
+            return Err(conflict("this site is not a member of the mesh"));
+        }
+        let refusal = match &action {
+            ProposedChange::Membership(change) => state.check_change(change),
+            ProposedChange::Mesh(change) => state.check_mesh_change(change),
+        };
+        refusal.map_err(|why| conflict(format!("the ledger would refuse the change: {why}")))?;
+        let petition = Petition { nonce: Hash(rand::random()), action, force, mandate };
+        let what = self.describe(&petition).await?;
+        let mut book = lock(&self.book);
+        book.expire(now());
+        let is_same = |entry: &&Entry| {
+            entry.is_pending()
+                && entry.proposer == self.me()
+                && entry.petition == Petition { nonce: entry.petition.nonce, ..petition.clone() }
+        };
+        if let Some(pending) = book.entries.iter().find(is_same) {
+            return Ok(self.view(&state, pending));
+        }
+        let entry = Entry { decision: Some(true), ..Entry::new(now(), self.me(), petition, what) };
+        book.add(entry.clone())?;
+        self.save(&book).inspect_err(|_| drop(book.entries.pop()))?;
+        self.proposed.notify_one();
+        Ok(self.view(&state, &entry))
+    }
+
+    /// Proposes connected members as validators until there would be four. They are promoted one after the other.
+    pub(super) async fn promote(&self) -> Result<Vec<ProposalView>, ApiProblem> {
+        let (state, sites) = (self.state(), self.reads.snapshot().await?.sites(now()));
+        let lacking = ENOUGH_VALIDATORS.saturating_sub(state.validators().len());
+        let chosen = candidates(&state, &sites, lacking);
+        if chosen.len() < lacking {
+            let error = format!(
+                "four validators need {lacking} more connected members, and the mesh has {}; two or three validators are less \
+                 available than one",
+                chosen.len()
+            );
+            return Err(
+                conflict(error).remedy("add sites with `godwit invite`; `godwit sites` shows which are connected")
+            );
+        }
+        let mut proposals = Vec::new();
+        for member in chosen {
+            let change = Change::Put(Member { role: Role::Validator, ..member });
+            proposals.push(self.propose(ProposedChange::Membership(change), false, None).await?);
+        }
+        Ok(proposals)
+    }
+
+    /// Runs the rounds of this site's pending proposals, the oldest first.
+    pub(super) async fn collect_approvals(self: Arc<Self>) {
+        loop {
+            let own: Vec<Entry> = {
+                let mut book = lock(&self.book);
+                book.expire(now());
+                book.entries.iter().filter(|entry| entry.is_pending() && entry.proposer == self.me()).cloned().collect()
+            };
+            for entry in &own {
+                let blocked = self.round(entry).await.err();
+                self.with_entry(&entry.id, |entry| entry.blocked = blocked);
+            }
+            match own.last().map(|newest| now().since(newest.created)) {
+                Some(age) => {
+                    drop(timeout(if age < EAGER_FOR { EAGER } else { PATIENT }, self.proposed.notified()).await)
+                }
+                None => self.proposed.notified().await,
+            }
+        }
+    }
+
+    /// Asks all validators once, and appends the record if enough approve. The error says what is in the way.
+    async fn round(&self, entry: &Entry) -> Result<(), String> {
+        let state = self.state();
+        if self.with_entry(&entry.id, |entry| entry.is_pending()) != Some(true) {
+            return Ok(());
+        }
+        let (validators, epoch) = (state.validators(), state.membership_epoch());
+        let mut operators: Vec<OperatorApproval> = self.endorse(entry, epoch).into_iter().collect();
+        let mut answers = self.ask_all(&state, entry, &operators).await;
+        let known = operators.len();
+        operators.extend(answers.iter().filter_map(|(site, answer)| match answer {
+            Answer::Approved(_, Some(operator)) if *site != self.me() => Some((**operator).clone()),
+            _ => None,
+        }));
+        if operators.len() > known {
+            answers = self.ask_all(&state, entry, &operators).await;
+        }
+        let (message, approvers) = record(&state, &entry.petition.action, &answers);
+        self.keep(entry, &approvers, &operators)?;
+        let rejections = answers.values().filter(|answer| matches!(answer, Answer::Rejected)).count();
+        if validators.len() - rejections < quorum(validators.len()) {
+            self.withdraw(&entry.id).await;
+            return Ok(());
+        }
+        let obstacle = |(site, answer): (&SiteId, &Answer)| match answer {
+            Answer::Blocked(why) => Some(format!("{}: {why}", self.remote.name_of(site))),
+            Answer::Rejected => Some(format!("{} has rejected it", self.remote.name_of(site))),
+            _ => None,
+        };
+        let Some(appender) = approvers
+            .iter()
+            .min_by_key(|site| **site != self.me())
+            .filter(|_| approvers.len() >= quorum(validators.len()))
+        else {
+            return answers.iter().find_map(obstacle).map_or(Ok(()), Err);
+        };
+        if let (ProposedChange::Membership(change), false) = (&entry.petition.action, entry.petition.force) {
+            let preview = self.preview(change).await.map_err(|problem| problem.error)?;
+            preview.fatal.or(preview.lagging).map_or(Ok(()), Err)?;
+        }
+        let answer =
+            self.ask(*appender, Request::Append { message: Box::new(message), force: entry.petition.force }).await;
+        obstacle((appender, &answer)).map_or(Ok(()), Err)
+    }
+
+    /// Notes who has approved, and saves the new member's mandate before its admission commits.
+    fn keep(&self, entry: &Entry, approvers: &[SiteId], operators: &[OperatorApproval]) -> Result<(), String> {
+        let mut book = lock(&self.book);
+        let Some(kept) = book.entry(&entry.id) else { return Ok(()) };
+        kept.approved_by = approvers.to_vec();
+        let is_wanted = |mandate: &Signed<Mandate>| {
+            entry.petition.mandate.is_some_and(|(operator, _)| operator == mandate.author)
+                && mandate.clone().verify(&self.remote.net.mesh()).is_ok()
+        };
+        let mandate = operators.iter().filter_map(|operator| operator.mandate.clone()).find(is_wanted);
+        if kept.mandate.is_some() || mandate.is_none() {
+            return Ok(());
+        }
+        kept.mandate = mandate;
+        self.save(&book).map_err(|problem| problem.error)
+    }
+
+    /// Ends a proposal of this site, here and at the validators that can be reached.
+    pub(super) async fn withdraw(&self, id: &Hash) {
+        self.answer(self.me(), Request::Withdraw(*id)).await;
+        join_all(self.state().validators().iter().map(|site| self.ask(*site, Request::Withdraw(*id)))).await;
+    }
+
+    async fn ask_all(&self, state: &State, entry: &Entry, operators: &[OperatorApproval]) -> BTreeMap<SiteId, Answer> {
+        let request = Request::Approve(Box::new(Ask {
+            petition: entry.petition.clone(),
+            epoch: state.membership_epoch(),
+            endorsements: List::first(operators.iter().map(|operator| operator.endorsement.clone())),
+            mandate: self.operator.mandate.clone().map(Verified::into_signed),
+            approved_by: List::first(entry.approved_by.iter().copied()),
+        }));
+        let answers = join_all(state.validators().iter().map(|site| self.ask(*site, request.clone()))).await;
+        state.validators().iter().copied().zip(answers).collect()
+    }
+
+    async fn ask(&self, site: SiteId, request: Request) -> Answer {
+        if site == self.me() {
+            return self.answer(site, request).await;
+        }
+        let why = match self.remote.net.open(site, Protocol::Proposal).await {
+            Ok(mut stream) => match wire::ask(&mut stream, wire::PROPOSAL_MAX, &request).await {
+                Ok(answer) => return answer,
+                Err(_) => "it does not answer",
+            },
+            Err(OpenError::Unsupported { .. }) => {
+                "its godwit is too old for this: upgrade it, or carry files with `--print`"
+            }
+            Err(_) => "it is not connected",
+        };
+        Answer::Blocked(Text::clipped(why))
+    }
+}
+
+/// At most `count` connected members, on networks that have no validator yet where possible.
+fn candidates(state: &State, sites: &[SiteView], count: usize) -> Vec<Member> {
+    let network = |site: &SiteView| site.capacity.as_ref().map(|capacity| capacity.network.clone());
+    let mut networks: Vec<_> = sites.iter().filter(|site| site.role == Role::Validator).map(network).collect();
+    let mut left: Vec<&SiteView> = sites
+        .iter()
+        .filter(|site| site.role == Role::Member && site.connected && !state.is_suspended(&site.site))
+        .collect();
+    let mut chosen = Vec::new();
+    while chosen.len() < count
+        && let Some(next) = left
+            .iter()
+            .copied()
+            .min_by_key(|site| (site.relay.is_some(), networks.contains(&network(site)), &site.name))
+    {
+        left.retain(|site| site.site != next.site);
+        networks.push(network(next));
+        chosen.extend(state.member(&next.site).cloned());
+    }
+    chosen
+}
+
+/// The record with all valid approvals among the answers, and their authors. One bad approval would void the record.
+fn record(state: &State, action: &ProposedChange, answers: &BTreeMap<SiteId, Answer>) -> (Message, Vec<SiteId>) {
+    fn valid<T: Signable<Author = SiteId> + Clone + PartialEq>(
+        state: &State,
+        proposal: &T,
+        answers: &BTreeMap<SiteId, Answer>,
+        of_kind: fn(&Approval) -> Option<&Signed<T>>,
+    ) -> (Vec<Signed<T>>, Vec<SiteId>) {
+        let valid = |(site, answer): (&SiteId, &Answer)| {
+            let Answer::Approved(approval, _) = answer else { return None };
+            let signed = of_kind(approval).filter(|signed| signed.author == *site && signed.body == *proposal)?;
+            Some((signed.clone().verify(&state.mesh()).ok()?.into_signed(), *site))
+        };
+        answers.iter().filter_map(valid).unzip()
+    }
+    let epoch = state.membership_epoch();
+    match action.clone() {
+        ProposedChange::Membership(change) => {
+            let proposal = Proposal { epoch, change };
+            let (approvals, sites) = valid(state, &proposal, answers, |one| {
+                if let Approval::Membership(signed) = one { Some(signed) } else { None }
+            });
+            (Message::Membership(Membership { proposal, approvals: List::first(approvals) }), sites)
+        }
+        ProposedChange::Mesh(change) => {
+            let proposal = MeshProposal { epoch, change, attributes: Attributes::default() };
+            let (approvals, sites) =
+                valid(
+                    state,
+                    &proposal,
+                    answers,
+                    |one| if let Approval::Mesh(signed) = one { Some(signed) } else { None },
+                );
+            (Message::Amend(Amendment { proposal, approvals: List::first(approvals) }), sites)
+        }
+    }
+}

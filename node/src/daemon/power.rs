@@ -1,0 +1,78 @@
+//! Runs the operator's hooks for sleep and wake.
+//!
+//! Invariant: this site's own hooks run one after the other, and no handoff task begins before the wake hook has ended.
+
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use godwit_deadline::scaled;
+use godwit_protocol::effect::Power;
+use tokio::process::Command;
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use super::Host;
+use crate::error::chain;
+
+/// A hook is killed after this time. Time in which the machine is suspended does not count.
+const HOOK_WAIT: Duration = Duration::from_secs(60);
+
+/// The hook of this site that runs last.
+#[derive(Default)]
+pub(super) struct RunningHook(Option<CancellationToken>);
+
+impl RunningHook {
+    /// Is cancelled when all hooks have ended; none if they have.
+    pub fn end(&self) -> Option<CancellationToken> {
+        self.0.clone().filter(|end| !end.is_cancelled())
+    }
+}
+
+impl Host {
+    pub(super) fn power(&mut self, power: Power) {
+        let hooks = self.context.config.hooks.clone();
+        match power {
+            Power::Sleep => {
+                info!("this site is empty, and goes to sleep");
+                self.run_own_hook(hooks.sleep);
+            }
+            Power::Wake => {
+                info!("this site wakes");
+                self.run_own_hook(hooks.wake);
+            }
+            Power::WakePeer(site) => {
+                let Some(hook) = hooks.wake_peer else { return };
+                let address = self.site.last_address(&site).map(|address| address.to_string()).unwrap_or_default();
+                let peer =
+                    [("PEER_NAME", self.history.site(&site)), ("PEER_ID", site.to_string()), ("PEER_ADDRESS", address)];
+                tokio::spawn(async move { run(&hook, &peer).await });
+            }
+        }
+    }
+
+    pub(super) fn run_own_hook(&mut self, hook: Option<PathBuf>) {
+        let Some(hook) = hook else { return };
+        let end = CancellationToken::new();
+        let before = self.hook.0.replace(end.clone());
+        tokio::spawn(async move {
+            let _end = end.drop_guard();
+            if let Some(before) = before {
+                before.cancelled().await;
+            }
+            run(&hook, &[]).await;
+        });
+    }
+}
+
+async fn run(hook: &Path, variables: &[(&str, String)]) {
+    let mut command = Command::new(hook);
+    command.envs(variables.iter().cloned()).stdin(Stdio::null()).kill_on_drop(true);
+    let failure = match tokio::time::timeout(scaled(HOOK_WAIT), command.status()).await {
+        Ok(Ok(status)) if status.success() => return,
+        Ok(Ok(status)) => status.to_string(),
+        Ok(Err(error)) => chain(&error),
+        Err(_) => format!("killed after {} s", scaled(HOOK_WAIT).as_secs()),
+    };
+    warn!(hook = %hook.display(), failure, "a power hook has failed");
+}

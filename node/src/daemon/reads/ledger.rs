@@ -1,0 +1,163 @@
+//! Reads blocks, proofs and old handoffs from the store, and checks proofs.
+
+use godwit_ledger::block::{Committed, Height};
+use godwit_ledger::light::bundle::Bundle;
+use godwit_ledger::record::{SignedRecord, record_id};
+use godwit_ledger::store::{Archive, StoreError};
+use godwit_protocol::record::membership::Role;
+use godwit_protocol::{Event, OfferId, RecordId, SiteId};
+
+use super::snapshot::Snapshot;
+use crate::api::caller::Caller;
+use crate::api::error::{ApiProblem, Kind};
+use crate::api::request::FOUND_MAX;
+use crate::api::routes::BLOCKS_MAX;
+use crate::api::view::{BlockView, Explanation, HandoffView, ProofCheck, ProvedRecord, RecordView};
+use crate::daemon::history::History;
+use crate::daemon::history::describe::summary;
+use crate::error::chain;
+
+/// Blocks after an old offer in which its end is looked for.
+const REPLAYED_MAX: usize = 10_000;
+
+/// A snapshot with the store. The store may have newer blocks, and may lose its oldest at any time.
+#[derive(Clone, Copy)]
+pub(super) struct Stored<'a> {
+    pub snapshot: &'a Snapshot,
+    pub archive: &'a Archive,
+}
+
+#[allow(clippy::needless_pass_by_value)] // the shape that `map_err` wants
+pub(super) fn failed(error: StoreError) -> ApiProblem {
+    ApiProblem::failed(&error)
+}
+
+fn unknown_offer(offer: &OfferId) -> ApiProblem {
+    ApiProblem::new(Kind::NotFound, format!("offer {offer} is not in this site's ledger"))
+        .remedy("`godwit offers` lists recent offers; a site with `retain = \"all\"` has all of them")
+}
+
+impl Stored<'_> {
+    pub fn blocks(self, from: Height, most: u16) -> Result<Vec<BlockView>, ApiProblem> {
+        let heights =
+            (from.max(self.snapshot.base).0..=self.snapshot.state.height().0).take(most.min(BLOCKS_MAX).into());
+        let blocks = heights.filter_map(|height| self.archive.block(Height(height)).transpose());
+        blocks.map(|block| Ok(self.snapshot.block(&block.map_err(failed)?))).collect()
+    }
+
+    pub fn raw(self, from: Height, most: u16) -> Result<Vec<Vec<u8>>, ApiProblem> {
+        self.archive.page(from, most.into()).map_err(failed)
+    }
+
+    pub fn find(self, prefix: &str) -> Result<Vec<RecordId>, ApiProblem> {
+        self.archive.find(prefix, FOUND_MAX).map_err(failed)
+    }
+
+    pub fn prove(self, record: &RecordId) -> Result<Vec<u8>, ApiProblem> {
+        let prove = || self.archive.prove(self.snapshot.state.founding(), record);
+        // A block that is pruned between the lookup of the record and its own looks like damage, but only once.
+        let bundle = prove().or_else(|_| prove()).map_err(failed)?.ok_or_else(|| {
+            ApiProblem::new(Kind::NotFound, format!("record {record} is not in the ledger"))
+                .remedy("`godwit log` lists the records")
+        })?;
+        bundle.to_bytes().map_err(|error| ApiProblem::failed(&error))
+    }
+
+    pub fn handoff(self, offer: &OfferId) -> Result<HandoffView, ApiProblem> {
+        if let Some(recent) = self.snapshot.history.handoff(offer) {
+            return Ok(recent);
+        }
+        self.replay(offer).map_err(failed)?.handoff(offer).ok_or_else(|| unknown_offer(offer))
+    }
+
+    pub fn explain(self, offer: &OfferId) -> Result<Explanation, ApiProblem> {
+        let state = &self.snapshot.state;
+        let eligible = state.members().filter(|member| member.role != Role::Observer);
+        let members: Vec<SiteId> = eligible.map(|member| member.site).collect();
+        let explain = |history: &History| history.explain(offer, &members, state.strategy().policy);
+        if let Some(recent) = explain(&self.snapshot.history) {
+            return Ok(recent);
+        }
+        explain(&self.replay(offer).map_err(failed)?).ok_or_else(|| unknown_offer(offer))
+    }
+
+    /// The history with the stored events of one more offer.
+    fn replay(self, offer: &OfferId) -> Result<History, StoreError> {
+        let mut history = self.snapshot.history.clone();
+        let Some(place) = self.archive.locate(&RecordId(offer.0))? else { return Ok(history) };
+        for height in (place.height.0..=self.snapshot.state.height().0).take(REPLAYED_MAX).map(Height) {
+            let mut events = self.archive.events(height)?;
+            events.retain(|event| event.offer() == Some(*offer));
+            if events.is_empty() && height > place.height {
+                continue;
+            }
+            let Some(Committed { block, .. }) = self.archive.block(height)? else { break };
+            events.iter().for_each(|event| history.committed(block.header.time, event));
+            // Without events in its own block, the record is no offer.
+            let ends =
+                |event: &Event| matches!(event, Event::Closed { .. } | Event::Ended { .. } | Event::Returned { .. });
+            if events.is_empty() || events.iter().any(ends) {
+                break;
+            }
+        }
+        Ok(history)
+    }
+}
+
+impl Snapshot {
+    fn block(&self, committed: &Committed) -> BlockView {
+        let header = &committed.block.header;
+        let view = |record: &SignedRecord| Some(self.record(record_id(&header.mesh, record).ok()?, record));
+        BlockView {
+            height: header.height.0,
+            time: header.time,
+            hash: header.hash(),
+            parent: header.parent,
+            state_root: header.state,
+            proposer: header.proposer,
+            proposer_name: self.history.site(&header.proposer),
+            round: committed.certificate.round,
+            signers: u32::try_from(committed.certificate.signatures.len()).unwrap_or(u32::MAX),
+            records: committed.block.records.iter().filter_map(view).collect(),
+        }
+    }
+
+    pub(super) fn record(&self, id: RecordId, record: &SignedRecord) -> RecordView {
+        let message = &record.body.message;
+        RecordView {
+            record: id,
+            author: record.author,
+            author_name: self.history.site(&record.author),
+            kind: message.name().to_owned(),
+            summary: summary(message, &self.history),
+            message: message.untagged().clone(),
+            attributes: message.attributes().clone(),
+        }
+    }
+
+    pub(super) fn check_proof(&self, caller: &Caller, bytes: &[u8]) -> ProofCheck {
+        let proved = match Bundle::from_bytes(bytes).and_then(|bundle| bundle.check()) {
+            Ok(proved) => proved,
+            Err(error) => return ProofCheck { valid: false, problem: Some(chain(&error)), proved: None },
+        };
+        let this_mesh = proved.mesh == self.state.mesh();
+        // Anyone can found a mesh whose records name our containers: its proofs must not reveal their names.
+        let nameless = History::default();
+        let names = if this_mesh { &self.history } else { &nameless };
+        let problem = (!this_mesh).then(|| format!("the proof is sound, but of another mesh: {}", proved.mesh));
+        let proved = ProvedRecord {
+            mesh: proved.mesh,
+            this_mesh,
+            record: proved.record,
+            author: proved.author,
+            author_name: names.site(&proved.author),
+            height: proved.height.0,
+            time_ms: proved.time,
+            kind: proved.message.name().to_owned(),
+            summary: summary(&proved.message, if caller.tenant.is_none() { names } else { &nameless }),
+            signers: proved.signers.len(),
+            validators: proved.validators,
+        };
+        ProofCheck { valid: this_mesh, problem, proved: Some(proved) }
+    }
+}

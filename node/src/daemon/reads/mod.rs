@@ -1,0 +1,245 @@
+//! Answers the API's reads without the event loop, from the [`Snapshot`] that the loop has published last.
+//!
+//! Invariant: the loop publishes before it acknowledges a write or sends a notice, so a later read sees that change.
+//! Invariant: no read waits for the loop, and the loop waits for no read.
+
+mod health;
+mod ledger;
+mod overview;
+mod publish;
+mod search;
+mod snapshot;
+#[cfg(test)]
+mod tests;
+mod usage;
+mod views;
+
+use std::sync::{Arc, Weak};
+
+use godwit_ledger::store::Archive;
+use godwit_net::Endpoint;
+use godwit_protocol::Time;
+use godwit_protocol::operator::Realm;
+use tokio::sync::{Semaphore, watch};
+use tokio::task::spawn_blocking;
+
+use super::images::ImageDesk;
+use super::remote::Remote;
+use super::states::States;
+use crate::api::error::{ApiProblem, Kind};
+use crate::api::query::Query;
+use crate::api::request::{ApiRequest, Reply};
+use crate::api::view::StatusView;
+use crate::clock::now;
+use crate::config::Config;
+use crate::runtime::migration::warm::WarmStore;
+use crate::runtime::traits::LifecycleOps;
+pub(super) use publish::Publisher;
+pub(super) use snapshot::{Resources, Snapshot};
+pub(super) use usage::UsageLog;
+
+/// Views that are built at a time, from memory and from the store. A long search thus never delays the status.
+const FROM_MEMORY_MAX: usize = 4;
+const FROM_STORE_MAX: usize = 2;
+
+/// Streams of the overview. Half of a listener's connections stay free for requests.
+const WATCHERS_MAX: usize = 64;
+
+/// The handles from which reads are answered. Clones share them.
+#[derive(Clone)]
+pub(super) struct Reads {
+    /// None until the site has recovered.
+    snapshots: watch::Receiver<Option<Arc<Snapshot>>>,
+    /// Weak, so that the store closes with the site.
+    archive: Weak<Archive>,
+    parts: Arc<Parts>,
+    from_memory: Arc<Semaphore>,
+    from_store: Arc<Semaphore>,
+    watchers: Arc<Semaphore>,
+}
+
+/// The parts of a site that any thread may ask.
+pub(super) struct Parts {
+    pub started: Time,
+    pub config: Arc<Config>,
+    /// The dashboard's address.
+    pub url: Option<String>,
+    pub runtime: Arc<dyn LifecycleOps>,
+    pub remote: Arc<Remote>,
+    pub net: Endpoint,
+    pub warm: WarmStore,
+    pub states: States,
+    pub images: ImageDesk,
+}
+
+impl Reads {
+    /// Starts to answer a read. Returns any other request.
+    pub fn answer(&self, request: ApiRequest) -> Option<ApiRequest> {
+        match request {
+            ApiRequest::Health(reply) => respond(reply, self.clone().health()),
+            ApiRequest::Containers(reply) => {
+                self.view(reply, |snapshot, parts| Ok(snapshot.containers(&parts.states.table())))
+            }
+            ApiRequest::Status(reply) => self.view(reply, |snapshot, parts| Ok(parts.status(snapshot))),
+            ApiRequest::Sites(reply) => self.view(reply, |snapshot, _| Ok(snapshot.sites(now()))),
+            ApiRequest::Members(reply) => self.view(reply, |snapshot, _| Ok(snapshot.members())),
+            ApiRequest::Clients(reply) => self.view(reply, |snapshot, _| snapshot.clients()),
+            ApiRequest::Offers(reply) => self.view(reply, |snapshot, _| Ok(snapshot.history.offers())),
+            ApiRequest::Timeline(offer, reply) => self.view(reply, move |snapshot, _| snapshot.timeline(&offer)),
+            ApiRequest::Log { from, most, reply } => self.stored(reply, move |ledger| ledger.blocks(from, most)),
+            ApiRequest::Raw { from, most, reply } => self.stored(reply, move |ledger| ledger.raw(from, most)),
+            ApiRequest::Find(prefix, reply) => self.stored(reply, move |ledger| ledger.find(&prefix)),
+            ApiRequest::Prove(record, reply) => self.stored(reply, move |ledger| ledger.prove(&record)),
+            ApiRequest::Query(query) => self.query(*query),
+            other => return Some(other),
+        }
+        None
+    }
+
+    /// Starts to record usage, until the publisher is dropped.
+    pub fn start(publisher: &Publisher, parts: Parts) -> Self {
+        let reads = Self {
+            snapshots: publisher.snapshots.subscribe(),
+            archive: Arc::downgrade(&publisher.archive),
+            parts: Arc::new(parts),
+            from_memory: Arc::new(Semaphore::new(FROM_MEMORY_MAX)),
+            from_store: Arc::new(Semaphore::new(FROM_STORE_MAX)),
+            watchers: Arc::new(Semaphore::new(WATCHERS_MAX)),
+        };
+        tokio::spawn(reads.parts.remote.usage.clone().record(reads.snapshots.clone()));
+        reads
+    }
+
+    fn query(&self, query: Query) {
+        let reads = self.clone();
+        match query {
+            Query::Overview(audience, reply) => self.view(reply, move |snapshot, parts| {
+                Ok(overview::Watcher::new(audience).overview(snapshot, &parts.states.table(), now()))
+            }),
+            Query::Watch(audience, reply) => respond(reply, async move { reads.watch(audience) }),
+            Query::SiteUsage(site, reply) => self.view(reply, move |snapshot, _| Ok(reads.site_usage(snapshot, site))),
+            Query::ContainerUsage(id, reply) => respond(reply, async move { reads.container_usage(id).await }),
+            Query::Moves(caller, only, reply) => self.view(reply, move |snapshot, _| {
+                Ok(snapshot.history.moves(|id| only.is_none_or(|only| only == *id) && snapshot.shows(&caller, id)))
+            }),
+            Query::Handoff(offer, reply) => self.stored(reply, move |ledger| ledger.handoff(&offer)),
+            Query::Search(caller, filter, reply) => self.stored(reply, move |ledger| ledger.search(&caller, &filter)),
+            Query::CheckProof(caller, bytes, reply) => {
+                self.stored(reply, move |ledger| Ok(ledger.snapshot.check_proof(&caller, &bytes)));
+            }
+            Query::Images(caller, reply) => respond(reply, async move { reads.parts.images.list(&caller).await }),
+            Query::ResolveImage(caller, image, reply) => {
+                respond(reply, async move { reads.parts.images.resolve(&caller, &image).await });
+            }
+            Query::Explain(offer, reply) => self.stored(reply, move |ledger| ledger.explain(&offer)),
+            Query::Availability(reply) => self.view(reply, |snapshot, _| Ok(snapshot.availability())),
+            // Not ended with its request: the engine may still be reading the archive.
+            Query::Upload(upload, reply) => {
+                tokio::spawn(async move { reply.send(reads.parts.images.upload(upload).await) });
+            }
+        }
+    }
+
+    /// Answers with a view that is built from memory.
+    fn view<T: Send + 'static>(
+        &self,
+        reply: Reply<T>,
+        build: impl FnOnce(&Snapshot, &Parts) -> Result<T, ApiProblem> + Send + 'static,
+    ) {
+        let reads = self.clone();
+        respond(reply, async move { reads.run(&reads.from_memory, build).await? });
+    }
+
+    /// Answers with a view that needs the store.
+    fn stored<T: Send + 'static>(
+        &self,
+        reply: Reply<T>,
+        build: impl FnOnce(ledger::Stored<'_>) -> Result<T, ApiProblem> + Send + 'static,
+    ) {
+        let (reads, archive) = (self.clone(), self.archive.clone());
+        let build = move |snapshot: &Snapshot, _: &Parts| {
+            let archive = archive.upgrade().ok_or_else(stopping)?;
+            build(ledger::Stored { snapshot, archive: &archive })
+        };
+        respond(reply, async move { reads.run(&reads.from_store, build).await? });
+    }
+
+    /// Waits for a turn, then runs `build` with the newest snapshot on the blocking pool.
+    async fn run<T: Send + 'static>(
+        &self,
+        turns: &Arc<Semaphore>,
+        build: impl FnOnce(&Snapshot, &Parts) -> T + Send + 'static,
+    ) -> Result<T, ApiProblem> {
+        let turn = Arc::clone(turns).acquire_owned().await;
+        let (snapshot, parts) = (self.snapshot().await?, Arc::clone(&self.parts));
+        let built = spawn_blocking(move || {
+            let _turn = turn;
+            build(&snapshot, &parts)
+        });
+        built.await.map_err(|error| ApiProblem::failed(&error))
+    }
+
+    /// The newest snapshot, once the site has recovered.
+    pub async fn snapshot(&self) -> Result<Arc<Snapshot>, ApiProblem> {
+        let mut snapshots = self.snapshots.clone();
+        let published = snapshots.wait_for(Option::is_some).await.map_err(|_| stopping())?;
+        published.clone().ok_or_else(stopping)
+    }
+}
+
+impl Parts {
+    fn status(&self, snapshot: &Snapshot) -> StatusView {
+        let (state, me) = (&snapshot.state, snapshot.me);
+        let (member, reach, warm) = (state.member(&me), self.net.reach(), self.warm.usage());
+        let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
+        StatusView {
+            site: me,
+            name: member.map(|member| member.name.to_string()).unwrap_or_default(),
+            role: member.map(|member| member.role),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            uptime_ms: now().since(self.started),
+            mesh: state.mesh(),
+            mesh_name: state.founding().name.to_string(),
+            rules: state.rules(),
+            height: state.height().0,
+            tip: state.tip(),
+            state_root: state.root(),
+            block_time: state.time(),
+            members: count(state.members().count()),
+            validators: count(state.validators().len()),
+            peers: count(state.members().filter(|member| self.net.is_connected(&member.site)).count()),
+            containers: count(state.containers().filter(|(_, known)| known.owner == me).count()),
+            open_offers: count(state.offers().count()),
+            warm_copies: count(warm.copies),
+            warm_bytes: warm.bytes.0,
+            warm_budget_bytes: warm.budget.0,
+            draining: snapshot.draining,
+            abstains: snapshot.abstains,
+            base: snapshot.base.0,
+            address: self.config.net.address,
+            operator: if let Realm::Operator(operator) = snapshot.realm { Some(operator) } else { None },
+            dashboard: self.url.clone(),
+            listening: self.net.listening().borrow().iter().map(ToString::to_string).collect(),
+            reachable: reach.directly,
+            relays: reach.hidden_behind().iter().map(|relay| snapshot.history.site(relay)).collect(),
+        }
+    }
+}
+
+/// Sends an answer when it is ready, unless the caller has gone before.
+fn respond<T: Send + 'static>(
+    mut reply: Reply<T>,
+    answer: impl Future<Output = Result<T, ApiProblem>> + Send + 'static,
+) {
+    tokio::spawn(async move {
+        let answer = tokio::select! {
+            () = reply.abandoned() => return,
+            answer = answer => answer,
+        };
+        reply.send(answer);
+    });
+}
+
+fn stopping() -> ApiProblem {
+    ApiProblem::new(Kind::Unavailable, "the site is stopping")
+}

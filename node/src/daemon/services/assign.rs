@@ -1,0 +1,118 @@
+//! Chooses the site for a request by gossip, and corrects the choice by each site's answer.
+
+use godwit_protocol::operator::Home;
+use godwit_protocol::policy::deadline::{Candidate, Decision, Refusal, decide};
+use godwit_protocol::profile::{Instance, profile_id};
+use godwit_protocol::record::membership::Role;
+use godwit_protocol::{Address, ContainerId, Millis, SiteId};
+
+use super::candidates::{Instances, Wanted};
+use super::hosting::{Intent, Serve, Served};
+use super::{Services, unknown_profile};
+use crate::api::caller::Caller;
+use crate::api::error::{ApiProblem, Kind};
+use crate::api::view::{Assign, AssignmentCase, AssignmentView};
+use crate::daemon::reads::Snapshot;
+use crate::daemon::remote::Target;
+use crate::daemon::remote::wire::Operation;
+
+/// The most sites that are asked for one request.
+const ATTEMPTS_MAX: usize = 8;
+
+/// The round trip to a site until it is measured.
+const UNMEASURED: Millis = Millis(50);
+
+impl Services {
+    /// The service that a request names.
+    pub(super) fn wanted(snapshot: &Snapshot, assign: &Assign) -> Result<Wanted, ApiProblem> {
+        let id = profile_id(&Home { site: snapshot.me, mandate: None, tenant: None }, assign.service.as_str());
+        snapshot.state.profile(&id).ok_or_else(|| unknown_profile(assign.service.as_str()))?;
+        Wanted::of(&snapshot.state, id, assign.workload.as_ref(), assign.deadline_ms)
+    }
+
+    pub(super) async fn assign(&self, assign: &Assign) -> Result<AssignmentView, ApiProblem> {
+        let snapshot = self.reads.snapshot().await?;
+        let wanted = Self::wanted(&snapshot, assign)?;
+        let (mut sites, deadline) = (candidates(&snapshot, &wanted, assign.here), wanted.request.deadline);
+        let mut failure = None;
+        for _ in 0..ATTEMPTS_MAX {
+            let (plan, case, intent) = match decide(&wanted.request, &sites) {
+                Decision::Edge(plan) => (plan, AssignmentCase::Edge, Intent::of(&plan)),
+                Decision::Cloud(plan) => (plan, AssignmentCase::Cloud, Intent::of(&plan)),
+                Decision::Displace { plan, victim, .. } => (plan, AssignmentCase::Displaced, Intent::Displace(victim)),
+                Decision::Refused(Refusal::TooTight(fastest)) if failure.is_none() => {
+                    return Err(too_tight(deadline, fastest));
+                }
+                Decision::Refused(_) => break,
+            };
+            let Some(index) = sites.iter().position(|site| site.site == plan.site) else { break };
+            let Candidate { site, round_trip, .. } = sites[index];
+            let serve = Serve { profile: wanted.id, workload: assign.workload.clone(), deadline, round_trip, intent };
+            match self.remote.ask(Target::Site(site), &Caller::local(), Operation::Serve(serve)).await {
+                Ok(Served::Booked(booked)) => {
+                    return Ok(AssignmentView {
+                        container: booked.container,
+                        address: self.address_of(&booked.container, &wanted, &site)?,
+                        port: wanted.service.port,
+                        site,
+                        site_name: self.remote.name_of(&site),
+                        case: if booked.displaced.is_none() && case == AssignmentCase::Displaced {
+                            AssignmentCase::Edge
+                        } else {
+                            case
+                        },
+                        started: booked.started,
+                        displaced: booked.displaced,
+                        cpu_m: booked.cpu,
+                        predicted_ms: booked.predicted,
+                        deadline_ms: deadline,
+                    });
+                }
+                // A site speaks only for itself, and one that changes nothing would be asked again.
+                Ok(Served::Declined(exact)) if exact.site == site && *exact != sites[index] => {
+                    sites[index] = Candidate { round_trip, ..*exact };
+                }
+                Ok(Served::Declined(_)) => drop(sites.remove(index)),
+                Err(problem) => {
+                    failure = Some(format!("{} failed: {}", self.remote.name_of(&site), problem.error));
+                    sites.remove(index);
+                }
+            }
+        }
+        let cause =
+            failure.unwrap_or_else(|| "the sites that are near enough have no room for another container".to_owned());
+        Err(ApiProblem::new(Kind::Unavailable, format!("no site can meet the deadline of {deadline}: {cause}")).remedy(
+            "ask again later or with a longer deadline, or add a site; `godwit profile list` shows the service's limit",
+        ))
+    }
+
+    /// A container's address by the ledger, so that another site's answer cannot direct a request elsewhere.
+    fn address_of(&self, container: &ContainerId, wanted: &Wanted, site: &SiteId) -> Result<Address, ApiProblem> {
+        let state = self.remote.ledger.borrow().clone();
+        let instance = state.container_attributes(container).get::<Instance>();
+        let known =
+            state.container(container).filter(|_| instance.is_some_and(|instance| instance.profile == wanted.id));
+        known.map(|known| known.register.address).ok_or_else(|| {
+            let error = format!("this site's ledger does not show the container of {}", self.remote.name_of(site));
+            ApiProblem::new(Kind::Unavailable, error).remedy("ask again in a moment")
+        })
+    }
+}
+
+pub(super) fn candidates(snapshot: &Snapshot, wanted: &Wanted, only_here: bool) -> Vec<Candidate> {
+    let instances = Instances::of(&snapshot.state, wanted);
+    let members = snapshot.state.members().filter(|member| member.role != Role::Observer);
+    let sites = members.map(|member| member.site).filter(|site| !only_here || *site == snapshot.me);
+    let candidate = |site: SiteId| {
+        let peer = snapshot.observed.sites.get(&site).filter(|peer| peer.connected)?;
+        let round_trip = peer.round_trip_us.map_or(UNMEASURED, |micros| Millis(micros.div_ceil(1_000).into()));
+        Some(instances.candidate(site, peer.resources.as_ref()?, peer.traits.as_ref()?, round_trip))
+    };
+    sites.filter_map(candidate).collect()
+}
+
+fn too_tight(deadline: Millis, fastest: Millis) -> ApiProblem {
+    let error = format!("no site can meet the deadline of {deadline}: the fastest would take {fastest}");
+    ApiProblem::new(Kind::Conflict, error)
+        .remedy("ask with a longer deadline, or raise the profile's CPU quota and measure it again")
+}

@@ -1,0 +1,98 @@
+//! Derives the inputs of the `deadline` policy from the ledger and from gossip.
+
+use std::collections::BTreeMap;
+
+use godwit_ledger::state::State;
+use godwit_protocol::policy::deadline::{Candidate, Request, Running};
+use godwit_protocol::policy::facts::{SiteClass, SiteTraits};
+use godwit_protocol::profile::{Instance, MAX_DEADLINE, NamedProfile, ProfileName, Service, Urgency};
+use godwit_protocol::{Millis, ProfileId, SiteId};
+
+use super::unknown_profile;
+use crate::api::error::{ApiProblem, Kind};
+use crate::daemon::reads::Resources;
+
+/// A checked request for a service.
+pub(super) struct Wanted {
+    pub id: ProfileId,
+    pub profile: NamedProfile,
+    pub service: Service,
+    pub request: Request,
+}
+
+impl Wanted {
+    pub fn of(
+        state: &State,
+        id: ProfileId,
+        workload: Option<&ProfileName>,
+        deadline: Option<Millis>,
+    ) -> Result<Self, ApiProblem> {
+        let stored = state.profile(&id).filter(|stored| stored.home.tenant.is_none());
+        let profile = stored.ok_or_else(|| unknown_profile(&id.short()))?.profile.clone();
+        let service = profile.service.clone().ok_or_else(|| {
+            ApiProblem::new(Kind::Conflict, format!("the profile `{}` has no service", profile.name))
+                .remedy("`godwit profile measure IMAGE --save NAME` adds one")
+        })?;
+        let model =
+            service.workload(workload.map(ProfileName::as_str)).map(|workload| workload.model).ok_or_else(|| {
+                let names: Vec<&str> = service.workloads.iter().map(|workload| workload.name.as_str()).collect();
+                ApiProblem::new(Kind::NotFound, format!("the service `{}` has no such workload", profile.name))
+                    .remedy(format!("name one of: {}", names.join(", ")))
+            })?;
+        let deadline = deadline.unwrap_or(profile.deadline);
+        if !(Millis(1)..=MAX_DEADLINE).contains(&deadline) {
+            return Err(ApiProblem::new(Kind::Invalid, "the deadline must be 1 ms to 1 h"));
+        }
+        let NamedProfile { priority, cpu: most_cpu, memory, gpu, .. } = profile;
+        Ok(Self { id, profile, service, request: Request { model, deadline, priority, most_cpu, memory, gpu } })
+    }
+}
+
+/// The containers of all services.
+pub(super) struct Instances {
+    by_site: BTreeMap<SiteId, Vec<Running>>,
+    /// The wanted service has fewer containers than it may have.
+    may_grow: bool,
+}
+
+impl Instances {
+    pub fn of(state: &State, wanted: &Wanted) -> Self {
+        let (mut by_site, mut count, revision) = (BTreeMap::<_, Vec<_>>::new(), 0, wanted.profile.revision());
+        for (id, known) in state.containers() {
+            let attributes = state.container_attributes(id);
+            let Some(instance) = attributes.get::<Instance>() else { continue };
+            let service = state.profile(&instance.profile).and_then(|stored| stored.profile.service.as_ref());
+            let (limits, move_time) = (&known.register.profile, service.map(|service| service.move_time));
+            let serves = instance.profile == wanted.id && instance.revision == revision;
+            count += usize::from(serves);
+            by_site.entry(known.owner).or_default().push(Running {
+                container: *id,
+                serves,
+                cpu: limits.cpu,
+                memory: limits.memory,
+                gpu: limits.gpu,
+                backlog: known.open.and(move_time).unwrap_or_default(),
+                priority: attributes.get::<Urgency>().map(|urgency| urgency.priority).unwrap_or_default(),
+                deadline: limits.max_delay_ms,
+                delay: instance.delay,
+                move_time: move_time.filter(|_| known.open.is_none()),
+            });
+        }
+        Self { by_site, may_grow: count < wanted.service.max_containers.into() }
+    }
+
+    pub fn candidate(&self, site: SiteId, has: &Resources, traits: &SiteTraits, round_trip: Millis) -> Candidate {
+        Candidate {
+            site,
+            is_cloud: traits.class == SiteClass::Cloud,
+            round_trip,
+            cpu: has.cpu,
+            memory: has.memory,
+            gpu: has.gpu,
+            cpu_limit: traits.thresholds.cpu,
+            memory_limit: traits.thresholds.memory,
+            may_start: self.may_grow && has.accepting,
+            containers: self.by_site.get(&site).cloned().unwrap_or_default(),
+        }
+    }
+}

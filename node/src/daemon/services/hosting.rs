@@ -1,0 +1,343 @@
+//! The owner's side of a service: books requests to its containers, starts and displaces containers, and removes idle ones.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use godwit_deadline::scaled;
+use godwit_ledger::state::State;
+use godwit_protocol::attributes::Attributes;
+use godwit_protocol::bounded::{List, Text};
+use godwit_protocol::policy::deadline::{Candidate, Decision, Plan, decide, plan};
+use godwit_protocol::profile::{Instance, MIN_IDLE, ProfileName};
+use godwit_protocol::site::Input;
+use godwit_protocol::{ContainerId, MilliCpu, Millis, ProfileId, Time};
+use serde::{Deserialize, Serialize};
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+use tracing::{debug, info};
+
+use super::Services;
+use super::candidates::{Instances, Wanted};
+use crate::api::error::{ApiProblem, Kind};
+use crate::api::request::{ApiRequest, Reply};
+use crate::api::view::{ContainerView, Deploy};
+use crate::clock::now;
+use crate::daemon::reads::Resources;
+use crate::daemon::{on_loop, stopping};
+
+/// How long a new container may take to listen, and a displaced one to leave.
+const READY_WAIT: Duration = Duration::from_secs(120);
+const LEAVE_WAIT: Duration = Duration::from_secs(60);
+const POLL: Duration = Duration::from_millis(20);
+
+/// A container counts as running for this long before its first measurement.
+const UNMEASURED: Millis = Millis(5_000);
+
+/// A container that uses more than this share of its limit has requests, which its devices may send without asking again.
+const BUSY_DIVISOR: u32 = 20;
+
+/// A request that one site passes to another.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Serve {
+    /// The service's profile.
+    pub profile: ProfileId,
+    /// The workload; the first if absent.
+    pub workload: Option<ProfileName>,
+    /// The request's deadline.
+    pub deadline: Millis,
+    /// The round trip between the two sites.
+    pub round_trip: Millis,
+    /// The most that the addressee is to do for it.
+    pub intent: Intent,
+}
+
+/// The most that a site is to do for a request. It does less if less suffices.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Intent {
+    /// Use a running container.
+    Reuse,
+    /// Start a container.
+    Start,
+    /// Move this container away, and start one.
+    Displace(ContainerId),
+}
+
+impl Intent {
+    pub(super) const fn of(plan: &Plan) -> Self {
+        if plan.reuse.is_some() { Self::Reuse } else { Self::Start }
+    }
+}
+
+/// The answer to [`Serve`].
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(in crate::daemon) enum Served {
+    Booked(Booked),
+    /// With the site's exact figures.
+    Declined(Box<Candidate>),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(in crate::daemon) struct Booked {
+    pub container: ContainerId,
+    pub cpu: MilliCpu,
+    pub predicted: Millis,
+    pub started: bool,
+    pub displaced: Option<ContainerId>,
+}
+
+/// The requests of this site's service containers.
+#[derive(Default)]
+pub(super) struct Bookings {
+    containers: BTreeMap<ContainerId, Booking>,
+    /// The name of the container that does not listen yet.
+    starting: Option<Text<63>>,
+}
+
+struct Booking {
+    /// When it came to this site.
+    since: Time,
+    /// The predicted end of its requests, or the last time at which it was busy.
+    busy_until: Time,
+    /// The deadline and delay of its request with the least time to spare.
+    tightest: Option<(Millis, Millis)>,
+}
+
+impl Bookings {
+    fn of(&mut self, container: ContainerId, now: Time) -> &mut Booking {
+        self.containers.entry(container).or_insert(Booking { since: now, busy_until: now, tightest: None })
+    }
+
+    fn book(&mut self, container: ContainerId, wanted: &Wanted, cpu: MilliCpu) {
+        let (now, new) = (now(), (wanted.request.deadline, wanted.request.model.delay(cpu)));
+        let booking = self.of(container, now);
+        booking.busy_until = booking.busy_until.max(now).after(new.1);
+        booking.tightest =
+            booking.tightest.into_iter().chain([new]).min_by_key(|(deadline, delay)| deadline.minus(*delay));
+    }
+}
+
+/// This site's figures at one moment, without its bookings.
+struct Figures {
+    state: State,
+    candidate: Candidate,
+    measured: Vec<ContainerId>,
+}
+
+impl Figures {
+    fn with(mut self, bookings: &mut Bookings) -> Candidate {
+        let now = now();
+        for running in &mut self.candidate.containers {
+            let name = self.state.container(&running.container).map(|known| &known.register.name);
+            let is_starting = name == bookings.starting.as_ref();
+            let booking = bookings.of(running.container, now);
+            let runs = self.measured.contains(&running.container) || now.since(booking.since) < UNMEASURED;
+            running.serves &= runs && !is_starting;
+            running.backlog = running.backlog.plus(booking.busy_until.since(now));
+            (running.deadline, running.delay) = booking.tightest.unwrap_or((running.deadline, running.delay));
+        }
+        self.candidate
+    }
+}
+
+/// The result of looking for a running container.
+enum Found {
+    Booked(Booked),
+    None(Candidate),
+}
+
+impl Services {
+    /// Serves a request at this site. It runs in a task of its own, so a start is completed even if the sender has gone.
+    pub(in crate::daemon) async fn host_request(self: Arc<Self>, serve: Serve) -> Result<Served, ApiProblem> {
+        tokio::spawn(async move { self.host(serve).await }).await.map_err(|error| ApiProblem::failed(&error))?
+    }
+
+    async fn host(&self, serve: Serve) -> Result<Served, ApiProblem> {
+        let state = self.remote.ledger.borrow().clone();
+        let wanted = Wanted::of(&state, serve.profile, serve.workload.as_ref(), Some(serve.deadline))?;
+        let is_starting = self.bookings().starting.is_some();
+        match self.reuse(&wanted, &serve).await? {
+            Found::Booked(booked) => return Ok(Served::Booked(booked)),
+            Found::None(exact) if serve.intent == Intent::Reuse && !is_starting => {
+                return Ok(Served::Declined(Box::new(exact)));
+            }
+            Found::None(_) => {}
+        }
+        let _turn = self.starting.lock().await;
+        let mut displaced = None;
+        loop {
+            let mut exact = match self.reuse(&wanted, &serve).await? {
+                Found::Booked(booked) => return Ok(Served::Booked(Booked { displaced, ..booked })),
+                Found::None(exact) => exact,
+            };
+            match (plan(&wanted.request, &exact), serve.intent) {
+                (Ok(plan), Intent::Start | Intent::Displace(_)) => {
+                    let container = self.start_container(&wanted, plan.cpu).await?;
+                    let Plan { cpu, predicted, .. } = plan;
+                    return Ok(Served::Booked(Booked { container, cpu, predicted, started: true, displaced }));
+                }
+                (Err(_), Intent::Displace(victim)) if displaced.is_none() => {
+                    let may_yield = self.may_yield(&wanted, &exact, victim).await?;
+                    if may_yield && self.displace(victim).await? {
+                        displaced = Some(victim);
+                        continue;
+                    }
+                    exact
+                        .containers
+                        .iter_mut()
+                        .filter(|one| one.container == victim)
+                        .for_each(|one| one.move_time = None);
+                }
+                _ => {}
+            }
+            return Ok(Served::Declined(Box::new(exact)));
+        }
+    }
+
+    fn bookings(&self) -> MutexGuard<'_, Bookings> {
+        self.bookings.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Books the request to a running container, if one meets the deadline.
+    async fn reuse(&self, wanted: &Wanted, serve: &Serve) -> Result<Found, ApiProblem> {
+        let figures = self.figures(wanted, serve.round_trip).await?;
+        let mut bookings = self.bookings();
+        let exact = figures.with(&mut bookings);
+        let Ok(Plan { reuse: Some(container), cpu, predicted, .. }) = plan(&wanted.request, &exact) else {
+            return Ok(Found::None(exact));
+        };
+        bookings.book(container, wanted, cpu);
+        Ok(Found::Booked(Booked { container, cpu, predicted, started: false, displaced: None }))
+    }
+
+    async fn figures(&self, wanted: &Wanted, round_trip: Millis) -> Result<Figures, ApiProblem> {
+        let own = on_loop(&self.remote.commands, |host| {
+            let (has, traits) = (Resources::from(&host.site.capacity(now())?), host.site.traits(&host.me)?);
+            Some((host.ledger.state().clone(), has, traits, host.load.containers.keys().copied().collect()))
+        });
+        let starting = || ApiProblem::new(Kind::Unavailable, "the site has not measured its load yet");
+        let (state, has, traits, measured) = own.await?.ok_or_else(starting)?;
+        let candidate = Instances::of(&state, wanted).candidate(self.remote.net.site(), &has, &traits, round_trip);
+        Ok(Figures { state, candidate, measured })
+    }
+
+    /// Whether the policy displaces this container by this site's own figures too.
+    async fn may_yield(&self, wanted: &Wanted, exact: &Candidate, victim: ContainerId) -> Result<bool, ApiProblem> {
+        let mut sites = super::assign::candidates(&*self.reads.snapshot().await?, wanted, false);
+        sites.retain(|site| site.is_cloud);
+        sites.push(exact.clone());
+        Ok(matches!(decide(&wanted.request, &sites), Decision::Displace { victim: chosen, .. } if chosen == victim))
+    }
+
+    /// Offers a container, and waits for the outcome. Returns whether it has left.
+    async fn displace(&self, victim: ContainerId) -> Result<bool, ApiProblem> {
+        let commands = &self.remote.commands;
+        on_loop(commands, move |host| host.enqueue_site_input(Input::Displace(victim))).await?;
+        let outcome = async {
+            loop {
+                let stage = on_loop(commands, move |host| match host.owns(&victim) {
+                    true => host.site.may_offer(now(), &victim).then_some(false),
+                    false => (!host.load.containers.contains_key(&victim)).then_some(true),
+                });
+                match stage.await? {
+                    Some(has_left) => return Ok(has_left),
+                    None => sleep(POLL).await,
+                }
+            }
+        };
+        timeout(scaled(LEAVE_WAIT), outcome).await.unwrap_or(Ok(false))
+    }
+
+    /// Starts a container, waits until it listens, and books the request to it.
+    async fn start_container(&self, wanted: &Wanted, cpu: MilliCpu) -> Result<ContainerId, ApiProblem> {
+        let name = Text::clipped(&format!("{}-{:08x}", wanted.profile.name, rand::random::<u32>()));
+        info!(%name, %cpu, deadline = %wanted.request.deadline, "starting a container for a request");
+        self.bookings().starting = Some(name.clone());
+        let started = self.deploy(wanted, name, cpu).await;
+        let mut bookings = self.bookings();
+        bookings.starting = None;
+        started.inspect(|container| bookings.book(*container, wanted, cpu))
+    }
+
+    async fn deploy(&self, wanted: &Wanted, name: Text<63>, cpu: MilliCpu) -> Result<ContainerId, ApiProblem> {
+        let (profile, service) = (&wanted.profile, &wanted.service);
+        let deploy = Deploy {
+            name: Some(name),
+            gpu: profile.gpu,
+            command: List::first(service.command.iter().map(|word| Text::clipped(word.as_str()))),
+            kind: profile.kind,
+            profile: Some(profile.name.clone()),
+            ..Deploy::new(service.image.clone(), cpu, profile.memory, wanted.request.deadline)
+        };
+        let instance =
+            Instance { profile: wanted.id, revision: profile.revision(), delay: wanted.request.model.delay(cpu) };
+        let (reply, answer) = Reply::channel();
+        let attributes = Attributes::default().with(&instance);
+        on_loop(&self.remote.commands, move |host| host.deploy_with(deploy, None, &attributes, reply)).await?;
+        let ContainerView { container, address, .. } = answer.await.unwrap_or_else(|_| Err(stopping()))?;
+        let ended = async {
+            while self.remote.runtime.state(container).await.is_ok_and(|state| state == crate::runtime::State::Running)
+            {
+                sleep(POLL * 25).await;
+            }
+        };
+        tokio::select! {
+            Ok(_) = timeout(scaled(READY_WAIT), connect(SocketAddr::new(address.0.into(), service.port))) => return Ok(container),
+            _ = timeout(scaled(READY_WAIT), ended) => {}
+        }
+        self.remove(container).await;
+        let error = format!("the container of `{}` did not listen on port {}", profile.name, service.port);
+        Err(ApiProblem::new(Kind::Failed, error)
+            .remedy("check the service's image, command and port with `godwit deploy`"))
+    }
+
+    async fn remove(&self, container: ContainerId) {
+        if let Err(problem) = self.remote.request(|reply| ApiRequest::Remove { container, force: true, reply }).await {
+            debug!(container = %container.short(), %problem, "cannot remove a service's container");
+        }
+    }
+
+    /// Removes this site's service containers once they have been idle for their service's time.
+    pub(super) async fn remove_idle(self: Arc<Self>) {
+        while let Ok(snapshot) = self.reads.snapshot().await {
+            let (state, now) = (&snapshot.state, now());
+            let mut idle = Vec::new();
+            if snapshot.is_awake {
+                let mut bookings = self.bookings();
+                bookings.containers.retain(|id, _| state.container(id).is_some_and(|known| known.owner == snapshot.me));
+                for (id, known) in state.containers().filter(|(_, known)| known.owner == snapshot.me) {
+                    let Some(instance) = state.container_attributes(id).get::<Instance>() else { continue };
+                    let is_starting = bookings.starting.as_ref() == Some(&known.register.name);
+                    let used = snapshot.observed.usage.get(id).map_or(0, |usage| usage.cpu.0);
+                    let booking = bookings.of(*id, now);
+                    if is_starting || known.open.is_some() || used > known.register.profile.cpu.0 / BUSY_DIVISOR {
+                        booking.busy_until = booking.busy_until.max(now);
+                    }
+                    let service = state.profile(&instance.profile).and_then(|stored| stored.profile.service.as_ref());
+                    if now.since(booking.busy_until) > service.map_or(MIN_IDLE, |service| service.idle) {
+                        idle.push(*id);
+                    }
+                }
+            }
+            for container in idle {
+                info!(container = %container.short(), "removing an idle container of a service");
+                self.remove(container).await;
+            }
+            sleep(Duration::from_secs(2)).await;
+        }
+    }
+}
+
+/// Connects as soon as the address listens.
+pub(super) async fn connect(address: SocketAddr) -> TcpStream {
+    loop {
+        // A SYN that is sent before the route exists would be repeated only after a second.
+        if let Ok(Ok(stream)) = timeout(scaled(Duration::from_secs(1)), TcpStream::connect(address)).await {
+            return stream;
+        }
+        sleep(POLL).await;
+    }
+}

@@ -1,0 +1,71 @@
+//! Profiles, and the containers that sites start for requests with a deadline.
+//!
+//! ```text
+//! API, ingress ─► assign: decides by gossip ══ Serve ══► hosting: decides by its own figures, starts, displaces
+//!                    ▲─────────────── the site's exact figures, if it declines ───┘
+//! ```
+//!
+//! Invariant: only a container's owner books requests to it, and a site starts one container at a time.
+
+mod assign;
+mod candidates;
+mod hosting;
+mod ingress;
+mod profiles;
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+
+use anyhow::Context;
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+
+use super::reads::Reads;
+use super::remote::Remote;
+use crate::api::error::{ApiProblem, Kind};
+use crate::api::query::ServiceRequest;
+pub use hosting::{Intent, Serve};
+
+/// This site's part in the mesh's services.
+pub(super) struct Services {
+    remote: Arc<Remote>,
+    reads: Reads,
+    bookings: Mutex<hosting::Bookings>,
+    /// Held while this site starts a container.
+    starting: tokio::sync::Mutex<()>,
+}
+
+impl Services {
+    /// Starts the HTTP ingress, if it has an address, and the removal of idle containers.
+    pub async fn start(
+        remote: Arc<Remote>,
+        reads: Reads,
+        ingress: Option<SocketAddr>,
+        stopping: CancellationToken,
+    ) -> anyhow::Result<Arc<Self>> {
+        let this =
+            Arc::new(Self { remote, reads, bookings: Mutex::default(), starting: tokio::sync::Mutex::default() });
+        if let Some(address) = ingress {
+            let listener = TcpListener::bind(address).await;
+            let listener = listener.with_context(|| format!("listen on {address}, which `ingress_listen` names"))?;
+            tokio::spawn(ingress::serve(Arc::clone(&this), listener, stopping.clone()));
+        }
+        tokio::spawn(stopping.run_until_cancelled_owned(Arc::clone(&this).remove_idle()));
+        Ok(this)
+    }
+
+    /// Answers a request of the API.
+    pub async fn serve(self: Arc<Self>, request: ServiceRequest) {
+        match request {
+            ServiceRequest::Profiles(reply) => reply.send(self.profiles().await),
+            ServiceRequest::AddProfile(add, reply) => reply.send(self.add_profile(add).await),
+            ServiceRequest::RemoveProfile(id, reply) => reply.send(self.remove_profile(id).await),
+            ServiceRequest::Assign(assign, reply) => reply.send(self.assign(&assign).await),
+        }
+    }
+}
+
+pub(super) fn unknown_profile(name: &str) -> ApiProblem {
+    ApiProblem::new(Kind::NotFound, format!("there is no profile `{name}`"))
+        .remedy("`godwit profile list` lists the profiles")
+}

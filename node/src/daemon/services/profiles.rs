@@ -1,0 +1,84 @@
+//! Lists, adds and removes named profiles.
+
+use std::collections::BTreeMap;
+
+use godwit_protocol::attributes::Attributes;
+use godwit_protocol::operator::{Home, TenantName};
+use godwit_protocol::profile::{Instance, profile_id};
+use godwit_protocol::record::profile::{ProfileChange, ProfileRecord};
+use godwit_protocol::version::TAGGED_RULES;
+use godwit_protocol::{Message, ProfileId, Verified};
+
+use super::{Services, unknown_profile};
+use crate::api::error::{ApiProblem, Kind};
+use crate::api::view::{AddProfile, ProfileView, ServiceView};
+use crate::daemon::lifecycle::append;
+use crate::daemon::on_loop;
+
+impl Services {
+    pub(super) async fn profiles(&self) -> Result<Vec<ProfileView>, ApiProblem> {
+        let snapshot = self.reads.snapshot().await?;
+        let (state, mut containers) = (&snapshot.state, BTreeMap::new());
+        for instance in state.containers().filter_map(|(id, _)| state.container_attributes(id).get::<Instance>()) {
+            *containers.entry(instance.profile).or_default() += 1;
+        }
+        let views = state.profiles().map(|(id, stored)| {
+            let profile = &stored.profile;
+            ProfileView {
+                id: *id,
+                name: profile.name.to_string(),
+                tenant: stored.home.tenant.as_ref().map(ToString::to_string),
+                foreign: stored.home.tenant.is_some() && snapshot.is_foreign(&stored.home),
+                cpu_m: profile.cpu,
+                memory_bytes: profile.memory,
+                gpu: profile.gpu,
+                kind: profile.kind,
+                priority: profile.priority.0,
+                deadline_ms: profile.deadline,
+                containers: containers.get(id).copied().unwrap_or(0),
+                service: profile.service.as_ref().map(ServiceView::from),
+            }
+        });
+        let mut views: Vec<ProfileView> = views.collect();
+        views.sort_by(|a, b| (&a.tenant, &a.name).cmp(&(&b.tenant, &b.name)));
+        Ok(views)
+    }
+
+    pub(super) async fn add_profile(&self, add: AddProfile) -> Result<ProfileView, ApiProblem> {
+        let profile = Box::new(add.profile().map_err(|error| ApiProblem::new(Kind::Invalid, error))?);
+        let (home, name) = (self.home(add.tenant).await?, add.name.as_str());
+        let id = profile_id(&home, name);
+        let change = match (self.remote.ledger.borrow().profile(&id).is_some(), add.replace) {
+            (false, _) => ProfileChange::Add(profile),
+            (true, true) => ProfileChange::Replace(profile),
+            (true, false) => {
+                return Err(ApiProblem::new(Kind::Conflict, format!("the profile `{name}` exists"))
+                    .remedy("choose another name, or replace it with `--replace`"));
+            }
+        };
+        self.change(home, change).await?;
+        self.profiles().await?.into_iter().find(|view| view.id == id).ok_or_else(|| unknown_profile(name))
+    }
+
+    pub(super) async fn remove_profile(&self, id: ProfileId) -> Result<(), ApiProblem> {
+        self.change(self.home(None).await?, ProfileChange::Remove(id)).await
+    }
+
+    async fn home(&self, tenant: Option<TenantName>) -> Result<Home, ApiProblem> {
+        if self.remote.ledger.borrow().rules() < TAGGED_RULES {
+            let problem = ApiProblem::new(Kind::Conflict, format!("profiles need rules {TAGGED_RULES}"));
+            return Err(problem.remedy("run `godwit upgrade` first"));
+        }
+        on_loop(&self.remote.commands, |host| Home {
+            site: host.me,
+            mandate: host.operator.mandate.clone().map(Verified::into_signed),
+            tenant,
+        })
+        .await
+    }
+
+    async fn change(&self, home: Home, change: ProfileChange) -> Result<(), ApiProblem> {
+        let record = ProfileRecord { home, change, attributes: Attributes::default() };
+        append(&self.remote.commands, Message::Profile(Box::new(record))).await
+    }
+}

@@ -1,0 +1,111 @@
+//! Both ends of the `states` streams.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use godwit_net::{Endpoint, OpenError, PeerStream, Protocol, Refusal, greet};
+use godwit_protocol::bounded::List;
+use godwit_protocol::{SiteId, decode, encode};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::debug;
+
+use super::States;
+use super::report::{REPORT_MAX, Report};
+
+/// The shortest interval between two reports on a stream, and the first pause before a stream is opened again.
+const PACE: Duration = Duration::from_millis(50);
+
+/// The longest pause before a stream is opened again.
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
+
+/// The tasks that read other sites' reports.
+pub(in crate::daemon) struct Subscriptions {
+    net: Endpoint,
+    states: States,
+    tasks: BTreeMap<SiteId, AbortOnDropHandle<()>>,
+}
+
+impl Subscriptions {
+    /// Begins to serve this site's report. To be called once for an endpoint, before it admits members.
+    pub fn start(net: &Endpoint, states: &States) -> Self {
+        let own = states.own.clone();
+        net.serve(Protocol::States, move |site, stream| {
+            let reports = own.subscribe();
+            async move {
+                if let Err(error) = publish(stream, reports).await {
+                    debug!(to = %site.short(), %error, "a stream of states broke");
+                }
+            }
+        });
+        Self { net: net.clone(), states: states.clone(), tasks: BTreeMap::new() }
+    }
+
+    pub fn connected(&mut self, site: SiteId) {
+        let task = tokio::spawn(subscribe(self.net.clone(), self.states.clone(), site));
+        self.tasks.insert(site, AbortOnDropHandle::new(task));
+    }
+
+    pub fn disconnected(&mut self, site: SiteId) {
+        self.tasks.remove(&site);
+        self.states.set(site, None);
+    }
+}
+
+async fn publish(mut stream: PeerStream, mut reports: watch::Receiver<Option<Arc<Report>>>) -> io::Result<()> {
+    greet(&mut stream).await?;
+    loop {
+        let report = reports.borrow_and_update().clone();
+        if let Some(report) = report {
+            let bytes = encode(&*report).map_err(io::Error::other)?;
+            let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
+            stream.write_all(&[&length.to_be_bytes()[..], &bytes].concat()).await?;
+            stream.flush().await?;
+            sleep(PACE).await;
+        }
+        tokio::select! {
+            changed = reports.changed() => changed.map_err(io::Error::other)?,
+            // The subscriber sends nothing, so this is the stream's end.
+            _ = stream.read_u8() => return Ok(()),
+        }
+    }
+}
+
+async fn subscribe(net: Endpoint, states: States, site: SiteId) {
+    let mut pause = PACE;
+    loop {
+        match net.open(site, Protocol::States).await {
+            Ok(mut stream) => {
+                // The last report holds if a new stream opens at once, as when a direct connection replaces a relayed one.
+                while let Some(report) = read(&net, site, &mut stream).await {
+                    states.set(site, Some(Arc::new(report)));
+                    pause = PACE;
+                    sleep(PACE).await;
+                }
+            }
+            // The first release reports nothing. Its containers count as running while it is heard.
+            Err(OpenError::Unsupported { .. }) => {
+                return states.set(site, Some(Arc::new(Report { is_complete: true, entries: List::default() })));
+            }
+            Err(_) => states.set(site, None),
+        }
+        sleep(pause).await;
+        pause = BACKOFF_MAX.min(pause * 2);
+    }
+}
+
+/// The next report; none if the stream has ended or is malformed.
+async fn read(net: &Endpoint, site: SiteId, stream: &mut PeerStream) -> Option<Report> {
+    let length = stream.read_u32().await.ok()? as usize;
+    if length > REPORT_MAX {
+        net.refusals().refuse(site, Refusal::BadFrame);
+        return None;
+    }
+    let mut bytes = vec![0; length];
+    stream.read_exact(&mut bytes).await.ok()?;
+    decode(&bytes).inspect_err(|_| net.refusals().refuse(site, Refusal::Malformed)).ok()
+}

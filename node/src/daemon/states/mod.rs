@@ -1,0 +1,132 @@
+//! The states of all containers of the mesh, as their owners report them.
+//!
+//! A site's [`Report`] lists only the containers that do not simply run. Every site keeps one `states` stream open to each
+//! connected member, on which that member sends its report at once and again whenever it changes. An idle mesh sends nothing,
+//! and the stream's order and authentication make sequence numbers and signatures unnecessary.
+
+mod exchange;
+mod observe;
+pub mod report;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use godwit_ledger::state::Container;
+use godwit_protocol::{ContainerId, SiteId};
+use tokio::sync::watch;
+
+use crate::api::view::ContainerState;
+pub(super) use exchange::Subscriptions;
+pub(super) use observe::Observations;
+use report::{Condition, Report};
+
+/// The reports of all sites. Clones share them.
+#[derive(Clone, Default)]
+pub(super) struct States {
+    table: watch::Sender<Arc<StateTable>>,
+    /// This site's own, once it has asked its engine.
+    own: watch::Sender<Option<Arc<Report>>>,
+}
+
+impl States {
+    /// The reports as they are.
+    pub fn table(&self) -> Arc<StateTable> {
+        Arc::clone(&self.table.borrow())
+    }
+
+    fn set(&self, site: SiteId, report: Option<Arc<Report>>) {
+        self.table.send_if_modified(|table| {
+            if table.0.get(&site) == report.as_ref() {
+                return false;
+            }
+            let reports = &mut Arc::make_mut(table).0;
+            match report {
+                Some(report) => drop(reports.insert(site, report)),
+                None => drop(reports.remove(&site)),
+            }
+            true
+        });
+    }
+
+    fn set_own(&self, me: SiteId, report: Report) {
+        if self.own.borrow().as_deref() != Some(&report) {
+            let report = Some(Arc::new(report));
+            self.set(me, report.clone());
+            self.own.send_replace(report);
+        }
+    }
+}
+
+/// The latest report of this site and of each connected member.
+#[derive(Clone, Debug, Default)]
+pub(super) struct StateTable(BTreeMap<SiteId, Arc<Report>>);
+
+impl StateTable {
+    /// A container's state and, if it has exited, its exit code. `is_heard` says whether its owner is this site, or is alive by
+    /// its gossip: a connection to a site that was cut off stays open for longer.
+    pub fn state(&self, id: &ContainerId, known: &Container, is_heard: bool) -> (ContainerState, Option<i64>) {
+        let Some(report) = self.0.get(&known.owner).filter(|_| is_heard) else {
+            return (ContainerState::Unknown, None);
+        };
+        let state = match (report.condition(id, known.epoch), known.open) {
+            (Some(Condition::Exited { code }), _) => return (ContainerState::Stopped, Some(code)),
+            (Some(Condition::Frozen { offer }), open) if offer == open => ContainerState::Frozen,
+            (_, Some(_)) => ContainerState::Moving,
+            (Some(Condition::Missing), None) => ContainerState::Failed,
+            (Some(Condition::Unknown), None) => ContainerState::Unknown,
+            _ if report.is_complete => ContainerState::Running,
+            _ => ContainerState::Unknown,
+        };
+        (state, None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ContainerState::{Failed, Frozen, Moving, Running, Stopped, Unknown};
+    use godwit_ledger::testing::{container, register, site};
+    use godwit_protocol::bounded::List;
+    use godwit_protocol::{Epoch, OfferId};
+
+    use super::report::Entry;
+    use super::*;
+
+    const OFFER: Option<OfferId> = Some(OfferId([1; 32]));
+
+    fn known(open: Option<OfferId>) -> Container {
+        Container { owner: site(1), epoch: Epoch(2), register: register(1), open, last_done: None }
+    }
+
+    fn table(is_complete: bool, entry: Option<(u64, Condition)>) -> Arc<StateTable> {
+        let entry = entry.map(|(epoch, condition)| Entry { container: container(1), epoch: Epoch(epoch), condition });
+        let states = States::default();
+        states.set(site(1), Some(Arc::new(Report { is_complete, entries: List::first(entry) })));
+        states.table()
+    }
+
+    #[test]
+    fn a_state_follows_from_the_owners_report_and_the_ledger() {
+        for (is_complete, entry, at_rest, offered) in [
+            (true, None, Running, Moving),
+            (false, None, Unknown, Moving),
+            (true, Some((2, Condition::Exited { code: 137 })), Stopped, Stopped),
+            (true, Some((2, Condition::Missing)), Failed, Moving),
+            (true, Some((2, Condition::Unknown)), Unknown, Moving),
+            (true, Some((2, Condition::Frozen { offer: OFFER })), Running, Frozen),
+            (true, Some((2, Condition::Frozen { offer: None })), Frozen, Moving),
+            // Of an earlier stay at that site.
+            (true, Some((1, Condition::Exited { code: 137 })), Running, Moving),
+        ] {
+            let states = [None, OFFER].map(|open| table(is_complete, entry).state(&container(1), &known(open), true));
+            let expected = [at_rest, offered].map(|state| (state, (state == Stopped).then_some(137)));
+            assert_eq!(states, expected, "{entry:?}");
+        }
+    }
+
+    #[test]
+    fn only_an_owner_that_is_alive_speaks_for_a_container() {
+        let exited = table(true, Some((2, Condition::Exited { code: 1 })));
+        assert_eq!(exited.state(&container(1), &known(None), false), (Unknown, None));
+        assert_eq!(exited.state(&container(1), &Container { owner: site(2), ..known(None) }, true), (Unknown, None));
+    }
+}

@@ -1,0 +1,144 @@
+//! Keeps this site's report current.
+//!
+//! The load monitor lists the running containers each second anyway. The engine is asked about a container only if that list
+//! contradicts the last answer, and now and then about one that does not run.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use godwit_deadline::scaled;
+use godwit_protocol::bounded::List;
+use godwit_protocol::{ContainerId, Epoch};
+
+use super::report::{Condition, ENTRIES_MAX, Entry, Report};
+use crate::daemon::handlers::in_time;
+use crate::daemon::{Host, on_loop};
+use crate::runtime::State;
+
+/// The interval at which a container that does not run is inspected again. It may have been removed from the engine.
+const RECHECK: Duration = Duration::from_secs(10);
+
+/// An engine that has not listed its containers for this long counts as absent.
+const SILENCE: Duration = Duration::from_secs(7);
+
+/// The engine's answers about this site's containers.
+#[derive(Default)]
+pub(in crate::daemon) struct Observations {
+    /// Each container that this site owned at the last measurement.
+    owned: BTreeMap<ContainerId, Option<Observation>>,
+    /// The containers whose periodic inspection is under way.
+    inspecting: BTreeSet<ContainerId>,
+    measured: Option<Instant>,
+    /// Whether each container has been inspected since the site started.
+    is_ready: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Observation {
+    epoch: Epoch,
+    /// None if the engine did not answer.
+    state: Option<State>,
+    /// Whether the container was certainly this site's, and had no open offer, when the engine was asked.
+    was_at_rest: bool,
+    asked: Instant,
+}
+
+impl Observation {
+    fn holds(&self, epoch: Epoch, is_measured: bool) -> bool {
+        self.epoch == epoch
+            && match self.state {
+                Some(State::Running) => is_measured,
+                Some(State::Ended { .. }) => !is_measured && self.asked.elapsed() < RECHECK,
+                Some(_) => !is_measured && self.was_at_rest && self.asked.elapsed() < RECHECK,
+                None => false,
+            }
+    }
+}
+
+impl Host {
+    /// Inspects the containers whose last observation the new measurement contradicts.
+    pub(in crate::daemon) fn observe_states(&mut self) {
+        let mut before = std::mem::take(&mut self.observed.owned);
+        let mut doubtful = Vec::new();
+        for (id, known) in self.ledger.state().containers().filter(|(_, known)| known.owner == self.me) {
+            let observation = before.remove(id).flatten();
+            let holds = observation.is_some_and(|it| it.holds(known.epoch, self.load.containers.contains_key(id)));
+            doubtful.extend((!holds && !self.load.engine_absent && !self.site.is_frozen(id)).then_some(*id));
+            self.observed.owned.insert(*id, observation);
+        }
+        self.observed.measured = Some(Instant::now());
+        for container in doubtful {
+            if self.observed.inspecting.insert(container) {
+                let (inspection, commands) = (self.inspection(container), self.context.commands.clone());
+                tokio::spawn(async move {
+                    inspection.await;
+                    let done = move |host: &mut Host| {
+                        host.observed.inspecting.remove(&container);
+                        host.observed.is_ready |= host.observed.inspecting.is_empty();
+                    };
+                    drop(on_loop(&commands, done).await);
+                });
+            }
+        }
+        self.observed.is_ready |= self.observed.inspecting.is_empty();
+        self.publish_states();
+    }
+
+    /// Asks the engine about a container when it is first polled, and resolves once the report has the answer.
+    pub(in crate::daemon) fn inspection(&self, container: ContainerId) -> impl Future<Output = ()> + use<> {
+        let epoch = self.ledger.state().container(&container).map_or(Epoch(0), |known| known.epoch);
+        let was_at_rest = self.site.is_awake() && self.is_ours_and_at_rest(&container).is_ok();
+        let (runtime, commands) = (Arc::clone(&self.context.runtime), self.context.commands.clone());
+        async move {
+            let asked = Instant::now();
+            let state = in_time(async move { runtime.state(container).await }).await.and_then(Result::ok);
+            let observation = Observation { epoch, state, was_at_rest, asked };
+            drop(on_loop(&commands, move |host| host.record(container, observation)).await);
+        }
+    }
+
+    fn record(&mut self, container: ContainerId, observation: Observation) {
+        let known = self.observed.owned.entry(container).or_default();
+        if known.is_none_or(|known| known.asked <= observation.asked) {
+            *known = Some(observation);
+        }
+        // At the start all containers are inspected at once, and the next tick publishes them together.
+        if observation.state != Some(State::Running) || !self.observed.inspecting.contains(&container) {
+            self.publish_states();
+        }
+    }
+
+    /// Forgets the observation of a container that a handoff has just resumed.
+    pub(in crate::daemon) fn resumed(&mut self, container: ContainerId) {
+        self.observed.owned.insert(container, None);
+        self.publish_states();
+    }
+
+    /// Updates this site's report, which is sent if it has changed.
+    pub(in crate::daemon) fn publish_states(&mut self) {
+        if !self.observed.is_ready {
+            return;
+        }
+        let entries: Vec<Entry> = self.observed.owned.iter().filter_map(|(id, seen)| self.entry(*id, *seen)).collect();
+        let answers =
+            !self.load.engine_absent && self.observed.measured.is_some_and(|at| at.elapsed() < scaled(SILENCE));
+        let is_complete = answers && entries.len() <= ENTRIES_MAX;
+        self.states.set_own(self.me, Report { is_complete, entries: List::first(entries) });
+    }
+
+    fn entry(&self, container: ContainerId, seen: Option<Observation>) -> Option<Entry> {
+        let known = self.ledger.state().container(&container).filter(|known| known.owner == self.me)?;
+        let frozen = Condition::Frozen { offer: known.open };
+        let condition = match seen.filter(|seen| seen.epoch == known.epoch) {
+            _ if self.site.is_frozen(&container) => frozen,
+            Some(Observation { state: Some(State::Ended { code }), .. }) => Condition::Exited { code },
+            Some(Observation { state: Some(State::Running), .. }) | None => return None,
+            // It has arrived, and is being restored.
+            Some(Observation { state: Some(State::Prepared), .. }) if known.open.is_some() => frozen,
+            Some(Observation { state: Some(_), was_at_rest: true, .. }) => Condition::Missing,
+            Some(_) => Condition::Unknown,
+        };
+        Some(Entry { container, epoch: known.epoch, condition })
+    }
+}

@@ -1,0 +1,21 @@
+//! Small JSON files that are replaced as a whole.
+
+use std::io;
+use std::path::Path;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// A file's value; none if the file is absent.
+pub fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
+    match std::fs::read(path) {
+        Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes)?)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Replaces a file. After a crash it holds the old value or the new one.
+pub fn write(path: &Path, value: &impl Serialize) -> io::Result<()> {
+    godwit_ledger::wal::replace(path, &serde_json::to_vec(value)?).map(drop).map_err(io::Error::other)
+}
