@@ -5,6 +5,7 @@
 #   tests/bench.sh [handoff|ledger] [--quick] [--no-lab] [--only CELL]... [--runs N] [--json FILE [--fresh]]
 #                  [--markdown FILE] [--report]
 #   tests/bench.sh drive [--only PART]... [--handovers N] [--gaps FILE] [--json FILE]
+#   tests/bench.sh dashboard [--only page|idle] [--runs N] [--quick] [--serve]
 #
 # handoff: downtime, stalls, throughput, total time and bytes: a base (256 MB, idle, 1 Gbit/s; a hundred times) and one
 #          factor at a time around it; beside it docker checkpoint + scp, runc + rsync, docker + post-copy, podman, and CRIU
@@ -24,6 +25,9 @@
 # drive:   a vehicle passes a cell every 12 s, in under ten minutes. Its parts are predictive, reactive and off (the setting
 #          `mobility`), return and client. --handovers N shortens each drive; --gaps FILE draws the radio's gaps from a CSV
 #          file's column ho_exec_s; --json FILE is overwritten with the results after each part
+#
+# dashboard: the time until the first page is usable in Chromium, with 200 sites and 5,000 containers; and an idle site's
+#          memory and CPU with users and the dashboard. Under five minutes. --serve only serves that mesh, to look at
 # Prints tables; asserts nothing.
 set -euo pipefail
 lab=yes

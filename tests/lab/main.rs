@@ -2,12 +2,14 @@
 //! the whole node.
 
 mod applications;
+mod dashboard;
 mod failures;
 mod faults;
 mod files;
 mod guide;
 mod images;
 mod itself;
+mod joining;
 mod kill;
 mod meddling;
 mod modes;
@@ -15,9 +17,12 @@ mod moves;
 mod networks;
 mod output;
 mod partition;
+mod placement;
+mod reads;
 mod routers;
 mod runc;
 mod runtime;
+mod services;
 mod shared;
 mod stock;
 mod upgrade;

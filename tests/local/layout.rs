@@ -27,7 +27,7 @@ const RUNTIME: Layers = &[
     &["engine"],
     &["config"],
     &["migration"],
-    &["image", "logs", "network"],
+    &["exec", "image", "logs", "network"],
     &["blocking", "disk", "oci_runtime", "systemd", "types"],
     &["error"],
     &["spec"],

@@ -146,7 +146,7 @@ fn init_as(node: &Node, role: Option<&str>) -> Result<String> {
 }
 
 /// A port that is free for UDP and TCP now.
-fn free_port() -> Result<u16> {
+pub(crate) fn free_port() -> Result<u16> {
     for _ in 0..100 {
         let udp = UdpSocket::bind(("127.0.0.1", 0)).context("bind a UDP port")?;
         let port = udp.local_addr().context("own address")?.port();

@@ -17,6 +17,7 @@ pub mod node;
 pub mod profiler;
 pub mod records;
 pub mod road;
+pub mod setup;
 pub mod upgrade;
 pub mod vehicle;
 pub mod view;

@@ -4,6 +4,7 @@
 //! Results are appended to the [`journal`], and the tables are made from it. Nothing here asserts a time.
 
 mod award;
+mod dashboard;
 mod drive;
 mod handoff;
 mod idle;
@@ -53,6 +54,8 @@ struct Plan {
 enum Separate {
     /// Measure a vehicle's drive through four cells
     Drive(drive::DriveArgs),
+    /// Measure the dashboard in a mesh of 200 sites, and an idle site that serves it
+    Dashboard(dashboard::DashboardArgs),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -69,8 +72,10 @@ impl Plan {
 
 fn main() -> Result<()> {
     let plan = Plan::parse();
-    if let Some(Separate::Drive(args)) = &plan.separate {
-        return drive::run(args);
+    match &plan.separate {
+        Some(Separate::Drive(args)) => return drive::run(args),
+        Some(Separate::Dashboard(args)) => return dashboard::run(args),
+        None => {}
     }
     let mut journal = Journal::open(plan.json.as_deref(), plan.fresh)?;
     if !plan.report {

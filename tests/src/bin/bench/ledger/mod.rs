@@ -8,11 +8,11 @@ mod absence;
 mod auction;
 mod core;
 mod forge;
-mod founding;
+pub mod founding;
 mod limits;
 mod load;
 mod report;
-mod words;
+pub mod words;
 mod writer;
 
 use std::path::Path;

@@ -1,0 +1,168 @@
+//! From empty sites to a mesh by `up`, `invite` and `join`, and commands that reach other sites.
+
+use anyhow::{Context, Result, ensure};
+use godwit_tests::artifacts::run;
+use godwit_tests::genesis::Settings;
+use godwit_tests::lab::{Lab, Site};
+use godwit_tests::mesh::Load;
+use godwit_tests::wait::{LONG, until};
+use godwit_tests::workload::{self, IMAGE, Workload};
+use godwit_tests::{Mesh, Node, setup};
+use serde_json::Value;
+
+/// A move of the test workload needs these on a busy machine.
+const OPTIONS: &str = "--set cpu_threshold=1000 --set memory_threshold=1000";
+
+fn refused<T>(result: Result<T>, cause: &str) -> Result<()> {
+    let refusal = format!("{:#}", result.err().with_context(|| format!("it is not refused with `{cause}`"))?);
+    ensure!(refusal.contains(cause), "{refusal}");
+    Ok(())
+}
+
+#[test]
+fn four_empty_sites_become_four_validators_and_move_a_container_without_a_file_carried() -> Result<()> {
+    let lab = Lab::up(4, &[])?;
+    let sites: Vec<Site> = (1..=4).map(|number| lab.site(number)).collect();
+    let first = Node::in_lab(&sites[0]);
+    let started: Value = serde_json::from_str(
+        &sites[0].shell(&format!("godwit --json up --address {} {OPTIONS}", sites[0].address()))?,
+    )?;
+    for site in &sites[1..] {
+        let line = sites[0].shell("godwit invite")?;
+        site.shell(&format!("{} --address {} {OPTIONS}", line.trim(), site.address()))?;
+    }
+    sites[0].shell("godwit member promote --auto")?;
+    ensure!(first.status()?.validators == 4, "{}", first.show(&["member", "pending", "--all"])?);
+
+    workload::load_image(&sites[0])?;
+    sites[0].shell(&format!("godwit deploy --name cam --cpus 0.1 --memory 64m {IMAGE} -- --memory-mb 8"))?;
+    let before = first.container("cam")?;
+    let workload = Workload::at(&sites[3], &before.address)?;
+    let memory = until("the workload to answer", LONG, || workload.remember())?;
+    sites[0].shell("godwit migrate cam --wait")?;
+    ensure!(first.container("cam")?.owner != before.owner, "it has not moved");
+    until("the workload to answer with its memory", LONG, || workload.check(&memory))?;
+
+    // The first link makes an admin, who logs in from another machine over TLS.
+    let text = |key: &str| started[key].as_str().with_context(|| format!("no {key} in {started}"));
+    let (url, secret) = text("link")?.split_once("/#/invite/").context("not a link")?;
+    let account = format!(r#"{{"secret":"{secret}","name":"ana","password":"a long password"}}"#);
+    let headers = "-H 'x-godwit-csrf: 1' -H 'content-type: application/json'";
+    sites[3].shell(&format!("curl -fsSk --noproxy '*' {headers} -d '{account}' {url}/v1/auth/redeem"))?;
+    let laptop =
+        |command: &str| sites[3].shell(&format!("export HOME=/tmp/ana; echo 'a long password' | godwit {command}"));
+    refused(laptop(&format!("login {url} --user ana")), text("fingerprint")?)?;
+    refused(laptop(&format!("login {url} --user ana --fingerprint 00")), "another fingerprint")?;
+    laptop(&format!("login {url} --user ana --fingerprint {}", text("fingerprint")?))?;
+    ensure!(laptop("whoami")?.contains("ana") && laptop("ps")?.contains("cam"));
+    laptop("logout")?;
+    ensure!(first.ask::<Vec<Value>>(&["token", "list"])?.is_empty(), "the token outlives the logout");
+
+    let host =
+        sites.iter().find(|site| Node::in_lab(site).container("cam").is_ok_and(|cam| cam.local)).context("no host")?;
+    host.shell("godwit leave")?;
+    ensure!(first.status()?.members == 3 && Node::in_lab(host).status().is_err(), "it has not left");
+    Workload::at(&sites[0], &before.address)?.check(&memory)
+}
+
+#[test]
+fn an_independent_operator_must_approve_and_reads_no_log_of_a_container_that_never_came_to_it() -> Result<()> {
+    let (lab, settings) = (Lab::up(3, &[])?, Settings::for_tests());
+    let mut mesh = Mesh::up(Node::in_lab(&lab.site(1)), &settings)?;
+    mesh.join(Node::in_lab(&lab.site(2)), &["--independent"], &settings)?;
+    let (ours, theirs) = (mesh.node(1).clone(), mesh.node(2).clone());
+    ours.say(&["member", "promote", "s2"])?;
+    mesh.until("both validate", LONG, |mesh| {
+        ensure!(mesh.agree(&mesh.nodes)?.validators == 2, "one does");
+        Ok(())
+    })?;
+
+    let third = Node::in_lab(&lab.site(3));
+    let mut joining = setup::command(&third, &["join", &setup::invite(&ours, &[])?], &settings)?;
+    let joining = std::thread::spawn(move || run(&mut joining));
+    let proposal = mesh.until("the admission waits for the other operator", LONG, |_| {
+        let pending: Value = theirs.ask(&["member", "pending"])?;
+        ensure!(pending[0]["can_decide"] == true && pending[0]["approved_by"][0] == "s1", "{pending}");
+        Ok(pending[0]["proposal"].as_str().context("no id")?.to_owned())
+    })?;
+    ensure!(ours.status()?.members == 2 && !joining.is_finished(), "the site was admitted without the other operator");
+    theirs.say(&["member", "approve", &proposal[..12]])?;
+    joining.join().ok().context("a panic")??;
+    mesh.add(third)?;
+
+    mesh.deploy(&ours, &ours, &Load::new("cam", 8))?;
+    mesh.moves("cam", "s1", "s3")?;
+    ensure!(!ours.show(&["logs", "cam"])?.is_empty(), "its home cannot read the log");
+    for command in [&["logs", "cam"][..], &["stop", "cam"], &["exec", "cam", "--", "/workload", "--help"]] {
+        refused(theirs.show(command), "may not give commands")?;
+    }
+    refused(ours.say(&["drain", "s2"]), "own operators")
+}
+
+#[test]
+fn commands_reach_other_sites_and_a_tenant_reaches_only_its_own_containers() -> Result<()> {
+    let mesh = Mesh::joined_in_lab(&[], &[Settings::for_tests(), Settings::for_tests(), Settings::for_tests()])?;
+    let desk = mesh.node(1);
+    workload::load_image(desk.site())?;
+    let deploy = |name: &str, site: &str, tenant: &str, megabytes: &str| {
+        let limits = ["--cpus", "0.1", "--memory", "64m", IMAGE, "--", "--memory-mb", megabytes];
+        desk.say(&[&["deploy", "--name", name, "--site", site, "--tenant", tenant], &limits[..]].concat())
+    };
+    for tenant in ["acme", "other"] {
+        desk.say(&["tenant", "add", tenant])?;
+    }
+    deploy("cam", "s2", "acme", "11")?;
+    deploy("db", "s3", "acme", "12")?;
+    deploy("spy", "s2", "other", "13")?;
+    refused(deploy("cam", "s3", "acme", "14"), "is taken")?;
+
+    let reaches = |site: usize, megabytes: &str, name: &str| {
+        let curl = format!("curl -fsS -m 2 --noproxy '*' http://{}:8080/count", desk.container(name)?.address);
+        mesh.node(site)
+            .site()
+            .shell(&format!("nsenter -n -t $(pgrep -of '^/workload.* --memory-mb {megabytes}') {curl}"))
+    };
+    mesh.until("a tenant's containers reach each other", LONG, |_| reaches(2, "11", "db"))?;
+    refused(reaches(2, "13", "cam"), "curl: (")?;
+    refused(reaches(2, "13", "db"), "curl: (")?;
+
+    let log = mesh.node(1).site().lab().logs().join("followed.log");
+    let mut follow = desk.godwit()?;
+    let mut follower = follow.args(["logs", "--follow", "cam"]).stdout(std::fs::File::create(&log)?).spawn()?;
+    desk.say(&["migrate", "cam", "--prefer", "s3", "--wait"])?;
+    let at_move = desk.show(&["logs", "cam"])?.lines().count();
+    let followed = mesh.until("the log is followed at the new site", LONG, |_| {
+        ensure!(std::fs::read_to_string(&log)?.lines().count() > at_move, "no new line");
+        Ok(())
+    });
+    follower.kill().and_then(|()| follower.wait())?;
+    followed?;
+    refused(reaches(2, "13", "cam"), "curl: (")?;
+
+    ensure!(desk.show(&["exec", "cam", "--", "/workload", "--help"])?.contains("--memory-mb"));
+    mesh.until("its use is measured", LONG, |_| {
+        ensure!(desk.say(&["stats", "cam"])?.contains("memory_bytes"));
+        Ok(())
+    })?;
+    let is = |state: &str| {
+        mesh.until("all sites show the state", LONG, |mesh| {
+            mesh.nodes.iter().try_for_each(|node| {
+                let found = node.container("cam")?.state;
+                ensure!(found == state, "{} shows {found}", node.name);
+                Ok(())
+            })
+        })
+    };
+    mesh.node(3).site().shell("pkill -KILL -f '^/workload.* --memory-mb 11'")?;
+    is("failed")?;
+    desk.say(&["start", "cam"])?;
+    is("running")?;
+    desk.say(&["stop", "cam"])?;
+    is("stopped")?;
+    desk.say(&["rm", "cam"])?;
+    desk.say(&["drain", "s3"])?;
+    mesh.until("the drained site is empty", LONG, |_| {
+        ensure!(desk.container("db")?.owner_name != "s3" && desk.container("cam").is_err());
+        Ok(())
+    })
+}

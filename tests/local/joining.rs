@@ -1,0 +1,140 @@
+//! Sites join by invitation, approve proposals through the mesh, and leave.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use godwit_tests::artifacts::{self, run};
+use godwit_tests::genesis::Settings;
+use godwit_tests::setup::{command, invite};
+use godwit_tests::wait::LONG;
+use godwit_tests::{Mesh, Node};
+use serde_json::Value;
+
+fn node(folder: &Path, name: &str) -> Result<Node> {
+    Node::here(name, &folder.join(name))
+}
+
+fn joined(folder: &Path, sites: usize) -> Result<Mesh> {
+    let mut mesh = Mesh::up(node(folder, "n1")?, &Settings::for_tests())?;
+    for number in 2..=sites {
+        mesh.join(node(folder, &format!("n{number}"))?, &[], &Settings::for_tests())?;
+    }
+    Ok(mesh)
+}
+
+fn pending(mesh: &Mesh, at: &Node) -> Result<String> {
+    mesh.until("a proposal is pending", LONG, |_| {
+        Ok(at.ask::<Value>(&["member", "pending"])?[0]["proposal"].as_str().context("none is")?.to_owned())
+    })
+}
+
+#[test]
+fn a_used_expired_revoked_or_altered_invitation_is_refused_by_name() -> Result<()> {
+    let (folder, settings) = (artifacts::scratch("invitations")?, Settings::for_tests());
+    let mesh = joined(&folder, 1)?;
+    let join = |name: &str, token: &str| run(&mut command(&node(&folder, name)?, &["join", token], &settings)?);
+    let refuses = |token: &str, cause: &str| {
+        let refusal = format!("{:#}", join("late", token).err().context("it has joined")?);
+        ensure!(refusal.contains(cause), "{refusal}");
+        Ok(())
+    };
+    let used = invite(mesh.node(1), &[])?;
+    join("first", &used)?;
+    join("first", &format!("godwit join {}\r\n{}", &used[..60], &used[60..])).context("an interrupted join goes on")?;
+    refuses(&used, "was used already")?;
+    refuses(&invite(mesh.node(1), &["--expires", "1ms"])?, "has expired")?;
+
+    let open: Value = mesh.node(1).ask(&["invite"])?;
+    let (token, id) = (open["token"].as_str().context("no token")?, open["invitation"].as_str().context("no id")?);
+    let other = if &token[80..81] == "A" { "B" } else { "A" };
+    refuses(&format!("{}{other}{}", &token[..80], &token[81..]), "altered")?;
+    refuses(&token[..token.len() - 4], "altered or incomplete")?;
+    mesh.node(1).say(&["invite", "--revoke", id])?;
+    refuses(token, "was revoked")?;
+
+    mesh.node(1).stop()?;
+    mesh.node(1).start()?;
+    mesh.until("the inviter is back", LONG, |mesh| mesh.node(1).status())?;
+    refuses(&used, "was used already")?;
+    ensure!(mesh.node(1).status()?.members == 2);
+    Ok(())
+}
+
+#[test]
+fn one_operator_changes_the_mesh_with_one_command_and_sites_join_after_the_founder_has_left() -> Result<()> {
+    let (folder, settings) = (artifacts::scratch("promotion")?, Settings::for_tests());
+    let mut mesh = joined(&folder, 5)?;
+    let founder = mesh.node(1).clone();
+    ensure!(
+        founder.show(&["health"]).unwrap_or_else(|ill| format!("{ill:#}")).contains("promote --auto")
+            || founder.complains("promote --auto").is_ok()
+    );
+    founder.say(&["member", "promote", "--auto"])?;
+    mesh.until("four sites validate", LONG, |mesh| {
+        ensure!(mesh.agree(&mesh.nodes)?.validators == 4, "fewer do");
+        Ok(())
+    })?;
+    founder.say(&["mesh", "set", "policy=eco"])?;
+    mesh.until("the policy is set", LONG, |mesh| {
+        ensure!(
+            mesh.node(5)
+                .show(&["mesh", "show"])?
+                .lines()
+                .any(|line| line.starts_with("policy") && line.contains(" eco "))
+        );
+        Ok(())
+    })?;
+
+    run(founder.godwit()?.args(["--config", &founder.config(), "leave"])).map_err(|why| mesh.explained(why))?;
+    mesh.nodes.remove(0);
+    ensure!(founder.status().is_err(), "the founder still runs");
+
+    // Without the operator key, the validators' admins approve.
+    let (late, token) = (node(&folder, "late")?, invite(mesh.node(1), &["--role", "observer"])?);
+    let mut joining = command(&late, &["join", &token], &settings)?;
+    let joining = std::thread::spawn(move || run(&mut joining));
+    for validator in &mesh.nodes {
+        if validator.ask::<Value>(&["status"])?["role"] == "validator"
+            && validator.status()?.members == 4
+            && !joining.is_finished()
+        {
+            validator.post(&format!("/v1/proposals/{}/approve", pending(&mesh, validator)?), "{}")?;
+        }
+    }
+    joining.join().ok().context("a panic")??;
+    mesh.add(late)?;
+    ensure!(mesh.node(5).ask::<Value>(&["status"])?["role"] == "observer");
+    Ok(())
+}
+
+#[test]
+fn health_reports_a_validator_that_is_down_and_peers_log_its_crash_but_not_a_planned_stop() -> Result<()> {
+    let folder = artifacts::scratch("margin")?;
+    let nodes = (1..=5).map(|n| node(&folder, &format!("n{n}"))).collect::<Result<_>>()?;
+    let mesh = Mesh::found(nodes, &Settings::for_tests())?;
+    let failures = |at: &Node, name: &str| -> Result<Value> {
+        let all: Vec<Value> = at.ask(&["availability"])?;
+        Ok(all.into_iter().find(|site| site["name"] == name).context("it is not listed")?["failures"].take())
+    };
+    mesh.until("all have gossiped", LONG, |mesh| {
+        ensure!(
+            mesh.node(1).sites()?.iter().all(|site| site.capacity.is_some())
+                && mesh.node(1).ask::<Value>(&["status"])?["uptime_ms"].as_u64() > Some(3_000)
+        );
+        Ok(())
+    })?;
+    mesh.node(5).stop()?;
+    let rest = Mesh { nodes: mesh.nodes[..3].to_vec() };
+    rest.until("health has noticed", LONG, |rest| rest.node(1).complains("no margin is left"))?;
+    mesh.node(4).kill()?;
+    rest.until("the crash is logged", LONG, |rest| {
+        ensure!(failures(rest.node(1), "n4")?[0]["kind"] == "silent");
+        Ok(())
+    })?;
+    ensure!(failures(rest.node(1), "n5")?[0].is_null(), "a planned stop is logged");
+    mesh.node(4).start()?;
+    rest.until("the site has logged its own crash", LONG, |_| {
+        ensure!(failures(mesh.node(4), "n4")?.to_string().contains("crash"));
+        Ok(())
+    })
+}
