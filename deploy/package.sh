@@ -49,6 +49,8 @@ main() {
   ((EUID == 0)) || die "run as root: the build uses debootstrap and chroot"
   command -v cargo >/dev/null || die "cargo is missing: install Rust 1.89 or newer from https://rustup.rs"
 
+  command -v npm >/dev/null || die "npm is missing: the dashboard needs Node.js 20.19 or newer from https://nodejs.org"
+
   cache=${GODWIT_CACHE:-/var/cache/godwit-build}/package
   root=$cache/root
   mkdir -p "$cache/work" target/package
@@ -58,6 +60,9 @@ main() {
   install_toolchain
   fetch_criu
   cargo fetch --locked --quiet
+  # The build root has no network and no Node.js.
+  npm --prefix node/dashboard ci --silent --prefer-offline
+  npm --prefix node/dashboard run --silent build -- --logLevel warn
   build
 }
 

@@ -39,6 +39,8 @@ lint() {
   "$python" -m ruff check --quiet --no-cache "$example"
   "$python" -m ruff format --quiet --no-cache --diff "$example"
   "$python" -m mypy --config-file "$example/pyproject.toml" --cache-dir "$target/mypy" "$example"
+  step "TypeScript"
+  npm --prefix node/dashboard run --silent check
   step "format"
   cargo fmt --all --check
   step "lints"
@@ -48,6 +50,18 @@ lint() {
 build() {
   step "build"
   cargo build "${SELECTION[@]}" --all-targets --quiet
+}
+
+# The dashboard's linters and its browser.
+prepare_dashboard() {
+  npm --prefix node/dashboard ci --silent --prefer-offline
+  [[ $lab == no || -x ${GODWIT_CHROMIUM:-/usr/bin/chromium} ]] ||
+    { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends chromium fonts-dejavu-core; } >/dev/null
+}
+
+prepare_services() {
+  mkdir -p "$target/e2e"
+  [[ -e $target/e2e/recognition.tar ]] || deploy/examples/recognition/image.sh "$target/e2e/recognition.tar" >/dev/null
 }
 
 # Each of these does nothing when its result is there.
@@ -96,7 +110,7 @@ part() {
   step "part $1"
   case $1 in
     slow) build; other_tests "not $LAB" ;;
-    lab) build; prepare_lab; tests/first-release.sh "$target"; other_tests "$LAB and not $FAULTS" ;;
+    lab) build; prepare_lab; prepare_services; tests/first-release.sh "$target"; other_tests "$LAB and not $FAULTS" ;;
     faults) build; prepare_lab; other_tests "$LAB and $FAULTS" ;;
     install) build; tests/install.sh "${SELECTION[@]}" ;;
     package) deploy/package.sh ;;
@@ -126,6 +140,7 @@ done
 
 step "install what is missing"
 tests/setup.sh
+prepare_dashboard
 if ((${#parts[@]} == 0)); then
   default_suite
   [[ $full == no ]] || parts=("${PARTS[@]}")

@@ -55,7 +55,7 @@ build_godwit() {
 cargo_build() {
   local upper=${triple^^}
   cd /src
-  env "CARGO_TARGET_${upper//-/_}_LINKER=${tools}gcc" "CC_${triple//-/_}=${tools}gcc" "CXX_${triple//-/_}=/src/.cargo/c++.sh" \
+  env GODWIT_DASHBOARD=prebuilt "CARGO_TARGET_${upper//-/_}_LINKER=${tools}gcc" "CC_${triple//-/_}=${tools}gcc" "CXX_${triple//-/_}=/src/.cargo/c++.sh" \
     cargo build --release --frozen --target "$triple" --target-dir /work/target --package "$1" --bins
 }
 

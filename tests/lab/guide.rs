@@ -10,13 +10,10 @@ use godwit_tests::application::known::REDIS;
 use godwit_tests::genesis::{Change, Settings};
 use godwit_tests::records::Load;
 use godwit_tests::wait::LONG;
-use godwit_tests::{Lab, Mesh, Node, Site, application, artifacts};
+use godwit_tests::{Lab, Mesh, Node, Site, application, artifacts, setup};
 
 /// The sites of the guides' mesh, in the order of their addresses.
 const SITES: [&str; 4] = ["porto", "faro", "lagos", "sines"];
-
-/// The place that stands for each site in turn.
-const ALL: &str = "all";
 
 /// The machine that is no site.
 const AUDITOR: &str = "auditor";
@@ -27,8 +24,8 @@ const WORK: &str = "/root/guide";
 /// The network of the guides' addresses, and the lab's.
 const NETWORKS: (&str, &str) = ("192.0.2.", "10.99.0.");
 
-/// The lab has no systemd: the test starts the sites in place of this command.
-const START: &str = "systemctl enable --now godwit";
+/// The commands that start a site. The test has them only write its files, so that it can stop and restart the site.
+const STARTS: [&str; 2] = ["godwit up ", "godwit join "];
 
 /// The image that the guide deploys. The lab has no registry, so Debian's Redis gets this name.
 const IMAGE: &str = "redis:7";
@@ -68,7 +65,7 @@ fn script(earlier: &[Block], block: &Block) -> String {
     let there = earlier.iter().filter(|earlier| earlier.place == block.place);
     let exports = there.flat_map(|earlier| earlier.script.lines()).filter(|line| line.starts_with("export "));
     // A command that fails ends the block, also one in the middle of a pipe.
-    let commands = block.script.lines().filter(|line| *line != START).map(must_fail);
+    let commands = block.script.lines().map(must_fail);
     let lines: Vec<_> = exports.map(str::to_owned).chain(commands).collect();
     format!("set -euo pipefail\ncd {WORK}\n{}", lines.join("\n"))
 }
@@ -98,18 +95,12 @@ struct Reader<'a> {
 impl Reader<'_> {
     fn run(&mut self, earlier: &[Block], block: &Block) -> Result<()> {
         let mesh = self.mesh;
-        let sites = match block.place.as_str() {
-            ALL => mesh.nodes.iter().map(Node::site).collect(),
-            AUDITOR => vec![self.auditor],
-            name => vec![mesh.named(name)?.site()],
-        };
-        for site in sites {
-            carry(std::mem::replace(&mut self.last, site), site).context("carry files along")?;
-            let output = artifacts::run(site.command("bash").args(["-c", &script(earlier, block)]))
-                .with_context(|| format!("{}, at {} ({})", block.source, block.place, site.name))
-                .map_err(|why| mesh.explained(why))?;
-            println!("--- {}, at {}\n{output}", block.source, block.place);
-        }
+        let site = if block.place == AUDITOR { self.auditor } else { mesh.named(&block.place)?.site() };
+        carry(std::mem::replace(&mut self.last, site), site).context("carry files along")?;
+        let output = artifacts::run(site.command("bash").args(["-c", &script(earlier, block)]))
+            .with_context(|| format!("{}, at {} ({})", block.source, block.place, site.name))
+            .map_err(|why| mesh.explained(why))?;
+        println!("--- {}, at {}\n{output}", block.source, block.place);
         Ok(())
     }
 }
@@ -121,30 +112,25 @@ fn getting_started(reader: &mut Reader<'_>) -> Result<()> {
     let mut deploys =
         blocks.iter().flat_map(|block| block.script.lines()).filter(|line| line.contains("godwit deploy"));
     ensure!(deploys.all(|line| line.ends_with(IMAGE)), "the guide deploys another image than {IMAGE}");
-    let mut is_running = false;
-    for (index, block) in blocks.iter().enumerate() {
-        reader.run(&blocks[..index], block)?;
-        if block.script.lines().any(|line| line == START) {
-            start(mesh)?;
-            is_running = true;
-        }
-        // A person reaches the next machine later than the last block does.
-        if is_running {
-            mesh.until("all sites agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
-        }
-    }
-    ensure!(is_running, "the guide does not start the sites with `{START}`");
-    Ok(())
-}
-
-/// Starts all sites, and gives the first one the guide's image.
-fn start(mesh: &Mesh) -> Result<()> {
-    for node in &mesh.nodes {
-        node.run_with(Settings::for_tests().flags());
-        node.start()?;
-    }
     application::import(mesh.node(1), &REDIS)?;
-    mesh.node(1).site().shell(&format!("docker tag {} {IMAGE}", REDIS.name)).map(drop)
+    mesh.node(1).site().shell(&format!("docker tag {} {IMAGE}", REDIS.name))?;
+    let mut running = Mesh { nodes: Vec::new() };
+    for (index, block) in blocks.iter().enumerate() {
+        if STARTS.iter().any(|command| block.script.starts_with(command)) {
+            let token = running.nodes.first().map(|first| setup::invite(first, &[])).transpose()?.unwrap_or_default();
+            let script = format!("{} --no-start", block.script.replace("TOKEN", &token));
+            reader.run(&[], &Block { source: block.source.clone(), place: block.place.clone(), script })?;
+            let node = mesh.named(&block.place)?;
+            node.run_with(Settings::for_tests().flags());
+            running.add(node.clone())?;
+        } else {
+            reader.run(&blocks[..index], block)?;
+            // A person reaches the next machine later than the last block does.
+            running.until("all sites agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
+        }
+    }
+    ensure!(mesh.node(1).status()?.validators == 4, "the guide does not end with four validators");
+    Ok(())
 }
 
 /// Has sines miss so many blocks that it catches up by a snapshot, and keep few from then on.
@@ -193,5 +179,5 @@ fn the_guides_to_getting_started_and_auditing_work() -> Result<()> {
     mesh.until("all sites agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
     // Without porto it takes the votes of sines, from its snapshot, and of lagos, by its new key.
     mesh.node(1).stop()?;
-    Change::admit(lab.logs(), "latecomer")?.commit(&mesh, &mesh.others(mesh.node(1))).map(drop)
+    Change::admit(lab.logs(), "latecomer")?.printed().commit(&mesh, &mesh.others(mesh.node(1))).map(drop)
 }

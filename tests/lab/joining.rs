@@ -117,7 +117,7 @@ fn commands_reach_other_sites_and_a_tenant_reaches_only_its_own_containers() -> 
     refused(deploy("cam", "s3", "acme", "14"), "is taken")?;
 
     let reaches = |site: usize, megabytes: &str, name: &str| {
-        let curl = format!("curl -fsS -m 2 --noproxy '*' http://{}:8080/count", desk.container(name)?.address);
+        let curl = format!("curl -fsS -m 2 --noproxy '*' http://{}:8080/", desk.container(name)?.address);
         mesh.node(site)
             .site()
             .shell(&format!("nsenter -n -t $(pgrep -of '^/workload.* --memory-mb {megabytes}') {curl}"))
@@ -154,7 +154,7 @@ fn commands_reach_other_sites_and_a_tenant_reaches_only_its_own_containers() -> 
         })
     };
     mesh.node(3).site().shell("pkill -KILL -f '^/workload.* --memory-mb 11'")?;
-    is("failed")?;
+    is("stopped")?;
     desk.say(&["start", "cam"])?;
     is("running")?;
     desk.say(&["stop", "cam"])?;

@@ -19,6 +19,8 @@ mod output;
 mod partition;
 mod placement;
 mod reads;
+#[path = "../local/registrar.rs"]
+mod registrar;
 mod routers;
 mod runc;
 mod runtime;

@@ -15,9 +15,10 @@ const LIMITED: [&str; 4] = ["--cpus", "0.8", "--memory", "3g"];
 /// Waits until a container has arrived at a site by an offer with this reason. Returns the offer's id.
 fn arrives(mesh: &Mesh, why: &str, site: &str) -> Result<String> {
     mesh.until(&format!("a container has moved to {site} for the reason {why}"), LONG, |mesh| {
-        let mut offers = mesh.node(1).offers()?.into_iter();
+        let mut offers = mesh.node(2).offers()?.into_iter();
         let found = offers.find(|it| it.why == why && it.state == "done" && it.winner_name.as_deref() == Some(site));
-        Ok(found.with_context(|| mesh.node(1).show(&["offers"]).unwrap_or_default())?.offer)
+        let show = |list| mesh.node(2).show(&[list]).unwrap_or_default();
+        Ok(found.with_context(|| show("offers") + &show("sites"))?.offer)
     })
 }
 
@@ -47,16 +48,15 @@ fn under_eco_a_light_site_empties_itself_sleeps_and_is_woken_by_an_offer() -> Re
 
 #[test]
 fn a_container_goes_to_the_cloud_while_the_edge_is_full_and_comes_back() -> Result<()> {
-    let edge = Settings::for_tests().with("cpu_threshold", 500).with("overload_ms", 3_000);
+    let edge = Settings::for_tests().with("memory_threshold", 250);
     let mesh = Mesh::joined_in_lab(&LIMITED, &[edge, Settings::for_tests().with("class", "cloud")])?;
     let site = mesh.node(1);
     let (_, workload) = mesh.deploy(site, site, &Load::new("cam", 8))?;
     let memory = workload.remember()?;
 
-    // Several processes, so that the site gets its share of a busy machine.
-    site.site().shell("for _ in 1 2 3 4; do nice -n -10 yes >/dev/null 2>&1 </dev/null & done")?;
+    site.site().shell("mkdir /full; mount -t tmpfs full /full; fallocate -l 800M /full/ballast")?;
     let offer = arrives(&mesh, "overload", "s2")?;
-    site.site().shell("pkill -x yes")?;
+    site.site().shell("umount /full")?;
     let explained: Value = site.ask(&["explain", &offer])?;
     let winner = &explained["sites"][0];
     ensure!(

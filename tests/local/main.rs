@@ -13,6 +13,7 @@ mod messages;
 mod profiles;
 mod reads;
 mod rebuild;
+mod registrar;
 mod routers;
 mod syscalls;
 mod upgrade;

@@ -4,22 +4,21 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU16, Ordering};
 use std::thread::JoinHandle;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use ed25519_dalek::SigningKey;
-use godwit_ledger::record::{Record, VerifiedRecord};
+use godwit_ledger::record::VerifiedRecord;
 use godwit_ledger::replica::{LedgerMessage, MAX_RECORDS_SENT};
-use godwit_net::{Endpoint, MemberInfo, MemberSet, NetConfig};
-use godwit_protocol::bounded::{List, Text};
-use godwit_protocol::container::{Image, Kind, Mode, Profile};
-use godwit_protocol::record::membership::Role;
-use godwit_protocol::record::register::Register;
-use godwit_protocol::{Address, Bytes, ContainerId, ImageId, MeshId, Message, MilliCpu, Millis, Signed, Time, encode};
+use godwit_net::MemberSet;
+use godwit_protocol::bounded::List;
+use godwit_protocol::{MeshId, encode};
 use godwit_tests::genesis::{self, Change, Settings};
-use godwit_tests::view::{Container, Members};
+use godwit_tests::view::Container;
 use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, Node, artifacts};
+
+use crate::registrar::{connect, members, registration};
 
 /// Between two records of the writer.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -93,17 +92,13 @@ async fn write(
     count: Arc<AtomicU16>,
     order: Arc<AtomicU8>,
 ) -> Result<()> {
-    let listen = vec!["/ip4/127.0.0.1/tcp/0".parse().context("an address")?];
-    let config =
-        NetConfig { key: key.clone(), mesh, listen, peers: Vec::new(), mdns: false, reach: Default::default() };
-    let (net, mut heard) = Endpoint::start(config)?;
-    net.admit(members.clone());
-    tokio::spawn(async move { while heard.recv().await.is_some() {} });
+    let net = connect(&key, mesh, &members)?;
     let mut said: Vec<VerifiedRecord> = Vec::new();
     for round in 0_u64.. {
         match order.load(Ordering::SeqCst) {
             WRITE => {
-                let record = registration(&key, mesh, u16::try_from(said.len()).context("a number")?)?;
+                let n = u16::try_from(said.len()).context("a number")?;
+                let record = registration(&key, mesh, n, &format!("container-{n}"))?;
                 // Whoever is not there to hear it gets it again below.
                 let _ = net.publish_record(&record).await;
                 said.push(record);
@@ -129,44 +124,6 @@ async fn write(
     }
     net.shutdown().await;
     Ok(())
-}
-
-fn registration(key: &SigningKey, mesh: MeshId, n: u16) -> Result<VerifiedRecord> {
-    let [high, low] = n.to_be_bytes();
-    let mut container = ContainerId([0xc0; 16]);
-    (container.0[0], container.0[1]) = (low, high);
-    let register = Register {
-        container,
-        name: Text::clipped(&format!("container-{n}")),
-        image: Image { id: ImageId([9; 32]), reference: Text::clipped("none:1") },
-        profile: Profile {
-            cpu: MilliCpu(100),
-            memory: Bytes(1 << 20),
-            gpu: 0,
-            kind: Kind::Stateless,
-            mode: Mode::Restart,
-            max_delay_ms: Millis(100),
-            max_downtime_ms: Millis(0),
-            max_dependency_ms: Millis(0),
-        },
-        address: Address([10, 77, high + 1, low].into()),
-        clients: List::default(),
-    };
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).context("a clock before 1970")?;
-    let expires = Time(u64::try_from(now.as_millis()).context("a time")?).after(Millis(540_000));
-    let record = Record { sequence: u64::from(n) + 1, expires, message: Message::Register(register) };
-    Ok(Signed::sign(&mesh, key, record)?)
-}
-
-/// The members as the writer's network wants them.
-fn members(node: &Node) -> Result<MemberSet> {
-    let members: Members = node.ask(&["member", "list"])?;
-    let info = |member: &godwit_tests::view::MemberLine| -> Result<_> {
-        let addresses = member.addresses.iter().map(|address| address.parse().context("an address"));
-        let role = if member.role == "validator" { Role::Validator } else { Role::Member };
-        Ok((member.site.parse()?, MemberInfo { role, addresses: addresses.collect::<Result<_>>()? }))
-    };
-    members.members.iter().map(info).collect()
 }
 
 /// A site's process that is no member yet.

@@ -6,6 +6,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use godwit_tests::artifacts::{self, run};
 use godwit_tests::genesis::Settings;
+use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, Node};
 use serde_json::Value;
 
@@ -36,7 +37,11 @@ fn a_service_is_fitted_saved_replaced_and_removed_and_an_impossible_deadline_is_
     let refusal = |body: &str| {
         Ok::<_, anyhow::Error>(format!("{:#}", site.post("/v1/assignments", body).err().context("it is assigned")?))
     };
-    ensure!(refusal(r#"{"service":"detect","deadline_ms":50}"#)?.contains("the fastest would take 22"));
+    mesh.until("the site has measured itself", LONG, |_| {
+        let refusal = refusal(r#"{"service":"detect","deadline_ms":50}"#)?;
+        ensure!(refusal.contains("the fastest would take 22"), "{refusal}");
+        Ok(())
+    })?;
     ensure!(refusal(r#"{"service":"detect","workload":"uhd"}"#)?.contains("name one of: hd"));
     let beyond = site.say(&["deploy", "--profile", "detect", "--cpus", "2", "detect:1"]);
     ensure!(beyond.is_err_and(|why| format!("{why:#}").contains("allows at most")));

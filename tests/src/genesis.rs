@@ -210,6 +210,13 @@ impl Change {
         self.verb.last().map_or("", String::as_str)
     }
 
+    /// With `--print`, for sites that send their proposals through the mesh by default.
+    #[must_use]
+    pub fn printed(mut self) -> Self {
+        self.verb.insert(1, "--print".to_owned());
+        self
+    }
+
     /// Proposed by the first of these validators, and approved by as many as it takes.
     ///
     /// # Errors

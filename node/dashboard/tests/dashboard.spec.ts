@@ -8,12 +8,12 @@ const SCRIPT = "<script>alert(1)</script>";
 
 /** Fails on a script's error, a dialog, a breach of the content security policy, and a request to another host. */
 const test = base.extend({
-  page: async ({ page, baseURL = "" }, use) => {
+  page: async ({ page, baseURL }, use) => {
     const problems: string[] = [];
     page.on("pageerror", (error) => problems.push(error.message));
     page.on("dialog", (dialog) => problems.push(`a dialog: ${dialog.message()}`));
     page.on("console", (line) => line.text().includes("Content Security Policy") && problems.push(line.text()));
-    page.on("request", (request) => request.url().includes(baseURL) || problems.push(request.url()));
+    page.on("request", (request) => request.url().includes(baseURL ?? "") || problems.push(request.url()));
     await use(page);
     expect(problems).toEqual([]);
   },
@@ -63,28 +63,32 @@ async function deploy(page: Page, name: string, args: string) {
   await expect(heading(page)).toHaveText(name);
 }
 
-test("the first admin follows the link, and approves a user who registers", async ({ page, context }) => {
-  await page.goto(process.env.GODWIT_INVITATION ?? "");
-  await chooseAccount(page, "root", "Create account");
-  await expect(page.getByText("No containers yet")).toBeVisible();
-  await picture(page, "empty");
+test(
+  "the first admin follows the link, and approves a user who registers",
+  { tag: "@empty" },
+  async ({ page, context }) => {
+    await page.goto(process.env.GODWIT_INVITATION ?? "");
+    await chooseAccount(page, "root", "Create account");
+    await expect(page.getByText("No containers yet")).toBeVisible();
+    await picture(page, "empty");
 
-  await context.clearCookies();
-  await page.goto("/");
-  await expect(heading(page)).toHaveText("Sign in");
-  await picture(page, "sign-in");
-  await page.getByRole("link", { name: "Register" }).click();
-  await expect(heading(page)).toHaveText("Register");
-  await chooseAccount(page, "ana", "Register");
-  await expect(page.getByText("Your account waits for approval")).toBeVisible();
+    await context.clearCookies();
+    await page.goto("/");
+    await expect(heading(page)).toHaveText("Sign in");
+    await picture(page, "sign-in");
+    await page.getByRole("link", { name: "Register" }).click();
+    await expect(heading(page)).toHaveText("Register");
+    await chooseAccount(page, "ana", "Register");
+    await expect(page.getByText("Your account waits for approval")).toBeVisible();
 
-  await signIn(page, "root");
-  await page.getByRole("link", { name: "Users" }).click();
-  await button(page, "Approve").click();
-  await page.getByRole("dialog").getByLabel("Role").selectOption("deployer");
-  await confirm(page, "Approve");
-  await expect(page.getByRole("row", { name: /ana/ })).toContainText("deployer");
-});
+    await signIn(page, "root");
+    await page.getByRole("link", { name: "Users" }).click();
+    await button(page, "Approve").click();
+    await page.getByRole("dialog").getByLabel("Role").selectOption("deployer");
+    await confirm(page, "Approve");
+    await expect(page.getByRole("row", { name: /ana/ })).toContainText("deployer");
+  },
+);
 
 test("a deployer uploads an image, migrates its container, and checks a proof of the move", async ({ page }) => {
   await signIn(page, "ana");
@@ -135,18 +139,22 @@ test("a container's name and log stay text", async ({ page }) => {
   await page.goto("/deploy");
   await page.locator("input[name=image]").fill("godwit-workload:latest");
   // The workload prints the argument that it does not know.
-  await deploy(page, SCRIPT, SCRIPT);
+  await deploy(page, "noisy", SCRIPT);
   await expect(page.getByLabel("Output")).toContainText(SCRIPT);
-  for (const path of ["/containers", "/ledger"]) {
-    await page.goto(path);
-    await expect(page.getByRole("main")).toContainText(SCRIPT);
-  }
-  await page.goto("/containers");
-  await page.getByRole("link", { name: SCRIPT }).click();
   await button(page, "Remove").click();
   await confirm(page, "Remove");
   await expect(heading(page)).toHaveText("Containers");
-  await expect(page.getByRole("link", { name: SCRIPT })).toHaveCount(0);
+  await expect(page.getByRole("link", { name: "noisy" })).toHaveCount(0);
+
+  // Another member has registered this name.
+  await page.context().clearCookies();
+  await signIn(page, "root");
+  for (const path of ["/ledger", "/containers"]) {
+    await page.goto(path);
+    await expect(page.getByRole("main")).toContainText(SCRIPT);
+  }
+  await page.getByRole("link", { name: SCRIPT }).click();
+  await expect(heading(page)).toHaveText(SCRIPT);
 });
 
 test("an admin invites a site, and every page loads, in the dark and on a phone too", async ({ page }) => {

@@ -157,6 +157,14 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("api_socket", "'api.sock'"),
         ("api_tls_cert", "'/etc/godwit/cert.pem'"), // without its key
         ("class", "'fog'"),
+        ("gpu_threshold", "0"),
+        ("gpu_memory_threshold", "1001"),
+        ("milliwatts_per_core", "-1"),
+        ("sleep_hook", "'systemctl suspend'"),
+        ("wake_hook", "true"),
+        ("wake_peer_hook", "'wakeonlan'"),
+        ("api_tls_key", "'/etc/godwit/key.pem'"), // without its certificate
+        ("registration", "'open'"),
         ("ingress_listen", "'4181'"),
         ("api_listen", "'127.0.0.1'"),
         ("api_token_file", "'token'"),

@@ -80,7 +80,8 @@ fn the_grafana_board_and_the_alert_rules_name_only_metrics_that_exist() {
     for file in [board, include_str!("../../../deploy/monitoring/alerts.yml")] {
         let words = file.split(|character: char| !character.is_ascii_alphanumeric() && character != '_');
         let named: BTreeSet<&str> = words.filter(|word| word.starts_with("godwit_")).collect();
-        let unknown: Vec<_> = named.iter().filter(|name| !known.contains(&format!("| `{name}` |"))).collect();
-        assert!(named.len() >= 10 && unknown.is_empty(), "{unknown:?} of {named:?}");
+        let unknown: Vec<_> =
+            named.iter().map(ToString::to_string).filter(|name| !known.contains(&format!("| `{name}` |"))).collect();
+        assert!(named.len() >= 10 && unknown.is_empty(), "unknown: {}", unknown.join(", "));
     }
 }

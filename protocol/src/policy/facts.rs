@@ -140,7 +140,7 @@ impl Tag for Quote {
 pub struct OfferFacts {
     /// The larger of its profile and its measured use.
     pub demand: Demand,
-    /// The sites that serve its clients. Without clients, the edge site at which it runs or ran last.
+    /// The sites that serve its clients. Without clients, its [origin](crate::site::Resident::origin).
     pub audience: List<SiteId, 4>,
     /// Cloud sites decline. The source asks again if no edge site bids.
     pub edge_only: bool,

@@ -1,11 +1,18 @@
 //! The policy `weighted`, the default: one score over all that is known of a bid, with weights that are mesh parameters.
+//!
+//! A container that an overload has driven from its site returns there once that site has room, because its users are near it.
 
 use alloc::vec;
 use alloc::vec::Vec;
 
+use super::facts::{OfferFacts, SiteClass};
 use super::score::{Bidder, OfferContext, Part, Term};
-use super::{Placement, Strategy};
+use super::{Departure, Placement, Strategy, cloud};
+use crate::bounded::Text;
 use crate::parameters::{Definition, Parameters};
+use crate::record::bid::Reason;
+use crate::record::offer::OfferReason;
+use crate::site::{Prospect, Resident, View};
 use crate::units::Millis;
 
 /// Enough to relieve a site in one round, and few enough that their bids share a block.
@@ -106,6 +113,29 @@ impl Placement for Weighted {
             cost(Part::Energy, quote.milliwatts.into(), weights.energy, 1_000),
             cost(Part::Record, bidder.discount.0.into(), weights.record, 1_000),
         ]
+    }
+
+    fn admits(&self, view: &View<'_>, offer: &OfferContext<'_>, site: &Prospect<'_>) -> Result<(), Reason> {
+        let is_homeward = offer.body.why == OfferReason::Return && !view.is_cloud_site(&offer.source);
+        if is_homeward && !offer.attributes.get::<OfferFacts>().is_some_and(|facts| facts.audience.contains(&site.site))
+        {
+            return Err(Reason::Failed(Text::clipped("the container returns to another site")));
+        }
+        Ok(())
+    }
+
+    fn departures(&self, view: &View<'_>) -> Vec<Departure> {
+        if view.is_cloud() {
+            return cloud::returns(view, &view.residents());
+        }
+        let may_return = |one: &Resident<'_>| {
+            let origin = view.peer(&one.origin).filter(|site| site.traits.class == SiteClass::Edge);
+            one.may_go && !one.has_clients && origin.is_some_and(|site| view.has_ample_room(&site, one))
+        };
+        let guests = if view.has_guests() { view.residents() } else { vec![] };
+        let first =
+            guests.into_iter().filter(may_return).min_by_key(|one| self.tolerance(&one.profile, one.attributes));
+        first.map(|one| Departure { container: one.container, why: OfferReason::Return }).into_iter().collect()
     }
 
     fn concurrent_offers(&self) -> usize {

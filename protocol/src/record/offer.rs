@@ -83,7 +83,7 @@ pub enum OfferReason {
         /// Its load.
         load: PerMille,
     },
-    /// A cloud site sees room at the edge. Needs rules 2.
+    /// A cloud site sees room at the edge, or an edge site at the one that the container had to leave. Needs rules 2.
     Return,
     /// The container makes room for one with a tighter deadline. Needs rules 2.
     Displaced,

@@ -6,9 +6,9 @@ use alloc::vec::Vec;
 use super::{Arrival, Known, Resident, Site};
 use crate::effect::Effect;
 use crate::event::Event;
-use crate::id::{ContainerId, SiteId};
+use crate::id::{ContainerId, OfferId, SiteId};
 use crate::policy::cloud::{self, LONGEST_STAY};
-use crate::policy::facts::SiteClass;
+use crate::policy::facts::{OfferFacts, SiteClass};
 use crate::policy::overload::Candidate;
 use crate::policy::room::GpuUse;
 use crate::policy::{Departure, Limits};
@@ -18,7 +18,8 @@ use crate::units::{Bytes, Epoch, MilliCpu, Millis, Time};
 /// The history of a container at this site. It outlives a return to the edge by [`LONGEST_STAY`].
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Stay {
-    came_from: Option<SiteId>,
+    /// The site that it had to leave, and near which its users presumably are.
+    origin: Option<SiteId>,
     was_preferred: bool,
     /// No elective offer is made before this time.
     held_until: Time,
@@ -94,14 +95,15 @@ impl Site {
 
     /// Follows the ledger. Runs before the event changes containers and offers.
     pub(super) fn note_stay(&mut self, now: Time, event: &Event) {
+        let origin = if let Event::Received { offer, .. } = event { self.origin_after(offer) } else { None };
         let (me, dwell, stays) = (self.config.me, self.config.limits.dwell, &mut self.placement.stays);
         match (event, event.offer().and_then(|offer| self.offers.get(&offer))) {
             (Event::Retired { container, .. }, _) => drop(stays.remove(container)),
             (Event::Received { container, owner, .. }, Some(open)) if *owner == me => {
                 let last = stays.get(container).and_then(|last| Some((last.span, now.since(last.returned?))));
                 let span = cloud::stay(dwell, last);
-                let (came_from, was_preferred) = (Some(open.source), open.body.preferred() == Some(me));
-                let stay = Stay { came_from, was_preferred, held_until: now.after(span), span, ..Stay::default() };
+                let was_preferred = open.body.preferred() == Some(me);
+                let stay = Stay { origin, was_preferred, held_until: now.after(span), span, ..Stay::default() };
                 stays.insert(*container, stay);
             }
             (Event::Closed { .. }, Some(open)) if open.source == me && open.body.why == OfferReason::Return => {
@@ -135,9 +137,19 @@ impl Site {
         }
     }
 
-    /// The site near which a local container without clients should stay: this one, or the one that sent it to the cloud.
+    /// The origin of a container that this site wins. An edge site is itself the origin, unless the container had to move.
+    fn origin_after(&self, offer: &OfferId) -> Option<SiteId> {
+        let open = self.offers.get(offer).filter(|_| self.targets.contains_key(offer))?;
+        let is_forced = matches!(open.body.why, OfferReason::Overload { .. } | OfferReason::Return);
+        let audience =
+            self.offer_attributes(offer).get::<OfferFacts>().filter(|_| is_forced).map(|facts| facts.audience);
+        let source = (self.placement.config.class == SiteClass::Cloud).then_some(open.source);
+        audience.and_then(|audience| audience.first().copied()).or(source)
+    }
+
+    /// The site near which a local container without clients should stay. A restart of this site forgets other sites.
     pub(super) fn origin(&self, container: &ContainerId) -> SiteId {
-        let stay = self.placement.stays.get(container).filter(|_| self.placement.config.class == SiteClass::Cloud);
-        stay.and_then(|stay| stay.came_from).unwrap_or(self.config.me)
+        let origin = self.placement.stays.get(container).and_then(|stay| stay.origin);
+        origin.filter(|site| self.is_eligible(site)).unwrap_or(self.config.me)
     }
 }

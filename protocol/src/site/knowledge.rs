@@ -119,8 +119,10 @@ impl Site {
         let open = |id| self.offers.get(id).or_else(|| self.early.get(id).map(|early| &early.open));
         for body in reserving.filter_map(|(id, _)| open(id)).map(|open| &open.body) {
             // The measured use of a container that has arrived is not counted twice.
-            let Use { cpu, memory, .. } =
-                self.usage(&body.container).filter(|_| !self.is_classic()).unwrap_or_default();
+            let Use { cpu, memory, .. } = self
+                .usage(&body.container)
+                .filter(|_| self.owns(&body.container) && !self.is_classic())
+                .unwrap_or_default();
             capacity.cpu.reserved = capacity.cpu.reserved.plus(body.cpu.minus(cpu));
             capacity.memory.reserved = capacity.memory.reserved.plus(body.memory.minus(memory));
             capacity.gpu.reserved = capacity.gpu.reserved.saturating_add(body.gpu);

@@ -65,6 +65,8 @@ pub struct Resident<'a> {
     pub demand: Demand,
     /// How it came.
     pub arrival: Arrival,
+    /// The site that it had to leave, or else this one.
+    pub origin: SiteId,
     /// It is on offer.
     pub is_leaving: bool,
     /// A policy may offer it: it runs, can move, has stayed long enough, and no futile offer was made lately.
@@ -141,6 +143,25 @@ impl<'a> View<'a> {
         site.heard(self.now).filter_map(move |(peer, capacity)| site.prospect(peer, capacity))
     }
 
+    /// One of [`View::peers`].
+    #[must_use]
+    pub fn peer(&self, site: &SiteId) -> Option<Prospect<'a>> {
+        let peer = self.site.peers.get(site).filter(|peer| self.now.since(peer.seen) <= self.site.config.stale)?;
+        self.site.prospect(site, &peer.capacity)
+    }
+
+    /// Whether a member has announced that it is a cloud site.
+    #[must_use]
+    pub fn is_cloud_site(&self, site: &SiteId) -> bool {
+        self.site.traits(site).is_some_and(|traits| traits.class == SiteClass::Cloud)
+    }
+
+    /// Whether a container of this site has had to leave another.
+    #[must_use]
+    pub fn has_guests(&self) -> bool {
+        self.site.owned.iter().any(|id| self.site.origin(id) != self.me())
+    }
+
     /// The containers that this site owns.
     #[must_use]
     pub fn residents(&self) -> Vec<Resident<'a>> {
@@ -156,6 +177,7 @@ impl<'a> View<'a> {
                 usage: site.usage(id),
                 demand: site.demand(known, given),
                 arrival: site.arrival(known),
+                origin: site.origin(id),
                 is_leaving: site.is_leaving(now, id),
                 may_go: is_rested && !site.is_held(now, id),
                 has_clients: site.mobility != Mobility::Off && !site.whereabouts(now, id).is_empty(),

@@ -126,7 +126,13 @@ impl Comparison {
                 SegmentValue::CenterOf(index) => self.policies.get(*index).map_or("", |row| row.policy).to_owned(),
                 _ => String::new(),
             };
-            chart.configure_mesh().disable_x_mesh().max_light_lines(0).y_labels(5).x_label_formatter(&label).draw()?;
+            chart
+                .configure_mesh()
+                .disable_x_mesh()
+                .y_max_light_lines(0)
+                .y_labels(5)
+                .x_label_formatter(&label)
+                .draw()?;
             for (index, (Interval { mean, margin }, row)) in values.into_iter().zip(&self.policies).enumerate() {
                 let colour = if row.policy == Policy::default().name() { DEFAULT_BAR } else { OTHER_BAR };
                 let end =

@@ -124,12 +124,12 @@ impl Application {
         for Site { address, .. } in &self.sites {
             let is_valid =
                 address.rsplit_once(':').is_some_and(|(host, port)| !host.contains('/') && port.parse::<u16>().is_ok());
-            ensure!(is_valid, "the site address {address:?} is not HOST:PORT, such as 192.0.2.7:4181");
+            ensure!(is_valid, "the site address `{address}` is not HOST:PORT, such as 192.0.2.7:4181");
         }
         let mut names = BTreeSet::new();
         for Task { name, command, service, path, .. } in &self.tasks {
             let is_plain = name.chars().all(|c| c.is_alphanumeric() || "-_".contains(c)) && !name.is_empty();
-            ensure!(is_plain, "the task name {name:?} may have only letters, digits, `-` and `_`");
+            ensure!(is_plain, "the task name `{name}` may have only letters, digits, `-` and `_`");
             ensure!(names.insert(name), "two tasks are named `{name}`");
             ensure!(
                 !command.is_empty() || service.is_some(),
@@ -138,7 +138,7 @@ impl Application {
             ensure!(path.as_ref().is_none_or(|path| path.starts_with('/')), "the `path` of `{name}` must begin with /");
         }
         if let Some(unknown) = self.tasks.iter().flat_map(|task| &task.after).find(|before| !names.contains(before)) {
-            bail!("`after` names {unknown:?}, which is not a task");
+            bail!("`after` names `{unknown}`, which is not a task");
         }
         self.stages().map(drop)
     }

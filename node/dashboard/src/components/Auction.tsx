@@ -2,7 +2,7 @@
 
 import { api, FOLLOW_LEDGER } from "../api/client";
 import type { Schemas } from "../api/types";
-import { capitalize, count, duration, NONE, percent, plural } from "../format";
+import { count, duration, NONE, percent, plural } from "../format";
 import { DataTable } from "./DataTable";
 import { Empty, Loaded } from "./feedback";
 import { Card } from "./layout";
@@ -40,7 +40,7 @@ export function Auction({ handoff }: { handoff: Schemas["HandoffView"] }) {
       {(explanation) => (
         <>
           <Card title="Auction" actions={<span className="muted">policy: {explanation.policy}</span>} flush>
-            <p className="verdict">{capitalize(explanation.summary)}</p>
+            <p className="verdict">{explanation.summary}</p>
             <DataTable
               rows={explanation.sites}
               rowKey={(row) => row.site}

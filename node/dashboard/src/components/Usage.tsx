@@ -68,7 +68,7 @@ function Resource({ title, series, field, limit, format, steps }: ResourceProps)
       },
       axes: [
         { ...axis, size: 26, space: 70, values: (_, ticks) => ticks.map((tick) => clock.format(tick * 1000)) },
-        { ...axis, size: 68, space: 28, ...(steps && { incrs: steps }), values: (_, ticks) => ticks.map(format) },
+        { ...axis, size: 80, space: 28, ...(steps && { incrs: steps }), values: (_, ticks) => ticks.map(format) },
       ],
       series: [
         { label: "Time", value: (_, at: number | null) => (at === null ? NONE : clock.format(at * 1000)) },

@@ -32,7 +32,7 @@ Examples:
   godwit exec redis -- redis-cli ping
   godwit exec -it cam -- sh
   godwit exec -i -u postgres db -- psql < dump.sql
-godwit exits with the command's exit code. The command and its children are killed when godwit exits, and when the
+The exit code is the command's. The command and its children are killed when godwit exits, and when the
 container migrates.")]
 pub struct ExecArgs {
     /// Container name, id or unique id prefix

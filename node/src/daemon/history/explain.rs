@@ -91,8 +91,7 @@ impl History {
         let second = entry.award.as_ref().and_then(|award| award.winner(entry.attempt + 1));
         let lead = second.and_then(|second| {
             let (own, other) = decisive(entry.terms(&winner), entry.terms(&second))?;
-            let (part, values) = (own.part.name(), [own, other].map(|term| term.part.describe(term.value)));
-            Some(format!("; it led {} most by {part} ({} against {})", self.site(&second), values[0], values[1]))
+            Some(format!("; {} came second ({})", self.site(&second), shortfall((own, other))))
         });
         let won = match (entry.attempt, bids) {
             (1, 1) => format!("{name} made the only bid"),

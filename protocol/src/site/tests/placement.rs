@@ -165,6 +165,17 @@ fn the_default_weighs_latency_warm_copies_and_availability_against_load() {
     assert_eq!(winner(C, Some(Observation::Warm(BTreeMap::from([(id(1), Bytes(1 << 20))])))), [C]);
 }
 
+#[test]
+fn under_the_default_a_container_returns_to_the_site_that_it_had_to_leave() {
+    let mut mesh = Mesh::new(&[], &[edge(60), edge(0), edge(20)]);
+    assert_eq!(mesh.deploy(A, 1).run(120).targets(), [B]);
+    mesh.specs[B].base = 60;
+    assert_eq!(mesh.run(120).targets(), [B, C]);
+    (mesh.specs[A].base, mesh.specs[B].base) = (30, 0);
+    assert_eq!(mesh.run(300).targets(), [B, C, A]);
+    assert_eq!(mesh.migrate(1, None).run(300).targets(), [B, C, A, B], "an operator's move is final");
+}
+
 /// The forecast that a site fails daily, and is down for this share of the time.
 fn failing(number: u8, down_ppm: u32) -> Observation {
     Observation::Outlooks(BTreeMap::from([(site(number), crate::availability::Outlook { failures: 1_000, down_ppm })]))
