@@ -59,6 +59,8 @@ fn a_request_is_served_at_the_edge_or_displaces_a_tolerant_container_or_goes_to_
     }
     let request = |service: &str, deadline_ms: u32| {
         mesh.until("the sites are idle", LONG, |_| {
+            // The question itself is load.
+            std::thread::sleep(std::time::Duration::from_secs(2));
             let sites: Vec<Value> = edge.ask(&["sites"])?;
             ensure!(
                 sites.iter().all(|site| site["capacity"]["cpu_m"]["used"].as_u64().is_some_and(|used| used < 150)),
@@ -89,7 +91,7 @@ fn a_request_is_served_at_the_edge_or_displaces_a_tolerant_container_or_goes_to_
     let refusal = request("second", 900)?;
     ensure!(refusal.contains("409") && refusal.contains("the fastest would take"), "{refusal}");
 
-    let moved = mesh.one_copy(&tolerant)?;
+    let moved = edge.container(&tolerant)?;
     let count: Value =
         serde_json::from_str(&edge.site().shell(&format!("curl -fsS --noproxy '*' http://{}:8000/", moved.address))?)?;
     ensure!(moved.owner_name == "s2" && count["images"] == 1, "the displaced container has lost its state: {count}");
