@@ -7,9 +7,9 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::Site;
 use super::market::is_asked;
 use super::tracks::Whereabouts;
+use super::{Known, Site};
 use crate::bounded::Text;
 use crate::effect::Effect;
 use crate::event::{EndReason, Event};
@@ -104,10 +104,13 @@ impl Site {
         all.iter().any(|one| one.client == *client && one.serving == site && (!one.is_attached || is_refused))
     }
 
-    /// Steers every container that has a tracked client or a waiting offer.
+    /// Steers every container that has a waiting offer, or a tracked client and is local or predicted to come here.
     pub(super) fn steer_all(&mut self, now: Time) -> Vec<Effect> {
         self.prune_tracks(now);
-        let tracked = self.tracks.keys().flat_map(|client| self.containers_of(client));
+        let coming = self.offers.values().filter(|open| open.body.approached() == Some(self.config.me));
+        let is_tracked = |known: &Known| known.register.clients.iter().any(|client| self.tracks.contains_key(client));
+        let concerned = self.owned.iter().copied().chain(coming.map(|open| open.body.container));
+        let tracked = concerned.filter(|container| self.containers.get(container).is_some_and(is_tracked));
         let waiting = self.sources.values().filter(|source| source.is_ahead()).map(Source::container);
         let containers: BTreeSet<ContainerId> = tracked.chain(waiting).collect();
         containers.iter().flat_map(|container| self.steer(now, container)).collect()

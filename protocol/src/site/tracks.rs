@@ -173,12 +173,13 @@ impl Site {
 
     /// Drops the tracks of clients that have no container.
     pub(super) fn prune_tracks(&mut self, now: Time) {
-        let mut tracks = core::mem::take(&mut self.tracks);
-        tracks.retain(|client, track| {
-            let is_recent = track.attached.as_ref().is_some_and(|attached| now.since(attached.since) < UNBOUND);
-            is_recent || self.containers_of(client).next().is_some()
+        // Both collections are ordered by client, so one pass over each finds the clients that have a container.
+        let mut bound = self.clients.iter().map(|(client, _)| client).peekable();
+        self.tracks.retain(|client, track| {
+            while bound.next_if(|other| *other < client).is_some() {}
+            let is_recent = || track.attached.as_ref().is_some_and(|attached| now.since(attached.since) < UNBOUND);
+            bound.peek() == Some(&client) || is_recent()
         });
-        self.tracks = tracks;
     }
 
     /// The whereabouts of a container's clients that report. If none does, of those that have attached.
