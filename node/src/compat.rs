@@ -75,11 +75,24 @@ pub mod runtime {
             PreparedDump as Departure, dismiss, is_held, kill as end, output_pipes as output, pack_prefetch as along,
             resume as let_go, serve_pages as pages, start_precopy as ahead,
         };
-        pub use crate::runtime::migration::preflight::{
-            CheckedFiles as Known, await_no_foreign_processes as alone, check as can_leave,
-            check_databases as databases,
-        };
+        pub use crate::runtime::migration::preflight::await_no_foreign_processes as alone;
         pub use crate::runtime::migration::process::Init;
+
+        use godwit_checkpoint::criu::Tree;
+        use godwit_checkpoint::inventory::Databases;
+
+        use crate::runtime::ErrorKind;
+        use crate::runtime::migration::preflight::{general_obstacles, patiently, refuse};
+
+        pub type Known = std::collections::BTreeSet<(u64, u64)>;
+
+        pub fn can_leave(init: Init, memory: godwit_protocol::Bytes) -> Result<Known, ErrorKind> {
+            refuse(patiently(|| general_obstacles(init, memory, &mut Databases::default()))?).map(|()| Known::new())
+        }
+
+        pub fn databases(init: Init, _: &mut Known) -> Result<(), ErrorKind> {
+            Ok(Databases::default().find(&Tree::of(init.pid)?)?)
+        }
     }
 
     pub mod files {

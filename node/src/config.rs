@@ -83,6 +83,10 @@ pub struct Config {
     pub revive: bool,
     /// The operators whose proposals and commands this site obeys, beside the author of its own mandate.
     pub operators: Vec<OperatorId>,
+    /// The sites whose checkpoints this site restores; all if absent.
+    pub restore_from: Option<std::collections::BTreeSet<godwit_protocol::SiteId>>,
+    /// The capabilities beyond Docker's default set that guests may have.
+    pub guest_capabilities: godwit_protocol::application::AddedCapabilities,
     /// Logging.
     pub log: Log,
     /// Warnings about unknown `GODWIT_*` variables.
@@ -210,6 +214,8 @@ impl Config {
             deadline_scale,
             revive: layers.get("revive", parse::boolean)?,
             operators: layers.get("operators", parse::operators)?,
+            restore_from: layers.get("restore_from", parse::sites_or_all)?,
+            guest_capabilities: layers.get("guest_capabilities", parse::capabilities)?,
             log: Log {
                 format: layers.get("log_format", parse::log_format)?,
                 filter: layers.get("log", parse::log_filter)?,

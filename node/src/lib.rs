@@ -11,6 +11,7 @@ pub mod config;
 pub mod daemon;
 pub mod error;
 pub mod monitor;
+pub mod options;
 pub mod runtime;
 pub mod storage;
 

@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::application::{AddedCapabilities, Naming};
 use crate::availability::Witnessed;
 use crate::bounded::List;
 use crate::codec::{decode, encode};
@@ -64,6 +65,8 @@ impl Attribute {
             || self.read::<ImageVariants>().is_some()
             || self.read::<Coverage>().is_some()
             || self.read::<Home>().is_some()
+            || self.read::<Naming>().is_some()
+            || self.read::<AddedCapabilities>().is_some()
     }
 
     fn read<T: Tag>(&self) -> Option<T> {

@@ -22,6 +22,7 @@ pub mod planted;
 pub mod signed;
 pub mod units;
 
+pub mod application;
 pub mod availability;
 pub mod capacity;
 pub mod container;

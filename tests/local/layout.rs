@@ -15,7 +15,7 @@ const NODE: Layers = &[
     &["daemon"],
     &["config"],
     &["api", "chunks", "runtime", "storage"],
-    &["monitor"],
+    &["monitor", "options"],
     &["clock", "error", "volume"],
 ];
 

@@ -21,6 +21,12 @@ impl State {
         self.extensions.names.contains(&name_key(Some(home), name))
     }
 
+    /// Identifies the scope in which the names of this home's containers are unique.
+    #[must_use]
+    pub fn name_scope(home: Option<&Home>) -> Hash {
+        name_key(home, "")
+    }
+
     /// Adds a container to the index, once it and its attributes are in their tables.
     pub(crate) fn index_name(&mut self, id: &ContainerId) {
         let Some(key) = self.name_key_of(id) else { return };

@@ -48,14 +48,18 @@ mod excluded_memory;
 pub mod holder;
 mod log;
 pub mod packed;
+mod protobuf;
+mod reservations;
 mod restore;
 mod rights;
 mod rpc;
+mod seccomp;
 mod shared;
 mod socket;
 mod tcp;
 #[cfg(feature = "harness")]
 pub(crate) mod testing;
+mod timers;
 mod timestamp;
 mod tree;
 mod version;

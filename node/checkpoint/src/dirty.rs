@@ -27,7 +27,7 @@ pub(crate) mod flags;
 mod hashes;
 mod inject;
 pub(crate) mod kernel;
-mod mappings;
+pub(crate) mod mappings;
 pub(crate) mod memory;
 mod pagemap;
 mod protect;

@@ -3,13 +3,14 @@
 //!
 //! [`criu`] drives CRIU's RPC and holds a dump or a restore at its commit point; [`dirty`] tracks the pages that a
 //! running process writes; [`precopy`] sends them to the target; [`pages`] serves those that a restored process still
-//! lacks.
+//! lacks; [`inventory`] lists their kernel state, and carries the part that CRIU loses.
 //!
 //! Invariant: direct kernel calls live in this crate, and each unsafe block says why it is sound.
 
 mod compat;
 pub mod criu;
 pub mod dirty;
+pub mod inventory;
 pub mod pages;
 pub mod precopy;
 mod shared_memory;

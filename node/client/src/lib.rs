@@ -5,6 +5,7 @@
 
 pub mod files;
 pub mod forward;
+pub mod names;
 pub mod netlink;
 pub mod offload;
 pub mod status;

@@ -1,7 +1,7 @@
 //! The `godwit-client` program.
 
 use std::io::{IsTerminal, Write};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -10,7 +10,7 @@ use clap::{Args, Parser};
 use godwit_client::forward::{self, Forward};
 use godwit_client::offload::Application;
 use godwit_client::tun::Tun;
-use godwit_client::{Client, Config, files, netlink, status};
+use godwit_client::{Client, Config, files, names, netlink, status};
 use godwit_protocol::ClientId;
 use godwit_signals::{Sample, Source};
 use tokio::net::TcpListener;
@@ -89,6 +89,9 @@ struct Run {
     /// Forward a TCP port of 127.0.0.1 to a container, in place of a TUN device. Needs no privileges.
     #[arg(long = "forward", value_name = "LOCALPORT:CONTAINER:PORT", conflicts_with = "tun")]
     forwards: Vec<Forward>,
+    /// Resolve the containers' names by DNS at this address. Only with a TUN device.
+    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.77:53")]
+    dns: SocketAddr,
     /// The socket for `godwit-client status`.
     #[arg(long, value_name = "PATH", default_value = SOCKET)]
     socket: PathBuf,
@@ -167,7 +170,7 @@ fn block_on(arguments: Run) -> anyhow::Result<()> {
 }
 
 async fn run(arguments: Run) -> anyhow::Result<()> {
-    let Run { key, genesis, sources, sites, tun, forwards, socket, state_dir, .. } = arguments;
+    let Run { key, genesis, sources, sites, tun, forwards, dns, socket, state_dir, .. } = arguments;
     let config = Config {
         key: files::read_key(&key)?,
         genesis: files::read_genesis(&genesis)?,
@@ -193,6 +196,9 @@ async fn run(arguments: Run) -> anyhow::Result<()> {
     if forwards.is_empty() {
         let device = Tun::open(&tun)
             .with_context(|| format!("open the TUN device {tun} (it needs CAP_NET_ADMIN, and `--forward` does not)"))?;
+        if let Err(error) = names::serve(dns, status.clone()).await {
+            warn!(%dns, %error, "cannot serve the containers' names; `--dns` names another address");
+        }
         return device.run(packets, status, prefix).await.with_context(|| format!("use the TUN device {tun}"));
     }
     let mut listeners = Vec::new();

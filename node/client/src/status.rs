@@ -48,6 +48,9 @@ pub struct Signal {
 pub struct Container {
     /// Its name.
     pub name: String,
+    /// Its further names, such as that of its service in a Compose file.
+    #[serde(default)]
+    pub aliases: Vec<String>,
     /// Its mesh address.
     pub address: Ipv4Addr,
     /// The name of its owner.

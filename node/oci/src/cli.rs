@@ -40,7 +40,7 @@ pub fn main() -> ExitCode {
             ExitCode::FAILURE
         }
         None => {
-            let Err(error) = runc(&arguments);
+            let Err(error) = runc(&crate::clock::join(arguments));
             eprintln!("godwit-runtime: start runc: {error}; is it installed, and in the PATH?");
             ExitCode::FAILURE
         }

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
+use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use oci_spec::runtime::{Mount, Spec};
 use procfs::process::{MountInfo, Process};
+use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 
 use crate::masked;
 
@@ -163,12 +165,25 @@ impl ContainerView {
 
     /// At the source: what CRIU leaves out.
     fn left_out(&self, spec: &Spec) -> Vec<Pair> {
-        let mut left_out: Vec<PathBuf> = binds(spec).map(|mount| mount.destination().clone()).collect();
-        left_out.extend(self.cgroup_mounts(spec).map(|(mount_point, ..)| mount_point));
+        let bound = binds(spec).map(|mount| (self.resolve(mount.destination()), key(mount.destination())));
+        let mut left_out: Vec<PathBuf> = self.cgroup_mounts(spec).map(|(mount_point, ..)| mount_point).collect();
         let made = [Path::new("/dev"), Path::new("/sys/fs/cgroup")];
         let kept = |tmpfs: &Tmpfs| made.contains(&tmpfs.mount_point.as_path()) || self.is_empty(&tmpfs.mount_point);
         left_out.extend(self.tmpfs(spec).into_iter().filter(kept).map(|tmpfs| tmpfs.mount_point));
-        left_out.into_iter().map(|path| (path.display().to_string(), key(&path))).collect()
+        bound.chain(left_out.into_iter().map(|path| (path.display().to_string(), key(&path)))).collect()
+    }
+
+    /// The mount point of a destination that may lead through symbolic links, as `/var/run` does.
+    fn resolve(&self, destination: &Path) -> String {
+        let resolve = || {
+            let root = fs::File::open(format!("/proc/{}/root", self.pid)).ok()?;
+            let flags = OFlags::PATH | OFlags::CLOEXEC;
+            let found = openat2(root, destination, flags, Mode::empty(), ResolveFlags::IN_ROOT).ok()?;
+            fs::read_link(format!("/proc/self/fd/{}", found.as_raw_fd())).ok()
+        };
+        let is_mounted = |path: &Path| self.mounts.iter().any(|mount| mount.mount_point == path);
+        let resolved = if is_mounted(destination) { None } else { resolve().filter(|path| is_mounted(path)) };
+        resolved.as_deref().unwrap_or(destination).display().to_string()
     }
 
     /// At the target: what CRIU finds prepared. `below` holds [`volumes`] and the file systems of [`ContainerView::tmpfs`], by [`folder`].

@@ -8,8 +8,10 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use nix::sched::{CloneFlags, setns, unshare};
 use oci_spec::runtime::{Capability, Spec};
-use procfs::process::{MountInfo, Process};
+use procfs::FromRead;
+use procfs::process::{MountInfo, MountInfos, Process};
 
 use crate::external::ContainerView;
 
@@ -36,7 +38,7 @@ pub fn find(
         if !views.insert(view) {
             continue;
         }
-        let mut unknown = mounts(pid.cast_signed())?;
+        let mut unknown = all_mounts(pid)?;
         unknown.retain(|mount| !is_among(mount, &given.mounts, &hosts));
         if !unknown.is_empty() {
             // What somebody mounts in a volume of this host appears in the container.
@@ -51,10 +53,23 @@ pub fn find(
 }
 
 /// Whether the engine lets the container mount what it likes.
-fn may_mount(spec: &Spec) -> bool {
+pub(crate) fn may_mount(spec: &Spec) -> bool {
     let capabilities = spec.process().as_ref().and_then(|process| process.capabilities().as_ref());
     let bounding = capabilities.and_then(|capabilities| capabilities.bounding().as_ref());
     bounding.is_some_and(|bounding| bounding.contains(&Capability::SysAdmin))
+}
+
+/// The mounts of a process's namespace. Its own `mountinfo` lacks those outside of a chroot.
+pub(crate) fn all_mounts(pid: u32) -> io::Result<Vec<MountInfo>> {
+    let (proc, namespace) = (fs::File::open("/proc")?, fs::File::open(format!("/proc/{pid}/ns/mnt"))?);
+    let read = || {
+        unshare(CloneFlags::CLONE_FS)?;
+        setns(namespace, CloneFlags::CLONE_NEWNS)?;
+        let file =
+            rustix::fs::openat(proc, "thread-self/mountinfo", rustix::fs::OFlags::CLOEXEC, rustix::fs::Mode::empty())?;
+        MountInfos::from_read(fs::File::from(file)).map(|mounts| mounts.0).map_err(io::Error::other)
+    };
+    std::thread::scope(|scope| scope.spawn(read).join().unwrap_or_else(|_| Err(io::Error::other("a thread panicked"))))
 }
 
 fn mounts(pid: i32) -> io::Result<Vec<MountInfo>> {

@@ -32,7 +32,9 @@
 pub mod anchor;
 pub mod arguments;
 pub mod cli;
+mod clock;
 mod compat;
+mod confinement;
 pub mod external;
 pub mod foreign;
 pub mod holder;

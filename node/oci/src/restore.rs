@@ -13,6 +13,7 @@ use godwit_deadline::scaled;
 use oci_spec::runtime::Spec;
 
 use crate::arguments::CreateArgs;
+use crate::confinement::Fresh;
 use crate::external::{ContainerView, Unseen, mount_label, volumes};
 use crate::foreign;
 use crate::holder::{self, Holder};
@@ -144,6 +145,9 @@ pub(crate) fn enter(
     let (images, root, confinement) = (work.join(IMAGES), Some(root_of(args, spec)), confinement(spec));
     let begun = begin(worker, Restore { images, work, root, lazy, external, confinement })?;
     let begun = begun.within(holder.pid.unsigned_abs())?;
+    // The anchor shares the container's network, and its parent is the engine's.
+    let fresh = Fresh::of(spec, holder.pid, nix::unistd::getppid().as_raw());
+    let fresh = fresh.map_err(|error| Error::Io("inspect the container's holder process", error))?;
     let images = match site.order(&RuntimeStatus::Ready { holder: holder.pid }, Some((scaled(AWAY), scaled(COMING))))? {
         SiteCommand::Restore { images } => images,
         other => return Err(not_due(&other)),
@@ -171,7 +175,7 @@ pub(crate) fn enter(
             {
                 return Err(Error::Cancelled); // this process is ending
             }
-            release(held)?
+            release(held, &fresh)?
         }
         other => {
             held.cancel(Instant::now() + scaled(RELEASING))?;
@@ -258,13 +262,13 @@ fn begin(worker: Worker, restore: Restore) -> Result<Awaiting, Error> {
     }
 }
 
-fn release(held: HeldRestore) -> Result<i32, Error> {
-    let pid = held.release(Instant::now() + scaled(RELEASING))?;
+fn release(held: HeldRestore, fresh: &Fresh<'_>) -> Result<i32, Error> {
+    let pid = held.release_if(|tasks| fresh.check(tasks.pids()), Instant::now() + scaled(RELEASING))?;
     i32::try_from(pid).map_err(|_| Error::Io("convert a process id", io::ErrorKind::InvalidData.into()))
 }
 
 /// What confines the container here, for CRIU: the engine at its source may have had a profile that is not known here.
-fn confinement(spec: &Spec) -> Option<String> {
+pub(crate) fn confinement(spec: &Spec) -> Option<String> {
     let process = spec.process().as_ref();
     let named = |name: Option<&String>| name.filter(|name| !name.is_empty() && *name != "unconfined").cloned();
     if let Some(label) = named(process.and_then(|process| process.selinux_label().as_ref())) {

@@ -14,11 +14,17 @@ use super::error::{ApiProblem, Kind};
 /// The largest body that is read. A membership change of 31 approvals has some 60 KB as JSON.
 pub const BODY_MAX: usize = 128 * 1024;
 
+/// The largest deployment, whose files are in Base64.
+pub const LARGE_BODY_MAX: usize = 1024 * 1024;
+
 /// How long a body may take to arrive.
 const BODY_WAIT: Duration = Duration::from_secs(10);
 
 /// A JSON body.
 pub struct Body<T>(pub T);
+
+/// A JSON body of up to [`LARGE_BODY_MAX`] bytes.
+pub struct LargeBody<T>(pub T);
 
 /// Parameters after the `?`.
 pub struct Params<T>(pub T);
@@ -38,6 +44,20 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
                 format!("the body took longer than {} s", scaled(BODY_WAIT).as_secs()),
             )),
         }
+    }
+}
+
+impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for LargeBody<T> {
+    type Rejection = ApiProblem;
+
+    async fn from_request(mut request: Request, state: &S) -> Result<Self, ApiProblem> {
+        axum::extract::DefaultBodyLimit::max(LARGE_BODY_MAX).apply(&mut request);
+        Body::from_request(request, state).await.map(|Body(body)| Self(body)).map_err(|problem| match problem.kind {
+            Kind::TooLarge => {
+                ApiProblem::new(Kind::TooLarge, format!("the body is larger than {LARGE_BODY_MAX} bytes"))
+            }
+            _ => problem,
+        })
     }
 }
 

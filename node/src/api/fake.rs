@@ -110,6 +110,8 @@ async fn answer(SiteEnd { mut asks, notices }: SiteEnd) {
             }
             ApiRequest::Query(asked) => query::answer(*asked),
             ApiRequest::DrainSite { reply, .. } => reply.send(Ok(Vec::new())),
+            // Dropping it answers that the site is stopping.
+            ApiRequest::Application(_) => {}
             ApiRequest::Stats(id, reply) => {
                 let ContainerView { name, owner, owner_name, cpu_m, memory_bytes, usage, .. } = containers().remove(0);
                 reply.send(Ok(StatsView { container: id, name, owner, owner_name, cpu_m, memory_bytes, usage }));
@@ -295,6 +297,9 @@ pub fn containers() -> Vec<ContainerView> {
         foreign: false,
         exit_code: None,
         profile: None,
+        health: None,
+        restarts: 0,
+        project: None,
         container: ContainerId([n; 16]),
         name: name.to_owned(),
         image: format!("{name}:1"),

@@ -7,6 +7,7 @@
 //! Invariant: on an address that another machine can reach it speaks only TLS.
 //! Invariant: every body, wait and connection count is bounded.
 
+pub mod application;
 pub mod auth;
 pub mod caller;
 pub mod dashboard;
@@ -20,7 +21,7 @@ pub mod tls;
 pub mod users;
 pub mod view;
 
-mod body;
+pub(crate) mod body;
 mod csv;
 mod guard;
 pub(crate) mod permissions;

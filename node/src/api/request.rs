@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{broadcast, mpsc, oneshot};
 use utoipa::ToSchema;
 
+use super::application::ApplicationRequest;
 use super::caller::Caller;
 use super::error::{ApiProblem, Kind};
 use super::query::{MembershipRequest, Query, Reader, ServiceRequest};
@@ -167,6 +168,8 @@ pub enum ApiRequest {
     Query(Box<Query>),
     /// The current use of a container at any site.
     Stats(ContainerId, Reply<StatsView>),
+    /// A question about a container's specification or about volumes.
+    Application(Box<ApplicationRequest>),
     /// Run a command in a container at any site.
     Exec {
         /// The container.

@@ -2,6 +2,7 @@
 
 #![allow(unused_qualifications)] // `utoipa::path` qualifies the parameter types that it is given
 
+mod application;
 mod auth;
 mod clients;
 mod deploy;
@@ -36,7 +37,7 @@ use utoipa::{IntoParams, OpenApi};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::body::{BODY_MAX, Body, Params, PathParam};
+use super::body::{BODY_MAX, Body, LargeBody, Params, PathParam};
 use super::caller::Caller;
 use super::error::{ApiProblem, Kind};
 use super::guard::{Visit, guard};
@@ -121,6 +122,7 @@ fn described() -> OpenApiRouter<Api> {
         .routes(routes!(events))
         .routes(routes!(metrics))
         .routes(routes!(openapi))
+        .merge(application::described())
         .merge(clients::described())
         .merge(overview::described())
         .merge(records::described())
@@ -289,7 +291,7 @@ async fn deploy(
     caller: Caller,
     users: Result<Users, ApiProblem>,
     visit: Visit,
-    Body(mut deploy): Body<Deploy>,
+    LargeBody(mut deploy): LargeBody<Deploy>,
 ) -> Created<ContainerView> {
     visit.describe(
         &deploy.name.as_ref().map_or_else(|| deploy.image.to_string(), |name| format!("{name}, {}", deploy.image)),

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 
 use super::commands::{
-    audit, client, config, containers, deploy, doctor, enroll, exec, export, follow, genesis, host, init, load, log,
-    login, member, mesh, migrate, placement, profile, proof, rebuild, reclaim, run, setup, stats, status, tenants,
-    users,
+    apply, audit, check, client, config, containers, deploy, doctor, enroll, exec, export, follow, genesis, host, init,
+    load, log, login, member, mesh, migrate, placement, profile, proof, rebuild, reclaim, run, setup, stats, status,
+    tenants, users, volumes,
 };
 use super::endpoint::Endpoint;
 use super::settings::SettingArgs;
@@ -109,7 +109,18 @@ pub enum Command {
     /// Load an image from a `docker save` archive or an OCI layout in a tar file
     Load(load::LoadArgs),
     /// Run a container on this or another site, and register it in the mesh
-    Deploy(deploy::DeployArgs),
+    Deploy(Box<deploy::DeployArgs>),
+    /// Run the services of a Compose file, and change those that differ from it
+    Apply(apply::ApplyArgs),
+    /// Remove the containers of a Compose file
+    Down(apply::DownArgs),
+    /// List and delete named volumes
+    #[command(subcommand)]
+    Volume(volumes::VolumeCommand),
+    /// Say whether a container can move now, and predict its downtime
+    Check(check::CheckArgs),
+    /// Print a container's command, environment and options as JSON
+    Inspect(check::InspectArgs),
     /// List the containers of the mesh
     #[command(visible_alias = "list")]
     Ps(containers::PsArgs),

@@ -144,6 +144,11 @@ impl ApiClient {
         read(response, path).await
     }
 
+    /// Posts a body and expects an empty answer.
+    pub async fn post_empty<B: Serialize>(&self, path: &[&str], body: &B) -> Result<(), ApiError> {
+        self.send(Method::POST, path, &[], Some(body)).await.map(drop)
+    }
+
     /// A request whose answer is empty.
     pub async fn act(&self, method: Method, path: &[&str], query: &[(&str, String)]) -> Result<(), ApiError> {
         self.send(method, path, query, None::<&()>).await.map(drop)

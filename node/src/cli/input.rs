@@ -63,6 +63,17 @@ pub fn span(text: &str) -> Result<Millis, String> {
     thousandths(number).and_then(|n| n.checked_mul(factor)).map(|n| Millis(n / 1000)).ok_or_else(expected)
 }
 
+/// A time as Go writes it, such as `1m30s`.
+pub fn duration(text: &str) -> Result<Millis, String> {
+    let (mut rest, mut total) = (text, Millis(0));
+    while !rest.is_empty() && rest != "0" {
+        let unit = split_unit(rest).1;
+        let (part, after) = rest.split_at(rest.len() - unit.trim_start_matches(|c: char| !c.is_ascii_digit()).len());
+        (total, rest) = (total.plus(span(part)?), after);
+    }
+    if text.is_empty() { span(text) } else { Ok(total) }
+}
+
 pub fn port(text: &str) -> Result<Port, String> {
     let expected = || "expected HOST:CONTAINER[/tcp|/udp], such as 8080:80".to_owned();
     let (ports, protocol) = match text.split_once('/') {
@@ -116,6 +127,33 @@ pub fn signal(text: &str) -> Result<(String, Dbm), String> {
         Some((site, dbm)) if !site.is_empty() && (-200..=0).contains(&dbm) => Ok((site.to_owned(), Dbm(dbm))),
         _ => Err("expected SITE=DBM with -200 to 0 dBm, such as porto=-72".to_owned()),
     }
+}
+
+/// A bounded text file as editors save it: in UTF-8 or UTF-16, with or without a byte order mark, and with any line ends.
+pub fn read_edited(source: &std::path::Path) -> Result<String, CliError> {
+    let mut bytes = Vec::new();
+    let read = match source.to_str() {
+        Some("-") => std::io::stdin().take(TEXT_MAX + 1).read_to_end(&mut bytes),
+        _ => File::open(source).and_then(|file| file.take(TEXT_MAX + 1).read_to_end(&mut bytes)),
+    };
+    let refuse = |reason: &str, remedy: &str| CliError::Input {
+        what: source.display().to_string(),
+        reason: reason.into(),
+        remedy: remedy.into(),
+    };
+    if read.map_err(CliError::file("read", source))? as u64 > TEXT_MAX {
+        return Err(refuse("it is larger than 2 MiB", "name the right file"));
+    }
+    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        String::from_utf16(&rest.as_chunks().0.iter().map(|pair| unit(*pair)).collect::<Vec<_>>()).ok()
+    };
+    let text = match &bytes[..] {
+        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
+        _ => String::from_utf8(bytes).ok().filter(|text| !text.contains('\0')),
+    };
+    let text = text.ok_or_else(|| refuse("it is not text in UTF-8 or UTF-16", "save it as UTF-8"))?;
+    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 /// A bounded file, or standard input for `-`.

@@ -10,6 +10,7 @@ mod approvals;
 mod args;
 mod client;
 pub(crate) mod commands;
+mod compose;
 mod endpoint;
 mod error;
 mod input;
@@ -17,6 +18,7 @@ pub(crate) mod ledger_source;
 mod logging;
 mod login;
 mod output;
+mod run_options;
 mod settings;
 
 use std::process::ExitCode;
@@ -134,7 +136,12 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Health => status::health(&api()?, out).await,
         Command::Sites => status::sites(&api()?, out).await,
         Command::Load(args) => commands::load::load(&api()?, &args, out).await,
-        Command::Deploy(args) => deploy::deploy(&api()?, args, out).await,
+        Command::Deploy(args) => deploy::deploy(&api()?, *args, out).await,
+        Command::Apply(args) => commands::apply::apply(&api()?, &args, out).await,
+        Command::Down(args) => commands::apply::down(&api()?, &args, out).await,
+        Command::Volume(command) => commands::volumes::run(&api()?, command, out).await,
+        Command::Check(args) => commands::check::check(&api()?, &args, out).await,
+        Command::Inspect(args) => commands::check::inspect(&api()?, &args, out).await,
         Command::Ps(args) => containers::ps(&api()?, &args, out).await,
         Command::Update(args) => enroll::update(&api()?, args, out).await,
         Command::Start(args) => containers::start(&api()?, &args, out).await,

@@ -243,6 +243,17 @@ pub const KEYS: &[Key] = &[
          stop`.",
     ),
     key(
+        "restore_from",
+        r#""all""#,
+        "The sites whose checkpoints this site restores: \"all\", or a list of their ids. It declines stateful containers from others.",
+    ),
+    key(
+        "guest_capabilities",
+        "[]",
+        "The capabilities beyond Docker's default set that a tenant's or another operator's container may have here, such as \
+         [\"NET_ADMIN\"].",
+    ),
+    key(
         "api_socket",
         r#""/run/godwit/api.sock""#,
         "UNIX socket of the local API, accessible only to its owner (mode 600).",

@@ -2,12 +2,15 @@
 //!
 //! Variables and flags arrive as strings, so every parser accepts a string as well as its TOML type.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use godwit_ledger::store::MIN_RETAINED;
 use godwit_protocol::OperatorId;
+use godwit_protocol::SiteId;
+use godwit_protocol::application::AddedCapabilities;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::policy::facts::SiteClass;
 use godwit_protocol::policy::mobility::Mobility;
@@ -184,14 +187,34 @@ fn reachable(address: &Multiaddr) -> bool {
     )
 }
 
-pub(super) fn operators(value: &Value) -> Result<Vec<OperatorId>, String> {
-    let keys: Option<Vec<OperatorId>> = match value {
+/// An array, or a text with commas between the items.
+fn list<T: std::str::FromStr>(value: &Value) -> Option<Vec<T>> {
+    match value {
         Value::Array(items) => items.iter().map(|item| text(item)?.parse().ok()).collect(),
         Value::String(text) => {
             text.split(',').map(str::trim).filter(|key| !key.is_empty()).map(|key| key.parse().ok()).collect()
         }
         _ => None,
-    };
+    }
+}
+
+pub(super) fn sites_or_all(value: &Value) -> Result<Option<BTreeSet<SiteId>>, String> {
+    if text(value) == Some("all") {
+        return Ok(None);
+    }
+    let sites = list(value).map(|sites| Some(sites.into_iter().collect()));
+    sites.ok_or_else(|| {
+        "\"all\", or a list of site ids, each of 64 hexadecimal digits: `godwit sites --json`".to_owned()
+    })
+}
+
+pub(super) fn capabilities(value: &Value) -> Result<AddedCapabilities, String> {
+    let bits = list::<String>(value).and_then(|names| crate::options::capability_bits(&names).ok());
+    bits.map(AddedCapabilities).ok_or_else(|| "a list of capabilities, such as [\"NET_ADMIN\"]".to_owned())
+}
+
+pub(super) fn operators(value: &Value) -> Result<Vec<OperatorId>, String> {
+    let keys: Option<Vec<OperatorId>> = list(value);
     keys.filter(|keys| keys.len() <= LIST_MAX)
         .ok_or_else(|| format!("a list of at most {LIST_MAX} operators' public keys, each of 64 hexadecimal digits"))
 }

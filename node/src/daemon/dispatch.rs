@@ -37,6 +37,9 @@ impl Host {
                 if task.action == Action::Discard {
                     self.routes.not_coming(task.container);
                 }
+                if outcome == godwit_protocol::handoff::Outcome::Resumed {
+                    self.supervisor.arrived(task.container, task.offer);
+                }
                 self.enqueue_site_input(site::Input::Outcome { offer: task.offer, action: task.action, outcome });
                 if matches!(task.action, Action::Resume | Action::Thaw) {
                     self.drain()?;

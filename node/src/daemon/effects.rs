@@ -86,6 +86,8 @@ impl Host {
                     if let Action::Prepare { source } = task.action {
                         known.members = image_transfer::members_with(known.image, source, state, &self.net);
                         known.accepts_warm_pages = self.accepts_warm_pages(&source);
+                        known.capabilities = state.container_attributes(&task.container).get().unwrap_or_default();
+                        known.scope = godwit_ledger::state::State::name_scope(state.home(&task.container).as_ref());
                         known.isolation = self.isolation_of(&task.container);
                     }
                     if let Action::Serve { .. } = task.action {

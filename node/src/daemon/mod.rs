@@ -119,6 +119,7 @@ struct Host {
     execs: remote::ExecSessions,
     states: states::States,
     observed: states::Observations,
+    supervisor: lifecycle::supervisor::Supervisor,
     subscriptions: states::Subscriptions,
     /// The ledger's state, for tasks outside the loop.
     committed_state: watch::Sender<godwit_ledger::state::State>,

@@ -14,7 +14,7 @@ use godwit_ledger::replica;
 use godwit_ledger::wal::replace;
 use godwit_net::{Endpoint, NetConfig, Protocol};
 use godwit_protocol::handoff::{JournalEntry, Timeouts};
-use godwit_protocol::site::{Config as SiteConfig, Load, Site};
+use godwit_protocol::site::{Admission, Config as SiteConfig, Load, Site};
 use godwit_protocol::version::Capabilities;
 use godwit_protocol::{Millis, SiteId, Time};
 use prometheus_client::registry::Registry;
@@ -31,6 +31,7 @@ use super::handoff::{HandoffDirs, Tasks};
 use super::history::History;
 use super::images::ImageDesk;
 use super::lifecycle::autostart;
+use super::lifecycle::supervisor::Supervisor;
 use super::membership::Governance;
 use super::metrics::Metrics;
 use super::power::RunningHook;
@@ -38,6 +39,7 @@ use super::reads::{self, Publisher, Reads};
 use super::remote::{ExecSessions, Remote};
 use super::replica::Ledger;
 use super::routing::Routes;
+use super::routing::names::NameService;
 use super::routing::overlay::Packets;
 use super::routing::tenants::Tenants;
 use super::services::Services;
@@ -142,6 +144,11 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
         .with_capabilities(capabilities)
         .with_placement(config.placement)
         .with_mobility(config.mobility)
+        .with_admission(Admission {
+            sources: config.restore_from.clone(),
+            guest_capabilities: config.guest_capabilities,
+            operator: operator.mandate.as_ref().map(|mandate| mandate.author),
+        })
         .with_coverage(config.access.coverage.clone());
 
     let mut history = History::default();
@@ -197,6 +204,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
         net: net.clone(),
         warm: warm.clone(),
         states: states.clone(),
+        names: NameService::start(range, committed_state.subscribe()),
         images: uploads.context("empty the directory for uploads")?,
     };
     let (reads, stopping) = (Reads::start(&publisher, parts), CancellationToken::new());
@@ -232,6 +240,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
         execs: ExecSessions::default(),
         states,
         observed: Observations::default(),
+        supervisor: Supervisor::default(),
         subscriptions,
         committed_state,
         history,

@@ -2,10 +2,11 @@
 
 use std::path::PathBuf;
 
-use godwit_protocol::MeshId;
+use godwit_protocol::{ContainerId, MeshId};
 
 use super::network::Range;
 use super::network::tunnel::Tunnel;
+use super::spec::{Deploy, INIT};
 
 /// Which engine, and where it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,4 +32,19 @@ pub struct Config {
     pub range: Range,
     /// To sites on other networks.
     pub tunnel: Tunnel,
+}
+
+impl Config {
+    /// The directory of a container's configuration files, secrets and init program.
+    pub(super) fn files_dir(&self, container: ContainerId) -> PathBuf {
+        self.state.join("files").join(container.to_string())
+    }
+
+    /// Each file in that directory, with its path in the container.
+    pub(super) fn bound_files(&self, deploy: &Deploy) -> Vec<(PathBuf, String)> {
+        let directory = self.files_dir(deploy.container);
+        let files = deploy.options.files.iter().enumerate();
+        let files = files.map(|(number, file)| (directory.join(number.to_string()), file.path.clone()));
+        files.chain(deploy.options.init.then(|| (directory.join("init"), INIT.to_owned()))).collect()
+    }
 }

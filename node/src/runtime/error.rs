@@ -44,6 +44,10 @@ pub enum ErrorKind {
     Occupied,
     #[error("SQLite would not write to {} after a migration: the application must close it between writes", .0.display())]
     Database(PathBuf),
+    #[error("{0}")]
+    Obstacle(Box<godwit_checkpoint::inventory::Obstacle>),
+    #[error("cannot {0}")]
+    Repair(godwit_checkpoint::inventory::Error),
     #[error("CRIU failed: {reason}")]
     Criu { reason: String },
     #[error("the container was frozen, and its state was lost: {reason}")]
@@ -134,8 +138,8 @@ impl ErrorKind {
             }
             Self::Program { .. } => "godwit doctor checks what this engine needs",
             Self::Pull { .. } => {
-                "check the reference and the site's access to the registry; if it requires a login, `docker pull` it \
-                 first, or load it from an archive (godwit load)"
+                "check the reference and the site's access to the registry; if it requires a login, run `docker login` \
+                 as root at that site, or load the image from an archive (godwit load)"
             }
             Self::Deadline(_) => "on a slow machine, raise the setting `deadline_scale`",
             Self::PortTaken(_) => "free the port, or publish a different one",
@@ -158,6 +162,12 @@ impl ErrorKind {
 impl From<godwit_checkpoint::pages::ServiceError> for ErrorKind {
     fn from(error: godwit_checkpoint::pages::ServiceError) -> Self {
         Self::Pages(crate::error::chain(&error), Some(error))
+    }
+}
+
+impl From<godwit_checkpoint::inventory::Obstacle> for ErrorKind {
+    fn from(obstacle: godwit_checkpoint::inventory::Obstacle) -> Self {
+        Self::Obstacle(Box::new(obstacle))
     }
 }
 

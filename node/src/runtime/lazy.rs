@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use godwit_protocol::container::Mode;
-use godwit_protocol::{Address, ContainerId, ImageId, Millis};
+use godwit_protocol::{Address, ContainerId, Hash, ImageId, Millis};
 use tokio::sync::Mutex;
 use tracing::{info, warn};
 
@@ -20,7 +20,7 @@ use super::migration::warm::WarmStore;
 use super::traits::{ContainerRuntime, ImageOps, LifecycleOps, MigrationOps, NetworkOps, StateOps};
 use super::{
     Answer, Check, Deploy, Deployed, Description, Error, Filled, Frozen, Layered, ListedContainer, LogStream, Logs,
-    NamedImage, NextHop, Resumed, Spec, State, Usage, doctor,
+    Movability, NamedImage, NextHop, Resumed, Spec, State, Usage, doctor,
 };
 
 /// A runtime that connects to its engine on first use.
@@ -100,6 +100,10 @@ impl LifecycleOps for LazyRuntime {
         remove(container: ContainerId) -> ();
         logs(container: ContainerId, logs: Logs) -> LogStream;
         usage() -> Vec<Usage>;
+        inspect(container: ContainerId) -> Spec;
+        movability(container: ContainerId, with_inventory: bool) -> Movability;
+        kept_volumes(scope: Hash) -> Vec<String>;
+        remove_volume(scope: Hash, name: String) -> ();
     }
 
     fn checks(&self) -> BoxFuture<'_, Vec<Check>> {

@@ -56,6 +56,6 @@ pub use error::{Error, ErrorKind};
 pub use network::{NextHop, Range};
 pub use spec::{BadSpec, Deploy, Port, Protocol, Spec, is_volume};
 pub use types::{
-    Answer, Deployed, Description, Filled, Frozen, Layered, ListedContainer, LogLine, LogStream, Logs, NamedImage,
-    Resumed, State, Usage,
+    Answer, Deployed, Description, Filled, Frozen, Layered, ListedContainer, LogLine, LogStream, Logs, Movability,
+    NamedImage, Resumed, State, Usage,
 };

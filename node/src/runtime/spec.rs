@@ -1,10 +1,14 @@
 //! A container's specification: everything that it is created from, at its first site and at every later one.
 
 use godwit_protocol::container::{Image, Kind};
-use godwit_protocol::{Address, Bytes, ContainerId, MilliCpu};
+use godwit_protocol::{Address, Bytes, ContainerId, Hash, MilliCpu};
 use serde::{Deserialize, Serialize};
 
+use crate::options::RunOptions;
 pub use crate::volume::is_volume;
+
+/// The init process of a container with the option `init`. No image has a file below `/dev`.
+pub(super) const INIT: &str = "/dev/init";
 
 /// Larger than any command line and environment that Linux would start (2 MiB with quotes) need be.
 pub(super) const MAX_FILE: u64 = 4 * 1024 * 1024;
@@ -46,6 +50,12 @@ pub struct Deploy {
     pub hostname: Option<String>,
     /// Whether its state moves with it.
     pub kind: Kind,
+    /// Its further options.
+    #[serde(default, skip_serializing_if = "RunOptions::is_default")]
+    pub options: RunOptions,
+    /// The tenant's scope in which its volumes outlive it; none if they do not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume_scope: Option<Hash>,
 }
 
 /// A published port.
@@ -113,6 +123,9 @@ pub enum BadSpec {
     /// Without a limit a container could take the whole site, and its size would be unknown.
     #[error("limits: memory at least {MIN_MEMORY} bytes and CPU at least 1 mCPU")]
     Limits,
+    /// An option is wrong.
+    #[error("{0}")]
+    Options(String),
     /// The file of the directory is about something else.
     #[error("it describes container {found}, not {expected}")]
     WrongContainer {
@@ -135,6 +148,20 @@ impl Deploy {
     pub fn hostname(&self) -> String {
         let fallback = || self.name.replace(['_', '.'], "-").trim_matches('-').to_owned();
         self.hostname.clone().unwrap_or_else(fallback)
+    }
+
+    /// The paths of all volumes, except those that the image declares.
+    pub fn volume_paths(&self) -> impl Iterator<Item = &String> {
+        self.volumes.iter().chain(self.options.named_volumes.values())
+    }
+
+    /// The program and its arguments, in an image with this `ENTRYPOINT` and `CMD`; empty if there is no program.
+    #[must_use]
+    pub fn arguments(&self, entrypoint: &[String], command: &[String]) -> Vec<String> {
+        let (entrypoint, command) =
+            self.options.entrypoint.as_ref().map_or((entrypoint, command), |given| (given, &[]));
+        let all = [entrypoint, if self.command.is_empty() { command } else { &self.command }].concat();
+        if self.options.init && !all.is_empty() { [vec![INIT.to_owned(), "--".to_owned()], all].concat() } else { all }
     }
 
     /// Whether an engine can be asked for it.
@@ -178,7 +205,7 @@ impl Deploy {
         if self.memory.0 < MIN_MEMORY || self.cpu.0 == 0 || i64::try_from(self.memory.0).is_err() {
             return Err(BadSpec::Limits);
         }
-        Ok(())
+        self.options.check(self.volumes.iter().map(String::as_str)).map_err(BadSpec::Options)
     }
 }
 
@@ -224,6 +251,8 @@ pub(super) mod tests {
             address: Address([10, 50, 0, 10].into()),
             hostname: None,
             kind: Kind::Stateful,
+            options: RunOptions::default(),
+            volume_scope: None,
         };
         Spec { image: Image { id: ImageId([3; 32]), reference: Text::clipped(&deploy.image) }, deploy }
     }

@@ -9,12 +9,12 @@ use std::path::PathBuf;
 
 use futures::future::BoxFuture;
 use godwit_protocol::container::Mode;
-use godwit_protocol::{Address, ContainerId, ImageId, Millis};
+use godwit_protocol::{Address, ContainerId, Hash, ImageId, Millis};
 
 use super::exec::{ExecSession, ExecSpec};
 use super::{
     Answer, Check, Deploy, Deployed, Description, Error, ErrorKind, Filled, Frozen, Layered, ListedContainer,
-    LogStream, Logs, NamedImage, NextHop, Resumed, Spec, State, Usage,
+    LogStream, Logs, Movability, NamedImage, NextHop, Resumed, Spec, State, Usage,
 };
 
 /// All operations. An `Arc<dyn ContainerRuntime>` coerces to an `Arc` of any of its parts.
@@ -51,7 +51,8 @@ pub trait LifecycleOps: StateOps {
     /// [`NotRunning`](super::ErrorKind::NotRunning) if it is prepared and has yet to run.
     fn stop(&self, container: ContainerId) -> Answer<'_, ()>;
 
-    /// Removes a container with its writable layer and volumes, running or not; a no-op if it is absent.
+    /// Removes a container with its writable layer and volumes, running or not; a no-op if it is absent. Its named volumes are
+    /// kept for the next container that names them.
     fn remove(&self, container: ContainerId) -> Answer<'_, ()>;
 
     /// The container's standard output and standard error.
@@ -62,6 +63,18 @@ pub trait LifecycleOps: StateOps {
 
     /// CPU and memory use of the running containers.
     fn usage(&self) -> Answer<'_, Vec<Usage>>;
+
+    /// A container's specification, with its image's health check where it has none of its own.
+    fn inspect(&self, container: ContainerId) -> Answer<'_, Spec>;
+
+    /// Whether a running container can move now, and optionally its kernel state.
+    fn movability(&self, container: ContainerId, with_inventory: bool) -> Answer<'_, Movability>;
+
+    /// The names of the volumes that removed containers have left in a scope.
+    fn kept_volumes(&self, scope: Hash) -> Answer<'_, Vec<String>>;
+
+    /// Deletes such a volume; a no-op if it is absent.
+    fn remove_volume(&self, scope: Hash, name: String) -> Answer<'_, ()>;
 
     /// The checks of `godwit doctor` for this engine and its host.
     fn checks(&self) -> BoxFuture<'_, Vec<Check>>;

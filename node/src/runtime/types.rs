@@ -2,6 +2,7 @@
 
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use godwit_checkpoint::inventory::{Inventory, Obstacle};
 use godwit_protocol::container::Image;
 use godwit_protocol::{Bytes, ContainerId, Hash, ImageId, LayerId, MilliCpu, Millis};
 use serde::{Deserialize, Serialize};
@@ -112,6 +113,19 @@ pub struct Description {
     pub layer: Bytes,
     /// Its image, if that must travel too.
     pub image: Bytes,
+}
+
+/// Whether a container can move now.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Movability {
+    /// The reasons why it cannot.
+    pub obstacles: Vec<Obstacle>,
+    /// Its memory; zero for a stateless container.
+    pub memory: Bytes,
+    /// Its processes; zero for a stateless container.
+    pub processes: usize,
+    /// Its kernel state, if that was asked for.
+    pub inventory: Option<Inventory>,
 }
 
 /// A container whose state is in the directory, and where the time went.

@@ -183,7 +183,7 @@ impl Site {
         let verdict = if self.is_busy(&open.body.container) {
             Err(Reason::Failed(Text::clipped("an earlier handoff of the container is not settled here")))
         } else {
-            self.judge(now, open)
+            self.check_admission(open).and_then(|()| self.judge(now, open))
         };
         if let Err(reason) = verdict {
             return self.decline_if_named(open.body.named.contains(&self.config.me), open.id, reason);

@@ -4,6 +4,7 @@
 //! Invariant: driven only through [`Site::step`]; the node and the simulator are two callers of the same code.
 //! Invariant: it performs no IO; it returns [`Effect`]s, which the host performs in order.
 
+mod admission;
 mod ahead;
 mod departures;
 mod early;
@@ -27,6 +28,7 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
+pub use admission::Admission;
 use ahead::Following;
 use early::Early;
 use knowledge::Peer;

@@ -152,6 +152,13 @@ pub fn page_scan(mode: Mode, kernel: (u16, u16), memory: Bytes) -> Millis {
 }
 
 impl Site {
+    /// The downtime that this site would predict for a container with this mode and memory, from a source with its own kernel.
+    #[must_use]
+    pub fn predict_downtime(&self, now: Time, mode: Mode, memory: Bytes) -> Millis {
+        let usual = self.pace.forecast(now, mode, memory, memory).downtime_ms;
+        usual.plus(page_scan(mode, self.config.platform.kernel, memory))
+    }
+
     /// A move has ended: if it led here, it says what the next may take.
     pub(super) fn measure(&mut self, now: Time, offer: &OfferId, done: &Done) {
         let came = self.targets.get(offer).filter(|target| target.runs()).map(Target::container);

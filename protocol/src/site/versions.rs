@@ -44,6 +44,7 @@ pub(super) struct Versions {
     /// None if the host has set none: the site then behaves like the first release.
     own: Option<Capabilities>,
     coverage: Option<Coverage>,
+    pub(super) admission: super::Admission,
     /// The last announcement of each peer, and when it arrived.
     peers: BTreeMap<SiteId, (Announcement, Time)>,
     /// The positions in those announcements.
@@ -68,6 +69,7 @@ impl Versions {
             ledger,
             own: None,
             coverage: None,
+            admission: super::Admission::default(),
             peers: BTreeMap::new(),
             positions: BTreeMap::new(),
             sequence,
@@ -250,7 +252,7 @@ impl Site {
                 .is_some_and(|to| check_handoff(&self.handoff_attributes(), &to, stateful).is_err())
     }
 
-    fn is_stateful(&self, container: &ContainerId) -> bool {
+    pub(super) fn is_stateful(&self, container: &ContainerId) -> bool {
         self.profile(container).is_some_and(|profile| profile.kind == Kind::Stateful)
     }
 }

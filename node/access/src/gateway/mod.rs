@@ -22,7 +22,7 @@ use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::site::Input;
 use godwit_protocol::vehicle::Attachment;
 use godwit_protocol::version::Announcement;
-use godwit_protocol::{SiteId, Verified};
+use godwit_protocol::{Address, SiteId, Verified};
 
 use crate::directory::Proof;
 pub use listener::Listener;
@@ -126,6 +126,12 @@ impl Gateway {
     #[must_use]
     pub fn deliver(&self, packet: &[u8], from: Option<SiteId>) -> bool {
         self.table().deliver(packet, from)
+    }
+
+    /// Whether the client with this address has attached at the site, by its newest attachment or the one before.
+    #[must_use]
+    pub fn is_attached(&self, address: Address, site: SiteId) -> bool {
+        self.table().is_attached(address, site)
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {

@@ -46,6 +46,8 @@ struct Vehicle {
     /// The last round of `Uplink::Attach` on this connection.
     round: Option<u64>,
     attachment: Option<Verified<Attachment>>,
+    /// The site of the attachment before. Its last packets may still be on their way.
+    former: Option<SiteId>,
     /// The sites to which this site has sent the attachment.
     told: BTreeSet<SiteId>,
     /// Packets that have no route yet.
@@ -201,6 +203,11 @@ impl Table {
         true
     }
 
+    pub fn is_attached(&self, address: Address, site: SiteId) -> bool {
+        let vehicle = self.state.client_at(&address).and_then(|client| self.vehicles.get(&client));
+        vehicle.is_some_and(|vehicle| [vehicle.serving(), vehicle.former].contains(&Some(site)))
+    }
+
     /// Routes the client's packets by an attachment, unless a newer one is known. Returns whether none is.
     pub fn attached(&mut self, attachment: &Verified<Attachment>) -> bool {
         if self.state.client(&attachment.author).is_none() || self.state.member(&attachment.body.site).is_none() {
@@ -210,6 +217,9 @@ impl Table {
         if let Some(known) = vehicle.attachment.as_ref().filter(|known| known.body.sequence >= attachment.body.sequence)
         {
             return known == attachment;
+        }
+        if vehicle.serving() != Some(attachment.body.site) {
+            vehicle.former = vehicle.serving();
         }
         vehicle.attachment = Some(attachment.clone());
         vehicle.told.clear();

@@ -13,9 +13,10 @@ use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::path::Path;
 
-use prost::{decode_length_delimiter, encode_length_delimiter};
+use prost::decode_length_delimiter;
 
 use super::Error;
+use super::protobuf::{changed, damaged, held, push, push_number, record, replace, value, without};
 use super::rights::Rights;
 
 /// Bytes of the magic numbers before the one record of an image. The inventory has one number, all others have two.
@@ -44,9 +45,6 @@ const SECCOMP_MODES: [usize; 2] = [1, 2];
 const NO_LSM: &[u8] = &[0];
 const SELINUX: &[u8] = &[1];
 const APPARMOR: &[u8] = &[2];
-
-/// The least bits of a field's key, if its value has a length: a text or a message.
-const HAS_LENGTH: usize = 2;
 
 /// Has the images in a directory name what they must for CRIU's option, `wanted`, to take effect, and gives the inventory
 /// that goes with them. What is changed is a new file: the old one may have other names.
@@ -99,10 +97,6 @@ pub(super) fn apart(inventory: &[u8]) -> io::Result<Vec<u8>> {
     changed(inventory, INVENTORY, |about| replace(about, ROOT_IDS, renumber)).ok_or_else(damaged)
 }
 
-fn damaged() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "an image is corrupt; take the checkpoint again")
-}
-
 /// Whether the image of a task or a thread can stay as it is.
 pub(super) fn fits(core: &[u8], profile: &str, rights: Rights) -> io::Result<bool> {
     let core = record(core, CORE).ok_or_else(damaged)?;
@@ -150,88 +144,6 @@ pub(super) fn confined(core: &[u8], profile: &str, no_new_privs: bool) -> Option
         Some(creds)
     };
     replace(core, THREAD_CORE, |thread| replace(thread, CREDS, confine))
-}
-
-/// The one record of an image, which follows its length.
-fn record(image: &[u8], magic: usize) -> Option<&[u8]> {
-    let (length, record) = image.get(magic..)?.split_first_chunk()?;
-    (usize::try_from(u32::from_le_bytes(*length)) == Ok(record.len())).then_some(record)
-}
-
-/// An image with another record in place of its own.
-fn changed(image: &[u8], magic: usize, change: impl Fn(&[u8]) -> Option<Vec<u8>>) -> Option<Vec<u8>> {
-    let record = change(record(image, magic)?)?;
-    let length = u32::try_from(record.len()).ok()?;
-    Some([&image[..magic], &length.to_le_bytes(), &record[..]].concat())
-}
-
-/// A field of a message.
-struct Field<'a> {
-    number: usize,
-    value: &'a [u8],
-    /// With its key and its length.
-    whole: &'a [u8],
-}
-
-/// The fields of a message, as protobuf encodes them; nothing if it is none.
-fn fields(mut rest: &[u8]) -> Option<Vec<Field<'_>>> {
-    let mut fields = Vec::new();
-    while !rest.is_empty() {
-        let from = rest;
-        // A key is encoded as a length is.
-        let key = decode_length_delimiter(&mut rest).ok()?;
-        let length = match key & 7 {
-            0 => rest.iter().position(|byte| *byte < 0x80)? + 1,
-            1 => 8,
-            HAS_LENGTH => decode_length_delimiter(&mut rest).ok()?,
-            5 => 4,
-            _ => return None,
-        };
-        let (value, after) = rest.split_at_checked(length)?;
-        rest = after;
-        fields.push(Field { number: key >> 3, value, whole: &from[..from.len() - rest.len()] });
-    }
-    Some(fields)
-}
-
-fn value(message: &[u8], number: usize) -> Option<&[u8]> {
-    fields(message)?.into_iter().rfind(|field| field.number == number).map(|field| field.value)
-}
-
-/// What a message holds under a number, all of it: a message may come in parts, and a list one by one.
-fn held(message: &[u8], number: usize) -> Option<Vec<u8>> {
-    let parts = fields(message)?.into_iter().filter(|field| field.number == number);
-    let parts: Vec<&[u8]> = parts.map(|field| field.value).collect();
-    (!parts.is_empty()).then(|| parts.concat())
-}
-
-/// A message without some of its fields. The others stay byte for byte, also those that only a newer CRIU knows.
-fn without(message: &[u8], numbers: &[usize]) -> Option<Vec<u8>> {
-    let kept = fields(message)?.into_iter().filter(|field| !numbers.contains(&field.number));
-    Some(kept.flat_map(|field| field.whole).copied().collect())
-}
-
-/// A message with another one in place of one that it holds, if it does.
-fn replace(message: &[u8], number: usize, by: impl Fn(&[u8]) -> Option<Vec<u8>>) -> Option<Vec<u8>> {
-    let mut replaced = without(message, &[number])?;
-    if let Some(held) = held(message, number) {
-        push(&mut replaced, number, &by(&held)?)?;
-    }
-    Some(replaced)
-}
-
-/// Appends a field that has a length.
-fn push(message: &mut Vec<u8>, number: usize, value: &[u8]) -> Option<()> {
-    encode_length_delimiter(number << 3 | HAS_LENGTH, message).ok()?;
-    encode_length_delimiter(value.len(), message).ok()?;
-    message.extend(value);
-    Some(())
-}
-
-/// Appends a field that is a number, which is encoded as a length is.
-fn push_number(message: &mut Vec<u8>, number: usize, value: usize) -> Option<()> {
-    encode_length_delimiter(number << 3, message).ok()?;
-    encode_length_delimiter(value, message).ok()
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use super::rpc::{Kind, Request};
 use super::socket::Answer;
 use super::tree::Tree;
 use super::worker::{Directories, Worker};
-use super::{Criu, Error, aio, tcp, watches};
+use super::{Criu, Error, aio, tcp, timers, watches};
 
 const ACTION: &str = "dump";
 const LOG: &str = "dump.log";
@@ -151,8 +151,12 @@ impl Ready {
         self.worker.acknowledge(ACTION, true)?;
         self.worker.run_to(Some("post-dump"), None, ACTION, deadline)?;
         let tree = Tree::of(self.dump.pid)?;
+        let pids = tree.image_pids()?;
         if self.dump.lazy {
-            self.excluded.complete(&self.dump.images, &tree.image_pids()?)?;
+            self.excluded.complete(&self.dump.images, &pids)?;
+        }
+        for (image_pid, pid) in pids {
+            timers::rearm(&self.dump.images, image_pid, pid).map_err(Error::system("check the dumped timers"))?;
         }
         Ok(tree)
     }

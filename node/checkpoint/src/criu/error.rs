@@ -89,6 +89,12 @@ pub enum Error {
         /// Which rights.
         more: &'static str,
     },
+    /// The restored tasks reach beyond their container.
+    #[error("the restored container has more than a fresh one: {reason}; ask the source site's operator")]
+    Unconfined {
+        /// The process, and the object that it has.
+        reason: String,
+    },
     /// A program watches what CRIU would have to name by its path.
     #[error(
         "process {pid} watches a file that was not found in its container: if it was deleted, restart the program; if \

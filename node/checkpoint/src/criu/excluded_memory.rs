@@ -36,9 +36,9 @@ use nix::sys::socket::{MsgFlags, recv, send};
 use nix::sys::uio::{RemoteIoVec, process_vm_readv, process_vm_writev};
 use nix::unistd::Pid;
 
-use super::Error;
 use super::shared::ExcludedShared;
 use super::socket::pair;
+use super::{Error, reservations};
 use crate::dirty::flags::Flags;
 use crate::dirty::memory::{Memory, Region, ScanRequest};
 use crate::dirty::ranges;
@@ -85,6 +85,8 @@ struct Task {
     /// Private anonymous memory, ascending.
     area: Vec<Range<u64>>,
     left_out: Vec<Range<u64>>,
+    /// The mappings that CRIU takes for one page each.
+    shortened: Vec<Range<u64>>,
 }
 
 impl ExcludedMemory {
@@ -126,6 +128,10 @@ impl ExcludedMemory {
         seen.shared.complete(images, pids)?;
         for (image_pid, pid) in pids {
             let task = i32::try_from(*pid).ok().and_then(|pid| seen.tasks.remove(&pid));
+            if let Some(task) = task.as_ref().filter(|task| !task.shortened.is_empty()) {
+                reservations::lengthen(images, *image_pid, &task.shortened)
+                    .map_err(Error::system("restore the size of reserved memory in the images"))?;
+            }
             if let Some(task) = task.filter(|task| !task.left_out.is_empty()) {
                 image::add_lazy(images, *image_pid, &task.left_out)
                     .map_err(|source| Error::Pagemap { pid: *image_pid, source })?;
@@ -156,20 +162,28 @@ impl Exclusions {
     }
 
     /// Writes what is mapped into a file of CRIU's.
-    fn mappings(&self, criu: i32, process: u64, file: u64) -> Option<i64> {
-        let told = self.flags.get(&task_of(criu, process, "")?)?.tell().ok()??;
-        std::fs::write(format!("/proc/{criu}/fd/{file}"), told).ok()?;
+    fn mappings(&mut self, criu: i32, process: u64, file: u64) -> Option<i64> {
+        let pid = task_of(criu, process, "")?;
+        let cached = self.flags.get(&pid).and_then(|flags| flags.tell().ok()?);
+        let (file, task) = (format!("/proc/{criu}/fd/{file}"), self.task(pid)?);
+        if reservations::is_huge(&task.area) && task.write_shortened(pid, cached.as_deref(), &file).is_some() {
+            return Some(0);
+        }
+        std::fs::write(file, cached?).ok()?;
         Some(0)
+    }
+
+    fn task(&mut self, pid: i32) -> Option<&mut Task> {
+        Some(match self.tasks.entry(pid) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(Task::open(pid)?),
+        })
     }
 
     /// How many regions CRIU was given.
     fn pages(&mut self, criu: i32, pagemap: u64, at: u64) -> Option<i64> {
         let request = read_request(criu, at)?;
-        let task = task_of(criu, pagemap, "/pagemap")?;
-        let task = match self.tasks.entry(task) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => new.insert(Task::open(task)?),
-        };
+        let task = self.task(task_of(criu, pagemap, "/pagemap")?)?;
         let (given, walked, left_out) = task.scan(&request)?;
         write(criu, request.vec(), &bytes_of(&given))?;
         write(criu, at + ScanRequest::WALK_END, &walked.to_ne_bytes())?;
@@ -182,7 +196,20 @@ impl Task {
     fn open(pid: i32) -> Option<Self> {
         let memory = Memory::open(pid).ok()?;
         let area = memory.private().ok()?;
-        Some(Self { memory, area, left_out: Vec::new() })
+        Some(Self { memory, area, left_out: Vec::new(), shortened: Vec::new() })
+    }
+
+    /// Writes `smaps` with [shortened](reservations) mappings, and leaves out their pages. Needs `PAGEMAP_SCAN`.
+    fn write_shortened(&mut self, pid: i32, cached: Option<&[u8]>, file: &str) -> Option<()> {
+        let smaps = cached.map(<[u8]>::to_vec).or_else(|| std::fs::read(format!("/proc/{pid}/smaps")).ok())?;
+        let (smaps, shortened) = reservations::shorten(&smaps, &self.area, rustix::param::page_size() as u64);
+        let mut resident = Vec::new();
+        for range in &shortened {
+            self.memory.resident(range).ok()?.into_iter().for_each(|pages| ranges::push(&mut resident, pages));
+        }
+        std::fs::write(file, smaps).ok()?;
+        (self.left_out, self.shortened) = (ranges::union(&self.left_out, &resident), shortened);
+        Some(())
     }
 
     /// The regions for CRIU, how far the kernel came, and what is left out.

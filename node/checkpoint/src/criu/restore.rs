@@ -13,7 +13,7 @@ use super::rights::Rights;
 use super::rpc::{Kind, Request};
 use super::tree::Tree;
 use super::worker::{Directories, Worker};
-use super::{Error, confined};
+use super::{Error, confined, seccomp};
 
 const ACTION: &str = "restore";
 const LOG: &str = "restore.log";
@@ -58,6 +58,8 @@ pub struct Awaiting {
     folder: PathBuf,
     confinement: Option<String>,
     rights: Rights,
+    /// The seccomp filters that every task must have.
+    filters: Vec<Vec<u8>>,
     _open: Directories,
 }
 
@@ -67,6 +69,7 @@ pub struct HeldRestore {
     worker: Worker,
     tree: Tree,
     root: u32,
+    rights: Rights,
     released: bool,
 }
 
@@ -100,7 +103,7 @@ impl Worker {
         let first = pipe().map_err(|source| Error::Folder { folder: folder.clone(), source })?;
         let _open = self.request(restore)?;
         let confinement = restore.confinement.clone();
-        Ok(Awaiting { first, worker: self, folder, confinement, rights: Rights::ALL, _open })
+        Ok(Awaiting { first, worker: self, folder, confinement, rights: Rights::ALL, filters: Vec::new(), _open })
     }
 
     /// What CRIU may still have to open is open as long as the result lives.
@@ -130,7 +133,7 @@ impl Worker {
         let root = root.and_then(|pid| u32::try_from(pid).ok());
         let Some(root) = root else { return Err(Error::Garbled { what: "post-restore without a pid".into() }) };
         let tree = Tree::of(root)?;
-        Ok(HeldRestore { worker: self, tree, root, released: false })
+        Ok(HeldRestore { worker: self, tree, root, rights: Rights::ALL, released: false })
     }
 }
 
@@ -142,6 +145,9 @@ impl Awaiting {
     /// [`Error::System`] if that process is gone.
     pub fn within(mut self, holder: u32) -> Result<Self, Error> {
         self.rights = Rights::given(holder)?;
+        if self.rights.filtered {
+            self.filters = seccomp::filters_of(holder).map_err(Error::system("read the container's seccomp filter"))?;
+        }
         Ok(self)
     }
 
@@ -157,12 +163,14 @@ impl Awaiting {
         unless: Option<BorrowedFd<'_>>,
         deadline: Instant,
     ) -> Result<HeldRestore, Error> {
-        let Self { first, worker, folder, confinement, rights, _open } = self;
+        let Self { first, worker, folder, confinement, rights, filters, _open } = self;
         let reads = || worker.lives() && Instant::now() < deadline;
-        let given = give(first, images, &folder, confinement.as_deref(), rights, reads);
+        let given = give(first, images, &folder, confinement.as_deref(), rights, &filters, reads);
         let unreadable = |source| Error::Folder { folder: images.into(), source };
         given.map_err(|error| error.downcast().unwrap_or_else(unreadable))?;
-        worker.hold(unless, deadline)
+        let mut held = worker.hold(unless, deadline)?;
+        held.rights = rights;
+        Ok(held)
     }
 }
 
@@ -173,6 +181,7 @@ fn give(
     folder: &Path,
     confinement: Option<&str>,
     rights: Rights,
+    filters: &[Vec<u8>],
     reads: impl Fn() -> bool,
 ) -> io::Result<()> {
     for image in fs::read_dir(images)? {
@@ -181,6 +190,7 @@ fn give(
             fs::hard_link(image.path(), folder.join(image.file_name()))?;
         }
     }
+    seccomp::require(folder, filters)?;
     let content = fs::read(images.join(FIRST));
     let content = content.map_err(|error| io::Error::new(error.kind(), format!("{FIRST}: {error}")))?;
     first.write_all(&confined::apart(&confined::fit(folder, content, confinement, rights)?)?)?;
@@ -205,9 +215,28 @@ impl HeldRestore {
     ///
     /// # Errors
     /// What CRIU met in its last steps, or [`Error::Late`] at the deadline: the tasks are killed.
-    pub fn release(mut self, deadline: Instant) -> Result<u32, Error> {
+    pub fn release(self, deadline: Instant) -> Result<u32, Error> {
+        self.release_if(|_| Ok(()), deadline)
+    }
+
+    /// As [`Self::release`], if `check` accepts the tasks. It runs when they have their final credentials and descriptors, and
+    /// have not run an instruction.
+    ///
+    /// # Errors
+    /// Also [`Error::Exceeds`], and [`Error::Unconfined`] with the reason of `check`.
+    pub fn release_if(
+        mut self,
+        check: impl FnOnce(&Tree) -> Result<(), String>,
+        deadline: Instant,
+    ) -> Result<u32, Error> {
         const ACTION: &str = "resume the restored tasks";
-        if let Err(error) = self.go_on_to(Some(LAST), ACTION, deadline) {
+        let checked = self.go_on_to(Some(LAST), ACTION, deadline).and_then(|()| {
+            // CRIU's helpers are gone by now.
+            let tasks = Tree::of(self.root)?;
+            self.rights.check(&tasks)?;
+            check(&tasks).map_err(|reason| Error::Unconfined { reason })
+        });
+        if let Err(error) = checked {
             // Before CRIU, which holds them: they would run when it dies.
             self.tree.kill();
             self.worker.kill();

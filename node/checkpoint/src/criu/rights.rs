@@ -3,7 +3,7 @@
 use std::fs;
 use std::io;
 
-use super::Error;
+use super::{Error, Tree};
 use crate::dirty::target::status_line;
 
 /// The rights of a process, and of all that it may ever start.
@@ -24,6 +24,33 @@ impl Rights {
     pub fn given(holder: u32) -> Result<Self, Error> {
         let rights = fs::read(format!("/proc/{holder}/status")).and_then(|status| Self::read(&status));
         rights.map_err(Error::system("read the privileges of the container's holder process"))
+    }
+
+    /// Refuses restored tasks of which the kernel says that a thread has more rights.
+    pub fn check(&self, tasks: &Tree) -> Result<(), Error> {
+        let threads = |pid| fs::read_dir(format!("/proc/{pid}/task"));
+        let check = |status: &[u8]| {
+            let has_ended = status_line(status, "State:").is_some_and(|state| state.starts_with('Z'));
+            Ok::<_, io::Error>(if has_ended { None } else { Self::read(status)?.beyond(self) })
+        };
+        for pid in tasks.pids() {
+            for thread in threads(pid).map_err(Error::system("list the restored threads"))? {
+                let more = thread.and_then(|thread| check(&fs::read(thread.path().join("status"))?));
+                if let Some(more) = more.map_err(Error::system("read a restored thread's privileges"))? {
+                    return Err(Error::Exceeds { more });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn beyond(&self, limit: &Self) -> Option<&'static str> {
+        let excesses = [
+            ("capabilities", self.capabilities & !limit.capabilities != 0),
+            ("system calls", limit.filtered && !self.filtered),
+            ("privileges", limit.no_new_privs && !self.no_new_privs),
+        ];
+        excesses.into_iter().find_map(|(more, exceeds)| exceeds.then_some(more))
     }
 
     /// Of a process with this `status` in `/proc`.

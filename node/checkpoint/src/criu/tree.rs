@@ -121,7 +121,7 @@ impl Tree {
         named.collect()
     }
 
-    pub(super) fn processes(&self) -> impl Iterator<Item = (u32, BorrowedFd<'_>)> {
+    pub(crate) fn processes(&self) -> impl Iterator<Item = (u32, BorrowedFd<'_>)> {
         self.tasks.iter().map(|task| (task.pid, task.process.as_fd()))
     }
 

@@ -89,7 +89,7 @@ fn has(status: &[u8], key: &str) -> bool {
 }
 
 /// `start-end`, in hexadecimal digits.
-pub(super) fn addresses(text: &[u8]) -> Option<Range<u64>> {
+pub(crate) fn addresses(text: &[u8]) -> Option<Range<u64>> {
     let (start, end) = str::from_utf8(text).ok()?.split_once('-')?;
     Some(u64::from_str_radix(start, 16).ok()?..u64::from_str_radix(end, 16).ok()?)
 }

@@ -115,6 +115,37 @@ impl Memory {
         Ok(mappings::shared_anonymous(&target.read_text("maps")?))
     }
 
+    /// The pages of a range that hold data, ascending. Fails without `PAGEMAP_SCAN`, and at a guard page.
+    pub fn resident(&self, range: &Range<u64>) -> Result<Vec<Range<u64>>, Errno> {
+        let mut scan = abi::Scan {
+            size: ScanRequest::BYTES as u64,
+            start: range.start,
+            end: range.end,
+            vec_len: 4096,
+            category_inverted: abi::ZERO_PAGE,
+            category_mask: abi::ZERO_PAGE,
+            category_anyof_mask: abi::PRESENT | abi::SWAPPED,
+            return_mask: abi::PRESENT | abi::SWAPPED | abi::GUARD,
+            ..abi::Scan::default()
+        };
+        let mut resident = Vec::new();
+        while scan.start < scan.end {
+            match self.scan(&ScanRequest(scan)) {
+                // Before Linux 6.16 guards cannot be asked for.
+                Err(Errno::EINVAL) if scan.return_mask & abi::GUARD != 0 => scan.return_mask &= !abi::GUARD,
+                Err(errno) => return Err(errno),
+                Ok((regions, walked)) => {
+                    if regions.iter().any(|region| ScanRequest(scan).may_be_guard(region)) {
+                        return Err(Errno::EFAULT);
+                    }
+                    regions.iter().for_each(|region| super::ranges::push(&mut resident, region.start..region.end));
+                    scan.start = regions.last().map_or(walked, |last| last.end.max(walked));
+                }
+            }
+        }
+        Ok(resident)
+    }
+
     /// What the kernel says, and how far it came.
     pub fn scan(&self, request: &ScanRequest) -> Result<(Vec<Region>, u64), Errno> {
         let room = usize::try_from(request.0.vec_len).map_err(|_| Errno::EINVAL)?;

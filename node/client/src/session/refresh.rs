@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use godwit_access::directory::{self, Directory};
 use godwit_protocol::SiteId;
+use godwit_protocol::application::Naming;
 use tracing::{debug, warn};
 
 use super::{Event, Session};
@@ -107,7 +108,9 @@ impl Session {
         let own: Vec<_> =
             state.containers().filter(|(_, known)| known.register.clients.contains(&self.client)).collect();
         self.refresh.owners = own.iter().map(|(_, known)| known.owner).collect();
-        let containers = own.iter().map(|(_, known)| Container {
+        let aliases = |id| state.container_attributes(id).get::<Naming>().unwrap_or_default().aliases;
+        let containers = own.iter().map(|(id, known)| Container {
+            aliases: aliases(id).iter().map(ToString::to_string).collect(),
             name: known.register.name.to_string(),
             address: known.register.address.0,
             site: self.sites.name(&known.owner),

@@ -7,6 +7,7 @@ use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::users::{Claim, Users};
 use crate::api::view::Deploy;
+use crate::options::is_name;
 use crate::volume::is_volume;
 
 /// A tenant's published port would take over these ports of every site that its container moves to.
@@ -21,16 +22,22 @@ impl Api {
         users: Result<Users, ApiProblem>,
         deploy: &mut Deploy,
     ) -> Result<Option<Claim>, ApiProblem> {
+        self.confine(caller, deploy).await?;
+        let Some(tenant) = &deploy.tenant else { return Ok(None) };
+        let claim = users?.claim(tenant.as_str(), deploy)?;
+        claim.check(&self.containers().await?)?;
+        Ok(Some(claim))
+    }
+
+    /// Checks a deployment's fields, and gives it the caller's tenant and that tenant's image.
+    pub(super) async fn confine(&self, caller: &Caller, deploy: &mut Deploy) -> Result<(), ApiProblem> {
         check(deploy)?;
-        let Some(tenant) = caller.tenant_for(deploy.tenant.as_ref().map(Text::as_str))? else { return Ok(None) };
+        let Some(tenant) = caller.tenant_for(deploy.tenant.as_ref().map(Text::as_str))? else { return Ok(()) };
         if caller.tenant.is_some() {
             check_for_tenant(deploy)?;
         }
         deploy.tenant = Some(Text::clipped(&tenant));
-        let claim = users?.claim(&tenant, deploy)?;
-        claim.check(&self.containers().await?)?;
-        self.confine_image(caller, deploy).await?;
-        Ok(Some(claim))
+        self.confine_image(caller, deploy).await
     }
 }
 
@@ -75,6 +82,12 @@ fn check(deploy: &Deploy) -> Result<(), ApiProblem> {
     if let Some(volume) = deploy.volumes.iter().find(|volume| !is_volume(volume.as_str())) {
         return refuse(format!(
             "volume `{volume}`: expected an absolute path in the container, such as /var/lib/redis"
+        ));
+    }
+    deploy.options.check(deploy.volumes.iter().map(Text::as_str)).or_else(refuse)?;
+    if let Some(name) = deploy.aliases.iter().chain(&deploy.project).find(|name| !is_name(name.as_str())) {
+        return refuse(format!(
+            "`{name}`: 1 to 63 letters, digits, `_`, `.` and `-`, of which the first is a letter or digit"
         ));
     }
     match deploy.env.iter().find(|variable| variable.as_str().split_once('=').is_none_or(|(key, _)| key.is_empty())) {

@@ -113,6 +113,27 @@ pub struct ContainerView {
     /// The exit code of a stopped container: 128 + N after signal N.
     #[serde(default)]
     pub exit_code: Option<i64>,
+    /// The result of its health check; null if it has none, or does not run.
+    #[serde(default)]
+    pub health: Option<Health>,
+    /// How often its restart policy has started it since it came to its site, or since that site's process began.
+    #[serde(default)]
+    pub restarts: u32,
+    /// The Compose project that it belongs to.
+    #[serde(default)]
+    pub project: Option<String>,
+}
+
+/// The result of a container's health check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Health {
+    /// No check has passed since it started or arrived.
+    Starting,
+    /// The last check that counts has passed.
+    Healthy,
+    /// Too many checks in a row have failed.
+    Unhealthy,
 }
 
 /// A container's current resource use.

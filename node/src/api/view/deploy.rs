@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use godwit_protocol::application::MAX_ALIASES;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::{Kind, Mode};
 use godwit_protocol::operator::TenantName;
@@ -9,6 +10,8 @@ use godwit_protocol::profile::ProfileName;
 use godwit_protocol::{Bytes, ClientId, ImageId, MilliCpu, Millis};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+
+use crate::options::RunOptions;
 
 /// The most published ports of a container.
 pub const MAX_PORTS: usize = 64;
@@ -93,6 +96,26 @@ pub struct Deploy {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub profile: Option<ProfileName>,
+    /// The container's host name; its name if absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hostname: Option<String>,
+    /// Further options of `docker run`.
+    #[serde(default, skip_serializing_if = "RunOptions::is_default")]
+    pub options: RunOptions,
+    /// Environment variables in addition to `env`, whose values may contain line breaks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub multiline_env: Vec<String>,
+    /// Arguments after those of `command`, which may contain line breaks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub multiline_command: Vec<String>,
+    /// The Compose project that the container belongs to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub project: Option<Text<63>>,
+    /// Further names by which the containers of the same project resolve it.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub aliases: List<Text<63>, MAX_ALIASES>,
 }
 
 impl Deploy {
@@ -118,6 +141,12 @@ impl Deploy {
             tenant: None,
             site: None,
             profile: None,
+            hostname: None,
+            options: RunOptions::default(),
+            multiline_env: Vec::new(),
+            multiline_command: Vec::new(),
+            project: None,
+            aliases: List::default(),
         }
     }
 }

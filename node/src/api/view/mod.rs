@@ -3,6 +3,7 @@
 //! Invariant: fields are added but never renamed, because scripts read them. The doc comments become the OpenAPI
 //! document.
 
+mod application;
 mod client;
 mod container;
 mod deploy;
@@ -21,6 +22,7 @@ mod site;
 mod usage;
 mod user;
 
+pub use application::*;
 pub use client::*;
 pub use container::*;
 pub use deploy::*;

@@ -50,6 +50,8 @@ pub(in crate::cli) fn containers_table(containers: &[ContainerView]) -> String {
             container.epoch.0.saturating_sub(1).to_string(),
             or_dash(container.exit_code.map(|code| code.to_string())),
             or_dash(container.tenant.clone()),
+            or_dash(container.health.map(|health| format!("{health:?}").to_lowercase())),
+            container.restarts.to_string(),
         ]
     };
     let headings = [
@@ -68,6 +70,8 @@ pub(in crate::cli) fn containers_table(containers: &[ContainerView]) -> String {
         ">MOVES",
         ">EXIT",
         "TENANT",
+        "HEALTH",
+        ">RESTARTS",
     ];
     table(&headings, &containers.iter().map(row).collect::<Vec<_>>())
 }

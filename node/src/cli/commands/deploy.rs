@@ -1,5 +1,7 @@
 //! `godwit deploy`: runs a container and registers it in the mesh.
 
+use std::path::{Path, PathBuf};
+
 use clap::builder::ArgPredicate::IsPresent;
 use clap::{Args, ValueEnum};
 use futures::StreamExt;
@@ -13,6 +15,7 @@ use crate::cli::client::ApiClient;
 use crate::cli::error::CliError;
 use crate::cli::input;
 use crate::cli::output::{Out, measure_bytes};
+use crate::cli::run_options::{self, Gpus, Mount, RunArgs};
 
 /// Arguments of `godwit deploy`.
 #[derive(Args, Debug)]
@@ -20,6 +23,7 @@ use crate::cli::output::{Out, measure_bytes};
 Examples:
   godwit deploy redis:7
   godwit deploy --name cam --cpus 0.5 --memory 256m -p 8080:80 -e MODE=fast registry.example/cam:2 -- --verbose
+  godwit deploy -d --restart always -v pgdata:/var/lib/postgresql/data --env-file db.env postgres:17
   godwit deploy --site faro --tenant acme redis:7
   godwit deploy --profile camera registry.example/cam:2
   godwit deploy --stateless --memory 64m nginx:1.29
@@ -27,8 +31,8 @@ Examples:
 pub struct DeployArgs {
     /// The image reference
     pub image: String,
-    /// Arguments that replace the image's CMD
-    #[arg(last = true, value_name = "CMD")]
+    /// Arguments that replace the image's CMD; after `--` if the first begins with `-`
+    #[arg(trailing_var_arg = true, value_name = "CMD")]
     pub command: Vec<String>,
     /// The container's name, unique within its tenant [default: derived from the image's name]
     #[arg(long)]
@@ -51,15 +55,27 @@ pub struct DeployArgs {
     /// Number of GPUs that the container needs
     #[arg(long, default_value = "0", default_value_if("profile", IsPresent, None), value_name = "N")]
     pub gpu: Option<u16>,
+    /// The same, as for `docker run`; `all` means as many as its first site has
+    #[arg(long, value_name = "N|all", value_parser = run_options::gpus, conflicts_with = "gpu")]
+    pub gpus: Option<Gpus>,
     /// Publish a port on all addresses of the site that runs the container: HOST:CONTAINER[/tcp|/udp]
     #[arg(long = "publish", short = 'p', value_name = "PORT", value_parser = input::port)]
     pub ports: Vec<Port>,
-    /// Make a directory in the container a volume, in addition to those that the image declares
-    #[arg(long = "volume", short = 'v', value_name = "PATH")]
+    /// Add a volume (PATH), one that outlives the container (NAME:PATH), or a copy of a file of this machine (FILE:PATH:ro)
+    #[arg(long = "volume", short = 'v', value_name = "MOUNT")]
     pub volumes: Vec<String>,
     /// Set an environment variable; KEY alone takes the value from this environment
     #[arg(long = "env", short = 'e', value_name = "KEY=VALUE", value_parser = input::variable)]
     pub env: Vec<String>,
+    /// Read environment variables from a file of KEY=VALUE lines; repeatable
+    #[arg(long = "env-file", value_name = "FILE")]
+    pub env_files: Vec<PathBuf>,
+    /// The container's host name [default: its name]
+    #[arg(long, value_name = "NAME")]
+    pub hostname: Option<String>,
+    /// A further name by which containers resolve it; repeatable
+    #[arg(long = "network-alias", value_name = "NAME")]
+    pub aliases: Vec<String>,
     /// Restart the container at the target instead of migrating its state
     #[arg(long, conflicts_with = "mode")]
     pub stateless: bool,
@@ -78,6 +94,9 @@ pub struct DeployArgs {
     /// Id of a client whose signal reports may trigger a migration; repeatable, and fixed after deployment
     #[arg(long = "client", value_name = "KEY")]
     pub clients: Vec<ClientId>,
+    /// Further options
+    #[command(flatten)]
+    pub run: RunArgs,
 }
 
 /// How the memory of a stateful container is migrated.
@@ -111,11 +130,39 @@ pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), C
         Some(name) => Some(super::profile::named(api, name, args.tenant.as_deref()).await?),
         None => None,
     };
-    let deploy = request(args, profile.as_ref())?;
+    let wants_all_gpus = args.gpus == Some(Gpus::All);
+    let mut deploy = request(args, profile.as_ref())?;
+    super::volumes::follow_volumes(api, &mut deploy, out).await?;
+    if wants_all_gpus {
+        deploy.gpu = all_gpus(api, deploy.site.as_deref()).await?;
+    }
+    let container = submit(api, &deploy, out).await?;
+    out.show(&container, |container| {
+        format!("{}  {}  at {}\n", container.container, container.name, container.address)
+    })?;
+    warn_if_too_large(api, &container, out).await;
+    Ok(())
+}
+
+/// The number of GPUs of a site, or of this one.
+pub(super) async fn all_gpus(api: &ApiClient, site: Option<&str>) -> Result<u16, CliError> {
+    let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
+    let is_it =
+        |one: &&SiteView| site.map_or(one.local, |name| one.name == name || one.site.to_string().starts_with(name));
+    let count = sites.iter().find(is_it).and_then(|one| u16::try_from(one.capacity.as_ref()?.gpu.total).ok());
+    count.filter(|count| *count > 0).ok_or_else(|| CliError::Input {
+        what: "all GPUs".to_owned(),
+        reason: "the site has none".to_owned(),
+        remedy: "`godwit sites` shows which have; name one with `--site`".to_owned(),
+    })
+}
+
+/// Deploys a container, and shows the progress of its image.
+pub(super) async fn submit(api: &ApiClient, deploy: &Deploy, out: Out) -> Result<ContainerView, CliError> {
     let bar = out.progress(&format!("deploy {}", deploy.image));
     // Listening first: the pull may begin at once.
     let mut notices = api.notices().await?;
-    let answered = api.post::<_, ContainerView>(&["v1", "containers"], &deploy);
+    let answered = api.post::<_, ContainerView>(&["v1", "containers"], deploy);
     tokio::pin!(answered);
     let container = loop {
         tokio::select! {
@@ -129,10 +176,11 @@ pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), C
         }
     };
     bar.finish_and_clear();
-    out.show(&container, |container| {
-        format!("{}  {}  at {}\n", container.container, container.name, container.address)
-    })?;
-    // Warn at deployment, not at the first failed migration.
+    Ok(container)
+}
+
+/// Warns at deployment, and not only at the first failed migration.
+pub(super) async fn warn_if_too_large(api: &ApiClient, container: &ContainerView, out: Out) {
     let mut sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await.unwrap_or_default();
     if !container.local {
         sites.iter_mut().for_each(|site| site.local = site.site == container.owner);
@@ -144,7 +192,6 @@ pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), C
              with fewer `--cpus`, or raise that setting at the other sites",
         );
     }
-    Ok(())
 }
 
 /// Whether every other site with known capacity would decline this CPU limit at the default threshold.
@@ -156,10 +203,18 @@ pub(in crate::cli) fn is_too_large(cpu: MilliCpu, sites: &[SiteView]) -> bool {
 
 fn request(args: DeployArgs, profile: Option<&ProfileView>) -> Result<Deploy, CliError> {
     let stateless = args.stateless || profile.is_some_and(|profile| profile.kind == Kind::Stateless);
-    let texts = |items: Vec<String>, what: &str| {
-        items.iter().map(|item| plain(item, what)).collect::<Result<Vec<Text<4096>>, CliError>>()
-    };
-    Ok(Deploy {
+    let (mut options, mut volumes) = (args.run.options()?, Vec::new());
+    for mount in &args.volumes {
+        Mount::parse(mount, Path::new(".")).and_then(|mount| mount.add_to(&mut volumes, &mut options)).map_err(
+            |reason| CliError::Input {
+                what: format!("--volume {mount}"),
+                reason,
+                remedy: "`godwit deploy --help` shows the forms".to_owned(),
+            },
+        )?;
+    }
+    let from_files = args.env_files.iter().map(|file| run_options::env_file(file)).collect::<Result<Vec<_>, _>>()?;
+    let mut deploy = Deploy {
         tenant: args.tenant.as_deref().map(|tenant| plain(tenant, "--tenant")).transpose()?,
         site: args.site,
         image: plain(&args.image, "IMAGE")?,
@@ -167,22 +222,59 @@ fn request(args: DeployArgs, profile: Option<&ProfileView>) -> Result<Deploy, Cl
         profile: profile.map(|profile| Text::clipped(&profile.name)),
         cpu_m: args.cpus.or(profile.map(|profile| profile.cpu_m)).unwrap_or_default(),
         memory_bytes: args.memory.or(profile.map(|profile| profile.memory_bytes)).unwrap_or_default(),
-        gpu: args.gpu.or(profile.map(|profile| profile.gpu)).unwrap_or(0),
+        gpu: args
+            .gpus
+            .and_then(|gpus| if let Gpus::Count(count) = gpus { Some(count) } else { None })
+            .or(args.gpu)
+            .or(profile.map(|profile| profile.gpu))
+            .unwrap_or(0),
         ports: List::new(args.ports).map_err(|long| too_long("--publish", long))?,
-        volumes: List::new(texts(args.volumes, "--volume")?).map_err(|long| too_long("--volume", long))?,
-        env: List::new(texts(args.env, "--env")?).map_err(|long| too_long("--env", long))?,
-        command: List::new(texts(args.command, "CMD")?).map_err(|long| too_long("CMD", long))?,
+        volumes: texts(&volumes, "--volume")?,
+        env: List::default(),
+        command: List::default(),
         kind: if stateless { Kind::Stateless } else { Kind::Stateful },
         mode: (!stateless).then_some(args.mode.into()),
         max_delay_ms: args.max_delay.or(profile.map(|profile| profile.deadline_ms)).unwrap_or_default(),
         max_downtime_ms: args.max_downtime,
         max_dependency_ms: args.max_dependency,
         clients: List::new(args.clients).map_err(|long| too_long("--client", long))?,
-    })
+        hostname: args.hostname,
+        options,
+        multiline_env: Vec::new(),
+        multiline_command: Vec::new(),
+        project: None,
+        aliases: texts(&args.aliases, "--network-alias")?,
+    };
+    set_process(&mut deploy, args.command, [from_files.concat(), args.env].concat())?;
+    Ok(deploy)
+}
+
+/// Sets the command and the environment. Of two values of a variable the last counts.
+pub(in crate::cli) fn set_process(deploy: &mut Deploy, command: Vec<String>, env: Vec<String>) -> Result<(), CliError> {
+    let is_plain = |text: &String| !text.contains(char::is_control) && text.len() <= 4096;
+    let name = |variable: &String| variable.split('=').next().map(str::to_owned);
+    let last =
+        env.iter().enumerate().filter(|(index, one)| env[index + 1..].iter().all(|later| name(later) != name(one)));
+    let (plain, multiline): (Vec<String>, Vec<String>) = last.map(|(_, variable)| variable.clone()).partition(is_plain);
+    (deploy.env, deploy.multiline_env) = (texts(&plain, "the environment")?, multiline);
+    if command.iter().all(is_plain) {
+        deploy.command = texts(&command, "CMD")?;
+    } else {
+        deploy.multiline_command = command;
+    }
+    Ok(())
+}
+
+pub(in crate::cli) fn texts<const LENGTH: usize, const MAX: usize>(
+    items: &[String],
+    what: &str,
+) -> Result<List<Text<LENGTH>, MAX>, CliError> {
+    let items = items.iter().map(|item| plain(item, what)).collect::<Result<Vec<_>, _>>()?;
+    List::new(items).map_err(|long| too_long(what, long))
 }
 
 /// A text of the wire, which has no control characters.
-pub(super) fn plain<const MAX: usize>(text: &str, what: &str) -> Result<Text<MAX>, CliError> {
+pub(in crate::cli) fn plain<const MAX: usize>(text: &str, what: &str) -> Result<Text<MAX>, CliError> {
     if text.chars().any(char::is_control) {
         let reason = "it contains a control character, such as a line break".to_owned();
         return Err(CliError::Input {

@@ -1,6 +1,8 @@
 //! One module for each command or group of commands.
 
+pub mod apply;
 pub mod audit;
+pub mod check;
 pub mod client;
 pub mod config;
 pub mod containers;
@@ -30,3 +32,4 @@ pub mod stats;
 pub mod status;
 pub mod tenants;
 pub mod users;
+pub mod volumes;

@@ -74,6 +74,7 @@ impl Host {
             ApiRequest::DrainSite { site, on, reply } => {
                 self.remote.forward(Target::Site(site), Operation::Drain { on }, reply);
             }
+            ApiRequest::Application(request) => self.answer_application(*request),
             ApiRequest::Stats(container, reply) => {
                 self.remote.reply(reply, move |remote, caller| remote.stats(container, caller));
             }
@@ -159,6 +160,9 @@ pub(super) fn engine(error: runtime::Error) -> ApiProblem {
     let mut fault = ApiProblem::failed(&error);
     if matches!(error.cause, ErrorKind::StillRunning | ErrorKind::NotRunning | ErrorKind::Frozen) {
         fault.kind = Kind::Conflict;
+    }
+    if matches!(error.cause, ErrorKind::Spec(_)) {
+        fault.kind = Kind::Invalid;
     }
     let remedy = match error.cause {
         ErrorKind::NotRunning => {

@@ -23,11 +23,12 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use godwit_ledger::state::Container;
 use godwit_net::Endpoint;
+use godwit_protocol::application::AddedCapabilities;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::container::{Image, Kind, Mode, Profile};
 use godwit_protocol::handoff::{Action, Outcome, Task};
 use godwit_protocol::record::bid::Reason;
-use godwit_protocol::{Address, Bytes, ContainerId, ImageId, MilliCpu, Millis, OfferId, SiteId};
+use godwit_protocol::{Address, Bytes, ContainerId, Hash, ImageId, MilliCpu, Millis, OfferId, SiteId};
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
@@ -80,6 +81,10 @@ pub struct Known {
     pub elsewhere: bool,
     /// The source accepts warm pages in place of sending them; for a task that receives a pre-copy.
     pub accepts_warm_pages: bool,
+    /// The capabilities that the ledger adds to it.
+    pub capabilities: AddedCapabilities,
+    /// The scope of its tenant's names.
+    pub scope: Hash,
     /// The rules that must be in force before a tenant's container is prepared.
     pub(in crate::daemon) isolation: Option<Tenants>,
 }
@@ -108,6 +113,8 @@ impl Known {
             source: None,
             elsewhere: true,
             accepts_warm_pages: false,
+            capabilities: AddedCapabilities::default(),
+            scope: Hash::ZERO,
             isolation: None,
         }
     }
@@ -125,6 +132,8 @@ impl Known {
             source: None,
             elsewhere: container.owner != *me,
             accepts_warm_pages: false,
+            capabilities: AddedCapabilities::default(),
+            scope: Hash::ZERO,
             isolation: None,
         }
     }
@@ -139,6 +148,8 @@ impl Known {
             ("memory limit", deploy.memory == profile.memory),
             ("number of GPUs", deploy.gpu == profile.gpu),
             ("kind", deploy.kind == profile.kind),
+            ("set of capabilities", deploy.options.added_capabilities() == self.capabilities),
+            ("tenant of the volumes", deploy.volume_scope.is_none_or(|scope| scope == self.scope)),
         ];
         same.into_iter().find(|(_, is_same)| !is_same).map_or(Ok(()), |(what, _)| Err(Failure::Other(what)))
     }

@@ -43,6 +43,8 @@ impl Context {
             Some(variant) => self.substitute_image(offer, container, variant, &dir).await?,
             None => self.obtain_image(offer, known.image, source, known.members.clone()).await?,
         }
+        // Before the engine sees it, and again for what the engine was given.
+        Spec::peek(&dir, container).map_or(Ok(()), |spec| known.check(&spec))?;
         let (files, bridge) = self.open(offer, source, Which::Files)?;
         let spec = self.runtime.prepare(container, dir, files).await?;
         // What has come through it goes on.

@@ -210,6 +210,8 @@ fn what_a_source_says_otherwise_than_the_ledger_is_refused_by_name() {
         gpu: known.profile.gpu,
         address: known.address,
         hostname: None,
+        options: Default::default(),
+        volume_scope: None,
         kind: known.profile.kind,
     };
     let spec = Spec { deploy, image: Image { id: known.image, reference: Text::clipped("cam:1") } };

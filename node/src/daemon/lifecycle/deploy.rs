@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::OptionFuture;
+use godwit_protocol::application::Naming;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::{Kind as ContainerKind, Mode, Profile};
@@ -49,7 +50,10 @@ impl Host {
             return Err(fault.remedy("`godwit drain --off`, or deploy at another site"));
         }
         let home = self.home_for(deploy)?;
-        Ok((self.name_for(deploy, home.as_ref())?, home))
+        let name = self.name_for(deploy, home.as_ref())?;
+        self.check_grants(deploy, self.me)?;
+        self.check_volumes(deploy, home.as_ref())?;
+        Ok((name, home))
     }
 
     /// Deploys a container from `image` if that is given, and else from the image that the request names.
@@ -77,6 +81,9 @@ impl Host {
             Err(fault) => return reply.send(Err(fault)),
         };
         let attributes = home.iter().fold(urgency.iter().fold(further.clone(), Attributes::with), Attributes::with);
+        let (naming, added) = (names::naming(&deploy), deploy.options.added_capabilities());
+        let attributes = if naming == Naming::default() { attributes } else { attributes.with(&naming) };
+        let attributes = if added.0 == 0 { attributes } else { attributes.with(&added) };
         // A tenant's uploaded image has a name that holds at this site alone, and then no other site resolves it.
         let search = self.variant_search().filter(|_| deploy.kind == ContainerKind::Stateless && home.is_some());
         let (note, tenants) = (home.as_ref().and_then(|home| tenants::note(address, home)), self.tenants.clone());
@@ -133,12 +140,13 @@ async fn bring_up(
     reply: &mut Reply<ContainerView>,
 ) -> Result<(), ApiProblem> {
     let stateful = deploy.kind == ContainerKind::Stateful;
+    let keeps_volumes = !deploy.options.named_volumes.is_empty() || deploy.options.volume_prefix.is_some();
     let wanted = runtime::Deploy {
         container,
         name: name.to_string(),
         image: deploy.image.to_string(),
-        command: deploy.command.iter().map(ToString::to_string).collect(),
-        env: deploy.env.iter().map(ToString::to_string).collect(),
+        command: deploy.command.iter().map(ToString::to_string).chain(deploy.multiline_command.clone()).collect(),
+        env: deploy.env.iter().map(ToString::to_string).chain(deploy.multiline_env.clone()).collect(),
         ports: deploy
             .ports
             .iter()
@@ -156,8 +164,10 @@ async fn bring_up(
         memory: deploy.memory_bytes,
         gpu: deploy.gpu,
         address,
-        hostname: None,
+        hostname: deploy.hostname.clone(),
         kind: deploy.kind,
+        options: deploy.options.clone(),
+        volume_scope: keeps_volumes.then(|| godwit_ledger::state::State::name_scope(attributes.get().as_ref())),
     };
     let deploying = async {
         let found = OptionFuture::from(search.as_ref().map(|search| search.resolve(&deploy.image))).await;
@@ -179,7 +189,8 @@ async fn bring_up(
     };
     let (deployed, found) = deployed.map_err(engine)?;
     let variants = search.and_then(|search| search.variants(&deployed.image, found));
-    let attributes = variants.iter().fold(attributes, Attributes::with);
+    // If they do not fit, it stays on its architecture.
+    let attributes = attributes.merged(&variants.iter().fold(Attributes::default(), Attributes::with));
     let register = Register {
         container,
         name,

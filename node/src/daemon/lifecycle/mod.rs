@@ -8,3 +8,5 @@ pub(in crate::daemon) mod autostart;
 pub(in crate::daemon) mod reconcile;
 
 pub(in crate::daemon) use deploy::append;
+mod health_check;
+pub(super) mod supervisor;

@@ -1,15 +1,19 @@
-//! Chooses a new container's home, name and priority.
+//! Chooses a new container's home, name and priority, and checks its volumes and capabilities.
 
-use godwit_protocol::Verified;
-use godwit_protocol::bounded::Text;
+use godwit_ledger::state::State;
+use godwit_protocol::application::Naming;
+use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::operator::Home;
 use godwit_protocol::profile::{Urgency, profile_id};
 use godwit_protocol::version::TAGGED_RULES;
+use godwit_protocol::{SiteId, Verified};
 
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::Deploy;
 use crate::daemon::Host;
+use crate::daemon::remote::volumes_in_use;
 use crate::daemon::services::unknown_profile;
+use crate::options::capability_names;
 
 /// The most bytes of a name.
 const NAME_MAX: usize = 63;
@@ -47,6 +51,40 @@ impl Host {
         Ok(Some(Urgency { profile: name.clone(), priority: profile.priority }))
     }
 
+    /// Refuses capabilities that the deployment's site does not grant, if that is this one.
+    pub(in crate::daemon) fn check_grants(&self, deploy: &Deploy, site: SiteId) -> Result<(), ApiProblem> {
+        let (home, added) = (self.home_for(deploy)?, deploy.options.added_capabilities());
+        let names = naming(deploy) != Naming::default() || deploy.options.volume_prefix.is_some();
+        if home.is_none() && (added.0 != 0 || names) {
+            let error = format!("added capabilities, named volumes and aliases need rules {TAGGED_RULES}");
+            return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
+        }
+        let refused = capability_names(self.site.admission().refused(self.me, home.as_ref(), added).0).join(", ");
+        if site == self.me && !refused.is_empty() {
+            return Err(ApiProblem::new(
+                Kind::Forbidden,
+                format!("this site does not grant a tenant's container {refused}"),
+            )
+            .remedy("its operator can add them to the setting `guest_capabilities`"));
+        }
+        Ok(())
+    }
+
+    /// A volume moves with its container, so only one can have it.
+    pub(super) fn check_volumes(&self, deploy: &Deploy, home: Option<&Home>) -> Result<(), ApiProblem> {
+        let (state, wanted) = (self.ledger.state(), &deploy.options.named_volumes);
+        let mut used =
+            (!wanted.is_empty()).then(|| volumes_in_use(state, State::name_scope(home))).into_iter().flatten();
+        match used.find(|(name, _)| wanted.contains_key(name)) {
+            Some((name, user)) => {
+                let error = format!("the container {} uses the volume `{name}`", self.history.container(&user));
+                Err(ApiProblem::new(Kind::Conflict, error)
+                    .remedy("a volume moves with one container: give each its own"))
+            }
+            None => Ok(()),
+        }
+    }
+
     pub(super) fn name_for(&self, deploy: &Deploy, home: Option<&Home>) -> Result<Text<NAME_MAX>, ApiProblem> {
         let is_taken = |name: &str| home.is_some_and(|home| self.ledger.state().is_name_taken(home, name));
         match &deploy.name {
@@ -59,6 +97,12 @@ impl Host {
             None => Ok(derived(deploy.image.as_str(), is_taken)),
         }
     }
+}
+
+/// The further names of a new container.
+pub(super) fn naming(deploy: &Deploy) -> Naming {
+    let volumes = List::first(deploy.options.named_volumes.keys().map(|name| Text::clipped(name)));
+    Naming { project: deploy.project.clone(), aliases: deploy.aliases.clone(), volumes }
 }
 
 /// The last part of an image's reference, with the first suffix that makes it free.

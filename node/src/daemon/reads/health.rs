@@ -14,18 +14,22 @@ use tokio::task::spawn_blocking;
 use super::snapshot::Snapshot;
 use super::{Parts, Reads};
 use crate::api::error::ApiProblem;
-use crate::api::view::{HealthView, Problem, ValidatorsView};
+use crate::api::view::{Health, HealthView, Problem, ValidatorsView};
 use crate::clock::now;
 use crate::daemon::committed::suspended_remedy;
 use crate::daemon::handlers::{UNAWARE_REMEDY, in_time};
 use crate::daemon::history::History;
 use crate::daemon::membership::{ENOUGH_VALIDATORS, quorum};
 use crate::daemon::replica::{ABSTAINS, UNAWARE};
+use crate::daemon::states::StateTable;
 use crate::runtime::disk::free_bytes;
 use crate::runtime::{Check, State};
 
 /// An event loop that has not ticked for this long hangs.
 const HANGS: Millis = Millis(5_000);
+
+/// For how long health reports a container that has exited right after arriving.
+const EARLY_EXIT_SHOWN: Millis = Millis(3_600_000);
 
 impl Reads {
     /// Asks the engine, and then takes the newest snapshot: the ledger may have moved on meanwhile.
@@ -91,6 +95,9 @@ impl Snapshot {
         let absent = names(|state| *state == State::Absent);
         problems.extend(common("the engine no longer has", &absent, "to deploy them again, first run: godwit rm"));
         problems.extend(self.too_old());
+        let (exited, supervised) = self.judge_containers(&parts.states.table(), states);
+        problems.extend(exited);
+        problems.extend(parts.names.problem());
         let validators = self.validators(|site| parts.net.is_connected(site));
         let (problem, notes) = judge(&validators);
         problems.extend(problem);
@@ -119,8 +126,42 @@ impl Snapshot {
         // Their operator may want that.
         let stopped = names(|state| matches!(state, State::Ended { .. }));
         let stopped = common("stopped", &stopped, "to start them with fresh processes: godwit start");
-        let notes = stopped.into_iter().chain(filling).chain(notes).collect();
+        let notes = stopped.into_iter().chain(supervised).chain(filling).chain(notes).collect();
         HealthView { healthy: problems.is_empty(), problems, notes, validators: Some(validators) }
+    }
+
+    /// The problems of containers that have exited right after arriving, and the notes on those that run again or are unhealthy.
+    fn judge_containers(
+        &self,
+        table: &StateTable,
+        states: &BTreeMap<ContainerId, State>,
+    ) -> (Vec<Problem>, Vec<Problem>) {
+        let (mut problems, mut notes) = (Vec::new(), Vec::new());
+        let is_here = |id: &ContainerId| self.state.container(id).is_some_and(|known| known.owner == self.me);
+        for exit in table
+            .early_exits(&self.me)
+            .iter()
+            .filter(|exit| is_here(&exit.container) && now().since(exit.at) < EARLY_EXIT_SHOWN)
+        {
+            let name = self.history.container(&exit.container);
+            let remedy = format!(
+                "the move may have caused that: see `godwit logs {name}` and `godwit timeline {}`",
+                exit.offer.short()
+            );
+            let list = if matches!(states.get(&exit.container), Some(State::Ended { .. })) {
+                &mut problems
+            } else {
+                &mut notes
+            };
+            list.push(Problem { problem: format!("{name} {exit}"), remedy: Some(remedy) });
+        }
+        let fails = self
+            .state
+            .containers()
+            .filter(|(id, known)| is_here(id) && table.supervision(id, known).0 == Some(Health::Unhealthy));
+        let unhealthy: Vec<String> = fails.map(|(id, _)| self.history.container(id)).collect();
+        notes.extend(common("unhealthy", &unhealthy, "to see their health checks: godwit inspect"));
+        (problems, notes)
     }
 
     /// Whether a container is this site's, and is neither offered nor frozen.

@@ -25,10 +25,12 @@ use tokio::task::spawn_blocking;
 
 use super::images::ImageDesk;
 use super::remote::Remote;
+use super::routing::names::NameService;
 use super::states::States;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::query::Query;
 use crate::api::request::{ApiRequest, Reply};
+use crate::api::view::HandoffView;
 use crate::api::view::StatusView;
 use crate::clock::now;
 use crate::config::Config;
@@ -70,6 +72,7 @@ pub(super) struct Parts {
     pub warm: WarmStore,
     pub states: States,
     pub images: ImageDesk,
+    pub names: NameService,
 }
 
 impl Reads {
@@ -85,7 +88,9 @@ impl Reads {
             ApiRequest::Members(reply) => self.view(reply, |snapshot, _| Ok(snapshot.members())),
             ApiRequest::Clients(reply) => self.view(reply, |snapshot, _| snapshot.clients()),
             ApiRequest::Offers(reply) => self.view(reply, |snapshot, _| Ok(snapshot.history.offers())),
-            ApiRequest::Timeline(offer, reply) => self.view(reply, move |snapshot, _| snapshot.timeline(&offer)),
+            ApiRequest::Timeline(offer, reply) => self.view(reply, move |snapshot, parts| {
+                Ok(parts.states.table().add_early_exit(snapshot.timeline(&offer)?, |site| snapshot.history.site(site)))
+            }),
             ApiRequest::Log { from, most, reply } => self.stored(reply, move |ledger| ledger.blocks(from, most)),
             ApiRequest::Raw { from, most, reply } => self.stored(reply, move |ledger| ledger.raw(from, most)),
             ApiRequest::Find(prefix, reply) => self.stored(reply, move |ledger| ledger.find(&prefix)),
@@ -122,7 +127,14 @@ impl Reads {
             Query::Moves(caller, only, reply) => self.view(reply, move |snapshot, _| {
                 Ok(snapshot.history.moves(|id| only.is_none_or(|only| only == *id) && snapshot.shows(&caller, id)))
             }),
-            Query::Handoff(offer, reply) => self.stored(reply, move |ledger| ledger.handoff(&offer)),
+            Query::Handoff(offer, reply) => self.stored(reply, move |ledger| {
+                let (history, states) = (&ledger.snapshot.history, reads.parts.states.table());
+                let handoff = ledger.handoff(&offer)?;
+                Ok(HandoffView {
+                    timeline: states.add_early_exit(handoff.timeline, |site| history.site(site)),
+                    ..handoff
+                })
+            }),
             Query::Search(caller, filter, reply) => self.stored(reply, move |ledger| ledger.search(&caller, &filter)),
             Query::CheckProof(caller, bytes, reply) => {
                 self.stored(reply, move |ledger| Ok(ledger.snapshot.check_proof(&caller, &bytes)));

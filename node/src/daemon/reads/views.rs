@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use godwit_ledger::state::Container;
+use godwit_protocol::application::Naming;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::capacity::Share;
 use godwit_protocol::profile::Urgency;
@@ -112,6 +113,7 @@ impl Snapshot {
     pub fn container(&self, id: &ContainerId, known: &Container, states: &StateTable) -> ContainerView {
         let (local, register, home) = (known.owner == self.me, &known.register, self.home(id));
         let (state, exit_code) = states.state(id, known, self.is_heard(&known.owner));
+        let (health, restarts) = states.supervision(id, known);
         let usage = self.observed.usage.get(id).filter(|_| local);
         ContainerView {
             container: *id,
@@ -137,6 +139,14 @@ impl Snapshot {
             clients: register.clients.to_vec(),
             offer: known.open,
             exit_code,
+            health: health.filter(|_| self.is_heard(&known.owner)),
+            restarts,
+            project: self
+                .state
+                .container_attributes(id)
+                .get::<Naming>()
+                .and_then(|naming| naming.project)
+                .map(|name| name.to_string()),
             profile: self.state.container_attributes(id).get::<Urgency>().map(|urgency| urgency.profile.to_string()),
             home: home.as_ref().map(|home| home.site),
             foreign: home.as_ref().is_some_and(|home| self.is_foreign(home)),

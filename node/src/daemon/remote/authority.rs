@@ -2,7 +2,7 @@
 
 use godwit_ledger::state::State;
 use godwit_protocol::operator::{Home, Realm};
-use godwit_protocol::{ContainerId, OperatorId, SiteId};
+use godwit_protocol::{ContainerId, OperatorId, SiteId, Verified};
 
 use super::wire::{Command, Operation, Scope};
 use crate::api::error::{ApiProblem, Kind};
@@ -37,8 +37,18 @@ impl Authority<'_> {
         let sender = Sender {
             site,
             realm: mandate.as_ref().map_or(Realm::Site(site), |mandate| Realm::Operator(mandate.author)),
-            speaks_for: mandate.filter(|mandate| mandate.body.commands).map(|mandate| mandate.author),
+            speaks_for: mandate.as_ref().filter(|mandate| mandate.body.commands).map(|mandate| mandate.author),
         };
+        if let Operation::Volumes(wanted) | Operation::RemoveVolume(wanted, _) = operation {
+            let home = Home { site, mandate: mandate.map(Verified::into_signed), tenant: wanted.tenant.clone() };
+            let is_senders = wanted.scope == State::name_scope(Some(&home))
+                && (command.tenant.is_none() || command.tenant == wanted.tenant);
+            // Sites without an operator share one scope, in which none may delete another's volumes.
+            let may_remove = sender.speaks_for.is_some() || matches!(operation, Operation::Volumes(_));
+            if !is_senders || !may_remove {
+                return Err(self.refusal("the sending site may not give commands for these volumes", Vec::new()));
+            }
+        }
         match (operation.scope().1, command.container) {
             (Scope::Container, Some(container)) => self.check_container(&sender, command, &container),
             (Scope::Site, None) => self.check_site(&sender, command, operation),

@@ -78,6 +78,12 @@ impl Remote {
                 let services = on_loop(&self.commands, |host| Arc::clone(&host.desk.services)).await?;
                 self.answer(services.host_request(serve).await?)
             }
+            Operation::Check { inventory } => self.answer(self.check_here(named?, inventory).await?),
+            Operation::Inspect => self.answer(self.inspect_here(named?).await?),
+            Operation::Volumes(of) => self.answer(self.runtime.kept_volumes(of.scope).await.map_err(engine)?),
+            Operation::RemoveVolume(of, name) => {
+                self.answer(self.runtime.remove_volume(of.scope, name).await.map_err(engine)?)
+            }
             Operation::Drain { on } => self.answer(self.request(|reply| ApiRequest::Drain { on, reply }).await?),
         }
     }

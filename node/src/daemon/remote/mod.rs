@@ -10,6 +10,7 @@
 //!
 //! Invariant: a command that may have had an effect is never repeated.
 
+mod application;
 mod authority;
 mod cursor;
 mod deploy;
@@ -42,6 +43,7 @@ use crate::api::error::{ApiProblem, Kind};
 use crate::api::request::Notice;
 use crate::api::view::ExecInput;
 use crate::runtime::traits::ContainerRuntime;
+pub(super) use application::volumes_in_use;
 pub(super) use exec::ExecSessions;
 pub(super) use variants::VariantSearch;
 use wire::{Frame, Operation};

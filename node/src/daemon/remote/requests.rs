@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use godwit_protocol::ContainerId;
 use godwit_protocol::bounded::List;
 use godwit_protocol::version::TAGGED_RULES;
+use godwit_protocol::{ContainerId, SiteId};
 use serde::de::DeserializeOwned;
 
 use super::wire::Operation;
@@ -46,11 +46,19 @@ impl Host {
         None
     }
 
-    fn route_deploy(&self, mut deploy: Deploy, reply: Reply<ContainerView>) {
+    /// The site that a deployment names, or else this one.
+    pub(super) fn site_of(&self, deploy: &Deploy) -> Result<SiteId, ApiProblem> {
+        let Some(name) = &deploy.site else { return Ok(self.me) };
         let members = self.ledger.state().members();
         let sites: Vec<_> =
             members.map(|member| Candidate { id: member.site, name: member.name.to_string() }).collect();
-        match one("site", &deploy.site.take().unwrap_or_default(), &sites) {
+        one("site", name, &sites)
+    }
+
+    fn route_deploy(&self, mut deploy: Deploy, reply: Reply<ContainerView>) {
+        let site = self.site_of(&deploy);
+        deploy.site = None;
+        match site {
             Ok(site) if site == self.me => self.deploy(deploy, None, reply),
             Ok(site) => self.remote.reply(reply, move |remote, caller| remote.deploy_at(site, caller, deploy)),
             Err(problem) => reply.send(Err(problem)),

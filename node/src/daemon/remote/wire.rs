@@ -23,7 +23,7 @@ use crate::api::view::{Deploy, Exec, ExecOutput, LogLine};
 pub use crate::daemon::services::{Intent, Serve};
 
 /// The most bytes of an operation: an API body, with room.
-pub const OPERATION_MAX: usize = 192 * 1024;
+pub const OPERATION_MAX: usize = crate::api::body::LARGE_BODY_MAX + 64 * 1024;
 
 /// The most bytes of a message from the sender.
 pub const REQUEST_MAX: usize = OPERATION_MAX + 1024;
@@ -114,6 +114,26 @@ pub enum Operation {
     Resolve(Text<255>),
     /// Serve a request for a service.
     Serve(Serve),
+    /// Say whether the container can move now.
+    Check {
+        /// Also list its kernel state.
+        inventory: bool,
+    },
+    /// Send the container's specification.
+    Inspect,
+    /// List the names of the volumes that removed containers have left.
+    Volumes(VolumeScope),
+    /// Delete one of those.
+    RemoveVolume(VolumeScope, String),
+}
+
+/// The volumes of one tenant of the sender's realm.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeScope {
+    /// The tenant.
+    pub tenant: Option<TenantName>,
+    /// The scope of its names, which the addressee checks against the sender's mandate.
+    pub scope: Hash,
 }
 
 /// The sites that may ask for an operation.
@@ -145,6 +165,10 @@ impl Operation {
             Self::Usage(_) => ("usage", Scope::Member),
             Self::Resolve(_) => ("pull", Scope::Site),
             Self::Serve(_) => ("serve", Scope::Member),
+            Self::Check { .. } => ("check", Scope::Container),
+            Self::Inspect => ("inspect", Scope::Container),
+            Self::Volumes(_) => ("volume list", Scope::Member),
+            Self::RemoveVolume(..) => ("volume rm", Scope::Member),
         }
     }
 }

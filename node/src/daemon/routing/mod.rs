@@ -1,6 +1,7 @@
 //! Routes each container's address to the site that owns it: by a kernel route if that site can be a next hop, and
 //! otherwise through the [tunnel](overlay). Clients' addresses are always routed into the tunnel.
 
+pub(in crate::daemon) mod names;
 pub(in crate::daemon) mod overlay;
 pub(in crate::daemon) mod tenants;
 

@@ -14,6 +14,8 @@
 //!
 //! Invariant: through this site a member can send only packets to or from a container of the mesh, and none to this
 //! site's own address in the containers' range.
+//! Invariant: a packet with a container's or a vehicle's address as its source is taken only from a site at which that has been,
+//! or from a former site of the container that it is for, which forwards packets.
 //!
 //! Non-goal: guaranteeing that only a client's gateway receives the replies to it. A client may change its gateway at
 //! any time, and a member that spoofs its packets looks the same until the client sends again.
@@ -22,6 +24,7 @@ use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use godwit_access::gateway::Gateway;
@@ -40,6 +43,15 @@ const CONNECTIONS_MAX: usize = 32 * 1024;
 
 /// Packets of a peer that are handled together, if so many have come.
 const AT_ONCE: usize = 128;
+
+/// The former sites of a container that are remembered.
+const FORMER_MAX: usize = 4;
+
+/// A packet may overtake the block or the attachment that explains its source. It waits for so many looks, a millisecond apart.
+const LOOKS: u32 = 250;
+
+/// After a wait in vain, the packets of that site do not wait for this long.
+const IMPATIENCE: Duration = Duration::from_secs(5);
 
 /// Where packets go. Clones are the same.
 #[derive(Clone, Debug)]
@@ -114,7 +126,7 @@ impl Packets {
     ) -> io::Result<()> {
         greet(&mut stream).await?;
         let mut packets = FramedRead::new(stream, framing(PACKET_BYTES_MAX)).ready_chunks(AT_ONCE);
-        let mut entrance = tunnel.entrance();
+        let (mut entrance, mut waited_in_vain) = (tunnel.entrance(), None::<Instant>);
         while let Some(packets) = packets.next().await {
             let mut admitted = Vec::with_capacity(packets.len());
             for packet in packets {
@@ -127,7 +139,12 @@ impl Packets {
                 if vehicles.deliver(&packet, Some(site)) {
                     continue;
                 }
-                if self.places().admit(header, site) {
+                let is_patient = waited_in_vain.is_none_or(|at| at.elapsed() > IMPATIENCE);
+                let is_genuine = self.await_source(header, site, vehicles, if is_patient { LOOKS } else { 0 }).await;
+                if is_patient && !is_genuine {
+                    waited_in_vain = Some(Instant::now());
+                }
+                if is_genuine && self.places().admit(header, site) {
                     admitted.push(packet);
                 } else {
                     // Not held against it: it may know of a container that this site has yet to hear of.
@@ -137,6 +154,20 @@ impl Packets {
             entrance.arrive(admitted.iter().map(|packet| &packet[..])).await;
         }
         Ok(())
+    }
+
+    /// Whether the site may send a packet with this source, after at most so many further looks.
+    async fn await_source(&self, header: Header, site: SiteId, vehicles: &Gateway, looks: u32) -> bool {
+        for look in 0..=looks {
+            if look > 0 {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            let may_send = self.places().may_send(header, site);
+            if may_send || matches!(header.from, IpAddr::V4(from) if vehicles.is_attached(Address(from), site)) {
+                return true;
+            }
+        }
+        false
     }
 
     fn places(&self) -> MutexGuard<'_, Places> {
@@ -173,6 +204,8 @@ struct Place {
     at: SiteId,
     /// Where it was before it came here.
     before: Option<SiteId>,
+    /// The sites that it has left, the newest first.
+    former: [Option<SiteId>; FORMER_MAX],
 }
 
 /// Where containers are, and through which site others speak to those that are here.
@@ -197,7 +230,12 @@ impl Places {
     }
 
     fn container_at(&mut self, address: Ipv4Addr, site: SiteId) {
-        let place = self.containers.entry(address).or_insert(Place { at: site, before: None });
+        let place =
+            self.containers.entry(address).or_insert(Place { at: site, before: None, former: [None; FORMER_MAX] });
+        if place.at != site && !place.former.contains(&Some(place.at)) {
+            place.former.rotate_right(1);
+            place.former[0] = Some(place.at);
+        }
         if site == self.me && place.at != site {
             place.before = Some(place.at);
         }
@@ -205,7 +243,9 @@ impl Places {
     }
 
     fn renamed(&mut self, old: SiteId, new: SiteId) {
-        let places = self.containers.values_mut().flat_map(|place| [Some(&mut place.at), place.before.as_mut()]);
+        let places = self.containers.values_mut().flat_map(|place| {
+            [Some(&mut place.at), place.before.as_mut()].into_iter().chain(place.former.iter_mut().map(Option::as_mut))
+        });
         let ways = self.younger.values_mut().chain(self.older.values_mut());
         places.flatten().chain(ways).filter(|site| **site == old).for_each(|site| *site = new);
     }
@@ -225,6 +265,16 @@ impl Places {
             Some(Place { before: Some(site), .. }) => Onward::To(*site),
             _ => Onward::Nowhere,
         }
+    }
+
+    /// Whether a site may send a packet with this source, unless that is a vehicle's.
+    fn may_send(&self, header: Header, site: SiteId) -> bool {
+        let has_left = |address| self.container(address).is_some_and(|place| place.former.contains(&Some(site)));
+        let is_nobodys = self.range.to_ipv4(header.from).is_none_or(|from| !self.range.admits(from));
+        is_nobodys
+            || self.container(header.from).is_some_and(|place| place.at == site)
+            || has_left(header.from)
+            || has_left(header.to)
     }
 
     /// Whether a packet of another site may go on here. Who speaks to a container through that site is answered through it.

@@ -1,4 +1,4 @@
-//! Keeps the firewall rules that isolate tenants in step with the ledger and with the bridge's ports.
+//! Keeps the firewall rules against spoofing and between tenants in step with the ledger and with the bridge's ports.
 //!
 //! A container runs before its `Register` is committed, and after its `Retire`. For those times its address and tenant are noted
 //! in the marker of its unsettled deployment or removal, which outlives a crash.
@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use crate::daemon::Host;
-use crate::runtime::network::bridge_ports::{BridgePorts, Ports};
+use crate::runtime::network::bridge_ports::BridgePorts;
 use crate::runtime::network::isolation::{Isolation, Tenancy};
 use crate::runtime::{self, ErrorKind, Range};
 use crate::storage::markers::Markers;
@@ -162,8 +162,7 @@ impl Keeper {
             self.has_notes = notes.iter().any(|note| !note.is_empty());
             self.rules.set(tenancy(&state, &notes));
         }
-        let none = Ports::new();
-        let (ports, are_identified) = if self.rules.is_active() { self.ports.scan().await } else { (&none, true) };
+        let (ports, are_identified) = self.ports.scan().await;
         self.rules.apply(ports).await.map(|()| are_identified)
     }
 }

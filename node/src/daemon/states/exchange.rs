@@ -89,7 +89,14 @@ async fn subscribe(net: Endpoint, states: States, site: SiteId) {
             }
             // The first release reports nothing. Its containers count as running while it is heard.
             Err(OpenError::Unsupported { .. }) => {
-                return states.set(site, Some(Arc::new(Report { is_complete: true, entries: List::default() })));
+                return states.set(
+                    site,
+                    Some(Arc::new(Report {
+                        is_complete: true,
+                        entries: List::default(),
+                        early_exits: List::default(),
+                    })),
+                );
             }
             Err(_) => states.set(site, None),
         }

@@ -15,10 +15,10 @@ use godwit_ledger::state::Container;
 use godwit_protocol::{ContainerId, SiteId};
 use tokio::sync::watch;
 
-use crate::api::view::ContainerState;
+use crate::api::view::{ContainerState, Health, StepView, TimelineView};
 pub(super) use exchange::Subscriptions;
 pub(super) use observe::Observations;
-use report::{Condition, Report};
+use report::{Condition, EarlyExit, Report};
 
 /// The reports of all sites. Clones share them.
 #[derive(Clone, Default)]
@@ -62,6 +62,38 @@ impl States {
 pub(super) struct StateTable(BTreeMap<SiteId, Arc<Report>>);
 
 impl StateTable {
+    /// A container's health, and the number of its restarts.
+    pub fn supervision(&self, id: &ContainerId, known: &Container) -> (Option<Health>, u32) {
+        let entry = self.0.get(&known.owner).and_then(|report| report.entry(id, known.epoch));
+        entry.map_or((None, 0), |entry| (entry.health, entry.restarts))
+    }
+
+    /// The containers that have exited at a site right after arriving.
+    pub fn early_exits(&self, site: &SiteId) -> &[EarlyExit] {
+        self.0.get(site).map_or(&[], |report| &report.early_exits)
+    }
+
+    /// Adds the step `exited` to the timeline of a handoff, if its target reports an early exit.
+    pub fn add_early_exit(&self, mut timeline: TimelineView, name_of: impl Fn(&SiteId) -> String) -> TimelineView {
+        let mut exits =
+            self.0.iter().flat_map(|(site, report)| report.early_exits.iter().map(move |exit| (site, exit)));
+        let is_its = |(site, exit): &(&SiteId, &EarlyExit)| {
+            exit.offer == timeline.offer && Some(name_of(site)) == timeline.target_name
+        };
+        if let Some((site, exit)) = exits.find(is_its) {
+            let before = timeline.steps.last().map_or(exit.at, |step| step.at_ms);
+            let (name, at_ms, detail) = ("exited".to_owned(), exit.at.max(before), format!("the container {exit}"));
+            timeline.steps.push(StepView {
+                name,
+                at_ms,
+                site: name_of(site),
+                detail,
+                since_previous_ms: at_ms.since(before),
+            });
+        }
+        timeline
+    }
+
     /// A container's state and, if it has exited, its exit code. `is_heard` says whether its owner is this site, or is alive by
     /// its gossip: a connection to a site that was cut off stays open for longer.
     pub fn state(&self, id: &ContainerId, known: &Container, is_heard: bool) -> (ContainerState, Option<i64>) {
@@ -98,9 +130,18 @@ mod tests {
     }
 
     fn table(is_complete: bool, entry: Option<(u64, Condition)>) -> Arc<StateTable> {
-        let entry = entry.map(|(epoch, condition)| Entry { container: container(1), epoch: Epoch(epoch), condition });
+        let entry = entry.map(|(epoch, condition)| Entry {
+            container: container(1),
+            epoch: Epoch(epoch),
+            condition,
+            health: None,
+            restarts: 0,
+        });
         let states = States::default();
-        states.set(site(1), Some(Arc::new(Report { is_complete, entries: List::first(entry) })));
+        states.set(
+            site(1),
+            Some(Arc::new(Report { is_complete, entries: List::first(entry), early_exits: List::default() })),
+        );
         states.table()
     }
 

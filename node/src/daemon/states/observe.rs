@@ -44,6 +44,13 @@ struct Observation {
     asked: Instant,
 }
 
+impl Observations {
+    /// The containers of which the engine has answered, each with its epoch at that time.
+    pub fn states(&self) -> Vec<(ContainerId, Epoch, State)> {
+        self.owned.iter().filter_map(|(id, seen)| Some((*id, seen.as_ref()?.epoch, seen.as_ref()?.state?))).collect()
+    }
+}
+
 impl Observation {
     fn holds(&self, epoch: Epoch, is_measured: bool) -> bool {
         self.epoch == epoch
@@ -82,6 +89,7 @@ impl Host {
             }
         }
         self.observed.is_ready |= self.observed.inspecting.is_empty();
+        self.supervise();
         self.publish_states();
     }
 
@@ -124,21 +132,31 @@ impl Host {
         let answers =
             !self.load.engine_absent && self.observed.measured.is_some_and(|at| at.elapsed() < scaled(SILENCE));
         let is_complete = answers && entries.len() <= ENTRIES_MAX;
-        self.states.set_own(self.me, Report { is_complete, entries: List::first(entries) });
+        let early_exits = List::first(self.supervisor.early_exits.iter().copied());
+        self.states.set_own(self.me, Report { is_complete, entries: List::first(entries), early_exits });
     }
 
     fn entry(&self, container: ContainerId, seen: Option<Observation>) -> Option<Entry> {
         let known = self.ledger.state().container(&container).filter(|known| known.owner == self.me)?;
         let frozen = Condition::Frozen { offer: known.open };
+        let (health, restarts) = self.supervisor.status(&container);
         let condition = match seen.filter(|seen| seen.epoch == known.epoch) {
             _ if self.site.is_frozen(&container) => frozen,
             Some(Observation { state: Some(State::Ended { code }), .. }) => Condition::Exited { code },
-            Some(Observation { state: Some(State::Running), .. }) | None => return None,
+            Some(Observation { state: Some(State::Running), .. }) | None => {
+                (health.is_some() || restarts > 0).then_some(Condition::Running)?
+            }
             // It has arrived, and is being restored.
             Some(Observation { state: Some(State::Prepared), .. }) if known.open.is_some() => frozen,
             Some(Observation { state: Some(_), was_at_rest: true, .. }) => Condition::Missing,
             Some(_) => Condition::Unknown,
         };
-        Some(Entry { container, epoch: known.epoch, condition })
+        Some(Entry {
+            container,
+            epoch: known.epoch,
+            condition,
+            health: health.filter(|_| condition == Condition::Running),
+            restarts,
+        })
     }
 }

@@ -1,14 +1,19 @@
 //! The message of a `states` stream: a big-endian u32 length, and a [`Report`] in the canonical encoding.
 
 use godwit_protocol::bounded::List;
-use godwit_protocol::{ContainerId, Epoch, OfferId};
+use godwit_protocol::{ContainerId, Epoch, OfferId, Time};
 use serde::{Deserialize, Serialize};
+
+use crate::api::view::Health;
+
+/// The most early exits that a site remembers.
+pub const EARLY_EXITS_MAX: usize = 64;
 
 /// The most entries of a report.
 pub const ENTRIES_MAX: usize = 4096;
 
-/// The most bytes of a report: an entry has fewer than 64.
-pub const REPORT_MAX: usize = ENTRIES_MAX * 64;
+/// The most bytes of a report: an entry and an early exit have fewer than 96.
+pub const REPORT_MAX: usize = (ENTRIES_MAX + EARLY_EXITS_MAX) * 96;
 
 /// The containers of a site that do not simply run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,6 +22,29 @@ pub struct Report {
     pub is_complete: bool,
     /// Sorted by container.
     pub entries: List<Entry, ENTRIES_MAX>,
+    /// The containers that exited within seconds of arriving, the newest last.
+    pub early_exits: List<EarlyExit, EARLY_EXITS_MAX>,
+}
+
+/// A container that exited within seconds of arriving.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EarlyExit {
+    /// The container.
+    pub container: ContainerId,
+    /// The handoff by which it came.
+    pub offer: OfferId,
+    /// Its exit code.
+    pub code: i64,
+    /// When the site noticed.
+    pub at: Time,
+    /// It ran for at most so many seconds.
+    pub within_s: u64,
+}
+
+impl std::fmt::Display for EarlyExit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "exited with code {} within {} s of arriving", self.code, self.within_s)
+    }
 }
 
 /// One container in a report.
@@ -28,9 +56,13 @@ pub struct Entry {
     pub epoch: Epoch,
     /// Its condition.
     pub condition: Condition,
+    /// The result of its health check, if it has one.
+    pub health: Option<Health>,
+    /// How often its policy has restarted it.
+    pub restarts: u32,
 }
 
-/// Why a container does not run.
+/// Whether a container runs, or why not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Condition {
     /// It was stopped, or has exited.
@@ -47,13 +79,21 @@ pub enum Condition {
     Missing,
     /// The engine does not answer about it.
     Unknown,
+    /// It runs, and is listed for its health or its restarts.
+    Running,
 }
 
 impl Report {
     /// The condition of a container at an epoch, if it is listed.
     #[must_use]
     pub fn condition(&self, container: &ContainerId, epoch: Epoch) -> Option<Condition> {
+        self.entry(container, epoch).map(|entry| entry.condition)
+    }
+
+    /// The entry of a container at an epoch.
+    #[must_use]
+    pub fn entry(&self, container: &ContainerId, epoch: Epoch) -> Option<Entry> {
         let entry = self.entries[self.entries.binary_search_by_key(container, |entry| entry.container).ok()?];
-        (entry.epoch == epoch).then_some(entry.condition)
+        (entry.epoch == epoch).then_some(entry)
     }
 }

@@ -4,6 +4,7 @@
 //! images/        CRIU's images
 //! ahead          which pre-copied pages are still valid, if there was a pre-copy
 //! along          prefetched pages: those that are likely to be touched first
+//! carried.json   the kernel state that CRIU loses
 //! files-0        the last changes of the writable layer
 //! files-N        the last changes of the Nth volume
 //! log            the log lines that the target does not have yet
@@ -14,12 +15,14 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use godwit_checkpoint::inventory::Carried;
 use godwit_checkpoint::pages::{MemoryStore, ServiceError, Store, prefetch, shared};
 use godwit_checkpoint::precopy;
 use godwit_protocol::ContainerId;
 use serde::{Deserialize, Serialize};
 
-use crate::runtime::disk::read_at_most;
+use super::spec_dir::Stdio;
+use crate::runtime::disk::{read_at_most, write_json};
 use crate::runtime::engine::Container;
 use crate::runtime::logs::Follower;
 use crate::runtime::logs::transfer::{self, Replay};
@@ -31,6 +34,7 @@ pub(super) const IMAGES: &str = "images";
 const PRECOPY_SUMMARY: &str = "ahead";
 /// Pages that go along.
 const PREFETCH: &str = "along";
+const CARRIED: &str = "carried.json";
 const LOG: &str = "log";
 const COMPLETE: &str = "frozen.json";
 
@@ -46,7 +50,7 @@ pub(super) struct CheckpointInfo {
     /// Where its volumes are mounted, in their order.
     pub volumes: Vec<String>,
     /// Its standard streams at the source, as CRIU names them; none of a stateless container.
-    pub stdio: Option<[String; 3]>,
+    pub stdio: Option<Stdio>,
     /// How it went.
     pub frozen: Frozen,
 }
@@ -88,6 +92,21 @@ pub(super) fn begin(dir: &Path) -> Result<(), ErrorKind> {
 pub(super) fn write_precopy_summary(dir: &Path, told: &precopy::Final) -> Result<(), ErrorKind> {
     let path = dir.join(PRECOPY_SUMMARY);
     fs::write(&path, told.encode()).map_err(ErrorKind::io("write", &path))
+}
+
+pub(super) fn write_carried(dir: &Path, carried: &Carried) -> Result<(), ErrorKind> {
+    write_json(&dir.join(CARRIED), carried)
+}
+
+/// Empty if the source runs the first release.
+pub(super) fn read_carried(dir: &Path) -> Result<Carried, ErrorKind> {
+    let path = dir.join(CARRIED);
+    let carried: Carried = match read_at_most(&path, PAGES_MAX).and_then(|json| Ok(serde_json::from_slice(&json)?)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Carried::default(),
+        read => read.map_err(ErrorKind::io("read", &path))?,
+    };
+    let skips_timers = cfg!(debug_assertions) && std::env::var_os("TEST_WITHOUT_TIMER_REPAIR").is_some();
+    Ok(if skips_timers { carried.without_timers() } else { carried })
 }
 
 /// Pages that are likely to be touched first.

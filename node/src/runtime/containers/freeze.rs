@@ -2,9 +2,10 @@
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use godwit_checkpoint::criu::{Dump, packed};
+use godwit_checkpoint::criu::{Dump, Tree, packed};
+use godwit_checkpoint::inventory::{Carried, Databases};
 use godwit_checkpoint::precopy;
 use godwit_oci::external::left_out;
 use godwit_protocol::container::Kind;
@@ -13,6 +14,7 @@ use oci_spec::runtime::Spec as Bundle;
 
 use super::checkpoint_dir::{self, CheckpointInfo, IMAGES};
 use super::source::{FreezeRecord, Precopy};
+use super::spec_dir::Stdio;
 use super::{Containers, millis};
 use crate::error::chain;
 use crate::runtime::blocking::on_thread;
@@ -21,13 +23,16 @@ use crate::runtime::engine::{Container, Engine};
 use crate::runtime::logs::Follower;
 use crate::runtime::migration::dump::{self, PreparedDump};
 use crate::runtime::migration::file_sync::FinalSync;
-use crate::runtime::migration::preflight::{self, CheckedFiles};
+use crate::runtime::migration::preflight::{self, GHOST_MAX};
 use crate::runtime::migration::process::Init;
 use crate::runtime::network::syn_hold;
-use crate::runtime::{Deploy, ErrorKind, Frozen, Spec, State};
+use crate::runtime::{Deploy, ErrorKind, Frozen, NextHop, Spec, State};
 
-/// CRIU's ghost limit: deleted files that are still open are included in the images up to this size.
-const GHOST_MAX: u32 = 256 << 20;
+/// How often a dump is tried that fails for a reason that may pass, and for how long the container runs in between.
+const ATTEMPTS: (u32, Duration) = (3, Duration::from_millis(200));
+
+/// A dump that has failed after longer than this is not tried again.
+const FAILED_SLOWLY: Duration = Duration::from_secs(2);
 
 /// Free space that a checkpoint directory needs for images, log and last file changes.
 pub(crate) const SPACE: u64 = 128 << 20;
@@ -71,19 +76,17 @@ impl<E: Engine> Containers<E> {
         let freeze = Freeze { containers: self, found, deploy: &spec.deploy, dir };
 
         // The container runs. After an error here the handoff is aborted, and the thaw cleans up.
-        let (init, checked) = freeze.preflight().await?;
+        let (init, databases) = freeze.preflight().await?;
         let unsent = freeze.finish_file_sync().await?;
-        let (job, stdio) = freeze.prepare_dump(init, checked).await?;
+        let job = freeze.prepare_dump(init, databases).await?;
         let precopy = freeze.pause_precopy().await?;
         // Before the downtime, because it syncs the disk.
         self.mark_frozen(&spec.deploy)?;
-        freeze.finish_handshakes(init).await?;
 
-        // The downtime begins.
-        let started = Instant::now();
-        self.hold_packets(spec.deploy.address).await?;
         let frozen = async {
-            let stop_ms = freeze.dump(job, precopy, started).await?;
+            let captured = freeze.capture(job).await?;
+            let stdio = captured.stdio.clone();
+            let stop_ms = freeze.complete_images(captured, precopy).await?;
             freeze.complete_checkpoint(unsent, stdio, stop_ms).await
         };
         match frozen.await {
@@ -112,24 +115,33 @@ struct Unsent {
 struct DumpJob {
     prepared: PreparedDump,
     init: Init,
-    checked: CheckedFiles,
+    databases: Databases,
     bundle: Bundle,
     /// The mounts that the dump leaves out.
     external: Vec<String>,
+    stdio: [String; 3],
     /// The pipes of its standard output and standard error.
     output: Vec<File>,
-    log: PathBuf,
     dir: PathBuf,
+}
+
+/// A container that is dumped and frozen.
+struct Captured {
+    init: Init,
+    stdio: Stdio,
+    output: Vec<File>,
+    /// The beginning of the downtime.
+    started: Instant,
 }
 
 impl<E: Engine> Freeze<'_, E> {
     /// Refuses a container that cannot migrate. Precedes the last round of file sync: what the container writes meanwhile
     /// would otherwise be sent during the downtime.
-    async fn preflight(&self) -> Result<(Init, CheckedFiles), ErrorKind> {
-        let (pid, limit) = (self.found.pid.ok_or(ErrorKind::NotRunning)?, self.deploy.memory);
+    async fn preflight(&self) -> Result<(Init, Databases), ErrorKind> {
+        let (pid, deploy) = (self.found.pid.ok_or(ErrorKind::NotRunning)?, self.deploy.clone());
         on_thread(move || {
             let init = Init::of(pid)?;
-            Ok((init, preflight::check(init, limit)?))
+            Ok((init, preflight::refuse_obstacles(init, &deploy)?))
         })
         .await
     }
@@ -142,8 +154,8 @@ impl<E: Engine> Freeze<'_, E> {
         Ok(Unsent { trees, log })
     }
 
-    /// Starts the holder and CRIU, and writes the [`FreezeRecord`]. Also returns the names of the standard streams.
-    async fn prepare_dump(&self, init: Init, checked: CheckedFiles) -> Result<(DumpJob, [String; 3]), ErrorKind> {
+    /// Starts the holder and CRIU, and writes the [`FreezeRecord`].
+    async fn prepare_dump(&self, init: Init, databases: Databases) -> Result<DumpJob, ErrorKind> {
         let (criu, engine) = (self.containers.config.criu.clone(), self.containers.engine.clone());
         let work_dir = self.containers.work_dir(self.deploy.container);
         let (found, dir) = (self.found.clone(), self.dir.clone());
@@ -157,10 +169,7 @@ impl<E: Engine> Freeze<'_, E> {
             let dump = dump_of(&bundle, init, dir.join(IMAGES), work_dir.work())?;
             let prepared = PreparedDump::ready(&work_dir, &criu, &dump)?;
             FreezeRecord { init, started_at: found.started_at }.write(&work_dir)?;
-            Ok((
-                DumpJob { prepared, init, checked, bundle, external: dump.external, output, log: found.log, dir },
-                stdio,
-            ))
+            Ok(DumpJob { prepared, init, databases, bundle, external: dump.external, stdio, output, dir })
         })
         .await
     }
@@ -188,27 +197,40 @@ impl<E: Engine> Freeze<'_, E> {
         .await
     }
 
-    /// Freezes and dumps the container. Returns the downtime so far.
-    async fn dump(
-        &self,
-        job: DumpJob,
-        precopy: Option<precopy::Sender>,
-        started: Instant,
-    ) -> Result<Millis, ErrorKind> {
-        let container = self.deploy.container;
-        let tail = on_thread(move || job.run::<E>(container, precopy, started)).await?;
+    /// Freezes and dumps the container. After a failure that may pass, it runs for a moment and is dumped again.
+    async fn capture(&self, mut job: DumpJob) -> Result<Captured, ErrorKind> {
+        let (container, address, init) = (self.deploy.container, self.deploy.address, job.init);
+        let mut attempt = 1;
+        loop {
+            self.finish_handshakes(init).await?;
+            // The downtime begins.
+            let started = Instant::now();
+            self.containers.hold_packets(address).await?;
+            let cause = match on_thread(move || job.run(started)).await {
+                Err(cause) if attempt < ATTEMPTS.0 && started.elapsed() < FAILED_SLOWLY && may_pass(&cause) => cause,
+                last => return last,
+            };
+            tracing::info!(%container, %cause, attempt, "the dump failed: trying again");
+            let work_dir = self.containers.work_dir(container);
+            on_thread(move || dump::resume(&work_dir, init)).await?;
+            self.containers.routes.set(address, NextHop::Here).await?;
+            tokio::time::sleep(ATTEMPTS.1).await;
+            (job, attempt) = (self.prepare_dump(init, self.preflight().await?.1).await?, attempt + 1);
+        }
+    }
+
+    /// Flushes the log and completes the images, side by side. Returns the downtime so far.
+    async fn complete_images(&self, captured: Captured, precopy: Option<precopy::Sender>) -> Result<Millis, ErrorKind> {
+        let (container, started, log, dir) =
+            (self.deploy.container, captured.started, self.found.log.clone(), self.dir.clone());
+        let tail = on_thread(move || captured.complete::<E>(container, precopy, &log, &dir)).await?;
         let stop_ms = millis(started);
         self.containers.precopies().extend(tail.map(|tail| (container, Precopy::Finished(tail))));
         Ok(stop_ms)
     }
 
     /// Writes the last file changes, the rest of the log, and finally the file that marks the checkpoint as complete.
-    async fn complete_checkpoint(
-        &self,
-        unsent: Unsent,
-        stdio: [String; 3],
-        stop_ms: Millis,
-    ) -> Result<Frozen, ErrorKind> {
+    async fn complete_checkpoint(&self, unsent: Unsent, stdio: Stdio, stop_ms: Millis) -> Result<Frozen, ErrorKind> {
         let (container, dir) = (self.deploy.container, self.dir.clone());
         let volumes = self.found.volumes.iter().map(|(at, _)| at.clone()).collect();
         on_thread(move || {
@@ -232,40 +254,49 @@ impl<E: Engine> Freeze<'_, E> {
     }
 }
 
+fn may_pass(cause: &ErrorKind) -> bool {
+    matches!(cause, ErrorKind::Criu { .. }) || matches!(cause, ErrorKind::Obstacle(obstacle) if obstacle.may_pass)
+}
+
 impl DumpJob {
-    /// Dumps the container, then side by side repeats the preflight, flushes the log, and completes the images. Blocks.
-    fn run<E: Engine>(
+    /// Dumps the container, and takes the state that CRIU loses. Blocks.
+    fn run(self, started: Instant) -> Result<Captured, ErrorKind> {
+        let Self { prepared, init, mut databases, bundle, external, stdio, output, dir } = self;
+        prepared.capture()?;
+        // Since the preflight it may have created a file in a tmpfs, or opened a database.
+        still_left_out(&bundle, init, &external)?;
+        let carried = Carried::take(&Tree::of(init.pid)?, &mut databases)?;
+        checkpoint_dir::write_carried(&dir, &carried)?;
+        Ok(Captured { init, stdio: Stdio::new(stdio, carried.has_databases()), output, started })
+    }
+}
+
+impl Captured {
+    /// Blocks.
+    fn complete<E: Engine>(
         self,
         container: ContainerId,
         precopy: Option<precopy::Sender>,
-        started: Instant,
+        log: &Path,
+        dir: &Path,
     ) -> Result<Option<precopy::Tail>, ErrorKind> {
-        let Self { prepared, init, mut checked, bundle, external, output, log, dir } = self;
-        prepared.capture()?;
+        let Self { init, output, started, .. } = self;
         let captured = started.elapsed();
-        let mut eligible = Ok(());
-        let tail = std::thread::scope(|scope| {
-            // Since the preflight it may have opened a database, or created a file in a tmpfs. Checking every descriptor is
-            // slow, so the other steps do not wait for it.
-            scope.spawn(|| {
-                let databases = preflight::check_databases(init, &mut checked);
-                eligible = databases.and_then(|()| still_left_out(&bundle, init, &external));
-            });
+        std::thread::scope(|scope| {
             scope.spawn(|| {
                 // Only a warning: containers must be able to leave a site whose engine is stuck.
-                if let Err(error) = E::drain(&output, &log) {
+                if let Err(error) = E::drain(&output, log) {
                     tracing::warn!(%container, %error, "cannot flush the container's output: its last lines may be missing from the log");
                 }
             });
-            let finished = precopy.map_or(Ok(None), |sender| finish_precopy(sender, &dir))?;
+            let finished = precopy.map_or(Ok(None), |sender| finish_precopy(sender, dir))?;
             let compared = started.elapsed();
-            add_prefetch(init, &dir, finished.as_ref().map(|(summary, _)| summary));
+            add_prefetch(init, dir, finished.as_ref().map(|(summary, _)| summary));
             let images = dir.join(IMAGES);
             packed::pack(&images).map_err(ErrorKind::io("pack the images in", &images))?;
             tracing::debug!(?captured, ?compared, packed = ?started.elapsed(), "containers.captured");
             Ok(finished.map(|(_, tail)| tail))
-        });
-        eligible.and(tail)
+        })
     }
 }
 

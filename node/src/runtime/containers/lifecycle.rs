@@ -4,11 +4,14 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use futures::{StreamExt, TryStreamExt};
+use godwit_checkpoint::criu::Tree;
+use godwit_checkpoint::inventory::Inventory;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::container::{Image, Kind};
 use godwit_protocol::{Bytes, ContainerId, ImageId, MilliCpu};
 
-use super::{Containers, spec_dir};
+use super::spec_dir::Stdio;
+use super::{Containers, config_files, spec_dir};
 use crate::monitor::milli_cpu;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::disk::tree_size;
@@ -16,7 +19,8 @@ use crate::runtime::engine::{Container, Engine};
 use crate::runtime::migration::preflight;
 use crate::runtime::migration::process::Init;
 use crate::runtime::{
-    Deploy, Deployed, Description, Error, ErrorKind, ListedContainer, LogStream, Logs, NextHop, Spec, State, Usage,
+    Deploy, Deployed, Description, Error, ErrorKind, ListedContainer, LogStream, Logs, Movability, NextHop, Spec,
+    State, Usage,
 };
 
 impl<E: Engine> Containers<E> {
@@ -31,15 +35,73 @@ impl<E: Engine> Containers<E> {
         };
         let image = Image { id, reference: Text::clipped(&deploy.image) };
         let spec = Spec { deploy, image: image.clone() };
-        let engine_id = self.engine.create(&spec).await?;
-        let started = async { self.engine.start(&self.engine.inspect(&engine_id).await?).await };
+        let engine_id = self.create(&spec, None).await?;
+        let found = self.engine.inspect(&engine_id).await;
+        let is_adopted = match &found {
+            Ok(found) => self.adopt_volumes(found, &spec.deploy).await,
+            Err(_) => Ok(()),
+        };
+        let started = async { self.engine.start(&is_adopted.and(found)?).await };
         if let Err(error) = started.await {
-            // It never ran: nothing of it is worth keeping, and its address must be free for the next attempt.
-            let _ = self.remove_found(spec.deploy.container).await;
+            // It never ran, and its address must be free for the next attempt. Its volumes may be an earlier container's.
+            let _ = self.remove_and_free_address(spec.deploy.container).await;
             return Err(error);
         }
         self.routes.claim_ports(&spec.deploy.ports).await;
         Ok(Deployed { engine_id, image })
+    }
+
+    /// Creates a container with its configuration files. `spec_dir` is the directory that came with one that arrives.
+    pub(super) async fn create(&self, spec: &Spec, spec_dir: Option<PathBuf>) -> Result<String, ErrorKind> {
+        let (config, deploy) = (self.config.clone(), spec.deploy.clone());
+        let written = on_thread(move || config_files::write(&config, &deploy, spec_dir.as_deref())).await;
+        let created = async {
+            written?;
+            self.engine.create(spec).await
+        }
+        .await;
+        if created.as_ref().is_err_and(|cause| !cause.is_unclear()) {
+            config_files::remove(&self.config, spec.deploy.container)?;
+        }
+        created
+    }
+
+    pub(super) async fn effective_spec(&self, container: ContainerId) -> Result<Spec, ErrorKind> {
+        let mut spec = self.expect(container).await?.spec()?;
+        let own = &mut spec.deploy.options.health;
+        if own.as_ref().is_none_or(|check| check.command.is_none()) {
+            let images = self.engine.image_health(spec.image.id).await?;
+            match own {
+                Some(own) => own.command = images.and_then(|check| check.command),
+                None => *own = images,
+            }
+        }
+        Ok(spec)
+    }
+
+    pub(super) async fn check_movability(
+        &self,
+        container: ContainerId,
+        with_inventory: bool,
+    ) -> Result<Movability, ErrorKind> {
+        let found = self.expect(container).await?;
+        if self.is_frozen(container) {
+            return Err(ErrorKind::Frozen);
+        }
+        let pid = found.pid.filter(|_| found.state == State::Running).ok_or(ErrorKind::NotRunning)?;
+        let (deploy, memory) = (found.spec()?.deploy, self.engine.memory_of(&found.id).await?);
+        on_thread(move || {
+            let mut movability = Movability::default();
+            if deploy.kind == Kind::Stateful {
+                let (obstacles, _) = preflight::await_obstacles(Init::of(pid)?, &deploy)?;
+                movability =
+                    Movability { obstacles, memory, processes: Tree::of(pid)?.pids().count(), inventory: None };
+            }
+            movability.inventory =
+                with_inventory.then(|| Tree::of(pid).map(|tree| Inventory::of(&tree))).transpose()?;
+            Ok(movability)
+        })
+        .await
     }
 
     pub(super) async fn restart(&self, container: ContainerId) -> Result<(), ErrorKind> {
@@ -71,9 +133,13 @@ impl<E: Engine> Containers<E> {
 
     /// Removes a container that does not move, and frees its address for another.
     pub(super) async fn remove_and_free_address(&self, container: ContainerId) -> Result<(), ErrorKind> {
-        let spec = self.find(container).await?.and_then(|found| found.spec().ok());
+        let found = self.find(container).await?;
+        let spec = found.as_ref().and_then(|found| found.spec().ok());
         if self.is_frozen(container) {
             return Err(ErrorKind::Frozen);
+        }
+        if let Some(found) = &found {
+            self.keep_volumes(found).await?;
         }
         self.remove_found(container).await?;
         match spec {
@@ -95,6 +161,7 @@ impl<E: Engine> Containers<E> {
                 tracing::warn!(%container, %cause, "cannot clean up after a removed container");
             }
         }
+        config_files::remove(&self.config, container)?;
         self.set_frozen(container, false)?;
         // Nobody waits for its packets any more.
         match found.and_then(|found| found.spec().ok()).map(|spec| spec.deploy.address) {
@@ -153,10 +220,11 @@ impl<E: Engine> Containers<E> {
             return Err(ErrorKind::NotRunning);
         }
         let (spec, pid) = (found.spec()?, found.pid.ok_or(ErrorKind::NotRunning)?);
+        let mut has_databases = false;
         if spec.deploy.kind == Kind::Stateful {
             // Else all of it would travel first, again and again.
-            let limit = spec.deploy.memory;
-            on_thread(move || preflight::check(Init::of(pid)?, limit)).await?;
+            let deploy = spec.deploy.clone();
+            has_databases = !on_thread(move || preflight::refuse_obstacles(Init::of(pid)?, &deploy)).await?.is_empty();
         }
         let image = Bytes(self.engine.image_size(spec.image.id).await?);
         let (mut memory, mut layer) = (Bytes(0), Bytes(0));
@@ -165,12 +233,13 @@ impl<E: Engine> Containers<E> {
             let trees = found.folders();
             layer = on_thread(move || Ok(Bytes(trees.iter().map(|tree| tree_size(tree)).sum()))).await?;
         }
-        let (written, engine) = (spec.clone(), self.engine.clone());
+        let (written, engine, config) = (spec.clone(), self.engine.clone(), self.config.clone());
         on_thread(move || {
             std::fs::create_dir_all(&dir).map_err(ErrorKind::io("create", &dir))?;
             if written.deploy.kind == Kind::Stateful {
-                spec_dir::write_stdio(&dir, &engine.stdio(&found)?)?;
+                spec_dir::write_stdio(&dir, &Stdio::new(engine.stdio(&found)?, has_databases))?;
             }
+            config_files::send(&config, &written.deploy, &dir)?;
             written.write(&dir)
         })
         .await?;

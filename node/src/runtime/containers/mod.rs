@@ -1,9 +1,11 @@
 //! Manages the mesh's containers on this site, over any [`Engine`]: their lifecycle, both sides of a migration, and their routes.
 
 mod checkpoint_dir;
+mod config_files;
 mod exec;
 mod freeze;
 mod frozen_flag;
+mod kept_volumes;
 mod lifecycle;
 mod operations;
 mod pending_start;

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use godwit_protocol::container::Mode;
-use godwit_protocol::{Address, ContainerId, ImageId, Millis};
+use godwit_protocol::{Address, ContainerId, Hash, ImageId, Millis};
 
 use crate::runtime::engine::Engine;
 use crate::runtime::exec::{ExecSession, ExecSpec};
 use crate::runtime::network::NextHop;
 use crate::runtime::{
     Answer, Check, Deploy, Deployed, Description, Filled, Frozen, Layered, ListedContainer, LogStream, Logs,
-    NamedImage, Resumed, Spec, State, Usage, doctor,
+    Movability, NamedImage, Resumed, Spec, State, Usage, doctor,
 };
 
 use super::Containers;
@@ -59,7 +59,7 @@ impl<E: Engine> LifecycleOps for Containers<E> {
     }
 
     fn remove(&self, container: ContainerId) -> Answer<'_, ()> {
-        Box::pin(within("remove", Some(container), SLOW, self.remove_and_free_address(container)))
+        Box::pin(within("remove", Some(container), TRANSFER, self.remove_and_free_address(container)))
     }
 
     fn logs(&self, container: ContainerId, logs: Logs) -> Answer<'_, LogStream> {
@@ -68,6 +68,22 @@ impl<E: Engine> LifecycleOps for Containers<E> {
 
     fn usage(&self) -> Answer<'_, Vec<Usage>> {
         Box::pin(within("measure containers", None, QUICK, self.usage_of_all()))
+    }
+
+    fn inspect(&self, container: ContainerId) -> Answer<'_, Spec> {
+        Box::pin(within("inspect", Some(container), QUICK, self.effective_spec(container)))
+    }
+
+    fn movability(&self, container: ContainerId, with_inventory: bool) -> Answer<'_, Movability> {
+        Box::pin(within("check", Some(container), SLOW, self.check_movability(container, with_inventory)))
+    }
+
+    fn kept_volumes(&self, scope: Hash) -> Answer<'_, Vec<String>> {
+        Box::pin(within("list volumes", None, QUICK, self.list_kept(scope)))
+    }
+
+    fn remove_volume(&self, scope: Hash, name: String) -> Answer<'_, ()> {
+        Box::pin(within("remove a volume", None, TRANSFER, self.remove_kept(scope, name)))
     }
 
     fn checks(&self) -> BoxFuture<'_, Vec<Check>> {

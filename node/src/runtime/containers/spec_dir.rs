@@ -8,6 +8,7 @@ use std::path::Path;
 use crate::runtime::Error;
 use godwit_protocol::ContainerId;
 use godwit_protocol::container::Image;
+use serde::{Deserialize, Serialize};
 
 use super::checkpoint_dir::JSON_MAX;
 use crate::runtime::disk::{read_at_most, write_json};
@@ -34,6 +35,11 @@ impl Spec {
         replaced.map_err(|cause| Error { operation: "prepare", container: Some(container), cause })
     }
 
+    /// The specification in a directory, if it is valid.
+    pub(crate) fn peek(dir: &Path, container: ContainerId) -> Option<Self> {
+        Self::read(dir, container).ok()
+    }
+
     /// Reads the `spec.json` of a container.
     pub(super) fn read(dir: &Path, container: ContainerId) -> Result<Self, ErrorKind> {
         let path = dir.join(FILE);
@@ -54,8 +60,30 @@ impl Spec {
 /// The container's streams at the source, in the directory that it is prepared from.
 const STDIO: &str = "stdio.json";
 
+/// The names of a container's standard streams, as CRIU has them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub(super) enum Stdio {
+    Plain([String; 3]),
+    /// The first release cannot read this form, and so refuses a container whose SQLite databases it would damage.
+    WithDatabases {
+        streams: [String; 3],
+    },
+}
+
+impl Stdio {
+    pub fn new(streams: [String; 3], has_databases: bool) -> Self {
+        if has_databases { Self::WithDatabases { streams } } else { Self::Plain(streams) }
+    }
+
+    pub fn streams(self) -> [String; 3] {
+        let (Self::Plain(streams) | Self::WithDatabases { streams }) = self;
+        streams
+    }
+}
+
 /// Writes what a target must know of the streams of a container that runs here.
-pub(super) fn write_stdio(dir: &Path, stdio: &[String; 3]) -> Result<(), ErrorKind> {
+pub(super) fn write_stdio(dir: &Path, stdio: &Stdio) -> Result<(), ErrorKind> {
     write_json(&dir.join(STDIO), stdio)
 }
 
@@ -63,7 +91,7 @@ pub(super) fn write_stdio(dir: &Path, stdio: &[String; 3]) -> Result<(), ErrorKi
 pub(super) fn read_stdio(dir: &Path) -> Result<[String; 3], ErrorKind> {
     let path = dir.join(STDIO);
     let stdio = read_at_most(&path, JSON_MAX).map_err(ErrorKind::io("read", &path))?;
-    serde_json::from_slice(&stdio).map_err(|e| ErrorKind::io("read", &path)(e.into()))
+    serde_json::from_slice(&stdio).map(Stdio::streams).map_err(|e| ErrorKind::io("read", &path)(e.into()))
 }
 
 #[cfg(test)]

@@ -51,7 +51,7 @@ impl<E: Engine> Containers<E> {
         let spec = Spec::read(&dir, container)?;
         // First, because this may cancel a start of the previous process, which unmounts the layer.
         self.pending_start(container).await?;
-        self.create_if_absent(&spec).await?;
+        self.create_if_absent(&spec, &dir).await?;
         if spec.deploy.kind == Kind::Stateless {
             return Ok(spec);
         }
@@ -70,7 +70,7 @@ impl<E: Engine> Containers<E> {
     }
 
     /// Creates the container unless an earlier call has. Refuses if it has run here, or has another specification.
-    async fn create_if_absent(&self, spec: &Spec) -> Result<(), ErrorKind> {
+    async fn create_if_absent(&self, spec: &Spec, dir: &Path) -> Result<(), ErrorKind> {
         let is_new = match self.find(spec.deploy.container).await? {
             None => true,
             Some(Container { state: State::Running, .. }) => return Err(ErrorKind::StillRunning),
@@ -82,7 +82,7 @@ impl<E: Engine> Containers<E> {
             self.engine.can_enter().await?;
         }
         if is_new {
-            self.engine.create(spec).await?;
+            self.create(spec, Some(dir.to_owned())).await?;
         }
         Ok(())
     }
@@ -205,7 +205,7 @@ impl<E: Engine> Containers<E> {
         pages: PathBuf,
     ) -> Result<Arc<PendingStart>, ErrorKind> {
         let info = CheckpointInfo::read(&dir, container)?;
-        let stdio = info.stdio.clone().ok_or_else(|| ErrorKind::Incomplete(dir.clone()))?;
+        let stdio = info.stdio.clone().ok_or_else(|| ErrorKind::Incomplete(dir.clone()))?.streams();
         let pending = self.begin_start(container, &stdio).await?;
         let (engine, found, work_dir) = (self.engine.clone(), found.clone(), self.work_dir(container));
         let job = RestoreJob { engine, found, work_dir, pending: Arc::clone(&pending), info, dir };
@@ -384,7 +384,8 @@ impl<E: Engine> RestoreJob<E> {
     fn restore_processes(&self, pages: &Path, store: Box<dyn pages::Store>) -> Result<(), ErrorKind> {
         let images = self.dir.join(IMAGES);
         packed::unpack(&images).map_err(ErrorKind::io("unpack the images in", &images))?;
-        self.pending.restore.restore(&images, pages, store)
+        self.pending.restore.restore(&images, pages, store)?;
+        self.pending.restore.repair(|| checkpoint_dir::read_carried(&self.dir))
     }
 
     /// Adds to the bytes that were received before the freeze.

@@ -133,7 +133,8 @@ fn prepare(sessions: &Path, container: &RuncContainer, process: &OciProcess) -> 
 
 fn spawn(directory: TempDir, container: &RuncContainer, spec: &ExecSpec) -> io::Result<ExecSession> {
     let file = |name| directory.path().join(name);
-    let mut command = Command::new("runc");
+    // Our OCI runtime becomes runc, with the clocks of a restored container.
+    let mut command = Command::new(super::oci_runtime::program().unwrap_or_else(|| "runc".into()));
     command.arg("--root").arg(&container.records).args(["--log-format", "json", "--log"]).arg(file("log"));
     command.args(["exec", "--process"]).arg(file("process.json")).arg("--pid-file").arg(file(PID)).arg(&container.id);
     command.process_group(0).kill_on_drop(true);

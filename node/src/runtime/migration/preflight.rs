@@ -1,127 +1,114 @@
-//! Refuses containers that would lose something in a migration, before they are frozen: open SQLite databases, Multipath TCP
-//! sockets, processes from `docker exec`, and copy-on-write memory that would exceed the limit after a restore.
+//! Finds the reasons why a container would lose something in a migration, before it is frozen: kernel objects that cannot be
+//! restored, processes from `docker exec`, copy-on-write memory that would exceed the limit, and changes to its own network.
 //!
 //! All calls block.
 
 use std::collections::BTreeSet;
-use std::fs::{self, DirEntry, File};
+use std::fs;
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::net::Ipv4Addr;
 use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use godwit_checkpoint::criu::Tree;
+use godwit_checkpoint::criu::{self, Tree};
+use godwit_checkpoint::inventory::{self, Databases, Obstacle};
 use godwit_deadline::scaled;
 use godwit_oci::IPC;
 use godwit_oci::external::ContainerView;
 use godwit_protocol::Bytes;
-use nix::libc;
+use nix::net::if_::InterfaceFlags;
 use procfs::process::Process;
 
-use super::process::{Init, by_descriptor, descriptors, find};
-use crate::runtime::ErrorKind;
+use super::process::Init;
+use crate::options::capability_names;
 use crate::runtime::blocking::in_namespace;
+use crate::runtime::{Deploy, ErrorKind};
+
+/// CRIU's ghost limit: deleted files that are still open are included in the images up to this size.
+pub(crate) const GHOST_MAX: u32 = 256 << 20;
 
 /// A health check has ended by then, or is more than that. So has the start of a program.
 const CHECKING: Duration = Duration::from_secs(3);
 
-/// Between two looks at who is in a container.
+/// Between two looks at a container.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// How a database of SQLite begins.
-const SQLITE: &[u8; 16] = b"SQLite format 3\0";
-
-/// Files that a container may write to and that were looked into, by device and inode: none is read twice.
-pub type CheckedFiles = BTreeSet<(u64, u64)>;
-
-/// Refuses a container that would lose something in a migration, as far as that shows while it runs. `memory` is its limit.
+/// The obstacles of a running container, after a wait for those that may pass, and its SQLite databases.
 ///
 /// # Errors
-/// Those of [`await_no_foreign_processes`] and [`check_databases`]; [`ErrorKind::Unsupported`] if it would take more memory than it may, or speaks Multipath
-/// TCP.
-pub fn check(init: Init, memory: Bytes) -> Result<CheckedFiles, ErrorKind> {
-    await_no_foreign_processes(init)?;
-    godwit_checkpoint::criu::watched(init.pid)?;
-    check_memory(init, memory)?;
-    check_no_mptcp(init)?;
-    let mut known = CheckedFiles::new();
-    check_databases(init, &mut known)?;
-    Ok(known)
+/// If its processes are gone.
+pub fn await_obstacles(init: Init, deploy: &Deploy) -> Result<(Vec<Obstacle>, Databases), ErrorKind> {
+    let mut databases = Databases::default();
+    let found = patiently(|| {
+        let mut found = general_obstacles(init, deploy.memory, &mut databases)?;
+        if capability_names(deploy.options.capabilities()).contains(&"NET_ADMIN") {
+            found.extend(changed_network(init, deploy.address.0)?);
+        }
+        Ok(found)
+    })?;
+    Ok((found, databases))
 }
 
-/// Refuses a container that has a database of SQLite open for writing. SQLite knows the file by its inode and writes to
-/// no other (`fileHasMoved` in its `os_unix.c`); at the target every file is another.
+/// Refuses a container that has an obstacle. Returns its SQLite databases.
 ///
 /// # Errors
-/// [`ErrorKind::Database`] names the file.
-pub fn check_databases(init: Init, known: &mut CheckedFiles) -> Result<(), ErrorKind> {
-    for descriptor in descriptors(&Tree::of(init.pid)?) {
-        // For most, connections above all, this one system call is enough: the container may stand.
-        let is_new = |file: fs::Metadata| file.is_file() && !known.contains(&(file.dev(), file.ino()));
-        if !fs::metadata(descriptor.path()).is_ok_and(is_new) {
-            continue;
-        }
-        let Some((found, file)) = writable(&descriptor) else { continue };
-        // If it is too short for a database, it may not stay so.
-        let Ok(beginning) = beginning(&found) else { continue };
-        if beginning == *SQLITE {
-            return Err(ErrorKind::Database(fs::read_link(by_descriptor(&found)).unwrap_or_default()));
-        }
-        known.insert(file);
-    }
-    Ok(())
+/// [`ErrorKind::Obstacle`] with the first that is not going to pass.
+pub fn refuse_obstacles(init: Init, deploy: &Deploy) -> Result<Databases, ErrorKind> {
+    let (found, databases) = await_obstacles(init, deploy)?;
+    refuse(found).map(|()| databases)
 }
 
-/// Refuses a container that speaks Multipath TCP, as programs in Go do where they can: CRIU captures none of it. Containers
-/// are created without it; this one is from before.
-fn check_no_mptcp(init: Init) -> Result<(), ErrorKind> {
-    let protocol = |descriptor: DirEntry| xattr::get_deref(descriptor.path(), "system.sockprotoname").ok().flatten();
-    if descriptors(&Tree::of(init.pid)?).filter_map(protocol).any(|name| name.starts_with(b"MPTCP")) {
-        return Err(ErrorKind::Unsupported(
-            "the container uses Multipath TCP, which CRIU cannot dump: deploy it again".into(),
-        ));
-    }
-    Ok(())
+pub(crate) fn refuse(found: Vec<Obstacle>) -> Result<(), ErrorKind> {
+    found.into_iter().min_by_key(|obstacle| obstacle.may_pass).map_or(Ok(()), |obstacle| Err(obstacle.into()))
 }
 
-/// The file behind a descriptor, with its device and inode, if it is a regular one with a name and can be written to
-/// through it.
-fn writable(descriptor: &DirEntry) -> Option<(File, (u64, u64))> {
-    // The mode of the link itself says what the descriptor is good for (proc_pid_fd(5)).
-    descriptor.metadata().ok().filter(|link| link.mode() & 0o200 != 0)?;
-    let found = find(descriptor)?;
-    let file = found.metadata().ok().filter(|file| file.is_file() && file.nlink() > 0)?;
-    Some((found, (file.dev(), file.ino())))
-}
-
-/// How a file that was found begins.
-fn beginning(found: &File) -> io::Result<[u8; SQLITE.len()]> {
-    // Opened again: where its program stands in it does not change.
-    let open = |flags: i32| File::options().read(true).custom_flags(flags).open(by_descriptor(found));
-    let opened = open(libc::O_NONBLOCK | libc::O_NOATIME).or_else(|_| open(libc::O_NONBLOCK))?;
-    let mut beginning = [0; SQLITE.len()];
-    opened.read_exact_at(&mut beginning, 0)?;
-    Ok(beginning)
-}
-
-/// Refuses a container whose processes would outgrow its limit if each had its own copy of what they share since a
-/// fork: after a move it has. Who starts a program shares all memory with it for a moment (vfork(2)); this waits.
-fn check_memory(init: Init, limit: Bytes) -> Result<(), ErrorKind> {
+/// Looks again for as long as all obstacles may pass, up to [`CHECKING`].
+pub(crate) fn patiently(
+    mut look: impl FnMut() -> Result<Vec<Obstacle>, ErrorKind>,
+) -> Result<Vec<Obstacle>, ErrorKind> {
     let until = Instant::now() + scaled(CHECKING);
     loop {
-        let needed = unshared_memory(init)?;
-        if needed <= limit {
-            return Ok(());
-        }
-        if Instant::now() > until {
-            let [needed, limit] = [needed, limit].map(|bytes| bytes.0 >> 20);
-            return Err(ErrorKind::Unsupported(format!(
-                "a restore gives each process its own copy of the memory shared since a fork, {needed} MiB in \
-                 total, but the limit is {limit} MiB: deploy it with more `--memory`, or with fewer processes"
-            )));
+        let found = look()?;
+        if found.is_empty() || found.iter().any(|obstacle| !obstacle.may_pass) || Instant::now() > until {
+            return Ok(found);
         }
         std::thread::sleep(LOOK);
     }
+}
+
+/// The obstacles that any container with this memory limit can have.
+pub(crate) fn general_obstacles(
+    init: Init,
+    memory: Bytes,
+    databases: &mut Databases,
+) -> Result<Vec<Obstacle>, ErrorKind> {
+    let tree = Tree::of(init.pid)?;
+    let mut found = inventory::obstacles(&tree, GHOST_MAX.into());
+    found.extend(
+        foreign_process(init)?.into_iter().chain(too_much_memory(init, memory)?).chain(databases.find(&tree).err()),
+    );
+    match criu::watched(init.pid) {
+        Err(criu::Error::Watch { pid }) => {
+            found.push(Obstacle::of(
+                pid,
+                "watches a file that has no path any more",
+                "have it remove the watch, or restart it",
+            ));
+        }
+        other => drop(other?),
+    }
+    Ok(found)
+}
+
+/// After a move each process has its own copy of the memory that it has shared since a fork. A process that starts a program
+/// shares all memory with it for a moment (vfork(2)).
+fn too_much_memory(init: Init, limit: Bytes) -> Result<Option<Obstacle>, ErrorKind> {
+    let needed = unshared_memory(init)?;
+    let object =
+        format!("would need {} MiB of {} without the memory shared since a fork", needed.0 >> 20, limit.0 >> 20);
+    Ok((needed > limit)
+        .then(|| Obstacle::of_container(object, "deploy it with more `--memory`, or with fewer processes").passing()))
 }
 
 /// What the processes of a container take if each has its own copy of what is not shared for good.
@@ -138,33 +125,58 @@ fn unshared_memory(init: Init) -> Result<Bytes, ErrorKind> {
     Ok(Bytes((own + common) << 10))
 }
 
+/// The target's engine makes a new network namespace, so interfaces, addresses, routes and firewall tables of the container's own
+/// would be lost.
+fn changed_network(init: Init, address: Ipv4Addr) -> Result<Option<Obstacle>, ErrorKind> {
+    let look = move || {
+        let is_own = |one: &nix::ifaddrs::InterfaceAddress| {
+            let ip = one.address.as_ref().and_then(|address| address.as_sockaddr_in()).map(|address| address.ip());
+            let is_given = ["lo", "eth0"].contains(&one.interface_name.as_str());
+            one.flags.contains(InterfaceFlags::IFF_UP)
+                && (!is_given || ip.is_some_and(|ip| ip != address && !ip.is_loopback()))
+        };
+        if let Some(own) = nix::ifaddrs::getifaddrs()?.find(is_own) {
+            return Ok(Some(format!("has configured the interface {}", own.interface_name)));
+        }
+        // A heading, the default route, and the mesh's range.
+        if fs::read_to_string("/proc/thread-self/net/route")?.lines().count() != 3 {
+            return Ok(Some("has changed its routes".to_owned()));
+        }
+        let rules =
+            String::from_utf8_lossy(&Command::new("nft").args(["list", "ruleset"]).output()?.stdout).into_owned();
+        // Docker has rules of its own there, for its DNS server.
+        let is_structure =
+            |line: &str| ["table ", "chain ", "type ", "}", "#"].iter().any(|start| line.starts_with(start));
+        let is_own = |line: &str| {
+            line.contains("policy drop") || !(line.is_empty() || is_structure(line) || line.contains("127.0.0.11"))
+        };
+        Ok(rules.lines().map(str::trim).any(is_own).then(|| "has firewall rules of its own".to_owned()))
+    };
+    let changed =
+        in_namespace(init.pid, "net", look).map_err(ErrorKind::io("inspect the network of", Path::new("/proc")))?;
+    Ok(changed
+        .map(|object| Obstacle::of_container(object, "deploy it with --stateless, so that it sets that up again")))
+}
+
 /// Waits until all that runs in a container descends from its first process: the rest would neither travel nor be ended before the
 /// container goes on elsewhere. A health check takes a moment.
 ///
 /// # Errors
-/// [`ErrorKind::Unsupported`] names who stays.
+/// [`ErrorKind::Obstacle`] names who stays.
 pub fn await_no_foreign_processes(init: Init) -> Result<(), ErrorKind> {
-    let until = Instant::now() + scaled(CHECKING);
+    refuse(patiently(|| Ok(Vec::from_iter(foreign_process(init)?)))?)
+}
+
+fn foreign_process(init: Init) -> Result<Option<Obstacle>, ErrorKind> {
     let its_own = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/pid"));
-    loop {
-        let inside = ContainerView::by(init.pid.cast_signed()).map_err(|_| ErrorKind::NotRunning)?.inside();
-        // Looked at later: who was born meanwhile is in it alone.
-        let family: BTreeSet<i32> = Tree::of(init.pid)?.pids().map(u32::cast_signed).collect();
-        // What is ours in its cgroups for a moment sees other processes.
-        let space = its_own(init.pid.cast_signed()).map_err(|_| ErrorKind::NotRunning)?;
-        let stranger = inside.difference(&family).find(|pid| its_own(**pid).is_ok_and(|its| its == space));
-        match stranger {
-            None => return Ok(()),
-            Some(pid) if Instant::now() > until => {
-                let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
-                let name = name.trim_end();
-                return Err(ErrorKind::Unsupported(format!(
-                    "`{name}` (process {pid}) was started in the container from outside, as by `docker exec`, and would be lost"
-                )));
-            }
-            Some(_) => std::thread::sleep(LOOK),
-        }
-    }
+    let inside = ContainerView::by(init.pid.cast_signed()).map_err(|_| ErrorKind::NotRunning)?.inside();
+    // Looked at later: who was born meanwhile is in it alone.
+    let family: BTreeSet<i32> = Tree::of(init.pid)?.pids().map(u32::cast_signed).collect();
+    // What is ours in its cgroups for a moment sees other processes.
+    let space = its_own(init.pid.cast_signed()).map_err(|_| ErrorKind::NotRunning)?;
+    let stranger = inside.difference(&family).find(|pid| its_own(**pid).is_ok_and(|its| its == space));
+    let object = "was started in the container from outside, as by `docker exec`, and would be lost";
+    Ok(stranger.map(|pid| Obstacle::of(pid.unsigned_abs(), object, "end it first").passing()))
 }
 
 /// Whether a container has shared memory, semaphores or messages of System V, by any process of it.
@@ -180,6 +192,7 @@ pub(super) fn has_sysv_objects(pid: u32) -> Result<bool, ErrorKind> {
 #[cfg(test)]
 pub(in crate::runtime) mod tests {
     use super::*;
+    use nix::libc;
     use std::io::{BufRead, BufReader, Write};
     use std::process::{Child, Command, Stdio};
 
@@ -209,7 +222,7 @@ pub(in crate::runtime) mod tests {
                 .spawn()
                 .unwrap();
             let made = BufReader::new(server.stdout.take().unwrap()).lines().next().unwrap().unwrap();
-            let told = check_no_mptcp(Init::of(server.id()).unwrap());
+            let told = refuse(inventory::obstacles(&Tree::of(server.id()).unwrap(), 0));
             drop(server.stdin.take());
             server.wait().unwrap();
             assert_eq!(made, "1", "this test needs Multipath TCP (CONFIG_MPTCP, net.mptcp.enabled=1)");
@@ -219,44 +232,23 @@ pub(in crate::runtime) mod tests {
 
     /// As root.
     #[test]
-    fn a_container_that_may_write_to_a_database_of_sqlite_stays_and_the_file_is_named() {
+    fn a_database_that_is_written_without_sqlite_is_named() {
+        const SQLITE: &[u8] = b"SQLite format 3\0";
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("app.db");
         let looked = |content: &[u8], redirection: &str| {
             fs::write(&file, content).unwrap();
             let (init, _container) = with_open(&file, redirection);
-            check_databases(init, &mut CheckedFiles::new())
+            Databases::default().find(&Tree::of(init.pid).unwrap())
         };
-        let refused = looked(SQLITE, "<>");
-        assert!(matches!(&refused, Err(ErrorKind::Database(at)) if at.ends_with("app.db")), "{refused:?}");
+        let refused = looked(SQLITE, "<>").unwrap_err().to_string();
+        assert!(
+            refused.starts_with("`sh` (process 1) writes to the SQLite database") && refused.contains("app.db"),
+            "{refused}"
+        );
         looked(SQLITE, "<").unwrap();
         looked(b"no database, but as long", "<>").unwrap();
         looked(b"", "<>").unwrap();
-    }
-
-    /// It may have become a device, such as a watchdog.
-    #[test]
-    fn what_a_program_puts_in_the_place_of_a_file_is_not_opened() {
-        let dir = tempfile::tempdir().unwrap();
-        let [file, other] = ["file", "other"].map(|name| dir.path().join(name));
-        fs::write(&file, b"no database, but as long").unwrap();
-        fs::write(&other, SQLITE).unwrap();
-        let mut program = Command::new("sh")
-            .args(["-euc", r#"exec 3<>"$0"; echo; read go; exec 3<>"$1"; echo; read end"#])
-            .args([&file, &other])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let mut says = BufReader::new(program.stdout.take().unwrap()).lines();
-        says.next().unwrap().unwrap();
-        let mut descriptors = fs::read_dir(format!("/proc/{}/fd", program.id())).unwrap().flatten();
-        let (found, _) = writable(&descriptors.find(|one| one.file_name() == "3").unwrap()).unwrap();
-        program.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
-        says.next().unwrap().unwrap();
-        assert_eq!(beginning(&found).unwrap(), *b"no database, but");
-        drop(program.stdin.take());
-        program.wait().unwrap();
     }
 
     #[test]
@@ -269,11 +261,10 @@ pub(in crate::runtime) mod tests {
         says.next().unwrap().unwrap();
         let init = Init::of(container.id()).unwrap();
         let limit = Bytes(2 * unshared_memory(init).unwrap().0);
-        check_memory(init, limit).unwrap();
+        assert_eq!(too_much_memory(init, limit).unwrap(), None);
         container.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
         says.by_ref().take(3).for_each(|line| drop(line.unwrap()));
-        let refused = check_memory(init, limit);
-        assert!(matches!(&refused, Err(ErrorKind::Unsupported(why)) if why.contains("--memory")), "{refused:?}");
+        assert!(too_much_memory(init, limit).unwrap().unwrap().remedy.contains("--memory"));
         drop(container.stdin.take());
         container.wait().unwrap();
     }

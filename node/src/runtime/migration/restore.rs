@@ -10,9 +10,11 @@ use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use godwit_checkpoint::inventory::Carried;
 use godwit_checkpoint::pages::{self, Connection, MemoryStore, Progress, Service, Store, guard};
 use godwit_deadline::scaled;
 use godwit_oci::SOCKET;
@@ -64,6 +66,7 @@ pub struct PendingRestore {
     listener: Listener,
     link: Mutex<Option<(Link, RuntimeStatus)>>,
     service: Mutex<Option<Service>>,
+    is_repaired: AtomicBool,
 }
 
 impl std::fmt::Debug for PendingRestore {
@@ -90,7 +93,13 @@ impl PendingRestore {
         work_dir.make()?;
         let path = work_dir.root().join(SOCKET);
         let listener = Listener::at(&path).map_err(ErrorKind::io("listen at", &path))?;
-        Ok(Self { work_dir, listener, link: Mutex::default(), service: Mutex::default() })
+        Ok(Self {
+            work_dir,
+            listener,
+            link: Mutex::default(),
+            service: Mutex::default(),
+            is_repaired: AtomicBool::new(false),
+        })
     }
 
     /// Waits until the container is prepared as far as it can be without its images. `stdio` names the standard streams that
@@ -186,6 +195,20 @@ impl PendingRestore {
         tracing::debug!(?serves, held = ?began.elapsed(), ?progress, "restore.held");
         self.protect(*pid)?;
         Ok(self.service().as_ref().map_or(Ok(()), Service::watch_shared)?)
+    }
+
+    /// Gives the held container the kernel state that CRIU loses, unless that is done.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Repair`]: the container must not run.
+    pub fn repair(&self, carried: impl FnOnce() -> Result<Carried, ErrorKind>) -> Result<(), ErrorKind> {
+        let link = self.link();
+        let Some((_, RuntimeStatus::Held { pid })) = &*link else { return Err(unexpected_state(&link)) };
+        if !self.is_repaired.load(Ordering::Relaxed) {
+            carried()?.apply(&godwit_checkpoint::criu::Tree::of(*pid)?).map_err(ErrorKind::Repair)?;
+            self.is_repaired.store(true, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     /// Lets the restored container run. Whoever calls this has made sure that no other copy does.

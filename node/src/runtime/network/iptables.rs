@@ -31,9 +31,17 @@ const BESIDE_DOCKER: &Passing = &[
     ("-d", &[]),
 ];
 
-/// What looks like the beginning of a connection. A datagram to any other port may as well be the answer of a
-/// container's own server, which must keep its address: routers that translate addresses draw ports from 1024 on.
-const BEGINNINGS: [&[&str]; 3] = [&["-p", "tcp", "--syn"], &["-p", "udp", "--dport", "0:1023"], &["-p", "icmp"]];
+/// What looks like the beginning of a connection. A datagram from a fixed port to an ephemeral one is taken for the answer of a
+/// container's own server to a client from before a move, and keeps its address.
+const BEGINNINGS: [&[&str]; 4] = [
+    &["-p", "tcp", "--syn"],
+    &["-p", "udp", "--dport", "0:32767"],
+    &["-p", "udp", "--sport", "32768:65535"],
+    &["-p", "icmp"],
+];
+
+/// The first release's rule for UDP.
+const FORMER_BEGINNING: &[&str] = &["-p", "udp", "--dport", "0:1023"];
 
 /// One rule of `iptables` or `ip6tables`.
 struct Rule {
@@ -100,12 +108,16 @@ pub(in crate::runtime) async fn open(range: Range, chain: &str) -> Result<(), Er
             rule.delete().await;
         }
     }
+    for rule in name_service(range) {
+        rule.add("-I").await?;
+    }
     masquerade(range).await
 }
 
 /// What containers begin outside has this site's address.
 pub(in crate::runtime) async fn masquerade(range: Range) -> Result<(), ErrorKind> {
-    for rule in masquerading(range) {
+    masquerading(range, FORMER_BEGINNING).delete().await;
+    for rule in BEGINNINGS.map(|beginning| masquerading(range, beginning)) {
         rule.add("-A").await?;
     }
     Ok(())
@@ -129,7 +141,10 @@ pub(in crate::runtime) async fn allow_direct_routing(range: Range) {
 /// Deletes every rule that this module can add.
 pub(in crate::runtime) async fn close(range: Range) {
     let forwarding = forwarding(range, DOCKER_CHAIN, BESIDE_DOCKER).chain(forwarding(range, "FORWARD", ALL));
-    for rule in forwarding.chain(masquerading(range)).chain(direct_routing(range)).chain([notrack()]) {
+    let masquerading = BEGINNINGS.into_iter().chain([FORMER_BEGINNING]).map(|beginning| masquerading(range, beginning));
+    for rule in
+        forwarding.chain(masquerading).chain(name_service(range)).chain(direct_routing(range)).chain([notrack()])
+    {
         rule.delete().await;
     }
 }
@@ -146,11 +161,17 @@ fn forwarding(range: Range, chain: &str, passing: &'static Passing) -> impl Iter
     })
 }
 
-fn masquerading(range: Range) -> [Rule; 3] {
+fn masquerading(range: Range, beginning: &[&str]) -> Rule {
     let range = range.to_string();
     let outside = ["-s", &range, "!", "-d", &range, "!", "-o", BRIDGE];
-    BEGINNINGS
-        .map(|beginning| Rule::new("iptables", "nat", "POSTROUTING", &[&outside, beginning, &["-j", "MASQUERADE"]]))
+    Rule::new("iptables", "nat", "POSTROUTING", &[&outside, beginning, &["-j", "MASQUERADE"]])
+}
+
+/// Lets containers reach the site's DNS server through the host's firewall.
+fn name_service(range: Range) -> [Rule; 2] {
+    let to = ["-i", BRIDGE, "-d", &range.gateway().to_string(), "-p"];
+    ["udp", "tcp"]
+        .map(|protocol| Rule::new("iptables", "filter", "INPUT", &[&to, &[protocol, "--dport", "53", "-j", "ACCEPT"]]))
 }
 
 fn direct_routing(range: Range) -> [Rule; 2] {

@@ -1,4 +1,5 @@
-//! The nftables rules that isolate tenants from each other. They exist only while the mesh has a tenant's container.
+//! The nftables rules that keep containers from using other addresses than their own, and that isolate tenants from each other.
+//! Those for tenants exist only while the mesh has a tenant's container.
 //!
 //! The `inet` table passes a routed packet between two containers only if both have the same tenant. It lists the tenants'
 //! containers of the whole mesh, so a handoff does not change it. An address that it does not list counts as the default
@@ -64,8 +65,9 @@ impl Isolation {
 
     /// Has the next [`Self::apply`] restore the tables if a flush of the host's firewall has removed them.
     pub async fn check(&mut self) {
-        let is_whole = |tables: String| tables.lines().filter(|line| line.ends_with(TABLE)).count() == 2;
-        if self.is_active() && !nft::run(&["list", "tables"], "").await.is_ok_and(is_whole) {
+        let expected = self.applied.iter().filter(|script| script.contains("chain")).count();
+        let is_whole = |tables: String| tables.lines().filter(|line| line.ends_with(TABLE)).count() == expected;
+        if expected > 0 && !nft::run(&["list", "tables"], "").await.is_ok_and(is_whole) {
             self.applied = Default::default();
         }
     }
@@ -128,7 +130,7 @@ fn address_rules(range: Range, tenancy: &Tenancy) -> String {
 /// The chain `frames` of the bridge passes every IPv4 frame for a container to the host. So the only such frames between ports
 /// are those that `br_netfilter` bridges after DNAT, and these pass the `inet` table too.
 fn port_rules(range: Range, tenancy: &Tenancy, ports: &Ports) -> String {
-    if tenancy.tenants.is_empty() {
+    if tenancy.tenants.is_empty() && ports.is_empty() {
         return deletion("bridge");
     }
     let quoted = |name: &String| format!("\"{name}\"");
@@ -144,6 +146,19 @@ fn port_rules(range: Range, tenancy: &Tenancy, ports: &Ports) -> String {
         set("set", "sources6", "ifname . ipv6_addr", with(&|address| range.to_ipv6(address).to_string())),
     ]
     .concat();
+    body += &format!(
+        "chain sources {{\ntype filter hook prerouting priority dstnat - 10; policy accept;\n\
+         iifname != @ports ether saddr @macs drop\niifname != @ports accept\n\
+         iifname . ether saddr != @owners drop\n\
+         meta mark set meta mark | {CHECKED}\n\
+         meta protocol arp accept\n\
+         meta protocol ip iifname . ip saddr @sources4 accept\n\
+         meta protocol ip6 iifname . ip6 saddr @sources6 accept\n\
+         meta protocol ip6 ip6 saddr {{ ::, fe80::/10 }} accept\ndrop\n}}\n"
+    );
+    if tenancy.tenants.is_empty() {
+        return format!("{}table bridge {TABLE} {{\n{body}}}\n", deletion("bridge"));
+    }
     let mut chains = Vec::new();
     let groups = grouped(ports.iter().map(|(name, address)| (tenancy.tenants.get(address), quoted(name))));
     for (number, group) in groups.iter().enumerate() {
@@ -154,14 +169,6 @@ fn port_rules(range: Range, tenancy: &Tenancy, ports: &Ports) -> String {
     let flooded = "oifname @ports ether daddr @macs oifname . ether daddr != @owners drop";
     format!(
         "{}table bridge {TABLE} {{\n{body}\
-         chain sources {{\ntype filter hook prerouting priority dstnat - 10; policy accept;\n\
-         iifname != @ports ether saddr @macs drop\niifname != @ports accept\n\
-         iifname . ether saddr != @owners drop\n\
-         meta mark set meta mark | {CHECKED}\n\
-         meta protocol arp accept\n\
-         meta protocol ip iifname . ip saddr @sources4 accept\n\
-         meta protocol ip6 iifname . ip6 saddr @sources6 accept\n\
-         meta protocol ip6 ip6 saddr {{ ::, fe80::/10 }} accept\ndrop\n}}\n\
          chain neighbours {{\ntype filter hook forward priority filter; policy accept;\n\
          ether type ip oifname . ether daddr @owners accept\n{flooded}\n\
          iifname vmap @tenants\noifname @ports drop\n}}\n\

@@ -14,7 +14,7 @@ use godwit_protocol::Address;
 use godwit_protocol::container::Kind;
 
 use super::{DockerRuntime, LABEL_CONTAINER, LABEL_MESH, LABEL_SPEC};
-use crate::runtime::engine::{Container, without_mptcp};
+use crate::runtime::engine::{Container, name_servers, without_mptcp};
 use crate::runtime::network::{self, BRIDGE, iptables, ipv6, setup};
 use crate::runtime::{Deploy, ErrorKind, Port, Range, Spec};
 
@@ -154,8 +154,9 @@ impl DockerRuntime {
         let name = format!("{}.{}", deploy.name, deploy.container.short());
         let options = CreateContainerOptionsBuilder::new().name(&name).build();
         let has_six = network.enable_ipv6 == Some(true);
-        let image = self.expect_image(spec.image.id).await?.id;
-        let body = self.body(spec, image, self.knows_runtime().await?, has_six)?;
+        let image = self.expect_image(spec.image.id).await?;
+        let mut body = self.body(spec, image.id, self.knows_runtime().await?, has_six)?;
+        super::options::apply(&mut body, deploy, &image.config, &self.config);
         Ok(self.docker.create_container(Some(options), body).await?.id)
     }
 
@@ -198,6 +199,7 @@ impl DockerRuntime {
             runtime: waits.then(|| RUNTIME.to_owned()),
             annotations: is_annotated.then(|| HashMap::from([(godwit_oci::ANNOTATION.to_owned(), work_dir)])),
             log_config: Some(HostConfigLogConfig { typ: Some("json-file".into()), config: Some(logs.into()) }),
+            dns: Some(name_servers(self.config.range)),
             network_mode: Some(NETWORK.into()),
             port_bindings: Some(bindings),
             sysctls: without_mptcp().map(|(name, value)| HashMap::from([(name.to_owned(), value.to_owned())])),
@@ -220,7 +222,7 @@ impl DockerRuntime {
             cmd: (!deploy.command.is_empty()).then(|| deploy.command.clone()),
             env: Some(deploy.env.clone()),
             exposed_ports: Some(deploy.ports.iter().map(port).collect()),
-            volumes: Some(deploy.volumes.clone()),
+            volumes: Some(deploy.volume_paths().cloned().collect()),
             labels: Some(labels),
             tty: Some(false),
             host_config: Some(host_config),

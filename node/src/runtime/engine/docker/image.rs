@@ -5,7 +5,7 @@ use std::io::BufWriter;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use bollard::models::ImageSummary;
+use bollard::models::{ImageConfig, ImageSummary};
 use bollard::query_parameters::{CreateImageOptionsBuilder, ImportImageOptions, ListImagesOptionsBuilder};
 use futures::{StreamExt, TryStreamExt};
 use godwit_protocol::{ImageId, LayerId};
@@ -24,6 +24,7 @@ const ROOM: u64 = 16 << 20;
 pub(super) struct InspectedImage {
     /// Its name for it.
     pub(super) id: String,
+    pub(super) config: ImageConfig,
     image: Layered,
     size: u64,
 }
@@ -38,7 +39,9 @@ impl DockerRuntime {
         let tagged = reference.rsplit('/').next().is_some_and(|last| last.contains([':', '@']));
         let name = if tagged { reference.to_owned() } else { format!("{reference}:latest") };
         let options = CreateImageOptionsBuilder::new().from_image(&name).build();
-        let pulled = self.docker.create_image(Some(options), None, None).try_for_each(|_| async { Ok(()) }).await;
+        let wanted = name.clone();
+        let login = on_thread(move || Ok(super::login::find(&wanted))).await?;
+        let pulled = self.docker.create_image(Some(options), None, login).try_for_each(|_| async { Ok(()) }).await;
         pulled.map_err(|error| ErrorKind::Pull { reference: name.clone(), reason: error.to_string() })?;
         self.inspect_image(&name).await?.map(|seen| seen.image.image).ok_or(ErrorKind::ImageAbsent(name))
     }
@@ -117,7 +120,12 @@ impl DockerRuntime {
         let layers = found.root_fs.and_then(|root| root.layers).unwrap_or_default();
         let layers = layers.iter().map_while(|layer| image::layer_id(layer)).collect();
         let size = found.size.and_then(|size| size.try_into().ok()).unwrap_or(0);
-        Ok(Some(InspectedImage { id, image: Layered { image: parsed, layers }, size }))
+        Ok(Some(InspectedImage {
+            id,
+            config: found.config.unwrap_or_default(),
+            image: Layered { image: parsed, layers },
+            size,
+        }))
     }
 
     pub(super) async fn save_image_into(&self, image: ImageId, dir: PathBuf) -> Result<(), ErrorKind> {

@@ -12,6 +12,8 @@ pub mod daemon_config;
 mod image;
 mod inspect;
 mod load;
+mod login;
+mod options;
 mod store;
 #[cfg(test)]
 mod testing;
@@ -34,6 +36,7 @@ use godwit_deadline::scaled;
 use godwit_protocol::{Bytes, ContainerId, ImageId};
 
 use super::{Container, Engine, Starting, UsageCounters};
+use crate::options::HealthCheck;
 use crate::runtime::blocking::{TRANSFER, on_thread};
 use crate::runtime::config::Config;
 use crate::runtime::logs::flush;
@@ -151,6 +154,11 @@ impl Engine for DockerRuntime {
 
     async fn image_named(&self, reference: &str) -> Result<Option<ImageId>, ErrorKind> {
         self.find_named_image(reference).await
+    }
+
+    async fn image_health(&self, image: ImageId) -> Result<Option<HealthCheck>, ErrorKind> {
+        let declared = self.expect_image(image).await?.config.healthcheck;
+        Ok(serde_json::to_value(declared).ok().and_then(|declared| HealthCheck::of_image(&declared)))
     }
 
     async fn has_image(&self, image: ImageId) -> Result<bool, ErrorKind> {

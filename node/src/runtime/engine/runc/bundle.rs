@@ -12,9 +12,12 @@ use oci_spec::runtime::{
     Spec as Config, User,
 };
 
+use serde_json::{Value, from_value, json};
+
 use super::images::Run;
+use crate::options::{Ulimit, capability_names};
 use crate::runtime::disk::write_json;
-use crate::runtime::engine::without_mptcp;
+use crate::runtime::engine::{host_resolv_conf, without_mptcp};
 use crate::runtime::{Deploy, ErrorKind};
 
 const DEFAULTS: &str = include_str!("defaults.json");
@@ -39,6 +42,10 @@ pub struct Bundle<'a> {
     pub root: &'a Path,
     /// Where they are mounted, where they are.
     pub volumes: &'a [(String, PathBuf)],
+    /// The read-only files, each with its path in the container.
+    pub files: &'a [(PathBuf, String)],
+    /// Those of its `resolv.conf`.
+    pub name_servers: &'a [String],
     /// Below the root of all cgroups.
     pub cgroup: String,
     /// Where our OCI runtime finds the site.
@@ -55,7 +62,9 @@ impl Bundle<'_> {
     pub fn write(&self) -> Result<(), ErrorKind> {
         let (hostname, address) = (self.deploy.hostname(), self.deploy.address);
         let hosts = format!("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n{address}\t{hostname}\n");
-        for (name, text) in [("hosts", hosts), ("hostname", format!("{hostname}\n")), ("resolv.conf", resolvers())] {
+        for (name, text) in
+            [("hosts", hosts), ("hostname", format!("{hostname}\n")), ("resolv.conf", self.resolv_conf())]
+        {
             let path = self.directory.join(name);
             fs::write(&path, text).map_err(ErrorKind::io("write", &path))?;
         }
@@ -65,19 +74,34 @@ impl Bundle<'_> {
     fn config(&self) -> Result<Config, ErrorKind> {
         let mut config = defaults();
         let mut root = Root::default();
-        root.set_path(self.root.to_owned()).set_readonly(None);
+        root.set_path(self.root.to_owned()).set_readonly(self.deploy.options.read_only.then_some(true));
         let handoff = (godwit_oci::ANNOTATION.to_owned(), self.handoff.to_string_lossy().into_owned());
         config.set_root(Some(root)).set_hostname(Some(self.deploy.hostname())).set_annotations(Some([handoff].into()));
-        config.mounts_mut().get_or_insert_default().extend(self.mounts());
+        self.set_mounts(config.mounts_mut().get_or_insert_default());
         self.set_process(config.process_mut().as_mut().expect(IN_DEFAULTS))?;
         self.set_linux(config.linux_mut().as_mut().expect(IN_DEFAULTS));
         Ok(config)
     }
 
     fn set_process(&self, process: &mut Process) -> Result<(), ErrorKind> {
-        let working_dir = self.image.working_dir.as_deref().filter(|dir| !dir.is_empty()).unwrap_or("/");
+        let options = &self.deploy.options;
+        let working_dir = options.workdir.as_ref().or(self.image.working_dir.as_ref());
+        let working_dir = working_dir.map(String::as_str).filter(|dir| !dir.is_empty()).unwrap_or("/");
+        let set: Vec<String> =
+            capability_names(options.capabilities()).iter().map(|name| format!("CAP_{name}")).collect();
+        let limit = |(name, limit): (&String, &Ulimit)| {
+            let [soft, hard] = [limit.soft, limit.hard].map(i64::cast_unsigned);
+            json!({ "type": format!("RLIMIT_{}", name.to_uppercase()), "soft": soft, "hard": hard })
+        };
+        let limits: Vec<Value> = options.ulimits.iter().map(limit).collect();
+        let invalid = |error: serde_json::Error| ErrorKind::Unsupported(error.to_string());
         process
-            .set_user(user(self.root, self.image.user.as_deref().unwrap_or_default())?)
+            .set_capabilities(
+                from_value(json!({ "bounding": set, "effective": set, "permitted": set })).map_err(invalid)?,
+            )
+            .set_rlimits((!limits.is_empty()).then(|| from_value(limits.into())).transpose().map_err(invalid)?)
+            .set_no_new_privileges(options.no_new_privileges.then_some(true))
+            .set_user(user(self.root, options.user.as_ref().or(self.image.user.as_ref()).map_or("", String::as_str))?)
             .set_args(Some(self.arguments()?))
             .set_env(Some(self.environment()))
             .set_cwd(working_dir.into())
@@ -85,12 +109,29 @@ impl Bundle<'_> {
         Ok(())
     }
 
-    /// Bind mounts for the volumes, and for the files that [`Self::write`] creates.
-    fn mounts(&self) -> impl Iterator<Item = Mount> {
+    /// Adds volumes, tmpfs mounts and files, each after the mounts that it lies in.
+    fn set_mounts(&self, mounts: &mut Vec<Mount>) {
+        let options = &self.deploy.options;
+        let shm = mounts.iter_mut().find(|mount| mount.destination() == Path::new("/dev/shm"));
+        if let (Some(shm), Some(size)) = (shm, options.shm_size_bytes) {
+            let kept = shm.options().iter().flatten().filter(|option| !option.starts_with("size=")).cloned();
+            shm.set_options(Some(kept.chain([format!("size={size}")]).collect()));
+        }
         let volumes = self.volumes.iter().map(|(at, from)| bind(from.clone(), at.into(), &["rbind"]));
-        let files = ["resolv.conf", "hostname", "hosts"]
+        let own = ["resolv.conf", "hostname", "hosts"]
             .map(|name| bind(self.directory.join(name), Path::new("/etc").join(name), &["rbind", "rprivate"]));
-        volumes.chain(files)
+        let files = self.files.iter().map(|(from, at)| bind(from.clone(), at.into(), &["rbind", "ro", "rprivate"]));
+        let mut added: Vec<Mount> = volumes.chain(own).chain(options.tmpfs.iter().map(tmpfs)).chain(files).collect();
+        added.sort_by_key(|mount| mount.destination().components().count());
+        mounts.extend(added);
+    }
+
+    /// The host's search domains and options, with the container's name servers. A name without a dot is tried as it is first.
+    fn resolv_conf(&self) -> String {
+        let (servers, hosts) =
+            (self.name_servers.iter().map(|server| format!("nameserver {server}")), host_resolv_conf());
+        let kept = hosts.lines().filter(|line| ["search", "domain", "options"].iter().any(|key| line.starts_with(key)));
+        servers.chain(kept.chain(["options ndots:0"]).map(str::to_owned)).map(|line| line + "\n").collect()
     }
 
     fn set_linux(&self, linux: &mut Linux) {
@@ -119,9 +160,9 @@ impl Bundle<'_> {
     }
 
     fn arguments(&self) -> Result<Vec<String>, ErrorKind> {
-        let given = Some(&self.deploy.command).filter(|command| !command.is_empty());
-        let command = given.or(self.image.cmd.as_ref()).into_iter().flatten();
-        let all: Vec<String> = self.image.entrypoint.iter().flatten().chain(command).cloned().collect();
+        let [entrypoint, command] =
+            [&self.image.entrypoint, &self.image.cmd].map(|words| words.as_deref().unwrap_or_default());
+        let all = self.deploy.arguments(entrypoint, command);
         if all.is_empty() {
             return Err(ErrorKind::Unsupported("the image has no command, and none was given".into()));
         }
@@ -143,12 +184,14 @@ impl Bundle<'_> {
     }
 }
 
-/// Name servers of this site that a container reaches, which those on a loopback address are not.
-fn resolvers() -> String {
-    let known =
-        ["/run/systemd/resolve/resolv.conf", "/etc/resolv.conf"].iter().find_map(|file| fs::read_to_string(file).ok());
-    let own = |line: &&str| !line.starts_with("nameserver 127.") && !line.starts_with("nameserver ::1");
-    known.unwrap_or_default().lines().filter(own).map(|line| format!("{line}\n")).collect()
+/// A tmpfs with Docker's default flags, unless its own options say otherwise.
+fn tmpfs((path, options): (&String, &String)) -> Mount {
+    let options =
+        ["noexec", "nosuid", "nodev"].into_iter().chain(options.split(',')).filter(|option| !option.is_empty());
+    let mut mount = Mount::default();
+    mount.set_typ(Some("tmpfs".into())).set_source(Some("tmpfs".into())).set_destination(path.into());
+    mount.set_options(Some(options.map(str::to_owned).collect()));
+    mount
 }
 
 fn defaults() -> Config {
@@ -252,6 +295,8 @@ mod tests {
             directory,
             root,
             volumes: &volumes,
+            files: &[],
+            name_servers: &[],
             cgroup,
             handoff: Path::new("/run/h"),
             apparmor: None,

@@ -96,7 +96,7 @@ impl Runc {
             fs::create_dir_all(&path).map_err(ErrorKind::io("create", &path))?;
         }
         let declared = image.run.volumes.iter().flat_map(|volumes| volumes.keys());
-        let named: BTreeSet<&String> = declared.chain(&spec.deploy.volumes).collect();
+        let named: BTreeSet<&String> = declared.chain(spec.deploy.volume_paths()).collect();
         if !named.is_empty() {
             mount::mount(&directory, &self.images.folders(&image))?;
             let fill = |(number, at): (usize, &&String)| mount::fill(&directory, at, &volume(&directory, number));

@@ -73,6 +73,8 @@ pub struct Run {
     pub volumes: Option<BTreeMap<String, IgnoredAny>>,
     /// What asks it to end.
     pub stop_signal: Option<String>,
+    /// Its health check.
+    pub healthcheck: serde_json::Value,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

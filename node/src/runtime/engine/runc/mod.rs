@@ -40,6 +40,7 @@ use tokio::process::Command;
 
 use super::{Container, Engine, Starting, UsageCounters};
 use crate::monitor::cgroup::Cgroup;
+use crate::options::HealthCheck;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::config::Config;
 use crate::runtime::disk::list_dir;
@@ -149,6 +150,8 @@ impl Runc {
                 directory: &directory,
                 root: found.merged()?,
                 volumes: &found.volumes,
+                files: &engine.config.bound_files(&spec.deploy),
+                name_servers: &super::name_servers(engine.config.range),
                 cgroup: cgroup(&found.id),
                 handoff: work_dir.root(),
                 apparmor: apparmor::is_loaded().then_some(apparmor::PROFILE),
@@ -259,8 +262,9 @@ impl Engine for Runc {
     }
 
     async fn stop(&self, found: &Container) -> Result<(), ErrorKind> {
-        let image = self.images.get(found.spec()?.image.id)?;
-        let signal = image.run.stop_signal.as_deref().filter(|signal| !signal.is_empty()).unwrap_or("TERM");
+        let spec = found.spec()?;
+        let signal = spec.deploy.options.stop_signal.or(self.images.get(spec.image.id)?.run.stop_signal);
+        let signal = signal.as_deref().filter(|signal| !signal.is_empty()).unwrap_or("TERM");
         let mut asked = Ok(());
         for signal in [known_to_runc(signal), "KILL".into()] {
             asked = self.runc(&["kill", &found.id, &signal]).await;
@@ -308,6 +312,10 @@ impl Engine for Runc {
             Err(ErrorKind::ImageAbsent(_)) => Ok(None),
             found => found.map(Some),
         }
+    }
+
+    async fn image_health(&self, image: ImageId) -> Result<Option<HealthCheck>, ErrorKind> {
+        Ok(HealthCheck::of_image(&self.images.get(image)?.run.healthcheck))
     }
 
     async fn has_image(&self, image: ImageId) -> Result<bool, ErrorKind> {

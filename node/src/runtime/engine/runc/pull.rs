@@ -23,6 +23,8 @@ const MISSING: &str =
 pub async fn pull(reference: &str, beside: &Path, archive: &Path) -> Result<(), ErrorKind> {
     let refused = |reason: String| ErrorKind::Pull { reference: reference.to_owned(), reason };
     let mut command = Command::new("skopeo");
+    // skopeo finds Docker's stored logins below HOME, which a system service lacks.
+    command.envs(std::env::home_dir().map(|home| ("HOME", home)));
     command.arg("--tmpdir").arg(beside).args(["copy", "--quiet", "--retry-times", RETRIES]);
     command.arg(format!("docker://{reference}")).arg(format!("docker-archive:{}", archive.display()));
     let output =

@@ -1,0 +1,133 @@
+//! Reads and edits CRIU's images field by field, so that the fields of a newer CRIU stay as they are.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use prost::{decode_length_delimiter, encode_length_delimiter};
+
+/// Bytes of the magic numbers before the record of any image but the inventory.
+pub(super) const MAGIC: usize = 8;
+
+/// The least bits of a field's key, if its value has a length: a text or a message.
+const HAS_LENGTH: usize = 2;
+
+pub(super) fn damaged() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "an image is corrupt; take the checkpoint again")
+}
+
+/// The one record of an image, which follows its length.
+pub(super) fn record(image: &[u8], magic: usize) -> Option<&[u8]> {
+    let (length, record) = image.get(magic..)?.split_first_chunk()?;
+    (usize::try_from(u32::from_le_bytes(*length)) == Ok(record.len())).then_some(record)
+}
+
+/// An image with another record in place of its own.
+pub(super) fn changed(image: &[u8], magic: usize, change: impl Fn(&[u8]) -> Option<Vec<u8>>) -> Option<Vec<u8>> {
+    let record = change(record(image, magic)?)?;
+    let length = u32::try_from(record.len()).ok()?;
+    Some([&image[..magic], &length.to_le_bytes(), &record[..]].concat())
+}
+
+/// A field of a message.
+pub(super) struct Field<'a> {
+    pub number: usize,
+    pub value: &'a [u8],
+    /// With its key and its length.
+    pub whole: &'a [u8],
+}
+
+/// The fields of a message, as protobuf encodes them; nothing if it is none.
+pub(super) fn fields(mut rest: &[u8]) -> Option<Vec<Field<'_>>> {
+    let mut fields = Vec::new();
+    while !rest.is_empty() {
+        let from = rest;
+        // A key is encoded as a length is.
+        let key = decode_length_delimiter(&mut rest).ok()?;
+        let length = match key & 7 {
+            0 => rest.iter().position(|byte| *byte < 0x80)? + 1,
+            1 => 8,
+            HAS_LENGTH => decode_length_delimiter(&mut rest).ok()?,
+            5 => 4,
+            _ => return None,
+        };
+        let (value, after) = rest.split_at_checked(length)?;
+        rest = after;
+        fields.push(Field { number: key >> 3, value, whole: &from[..from.len() - rest.len()] });
+    }
+    Some(fields)
+}
+
+pub(super) fn value(message: &[u8], number: usize) -> Option<&[u8]> {
+    fields(message)?.into_iter().rfind(|field| field.number == number).map(|field| field.value)
+}
+
+/// What a message holds under a number, all of it: a message may come in parts, and a list one by one.
+pub(super) fn held(message: &[u8], number: usize) -> Option<Vec<u8>> {
+    let parts = fields(message)?.into_iter().filter(|field| field.number == number);
+    let parts: Vec<&[u8]> = parts.map(|field| field.value).collect();
+    (!parts.is_empty()).then(|| parts.concat())
+}
+
+/// A message without some of its fields. The others stay byte for byte, also those that only a newer CRIU knows.
+pub(super) fn without(message: &[u8], numbers: &[usize]) -> Option<Vec<u8>> {
+    let kept = fields(message)?.into_iter().filter(|field| !numbers.contains(&field.number));
+    Some(kept.flat_map(|field| field.whole).copied().collect())
+}
+
+/// A message with another one in place of one that it holds, if it does.
+pub(super) fn replace(message: &[u8], number: usize, by: impl Fn(&[u8]) -> Option<Vec<u8>>) -> Option<Vec<u8>> {
+    let mut replaced = without(message, &[number])?;
+    if let Some(held) = held(message, number) {
+        push(&mut replaced, number, &by(&held)?)?;
+    }
+    Some(replaced)
+}
+
+/// Appends a field that has a length.
+pub(super) fn push(message: &mut Vec<u8>, number: usize, value: &[u8]) -> Option<()> {
+    encode_length_delimiter(number << 3 | HAS_LENGTH, message).ok()?;
+    encode_length_delimiter(value.len(), message).ok()?;
+    message.extend(value);
+    Some(())
+}
+
+/// Appends a field that is a number, which is encoded as a length is.
+pub(super) fn push_number(message: &mut Vec<u8>, number: usize, value: usize) -> Option<()> {
+    encode_length_delimiter(number << 3, message).ok()?;
+    encode_length_delimiter(value, message).ok()
+}
+
+/// The number in a field.
+pub(super) fn number(message: &[u8], field: usize) -> Option<usize> {
+    decode_length_delimiter(value(message, field)?).ok()
+}
+
+/// Each message of a repeated field.
+pub(super) fn repeated(message: &[u8], number: usize) -> Vec<&[u8]> {
+    let all = fields(message).unwrap_or_default();
+    all.into_iter().filter(|field| field.number == number).map(|field| field.value).collect()
+}
+
+/// A message with each message of a repeated field changed.
+pub(super) fn map(message: &[u8], number: usize, mut by: impl FnMut(&[u8]) -> Option<Vec<u8>>) -> Option<Vec<u8>> {
+    let mut mapped = without(message, &[number])?;
+    for one in repeated(message, number) {
+        push(&mut mapped, number, &by(one)?)?;
+    }
+    Some(mapped)
+}
+
+/// A message with another number in a field.
+pub(super) fn with_number(message: &[u8], field: usize, value: usize) -> Option<Vec<u8>> {
+    let mut changed = without(message, &[field])?;
+    push_number(&mut changed, field, value)?;
+    Some(changed)
+}
+
+/// Changes the record of an image. The result is a new file, because the old one may have other names.
+pub(super) fn rewrite(path: &Path, change: impl Fn(&[u8]) -> Option<Vec<u8>>) -> io::Result<()> {
+    let image = changed(&fs::read(path)?, MAGIC, change).ok_or_else(damaged)?;
+    fs::remove_file(path)?;
+    fs::write(path, image)
+}

@@ -1,0 +1,124 @@
+//! The kernel state of a process tree, read from outside.
+//!
+//! [`Inventory`] lists the state, so that it can be compared across a move. [`Carried`] is the part that CRIU loses: the source takes
+//! it from the frozen tasks, and the target applies it before their first instruction. [`obstacles`] names the state that neither
+//! can move.
+//!
+//! Invariant: reading changes nothing that a task can observe, and opens no file of a task but regular ones.
+
+mod carried;
+mod descriptors;
+mod multicast;
+mod obstacles;
+mod scheduling;
+mod sockets;
+mod sqlite;
+mod timerfd;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+
+use serde::{Deserialize, Serialize};
+
+use crate::criu::{Tree, inner_pid};
+use crate::dirty::target::status_line;
+pub use carried::Carried;
+pub use descriptors::DescriptorState;
+pub use obstacles::{Obstacle, obstacles};
+pub use sqlite::Databases;
+
+/// The lines of a thread's `status` that a move must keep.
+#[rustfmt::skip]
+const STATUS: [&str; 16] = [
+    "Name", "Umask", "Uid", "Gid", "Groups", "SigBlk", "SigIgn", "SigCgt", "CapInh", "CapPrm", "CapEff", "CapBnd",
+    "CapAmb", "NoNewPrivs", "Seccomp", "Seccomp_filters",
+];
+
+const NAMESPACES: [&str; 6] = ["ipc", "mnt", "net", "pid", "user", "uts"];
+
+/// The state of all processes, by their ids in the container. It has no number that belongs to the host, and no running time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Inventory(pub BTreeMap<u32, ProcessState>);
+
+/// The state of one process.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProcessState {
+    /// The soft and hard value of each resource limit.
+    pub limits: BTreeMap<String, String>,
+    /// For each kind of namespace: `host`, `container`, or `nested`.
+    pub namespaces: BTreeMap<String, String>,
+    /// Its POSIX timers.
+    pub timers: Vec<String>,
+    /// The credentials, signal masks and scheduling of each thread, by its id in the container.
+    pub threads: BTreeMap<u32, BTreeMap<String, String>>,
+    /// Its descriptors.
+    pub descriptors: BTreeMap<i32, DescriptorState>,
+}
+
+/// A part of the state cannot be repaired.
+#[derive(Debug, thiserror::Error)]
+#[error("{what} of process {pid}: {cause}")]
+pub struct Error {
+    what: String,
+    pid: u32,
+    cause: io::Error,
+}
+
+impl Inventory {
+    /// Reads a tree. Processes and descriptors that end meanwhile are left out.
+    #[must_use]
+    pub fn of(tree: &Tree) -> Self {
+        let (first, mut sockets) = (tree.pids().next().unwrap_or(0), sockets::Reader::default());
+        let mut read = |(pid, process)| {
+            let open = descriptors::open_in(pid, process);
+            let descriptors = open.filter_map(|one| Some((one.number, one.state(&mut sockets)?))).collect();
+            let threads = threads(pid).filter_map(thread).collect();
+            let namespaces = NAMESPACES.map(|kind| (kind.to_owned(), namespace(pid, first, kind).to_owned())).into();
+            let state = ProcessState { limits: limits(pid)?, namespaces, timers: timers(pid), threads, descriptors };
+            Some((inner_pid(pid).ok()?, state))
+        };
+        Self(tree.processes().filter_map(&mut read).collect())
+    }
+}
+
+/// The threads of a process, by their ids on this host.
+fn threads(pid: u32) -> impl Iterator<Item = u32> {
+    let entries = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+}
+
+fn thread(tid: u32) -> Option<(u32, BTreeMap<String, String>)> {
+    let status = fs::read(format!("/proc/{tid}/status")).ok()?;
+    let lines = STATUS.iter().filter_map(|name| Some(((*name).to_owned(), status_line(&status, &format!("{name}:"))?)));
+    Some((inner_pid(tid).ok()?, lines.chain(scheduling::describe(tid)?).collect()))
+}
+
+fn namespace(pid: u32, first: u32, kind: &str) -> &'static str {
+    let of = |process: &dyn std::fmt::Display| fs::read_link(format!("/proc/{process}/ns/{kind}")).ok();
+    match of(&pid) {
+        own if own == of(&"self") => "host",
+        own if own.is_none() || own == of(&first) => "container",
+        _ => "nested",
+    }
+}
+
+/// The first column of `/proc/PID/limits` has 26 characters.
+fn limits(pid: u32) -> Option<BTreeMap<String, String>> {
+    let limit = |line: &str| {
+        let values: Vec<&str> = line.get(26..)?.split_whitespace().take(2).collect();
+        Some((line.get(..26)?.trim().to_owned(), values.join(":")))
+    };
+    Some(fs::read_to_string(format!("/proc/{pid}/limits")).ok()?.lines().skip(1).filter_map(limit).collect())
+}
+
+fn timers(pid: u32) -> Vec<String> {
+    let text = fs::read_to_string(format!("/proc/{pid}/timers")).unwrap_or_default();
+    // The notified task has a number of this host.
+    let describe = |timer: &str| timer.lines().filter_map(|line| line.split('.').next()).collect::<Vec<_>>().join(", ");
+    let mut timers: Vec<String> =
+        text.split("\nID: ").map(|timer| describe(timer.trim_start_matches("ID: "))).collect();
+    timers.retain(|timer| !timer.is_empty());
+    timers.sort();
+    timers
+}

@@ -1,0 +1,149 @@
+//! The kernel state that CRIU loses: taken from the frozen tasks at the source, and applied to the held ones at the target.
+//!
+//! Invariant: the state comes from another site, so it changes only objects that the restored tasks could change themselves, and
+//! the owners of their pipes and sockets.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::Permissions;
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+
+use serde::{Deserialize, Serialize};
+
+use super::descriptors::{self, Descriptor};
+use super::scheduling::Scheduling;
+use super::sqlite::{Databases, Key};
+use super::timerfd::Timer;
+use super::{Error, Obstacle, sockets, threads};
+use crate::criu::{Tree, inner_pid};
+
+/// The state of each process that has any, by its id in the container.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Carried(BTreeMap<u32, Process>);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Process {
+    descriptors: Vec<(i32, Repair)>,
+    threads: BTreeMap<u32, Scheduling>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum Repair {
+    /// CRIU creates pipes and sockets as root.
+    Owner {
+        user: u32,
+        group: u32,
+        mode: u32,
+    },
+    Socket(sockets::Settings),
+    Timer(Timer),
+    Database(Key),
+}
+
+impl Carried {
+    /// Reads frozen tasks.
+    ///
+    /// # Errors
+    /// If a part of the state cannot be read.
+    pub fn take(tree: &Tree, databases: &mut Databases) -> Result<Self, Obstacle> {
+        let (mut carried, mut seen, mut sockets) = (Self::default(), BTreeSet::new(), sockets::Reader::default());
+        for (pid, process) in tree.processes() {
+            let unreadable =
+                |error: io::Error| Obstacle::of(pid, format!("cannot be read: {error}"), "try again").passing();
+            let all: Vec<Descriptor<'_>> = descriptors::open_in(pid, process).collect();
+            let mut state = Process::default();
+            for one in all.iter().filter(|one| one.is_timer() || seen.insert(one.target.clone())) {
+                let repairs = Repair::all_of(one, &mut sockets).map_err(unreadable)?;
+                state.descriptors.extend(repairs.into_iter().map(|repair| (one.number, repair)));
+            }
+            let keys = databases.keys_of(pid, &all)?;
+            state.descriptors.extend(keys.into_iter().map(|(number, key)| (number, Repair::Database(key))));
+            for (thread, scheduling) in threads(pid).map(|thread| (thread, Scheduling::of(thread))) {
+                if scheduling != Scheduling::default() {
+                    state.threads.insert(inner_pid(thread).map_err(unreadable)?, scheduling);
+                }
+            }
+            if state != Process::default() {
+                carried.0.insert(inner_pid(pid).map_err(unreadable)?, state);
+            }
+        }
+        Ok(carried)
+    }
+
+    /// Whether a process has an SQLite database open.
+    #[must_use]
+    pub fn has_databases(&self) -> bool {
+        self.0
+            .values()
+            .flat_map(|process| &process.descriptors)
+            .any(|(_, repair)| matches!(repair, Repair::Database(_)))
+    }
+
+    /// The state without its timers, for the test that shows what their repair does.
+    #[must_use]
+    pub fn without_timers(mut self) -> Self {
+        for process in self.0.values_mut() {
+            process.descriptors.retain(|(_, repair)| !matches!(repair, Repair::Timer(_)));
+        }
+        self
+    }
+
+    /// Repairs restored tasks that have not run yet. Idempotent.
+    ///
+    /// # Errors
+    /// If the kernel refuses a part. The tasks must not run then.
+    pub fn apply(&self, tree: &Tree) -> Result<(), Error> {
+        for (pid, process) in tree.processes() {
+            let Some((&inner, state)) = inner_pid(pid).ok().and_then(|inner| self.0.get_key_value(&inner)) else {
+                continue;
+            };
+            for (number, repair) in &state.descriptors {
+                let repaired = Descriptor::find(pid, process, *number).and_then(|descriptor| repair.apply(&descriptor));
+                repaired.map_err(|cause| Error { what: format!("repair descriptor {number}"), pid: inner, cause })?;
+            }
+            for thread in threads(pid).filter(|_| !state.threads.is_empty()) {
+                if let Some(scheduling) = inner_pid(thread).ok().and_then(|inner| state.threads.get(&inner)) {
+                    let what = "repair the scheduling".to_owned();
+                    scheduling.repair(thread).map_err(|cause| Error { what, pid: inner, cause })?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Repair {
+    fn all_of(descriptor: &Descriptor<'_>, sockets: &mut sockets::Reader) -> io::Result<Vec<Self>> {
+        let mut repairs = Vec::new();
+        if descriptor.is_pipe() || descriptor.is_socket() {
+            let file = descriptor.metadata()?;
+            let (user, group, mode) = (file.uid(), file.gid(), file.mode() & 0o777);
+            if (user, group, mode) != (0, 0, if descriptor.is_pipe() { 0o600 } else { 0o777 }) {
+                repairs.push(Self::Owner { user, group, mode });
+            }
+        }
+        if descriptor.is_socket() {
+            let settings = sockets.read(descriptor.pid, descriptor.duplicate()?.as_fd())?;
+            repairs.extend((settings != sockets::Settings::default()).then_some(Self::Socket(settings)));
+        } else if descriptor.is_timer() {
+            repairs.push(Self::Timer(Timer::settled(descriptor)?));
+        }
+        Ok(repairs)
+    }
+
+    fn apply(&self, descriptor: &Descriptor<'_>) -> io::Result<()> {
+        match self {
+            Self::Owner { user, group, mode } if descriptor.is_pipe() || descriptor.is_socket() => {
+                let file = std::fs::File::from(descriptor.duplicate()?);
+                fchown(&file, Some(*user), Some(*group))?;
+                file.set_permissions(Permissions::from_mode(mode & 0o777))
+            }
+            Self::Socket(settings) if descriptor.is_socket() => settings.repair(descriptor.duplicate()?.as_fd()),
+            Self::Timer(timer) if descriptor.is_timer() => timer.repair(descriptor),
+            Self::Database(key) => key.repair(descriptor),
+            _ => Err(io::Error::other("it is of another kind than at the source")),
+        }
+    }
+}

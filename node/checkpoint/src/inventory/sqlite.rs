@@ -1,0 +1,262 @@
+//! Carries the identity of open SQLite databases.
+//!
+//! SQLite keys a database's locks and shared memory by device and inode (`unixInodeInfo` in its `os_unix.c`), and a move changes
+//! both. It would then refuse to write, or open the file a second time and corrupt it. So the source finds the key in the process's
+//! memory, and the target writes the new numbers there.
+//!
+//! A place counts as the key only if it holds both numbers, and a `unixFile` points to it: a pointer followed by a descriptor of
+//! that file. The live part of each stack is updated too, because it may hold a `struct stat` that is about to be compared.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, IoSlice, IoSliceMut};
+use std::ops::Range;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+
+use nix::sys::uio::{RemoteIoVec, process_vm_readv, process_vm_writev};
+use nix::unistd::Pid;
+use procfs::process::{MMPermissions, Process};
+use serde::{Deserialize, Serialize};
+
+use super::descriptors::{self, Descriptor};
+use super::{Obstacle, threads};
+use crate::criu::Tree;
+use crate::dirty::memory::Memory;
+
+const HEADER: &[u8; 16] = b"SQLite format 3\0";
+
+/// The bytes that are read at a time.
+const CHUNK: u64 = 1 << 20;
+
+/// The stack from the red zone to the frames of SQLite's file layer.
+const STACK: Range<i64> = -128..8192;
+
+/// Without `PAGEMAP_SCAN`, a larger mapping is taken for a reservation.
+const MAPPING_MAX: u64 = 16 << 30;
+
+/// A file's device and inode.
+type Identity = [u64; 2];
+
+/// The databases of a container, and where their keys were last seen. A search reads all memory of a process, so it is done while
+/// the container runs, and only checked when it is frozen.
+#[derive(Debug, Default)]
+pub struct Databases {
+    /// Files with another header.
+    others: BTreeSet<Identity>,
+    /// Each key's address, with that of one pointer to it, by process and file.
+    keys: BTreeMap<(u32, Identity), BTreeMap<u64, u64>>,
+}
+
+/// The places in a process that hold the identity of the file behind a descriptor.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Key {
+    identity: Identity,
+    addresses: BTreeSet<u64>,
+}
+
+/// One database that a process has open.
+struct Open {
+    path: String,
+    numbers: Vec<i32>,
+    /// It has SQLite's header, and the process may write to it.
+    is_at_risk: bool,
+}
+
+impl Databases {
+    /// Finds the keys of all open databases.
+    ///
+    /// # Errors
+    /// If a process may write to a database whose key is not found.
+    pub fn find(&mut self, tree: &Tree) -> Result<(), Obstacle> {
+        tree.processes().try_for_each(|(pid, process)| {
+            self.keys_of(pid, &descriptors::open_in(pid, process).collect::<Vec<_>>()).map(drop)
+        })
+    }
+
+    /// Whether no key was found.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.keys.values().all(BTreeMap::is_empty)
+    }
+
+    /// The keys in one process, each with a descriptor of its file.
+    pub(super) fn keys_of(&mut self, pid: u32, all: &[Descriptor<'_>]) -> Result<Vec<(i32, Key)>, Obstacle> {
+        let open = self.open_in(all);
+        let is_known = |(identity, file): (&Identity, &Open)| {
+            let is_key = |(key, pointer): (&u64, &u64)| {
+                words(pid, *key) == Some(*identity) && words(pid, *pointer).is_some_and(|pair| file.is_at(pair, *key))
+            };
+            let keys = self.keys.get(&(pid, *identity));
+            keys.is_some_and(|keys| (!keys.is_empty() || !file.is_at_risk) && keys.iter().all(is_key))
+        };
+        if !open.iter().all(is_known) {
+            self.keys.extend(search(pid, &open).into_iter().map(|(identity, keys)| ((pid, identity), keys)));
+        }
+        let mut found = Vec::new();
+        for (identity, file) in &open {
+            let mut addresses: BTreeSet<u64> = self.keys[&(pid, *identity)].keys().copied().collect();
+            if !addresses.is_empty() {
+                addresses.extend(on_stacks(pid, identity));
+                found.push((file.numbers[0], Key { identity: *identity, addresses }));
+            } else if file.is_at_risk {
+                let object = format!("writes to the SQLite database {} in an unknown way", file.path);
+                return Err(Obstacle::of(pid, object, "have it close the file between writes").passing());
+            }
+        }
+        Ok(found)
+    }
+
+    fn open_in(&mut self, all: &[Descriptor<'_>]) -> BTreeMap<Identity, Open> {
+        let mut open = BTreeMap::<Identity, Open>::new();
+        for descriptor in all.iter().filter(|descriptor| descriptor.target.starts_with('/')) {
+            // The program may put a device there at any time, and to open one is to act on it.
+            let Ok(file) = File::options().read(true).custom_flags(libc::O_PATH).open(descriptor.path()) else {
+                continue;
+            };
+            let Some(found) = file.metadata().ok().filter(|found| found.is_file() && found.nlink() > 0) else {
+                continue;
+            };
+            let identity = [found.dev(), found.ino()];
+            // Reading a file of procfs or sysfs, which has no blocks, may consume its content.
+            if self.others.contains(&identity) || (found.len() > 0 && found.blocks() == 0) {
+                continue;
+            }
+            let flags = descriptors::flags(&descriptor.info()).unwrap_or(0);
+            let is_at_risk = match (found.len() > 0).then(|| header(&file)) {
+                // A new database is empty until its first write.
+                None if flags & libc::O_NOFOLLOW != 0 => false,
+                None | Some(Err(_)) => continue,
+                Some(Ok(header)) if header == *HEADER => flags & libc::O_ACCMODE != libc::O_RDONLY,
+                Some(Ok(_)) => {
+                    self.others.insert(identity);
+                    continue;
+                }
+            };
+            let path = descriptor.target.clone();
+            let file = open.entry(identity).or_insert(Open { path, numbers: Vec::new(), is_at_risk });
+            file.numbers.push(descriptor.number);
+            file.is_at_risk |= is_at_risk;
+        }
+        open
+    }
+}
+
+impl Open {
+    /// Whether two words are the fields `pInode` and `h` of a `unixFile` of this file.
+    fn is_at(&self, [pointer, descriptor]: [u64; 2], key: u64) -> bool {
+        pointer == key && self.numbers.iter().any(|number| u64::from(number.unsigned_abs()) == descriptor & 0xffff_ffff)
+    }
+}
+
+impl Key {
+    /// Writes the identity of the restored file into the restored process.
+    pub fn repair(&self, descriptor: &Descriptor<'_>) -> io::Result<()> {
+        let (file, pid) = (descriptor.metadata()?, descriptor.pid);
+        let new = [file.dev(), file.ino()];
+        for address in &self.addresses {
+            match words(pid, *address) {
+                Some(found) if found == new => {}
+                Some(found) if found == self.identity => {
+                    let (bytes, base) =
+                        (new.map(u64::to_ne_bytes), usize::try_from(*address).map_err(io::Error::other)?);
+                    let remote = RemoteIoVec { base, len: size_of_val(&bytes) };
+                    process_vm_writev(
+                        Pid::from_raw(pid.cast_signed()),
+                        &[IoSlice::new(bytes.as_flattened())],
+                        &[remote],
+                    )?;
+                }
+                _ => return Err(io::Error::other("the memory does not hold the database's former inode")),
+            }
+        }
+        Ok(())
+    }
+}
+
+fn header(found: &File) -> io::Result<[u8; HEADER.len()]> {
+    let open =
+        |flags| File::options().read(true).custom_flags(flags).open(format!("/proc/self/fd/{}", found.as_raw_fd()));
+    let mut header = [0; HEADER.len()];
+    open(libc::O_NONBLOCK | libc::O_NOATIME).or_else(|_| open(libc::O_NONBLOCK))?.read_exact_at(&mut header, 0)?;
+    Ok(header)
+}
+
+/// Searches a process's heap for the keys of its databases.
+fn search(pid: u32, open: &BTreeMap<Identity, Open>) -> BTreeMap<Identity, BTreeMap<u64, u64>> {
+    let (heap, mut candidates) = (heap(pid), BTreeMap::new());
+    let (lowest, highest) =
+        open.keys().fold((u64::MAX, 0), |(low, high), [device, _]| (low.min(*device), high.max(*device)));
+    scan(pid, &heap, lowest..highest + 1, |address, pair| {
+        candidates.extend(open.contains_key(&pair).then_some((address, pair)));
+    });
+    let mut keys: BTreeMap<_, BTreeMap<u64, u64>> = open.keys().map(|identity| (*identity, BTreeMap::new())).collect();
+    if let (Some((first, _)), Some((last, _))) = (candidates.first_key_value(), candidates.last_key_value()) {
+        scan(pid, &heap, *first..last + 1, |address, pair| {
+            if let Some(identity) = candidates.get(&pair[0]).filter(|identity| open[*identity].is_at(pair, pair[0])) {
+                // The lowest pointer is that of the oldest connection, as a rule.
+                keys.entry(*identity).or_default().entry(pair[0]).or_insert(address);
+            }
+        });
+    }
+    keys
+}
+
+/// The pages of a process's private, writable, anonymous memory.
+fn heap(pid: u32) -> Vec<Range<u64>> {
+    let memory = Memory::open(pid.cast_signed()).ok();
+    let maps =
+        Process::new(pid.cast_signed()).and_then(|process| process.maps()).map(|maps| maps.0).unwrap_or_default();
+    let own = maps
+        .into_iter()
+        .filter(|map| map.inode == 0 && map.perms.contains(MMPermissions::WRITE | MMPermissions::PRIVATE));
+    let pages = |range: Range<u64>| match memory.as_ref().and_then(|memory| memory.resident(&range).ok()) {
+        Some(resident) => resident,
+        None => Vec::from_iter((range.end - range.start <= MAPPING_MAX).then_some(range)),
+    };
+    own.flat_map(|map| pages(map.address.0..map.address.1)).collect()
+}
+
+/// The places on the stacks of stopped threads that hold an identity.
+fn on_stacks(pid: u32, identity: &Identity) -> Vec<u64> {
+    let stack = |thread| {
+        // The line ends with the stack pointer and the program counter.
+        let line = fs::read_to_string(format!("/proc/{pid}/task/{thread}/syscall")).ok()?;
+        let pointer = u64::from_str_radix(line.split_whitespace().nth_back(1)?.strip_prefix("0x")?, 16).ok()? & !7;
+        Some(pointer.checked_add_signed(STACK.start)?..pointer.checked_add_signed(STACK.end)?)
+    };
+    let mut found = Vec::new();
+    scan(pid, &threads(pid).filter_map(stack).collect::<Vec<_>>(), identity[0]..identity[0] + 1, |address, pair| {
+        found.extend((pair == *identity).then_some(address));
+    });
+    found
+}
+
+/// Calls `found` with each aligned pair of words whose first is in `wanted`.
+fn scan(pid: u32, ranges: &[Range<u64>], wanted: Range<u64>, mut found: impl FnMut(u64, [u64; 2])) {
+    let mut buffer = Vec::new();
+    for range in ranges {
+        for start in (range.start..range.end).step_by(usize::try_from(CHUNK).unwrap_or(1)) {
+            buffer.resize(usize::try_from((range.end - start).min(CHUNK + 8)).unwrap_or(0), 0);
+            let length = read(pid, start, &mut buffer);
+            let words = buffer[..length].as_chunks::<8>().0;
+            for index in 1..words.len() {
+                let first = u64::from_ne_bytes(words[index - 1]);
+                if wanted.start <= first && first < wanted.end {
+                    found(start + (index as u64 - 1) * 8, [first, u64::from_ne_bytes(words[index])]);
+                }
+            }
+        }
+    }
+}
+
+fn words(pid: u32, address: u64) -> Option<[u64; 2]> {
+    let mut bytes = [[0; 8]; 2];
+    (read(pid, address, bytes.as_flattened_mut()) == size_of_val(&bytes)).then(|| bytes.map(u64::from_ne_bytes))
+}
+
+/// Returns how many bytes could be read.
+fn read(pid: u32, address: u64, buffer: &mut [u8]) -> usize {
+    let remote = RemoteIoVec { base: usize::try_from(address).unwrap_or(0), len: buffer.len() };
+    process_vm_readv(Pid::from_raw(pid.cast_signed()), &mut [IoSliceMut::new(buffer)], &[remote]).unwrap_or(0)
+}

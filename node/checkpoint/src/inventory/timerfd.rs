@@ -1,0 +1,86 @@
+//! Carries timerfds that are due at the freeze.
+//!
+//! The kernel restarts a periodic timerfd only when it is read. Until then `fdinfo` shows no remaining time, and CRIU restores
+//! it disarmed. timerfd_gettime(2) restarts it too, and keeps the expirations.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::time::Duration;
+
+use nix::errno::Errno;
+use rustix::time::{Itimerspec, TimerfdTimerFlags, Timespec, timerfd_gettime, timerfd_settime};
+use serde::{Deserialize, Serialize};
+
+use super::descriptors::{Descriptor, field};
+
+/// `_IOW('T', 0, u64)` of `linux/timerfd.h`.
+const TFD_IOC_SET_TICKS: libc::Ioctl = 0x4008_5400;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Timer {
+    clock: i32,
+    /// Zero if it is disarmed.
+    remaining: Duration,
+    interval: Duration,
+    /// Expirations that were not read.
+    ticks: u64,
+}
+
+impl Timer {
+    pub fn of(descriptor: &Descriptor<'_>) -> io::Result<Self> {
+        let Itimerspec { it_interval, it_value } = timerfd_gettime(descriptor.duplicate()?)?;
+        let info = descriptor.info();
+        let (interval, ticks) = (it_interval.try_into().unwrap_or_default(), field(&info, "ticks"));
+        Ok(Self {
+            clock: field(&info, "clockid").and_then(|clock| clock.parse().ok()).unwrap_or(0),
+            remaining: it_value.try_into().unwrap_or_default(),
+            interval,
+            ticks: ticks.and_then(|ticks| ticks.parse().ok()).unwrap_or(0),
+        })
+    }
+
+    /// The kernel shows no remaining time for a timer that is due this instant, so a disarmed one is looked at again.
+    pub fn settled(descriptor: &Descriptor<'_>) -> io::Result<Self> {
+        let timer = Self::of(descriptor)?;
+        if !timer.remaining.is_zero() || timer.interval.is_zero() {
+            return Ok(timer);
+        }
+        std::thread::sleep(Duration::from_micros(200));
+        Self::of(descriptor)
+    }
+
+    pub fn describe(&self) -> BTreeMap<String, String> {
+        let settings = [
+            ("clock", self.clock.to_string()),
+            ("interval", format!("{:?}", self.interval)),
+            ("armed", (!self.remaining.is_zero()).to_string()),
+            ("due", (self.ticks > 0).to_string()),
+        ];
+        settings.map(|(name, value)| (name.to_owned(), value)).into()
+    }
+
+    /// Makes a restored timer that is disarmed equal to this one.
+    pub fn repair(&self, descriptor: &Descriptor<'_>) -> io::Result<()> {
+        let restored = Self::of(descriptor)?;
+        if !restored.remaining.is_zero() {
+            return Ok(());
+        }
+        let timer = descriptor.duplicate()?;
+        // A one-shot timer that has expired here must not expire again.
+        if !self.remaining.is_zero() && (restored.ticks == 0 || !self.interval.is_zero()) {
+            let time = |span: Duration| Timespec::try_from(span).map_err(io::Error::other);
+            let setting = Itimerspec { it_interval: time(self.interval)?, it_value: time(self.remaining)? };
+            timerfd_settime(&timer, TimerfdTimerFlags::empty(), &setting)?;
+        }
+        set_ticks(&timer, self.ticks.max(restored.ticks))
+    }
+}
+
+fn set_ticks(timer: &OwnedFd, ticks: u64) -> io::Result<()> {
+    if ticks > 0 {
+        // SAFETY: the request reads one u64.
+        Errno::result(unsafe { libc::ioctl(timer.as_raw_fd(), TFD_IOC_SET_TICKS, &raw const ticks) })?;
+    }
+    Ok(())
+}

@@ -1,0 +1,55 @@
+//! Gives a process that `runc exec` starts the clocks of its restored container.
+//!
+//! CRIU restores a container into a time namespace, of which runc does not know. So this process enters that namespace before it
+//! becomes runc. There the kernel shows other start times, and runc would take the container's init process for a stranger. It
+//! therefore gets a copy of its state with the start time as seen from inside.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use nix::sched::{CloneFlags, setns};
+use procfs::process::Process;
+use serde_json::Value;
+
+const STATE: &str = "state.json";
+const START: &str = "init_process_start";
+
+/// The arguments for runc. For `exec --process` in a container with clocks of its own, this process then has those clocks.
+pub(crate) fn join(mut arguments: Vec<OsString>) -> Vec<OsString> {
+    let position = |wanted: &str| arguments.iter().position(|argument| argument == wanted);
+    let (Some(root), Some(exec), Some(_)) = (position("--root"), position("exec"), position("--process")) else {
+        return arguments;
+    };
+    let id = arguments.last().filter(|_| root + 1 < exec);
+    if let Some(inside) = id.and_then(|id| enter(Path::new(&arguments[root + 1]), Path::new(id))) {
+        arguments[root + 1] = inside.into();
+    }
+    arguments
+}
+
+/// Enters the container's time namespace, and returns the root with the copy of its state.
+fn enter(root: &Path, id: &Path) -> Option<PathBuf> {
+    let mut state: Value = serde_json::from_slice(&fs::read(root.join(id).join(STATE)).ok()?).ok()?;
+    let pid = i32::try_from(state["init_process_pid"].as_i64()?).ok()?;
+    let (init, namespace) = (Process::new(pid).ok()?, format!("/proc/{pid}/ns/time"));
+    if fs::read_link(&namespace).ok()? == fs::read_link("/proc/self/ns/time").ok()?
+        || state[START] != init.stat().ok()?.starttime
+    {
+        return None;
+    }
+    let (inside, own) = (root.join(id).join("time"), File::open("/proc/self/ns/time").ok()?);
+    setns(File::open(namespace).ok()?, CloneFlags::empty()).ok()?;
+    let mut copy = || {
+        state[START] = init.stat().ok()?.starttime.into();
+        let (directory, new) = (inside.join(id), inside.join(std::process::id().to_string()));
+        fs::create_dir_all(&directory).and_then(|()| fs::write(&new, state.to_string())).ok()?;
+        fs::rename(new, directory.join(STATE)).ok()
+    };
+    if copy().is_none() {
+        // A command with the host's clocks is better than none.
+        setns(own, CloneFlags::empty()).ok()?;
+        return None;
+    }
+    Some(inside)
+}

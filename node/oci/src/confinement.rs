@@ -1,0 +1,182 @@
+//! Checks in the kernel that restored tasks reach no further than those of a fresh container: security label, namespaces, and every
+//! descriptor, mapping and directory that they hold.
+//!
+//! CRIU opens whatever the images name, as root and before the engine's masks apply, and the images come from another site.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use oci_spec::runtime::Spec;
+use rustix::fs::{AtFlags, CWD, MemfdFlags, Statx, StatxFlags, memfd_create, statfs, statx};
+
+use crate::foreign::{all_mounts, may_mount};
+use crate::masked;
+
+/// The magic numbers of the kernel's own file systems: pipes, sockets, anonymous inodes, pidfds and AIO rings.
+const INTERNAL: [u64; 5] = [0x5049_5045, 0x534f_434b, 0x0904_1934, 0x5049_4446, 0xa10a_10a1];
+
+/// The kernel's mount for anonymous huge pages has this one, and so have the host's.
+const HUGETLBFS: u64 = 0x9584_58f6;
+
+/// The bounds of a fresh container.
+pub(crate) struct Fresh<'a> {
+    spec: &'a Spec,
+    /// The mount that holds memfds and shared anonymous memory.
+    shared_memory: u64,
+    /// The engine's standard streams, by device and inode.
+    streams: Vec<(u32, u32, u64)>,
+    /// Each kind of namespace, and whether a task must have this one or must not.
+    namespaces: Vec<(&'static str, PathBuf, bool)>,
+}
+
+impl<'a> Fresh<'a> {
+    /// Of the container that `holder` stands in for. `host` is a process outside of all containers.
+    pub fn of(spec: &'a Spec, holder: i32, host: i32) -> io::Result<Self> {
+        let memory = memfd_create("godwit", MemfdFlags::CLOEXEC)?;
+        let shared_memory = statx(memory.as_fd(), "", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID)?.stx_mnt_id;
+        let streams = (0..3).filter_map(|fd| look(Path::new(&format!("/proc/{holder}/fd/{fd}"))).ok());
+        let mut namespaces = Vec::new();
+        for kind in ["ipc", "mnt", "net", "pid", "user", "uts"] {
+            let [given, hosts] = [holder, host].map(|pid| fs::read_link(format!("/proc/{pid}/ns/{kind}")));
+            let (Ok(given), Ok(hosts)) = (given, hosts) else { continue };
+            // In a user namespace of its own a task has every capability.
+            if kind == "user" && !may_mount(spec) {
+                namespaces.push((kind, given, true));
+            } else if given != hosts {
+                namespaces.push((kind, hosts, false));
+            }
+        }
+        Ok(Self { spec, shared_memory, streams: streams.map(|file| identity(&file)).collect(), namespaces })
+    }
+
+    /// Names the first thing that a stopped task has beyond these bounds.
+    pub fn check(&self, tasks: impl Iterator<Item = u32>) -> Result<(), String> {
+        let mut mounts = BTreeMap::new();
+        for pid in tasks {
+            // A zombie holds nothing.
+            let Ok(view) = fs::read_link(format!("/proc/{pid}/ns/mnt")) else { continue };
+            let check = |mounts: &mut BTreeMap<PathBuf, BTreeSet<u64>>| {
+                if !mounts.contains_key(&view) {
+                    let ids = all_mounts(pid)?.into_iter().map(|mount| mount.mnt_id.unsigned_abs().into());
+                    mounts.insert(view.clone(), ids.collect());
+                }
+                self.excess(pid, &mounts[&view])
+            };
+            if let Some(excess) =
+                check(&mut mounts).map_err(|error| format!("process {pid} cannot be inspected: {error}"))?
+            {
+                return Err(format!("process {pid} has {excess}"));
+            }
+        }
+        Ok(())
+    }
+
+    fn excess(&self, pid: u32, mounts: &BTreeSet<u64>) -> io::Result<Option<String>> {
+        let process = PathBuf::from(format!("/proc/{pid}"));
+        for (kind, namespace, is_required) in &self.namespaces {
+            if (fs::read_link(process.join("ns").join(kind))? == *namespace) != *is_required {
+                return Ok(Some(format!("another {kind} namespace")));
+            }
+        }
+        let entries = |directory: &str| {
+            fs::read_dir(process.join(directory))?.map(|it| Ok(it?.path())).collect::<io::Result<Vec<_>>>()
+        };
+        let mut links = [entries("fd")?, entries("map_files")?, vec![process.join("exe")]].concat();
+        for thread in entries("task")? {
+            if let Some(label) = self.wrong_label(&thread) {
+                return Ok(Some(format!("the security label `{label}`")));
+            }
+            links.extend(["cwd", "root"].map(|link| thread.join(link)));
+        }
+        for link in links {
+            if !self.may_hold(&link, mounts)? {
+                return Ok(Some(format!("{} open, outside of its root and volumes", fs::read_link(link)?.display())));
+            }
+        }
+        Ok(None)
+    }
+
+    fn may_hold(&self, link: &Path, mounts: &BTreeSet<u64>) -> io::Result<bool> {
+        let file = look(link)?;
+        if file.stx_mnt_id == self.shared_memory || self.streams.contains(&identity(&file)) {
+            return Ok(true);
+        }
+        if !mounts.contains(&file.stx_mnt_id) {
+            let kind = u64::try_from(statfs(link)?.f_type).unwrap_or(0);
+            return Ok(INTERNAL.contains(&kind) || (kind == HUGETLBFS && file.stx_nlink == 0));
+        }
+        // The masks are over file systems without a disk.
+        if file.stx_dev_major != 0 {
+            return Ok(true);
+        }
+        let path = fs::read_link(link)?;
+        let is_below = |paths: &[String]| paths.iter().any(|hidden| path.starts_with(hidden));
+        // The link's own mode says whether the descriptor can write.
+        let writes = || fs::symlink_metadata(link).is_ok_and(|link| link.mode() & 0o222 == 0o200);
+        let is_barred = is_below(masked::paths(self.spec)) || (is_below(masked::read_only(self.spec)) && writes());
+        Ok(!is_barred)
+    }
+
+    /// A thread's AppArmor profile or SELinux label, if the engine gives another.
+    fn wrong_label(&self, thread: &Path) -> Option<String> {
+        let (module, wanted) =
+            crate::restore::confinement(self.spec)?.split_once(':').map(|(a, b)| (a.to_owned(), b.to_owned()))?;
+        if wanted.is_empty() {
+            return None;
+        }
+        let own = fs::read_to_string(thread.join("attr").join(module).join("current"));
+        let label = own.or_else(|_| fs::read_to_string(thread.join("attr/current"))).unwrap_or_default();
+        // AppArmor appends the profile's mode.
+        (label.split([' ', '\n', '\0']).next() != Some(&wanted)).then(|| label.trim_end().to_owned())
+    }
+}
+
+fn look(link: &Path) -> io::Result<Statx> {
+    Ok(statx(CWD, link, AtFlags::STATX_DONT_SYNC, StatxFlags::MNT_ID | StatxFlags::INO | StatxFlags::NLINK)?)
+}
+
+const fn identity(file: &Statx) -> (u32, u32, u64) {
+    (file.stx_dev_major, file.stx_dev_minor, file.stx_ino)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::masked::tests::apart;
+
+    /// As root. A task in a mount namespace of its own stands for a container.
+    #[test]
+    fn a_task_with_a_descriptor_or_namespace_beyond_its_container_is_named() {
+        let folder = tempfile::tempdir().unwrap();
+        let at = folder.path().display();
+        let linux =
+            json!({ "maskedPaths": ["/proc/version"], "readonlyPaths": ["/proc/self/../sys", format!("{at}/ro")] });
+        let spec = serde_json::from_value(json!({ "ociVersion": "1.0.2", "linux": linux })).unwrap();
+        let (mut holder, me) = (apart(""), std::process::id());
+        let fresh = Fresh::of(&spec, holder.id().cast_signed(), me.cast_signed()).unwrap();
+        let cases = [
+            (format!("mount -t tmpfs t {at}; mkdir {at}/ro; : >{at}/ro/f; exec 3>{at}/own 4<{at}/ro/f"), ""),
+            (format!("exec 3</proc/{me}/root/etc/passwd"), "/etc/passwd open"),
+            (format!("cd /proc/{me}/root/etc"), "/etc open"),
+            ("exec 3</proc/version".to_owned(), "/proc/version open"),
+            (format!("mount -t tmpfs t {at}; mkdir {at}/ro; exec 3>{at}/ro/f"), "/ro/f open"),
+        ];
+        for (script, excess) in cases {
+            let mut task = apart(&format!("exec 0</dev/null 2>/dev/null; {script}"));
+            while fs::read_to_string(format!("/proc/{}/wchan", task.id())).is_ok_and(|at| !at.contains("sleep")) {
+                std::thread::yield_now();
+            }
+            let found = fresh.check([task.id()].into_iter()).err().unwrap_or_default();
+            task.kill().and_then(|()| task.wait()).unwrap();
+            assert!(found.contains(excess) && found.is_empty() == excess.is_empty(), "{script}: {found}");
+        }
+        assert!(fresh.check([me].into_iter()).unwrap_err().contains("another mnt namespace"));
+        holder.kill().and_then(|()| holder.wait()).unwrap();
+    }
+}

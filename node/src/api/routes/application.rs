@@ -1,0 +1,128 @@
+//! The routes for a container's specification, for whether it can move, and for named volumes.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use godwit_protocol::bounded::Text;
+use godwit_protocol::operator::TenantName;
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::{Answer, Api, DEPLOY_WAIT, STOP_WAIT};
+use crate::api::application::ApplicationRequest;
+use crate::api::body::{LargeBody, Params, PathParam};
+use crate::api::caller::Caller;
+use crate::api::error::{ApiProblem, Kind};
+use crate::api::request::{ApiRequest, Reply};
+use crate::api::view::{CheckView, Deploy, SpecView, VolumeList};
+
+pub(super) fn described() -> OpenApiRouter<Api> {
+    let router = OpenApiRouter::new().routes(routes!(check_container)).routes(routes!(inspect));
+    router.routes(routes!(check_deployment)).routes(routes!(volumes)).routes(routes!(remove_volume))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct WithInventory {
+    /// Also list the container's kernel state.
+    #[serde(default)]
+    inventory: bool,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct OfTenant {
+    /// The tenant; the caller's if absent.
+    tenant: Option<String>,
+}
+
+impl OfTenant {
+    fn of(&self, caller: &Caller) -> Result<Option<TenantName>, ApiProblem> {
+        Ok(caller.tenant_for(self.tenant.as_deref())?.map(|tenant| Text::clipped(&tenant)))
+    }
+}
+
+impl Api {
+    async fn application<T>(
+        &self,
+        wait: std::time::Duration,
+        request: impl FnOnce(Reply<T>) -> ApplicationRequest,
+    ) -> Result<T, ApiProblem> {
+        self.site.ask(wait, |reply| ApiRequest::Application(Box::new(request(reply)))).await
+    }
+}
+
+/// Check whether a container can move now, and predict its downtime.
+#[utoipa::path(get, path = "/v1/containers/{container}/check", params(("container" = String, Path, description = "Container name, id or unique id prefix."), WithInventory),
+    responses((status = OK, body = CheckView), (status = "default", body = ApiProblem)))]
+async fn check_container(
+    State(api): State<Api>,
+    PathParam(name): PathParam,
+    Params(with): Params<WithInventory>,
+) -> Answer<CheckView> {
+    let container = api.container(&name).await?;
+    api.application(STOP_WAIT, |reply| ApplicationRequest::Check(container, with.inventory, reply)).await.map(Json)
+}
+
+/// Get a container's command, environment and options.
+#[utoipa::path(get, path = "/v1/containers/{container}/spec", params(("container" = String, Path, description = "Container name, id or unique id prefix.")),
+    responses((status = OK, body = SpecView), (status = "default", body = ApiProblem)))]
+async fn inspect(State(api): State<Api>, PathParam(name): PathParam) -> Answer<SpecView> {
+    let container = api.container(&name).await?;
+    api.application(STOP_WAIT, |reply| ApplicationRequest::Inspect(container, reply)).await.map(Json)
+}
+
+/// Check a deployment's fields and pull its image, without running it. Its name, ports and quota are not checked.
+#[utoipa::path(post, path = "/v1/deployments/check", request_body = Deploy,
+    responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
+async fn check_deployment(
+    State(api): State<Api>,
+    caller: Caller,
+    LargeBody(mut deploy): LargeBody<Deploy>,
+) -> Result<StatusCode, ApiProblem> {
+    api.confine(&caller, &mut deploy).await?;
+    api.application(DEPLOY_WAIT, |reply| ApplicationRequest::Vet(Box::new(deploy), reply)).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// List a tenant's named volumes: those in use, and those that removed containers have left.
+#[utoipa::path(get, path = "/v1/volumes", params(OfTenant),
+    responses((status = OK, body = VolumeList), (status = "default", body = ApiProblem)))]
+async fn volumes(State(api): State<Api>, caller: Caller, Params(tenant): Params<OfTenant>) -> Answer<VolumeList> {
+    let tenant = tenant.of(&caller)?;
+    api.application(STOP_WAIT, |reply| ApplicationRequest::Volumes(tenant, reply)).await.map(Json)
+}
+
+/// Delete a named volume that no container uses, with its data.
+#[utoipa::path(delete, path = "/v1/volumes/{volume}", params(("volume" = String, Path, description = "The volume's name."), OfTenant),
+    responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
+async fn remove_volume(
+    State(api): State<Api>,
+    caller: Caller,
+    PathParam(name): PathParam,
+    Params(tenant): Params<OfTenant>,
+) -> Result<StatusCode, ApiProblem> {
+    let tenant = tenant.of(&caller)?;
+    let mut found =
+        api.application(STOP_WAIT, |reply| ApplicationRequest::Volumes(tenant.clone(), reply)).await?.volumes;
+    found.retain(|volume| volume.name == name);
+    if let Some(container) = found.iter().find_map(|volume| volume.container.as_ref()) {
+        return Err(ApiProblem::new(Kind::Conflict, format!("the container {container} uses the volume"))
+            .remedy(format!("remove it first: `godwit rm --force {container}`")));
+    }
+    if found.is_empty() {
+        return Err(ApiProblem::new(Kind::NotFound, format!("no site that answers has the volume `{name}`"))
+            .remedy("`godwit volume list` lists the volumes"));
+    }
+    for volume in found {
+        api.application(DEPLOY_WAIT, |reply| {
+            ApplicationRequest::RemoveVolume(tenant.clone(), volume.site, volume.name, reply)
+        })
+        .await?;
+    }
+    Ok(StatusCode::NO_CONTENT)
+}

@@ -1,0 +1,80 @@
+//! A container's specification, whether it can move, and named volumes.
+
+use godwit_protocol::{Bytes, ContainerId, Millis, SiteId};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::options::RunOptions;
+
+/// Whether a container can move now.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CheckView {
+    /// The container's id.
+    #[schema(value_type = String)]
+    pub container: ContainerId,
+    /// The container's name.
+    pub name: String,
+    /// Whether it has no obstacle. Whether a site has room for it, only the auction tells.
+    pub movable: bool,
+    /// The reasons why it cannot move.
+    pub obstacles: Vec<ObstacleView>,
+    /// The memory that would move.
+    #[schema(value_type = u64)]
+    pub memory_bytes: Bytes,
+    /// The processes that would move.
+    pub processes: usize,
+    /// The downtime that its site predicts, from the handoffs that it has received.
+    #[schema(value_type = u64)]
+    pub predicted_downtime_ms: Millis,
+    /// Its kernel state by process id, if that was asked for: limits, namespaces, timers, threads and descriptors.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Object>)]
+    pub inventory: Option<serde_json::Value>,
+}
+
+/// One reason why a container cannot move.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ObstacleView {
+    /// A sentence that names the process and the object.
+    pub problem: String,
+    /// What would let it move.
+    pub remedy: String,
+}
+
+/// How a container is run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct SpecView {
+    /// Its host name.
+    pub hostname: String,
+    /// The arguments that replace the image's `CMD`.
+    pub command: Vec<String>,
+    /// The environment variables given at deployment.
+    pub env: Vec<String>,
+    /// The volumes without a name that were given at deployment.
+    pub volumes: Vec<String>,
+    /// Its options, with the image's health check where it has none of its own, and without the content of its files.
+    pub options: RunOptions,
+}
+
+/// The named volumes of a tenant.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct VolumeList {
+    /// The volumes, sorted by name.
+    pub volumes: Vec<VolumeView>,
+    /// The names of the sites that did not answer. They may keep further volumes.
+    pub silent: Vec<String>,
+}
+
+/// A named volume.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+pub struct VolumeView {
+    /// Its name.
+    pub name: String,
+    /// The id of the site that has it.
+    #[schema(value_type = String)]
+    pub site: SiteId,
+    /// That site's name.
+    pub site_name: String,
+    /// The name of the container that uses it; null if it is kept for the next one.
+    pub container: Option<String>,
+}

@@ -1,0 +1,66 @@
+//! `godwit check` and `inspect`: whether a container can move now, and how it is run.
+
+use clap::Args;
+
+use crate::api::view::{CheckView, SpecView};
+use crate::cli::client::ApiClient;
+use crate::cli::error::CliError;
+use crate::cli::output::Out;
+use crate::cli::output::table::{bytes, span};
+
+/// Arguments of `godwit check`.
+#[derive(Args, Debug)]
+#[command(
+    after_help = "Examples:\n  godwit check cam\n  godwit check cam --inventory\n\nExit code 1 if the container cannot move."
+)]
+pub struct CheckArgs {
+    /// Container name, id or unique id prefix
+    pub container: String,
+    /// Print JSON with the container's kernel state: descriptors, sockets, timers, locks, limits and threads
+    #[arg(long)]
+    pub inventory: bool,
+}
+
+/// `godwit check`.
+pub async fn check(api: &ApiClient, args: &CheckArgs, out: Out) -> Result<(), CliError> {
+    let query = [("inventory", args.inventory.to_string())];
+    let view: CheckView = api.get(&["v1", "containers", &args.container, "check"], &query).await?;
+    Out { json: out.json || args.inventory }.show(&view, verdict)?;
+    if view.movable { Ok(()) } else { Err(CliError::Exit(1)) }
+}
+
+fn verdict(view: &CheckView) -> String {
+    let (name, downtime) = (&view.name, span(view.predicted_downtime_ms));
+    let obstacles = view.obstacles.iter().map(|one| format!("  {}\n    remedy: {}\n", one.problem, one.remedy));
+    match view.processes {
+        _ if !view.movable => format!(
+            "{name} cannot move now:\n{}",
+            obstacles.collect::<String>().replace(|c: char| c.is_control() && c != '\n', "?")
+        ),
+        0 => format!("{name} can move: it is stateless, and restarts in about {downtime}\n"),
+        processes => {
+            let noun = if processes == 1 { "process" } else { "processes" };
+            format!(
+                "{name} can move: {processes} {noun}, {} of memory, predicted downtime {downtime}\n",
+                bytes(view.memory_bytes)
+            )
+        }
+    }
+}
+
+/// Arguments of `godwit inspect`.
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:\n  godwit inspect cam")]
+pub struct InspectArgs {
+    /// Container name, id or unique id prefix
+    #[arg(required = true, value_name = "CONTAINER")]
+    pub containers: Vec<String>,
+}
+
+/// `godwit inspect`.
+pub async fn inspect(api: &ApiClient, args: &InspectArgs, out: Out) -> Result<(), CliError> {
+    for container in &args.containers {
+        out.json(&api.get::<SpecView>(&["v1", "containers", container, "spec"], &[]).await?)?;
+    }
+    Ok(())
+}

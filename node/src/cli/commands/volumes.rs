@@ -1,0 +1,95 @@
+//! `godwit volume`: lists and deletes named volumes. A deployment goes to the site that keeps its volumes.
+
+use clap::{Args, Subcommand};
+use reqwest::Method;
+
+use crate::api::view::{Deploy, VolumeList, VolumeView};
+use crate::cli::client::ApiClient;
+use crate::cli::error::CliError;
+use crate::cli::output::Out;
+use crate::cli::output::table::{or_dash, table};
+
+/// The subcommands.
+#[derive(Debug, Subcommand)]
+pub enum VolumeCommand {
+    /// List the named volumes, with their sites and containers
+    #[command(visible_alias = "ls", after_help = "Examples:\n  godwit volume list")]
+    List(Tenant),
+    /// Delete volumes that no container uses, with their data
+    #[command(after_help = "Examples:\n  godwit volume rm pgdata")]
+    Rm {
+        /// The volume's name
+        #[arg(required = true, value_name = "VOLUME")]
+        volumes: Vec<String>,
+        /// Whose they are
+        #[command(flatten)]
+        tenant: Tenant,
+    },
+}
+
+/// The tenant of the volumes.
+#[derive(Args, Debug)]
+pub struct Tenant {
+    /// The volumes' tenant [default: the user's tenant]
+    #[arg(long)]
+    tenant: Option<String>,
+}
+
+/// `godwit volume`.
+pub async fn run(api: &ApiClient, command: VolumeCommand, out: Out) -> Result<(), CliError> {
+    match command {
+        VolumeCommand::List(Tenant { tenant }) => {
+            let row = |one: &VolumeView| vec![one.name.clone(), one.site_name.clone(), or_dash(one.container.clone())];
+            let found = list(api, tenant.as_deref(), out).await?;
+            out.show(&found, |found| {
+                table(&["NAME", "SITE", "CONTAINER"], &found.volumes.iter().map(row).collect::<Vec<_>>())
+            })
+        }
+        VolumeCommand::Rm { volumes, tenant } => {
+            for name in &volumes {
+                remove(api, tenant.tenant.as_deref(), name).await?;
+            }
+            out.done(&format!("removed {}", volumes.join(", ")))
+        }
+    }
+}
+
+fn query(tenant: Option<&str>) -> Vec<(&'static str, String)> {
+    Vec::from_iter(tenant.map(|tenant| ("tenant", tenant.to_owned())))
+}
+
+pub(super) async fn list(api: &ApiClient, tenant: Option<&str>, out: Out) -> Result<VolumeList, CliError> {
+    let found: VolumeList = api.get(&["v1", "volumes"], &query(tenant)).await?;
+    if !found.silent.is_empty() {
+        out.remark(&format!("warning: these sites did not answer, and may keep volumes: {}", found.silent.join(", ")));
+    }
+    Ok(found)
+}
+
+pub(super) async fn remove(api: &ApiClient, tenant: Option<&str>, name: &str) -> Result<(), CliError> {
+    Ok(api.act(Method::DELETE, &["v1", "volumes", name], &query(tenant)).await?)
+}
+
+/// Sends a deployment to the site that keeps its named volumes, so that it does not begin with empty ones.
+pub(super) async fn follow_volumes(api: &ApiClient, deploy: &mut Deploy, out: Out) -> Result<(), CliError> {
+    if deploy.options.named_volumes.is_empty() {
+        return Ok(());
+    }
+    let mut kept = list(api, deploy.tenant.as_ref().map(|tenant| tenant.as_str()), out).await?.volumes;
+    kept.retain(|volume| volume.container.is_none() && deploy.options.named_volumes.contains_key(&volume.name));
+    let Some(site) = deploy.site.clone().or_else(|| Some(kept.first()?.site_name.clone())) else { return Ok(()) };
+    let is_there = |volume: &VolumeView| volume.site_name == site || volume.site.to_string().starts_with(&site);
+    let has_copy = |name: &str| kept.iter().any(|volume| volume.name == name && is_there(volume));
+    if let Some(elsewhere) = kept.iter().find(|volume| !has_copy(&volume.name)) {
+        return Err(CliError::Input {
+            what: format!("the volume `{}`", elsewhere.name),
+            reason: format!("it is kept at {}, and the container would run at {site}", elsewhere.site_name),
+            remedy: format!(
+                "deploy it at {} and migrate it, or delete the data: `godwit volume rm {}`",
+                elsewhere.site_name, elsewhere.name
+            ),
+        });
+    }
+    deploy.site = Some(site);
+    Ok(())
+}

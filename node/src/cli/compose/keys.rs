@@ -1,0 +1,161 @@
+//! Takes the keys of a mapping one by one, and reports those that are left or have a wrong value.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::fmt::Display;
+
+use serde_json::{Map, Value};
+
+/// The notes and errors of a project, each once.
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    notes: RefCell<BTreeSet<String>>,
+    errors: RefCell<BTreeSet<String>>,
+}
+
+impl Findings {
+    pub fn note(&self, note: String) {
+        self.notes.borrow_mut().insert(note.replace(char::is_control, "?"));
+    }
+
+    pub fn error(&self, path: &str, reason: &str) {
+        self.errors.borrow_mut().insert(format!("{path}: {reason}"));
+    }
+
+    /// The notes, and the errors.
+    pub fn finish(self) -> (Vec<String>, Vec<String>) {
+        (Vec::from_iter(self.notes.take()), Vec::from_iter(self.errors.take()))
+    }
+}
+
+/// A mapping. Dropping it reports the keys that were not taken, except extensions (`x-`).
+pub(super) struct Keys<'a> {
+    path: String,
+    entries: Map<String, Value>,
+    pub findings: &'a Findings,
+}
+
+impl Drop for Keys<'_> {
+    fn drop(&mut self) {
+        for key in self.entries.keys().filter(|key| !key.starts_with("x-") || *key == "x-godwit") {
+            self.fail(key, "this key is not supported here");
+        }
+    }
+}
+
+impl<'a> Keys<'a> {
+    pub fn new(path: String, value: Value, findings: &'a Findings) -> Self {
+        let entries = match value {
+            Value::Object(entries) => entries,
+            Value::Null => Map::new(),
+            _ => {
+                findings.error(&path, "expected a mapping");
+                Map::new()
+            }
+        };
+        Self { path, entries, findings }
+    }
+
+    fn path_of(&self, key: &str) -> String {
+        [self.path.as_str(), key].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(".")
+    }
+
+    pub fn fail(&self, key: &str, reason: impl Display) {
+        self.findings.error(&self.path_of(key), &reason.to_string());
+    }
+
+    pub fn note(&self, key: &str, note: &str) {
+        self.findings.note(format!("{}: {note}", self.path_of(key)));
+    }
+
+    /// The value, or else reports the error at the key.
+    pub fn ok<T>(&self, key: &str, result: Result<T, impl Display>) -> Option<T> {
+        result.map_err(|reason| self.fail(key, reason)).ok()
+    }
+
+    pub fn take(&mut self, key: &str) -> Option<Value> {
+        self.entries.remove(key).filter(|value| !value.is_null())
+    }
+
+    /// Notes that a key has no effect.
+    pub fn ignore(&mut self, key: &str, why: &str) {
+        if self.take(key).is_some() {
+            self.note(key, &format!("ignored, because {why}"));
+        }
+    }
+
+    /// Refuses a key, unless it is false or empty.
+    pub fn refuse(&mut self, key: &str, why: &str) {
+        if self
+            .take(key)
+            .is_some_and(|value| value != "false" && value.as_array().is_none_or(|items| !items.is_empty()))
+        {
+            self.fail(key, why);
+        }
+    }
+
+    pub fn text(&mut self, key: &str) -> Option<String> {
+        let value = self.take(key)?;
+        self.ok(key, value.as_str().map(str::to_owned).ok_or("expected a single value"))
+    }
+
+    pub fn parse<T, E: Display>(&mut self, key: &str, parse: impl FnOnce(&str) -> Result<T, E>) -> Option<T> {
+        let text = self.text(key)?;
+        self.ok(key, parse(&text))
+    }
+
+    pub fn flag(&mut self, key: &str) -> Option<bool> {
+        self.parse(key, |text| match text.to_lowercase().as_str() {
+            "true" | "yes" | "on" | "y" => Ok(true),
+            "false" | "no" | "off" | "n" => Ok(false),
+            _ => Err("expected true or false"),
+        })
+    }
+
+    /// The items of a list, or one value alone.
+    pub fn items(&mut self, key: &str) -> Vec<Value> {
+        match self.take(key) {
+            Some(Value::Array(items)) => items,
+            other => Vec::from_iter(other),
+        }
+    }
+
+    pub fn texts(&mut self, key: &str) -> Vec<String> {
+        let items = self.items(key);
+        items
+            .iter()
+            .filter_map(|item| self.ok(key, item.as_str().map(str::to_owned).ok_or("expected a list of values")))
+            .collect()
+    }
+
+    /// A mapping to values, of which some may be absent.
+    pub fn pairs(&mut self, key: &str) -> Vec<(String, Option<String>)> {
+        let mut mapping = self.child(key);
+        mapping.names().into_iter().map(|name| (name.clone(), mapping.text(&name))).collect()
+    }
+
+    pub fn names(&self) -> Vec<String> {
+        self.entries.keys().cloned().collect()
+    }
+
+    /// A mapping that stands at a key, or in its list.
+    pub fn nested(&self, key: &str, value: Value) -> Self {
+        Self::new(self.path_of(key), value, self.findings)
+    }
+
+    /// The mapping at a key; empty if it is absent.
+    pub fn child(&mut self, key: &str) -> Self {
+        let value = self.take(key).unwrap_or_default();
+        self.nested(key, value)
+    }
+
+    /// The mappings in the mapping at a key, by name. A list of names stands for empty ones.
+    pub fn children(&mut self, key: &str) -> Vec<(String, Self)> {
+        if self.entries.get(key).is_some_and(Value::is_array) {
+            return self.texts(key).into_iter().map(|name| (name, self.nested(key, Value::Null))).collect();
+        }
+        let mut all = self.child(key);
+        let names = all.names().into_iter().filter(|name| !name.starts_with("x-"));
+        names.map(|name| (name.clone(), all.child(&name))).collect()
+    }
+}

@@ -1,0 +1,143 @@
+//! Runs a container's health check, for both engines.
+//!
+//! Invariant: no check runs while the container has an open offer, because its process would keep the container from moving.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use godwit_protocol::ContainerId;
+use tokio::io::{copy, sink};
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use crate::api::view::Health;
+use crate::daemon::{LoopCommand, on_loop};
+use crate::options::HealthCheck;
+use crate::runtime::exec::{ExecSession, ExecSpec};
+use crate::runtime::traits::ContainerRuntime;
+
+/// The longest interval until the first check has passed, and that at which a running check looks for an offer.
+const SOON: Duration = Duration::from_secs(1);
+
+pub(super) struct Checker {
+    pub container: ContainerId,
+    pub check: HealthCheck,
+    pub runtime: Arc<dyn ContainerRuntime>,
+    pub commands: mpsc::UnboundedSender<LoopCommand>,
+}
+
+/// The checks of one run of a container.
+struct Tally {
+    health: Health,
+    started: Instant,
+    /// When the last failure was counted.
+    counted: Instant,
+    failures: u32,
+}
+
+impl Tally {
+    fn new(started: Instant) -> Self {
+        Self { health: Health::Starting, started, counted: started, failures: 0 }
+    }
+
+    /// The early checks come faster than the interval, and only one failure counts in each.
+    fn count(&mut self, check: &HealthCheck, has_passed: bool, now: Instant) {
+        let since = |then: Instant, span_ms: u64| now.duration_since(then) >= Duration::from_millis(span_ms);
+        let is_excused = self.health == Health::Starting
+            && !(since(self.started, check.start_period_ms.0) && since(self.counted, check.interval_ms.0));
+        if has_passed {
+            (self.health, self.failures) = (Health::Healthy, 0);
+        } else if !is_excused {
+            (self.counted, self.failures) = (now, self.failures.saturating_add(1));
+            if self.failures >= check.retries {
+                self.health = Health::Unhealthy;
+            }
+        }
+    }
+}
+
+impl Checker {
+    /// Checks until it is dropped.
+    pub async fn run(self) {
+        let (container, interval) = (self.container, Duration::from_millis(self.check.interval_ms.0));
+        let mut tally = Tally::new(Instant::now());
+        let mut checked: Option<Instant> = None;
+        loop {
+            sleep(interval.min(SOON)).await;
+            let Some(started) = self.running_since().await else { continue };
+            if started != tally.started {
+                tally = Tally::new(started);
+            }
+            if tally.health != Health::Starting && checked.is_some_and(|at| at.elapsed() < interval) {
+                continue;
+            }
+            if let Some(has_passed) = self.probe().await {
+                checked = Some(Instant::now());
+                tally.count(&self.check, has_passed, Instant::now());
+                let health = tally.health;
+                drop(on_loop(&self.commands, move |host| host.checked(container, started, health)).await);
+            }
+        }
+    }
+
+    async fn running_since(&self) -> Option<Instant> {
+        let container = self.container;
+        on_loop(&self.commands, move |host| host.running_since(&container)).await.ok()?
+    }
+
+    /// Whether the check has passed; none if it was broken off, or the container no longer runs.
+    async fn probe(&self) -> Option<bool> {
+        let command = self.check.command.clone()?;
+        let spec = ExecSpec { command, env: Vec::new(), user: None, workdir: None, stdin: false, terminal: None };
+        let Ok(ExecSession { mut stdout, stderr, mut process, .. }) = self.runtime.exec(self.container, spec).await
+        else {
+            return self.running_since().await.map(|_| false);
+        };
+        let read_output = async {
+            let mut stderr = stderr?;
+            let (mut out, mut errors) = (sink(), sink());
+            drop(tokio::join!(copy(&mut stdout, &mut out), copy(&mut stderr, &mut errors)));
+            std::future::pending::<Option<()>>().await
+        };
+        let offered = async {
+            loop {
+                sleep(SOON).await;
+                if self.running_since().await.is_none() {
+                    return;
+                }
+            }
+        };
+        let has_passed = tokio::select! {
+            code = timeout(Duration::from_millis(self.check.timeout_ms.0), process.wait()) => Some(code == Ok(0)),
+            _ = read_output => None,
+            () = offered => None,
+        };
+        process.end().await;
+        has_passed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use godwit_protocol::Millis;
+
+    use super::*;
+
+    #[test]
+    fn failures_count_after_the_start_period_and_once_in_each_interval() {
+        let check = HealthCheck {
+            interval_ms: Millis(10_000),
+            start_period_ms: Millis(20_000),
+            retries: 2,
+            ..HealthCheck::default()
+        };
+        let (start, mut tally) = (Instant::now(), Tally::new(Instant::now()));
+        let mut after = |seconds, has_passed| {
+            tally.count(&check, has_passed, start + Duration::from_secs(seconds));
+            tally.health
+        };
+        assert_eq!([5, 15, 21, 22, 23].map(|seconds| after(seconds, false)), [Health::Starting; 5]);
+        assert_eq!([after(32, false), after(42, true)], [Health::Unhealthy, Health::Healthy]);
+        assert_eq!([after(52, false), after(62, false)], [Health::Healthy, Health::Unhealthy]);
+    }
+}

@@ -1,0 +1,227 @@
+//! Restarts this site's containers by their policies, starts their health checks, and notes those that exit right after arriving.
+//!
+//! The engines' own restart policies stay off, because an engine knows nothing of handoffs.
+//!
+//! Invariant: a container is restarted only while it is certainly this site's and has no open offer. A handoff that begins later waits
+//! for the start, as for any operator command.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use godwit_protocol::{ContainerId, Epoch, OfferId};
+use tokio_util::task::AbortOnDropHandle;
+use tracing::{info, warn};
+
+use super::health_check::Checker;
+use crate::api::view::Health;
+use crate::clock::now;
+use crate::daemon::states::report::{EARLY_EXITS_MAX, EarlyExit};
+use crate::daemon::{Host, on_loop};
+use crate::options::Restart;
+use crate::runtime::State;
+
+/// The wait before a restart doubles from the first to the second with each short run.
+const BACK_OFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+
+/// A shorter run counts for the back-off, and after an arrival as an early exit.
+const SHORT_RUN: Duration = Duration::from_secs(10);
+
+/// The interval at which an engine is asked again for a container's specification.
+const AGAIN: Duration = Duration::from_secs(5);
+
+/// The supervision of all containers of this site.
+#[derive(Default)]
+pub(in crate::daemon) struct Supervisor {
+    watched: BTreeMap<ContainerId, Watch>,
+    /// The handoffs by which containers have just arrived.
+    arrivals: BTreeMap<ContainerId, (OfferId, Instant)>,
+    /// The newest last.
+    pub early_exits: VecDeque<EarlyExit>,
+}
+
+struct Watch {
+    epoch: Epoch,
+    /// Reads the specification, and then runs the health check.
+    _task: AbortOnDropHandle<()>,
+    policy: Restart,
+    health: Option<Health>,
+    restarts: u32,
+    /// Short runs in a row.
+    short_runs: u32,
+    started: Instant,
+    phase: Phase,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Running,
+    /// It may be restarted from this time on.
+    Exited(Instant),
+    Restarting,
+}
+
+impl Supervisor {
+    /// A container's health, and the number of its restarts.
+    pub fn status(&self, container: &ContainerId) -> (Option<Health>, u32) {
+        self.watched.get(container).map_or((None, 0), |watch| (watch.health, watch.restarts))
+    }
+
+    pub fn arrived(&mut self, container: ContainerId, offer: OfferId) {
+        self.arrivals.insert(container, (offer, Instant::now()));
+    }
+}
+
+impl Watch {
+    fn started(&mut self) {
+        (self.phase, self.started, self.health) =
+            (Phase::Running, Instant::now(), self.health.map(|_| Health::Starting));
+    }
+
+    fn exited(&mut self) {
+        self.short_runs = if self.started.elapsed() < SHORT_RUN { self.short_runs.saturating_add(1) } else { 0 };
+        self.phase = Phase::Exited(Instant::now() + back_off(self.short_runs));
+    }
+}
+
+fn back_off(short_runs: u32) -> Duration {
+    short_runs
+        .checked_sub(1)
+        .map_or(Duration::ZERO, |doublings| (BACK_OFF.0 * (1 << doublings.min(16))).min(BACK_OFF.1))
+}
+
+impl Host {
+    /// Acts on the latest observations of the containers that this site owns.
+    pub(in crate::daemon) fn supervise(&mut self) {
+        let (state, me) = (self.ledger.state(), self.me);
+        let is_current = |id: &ContainerId, epoch| {
+            state.container(id).is_some_and(|known| (known.owner, known.epoch) == (me, epoch))
+        };
+        self.supervisor.watched.retain(|id, watch| is_current(id, watch.epoch));
+        self.supervisor.arrivals.retain(|_, (_, at)| at.elapsed() < SHORT_RUN);
+        for (container, epoch, observed) in self.observed.states() {
+            if let State::Ended { code } = observed {
+                self.note_early_exit(container, code);
+            }
+            if self.supervisor.watched.contains_key(&container) {
+                self.apply_policy(container, observed);
+            } else if self.is_ours_and_at_rest(&container).is_ok() && observed != State::Absent {
+                self.watch(container, epoch);
+            }
+        }
+    }
+
+    fn note_early_exit(&mut self, container: ContainerId, code: i64) {
+        let Some((offer, arrived)) = self.supervisor.arrivals.remove(&container) else { return };
+        if !self.stopped().has(&container) {
+            let after_s = arrived.elapsed().as_secs().saturating_add(1);
+            warn!(%container, code, after_s, "a container exited right after it arrived");
+            let exits = &mut self.supervisor.early_exits;
+            exits.drain(..exits.len().saturating_sub(EARLY_EXITS_MAX - 1));
+            exits.push_back(EarlyExit { container, offer, code, at: now(), within_s: after_s });
+        }
+    }
+
+    fn watch(&mut self, container: ContainerId, epoch: Epoch) {
+        let (runtime, commands) = (Arc::clone(&self.context.runtime), self.context.commands.clone());
+        let task = async move {
+            let options = loop {
+                match runtime.inspect(container).await {
+                    Ok(spec) => break spec.deploy.options,
+                    Err(_) => tokio::time::sleep(AGAIN).await,
+                }
+            };
+            let check =
+                options.health.filter(|check| check.command.as_ref().is_some_and(|command| !command.is_empty()));
+            let (policy, health) = (options.restart, check.as_ref().map(|_| Health::Starting));
+            let learn = move |host: &mut Host| {
+                host.supervisor
+                    .watched
+                    .entry(container)
+                    .and_modify(|watch| (watch.policy, watch.health) = (policy, health));
+            };
+            drop(on_loop(&commands, learn).await);
+            if let Some(check) = check {
+                Checker { container, check, runtime, commands }.run().await;
+            }
+        };
+        let (_task, started) = (AbortOnDropHandle::new(tokio::spawn(task)), Instant::now());
+        let watch = Watch {
+            epoch,
+            _task,
+            policy: Restart::No,
+            health: None,
+            restarts: 0,
+            short_runs: 0,
+            started,
+            phase: Phase::Running,
+        };
+        self.supervisor.watched.insert(container, watch);
+    }
+
+    fn apply_policy(&mut self, container: ContainerId, observed: State) {
+        let Some(watch) = self.supervisor.watched.get_mut(&container) else { return };
+        match (watch.phase, observed) {
+            (Phase::Running, State::Ended { .. }) => watch.exited(),
+            (Phase::Exited(_), State::Running) => watch.started(),
+            _ => {}
+        }
+        if let (Phase::Exited(due), State::Ended { code }) = (watch.phase, observed)
+            && due <= Instant::now()
+            && watch.policy.applies(code, watch.restarts)
+            && self.may_be_restarted(&container)
+        {
+            self.restart(container, code);
+        }
+    }
+
+    fn may_be_restarted(&self, container: &ContainerId) -> bool {
+        let is_marked = [self.stopped(), self.ended(), self.unsettled().marks].iter().any(|marks| marks.has(container));
+        self.site.is_awake() && self.is_ours_and_at_rest(container).is_ok() && !is_marked
+    }
+
+    fn restart(&mut self, container: ContainerId, code: i64) {
+        self.supervisor.watched.entry(container).and_modify(|watch| watch.phase = Phase::Restarting);
+        let (starting, commands, name) =
+            (self.starting(container), self.context.commands.clone(), self.history.container(&container));
+        self.tasks.start_other(container, async move {
+            let started = starting.await;
+            match &started {
+                Ok(()) => info!(%container, %name, code, "restarted a container that had exited"),
+                Err(error) => warn!(%container, %name, %error, "cannot restart a container"),
+            }
+            let count = move |host: &mut Host| {
+                if let Some(watch) = host.supervisor.watched.get_mut(&container) {
+                    watch.restarts += u32::from(started.is_ok());
+                    watch.started();
+                }
+                host.publish_states();
+            };
+            drop(on_loop(&commands, count).await);
+        });
+    }
+
+    /// The beginning of a container's present run, while it may be checked.
+    pub(super) fn running_since(&self, container: &ContainerId) -> Option<Instant> {
+        let watch = self.supervisor.watched.get(container).filter(|watch| watch.phase == Phase::Running)?;
+        self.is_ours_and_at_rest(container).ok().map(|()| watch.started)
+    }
+
+    /// Takes the result of a health check of the run that began at `started`.
+    pub(super) fn checked(&mut self, container: ContainerId, started: Instant, health: Health) {
+        let watch = self.supervisor.watched.get_mut(&container).filter(|watch| watch.started == started);
+        if watch.is_some_and(|watch| watch.health.replace(health) != Some(health)) {
+            self.publish_states();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_back_off_doubles_up_to_a_minute() {
+        assert_eq!([0, 1, 2, 3, 7, u32::MAX].map(|runs| back_off(runs).as_secs()), [0, 1, 2, 4, 60, 60]);
+    }
+}

@@ -1,0 +1,130 @@
+//! The site's DNS server, at the gateway's address. It resolves a container's name for the containers of the same tenant, from the
+//! ledger. An address never changes in a move, so neither does an answer.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use godwit_deadline::scaled;
+use godwit_dns::{Names, PORT, Server, name_servers};
+use godwit_ledger::block::Height;
+use godwit_ledger::state::State;
+use godwit_protocol::application::Naming;
+use godwit_protocol::bounded::Text;
+use godwit_protocol::{Address, ContainerId, Hash};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use crate::api::view::Problem;
+use crate::runtime::Range;
+use crate::runtime::network::bridge_ports::BridgePorts;
+
+/// The interval at which the address is tried until the engine has made the bridge.
+const BINDING: Duration = Duration::from_millis(250);
+
+/// A container starts before its registration is committed, and its first query waits for that.
+const REGISTERING: Duration = Duration::from_secs(3);
+
+/// A handle to the server's task.
+#[derive(Clone, Debug, Default)]
+pub(in crate::daemon) struct NameService(Arc<Mutex<Option<String>>>);
+
+impl NameService {
+    pub fn start(range: Range, ledger: watch::Receiver<State>) -> Self {
+        let (service, address) = (Self::default(), SocketAddr::from((range.gateway(), PORT)));
+        let failure = Arc::clone(&service.0);
+        tokio::spawn(async move {
+            let server = loop {
+                let bound = if BridgePorts::has_bridge() { Some(Server::bind(address).await) } else { None };
+                let refused = bound
+                    .as_ref()
+                    .and_then(|bound| bound.as_ref().err())
+                    .filter(|error| error.kind() != io::ErrorKind::AddrNotAvailable);
+                *failure.lock().unwrap_or_else(PoisonError::into_inner) =
+                    refused.map(|error| format!("{address}: {error}"));
+                match bound {
+                    Some(Ok(server)) => break server,
+                    _ => sleep(BINDING).await,
+                }
+            };
+            server.run(Directory { range, ledger, index: Mutex::default() }).await;
+        });
+        service
+    }
+
+    /// Why the server does not listen.
+    pub fn problem(&self) -> Option<Problem> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(|failure| Problem {
+            problem: format!("containers cannot resolve each other's names: {failure}"),
+            remedy: Some("have the host's DNS server listen on its own addresses only (dnsmasq: bind-dynamic, except-interface=godwit0)".to_owned()),
+        })
+    }
+}
+
+/// Where a name has a meaning: a tenant's scope, and for an alias the project within it.
+type Scope = (Hash, Option<Option<Text<63>>>);
+
+type Index = HashMap<(Scope, String), Vec<Ipv4Addr>>;
+
+struct Directory {
+    range: Range,
+    ledger: watch::Receiver<State>,
+    /// Built at the first query after a block.
+    index: Mutex<Option<(Height, Index)>>,
+}
+
+impl Names for Directory {
+    fn admits(&self, asker: IpAddr) -> bool {
+        self.range.holds(asker)
+    }
+
+    async fn resolve(&self, asker: IpAddr, name: &str) -> Vec<Ipv4Addr> {
+        let Some(asker) = self.range.to_ipv4(asker).map(Address) else { return Vec::new() };
+        let mut ledger = self.ledger.clone();
+        if self.range.admits(asker.0) && !name.contains('.') {
+            drop(timeout(scaled(REGISTERING), ledger.wait_for(|state| state.container_at(&asker).is_some())).await);
+        }
+        let state = ledger.borrow().clone();
+        let Some(container) = state.container_at(&asker) else { return Vec::new() };
+        let mut cached = self.index.lock().unwrap_or_else(PoisonError::into_inner);
+        cached.take_if(|(height, _)| *height != state.height());
+        let (_, index) = cached.get_or_insert_with(|| (state.height(), index(&state)));
+        let ((tenant, project), _) = scope_of(&state, &container);
+        [project, None]
+            .into_iter()
+            .find_map(|project| index.get(&((tenant, project), name.to_owned())))
+            .cloned()
+            .unwrap_or_default()
+    }
+
+    fn upstream(&self) -> Vec<SocketAddr> {
+        let servers = name_servers(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default());
+        servers
+            .into_iter()
+            .filter(|server| !self.range.holds(*server))
+            .take(2)
+            .map(|server| (server, PORT).into())
+            .collect()
+    }
+}
+
+/// The scope of a container's aliases, and those.
+fn scope_of(state: &State, container: &ContainerId) -> (Scope, Vec<Text<63>>) {
+    let Naming { project, aliases, .. } = state.container_attributes(container).get().unwrap_or_default();
+    ((State::name_scope(state.home(container).as_ref()), Some(project)), aliases.into_inner())
+}
+
+fn index(state: &State) -> Index {
+    let mut index = Index::new();
+    for (id, known) in state.containers() {
+        let (scope, aliases) = scope_of(state, id);
+        for (scope, name) in
+            aliases.iter().map(|alias| (scope.clone(), alias)).chain([((scope.0, None), &known.register.name)])
+        {
+            index.entry((scope, name.as_str().to_lowercase())).or_default().push(known.register.address.0);
+        }
+    }
+    index
+}

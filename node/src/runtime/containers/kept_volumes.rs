@@ -1,0 +1,99 @@
+//! Keeps the named volumes of a removed container, and gives them to the next container that names them.
+//!
+//! While its container exists, a named volume is one of the container's volumes, and moves with it. Afterwards it lies in
+//! `volumes/SCOPE/NAME` of the site at which the container was removed.
+//!
+//! Invariant: only [`Containers::remove_kept`] deletes a volume that has content.
+
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use godwit_protocol::Hash;
+use tokio::process::Command;
+
+use super::Containers;
+use crate::clock::now;
+use crate::runtime::blocking::on_thread;
+use crate::runtime::engine::{Container, Engine};
+use crate::runtime::{Deploy, ErrorKind, State};
+
+impl<E: Engine> Containers<E> {
+    fn kept_dir(&self, scope: Hash) -> PathBuf {
+        self.config.state.join("volumes").join(scope.to_string())
+    }
+
+    /// Each volume that outlives a container: its directory in the engine, and the one in which it is kept.
+    fn lasting(&self, found: &Container, deploy: &Deploy) -> Vec<(PathBuf, PathBuf)> {
+        let kept = |(at, directory): &(String, PathBuf)| {
+            let named = deploy.options.named_volumes.iter().find(|(_, path)| *path == at).map(|(name, _)| name.clone());
+            let derived = || {
+                Some(format!(
+                    "{}.{}",
+                    deploy.options.volume_prefix.as_ref()?,
+                    Hash::of_parts("godwit/volume", &[at.as_bytes()]).short()
+                ))
+            };
+            Some((directory.clone(), self.kept_dir(deploy.volume_scope?).join(named.or_else(derived)?)))
+        };
+        found.volumes.iter().filter_map(kept).collect()
+    }
+
+    /// Puts kept volumes in the place of those of a container that has not started.
+    pub(super) async fn adopt_volumes(&self, found: &Container, deploy: &Deploy) -> Result<(), ErrorKind> {
+        for (directory, kept) in self.lasting(found, deploy).into_iter().filter(|(_, kept)| kept.exists()) {
+            tokio::fs::remove_dir_all(&directory).await.map_err(ErrorKind::io("empty", &directory))?;
+            rename(&kept, &directory).await?;
+        }
+        Ok(())
+    }
+
+    /// Stops a container that is about to be removed, and keeps its volumes. Idempotent.
+    pub(super) async fn keep_volumes(&self, found: &Container) -> Result<(), ErrorKind> {
+        let lasting = found.spec().map(|spec| self.lasting(found, &spec.deploy)).unwrap_or_default();
+        if !lasting.is_empty() && found.state == State::Running {
+            self.engine.stop(found).await?;
+        }
+        for (directory, kept) in lasting {
+            if fs::read_dir(&directory).is_ok_and(|mut entries| entries.next().is_some()) {
+                make_room(&kept).map_err(ErrorKind::io("make room for", &kept))?;
+                rename(&directory, &kept).await?;
+                fs::create_dir(&directory).map_err(ErrorKind::io("create", &directory))?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn list_kept(&self, scope: Hash) -> Result<Vec<String>, ErrorKind> {
+        let entries = fs::read_dir(self.kept_dir(scope)).into_iter().flatten().flatten();
+        Ok(entries.filter_map(|entry| entry.file_name().into_string().ok()).collect())
+    }
+
+    pub(super) async fn remove_kept(&self, scope: Hash, name: String) -> Result<(), ErrorKind> {
+        let is_kept = self.list_kept(scope).await?.contains(&name);
+        let path = self.kept_dir(scope).join(name);
+        on_thread(
+            move || if is_kept { fs::remove_dir_all(&path).map_err(ErrorKind::io("remove", &path)) } else { Ok(()) },
+        )
+        .await
+    }
+}
+
+/// An older volume of the same name gets the present time as a suffix.
+fn make_room(kept: &Path) -> io::Result<()> {
+    kept.parent().map_or(Ok(()), |scope| DirBuilder::new().recursive(true).mode(0o700).create(scope))?;
+    if kept.exists() { fs::rename(kept, format!("{}.{}", kept.display(), now().0)) } else { Ok(()) }
+}
+
+/// Between file systems `mv` copies with all attributes, and deletes the original last.
+async fn rename(from: &Path, to: &Path) -> Result<(), ErrorKind> {
+    let failed = |reason: String| ErrorKind::Program { program: "mv", reason };
+    let output =
+        Command::new("mv").arg("-T").args([from, to]).output().await.map_err(|error| failed(error.to_string()))?;
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
+    }
+}

@@ -1,0 +1,61 @@
+//! The operator's limits on the containers that a site takes: whose checkpoints it restores, and the capabilities of guests.
+
+use alloc::collections::BTreeSet;
+
+use super::{Open, Site};
+use crate::application::AddedCapabilities;
+use crate::bounded::Text;
+use crate::id::{OperatorId, SiteId};
+use crate::operator::{Home, Realm};
+use crate::record::bid::Reason;
+
+/// The limits. The default restores every member's checkpoints, and grants guests no added capability.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Admission {
+    /// The sites whose checkpoints this site restores; all if absent.
+    pub sources: Option<BTreeSet<SiteId>>,
+    /// The added capabilities that a guest may have.
+    pub guest_capabilities: AddedCapabilities,
+    /// This site's operator.
+    pub operator: Option<OperatorId>,
+}
+
+impl Admission {
+    /// The added capabilities that the site `me` does not grant. A guest is a tenant's container, or another operator's.
+    #[must_use]
+    pub fn refused(&self, me: SiteId, home: Option<&Home>, added: AddedCapabilities) -> AddedCapabilities {
+        let is_ours = |home: &Home| home.site == me || Some(home.realm()) == self.operator.map(Realm::Operator);
+        let is_guest = home.is_none_or(|home| home.tenant.is_some() || !is_ours(home));
+        AddedCapabilities(if is_guest { added.0 & !self.guest_capabilities.0 } else { 0 })
+    }
+}
+
+impl Site {
+    /// Sets the operator's limits on the containers that this site takes.
+    #[must_use]
+    pub fn with_admission(mut self, admission: Admission) -> Self {
+        self.versions.admission = admission;
+        self
+    }
+
+    /// The operator's limits on the containers that this site takes.
+    #[must_use]
+    pub const fn admission(&self) -> &Admission {
+        &self.versions.admission
+    }
+
+    pub(super) fn check_admission(&self, open: &Open) -> Result<(), Reason> {
+        let (admission, attributes) = (self.admission(), self.container_attributes(&open.body.container));
+        let is_trusted = admission.sources.as_ref().is_none_or(|sources| sources.contains(&open.source));
+        if !is_trusted && self.is_stateful(&open.body.container) {
+            return Err(Reason::Failed(Text::clipped("its setting `restore_from` does not list the source")));
+        }
+        let Some(added) = attributes.get() else { return Ok(()) };
+        if admission.refused(self.config.me, attributes.get().as_ref(), added).0 != 0 {
+            return Err(Reason::Failed(Text::clipped(
+                "its setting `guest_capabilities` lacks a capability that the container adds",
+            )));
+        }
+        Ok(())
+    }
+}
