@@ -36,8 +36,8 @@ lint() {
     xargs -0 shellcheck --external-sources
   step "Python"
   local python=$target/python-linters/bin/python example=deploy/examples/recognition
-  "$python" -m ruff check --quiet --no-cache "$example"
-  "$python" -m ruff format --quiet --no-cache --diff "$example"
+  "$python" -m ruff check --quiet --no-cache "$example" tests/applications
+  "$python" -m ruff format --quiet --no-cache --diff "$example" tests/applications
   "$python" -m mypy --config-file "$example/pyproject.toml" --cache-dir "$target/mypy" "$example"
   step "TypeScript"
   npm --prefix node/dashboard run --silent check
@@ -57,6 +57,10 @@ prepare_dashboard() {
   npm --prefix node/dashboard ci --silent --prefer-offline
   [[ $lab == no || -x ${GODWIT_CHROMIUM:-/usr/bin/chromium} ]] ||
     { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends chromium fonts-dejavu-core; } >/dev/null
+}
+
+prepare_applications() {
+  tests/applications/images.sh "$target/e2e/applications" postgresql nginx python web mosquitto mariadb jvm go onnx >/dev/null
 }
 
 prepare_services() {
@@ -110,7 +114,7 @@ part() {
   step "part $1"
   case $1 in
     slow) build; other_tests "not $LAB" ;;
-    lab) build; prepare_lab; prepare_services; tests/first-release.sh "$target"; other_tests "$LAB and not $FAULTS" ;;
+    lab) build; prepare_lab; prepare_applications; prepare_services; tests/first-release.sh "$target"; other_tests "$LAB and not $FAULTS" ;;
     faults) build; prepare_lab; other_tests "$LAB and $FAULTS" ;;
     install) build; tests/install.sh "${SELECTION[@]}" ;;
     package) deploy/package.sh ;;

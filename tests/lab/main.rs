@@ -2,10 +2,13 @@
 //! the whole node.
 
 mod applications;
+mod cases;
+mod compose;
 mod dashboard;
 mod failures;
 mod faults;
 mod files;
+mod guests;
 mod guide;
 mod images;
 mod itself;
@@ -15,6 +18,7 @@ mod meddling;
 mod modes;
 mod moves;
 mod networks;
+mod options;
 mod output;
 mod partition;
 mod placement;

@@ -1,13 +1,14 @@
 //! Runs real applications from Debian's packages. Their clients run on the backbone network, from the same root file
 //! systems.
 
+pub mod cases;
 pub mod known;
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -41,6 +42,8 @@ pub struct Recipe {
     pub user: &'static str,
     /// What is run.
     pub command: &'static [&'static str],
+    /// Further options of `godwit deploy`.
+    pub options: &'static [&'static str],
     /// Its limit.
     pub memory: &'static str,
     /// Waits until it answers, and makes what its clients need.
@@ -64,18 +67,14 @@ pub struct Loading {
     pub is_clean: fn(&str) -> bool,
 }
 
-/// The applications' root file systems, made once.
+/// An application's root file system, which is built if it is missing.
 ///
 /// # Errors
-/// When they cannot be made.
-pub fn roots() -> Result<PathBuf> {
-    static MADE: OnceLock<std::result::Result<PathBuf, String>> = OnceLock::new();
-    let made = || -> Result<PathBuf> {
-        let script = artifacts::root().join("tests/applications/images.sh");
-        let said = run(Command::new(script).arg(artifacts::target()?.join("e2e/applications")))?;
-        Ok(said.trim().into())
-    };
-    MADE.get_or_init(|| made().map_err(|error| format!("{error:#}"))).clone().map_err(anyhow::Error::msg)
+/// When it cannot be built.
+pub fn root(name: &str) -> Result<PathBuf> {
+    let script = artifacts::root().join("tests/applications/images.sh");
+    let said = run(Command::new(script).arg(artifacts::target()?.join("e2e/applications")).arg(name))?;
+    Ok(PathBuf::from(said.trim()).join(name))
 }
 
 impl Application {
@@ -84,12 +83,19 @@ impl Application {
     /// # Errors
     /// When it is not deployed, or does not answer.
     pub fn deploy(mesh: &Mesh, node: &Node, gateway: &Node, recipe: &'static Recipe) -> Result<Self> {
-        let root = roots()?.join(recipe.name);
         import(node, recipe)?;
         let arguments = ["deploy", recipe.name, "--name", recipe.name, "--cpus", "1", "--memory", recipe.memory];
-        node.say(&arguments).map_err(|why| mesh.explained(why))?;
-        let container = mesh.until("the application is in the ledger", LONG, |_| node.container(recipe.name))?;
-        let lab = node.site().lab().clone();
+        node.say(&[&arguments[..1], recipe.options, &arguments[1..]].concat()).map_err(|why| mesh.explained(why))?;
+        Self::find(mesh, gateway, recipe, recipe.name)
+    }
+
+    /// The application that runs in the container of this name, prepared.
+    ///
+    /// # Errors
+    /// When there is no such container, or it does not answer.
+    pub fn find(mesh: &Mesh, gateway: &Node, recipe: &'static Recipe, name: &str) -> Result<Self> {
+        let container = mesh.until("the application is in the ledger", LONG, |_| gateway.container(name))?;
+        let (lab, root) = (gateway.site().lab().clone(), root(recipe.name)?);
         let way = ["route", "replace", &container.address, "via", &gateway.site().address()];
         run(lab.backbone("ip").args(way))?;
         let application = Self { recipe, lab, root, container };
@@ -156,7 +162,7 @@ impl Application {
 /// # Errors
 /// When the root cannot be built, or Docker refuses it.
 pub fn import(node: &Node, recipe: &Recipe) -> Result<()> {
-    let root = roots()?.join(recipe.name);
+    let root = root(recipe.name)?;
     let mut pack = Command::new("tar");
     pack.args(["--create", "--numeric-owner", "--one-file-system", "--directory"]).arg(&root).arg(".");
     let mut pack = pack.stdout(Stdio::piped()).spawn().context("start tar")?;

@@ -20,6 +20,7 @@ const MAPPING_MIN: u64 = 64 << 20;
 const VMAS: usize = 14;
 const START: usize = 1;
 const END: usize = 2;
+const FLAGS: usize = 6;
 
 /// Whether a process with this private anonymous memory has mappings to shorten.
 pub(super) fn is_huge(area: &[Range<u64>]) -> bool {
@@ -48,12 +49,16 @@ pub(super) fn shorten(smaps: &[u8], area: &[Range<u64>], page: u64) -> (Vec<u8>,
     (text, shortened)
 }
 
-/// Gives the shortened mappings in a task's image their true ends.
+/// Gives the shortened mappings in a task's image their true ends. CRIU maps each writable at first, and without `MAP_NORESERVE`
+/// the kernel would refuse one that exceeds the machine's memory.
 pub(super) fn lengthen(images: &Path, pid: u32, shortened: &[Range<u64>]) -> io::Result<()> {
     let lengthen = |vma: &[u8]| {
         let start = number(vma, START)? as u64;
         match shortened.binary_search_by_key(&start, |range| range.start) {
-            Ok(index) => with_number(vma, END, usize::try_from(shortened[index].end).ok()?),
+            Ok(index) => {
+                let unreserved = with_number(vma, FLAGS, number(vma, FLAGS)? | libc::MAP_NORESERVE as usize)?;
+                with_number(&unreserved, END, usize::try_from(shortened[index].end).ok()?)
+            }
             Err(_) => Some(vma.to_vec()),
         }
     };

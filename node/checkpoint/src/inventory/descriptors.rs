@@ -100,7 +100,7 @@ impl<'a> Descriptor<'a> {
         if self.is_socket() {
             settings = sockets.describe(self.pid, self.duplicate().ok()?.as_fd()).ok()?;
         } else if self.is_timer() {
-            settings = timerfd::Timer::of(self).ok()?.describe();
+            settings = timerfd::Timer::settled(self).ok()?.describe();
         }
         // The words that are not process ids, inode numbers or handles of this host.
         let lines = |prefix: &str, kept: &[usize]| {

@@ -157,7 +157,12 @@ async fn follow(
             Notice::Committed { event, .. } if event.offer() == Some(offer) => match *event {
                 Event::Closed { .. } => return Ok(None),
                 Event::Ended { reason, .. } => return Ok(Some(why(&reason))),
-                Event::Returned { .. } => return Ok(Some("it was reclaimed after the receipt".to_owned())),
+                Event::Returned { possible_loss: true, .. } => {
+                    return Ok(Some("it was reclaimed after the receipt".to_owned()));
+                }
+                Event::Returned { .. } => {
+                    return Ok(Some("the target could not restore it; that site's log has the reason".to_owned()));
+                }
                 event => bar.set_message(stage(&event)),
             },
             Notice::Step { offer: about, step } if about == offer => bar.set_message(step.name),

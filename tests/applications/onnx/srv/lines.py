@@ -1,0 +1,1 @@
+../../cases/srv/lines.py
