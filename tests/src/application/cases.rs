@@ -103,4 +103,4 @@ pub static MOSQUITTO: Recipe = Recipe {
 };
 
 /// A web service that uses PostgreSQL and Mosquitto.
-pub static WEB: Recipe = Recipe { name: "web", ..PYTHON };
+pub static WEB: Recipe = Recipe { name: "web", loading: None, ..PYTHON };
