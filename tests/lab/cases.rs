@@ -11,8 +11,12 @@ use serde_json::{Value, json};
 const MOVES: [(&str, &str); 2] = [("s1", "s2"), ("s2", "s1")];
 
 fn deploy(recipe: &'static Recipe) -> Result<(Mesh, Application)> {
+    deploy_with(recipe, &[])
+}
+
+fn deploy_with(recipe: &'static Recipe, options: &[&str]) -> Result<(Mesh, Application)> {
     let mesh = Mesh::in_lab(3, &[], &Settings::for_tests())?;
-    let application = Application::deploy(&mesh, mesh.node(1), mesh.node(3), recipe)?;
+    let application = Application::deploy_with(&mesh, mesh.node(1), mesh.node(3), recipe, options)?;
     Ok((mesh, application))
 }
 
@@ -50,7 +54,8 @@ fn a_socket_stays_in_its_multicast_group() -> Result<()> {
 
 #[test]
 fn open_sqlite_databases_keep_their_rows_and_locks() -> Result<()> {
-    moves_whole(&cases::SQLITE)
+    let (mesh, case) = deploy_with(&cases::SQLITE, &["--volume", "/data"])?;
+    move_whole(&mesh, &case).map(drop)
 }
 
 #[test]
@@ -80,7 +85,7 @@ fn clocks_go_on_and_docker_exec_has_the_same_ones() -> Result<()> {
 
 #[test]
 fn mariadb_keeps_its_sessions_and_an_open_transaction() -> Result<()> {
-    let (mesh, mariadb) = deploy(&cases::MARIADB)?;
+    let (mesh, mariadb) = deploy_with(&cases::MARIADB, &["--volume", "/var/lib/mysql"])?;
     let mut open = mariadb.connect()?;
     open.ask("BEGIN; INSERT INTO shop.written VALUES (0) RETURNING n;")?;
     let Written { mut client, last } = move_whole(&mesh, &mariadb)?;
@@ -110,11 +115,10 @@ fn mosquitto_keeps_its_clients_and_their_messages() -> Result<()> {
 #[test]
 fn a_shell_that_is_not_root_opens_its_own_pipe_again() -> Result<()> {
     let (mesh, _) = deploy(&cases::SHELL)?;
-    let lines = |site: &str| Ok(mesh.named(site)?.show(&["logs", "cases"])?.lines().count());
+    let lines = |site: &str| -> Result<usize> { Ok(mesh.named(site)?.show(&["logs", "cases"])?.lines().count()) };
     for (from, to) in MOVES {
         mesh.moves("cases", from, to)?;
-        let arrived: Result<usize> = lines(to);
-        let arrived = arrived?;
+        let arrived = lines(to)?;
         mesh.until("it logs on", LONG, |_| (lines(to)? > arrived + 5).then_some(()).context("it is silent"))?;
         mesh.one_copy("cases")?;
     }
@@ -125,7 +129,7 @@ fn a_shell_that_is_not_root_opens_its_own_pipe_again() -> Result<()> {
 fn a_message_queue_is_refused_by_name_before_the_freeze() -> Result<()> {
     let (mesh, case) = deploy(&cases::QUEUE)?;
     let (writer, node) = (case.write()?, mesh.node(1));
-    let checked = mesh.node(3).godwit()?.args(["check", "cases"]).output()?;
+    let checked = node.godwit()?.args(["check", "cases"]).output()?;
     let refused = node.say(&["migrate", "cases", "--wait"]).expect_err("it cannot move");
     ensure!(checked.status.code() == Some(1), "{checked:?}");
     for said in [String::from_utf8(checked.stdout)?, format!("{refused:#}")] {

@@ -21,7 +21,7 @@ fn changes(node: &Node, arguments: &[&str]) -> Result<Vec<String>> {
 
 #[test]
 fn each_service_moves_under_load_finds_the_others_by_name_and_restarts_when_killed() -> Result<()> {
-    let mesh = Mesh::in_lab(3, &[], &Settings::for_tests())?;
+    let mesh = Mesh::joined_in_lab(&[], &[(); 3].map(|()| Settings::for_tests()))?;
     let desk = mesh.node(1);
     import(desk, &WEB)?;
     import(desk, &MOSQUITTO)?;

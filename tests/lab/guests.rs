@@ -74,7 +74,7 @@ fn a_container_reaches_udp_servers_under_its_own_address_only() -> Result<()> {
     };
     for (source, target) in [("far", "near"), ("near", "far")] {
         send(source, target)?;
-        let log = near.show(&["logs", target])?;
+        let log = if target == "near" { near } else { far }.show(&["logs", target])?;
         ensure!(log.contains("honest") && !log.contains("forged"), "{target} got {log}");
     }
 

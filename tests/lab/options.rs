@@ -41,7 +41,7 @@ const SCRIPT: &str = "trap 'echo asked to stop; exit 0' USR1; echo started; \
     until [ -e /scratch/crash ]; do sleep 0.2; done; exit 3";
 
 fn inside(mesh: &Mesh, script: &str) -> Result<String> {
-    Ok(mesh.node(3).show(&["exec", "all", "sh", "-c", script])?.trim().to_owned())
+    Ok(mesh.node(1).show(&["exec", "all", "sh", "-c", script])?.trim().to_owned())
 }
 
 fn shows(mesh: &Mesh, field: &str, value: impl Into<Value>) -> Result<()> {
@@ -62,6 +62,9 @@ fn each_option_holds_with_both_engines_and_a_crashed_container_restarts() -> Res
     )?;
     let options: Vec<&str> = OPTIONS.split_whitespace().collect();
     let rest = ["--health-cmd", "test ! -e /scratch/ill", "cases", "-c", SCRIPT];
+    let refused = desk.say(&[&["deploy"], &options[..], &rest].concat()).expect_err("the script is lost");
+    ensure!(format!("{refused:#}").contains("IMAGE -- -c SCRIPT"), "{refused:#}");
+    let rest = [&rest[..3], &["--"], &rest[3..]].concat();
     desk.say(&[&["deploy"], &options[..], &rest].concat()).map_err(|why| mesh.explained(why))?;
 
     let has_effects = || -> Result<()> {

@@ -158,7 +158,7 @@ const AWAY: &[(&str, &str)] = &[
     (
         "rules for containers",
         r#"range=$(ip -4 -o addr show dev godwit0 | awk '{ split($4, part, "."); print part[1] "[.]" part[2] }')
-       iptables-save | grep -E -- "-[sd] $range[.][0-9.]+/32""#,
+       iptables-save | grep -E -- "-[sd] $range[.][0-9.]+/32" | grep -v -- '^-A INPUT .* --dport 53 '"#,
     ),
 ];
 

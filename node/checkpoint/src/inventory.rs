@@ -28,11 +28,11 @@ pub use descriptors::DescriptorState;
 pub use obstacles::{Obstacle, obstacles};
 pub use sqlite::Databases;
 
-/// The lines of a thread's `status` that a move must keep.
+/// The lines of a thread's `status` that a move must keep. The number of seccomp filters grows: a target adds its own.
 #[rustfmt::skip]
-const STATUS: [&str; 16] = [
+const STATUS: [&str; 15] = [
     "Name", "Umask", "Uid", "Gid", "Groups", "SigBlk", "SigIgn", "SigCgt", "CapInh", "CapPrm", "CapEff", "CapBnd",
-    "CapAmb", "NoNewPrivs", "Seccomp", "Seccomp_filters",
+    "CapAmb", "NoNewPrivs", "Seccomp",
 ];
 
 const NAMESPACES: [&str; 6] = ["ipc", "mnt", "net", "pid", "user", "uts"];

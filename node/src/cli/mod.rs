@@ -108,6 +108,11 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
     let config = cli.config.as_deref();
     let api = || ApiClient::new(cli.api.clone(), config, cli.token_file.as_deref());
     match cli.command {
+        Command::Deploy(args) if args.has_lost_script(config) => Err(CliError::Input {
+            what: "-c".to_owned(),
+            reason: "it is godwit's `--config`, and no such file exists".to_owned(),
+            remedy: "to pass `-c` to the entrypoint, write `IMAGE -- -c SCRIPT`".to_owned(),
+        }),
         Command::Up(args) => setup::up::up(&args, config, out).await,
         Command::Invite(args) => setup::invite::invite(&api()?, &args, out).await,
         Command::Join(args) => setup::join::join(&args, config, out).await,

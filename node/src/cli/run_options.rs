@@ -38,7 +38,7 @@ pub struct RunArgs {
     workdir: Option<String>,
     /// The program to run, in place of the image's ENTRYPOINT and CMD
     #[arg(long, value_name = "PROGRAM")]
-    entrypoint: Option<String>,
+    pub(super) entrypoint: Option<String>,
     /// Set a label; repeatable
     #[arg(long = "label", short, value_name = "KEY[=VALUE]")]
     labels: Vec<String>,

@@ -192,7 +192,13 @@ fn list<T: std::str::FromStr>(value: &Value) -> Option<Vec<T>> {
     match value {
         Value::Array(items) => items.iter().map(|item| text(item)?.parse().ok()).collect(),
         Value::String(text) => {
-            text.split(',').map(str::trim).filter(|key| !key.is_empty()).map(|key| key.parse().ok()).collect()
+            // A flag or a variable may spell the list as the file does.
+            let items = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text).split(',');
+            items
+                .map(|key| key.trim().trim_matches('"'))
+                .filter(|key| !key.is_empty())
+                .map(|key| key.parse().ok())
+                .collect()
         }
         _ => None,
     }

@@ -11,7 +11,6 @@ const fn lines(name: &'static str, memory: &'static str, command: &'static [&'st
         name,
         user: "1000:1000",
         command,
-        options: &[],
         memory,
         prepare: |mesh, case| {
             let connect = ["bash", "-c", ": <\"/dev/tcp/$0/7000\"", case.address()];
@@ -43,9 +42,8 @@ pub static UDP: Recipe = script(&["python3", "/srv/datagrams.py", "udp"]);
 /// A member of a multicast group.
 pub static MULTICAST: Recipe = script(&["python3", "/srv/datagrams.py", "multicast"]);
 
-/// Open SQLite databases on a volume.
-pub static SQLITE: Recipe =
-    Recipe { user: "root", options: &["--volume", "/data"], ..script(&["python3", "/srv/database.py"]) };
+/// Open SQLite databases in `/data`.
+pub static SQLITE: Recipe = Recipe { user: "root", ..script(&["python3", "/srv/database.py"]) };
 
 /// An open POSIX message queue.
 pub static QUEUE: Recipe = script(&["python3", "/srv/queue_user.py"]);
@@ -70,7 +68,6 @@ pub static MARIADB: Recipe = Recipe {
     name: "mariadb",
     user: "mysql",
     command: &["mariadbd", "--no-defaults", "--datadir=/var/lib/mysql", "--socket=/tmp/socket", "--skip-grant-tables"],
-    options: &["--volume", "/var/lib/mysql"],
     memory: "768m",
     prepare: |mesh, mariadb| {
         let create = "CREATE DATABASE shop; CREATE TABLE shop.written (n bigint PRIMARY KEY)";
@@ -91,7 +88,6 @@ pub static MOSQUITTO: Recipe = Recipe {
     name: "mosquitto",
     user: "root",
     command: &["mosquitto", "-c", "/srv/mosquitto.conf"],
-    options: &[],
     memory: "64m",
     prepare: |mesh, broker| {
         let retain = ["mosquitto_pub", "-h", broker.address(), "-t", "retained", "-m", "kept", "-r", "-q", "1"];

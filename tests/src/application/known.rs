@@ -29,7 +29,6 @@ pub static REDIS: Recipe = Recipe {
         "--appendonly",
         "yes",
     ],
-    options: &[],
     memory: "256m",
     prepare: |mesh, redis| {
         let ping = ["redis-cli", "-h", redis.address(), "PING"];
@@ -63,7 +62,6 @@ pub static POSTGRESQL: Recipe = Recipe {
         "-c",
         "config_file=/etc/postgresql/17/main/postgresql.conf",
     ],
-    options: &[],
     memory: "384m",
     prepare: |mesh, postgresql| {
         let psql = |query| on_database(postgresql, PSQL, &[&VALUES[..], &["-c", query]].concat());
@@ -92,7 +90,6 @@ pub static NGINX: Recipe = Recipe {
     name: "nginx",
     user: "root",
     command: &["nginx"],
-    options: &[],
     memory: "128m",
     prepare: |mesh, nginx| {
         let ask = "exec 3<>\"/dev/tcp/$0/80\"; printf 'GET / HTTP/1.0\\r\\n\\r\\n' >&3; cat <&3";
@@ -118,7 +115,6 @@ pub static PYTHON: Recipe = Recipe {
     name: "python",
     user: "nobody",
     command: &["python3", "/srv/service.py"],
-    options: &[],
     memory: "128m",
     prepare: |mesh, python| {
         let ask = "import http.client, sys; http.client.HTTPConnection(sys.argv[1], 8000).request('GET', '/')";

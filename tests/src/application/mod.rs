@@ -42,8 +42,6 @@ pub struct Recipe {
     pub user: &'static str,
     /// What is run.
     pub command: &'static [&'static str],
-    /// Further options of `godwit deploy`.
-    pub options: &'static [&'static str],
     /// Its limit.
     pub memory: &'static str,
     /// Waits until it answers, and makes what its clients need.
@@ -67,14 +65,26 @@ pub struct Loading {
     pub is_clean: fn(&str) -> bool,
 }
 
+/// The directory with the root file systems of the [known] applications, which are built if they are missing.
+///
+/// # Errors
+/// When they cannot be built.
+pub fn roots() -> Result<PathBuf> {
+    build(&["redis", "postgresql", "nginx", "python"])
+}
+
 /// An application's root file system, which is built if it is missing.
 ///
 /// # Errors
 /// When it cannot be built.
 pub fn root(name: &str) -> Result<PathBuf> {
+    Ok(build(&[name])?.join(name))
+}
+
+fn build(names: &[&str]) -> Result<PathBuf> {
     let script = artifacts::root().join("tests/applications/images.sh");
-    let said = run(Command::new(script).arg(artifacts::target()?.join("e2e/applications")).arg(name))?;
-    Ok(PathBuf::from(said.trim()).join(name))
+    let said = run(Command::new(script).arg(artifacts::target()?.join("e2e/applications")).args(names))?;
+    Ok(said.trim().into())
 }
 
 impl Application {
@@ -83,9 +93,23 @@ impl Application {
     /// # Errors
     /// When it is not deployed, or does not answer.
     pub fn deploy(mesh: &Mesh, node: &Node, gateway: &Node, recipe: &'static Recipe) -> Result<Self> {
+        Self::deploy_with(mesh, node, gateway, recipe, &[])
+    }
+
+    /// As [`Self::deploy`], with further options of `godwit deploy`.
+    ///
+    /// # Errors
+    /// As [`Self::deploy`].
+    pub fn deploy_with(
+        mesh: &Mesh,
+        node: &Node,
+        gateway: &Node,
+        recipe: &'static Recipe,
+        options: &[&str],
+    ) -> Result<Self> {
         import(node, recipe)?;
         let arguments = ["deploy", recipe.name, "--name", recipe.name, "--cpus", "1", "--memory", recipe.memory];
-        node.say(&[&arguments[..1], recipe.options, &arguments[1..]].concat()).map_err(|why| mesh.explained(why))?;
+        node.say(&[&arguments[..1], options, &arguments[1..]].concat()).map_err(|why| mesh.explained(why))?;
         Self::find(mesh, gateway, recipe, recipe.name)
     }
 

@@ -90,7 +90,10 @@ impl Reader {
             Entry::Vacant(new) => new.insert(kind.open().map(|fresh| kind.values(fresh.as_fd())).unwrap_or_default()),
         };
         let mut options = kind.values(socket);
-        options.retain(|name, value| defaults.get(name).map_or(value.iter().any(|byte| *byte != 0), |it| it != value));
+        options.retain(|name, value| {
+            let is_set_by_criu = name == "SO_REUSEPORT" && kind.has_level(IPPROTO_TCP);
+            is_set_by_criu || defaults.get(name).map_or(value.iter().any(|byte| *byte != 0), |it| it != value)
+        });
         let mut groups = Vec::new();
         if kind.has_level(IPPROTO_IP) && !kind.is_stream() {
             let joined = self.groups.get_or_insert_with(|| multicast::groups(pid));

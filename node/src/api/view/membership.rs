@@ -11,10 +11,10 @@ use utoipa::ToSchema;
 #[serde(rename_all = "kebab-case")]
 pub enum ProposedChange {
     /// A change of the membership: `{"put": MEMBER}`, `{"remove": SITE}` or `{"rotate": ROTATION}`.
-    #[schema(value_type = Object)]
+    #[schema(value_type = HashMap<String, Value>)]
     Membership(Change),
     /// An amendment: `{"upgrade": {"rules": N}}` or `{"parameters": [{"key": KEY, "value": VALUE}]}`.
-    #[schema(value_type = Object)]
+    #[schema(value_type = HashMap<String, Value>)]
     Mesh(MeshChange),
 }
 

@@ -2,9 +2,11 @@
 //!
 //! Invariant: no container is removed before every service's fields and image have been checked.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use godwit_protocol::ImageId;
 use godwit_protocol::bounded::Text;
 use reqwest::Method;
 use serde::Serialize;
@@ -20,6 +22,9 @@ use crate::cli::output::table::{or_dash, table};
 
 /// The label with a hash of the service's settings. It is in the container's specification, and not in the ledger.
 const DIGEST: &str = "godwit.compose.digest";
+
+/// The label with the image's name in the file.
+const IMAGE: &str = "godwit.compose.image";
 
 const POLL: Duration = Duration::from_millis(250);
 
@@ -87,13 +92,12 @@ pub async fn apply(api: &ApiClient, args: &ApplyArgs, out: Out) -> Result<(), Cl
         let old = existing.iter().find(|old| Some(old.name.as_str()) == wanted.name.as_ref().map(Text::as_str));
         let names = [wanted.image.to_string(), format!("{}:latest", wanted.image)];
         let image = images.iter().find(|image| image.names.iter().any(|name| names.contains(name)));
+        let labels = labels_of(api, old).await?;
+        let differs = |label: &str| labels.get(label) != wanted.options.labels.get(label);
+        let kept_image = old.filter(|_| !differs(IMAGE)).map(|old| old.image_id);
         let action = match old {
             None => Action::Created,
-            Some(old)
-                if image.is_some_and(|image| image.image != old.image_id) || differs(api, old, &wanted).await? =>
-            {
-                Action::Recreated
-            }
+            Some(old) if image.is_some_and(|image| image.image != old.image_id) || differs(DIGEST) => Action::Recreated,
             Some(old)
                 if old.state == ContainerState::Stopped && !(old.exit_code == Some(0) && project.is_job(service)) =>
             {
@@ -105,7 +109,7 @@ pub async fn apply(api: &ApiClient, args: &ApplyArgs, out: Out) -> Result<(), Cl
         if matches!(action, Action::Created | Action::Recreated) && !args.dry_run {
             volumes::follow_volumes(api, &mut wanted, out).await?;
             let bar = out.progress(&format!("check {} and its image", service.name));
-            let checked = api.post_empty(&["v1", "deployments", "check"], &wanted).await;
+            let checked = check(api, &mut wanted, kept_image).await;
             bar.finish_and_clear();
             checked.map_err(|error| of_service(service, error.into()))?;
         }
@@ -138,6 +142,17 @@ pub async fn apply(api: &ApiClient, args: &ApplyArgs, out: Out) -> Result<(), Cl
         changes.push(Change { container: service.container_name(), action, site });
     }
     out.show(&changes, |changes| changes_table(changes))
+}
+
+/// An image travels without its name. If the container has moved to a site that cannot pull that name, it keeps its image.
+async fn check(api: &ApiClient, wanted: &mut Deploy, kept_image: Option<ImageId>) -> Result<(), ApiError> {
+    const ROUTE: &[&str] = &["v1", "deployments", "check"];
+    let by_name = api.post_empty(ROUTE, wanted).await;
+    let Some(image) = kept_image.filter(|_| by_name.is_err()) else { return by_name };
+    let name = std::mem::replace(&mut wanted.image, Text::clipped(&format!("sha256:{image}")));
+    api.post_empty(ROUTE, wanted).await.or(by_name)?;
+    eprintln!("note: the site cannot pull {name}, so the container keeps its image");
+    Ok(())
 }
 
 /// Returns the site of a new container.
@@ -175,15 +190,16 @@ async fn request(api: &ApiClient, service: &Service, tenant: Option<&str>) -> Re
     // The first site is no setting of the container.
     let settings = serde_json::to_vec(&Deploy { site: None, ..wanted.clone() }).unwrap_or_default();
     wanted.options.labels.insert(DIGEST.to_owned(), blake3::hash(&settings).to_string());
+    wanted.options.labels.insert(IMAGE.to_owned(), wanted.image.to_string());
     if service.wants_all_gpus {
         wanted.gpu = deploy::all_gpus(api, wanted.site.as_deref()).await?;
     }
     Ok(wanted)
 }
 
-async fn differs(api: &ApiClient, old: &ContainerView, wanted: &Deploy) -> Result<bool, ApiError> {
-    let spec: SpecView = api.get(&["v1", "containers", &old.container.to_string(), "spec"], &[]).await?;
-    Ok(spec.options.labels.get(DIGEST) != wanted.options.labels.get(DIGEST))
+async fn labels_of(api: &ApiClient, old: Option<&ContainerView>) -> Result<BTreeMap<String, String>, ApiError> {
+    let Some(old) = old else { return Ok(BTreeMap::new()) };
+    Ok(api.get::<SpecView>(&["v1", "containers", &old.container.to_string(), "spec"], &[]).await?.options.labels)
 }
 
 async fn containers_of(api: &ApiClient, project: &str, tenant: Option<&str>) -> Result<Vec<ContainerView>, CliError> {

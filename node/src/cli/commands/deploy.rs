@@ -99,6 +99,13 @@ pub struct DeployArgs {
     pub run: RunArgs,
 }
 
+impl DeployArgs {
+    /// Whether the `-c SCRIPT` of `--entrypoint sh IMAGE -c SCRIPT` was read as the configuration file.
+    pub(in crate::cli) fn has_lost_script(&self, config: Option<&Path>) -> bool {
+        self.run.entrypoint.is_some() && config.is_some_and(|file| !file.exists())
+    }
+}
+
 /// How the memory of a stateful container is migrated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum MoveMode {

@@ -29,8 +29,8 @@ const LINES_MAX: usize = 4;
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
-  godwit exec redis -- redis-cli ping
-  godwit exec -it cam -- sh
+  godwit exec redis redis-cli ping
+  godwit exec -it cam sh
   godwit exec -i -u postgres db -- psql < dump.sql
 The exit code is the command's. The command and its children are killed when godwit exits, and when the
 container migrates.")]
@@ -38,7 +38,7 @@ pub struct ExecArgs {
     /// Container name, id or unique id prefix
     pub container: String,
     /// The program and its arguments
-    #[arg(last = true, required = true, value_name = "CMD")]
+    #[arg(trailing_var_arg = true, required = true, value_name = "CMD")]
     pub command: Vec<String>,
     /// Pass the standard input to the command
     #[arg(long, short)]
