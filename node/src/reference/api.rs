@@ -130,7 +130,7 @@ fn type_of(schema: &Value) -> String {
     }
     let name = |kind: &Value| match (text(kind), &schema["additionalProperties"]) {
         ("array", _) => format!("array of {}", type_of(&schema["items"])),
-        ("object", values @ Value::Object(_)) => format!("map of {}", type_of(values)),
+        ("object", values @ Value::Object(schema)) if !schema.is_empty() => format!("map of {}", type_of(values)),
         ("", _) => panic!("the reference cannot show the schema {schema}"),
         (kind, _) => kind.to_owned(),
     };
