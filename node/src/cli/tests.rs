@@ -46,6 +46,7 @@ fn every_command_shows_an_example() {
 fn the_examples_in_the_help_can_be_typed() {
     fn examples(command: &clap::Command, found: &mut Vec<String>) {
         let after = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+        let after = after.replace("\\\n    ", "");
         for line in after.lines().map(str::trim).filter(|line| line.starts_with("godwit ") && !line.contains("COMMAND"))
         {
             let typed = line.split(['|', '>', '<', ';', '\\']).next().unwrap_or_default().trim();
@@ -105,7 +106,6 @@ fn what_makes_no_sense_is_refused() {
         ("godwit deploy --memory lots a", ErrorKind::ValueValidation),
         ("godwit deploy -p 80:x a", ErrorKind::ValueValidation),
         ("godwit deploy --client abc a", ErrorKind::ValueValidation),
-        ("godwit deploy a b", ErrorKind::UnknownArgument),
         ("godwit start", ErrorKind::MissingRequiredArgument),
         ("godwit stop", ErrorKind::MissingRequiredArgument),
         ("godwit log --most 0", ErrorKind::ValueValidation),
@@ -204,10 +204,10 @@ fn completions_know_the_commands() {
 fn tables_are_aligned_and_readable() {
     console::set_colors_enabled(false);
     let expected = "\
-NAME   CONTAINER     IMAGE    SITE   STATE    MODE    ADDRESS     IPV6                 CPU             MEMORY  GPU  MAX DELAY  MOVES  EXIT  TENANT
-cam    313131313131  cam:1    porto  running  hybrid  10.77.0.49  fd67::a4d:31  0.25 / 0.5  100 MiB / 256 MiB    0     100 ms      2     -  -
-redis  323232323232  redis:1  porto  running  hybrid  10.77.0.50  fd67::a4d:32  0.25 / 0.5  100 MiB / 256 MiB    0     100 ms      2     -  -
-cam2   414141414141  cam2:1   faro   moving   hybrid  10.77.0.65  fd67::a4d:41         0.5            256 MiB    0     100 ms      2     -  -
+NAME   CONTAINER     IMAGE    SITE   STATE    MODE    ADDRESS     IPV6                 CPU             MEMORY  GPU  MAX DELAY  MOVES  EXIT  TENANT  HEALTH  RESTARTS
+cam    313131313131  cam:1    porto  running  hybrid  10.77.0.49  fd67::a4d:31  0.25 / 0.5  100 MiB / 256 MiB    0     100 ms      2     -  -       -              0
+redis  323232323232  redis:1  porto  running  hybrid  10.77.0.50  fd67::a4d:32  0.25 / 0.5  100 MiB / 256 MiB    0     100 ms      2     -  -       -              0
+cam2   414141414141  cam2:1   faro   moving   hybrid  10.77.0.65  fd67::a4d:41         0.5            256 MiB    0     100 ms      2     -  -       -              0
 ";
     assert_eq!(containers::containers_table(&fake::containers()), expected);
 

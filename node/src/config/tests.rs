@@ -154,6 +154,8 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("docker", "'tcp://192.0.2.1:2375'"),
         ("engine", "'podman'"),
         ("revive", "'perhaps'"),
+        ("restore_from", "['porto']"),
+        ("guest_capabilities", "['FLY']"),
         ("api_socket", "'api.sock'"),
         ("api_tls_cert", "'/etc/godwit/cert.pem'"), // without its key
         ("class", "'fog'"),

@@ -42,6 +42,7 @@ pub enum ErrorKind {
     Frozen,
     #[error("the container already exists here, with a different specification")]
     Occupied,
+    /// Not produced any more: see [`Self::Obstacle`].
     #[error("SQLite would not write to {} after a migration: the application must close it between writes", .0.display())]
     Database(PathBuf),
     #[error("{0}")]

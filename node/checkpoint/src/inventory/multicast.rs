@@ -91,7 +91,11 @@ impl Membership {
 
     pub fn describe(&self) -> (String, String) {
         let mode = if self.includes { "include" } else { "exclude" };
-        (format!("group {} on {}", self.group.address, self.group.interface), format!("{mode} {:?}", self.sources))
+        let sources: Vec<String> = self.sources.iter().map(ToString::to_string).collect();
+        (
+            format!("group {} on {}", self.group.address, self.group.interface),
+            format!("{mode} [{}]", sources.join(", ")),
+        )
     }
 
     pub fn join(&self, socket: BorrowedFd<'_>) -> io::Result<()> {

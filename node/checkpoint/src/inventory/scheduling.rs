@@ -74,7 +74,7 @@ pub(super) fn describe(thread: u32) -> Option<Vec<(String, String)>> {
         ("RealTimePriority", stat.rt_priority.map(|priority| priority.to_string())),
         ("IoPriority", io_priority.map(|priority| priority.to_string())),
         ("TimerSlack", timer_slack_ns.map(|slack| slack.to_string())),
-        ("Cpus", cpus.map(|cpus| format!("{cpus:?}"))),
+        ("Cpus", cpus.map(|cpus| cpus.iter().map(ToString::to_string).collect::<Vec<_>>().join(","))),
     ];
     Some(settings.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect())
 }

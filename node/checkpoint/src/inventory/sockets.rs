@@ -111,7 +111,7 @@ impl Reader {
         };
         let mut all: BTreeMap<_, _> = options.iter().map(|(name, value)| (name.clone(), text(value))).collect();
         all.extend(groups.iter().map(Membership::describe));
-        all.insert("kind".to_owned(), format!("{:?}", Kind::of(socket)?.0));
+        all.insert("kind".to_owned(), Kind::of(socket)?.0.map(|part| part.to_string()).join(" "));
         if let Ok(name) = getsockname::<SockaddrStorage>(socket.as_raw_fd()) {
             all.insert("name".to_owned(), name.to_string());
         }

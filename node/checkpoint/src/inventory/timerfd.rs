@@ -53,7 +53,7 @@ impl Timer {
     pub fn describe(&self) -> BTreeMap<String, String> {
         let settings = [
             ("clock", self.clock.to_string()),
-            ("interval", format!("{:?}", self.interval)),
+            ("interval", format!("{} ns", self.interval.as_nanos())),
             ("armed", (!self.remaining.is_zero()).to_string()),
             ("due", (self.ticks > 0).to_string()),
         ];

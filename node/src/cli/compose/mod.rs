@@ -195,8 +195,11 @@ fn arrange(project: &mut Project, mut services: Vec<Service>, profiles: &[String
             containers.get(name).map(|container| name.clone_from(container)).is_some()
         });
         let volumes = service.deploy.options.named_volumes.keys().map(|name| format!("the volume `{name}`"));
-        let ports =
-            service.deploy.ports.iter().map(|port| format!("the host port {} ({:?})", port.host, port.protocol));
+        let ports = service
+            .deploy
+            .ports
+            .iter()
+            .map(|port| format!("the host port {}/{:?}", port.host, port.protocol).to_lowercase());
         for wanted in volumes.chain(ports).chain([format!("the container name `{}`", service.container_name())]) {
             if let Some(other) = users.insert(wanted.clone(), service.name.clone()) {
                 findings.error(&path, &format!("{other} has {wanted} too, and only one container can"));

@@ -28,7 +28,7 @@ services:
   web:
     <<: *base
     image: web:${TAG:-1}
-    command: sh -c 'echo $$HOME #1'
+    command: "sh -c 'echo $$HOME #1'"
     ports: ["8080:80", "0.0.0.0:53-54:53-54/udp", { target: 443, published: 8443 }]
     environment: [MODE=a=b, GREETING]
     depends_on: { db: { condition: service_healthy } }

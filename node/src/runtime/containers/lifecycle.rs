@@ -289,6 +289,6 @@ mod tests {
         let mut containers = containers(dir.path(), State::Running);
         containers.engine.found.pid = Some(init.pid);
         let described = containers.describe_into(spec().deploy.container, dir.path().join("spec")).await;
-        assert!(matches!(described, Err(ErrorKind::Database(_))), "{described:?}");
+        assert!(matches!(described, Err(ErrorKind::Obstacle(_))), "{described:?}");
     }
 }

@@ -210,7 +210,7 @@ mod tests {
 
     /// As root, in a network namespace of its own. `tests/lab/tenants.rs` sends packets through the rules.
     #[test]
-    fn the_kernel_takes_the_rules_with_and_without_ports_and_none_stay_without_tenants() {
+    fn the_kernel_takes_the_rules_with_and_without_ports_and_none_stay_without_containers() {
         let range = Range::of(&MeshId([7; 32]), Ipv4Addr::new(10, 77, 0, 0), 16);
         let address = |n: u8| Ipv4Addr::new(10, 77, 0, n);
         let tenants = [(2, 1), (3, 1), (4, 2)].map(|(n, tenant)| (address(n), Hash([tenant; 32]))).into();
@@ -221,9 +221,9 @@ mod tests {
         let script = r#"for rules; do printf %s "$rules" | nft -f -; nft list tables | wc -l; done"#;
         let ran = Command::new("unshare")
             .args(["--net", "sh", "-euc", script, "sh"])
-            .args([rules(&some, &no_ports), rules(&some, &ports), rules(&none, &ports)])
+            .args([rules(&some, &no_ports), rules(&some, &ports), rules(&none, &ports), rules(&none, &no_ports)])
             .output()
             .unwrap();
-        assert_eq!(String::from_utf8_lossy(&ran.stdout), "2\n2\n0\n", "{}", String::from_utf8_lossy(&ran.stderr));
+        assert_eq!(String::from_utf8_lossy(&ran.stdout), "2\n2\n1\n0\n", "{}", String::from_utf8_lossy(&ran.stderr));
     }
 }

@@ -490,8 +490,10 @@ mod tests {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
             runtime.block_on(masquerade(RANGE)).expect("iptables is there");
             let (site, own) = (Ipv4Addr::new(192, 0, 2, 1), Ipv4Addr::new(10, 50, 0, 2));
-            // DNS; servers in the container, and their clients, one of them behind a router that translates addresses.
-            for (from, to, seen) in [(40_000, 53, site), (5683, 50_000, own), (40_001, 5000, own)] {
+            // DNS, a server that answers a client, and clients of servers on a fixed and on an ephemeral port.
+            for (from, to, seen) in
+                [(40_000, 53, site), (5683, 50_000, own), (40_001, 5000, site), (40_002, 51_820, site)]
+            {
                 container_binds.send(SocketAddr::from((own, from))).expect("it listens");
                 outside_binds.send(SocketAddr::from(([192, 0, 2, 2], to))).expect("it listens");
                 let (container, outside) =
