@@ -13,6 +13,8 @@ mod evidence;
 mod handoff;
 mod membership;
 mod profiles;
+mod standby;
+mod takeover;
 #[cfg(test)]
 mod tests;
 mod track_records;
@@ -47,7 +49,7 @@ pub(crate) struct Work {
 #[derive(Debug)]
 enum Turn {
     Change(Change),
-    Amendment(MeshChange),
+    Amendment(RecordId, MeshChange),
     Punishment { site: SiteId, height: Height, sentence: Penalty },
 }
 
@@ -80,7 +82,8 @@ impl Work {
             Message::Reclaim(reclaim) => self.reclaim(reclaim),
             Message::Membership(membership) => self.membership(membership),
             Message::Evidence(evidence) => self.evidence(evidence),
-            Message::Amend(amendment) => self.amendment(amendment),
+            Message::Amend(amendment) => self.amendment(*id, amendment),
+            Message::Failover(record) => self.failover(author, *id, &record.change),
             Message::Client(record) => self.client(author, record),
             Message::Profile(record) => self.profile_record(record),
             Message::Tagged(_) => unreachable!("attributes do not nest"),
@@ -114,6 +117,7 @@ impl Work {
             Message::Evidence(evidence) => self.check_evidence(evidence),
             Message::Amend(amendment) => self.check_amendment(&author, amendment),
             Message::Client(record) => self.check_client(&author, &record.change),
+            Message::Failover(record) => self.check_failover(&author, &record.change),
             Message::Profile(record) => self.check_profile_record(&author, record),
             Message::Tagged(_) => unreachable!("attributes do not nest"),
         }
@@ -124,7 +128,7 @@ impl Work {
         match self.turn.take() {
             None => {}
             Some(Turn::Change(change)) => self.change(change),
-            Some(Turn::Amendment(change)) => self.amend(change),
+            Some(Turn::Amendment(record, change)) => self.amend(record, change),
             Some(Turn::Punishment { site, height, sentence }) => {
                 self.events.push(Event::Punished { site, height, sentence });
                 match sentence {
@@ -151,6 +155,7 @@ impl Work {
             }
         }
         self.move_track_record(&change);
+        self.follow_membership(&change);
         self.state.change(change);
     }
 
@@ -194,6 +199,11 @@ impl Work {
 
     fn change_auction(&mut self, offer: &OfferId) -> &mut Auction {
         self.state.auctions.modify(offer).expect("the offer was looked up before")
+    }
+
+    /// The height of this block.
+    fn height(&self) -> Height {
+        self.state.height().next()
     }
 
     /// The parent block's hash, which nobody can choose: it breaks ties.

@@ -236,6 +236,34 @@ pub enum Refusal {
     MandateForged,
     #[error("the name `{0}` is taken in the container's tenant")]
     NameTaken(Text<63>),
+
+    // Protection and takeovers.
+    #[error("protection needs 4 validators, and the mesh has {0}")]
+    TooFewToProtect(usize),
+    #[error("the time between two checkpoints must be from {least} to {most}")]
+    CheckpointInterval { least: Millis, most: Millis },
+    #[error("a stateless container has nothing to resume")]
+    NothingToResume,
+    #[error("a container with the capability NET_ADMIN could remove its fence")]
+    CannotFence,
+    #[error("container {0} is not protected")]
+    NotProtected(ContainerId),
+    #[error("its author is not the standby")]
+    NotTheStandby,
+    #[error("the suspicion is not open")]
+    NotSuspected,
+    #[error("the site has just refuted its author's suspicion")]
+    JustRefuted,
+    #[error("the checkpoint is not by an owner during this standby's term")]
+    StaleCheckpoint,
+    #[error("the checkpoint's signature is invalid")]
+    CheckpointForged,
+    #[error("the container did not run at its last checkpoint")]
+    WasStopped,
+    #[error("a lease of the validators of membership epoch {0} may still run")]
+    FormerLeases(u64),
+    #[error("its author has not ended its old copy of the container")]
+    HasLeftover,
 }
 
 impl Refusal {

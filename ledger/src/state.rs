@@ -6,6 +6,7 @@
 mod auction;
 mod author;
 mod extensions;
+mod failover;
 mod homes;
 mod recovery;
 mod roll;
@@ -29,6 +30,7 @@ pub use auction::{Auction, Container, Phase};
 pub use author::Author;
 pub(crate) use extensions::Extensions;
 pub use extensions::{Enrollment, OfferAttributes, StoredProfile};
+pub use failover::{FormerValidators, Leftover, Protected, Standby, StandbyAuction, Standing, TakenOver};
 pub use seat::Seat;
 pub use snapshot::BadSnapshot;
 pub(crate) use table::Table;

@@ -1,5 +1,7 @@
 //! A mesh for tests: members with keys, and the messages of a handoff with every precondition met.
 
+pub mod failover;
+
 use ed25519_dalek::SigningKey;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::{List, Text};

@@ -6,9 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::attributes::Attributes;
 use crate::auction::award::Award;
-use crate::id::{ContainerId, OfferId, SiteId};
+use crate::id::{ContainerId, OfferId, RecordId, SiteId};
 use crate::policy::Policy;
 use crate::policy::score::Scorecard;
+use crate::protection::{Checkpoint, Protection};
 use crate::record::amendment::MeshChange;
 use crate::record::bid::{Bid, Reason};
 use crate::record::client::ClientChange;
@@ -178,9 +179,45 @@ pub enum Event {
         /// One for each bidder in the award.
         cards: Vec<Scorecard>,
     },
+    /// A container's protection was set or ended. While it is protected it has [`Profile::protected`](crate::container::Profile).
+    Protected {
+        /// The container.
+        container: ContainerId,
+        /// None if it has ended.
+        protection: Option<Protection>,
+    },
+    /// A site won the auction for a container's standby.
+    StandbyAppointed {
+        /// The container.
+        container: ContainerId,
+        /// The winner.
+        standby: SiteId,
+    },
+    /// A site is suspected, or has refuted that.
+    Suspicion {
+        /// The site.
+        site: SiteId,
+        /// The author of the suspicion; none if it was refuted.
+        by: Option<SiteId>,
+    },
+    /// A container was taken from a lost site. An [`Event::Ended`] of its open offer follows.
+    TakenOver {
+        /// The record: a takeover, or the operators' decision to give up the site.
+        record: RecordId,
+        /// The container.
+        container: ContainerId,
+        /// The lost site.
+        from: SiteId,
+        /// Its new owner.
+        owner: SiteId,
+        /// The new epoch.
+        epoch: Epoch,
+        /// The copy that it continues from. Without one it starts anew, and a second copy is possible.
+        checkpoint: Option<Checkpoint>,
+    },
 }
 
-/// The reason why an offer ended with the container still at its source.
+/// The reason why an offer ended without a completed handoff.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum EndReason {
@@ -190,6 +227,8 @@ pub enum EndReason {
     NoneLeft(Reason),
     /// The source ended it.
     Aborted(Reason),
+    /// The container was taken from its lost owner. Neither party resumes it.
+    OwnerLost,
 }
 
 impl Event {
@@ -203,6 +242,10 @@ impl Event {
             | Self::Punished { .. }
             | Self::Amended { .. }
             | Self::ClientChanged { .. }
+            | Self::Protected { .. }
+            | Self::StandbyAppointed { .. }
+            | Self::Suspicion { .. }
+            | Self::TakenOver { .. }
             | Self::ContainerTagged { .. } => None,
             Self::BidPlaced { bid, .. } => Some(bid.offer),
             Self::OfferTagged { offer, .. }

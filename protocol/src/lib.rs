@@ -30,6 +30,7 @@ pub mod delay;
 pub mod operator;
 pub mod parameters;
 pub mod profile;
+pub mod protection;
 pub mod report;
 pub mod vehicle;
 pub mod version;

@@ -71,6 +71,7 @@ pub const DEFINITIONS: &[Definition] = &[
     weighted::RECORD,
     eco::LIGHT,
     eco::IDLE,
+    crate::protection::LEASE,
 ];
 
 impl Definition {

@@ -28,11 +28,19 @@ pub enum Bug {
     DoneBeforeFilled,
     /// A site keeps nothing free for what it has bid on.
     ForgetReservation,
+    /// A lease is counted from its last grant, and not from its request.
+    LeaseFromAnswer,
+    /// A validator approves a takeover while its lease runs.
+    ApproveWithoutWaiting,
+    /// A restarted validator does not wait out the leases that it may have granted before.
+    ForgetGrants,
+    /// The ledger accepts a takeover after its suspicion was refuted.
+    TakeoverAfterAlive,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 15] = [
         Self::SpeakBeforeSync,
         Self::ReceiptTwice,
         Self::QuorumOffByOne,
@@ -44,6 +52,10 @@ impl Bug {
         Self::ActOnLostLedger,
         Self::DoneBeforeFilled,
         Self::ForgetReservation,
+        Self::LeaseFromAnswer,
+        Self::ApproveWithoutWaiting,
+        Self::ForgetGrants,
+        Self::TakeoverAfterAlive,
     ];
 }
 

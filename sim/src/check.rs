@@ -70,6 +70,7 @@ impl Checker {
                 }
                 (*container, *owner, *epoch)
             }
+            Event::TakenOver { container, owner, epoch, .. } => (*container, *owner, *epoch),
             Event::Retired { container, .. } => {
                 if let Some(done) = self.probes.get_mut(container) {
                     *done = true;
@@ -290,7 +291,10 @@ impl Checker {
             if let Some(promise) = host.binding().iter().find(|promise| !theirs(&promise.offer())) {
                 return refuse(format!("site {at} still has the journal entry {promise:?}"));
             }
-            if let Some(Capacity { memory, .. }) = host.capacity(now).filter(|has| has.memory.reserved > Bytes(0)) {
+            let standing_by =
+                state.all_protected().filter(|(id, ..)| state.standby(id).is_some_and(|its| its.site == host.id));
+            let room = Bytes(CONTAINER_MEMORY.0 * standing_by.count() as u64);
+            if let Some(Capacity { memory, .. }) = host.capacity(now).filter(|has| has.memory.reserved != room) {
                 return refuse(format!("site {at} still reserves {}", memory.reserved));
             }
             let stuck = state.containers().find(|(id, known)| known.owner == host.id && !host.may_offer(now, id));
@@ -305,12 +309,15 @@ impl Checker {
     }
 }
 
-/// Whatever an event did, no container runs twice.
+/// Whatever an event did, no container runs twice without a fence.
 ///
 /// # Errors
 /// Which one does.
 pub fn one_copy(hosts: &[Host], container: ContainerId) -> Check {
-    let runs = |host: &&Host| matches!(host.engine.copies.get(&container), Some(Copy::Running { .. }));
+    let runs = |host: &&Host| {
+        matches!(host.engine.copies.get(&container), Some(Copy::Running { .. }))
+            && !host.protection.fences.contains_key(&container)
+    };
     let running = hosts.iter().filter(|host| host.is_sound()).filter(runs).count();
     if running > 1 { refuse(format!("two copies of {container:?} run")) } else { Ok(()) }
 }

@@ -53,6 +53,8 @@ pub enum Copy {
         /// It lacks no pages.
         whole: bool,
     },
+    /// It has ended with its machine.
+    Exited,
 }
 
 /// One site's engine.
@@ -100,7 +102,7 @@ impl Copy {
         match self {
             Self::Running { count, since, .. } => count + now.since(*since).0,
             Self::Frozen { count, .. } | Self::Fetched { count, .. } => *count,
-            Self::Prepared { .. } => 0,
+            Self::Prepared { .. } | Self::Exited => 0,
         }
     }
 
@@ -160,6 +162,24 @@ impl Engine {
         }
     }
 
+    /// The machine dies: processes and tasks end, and what was in memory is lost.
+    pub fn lose_power(&mut self) {
+        self.queues.clear();
+        for copy in self.copies.values_mut() {
+            *copy = match *copy {
+                Copy::Prepared { offer } | Copy::Fetched { offer, .. } => Copy::Prepared { offer },
+                _ => Copy::Exited,
+            };
+        }
+    }
+
+    /// Drops the current task of a container without an effect, and returns the next one.
+    pub fn cancel(&mut self, container: &ContainerId) -> Option<Asked> {
+        self.queues.get_mut(container)?.pop_front();
+        self.queues.retain(|_, queue| !queue.is_empty());
+        self.current(container)
+    }
+
     /// The task of a container that is being done.
     #[must_use]
     pub fn current(&self, container: &ContainerId) -> Option<Asked> {
@@ -200,12 +220,17 @@ impl Engine {
         let copy = self.copies.get(&id).copied();
         let failed = |what: &str| Outcome::Failed(Reason::Failed(Text::clipped(what)));
         match (task.action, copy) {
+            // It has run here, and there is nothing to give back.
+            (Action::Resume, Some(Copy::Exited)) => Outcome::Resumed,
+            (Action::Fill { .. }, Some(Copy::Exited)) => Outcome::Filled { bytes: Bytes(0), late_root: Hash::ZERO },
+            (Action::Thaw, Some(Copy::Exited)) => Outcome::Settled,
+
             (Action::Serve { .. }, _) if world.fails => failed("serve"),
             (Action::Serve { .. }, Some(Copy::Running { .. })) => Outcome::Serving,
             (Action::Serve { .. }, _) => failed("not running here"),
 
             (Action::Prepare { .. }, _) if world.fails => failed("prepare"),
-            (Action::Prepare { .. }, Some(Copy::Running { .. } | Copy::Frozen { .. })) => {
+            (Action::Prepare { .. }, Some(Copy::Running { .. } | Copy::Frozen { .. } | Copy::Exited)) => {
                 failed("another copy is here")
             }
             (Action::Prepare { .. }, _) if world.source.is_none() => failed("source unreachable"),

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ed25519_dalek::SigningKey;
 use godwit_ledger::author::Author;
 use godwit_ledger::block::Height;
+use godwit_ledger::failover::{Failover, Now};
 use godwit_ledger::replica::{self, BadWal, Replica, TimerToken};
 use godwit_ledger::state::State;
 use godwit_protocol::bounded::{List, Text};
@@ -23,6 +24,7 @@ use godwit_protocol::{Address, Bytes, ContainerId, MilliCpu, Millis, SiteId, Tim
 use crate::byzantine::Byzantine;
 use crate::disk::Disk;
 use crate::engine::{Copy, Engine};
+use crate::protection::HostProtection;
 
 /// What every simulated site has.
 pub const MEMORY: Bytes = Bytes(4096 << 20);
@@ -42,6 +44,8 @@ pub struct Process {
     pub brain: Site,
     /// Agrees.
     pub replica: Replica,
+    /// Holds leases and takes over.
+    pub failover: Failover,
     /// Writes its records.
     pub author: Author,
     /// The replica's timers that are set.
@@ -68,6 +72,8 @@ pub struct Host {
     pub disk: Disk,
     /// Survives the process.
     pub engine: Engine,
+    /// Survives the process.
+    pub protection: HostProtection,
     /// Memory that other programs use.
     pub base: Bytes,
     /// How it lies, if it does.
@@ -123,6 +129,7 @@ impl Host {
             life: 0,
             disk: Disk::default(),
             engine: Engine::default(),
+            protection: HostProtection::default(),
             base: Bytes(400 << 20),
             liar: None,
             lies: false,
@@ -154,6 +161,12 @@ impl Host {
         Time(now.0.saturating_add_signed(self.skew + self.jump))
     }
 
+    /// Its wall clock and its uptime.
+    #[must_use]
+    pub fn clocks(&self, now: Time) -> Now {
+        Now { wall: self.clock(now), uptime: self.protection.uptime(now) }
+    }
+
     /// Starts the process from what survived, the state being that of the disk's height.
     ///
     /// # Errors
@@ -170,7 +183,9 @@ impl Host {
         let replica = Replica::new(config, state.clone(), &self.disk.log)?;
         let author = Author::new(state, self.key.clone());
         self.life += 1;
-        self.process = Some(Process { brain, replica, author, timers: BTreeSet::new() });
+        let nonce = u64::from(self.life) << 32;
+        let failover = Failover::new(self.key.clone(), self.clocks(now), nonce, state, self.protection.stored());
+        self.process = Some(Process { brain, replica, failover, author, timers: BTreeSet::new() });
         Ok(())
     }
 
@@ -263,7 +278,7 @@ impl Host {
             let cpu = match copy {
                 Copy::Running { .. } => CONTAINER_CPU,
                 Copy::Frozen { .. } | Copy::Fetched { held: true, .. } => MilliCpu(0),
-                Copy::Prepared { .. } | Copy::Fetched { held: false, .. } => return None,
+                Copy::Prepared { .. } | Copy::Fetched { held: false, .. } | Copy::Exited => return None,
             };
             Some((*id, Use { cpu, memory: CONTAINER_MEMORY, layer: Bytes(1 << 20) }))
         };

@@ -16,6 +16,7 @@ pub mod host;
 pub mod links;
 pub mod marks;
 pub mod plan;
+pub mod protection;
 pub mod shrink;
 pub mod warm;
 pub mod witness;

@@ -71,6 +71,9 @@ struct Arguments {
     /// Byzantine sites: drawn, none, or a list: flooder@0,idle-bidder@5
     #[arg(long, default_value = "drawn", value_parser = Choice::<Liars>::from_str)]
     liars: Choice<Liars>,
+    /// Protect the containers against the loss of their sites, and add power losses and drifting clocks to the faults
+    #[arg(long)]
+    protected: bool,
     /// Simulated seconds during which faults, operators and clients are active
     #[arg(long, conflicts_with = "hours")]
     seconds: Option<u64>,
@@ -148,6 +151,7 @@ impl Arguments {
             sites,
             validators,
             containers: self.containers.map_or(drawn.containers, usize::from),
+            protected: self.protected,
             faults: match self.faults {
                 Choice::Drawn => drawn.faults,
                 Choice::All => Faults::ALL,

@@ -28,6 +28,28 @@ macro_rules! marks {
 }
 
 marks! {
+    // Protected containers.
+    /// A container is taken from a site whose machine has died.
+    TakenFromDeadMachine = "taken-from-dead-machine",
+    /// A container is taken from a site that is cut off, and still runs it.
+    TakenFromCutOff = "taken-from-cut-off-site",
+    /// A container is taken from a site where only the process has died.
+    TakenFromDeadProcess = "taken-from-dead-process",
+    /// A site that returns ends its running copy.
+    EvictedRunning = "evicted-running-copy",
+    /// A standby's machine dies.
+    StandbyLosesPower = "standby-loses-power",
+    /// An owner dies while a checkpoint is on its way.
+    OwnerDiesInCheckpoint = "owner-dies-in-checkpoint",
+    /// A takeover ends a handoff.
+    TakeoverEndsOffer = "takeover-ends-offer",
+    /// A container continues from the checkpoint of an earlier owner.
+    CheckpointOutlivesMove = "checkpoint-outlives-move",
+    /// An owner has no lease.
+    FenceClosed = "fence-closed",
+    /// A site refutes a suspicion.
+    SuspicionRefuted = "suspicion-refuted",
+
     // The failure table.
     /// The winner's process dies before the source has yielded.
     TargetDiesBeforeYield = "target-dies-before-yield",

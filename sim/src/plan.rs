@@ -31,6 +31,8 @@ pub struct Plan {
     pub validators: usize,
     /// How many containers.
     pub containers: usize,
+    /// Whether the containers are protected. The mesh then has the newest rules, machines lose power, and clocks drift.
+    pub protected: bool,
     /// What goes wrong.
     pub faults: Faults,
     /// How long everything is on its way, where nothing goes wrong; else some ms, drawn for each.
@@ -231,6 +233,7 @@ impl Plan {
     #[must_use]
     pub const fn rollout(&self) -> Rollout {
         match self.seed % 3 {
+            _ if self.protected => Rollout::Newest,
             0 => Rollout::FirstRelease,
             1 => Rollout::Newest,
             _ => Rollout::Upgrade,
@@ -245,6 +248,7 @@ impl Plan {
             sites: 5,
             validators: 4,
             containers: 4,
+            protected: false,
             faults,
             delay: None,
             liars: Vec::new(),
@@ -301,7 +305,7 @@ impl fmt::Display for Plan {
         let liars = if liars.is_empty() { "none".to_owned() } else { liars.join(",") };
         write!(
             f,
-            "--seed {} --sites {} --validators {} --containers {} --seconds {} --handoffs {} --faults {} --liars {liars}{}",
+            "--seed {} --sites {} --validators {} --containers {} --seconds {} --handoffs {} --faults {} --liars {liars}{}{}",
             self.seed,
             self.sites,
             self.validators,
@@ -310,6 +314,7 @@ impl fmt::Display for Plan {
             self.handoffs,
             self.faults,
             self.delay.map_or_else(String::new, |delay| format!(" --delay {}", delay.0)),
+            if self.protected { " --protected" } else { "" },
         )
     }
 }

@@ -23,6 +23,7 @@ use crate::plan::{Dice, Faults, PATIENCE, Plan, Rollout};
 use crate::witness::Witness;
 
 mod engines;
+mod failover;
 mod fate;
 mod found;
 mod ledger;
@@ -30,6 +31,7 @@ mod liars;
 mod marking;
 mod network;
 mod operators;
+mod outages;
 mod process;
 mod rollout;
 mod vehicle;
@@ -98,6 +100,8 @@ enum Happening {
     Amend,
     /// The vehicle moves and reports.
     Drive,
+    /// A site completes something for a protected container, if its process is in this life.
+    Completes(usize, u32, Box<failover::Pending>),
 }
 
 /// A replica's message as it came off the wire, once for all who hear it.
@@ -114,6 +118,7 @@ struct Sent {
 enum Step {
     Brain(site::Input),
     Replica(replica::Input),
+    Failover(godwit_ledger::failover::Input),
 }
 
 /// What a run came to.
@@ -143,6 +148,8 @@ pub struct Summary {
     pub ended: u64,
     /// Containers returned after their receipt.
     pub returned: u64,
+    /// Containers taken over from a lost site.
+    pub takeovers: u64,
     /// Deaths of a process.
     pub crashes: u64,
     /// Tasks that failed.
@@ -242,6 +249,7 @@ impl World {
         if self.plan.rollout() == Rollout::Upgrade && self.witness.state().rules() < NEWEST_RULES {
             return Err(Violation("the mesh was never upgraded".to_owned()));
         }
+        self.check_protected()?;
         self.checker.settled(self.now, &self.hosts, &self.witness)
     }
 
@@ -265,6 +273,7 @@ impl World {
             self.note(&happening);
             self.summary.events += 1;
             self.happen(happening)?;
+            self.check_reachable()?;
         }
         self.now = end;
         Ok(())
@@ -278,11 +287,13 @@ impl World {
                 for offer in self.taken(at) {
                     self.brain(at, site::Input::Taken(offer))?;
                 }
-                self.brain(at, site::Input::Tick)
+                self.brain(at, site::Input::Tick)?;
+                self.failover(at, godwit_ledger::failover::Input::Tick)
             }
             Happening::Measure(at) => {
                 self.put(Millis(1_000), Happening::Measure(at));
                 self.evict_warm(at)?;
+                self.tend_protected(at)?;
                 let load = self.hosts[at].load();
                 self.brain(at, site::Input::Load(load))
             }
@@ -329,6 +340,7 @@ impl World {
             }
             Happening::Install(at) => self.install(at),
             Happening::Amend => self.amend(),
+            Happening::Completes(at, life, pending) => self.completes(at, life, *pending),
             Happening::Drive => {
                 self.drive_vehicle();
                 Ok(())
@@ -422,6 +434,7 @@ impl Happening {
             Self::Install(at) => put(24, &[*at], &[]),
             Self::Amend => put(25, &[], &[]),
             Self::Drive => put(40, &[], &[]),
+            Self::Completes(at, life, _) => put(41, &[*at], &life.to_le_bytes()),
         }
     }
 }

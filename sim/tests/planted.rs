@@ -35,9 +35,14 @@ fn every_planted_bug_is_caught() {
     let (mut missed, mut broken) = (Vec::new(), Vec::new());
     for bug in Bug::ALL {
         plant(Some(bug));
+        let protected = [Bug::LeaseFromAnswer, Bug::ApproveWithoutWaiting, Bug::ForgetGrants, Bug::TakeoverAfterAlive]
+            .contains(&bug);
         let caught = (known_seed(bug)..).take(PATIENCE).find_map(|seed| {
-            let plan =
-                Plan { faults: if seed % 2 == 0 { Faults::ALL } else { Faults::drawn(seed) }, ..Plan::drawn(seed) };
+            let plan = Plan {
+                faults: if seed % 2 == 0 { Faults::ALL } else { Faults::drawn(seed) },
+                protected,
+                ..Plan::drawn(seed)
+            };
             let violation = run(&plan).violations.first()?.clone();
             Some((seed, plan, violation))
         });

@@ -69,6 +69,28 @@ fn promises_hold_whatever_goes_wrong() {
 }
 
 #[test]
+fn only_the_owner_of_a_protected_container_is_reachable_whatever_goes_wrong() {
+    let total = all(0, 24, |seed| Plan { protected: true, ..Plan::drawn(seed) });
+    let faults = [
+        Mark::TakenFromDeadMachine,
+        Mark::TakenFromCutOff,
+        Mark::TakenFromDeadProcess,
+        Mark::EvictedRunning,
+        Mark::StandbyLosesPower,
+        Mark::OwnerDiesInCheckpoint,
+        Mark::TakeoverEndsOffer,
+        Mark::CheckpointOutlivesMove,
+        Mark::FenceClosed,
+        Mark::SuspicionRefuted,
+    ];
+    for mark in faults {
+        assert!(total.marks.count(mark) > 0, "{} was never reached", mark.name());
+    }
+    let calm = run(Plan { protected: true, ..Plan::new(0, Faults::NONE) });
+    assert_eq!((calm.violations, calm.takeovers, calm.marks.count(Mark::SuspicionRefuted)), (vec![], 0, 0));
+}
+
+#[test]
 fn nobody_who_lies_makes_an_honest_site_break_a_promise() {
     for behaviour in Behaviour::ALL {
         // As a validator, as a member, and as both at once with faults besides.

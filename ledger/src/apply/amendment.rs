@@ -1,10 +1,10 @@
-//! `Amendment`: an upgrade of the rules, or a change of the mesh parameters.
+//! `Amendment`: an upgrade of the rules, a change of the mesh parameters, or the decision to give up a lost site's containers.
 
 use std::sync::Arc;
 
 use godwit_protocol::record::amendment::{Amendment, MeshChange};
 use godwit_protocol::version::{TAGGED_RULES, supports};
-use godwit_protocol::{Event, SiteId};
+use godwit_protocol::{Event, RecordId, SiteId};
 
 use super::{Turn, Work};
 use crate::refusal::Refusal;
@@ -21,9 +21,11 @@ impl State {
             MeshChange::Upgrade { rules: to } if *to <= rules => Err(Refusal::NoUpgrade { rules }),
             MeshChange::Upgrade { rules: to } if !supports(*to) => Err(Refusal::UnknownRules(*to)),
             MeshChange::Upgrade { .. } => Ok(()),
-            MeshChange::Parameters(_) if rules < TAGGED_RULES => {
-                Err(Refusal::NeedsRules { needed: TAGGED_RULES, rules })
+            _ if rules < TAGGED_RULES => Err(Refusal::NeedsRules { needed: TAGGED_RULES, rules }),
+            MeshChange::Abandon { site, restart } if self.abandoned(*site, *restart).is_empty() => {
+                Err(Refusal::NoChange)
             }
+            MeshChange::Abandon { .. } => Ok(()),
             MeshChange::Parameters(settings) => {
                 let changed = self.parameters().changed(settings).map_err(Refusal::Parameter)?;
                 if changed == *self.parameters() { Err(Refusal::NoChange) } else { Ok(()) }
@@ -41,15 +43,16 @@ impl Work {
         self.state.check_mesh_change(&proposal.change)
     }
 
-    pub(super) fn amendment(&mut self, amendment: &Amendment) {
-        self.turn = Some(Turn::Amendment(amendment.proposal.change.clone()));
+    pub(super) fn amendment(&mut self, record: RecordId, amendment: &Amendment) {
+        self.turn = Some(Turn::Amendment(record, amendment.proposal.change.clone()));
     }
 
     /// Puts a change into force, at the end of its block.
-    pub(super) fn amend(&mut self, change: MeshChange) {
+    pub(super) fn amend(&mut self, record: RecordId, change: MeshChange) {
         let extensions = &mut self.state.extensions;
         match &change {
             MeshChange::Upgrade { rules } => extensions.rules = *rules,
+            MeshChange::Abandon { site, restart } => self.abandon(record, *site, *restart),
             MeshChange::Parameters(settings) => {
                 extensions.parameters = Arc::new(extensions.parameters.changed(settings).expect("it was checked"));
             }

@@ -74,6 +74,7 @@ impl Work {
             return Err(Refusal::OwnOffer);
         }
         check_may_answer(auction, author)?;
+        self.check_no_leftover(author, &auction.body.container)?;
         let named = |site: &SiteId| auction.body.named.contains(site);
         let unnamed = auction.bids.iter().filter(|(site, _)| !named(site)).count();
         if !named(author) && unnamed >= MAX_UNNAMED_BIDS {

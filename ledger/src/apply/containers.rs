@@ -114,6 +114,8 @@ impl Work {
         self.state.containers.remove(&id);
         self.state.extensions.containers.remove(&id);
         self.state.addresses.remove(&address);
+        self.state.extensions.failover.takeovers.remove(&id);
+        self.end_protection(&id);
         self.let_go(author);
         self.events.push(Event::Retired { owner: author, container: id });
     }

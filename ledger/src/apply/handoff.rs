@@ -143,7 +143,8 @@ impl Work {
     }
 
     /// Makes a site the owner; gives the new epoch.
-    fn give(&mut self, container: &godwit_protocol::ContainerId, owner: SiteId) -> Epoch {
+    pub(super) fn give(&mut self, container: &godwit_protocol::ContainerId, owner: SiteId) -> Epoch {
+        self.follow_owner(container, owner);
         let container = self.state.containers.modify(container).expect("a container with an open offer stays");
         let (before, epoch) = (container.owner, container.epoch.next());
         (container.owner, container.epoch) = (owner, epoch);

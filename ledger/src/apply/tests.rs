@@ -17,6 +17,7 @@ mod profiles;
 mod random;
 mod receipts;
 mod rotation;
+mod takeover;
 mod time;
 
 use godwit_protocol::Message;

@@ -60,6 +60,7 @@ pub fn after(validators: &[SiteId], message: &Message) -> Vec<SiteId> {
         | Message::Amend(_)
         | Message::Tagged(_)
         | Message::Client(_)
+        | Message::Failover(_)
         | Message::Profile(_) => validators.to_vec(),
     }
 }

@@ -16,6 +16,7 @@ use godwit_protocol::version::TAGGED_RULES;
 use godwit_protocol::{Address, ClientId, ContainerId, Hash, OfferId, PerMille, ProfileId, SiteId, Time, encode, site};
 use serde::{Deserialize, Serialize};
 
+use super::failover::FailoverTables;
 use super::{State, Table};
 
 #[derive(Clone, Debug)]
@@ -32,6 +33,7 @@ pub(crate) struct Extensions {
     /// Index: how many live containers have a name in a scope. It is kept under rules 1 too, for the upgrade.
     pub names: Table<Hash, u32>,
     pub profiles: Table<ProfileId, StoredProfile>,
+    pub failover: FailoverTables,
 }
 
 /// A named profile in the state.
@@ -79,6 +81,7 @@ impl Extensions {
             client_addresses: Table::new(),
             profiles: Table::new(),
             names: Table::new(),
+            failover: FailoverTables::new(),
         }
     }
 
@@ -98,7 +101,7 @@ impl Extensions {
         self.clients.seal();
         self.profiles.seal();
         let facts = encode(&(self.rules, &*self.parameters)).expect("parameters are bounded below the codec's limit");
-        Hash::of_parts(
+        let root = Hash::of_parts(
             "godwit/state-2",
             &[
                 &first.0,
@@ -109,7 +112,8 @@ impl Extensions {
                 &self.clients.root().0,
                 &self.profiles.root().0,
             ],
-        )
+        );
+        self.failover.seal(root)
     }
 }
 

@@ -15,6 +15,7 @@ use godwit_protocol::{ClientId, ContainerId, Hash, Malformed, MeshId, OfferId, P
 use serde::{Deserialize, Serialize};
 
 use super::{Auction, Author, Container, Enrollment, OfferAttributes, Phase, Seat, State, StoredProfile};
+use super::{FormerValidators, Leftover, Protected, Standing, TakenOver};
 use crate::block::Header;
 use crate::genesis::{Genesis, VersionedGenesis};
 
@@ -42,6 +43,11 @@ enum Entry {
     Client(ClientId, Enrollment),
     Profile(ProfileId, Box<StoredProfile>),
     TrackRecord(SiteId, TrackRecord),
+    Protected(ContainerId, Box<Protected>),
+    Standing(SiteId, Standing),
+    TakenOver(ContainerId, Box<TakenOver>),
+    Leftover(Leftover),
+    FormerValidators(FormerValidators),
 }
 
 /// The reason why bytes are not a valid snapshot.
@@ -187,6 +193,7 @@ impl State {
         let containers = self.extensions.containers.iter().map(|(id, of)| Entry::ContainerAttributes(*id, of.clone()));
         let offers = self.extensions.offers.iter().map(|(id, of)| Entry::OfferAttributes(*id, of.clone()));
         let clients = self.clients().map(|(id, client)| Entry::Client(*id, client.clone()));
+        let failover = &self.extensions.failover;
         [Entry::Rules(self.rules(), self.parameters().clone())]
             .into_iter()
             .chain(containers)
@@ -194,6 +201,11 @@ impl State {
             .chain(clients)
             .chain(self.profiles().map(|(id, stored)| Entry::Profile(*id, Box::new(stored.clone()))))
             .chain(self.extensions.track_records.iter().map(|(site, record)| Entry::TrackRecord(*site, *record)))
+            .chain(failover.protected.iter().map(|(id, protected)| Entry::Protected(*id, Box::new(protected.clone()))))
+            .chain(failover.standings.iter().map(|(site, standing)| Entry::Standing(*site, standing.clone())))
+            .chain(self.takeovers().map(|(id, takeover)| Entry::TakenOver(*id, Box::new(*takeover))))
+            .chain(self.leftovers().copied().map(Entry::Leftover))
+            .chain(self.former_validators().iter().cloned().map(Entry::FormerValidators))
     }
 
     fn put(&mut self, entry: Entry) {
@@ -211,6 +223,11 @@ impl State {
             Entry::Client(id, client) => self.extensions.clients.insert(id, client),
             Entry::Profile(id, stored) => self.extensions.profiles.insert(id, *stored),
             Entry::TrackRecord(site, record) => self.extensions.track_records.insert(site, record),
+            Entry::Protected(id, protected) => self.extensions.failover.protected.insert(id, *protected),
+            Entry::Standing(site, standing) => self.extensions.failover.standings.insert(site, standing),
+            Entry::TakenOver(id, takeover) => self.extensions.failover.takeovers.insert(id, *takeover),
+            Entry::Leftover(leftover) => self.extensions.failover.leftovers.insert(leftover.key(), leftover),
+            Entry::FormerValidators(set) => Arc::make_mut(&mut self.extensions.failover.former_validators).push(set),
         }
     }
 

@@ -32,4 +32,6 @@ pub enum DirectMessage {
     Attachment(Signed<Attachment>),
     /// A client's position, sent to the owners of its containers. Needs rules 2.
     Fix(Signed<Fix>),
+    /// A message about leases and takeovers. Needs rules 2.
+    Failover(crate::protection::FailoverMessage),
 }

@@ -7,7 +7,7 @@ use super::yield_::Yield;
 use super::{Action, Effect, Input, JournalEntry, Notice, Open, Outcome, Stage, Step, Task, Timeouts, What};
 use crate::auction::award::Award;
 use crate::bounded::Text;
-use crate::event::Event;
+use crate::event::{EndReason, Event};
 use crate::id::{ContainerId, Hash, OfferId, SiteId};
 use crate::planted::{self, Bug};
 use crate::record::Message;
@@ -411,7 +411,7 @@ impl Source {
             }
 
             // H8
-            (_, Event::Closed { .. }) => {
+            (_, Event::Closed { .. } | Event::Ended { reason: EndReason::OwnerLost, .. }) => {
                 self.enter(now, Phase::Releasing);
                 vec![self.act(Action::Release)]
             }

@@ -1,4 +1,5 @@
-//! `Amendment`: upgrades the mesh's rules or sets its parameters, with the approval of the validators.
+//! `Amendment`: upgrades the mesh's rules, sets its parameters or gives up a lost site's containers, with the approval of the
+//! validators.
 //!
 //! Invariant: an upgrade has the same encoding under all rules, so that a site can tell which version it lacks.
 
@@ -43,6 +44,13 @@ pub enum MeshChange {
     },
     /// Sets or unsets parameters.
     Parameters(List<Setting, MAX_PARAMETERS>),
+    /// Takes a lost site's containers from it. Nothing shows that they have ended there: a second copy is possible.
+    Abandon {
+        /// The lost site.
+        site: SiteId,
+        /// Whether each starts anew at its home, and stays if it cannot. Otherwise all leave the mesh.
+        restart: bool,
+    },
 }
 
 impl Signable for MeshProposal {

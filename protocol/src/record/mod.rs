@@ -6,6 +6,7 @@ pub mod bid;
 pub mod client;
 pub mod done;
 pub mod evidence;
+pub mod failover;
 pub mod membership;
 pub mod offer;
 pub mod profile;
@@ -26,6 +27,7 @@ use bid::{Bid, Decline};
 use client::{ClientChange, ClientRecord};
 use done::Done;
 use evidence::Evidence;
+use failover::FailoverRecord;
 use membership::Membership;
 use offer::Offer;
 use profile::{ProfileChange, ProfileRecord};
@@ -54,6 +56,7 @@ pub enum Message {
     Tagged(Box<Tagged>),
     Client(ClientRecord),
     Profile(Box<ProfileRecord>),
+    Failover(Box<FailoverRecord>),
 }
 
 impl Message {
@@ -76,7 +79,9 @@ impl Message {
             Self::Amend(amendment) => match amendment.proposal.change {
                 MeshChange::Upgrade { .. } => "upgrade",
                 MeshChange::Parameters(_) => "parameters",
+                MeshChange::Abandon { .. } => "abandon",
             },
+            Self::Failover(record) => record.change.name(),
             Self::Tagged(tagged) => tagged.message.name(),
             Self::Client(record) => match record.change {
                 ClientChange::Enroll { .. } => "enroll",
@@ -96,7 +101,7 @@ impl Message {
     pub fn since_rules(&self) -> u16 {
         match self {
             Self::Amend(amendment) if matches!(amendment.proposal.change, MeshChange::Upgrade { .. }) => FIRST_RULES,
-            Self::Amend(_) | Self::Tagged(_) | Self::Client(_) | Self::Profile(_) => TAGGED_RULES,
+            Self::Amend(_) | Self::Tagged(_) | Self::Client(_) | Self::Profile(_) | Self::Failover(_) => TAGGED_RULES,
             Self::Offer(offer) if offer.approached().is_some() || offer.why.is_elective() => TAGGED_RULES,
             _ => FIRST_RULES,
         }
@@ -119,6 +124,7 @@ impl Message {
             Self::Amend(amendment) => &amendment.proposal.attributes,
             Self::Client(record) => &record.attributes,
             Self::Profile(record) => &record.attributes,
+            Self::Failover(record) => &record.attributes,
             _ => Attributes::NONE,
         }
     }
@@ -131,6 +137,7 @@ impl Message {
             Self::Reclaim(_) | Self::Membership(_) | Self::Evidence(_) | Self::Amend(_) => self,
             Self::Client(record) => Self::Client(ClientRecord { attributes, ..record }),
             Self::Profile(record) => Self::Profile(Box::new(ProfileRecord { attributes, ..*record })),
+            Self::Failover(record) => Self::Failover(Box::new(FailoverRecord { attributes, ..*record })),
             _ if attributes.is_empty() => self,
             message => Self::Tagged(Box::new(Tagged { message, attributes })),
         }
@@ -155,7 +162,8 @@ impl Message {
             | Self::Evidence(_)
             | Self::Amend(_)
             | Self::Client(_)
-            | Self::Profile(_) => None,
+            | Self::Profile(_)
+            | Self::Failover(_) => None,
         }
     }
 }

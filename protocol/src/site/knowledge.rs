@@ -127,6 +127,7 @@ impl Site {
             capacity.memory.reserved = capacity.memory.reserved.plus(body.memory.minus(memory));
             capacity.gpu.reserved = capacity.gpu.reserved.saturating_add(body.gpu);
         }
+        self.reserve_for_standbys(&mut capacity, offer);
         // A container keeps its GPUs, whether or not it computes on them just now. For one that arrives they are reserved.
         let arrives = |id: &ContainerId| self.targets.values().any(|target| target.container() == *id);
         let ours = self.own_containers().filter(|(id, known)| known.register.profile.gpu > 0 && !arrives(id));
@@ -313,7 +314,18 @@ impl Site {
             Event::ClientChanged { .. } => {}
             // `Versions::note` follows these.
             Event::Amended { .. } | Event::ContainerTagged { .. } | Event::OfferTagged { .. } => {}
-            Event::Scored { .. } => {}
+            Event::Protected { container, protection: Some(_) } => {
+                self.known(*container, |known| known.register.profile = known.register.profile.protected());
+            }
+            Event::TakenOver { container, owner, epoch, .. } => {
+                self.known(*container, |known| (known.owner, known.epoch, known.since) = (*owner, *epoch, now));
+                self.known(*container, |known| known.asked = None);
+                self.reindex(*container);
+            }
+            Event::Scored { .. }
+            | Event::Protected { .. }
+            | Event::StandbyAppointed { .. }
+            | Event::Suspicion { .. } => {}
         }
     }
 

@@ -260,7 +260,8 @@ impl Site {
     }
 
     /// Whether this site is at a handoff of the container.
-    pub(super) fn is_busy(&self, container: &ContainerId) -> bool {
+    #[must_use]
+    pub fn is_busy(&self, container: &ContainerId) -> bool {
         self.sources.values().any(|source| source.container() == *container)
             || self.targets.values().any(|target| target.container() == *container)
     }

@@ -15,6 +15,7 @@ mod power;
 mod predict;
 mod round_trips;
 mod sightings;
+mod standby;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -75,6 +76,8 @@ pub struct Site {
     containers: BTreeMap<ContainerId, Known>,
     /// Index: the containers that this site owns, so that no periodic work grows with the mesh's containers.
     owned: BTreeSet<ContainerId>,
+    /// The containers for which this site keeps room as their standby.
+    standby_for: BTreeSet<ContainerId>,
     /// Index: the containers of a client, which may report every second.
     clients: BTreeSet<(ClientId, ContainerId)>,
     offers: BTreeMap<OfferId, Open>,
@@ -266,6 +269,7 @@ impl Site {
             members: BTreeMap::new(),
             containers: BTreeMap::new(),
             owned: BTreeSet::new(),
+            standby_for: BTreeSet::new(),
             clients: BTreeSet::new(),
             offers: BTreeMap::new(),
             peers: BTreeMap::new(),

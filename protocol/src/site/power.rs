@@ -51,6 +51,7 @@ impl Site {
             && self.members.get(&self.config.me) == Some(&Role::Member)
             && self.placement.config.class == SiteClass::Edge
             && self.owned.is_empty()
+            && self.standby_for.is_empty()
             && self.sources.is_empty()
             && !self.serves_client(now);
         let power = &mut self.placement.power;

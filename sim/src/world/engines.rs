@@ -14,6 +14,9 @@ use crate::marks::Mark;
 /// How often a container looks for pages whose source is silent.
 const LOOK: Millis = Millis(500);
 
+/// How often a resume looks for its lease.
+const LEASE_LOOK: Millis = Millis(50);
+
 impl World {
     pub(super) fn begin(&mut self, at: usize, task: &Task) {
         let usual = match task.action {
@@ -37,6 +40,15 @@ impl World {
         if self.stalls(at, &asked) {
             self.hosts[at].engine.stall(&container, self.now);
             self.put(LOOK, Happening::Ends(at, container));
+            return Ok(());
+        }
+        if self.lacks_lease(at, &asked.task) {
+            let host = &mut self.hosts[at];
+            if host.is_up() && asked.life == host.life && !host.engine.is_awaited(&container) {
+                self.put(LEASE_LOOK, Happening::Ends(at, container));
+            } else if let Some(next) = host.engine.cancel(&container) {
+                self.begin(at, &next.task);
+            }
             return Ok(());
         }
         let needs_room =
@@ -66,7 +78,10 @@ impl World {
         if let Some(next) = next {
             self.begin(at, &next.task);
         }
-        self.checker.performed(self.now, &self.hosts, at, &asked.task, before, &self.witness)?;
+        // A copy that was taken over may run on behind its fence.
+        if !(self.is_leftover(at, &container) && matches!(before, Some(Copy::Running { .. } | Copy::Frozen { .. }))) {
+            self.checker.performed(self.now, &self.hosts, at, &asked.task, before, &self.witness)?;
+        }
         self.warm_after(at, &asked, before, &outcome)?;
         let lacked = before.is_some_and(|copy| copy.lacks().is_some());
         if lost && lacked && matches!(outcome, Outcome::Filled { .. }) {

@@ -58,7 +58,7 @@ impl World {
         if self.dice.chance(self.faults.rebuild) {
             self.put(Millis(0), Happening::Rebuild(at));
         }
-        Ok(())
+        self.outage()
     }
 
     /// What an operator of a site may ask for.

@@ -56,6 +56,9 @@ impl World {
         for host in &mut hosts {
             host.retain = (!dice.chance(archives)).then_some(RETAINED);
         }
+        for host in hosts.iter_mut().filter(|_| plan.protected && plan.faults != Faults::NONE) {
+            host.protection.drift = dice.below(41).cast_signed() - 20;
+        }
         let body = Genesis {
             name: Text::clipped("simulated"),
             founded: FOUNDED,
@@ -118,6 +121,9 @@ impl World {
             let address = Address([10, 77, octets[0], octets[1]].into());
             let mode = if kind == Kind::Stateless { Mode::Restart } else { MODES[index % MODES.len()] };
             let mut register = register(id, kind, mode, address, Millis(100 * index as u64));
+            if self.plan.protected {
+                register.profile = register.profile.protected();
+            }
             register.clients = List::first([self.clients[index].verifying_key().into()]);
             self.hosts[at].engine.copies.insert(id, Copy::Running { count: 0, since: FOUNDED, lacks: None });
             self.put(Millis(10), Happening::Register(at, Box::new(register)));

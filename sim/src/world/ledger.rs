@@ -246,6 +246,7 @@ impl World {
         }
         if self.witness.commit(self.hosts[at].id, &commit)? {
             self.mark_commit(&commit);
+            self.check_takeovers(&commit)?;
             self.checker.committed(self.witness.state_at(Height(height.0 - 1)), &self.hosts, &commit)?;
             for event in &commit.events {
                 self.say(|| format!("         block {height}: {event:?}"));
@@ -274,6 +275,7 @@ impl World {
         if acts {
             let time = commit.committed.block.header.time;
             queue.extend(commit.events.into_iter().map(|event| Step::Brain(site::Input::Ledger { time, event })));
+            queue.push_back(Step::Failover(godwit_ledger::failover::Input::Tick));
         }
         Ok(())
     }

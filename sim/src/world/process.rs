@@ -147,6 +147,7 @@ impl World {
                     self.perform(at, effects, &mut queue)?;
                     self.wake(at, &mut queue)?;
                 }
+                Step::Failover(input) => self.step_failover(at, input, &mut queue)?,
             }
         }
         Ok(())
@@ -213,6 +214,7 @@ impl World {
             }
             Effect::Say { to, word } => self.send(at, to, word),
             Effect::Do(task) => {
+                self.before_task(at, &task);
                 let life = self.hosts[at].life;
                 if self.hosts[at].engine.ask(Asked { task: task.clone(), life }) {
                     self.begin(at, &task);
@@ -267,6 +269,7 @@ impl World {
             }
             DirectMessage::Attachment(_) | DirectMessage::Fix(_) => self.told_of_vehicle(from, at, word),
             DirectMessage::ImageWanted { .. } => Ok(()),
+            DirectMessage::Failover(message) => self.told_of_failover(from, at, message),
         }
     }
 }

@@ -29,6 +29,7 @@ impl World {
         let offered = |offer: &OfferId| self.entrusted.offers.get(offer).copied();
         let (container, site) = match event {
             Event::Registered { owner, register } => (Some(register.container), Some(*owner)),
+            Event::StandbyAppointed { container, standby } => (Some(*container), Some(*standby)),
             Event::Awarded { offer, award } => (offered(offer), award.winner(1)),
             Event::Passed { offer, winner, .. } => (offered(offer), Some(*winner)),
             Event::Opened { offer, body, .. } => {

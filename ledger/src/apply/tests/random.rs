@@ -175,6 +175,8 @@ impl Reader {
                     self.owns(container, rotation.author, epoch);
                 }
             }
+            Event::TakenOver { container, owner, epoch, .. } => self.owns(*container, *owner, *epoch),
+            Event::Protected { .. } | Event::StandbyAppointed { .. } | Event::Suspicion { .. } => {}
             Event::MembershipChanged { .. } | Event::Punished { .. } => {}
             Event::Amended { .. }
             | Event::ClientChanged { .. }
@@ -278,6 +280,10 @@ fn kind(event: &Event) -> &'static str {
         Event::Amended { .. }
         | Event::ClientChanged { .. }
         | Event::ContainerTagged { .. }
+        | Event::Protected { .. }
+        | Event::StandbyAppointed { .. }
+        | Event::Suspicion { .. }
+        | Event::TakenOver { .. }
         | Event::Scored { .. }
         | Event::OfferTagged { .. } => "of rules 2",
     }

@@ -1,0 +1,158 @@
+//! Applies `Protect`, and the auction for a standby.
+
+use godwit_protocol::application::AddedCapabilities;
+use godwit_protocol::container::{Kind, Needs};
+use godwit_protocol::protection::{INTERVALS, Protection, Recovery, VALIDATORS_MIN};
+use godwit_protocol::record::failover::StandbyBid;
+use godwit_protocol::record::offer::DEFAULT_WINDOW;
+use godwit_protocol::{ContainerId, Event, Hash, SiteId};
+
+use super::Work;
+use super::containers::twice;
+use crate::block::Height;
+use crate::refusal::Refusal;
+use crate::state::{Protected, Standby, StandbyAuction, State};
+
+/// A checkpoint outlives so many moves of its container.
+const FORMER_OWNERS_MAX: usize = 8;
+
+/// `CAP_NET_ADMIN`, with which a container could remove its fence.
+const NET_ADMIN: u64 = 1 << 12;
+
+impl State {
+    /// Checks that the mesh can protect a container of this kind and with these capabilities.
+    ///
+    /// # Errors
+    /// The precondition that it misses.
+    pub fn check_protection(
+        &self,
+        protection: &Protection,
+        kind: Kind,
+        added: AddedCapabilities,
+    ) -> Result<(), Refusal> {
+        let [least, _, most] = INTERVALS;
+        if self.validators().len() < VALIDATORS_MIN {
+            Err(Refusal::TooFewToProtect(self.validators().len()))
+        } else if !(least..=most).contains(&protection.every) {
+            Err(Refusal::CheckpointInterval { least, most })
+        } else if kind == Kind::Stateless && protection.recovery == Recovery::Resume {
+            Err(Refusal::NothingToResume)
+        } else if added.0 & NET_ADMIN != 0 {
+            Err(Refusal::CannotFence)
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl Work {
+    pub(super) fn check_protect(
+        &self,
+        author: &SiteId,
+        id: &ContainerId,
+        protection: Option<&Protection>,
+    ) -> Result<(), Refusal> {
+        let container = self.owned(author, id)?;
+        if let Some(offer) = container.open {
+            return Err(Refusal::OfferOpen(offer));
+        }
+        let added = self.state.container_attributes(id).get().unwrap_or_default();
+        protection.map_or(Ok(()), |wanted| self.state.check_protection(wanted, container.register.profile.kind, added))
+    }
+
+    pub(super) fn protect(&mut self, id: ContainerId, protection: Option<Protection>) {
+        self.events.push(Event::Protected { container: id, protection });
+        let Some(protection) = protection else { return self.end_protection(&id) };
+        let profile = &mut self.state.containers.modify(&id).expect("its owner was checked").register.profile;
+        *profile = profile.protected();
+        let (standby, auction) = (self.state.standby(&id).cloned(), None);
+        self.state.extensions.failover.protected.insert(id, Protected { protection, standby, auction });
+    }
+
+    pub(super) fn end_protection(&mut self, id: &ContainerId) {
+        let tables = &mut self.state.extensions.failover;
+        tables.protected.remove(id);
+        if tables.protected.len() == 0 {
+            tables.former_validators = std::sync::Arc::default();
+        }
+    }
+
+    pub(super) fn check_seek(&self, author: &SiteId, id: &ContainerId, named: &[SiteId]) -> Result<(), Refusal> {
+        let container = self.owned(author, id)?;
+        self.state.protected(id).ok_or(Refusal::NotProtected(*id))?;
+        // The source of a handoff still has a copy, and must not become the standby.
+        if let Some(offer) = container.open {
+            return Err(Refusal::OfferOpen(offer));
+        }
+        match (named.iter().find(|site| *site == author || !self.state.is_eligible(site)), twice(named)) {
+            (Some(site), _) => Err(Refusal::NamedNotEligible(*site)),
+            (_, Some(site)) => Err(Refusal::NamedTwice(site)),
+            _ if named.is_empty() => Err(Refusal::TooFewNamed { got: 0, least: 1 }),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn seek(&mut self, id: &ContainerId, needs: &Needs, named: &[SiteId]) {
+        let (round, closes) = (self.height(), self.at.after(DEFAULT_WINDOW.max(self.state.min_window())));
+        let auction = StandbyAuction { round, closes, needs: needs.clone(), named: named.to_vec(), bids: Vec::new() };
+        self.change_protected(id).auction = Some(auction);
+    }
+
+    pub(super) fn check_standby_bid(&self, author: &SiteId, id: &ContainerId, round: Height) -> Result<(), Refusal> {
+        let auction = self.standby_auction(id, round)?;
+        if !auction.named.contains(author) {
+            return Err(Refusal::NotNamed);
+        }
+        if auction.bids.iter().any(|(bidder, _)| bidder == author) {
+            return Err(Refusal::AlreadyBid);
+        }
+        self.check_no_leftover(author, id)
+    }
+
+    pub(super) fn standby_bid(&mut self, author: SiteId, id: ContainerId, bid: StandbyBid) {
+        let auction = self.change_protected(&id).auction.as_mut().expect("it was checked");
+        auction.bids.push((author, bid));
+        if auction.bids.len() == auction.named.len() {
+            self.appoint(id);
+        }
+    }
+
+    pub(super) fn check_appoint(&self, author: &SiteId, id: &ContainerId, round: Height) -> Result<(), Refusal> {
+        self.owned(author, id)?;
+        if self.at < self.standby_auction(id, round)?.closes { Err(Refusal::NotAwarded) } else { Ok(()) }
+    }
+
+    /// Closes the auction: the best bid wins, and a hash of the parent block breaks ties.
+    pub(super) fn appoint(&mut self, id: ContainerId) {
+        let (parent, term) = (self.parent(), self.height());
+        let bids = self.change_protected(&id).auction.take().expect("it was checked").bids;
+        let tie = |site: &SiteId| Hash::of_parts("godwit/standby-tie", &[&parent.0, &id.0, &site.0]);
+        let best = bids.into_iter().filter(|(site, _)| self.may_win(site)).min_by_key(|(site, bid)| (*bid, tie(site)));
+        if let Some((site, _)) = best {
+            self.change_protected(&id).standby = Some(Standby { site, term, former_owners: Vec::new() });
+            self.events.push(Event::StandbyAppointed { container: id, standby: site });
+        }
+    }
+
+    /// Runs before a container gets a new owner. Its standby keeps its role and its copy, unless it is that owner.
+    pub(super) fn follow_owner(&mut self, id: &ContainerId, owner: SiteId) {
+        let former = self.state.container(id).map(|container| (container.epoch, container.owner));
+        self.state.extensions.failover.takeovers.remove(id);
+        let Some(protected) = self.state.extensions.failover.protected.modify(id) else { return };
+        protected.auction = None;
+        protected.standby.take_if(|standby| standby.site == owner);
+        if let Some(Standby { former_owners, .. }) = &mut protected.standby {
+            former_owners.extend(former);
+            former_owners.drain(..former_owners.len().saturating_sub(FORMER_OWNERS_MAX));
+        }
+    }
+
+    fn standby_auction(&self, id: &ContainerId, round: Height) -> Result<&StandbyAuction, Refusal> {
+        let protected = self.state.protected(id).ok_or(Refusal::NotProtected(*id))?;
+        protected.auction.as_ref().filter(|auction| auction.round == round).ok_or(Refusal::BiddingOver)
+    }
+
+    fn change_protected(&mut self, id: &ContainerId) -> &mut Protected {
+        self.state.extensions.failover.protected.modify(id).expect("its protection was checked")
+    }
+}

@@ -1,0 +1,263 @@
+//! Applies the records by which a container leaves a lost site: `Suspect`, `Alive`, `Takeover`, `Evicted`, `LeasesEnded`, and the
+//! operators' `Abandon`.
+//!
+//! Invariant: no lease of the suspected site runs when a `Takeover` commits. The validators that granted one and those that approve
+//! share an honest validator; for a former validator set, `LeasesEnded` or the owner's checkpoint shows that its leases are over.
+
+use std::sync::Arc;
+
+use godwit_protocol::event::EndReason;
+use godwit_protocol::planted::{self, Bug};
+use godwit_protocol::protection::{Checkpoint, Content, TakeoverApproval};
+use godwit_protocol::record::failover::{FailoverChange, Takeover};
+use godwit_protocol::record::membership::Change;
+use godwit_protocol::record::register::Retire;
+use godwit_protocol::{ContainerId, Event, RecordId, Signed, SiteId};
+
+use super::Work;
+use crate::block::is_quorum;
+use crate::refusal::Refusal;
+use crate::state::{FormerValidators, Leftover, Phase, Standing, State, TakenOver};
+
+/// Older sets are merged into one that no record can end.
+const FORMER_SETS_MAX: usize = 16;
+
+impl State {
+    /// Checks that a site's copy of a container would serve for a takeover. The signature is not checked.
+    ///
+    /// # Errors
+    /// The precondition that it misses.
+    pub fn check_copy(&self, site: &SiteId, checkpoint: &Signed<Checkpoint>) -> Result<(), Refusal> {
+        let Checkpoint { container: id, epoch, term, content, lease_membership, .. } = checkpoint.body;
+        let container = self.container(&id).ok_or(Refusal::UnknownContainer(id))?;
+        let standby = self.standby(&id).filter(|standby| standby.site == *site).ok_or(Refusal::NotTheStandby)?;
+        let signer = (epoch, checkpoint.author);
+        if term != standby.term
+            || !(signer == (container.epoch, container.owner) || standby.former_owners.contains(&signer))
+        {
+            return Err(Refusal::StaleCheckpoint);
+        }
+        if content == Content::Stopped {
+            return Err(Refusal::WasStopped);
+        }
+        let open = self.former_validators().iter().find(|set| set.membership >= lease_membership);
+        open.map_or(Ok(()), |set| Err(Refusal::FormerLeases(set.membership)))
+    }
+
+    /// The containers that `Abandon` takes from a site, each with the site that starts it anew.
+    #[must_use]
+    pub fn abandoned(&self, site: SiteId, restart: bool) -> Vec<(ContainerId, Option<SiteId>)> {
+        // The source of a handoff has the container's state, and reclaims it.
+        let is_received = |open| self.offer(&open).is_some_and(|auction| auction.phase == Phase::Received);
+        let heir = |id: &ContainerId| {
+            let is_able = |home: &SiteId| *home != site && self.is_eligible(home) && !self.has_leftover(*home, *id);
+            self.home(id).map(|home| home.site).filter(|home| restart && is_able(home))
+        };
+        let owned = self.containers().filter(|(_, known)| known.owner == site && !known.open.is_some_and(is_received));
+        owned.map(|(id, _)| (*id, heir(id))).filter(|(_, heir)| heir.is_some() == restart).collect()
+    }
+}
+
+impl Work {
+    pub(super) fn check_failover(&self, author: &SiteId, change: &FailoverChange) -> Result<(), Refusal> {
+        match change {
+            FailoverChange::Protect { container, protection } => {
+                self.check_protect(author, container, protection.as_ref())
+            }
+            FailoverChange::SeekStandby { container, named, .. } => self.check_seek(author, container, named),
+            FailoverChange::StandbyBid { container, round, .. } => self.check_standby_bid(author, container, *round),
+            FailoverChange::AppointStandby { container, round } => self.check_appoint(author, container, *round),
+            FailoverChange::Suspect { site } => self.check_suspect(author, site),
+            FailoverChange::Alive { suspicion } if self.state.suspicion(author) == Some(*suspicion) => Ok(()),
+            FailoverChange::Alive { .. } => Err(Refusal::NotSuspected),
+            FailoverChange::Takeover(takeover) => self.check_takeover(author, takeover),
+            FailoverChange::Evicted { container } if self.state.has_leftover(*author, *container) => Ok(()),
+            FailoverChange::Evicted { .. } => Err(Refusal::NoChange),
+            FailoverChange::LeasesEnded { membership } => {
+                let set = self.state.former_validators().iter().find(|set| set.membership == *membership);
+                set.filter(|set| set.validators.contains(&(*author, false))).map(drop).ok_or(Refusal::NoChange)
+            }
+        }
+    }
+
+    pub(super) fn failover(&mut self, author: SiteId, record: RecordId, change: &FailoverChange) {
+        match change {
+            FailoverChange::Protect { container, protection } => self.protect(*container, *protection),
+            FailoverChange::SeekStandby { container, needs, named } => self.seek(container, needs, named),
+            FailoverChange::StandbyBid { container, bid, .. } => self.standby_bid(author, *container, *bid),
+            FailoverChange::AppointStandby { container, .. } => self.appoint(*container),
+            FailoverChange::Suspect { site } => {
+                self.standing(*site).suspicion = Some((record, author));
+                self.events.push(Event::Suspicion { site: *site, by: Some(author) });
+            }
+            FailoverChange::Alive { .. } => self.alive(author),
+            FailoverChange::Takeover(Takeover { checkpoint, .. }) => {
+                self.take_from_owner(record, checkpoint.body.container, Some(author), Some(checkpoint.body));
+            }
+            FailoverChange::Evicted { container } => {
+                self.state
+                    .extensions
+                    .failover
+                    .leftovers
+                    .remove(&Leftover { site: author, container: *container }.key());
+            }
+            FailoverChange::LeasesEnded { membership } => self.leases_ended(author, *membership),
+        }
+    }
+
+    fn check_suspect(&self, author: &SiteId, site: &SiteId) -> Result<(), Refusal> {
+        let is_validator = self.state.validators().contains(author);
+        let owned = self.state.all_protected().filter(|(_, container, _)| container.owner == *site);
+        if author == site
+            || !owned
+                .filter_map(|(.., protected)| protected.standby.as_ref())
+                .any(|one| is_validator || one.site == *author)
+        {
+            return Err(Refusal::NotTheStandby);
+        }
+        match self.state.standing(site) {
+            Some(standing) if standing.suspicion.is_some() => Err(Refusal::NoChange),
+            Some(standing) if standing.has_refuted(author, self.at) => Err(Refusal::JustRefuted),
+            _ => Ok(()),
+        }
+    }
+
+    fn alive(&mut self, site: SiteId) {
+        let (at, standing) = (self.at, self.standing(site));
+        let recent = standing.refuted.iter().filter(|(author, _)| standing.has_refuted(author, at)).copied().collect();
+        standing.refuted = recent;
+        standing.refuted.extend(standing.suspicion.take().map(|(_, author)| (author, at)));
+        self.events.push(Event::Suspicion { site, by: None });
+    }
+
+    fn check_takeover(&self, author: &SiteId, takeover: &Takeover) -> Result<(), Refusal> {
+        let Takeover { epoch, suspicion, checkpoint, approvals } = takeover;
+        self.state.check_copy(author, checkpoint)?;
+        let container = self.state.container(&checkpoint.body.container).expect("the copy was checked");
+        if *epoch != container.epoch {
+            return Err(Refusal::WrongEpoch { current: container.epoch, got: *epoch });
+        }
+        if self.state.suspicion(&container.owner) != Some(*suspicion) && !planted::is(Bug::TakeoverAfterAlive) {
+            return Err(Refusal::NotSuspected);
+        }
+        if !self.may_win(author) {
+            return Err(Refusal::MembershipPending);
+        }
+        let meant =
+            TakeoverApproval { site: container.owner, suspicion: *suspicion, membership: self.state.membership_epoch };
+        self.check_approvals(approvals, |approval| approval.body == meant)?;
+        checkpoint.clone().verify(&self.state.mesh()).map(drop).map_err(|_| Refusal::CheckpointForged)
+    }
+
+    pub(super) fn abandon(&mut self, record: RecordId, site: SiteId, restart: bool) {
+        for (container, heir) in self.state.abandoned(site, restart) {
+            self.take_from_owner(record, container, heir, None);
+        }
+    }
+
+    /// Gives a container to a new owner, or retires it, and ends its open offer.
+    fn take_from_owner(
+        &mut self,
+        record: RecordId,
+        id: ContainerId,
+        heir: Option<SiteId>,
+        checkpoint: Option<Checkpoint>,
+    ) {
+        let (from, open) = self.state.container(&id).map(|known| (known.owner, known.open)).expect("it was checked");
+        if let Some(owner) = heir {
+            let epoch = self.give(&id, owner);
+            let tables = &mut self.state.extensions.failover;
+            tables.takeovers.insert(id, TakenOver { record, from, checkpoint });
+            if let Some(protected) = tables.protected.modify(&id) {
+                protected.standby = None;
+            }
+            self.events.push(Event::TakenOver { record, container: id, from, owner, epoch, checkpoint });
+        }
+        if let Some(offer) = open {
+            self.end(offer, EndReason::OwnerLost);
+        }
+        if heir.is_none() {
+            self.retire(from, &Retire { container: id });
+        }
+        if self.state.member(&from).is_some() {
+            let leftover = Leftover { site: from, container: id };
+            self.state.extensions.failover.leftovers.insert(leftover.key(), leftover);
+            self.standing(from).last_takeover = self.height();
+        }
+    }
+
+    /// A site takes no new copy of a container before it has ended its old one.
+    pub(super) fn check_no_leftover(&self, site: &SiteId, container: &ContainerId) -> Result<(), Refusal> {
+        if self.state.has_leftover(*site, *container) { Err(Refusal::HasLeftover) } else { Ok(()) }
+    }
+
+    fn leases_ended(&mut self, author: SiteId, membership: u64) {
+        let sets = Arc::make_mut(&mut self.state.extensions.failover.former_validators);
+        let theirs = sets.iter_mut().filter(|set| set.membership == membership).flat_map(|set| &mut set.validators);
+        theirs.filter(|(site, _)| *site == author).for_each(|(_, ended)| *ended = true);
+        let ended = |set: &FormerValidators| set.validators.iter().filter(|(_, ended)| *ended).count();
+        sets.retain(|set| set.validators.is_empty() || !is_quorum(ended(set), set.validators.len()));
+    }
+
+    /// Runs before a change of the membership takes effect.
+    pub(super) fn follow_membership(&mut self, change: &Change) {
+        let (validators, membership) = (self.state.validators().to_vec(), self.state.membership_epoch);
+        match change {
+            // A site is the same validator under its new key.
+            Change::Rotate(rotation) => return self.follow_rotation(rotation.body.old, rotation.author),
+            Change::Remove(site) => {
+                self.rename_leftovers(site, None);
+                self.state.extensions.failover.standings.remove(site);
+            }
+            Change::Put(_) => {}
+        }
+        let tables = &mut self.state.extensions.failover;
+        if tables.protected.len() > 0 && crate::light::validator_chain::elect(&validators, change) != validators {
+            let sets = Arc::make_mut(&mut tables.former_validators);
+            sets.push(FormerValidators {
+                membership,
+                validators: validators.iter().map(|site| (*site, false)).collect(),
+            });
+            if sets.len() > FORMER_SETS_MAX {
+                sets.remove(0);
+                sets[0].validators.clear();
+            }
+        }
+    }
+
+    /// Only checkpoints under the new key count, because a lease of the old one may still run.
+    fn follow_rotation(&mut self, old: SiteId, new: SiteId) {
+        self.rename_leftovers(&old, Some(new));
+        let owned: Vec<_> =
+            self.state.all_protected().filter(|(_, known, _)| known.owner == old).map(|one| one.0).collect();
+        let tables = &mut self.state.extensions.failover;
+        for id in owned {
+            tables
+                .protected
+                .modify(&id)
+                .into_iter()
+                .flat_map(|one| &mut one.standby)
+                .for_each(|one| one.former_owners.clear());
+        }
+        tables.standings.remove(&old);
+        let seats = Arc::make_mut(&mut tables.former_validators).iter_mut().flat_map(|set| &mut set.validators);
+        seats.filter(|(site, _)| *site == old).for_each(|(site, _)| *site = new);
+    }
+
+    fn rename_leftovers(&mut self, site: &SiteId, new: Option<SiteId>) {
+        let theirs: Vec<Leftover> = self.state.leftovers().filter(|leftover| leftover.site == *site).copied().collect();
+        let leftovers = &mut self.state.extensions.failover.leftovers;
+        for leftover in theirs {
+            leftovers.remove(&leftover.key());
+            new.map(|site| Leftover { site, ..leftover }).into_iter().for_each(|one| leftovers.insert(one.key(), one));
+        }
+    }
+
+    fn standing(&mut self, site: SiteId) -> &mut Standing {
+        let standings = &mut self.state.extensions.failover.standings;
+        if !standings.contains(&site) {
+            standings.insert(site, Standing::default());
+        }
+        standings.modify(&site).expect("was just put there")
+    }
+}

@@ -1,0 +1,115 @@
+//! Asks the validators for this site's lease, and refutes suspicions.
+//!
+//! Invariant: a lease runs from its request, and opens only the containers that this site owned at that request.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use godwit_protocol::planted::{self, Bug};
+use godwit_protocol::protection::{FailoverMessage, Grant, LeaseRequest};
+use godwit_protocol::record::failover::FailoverChange;
+use godwit_protocol::{ContainerId, Epoch, Millis, Signed, SiteId};
+
+use super::{Effect, Lease, Now, Step};
+use crate::block::is_quorum;
+
+/// The requests whose grants are still awaited: those of one lease time.
+const PENDING_MAX: usize = 12;
+
+#[derive(Debug)]
+pub(super) struct Holder {
+    nonce: u64,
+    /// The oldest first.
+    pending: VecDeque<Pending>,
+    /// The time of the last request, and its terms.
+    last: Option<(Now, Terms)>,
+    /// The duration to ask for before a planned restart.
+    lengthened: Option<Millis>,
+}
+
+/// A change of these calls for a new request at once.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Terms {
+    containers: Vec<(ContainerId, Epoch)>,
+    membership: u64,
+    duration: Millis,
+    is_suspected: bool,
+}
+
+#[derive(Debug)]
+struct Pending {
+    nonce: u64,
+    asked: Now,
+    terms: Terms,
+    grants: BTreeSet<SiteId>,
+}
+
+impl Holder {
+    pub fn new(nonce: u64) -> Self {
+        Self { nonce, pending: VecDeque::new(), last: None, lengthened: None }
+    }
+
+    pub fn lengthen(&mut self, duration: Millis) {
+        self.lengthened = Some(duration);
+    }
+
+    /// Asks three times in a lease time, and four times as often while the validators do not grant.
+    pub fn renew(&mut self, step: &mut Step<'_>) {
+        let (state, me, usual) = (step.state, step.me, step.state.lease_time());
+        let suspicion = state.suspicion(&me);
+        if let Some(suspicion) = suspicion {
+            step.append(FailoverChange::Alive { suspicion });
+        }
+        let owned = || state.all_protected().filter(|(_, container, _)| container.owner == me);
+        let terms = Terms {
+            containers: owned().map(|(id, container, _)| (id, container.epoch)).collect(),
+            membership: state.membership_epoch(),
+            duration: self.lengthened.map_or(usual, |longer| longer.max(usual)),
+            is_suspected: suspicion.is_some(),
+        };
+        // A container whose protection has ended is no part of a lease that was asked for before.
+        self.pending.iter_mut().for_each(|one| one.terms.containers.retain(|kept| terms.containers.contains(kept)));
+        self.pending.retain(|one| one.terms.membership == terms.membership);
+        let wait = Millis(usual.0 / if self.pending.is_empty() { 3 } else { 12 });
+        let is_recent = |(at, last): &(Now, Terms)| *last == terms && step.now.uptime.since(at.uptime) < wait;
+        if terms.containers.is_empty() {
+            self.last = None;
+        } else if !self.last.as_ref().is_some_and(is_recent) {
+            let standbys = owned().filter_map(|(.., protected)| Some(protected.standby.as_ref()?.site));
+            self.ask(step, terms, state.validators().iter().copied().chain(standbys).collect());
+        }
+    }
+
+    fn ask(&mut self, step: &mut Step<'_>, terms: Terms, sites: BTreeSet<SiteId>) {
+        self.nonce = self.nonce.wrapping_add(1);
+        let (nonce, Terms { membership, duration, .. }) = (self.nonce, &terms);
+        let request = LeaseRequest { nonce, height: step.state.height(), membership: *membership, duration: *duration };
+        step.effects.extend(sites.into_iter().map(|site| Effect::Send(site, FailoverMessage::LeaseRequest(request))));
+        self.last = Some((step.now, terms.clone()));
+        self.pending.drain(..self.pending.len().saturating_sub(PENDING_MAX - 1));
+        self.pending.push_back(Pending { nonce, asked: step.now, terms, grants: BTreeSet::new() });
+    }
+
+    pub fn granted(&mut self, step: &mut Step<'_>, grant: Signed<Grant>) {
+        let (state, Grant { site, membership, nonce, duration }) = (step.state, grant.body);
+        let Some(index) = self.pending.iter().position(|one| one.nonce == nonce) else { return };
+        let pending = &mut self.pending[index];
+        let is_meant = site == step.me && [pending.terms.membership, state.membership_epoch()] == [membership; 2];
+        // A shorter grant is ignored, so that one validator cannot shorten the lease.
+        if !is_meant || duration < pending.terms.duration || !step.is_vouched(&grant) {
+            return;
+        }
+        pending.grants.insert(grant.author);
+        if !is_quorum(pending.grants.len(), state.validators().len()) {
+            return;
+        }
+        let from = if planted::is(Bug::LeaseFromAnswer) { step.now } else { pending.asked };
+        let lease = Lease { until: from.after(pending.terms.duration), membership };
+        let is_ours = |(id, epoch): &&(ContainerId, Epoch)| {
+            let known = state.container(id).filter(|_| state.protected(id).is_some());
+            known.is_some_and(|known| (known.owner, known.epoch) == (site, *epoch))
+        };
+        let opened = pending.terms.containers.iter().filter(is_ours);
+        step.effects.extend(opened.map(|(id, epoch)| Effect::Fence(*id, *epoch, lease)));
+        self.pending.drain(..=index);
+    }
+}

@@ -1,0 +1,253 @@
+//! The failover state machine of one site, in its three roles: [owner](owner) of protected containers with a [lease](lease),
+//! their [standby](standby), and [validator](grantor).
+//!
+//! It follows no events. Each step compares the ledger's state with what this site has, so a restart needs no recovery.
+//!
+//! Invariant: performs no IO. The host steps it only while its ledger is current, and performs the effects in order.
+//! Invariant: leases are measured by [`Now::uptime`], which is never set and counts through a suspend.
+
+mod grantor;
+mod lease;
+mod owner;
+mod standby;
+
+use std::collections::BTreeMap;
+
+use ed25519_dalek::SigningKey;
+use godwit_protocol::protection::{Checkpoint, FailoverMessage, Recovery};
+use godwit_protocol::record::failover::FailoverChange;
+use godwit_protocol::site::Site;
+use godwit_protocol::{ContainerId, Epoch, Millis, RecordId, Signable, Signed, SiteId, Time};
+
+use crate::block::Height;
+use crate::state::State;
+use grantor::Grantor;
+use lease::Holder;
+use owner::Owner;
+use standby::Standbys;
+
+/// A record that has not had its effect is appended again after this time.
+const AGAIN: Millis = Millis(2_000);
+
+/// The two clocks of a site.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Now {
+    /// The wall clock.
+    pub wall: Time,
+    /// The time since the machine's start.
+    pub uptime: Time,
+}
+
+impl Now {
+    /// Both clocks, so much later.
+    #[must_use]
+    pub fn after(self, span: Millis) -> Self {
+        Self { wall: self.wall.after(span), uptime: self.uptime.after(span) }
+    }
+}
+
+/// A lease that more than two thirds of the validators have granted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lease {
+    /// A fence is open only before both of these times.
+    pub until: Now,
+    /// The membership epoch of its grants.
+    pub membership: u64,
+}
+
+/// What a site has on disk when it starts.
+#[derive(Clone, Debug, Default)]
+pub struct Stored {
+    /// The value of the last [`Effect::KeepLongestLease`].
+    pub longest_lease: Option<Millis>,
+    /// Its complete copies of other sites' containers.
+    pub copies: Vec<Signed<Checkpoint>>,
+    /// For each container, the last takeover after which it was brought up here.
+    pub activated: BTreeMap<ContainerId, RecordId>,
+}
+
+/// A request to copy a container to its standby.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CopyOrder {
+    /// The container.
+    pub container: ContainerId,
+    /// The epoch at which this site owns it.
+    pub epoch: Epoch,
+    /// The standby.
+    pub standby: SiteId,
+    /// The height of the standby's appointment.
+    pub term: Height,
+    /// The membership epoch of the lease in the container's fence.
+    pub lease_membership: u64,
+    /// Whether its memory is copied too.
+    pub recovery: Recovery,
+}
+
+/// The result of a [`CopyOrder`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Copied {
+    /// The standby has the checkpoint on disk.
+    Stored,
+    /// The standby has not taken it.
+    StandbyFailed,
+    /// This site could not take the checkpoint.
+    Failed,
+}
+
+/// An input to the state machine.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Input {
+    /// Time has passed, or a block was committed.
+    Tick,
+    /// A peer's message, over an authenticated connection.
+    Message(SiteId, FailoverMessage),
+    /// An [`Effect::Fence`] is in force.
+    Fenced(ContainerId, Epoch, Lease),
+    /// An [`Effect::Copy`] has ended.
+    Copied(ContainerId, Copied),
+    /// This site has a new complete copy on disk.
+    Stored(Signed<Checkpoint>),
+    /// An [`Effect::Activate`] has ended, and whether it has succeeded.
+    Activated(ContainerId, RecordId, bool),
+    /// An [`Effect::Evict`] has ended, and whether it has succeeded.
+    Evicted(ContainerId, bool),
+    /// The site is about to restart, and asks for leases of this duration from now on.
+    Restarting(Millis),
+}
+
+/// A request to the host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// Sync to disk before what follows: no lease that this validator has granted has longer to run.
+    KeepLongestLease(Millis),
+    /// Send to a site, which may be this one.
+    Send(SiteId, FailoverMessage),
+    /// Append a record.
+    Append(FailoverChange),
+    /// Let a container's packets pass for the time of this lease, in place of the last one, and unpause it.
+    Fence(ContainerId, Epoch, Lease),
+    /// Pause a container if its fence has closed.
+    Suspend(ContainerId),
+    /// Take a checkpoint, sign it, and send it to the standby.
+    Copy(CopyOrder),
+    /// Bring up a container after the takeover with this record, and note that on disk.
+    Activate(ContainerId, RecordId),
+    /// End the local copy of a container that was taken from this site, and set its files aside.
+    Evict(ContainerId),
+}
+
+/// The state machine.
+#[derive(Debug)]
+pub struct Failover {
+    key: SigningKey,
+    holder: Holder,
+    grantor: Grantor,
+    owner: Owner,
+    standbys: Standbys,
+    appended: Vec<(Time, FailoverChange)>,
+}
+
+/// What the roles share during one step.
+struct Step<'a> {
+    now: Now,
+    me: SiteId,
+    key: &'a SigningKey,
+    state: &'a State,
+    site: &'a Site,
+    /// The records of the last [`AGAIN`].
+    appended: &'a mut Vec<(Time, FailoverChange)>,
+    effects: Vec<Effect>,
+}
+
+impl Failover {
+    /// The state machine of a site that starts now. `nonce` is random.
+    #[must_use]
+    pub fn new(key: SigningKey, now: Now, nonce: u64, state: &State, stored: Stored) -> Self {
+        Self {
+            key,
+            holder: Holder::new(nonce),
+            grantor: Grantor::new(now.uptime, stored.longest_lease, state.lease_time()),
+            owner: Owner::new(stored.activated),
+            standbys: Standbys::new(stored.copies),
+            appended: Vec::new(),
+        }
+    }
+
+    /// The effects of an input. It also sets the room that `site` keeps as a standby.
+    pub fn step(&mut self, now: Now, state: &State, site: &mut Site, input: Input) -> Vec<Effect> {
+        self.appended.retain(|(at, _)| now.uptime.since(*at) < AGAIN);
+        let me = self.key.verifying_key().into();
+        let mut step = Step { now, me, key: &self.key, state, site, appended: &mut self.appended, effects: Vec::new() };
+        match input {
+            Input::Tick => {}
+            Input::Message(from, message) => {
+                match message {
+                    FailoverMessage::LeaseRequest(request) => {
+                        self.standbys.heard(&step, from, request.duration);
+                        self.grantor.grant(&mut step, from, request);
+                    }
+                    FailoverMessage::Grant(grant) => self.holder.granted(&mut step, grant),
+                    FailoverMessage::ApprovalRequest(wanted) => self.grantor.approve(&mut step, from, wanted),
+                    FailoverMessage::Approval(approval) => self.standbys.approved(&mut step, approval),
+                }
+                return step.effects;
+            }
+            Input::Fenced(container, epoch, lease) => self.owner.fenced(container, epoch, lease),
+            Input::Copied(container, result) => self.owner.copied(now.uptime, container, result),
+            Input::Stored(checkpoint) => self.standbys.stored(checkpoint),
+            Input::Activated(container, record, is_up) => {
+                self.owner.activated(now.uptime, container, is_up.then_some(record))
+            }
+            Input::Evicted(container, is_gone) => self.owner.evicted(now.uptime, container, is_gone),
+            Input::Restarting(duration) => self.holder.lengthen(duration),
+        }
+        self.holder.renew(&mut step);
+        self.grantor.review(&mut step);
+        self.owner.review(&mut step);
+        self.standbys.review(&mut step);
+        let (effects, room) = (std::mem::take(&mut step.effects), self.standbys.room(&step));
+        site.keep_room_for(room);
+        effects
+    }
+
+    /// The lease in the fence of a local container, also one that has run out.
+    #[must_use]
+    pub fn lease(&self, container: &ContainerId) -> Option<Lease> {
+        self.owner.lease(container)
+    }
+
+    /// This site's copy of another site's container.
+    #[must_use]
+    pub fn copy(&self, container: &ContainerId) -> Option<&Signed<Checkpoint>> {
+        self.standbys.copy(container)
+    }
+
+    /// Whether this site has taken a container over, and has yet to bring it up.
+    #[must_use]
+    pub fn is_activating(&self, state: &State, container: &ContainerId) -> bool {
+        self.owner.pending_takeover(state, self.key.verifying_key().into(), container).is_some()
+    }
+}
+
+impl Step<'_> {
+    /// Appends a record, unless this site has just done so.
+    fn append(&mut self, change: FailoverChange) {
+        if !self.appended.iter().any(|(_, said)| *said == change) {
+            self.appended.push((self.now.uptime, change.clone()));
+            self.effects.push(Effect::Append(change));
+        }
+    }
+
+    fn sign<T: Signable<Author = SiteId>>(&self, body: T) -> Signed<T> {
+        Signed::sign(&self.state.mesh(), self.key, body).expect("grants and approvals are small").into_signed()
+    }
+
+    fn is_validator(&self) -> bool {
+        self.state.validators().contains(&self.me)
+    }
+
+    /// Whether a message is signed by a validator.
+    fn is_vouched<T: Signable<Author = SiteId> + Clone>(&self, signed: &Signed<T>) -> bool {
+        self.state.validators().contains(&signed.author) && signed.clone().verify(&self.state.mesh()).is_ok()
+    }
+}

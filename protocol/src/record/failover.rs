@@ -1,0 +1,129 @@
+//! `Failover`: the records that protect a container, choose its standby, and take it over from a lost site.
+
+use serde::{Deserialize, Serialize};
+
+use super::membership::MAX_VALIDATORS;
+use super::offer::MAX_NAMED;
+use crate::attributes::Attributes;
+use crate::bounded::List;
+use crate::container::Needs;
+use crate::id::{ContainerId, RecordId, SiteId};
+use crate::protection::{Checkpoint, Protection, TakeoverApproval};
+use crate::signed::Signed;
+use crate::units::{Epoch, PerMille};
+use crate::vote::Height;
+
+/// One such record.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailoverRecord {
+    /// Its effect.
+    pub change: FailoverChange,
+    /// Fields of later releases.
+    pub attributes: Attributes,
+}
+
+/// The effect of a [`FailoverRecord`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum FailoverChange {
+    /// The owner sets or ends a container's protection.
+    Protect {
+        /// The container, with no open offer.
+        container: ContainerId,
+        /// None ends it.
+        protection: Option<Protection>,
+    },
+    /// The owner opens an auction for a container's standby. The present one stays until another has won.
+    SeekStandby {
+        /// The container.
+        container: ContainerId,
+        /// What the standby must have.
+        needs: Needs,
+        /// The sites that may bid.
+        named: List<SiteId, MAX_NAMED>,
+    },
+    /// A named site offers to be the standby, and keeps room for the container.
+    StandbyBid {
+        /// The container.
+        container: ContainerId,
+        /// The height at which the auction opened.
+        round: Height,
+        /// The bid.
+        bid: StandbyBid,
+    },
+    /// The owner closes an auction whose time is over. The ledger derives the winner.
+    AppointStandby {
+        /// The container.
+        container: ContainerId,
+        /// The height at which the auction opened.
+        round: Height,
+    },
+    /// A standby or a validator has found a site silent.
+    Suspect {
+        /// The owner of a protected container.
+        site: SiteId,
+    },
+    /// The suspected site refutes the suspicion.
+    Alive {
+        /// The record of the suspicion.
+        suspicion: RecordId,
+    },
+    /// The standby becomes the owner.
+    Takeover(Takeover),
+    /// A site has ended its copy of a container that was taken from it.
+    Evicted {
+        /// The container.
+        container: ContainerId,
+    },
+    /// A member of a former validator set has committed the change, and every lease that it granted before has run out.
+    LeasesEnded {
+        /// The last membership epoch of that set.
+        membership: u64,
+    },
+}
+
+/// The terms of a bid for a standby's role.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct StandbyBid {
+    /// Whether the bidder is on the owner's network. One that is not wins.
+    pub same_network: bool,
+    /// The bidder's load with the container. The lowest wins.
+    pub load: PerMille,
+}
+
+/// A standby's claim to a container whose owner is suspected.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Takeover {
+    /// The container's present epoch.
+    pub epoch: Epoch,
+    /// The record of the open suspicion of its owner.
+    pub suspicion: RecordId,
+    /// The copy that the standby has, which names the container.
+    pub checkpoint: Signed<Checkpoint>,
+    /// Of more than two thirds of the validators.
+    pub approvals: List<Signed<TakeoverApproval>, MAX_VALIDATORS>,
+}
+
+impl FailoverChange {
+    /// Its name, for people and metrics.
+    #[must_use]
+    pub const fn name(&self) -> &'static str {
+        match self {
+            Self::Protect { .. } => "protect",
+            Self::SeekStandby { .. } => "seek-standby",
+            Self::StandbyBid { .. } => "standby-bid",
+            Self::AppointStandby { .. } => "appoint-standby",
+            Self::Suspect { .. } => "suspect",
+            Self::Alive { .. } => "alive",
+            Self::Takeover(_) => "takeover",
+            Self::Evicted { .. } => "evicted",
+            Self::LeasesEnded { .. } => "leases-ended",
+        }
+    }
+}
+
+impl From<FailoverChange> for super::Message {
+    fn from(change: FailoverChange) -> Self {
+        Self::Failover(alloc::boxed::Box::new(FailoverRecord { change, attributes: Attributes::default() }))
+    }
+}

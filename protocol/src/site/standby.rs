@@ -1,0 +1,78 @@
+//! A site's part in the auction for a standby: which sites an owner names, whether a site bids, and the room that it keeps.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+use super::Site;
+use crate::capacity::Capacity;
+use crate::container::Needs;
+use crate::handoff::{Open, Stage};
+use crate::id::{ContainerId, OfferId, SiteId};
+use crate::record::failover::StandbyBid;
+use crate::record::offer::{Offer, OfferReason};
+use crate::units::Time;
+
+impl Site {
+    /// Sets the containers for which this site keeps room as their standby, or as a bidder for that role.
+    pub fn keep_room_for(&mut self, containers: BTreeSet<ContainerId>) {
+        self.standby_for = containers;
+    }
+
+    /// Adds that room to the reservations. A container that comes here by a handoff, or runs here, is counted by that.
+    pub(super) fn reserve_for_standbys(&self, capacity: &mut Capacity, judged: Option<&OfferId>) {
+        let judged = judged.and_then(|offer| self.offers.get(offer)).map(|open| open.body.container);
+        let arrives = |id: &ContainerId| self.targets.values().any(|one| one.container() == *id && one.is_reserving());
+        let waiting =
+            self.standby_for.iter().filter(|id| Some(**id) != judged && !arrives(id) && self.usage(id).is_none());
+        for profile in waiting.filter_map(|id| self.profile(id)) {
+            capacity.cpu.reserved = capacity.cpu.reserved.plus(profile.cpu);
+            capacity.memory.reserved = capacity.memory.reserved.plus(profile.memory);
+            capacity.gpu.reserved = capacity.gpu.reserved.saturating_add(profile.gpu);
+        }
+    }
+
+    /// What a local container needs of its standby, and the sites that gossip shows able, the best first.
+    #[must_use]
+    pub fn standby_candidates(&self, now: Time, container: &ContainerId) -> Option<(Needs, Vec<SiteId>)> {
+        let offer = self.draft(*container, OfferReason::Drain)?;
+        let is_able = |(site, has): &(&SiteId, &Capacity)| {
+            self.is_eligible(site)
+                && has.platform.architecture == offer.needs.architecture
+                && self.fits(&offer, has).is_ok()
+                && !self.is_incompatible(now, site, container)
+        };
+        let ranked =
+            self.heard(now).filter(is_able).map(|(site, has)| (terms(&offer, has, &self.config.network), *site));
+        let ranked: BTreeSet<_> = ranked.collect();
+        Some((offer.needs, ranked.into_iter().map(|(_, site)| site).collect()))
+    }
+
+    /// This site's bid to be a container's standby, if it can run the container and may have its memory.
+    #[must_use]
+    pub fn bid_as_standby(&self, now: Time, container: &ContainerId, needs: &Needs) -> Option<StandbyBid> {
+        let (known, capacity) = (self.containers.get(container)?, self.capacity(now)?);
+        let body = Offer { needs: needs.clone(), ..self.draft(*container, OfferReason::Drain)? };
+        let (id, source, bidders) = (OfferId([0; 32]), known.owner, Vec::new());
+        let open = Open { id, source, body, award: None, bidders, attempt: 0, stage: Stage::Bidding };
+        let is_able = self.takes_part()
+            && !self.is_busy(container)
+            && self.moves(&known.register.profile)
+            && needs.architecture == self.config.platform.architecture
+            && self.check_admission(&open).and(self.check_versions(&open)).is_ok()
+            && (self.standby_for.contains(container) && capacity.accepting || self.fits(&open.body, &capacity).is_ok());
+        let network = &self.peers.get(&source)?.capacity.network;
+        is_able.then(|| terms(&open.body, &capacity, network))
+    }
+
+    /// Whether a peer is heard, and takes containers.
+    #[must_use]
+    pub fn is_accepting(&self, now: Time, site: &SiteId) -> bool {
+        let peer = self.peers.get(site).filter(|peer| now.since(peer.seen) <= self.config.stale);
+        self.is_eligible(site) && peer.is_some_and(|peer| peer.capacity.accepting)
+    }
+}
+
+fn terms(offer: &Offer, has: &Capacity, owners_network: &crate::bounded::Text<64>) -> StandbyBid {
+    let load = has.memory.load_with(offer.memory).max(has.cpu.load_with(offer.cpu));
+    StandbyBid { same_network: has.network == *owners_network, load }
+}

@@ -1,0 +1,44 @@
+//! What a simulated host has for protected containers: its uptime clock, its fences, and its copies as a standby.
+
+use std::collections::BTreeMap;
+
+use godwit_ledger::failover::{Now, Stored};
+use godwit_protocol::protection::Checkpoint;
+use godwit_protocol::{ContainerId, Millis, RecordId, Signed, Time};
+
+/// The part of a host that outlives its process.
+#[derive(Clone, Debug, Default)]
+pub struct HostProtection {
+    /// By how many thousandths its uptime clock runs fast; negative if it runs slow.
+    pub drift: i64,
+    /// The deadlines in each fence; none if it has never been open.
+    pub fences: BTreeMap<ContainerId, Option<Now>>,
+    /// Its complete copies, each with the container's counter.
+    pub copies: BTreeMap<ContainerId, (Signed<Checkpoint>, u64)>,
+    /// The longest lease that it may have granted.
+    pub longest_lease: Option<Millis>,
+    /// The takeovers that it has carried out.
+    pub activated: BTreeMap<ContainerId, RecordId>,
+}
+
+impl HostProtection {
+    /// Its uptime at a true time.
+    #[must_use]
+    pub fn uptime(&self, now: Time) -> Time {
+        Time(now.0.saturating_add_signed(now.0.cast_signed() * self.drift / 1_000))
+    }
+
+    /// Whether a container's packets pass.
+    #[must_use]
+    pub fn passes(&self, container: &ContainerId, now: Now) -> bool {
+        let is_open = |until: Now| now.uptime < until.uptime && now.wall < until.wall;
+        self.fences.get(container).is_none_or(|until| until.is_some_and(is_open))
+    }
+
+    /// What a starting process finds on disk.
+    #[must_use]
+    pub fn stored(&self) -> Stored {
+        let copies = self.copies.values().map(|(checkpoint, _)| checkpoint.clone()).collect();
+        Stored { longest_lease: self.longest_lease, copies, activated: self.activated.clone() }
+    }
+}

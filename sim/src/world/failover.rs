@@ -1,0 +1,226 @@
+//! Hosts the failover state machines: performs their effects on the simulated fences, copies and engines.
+
+use std::collections::VecDeque;
+
+use godwit_ledger::failover::{Copied, CopyOrder, Effect, Input};
+use godwit_protocol::container::Kind;
+use godwit_protocol::handoff::direct::DirectMessage;
+use godwit_protocol::handoff::{Action, Task};
+use godwit_protocol::protection::{Checkpoint, Content, Protection, Recovery};
+use godwit_protocol::record::failover::FailoverChange;
+use godwit_protocol::{ContainerId, Hash, Millis, Signed};
+
+use super::{Happening, Step, World};
+use crate::check::Violation;
+use crate::engine::Copy;
+use crate::marks::Mark;
+
+/// Something that a host completes later, if its process is still the same.
+#[derive(Clone, Debug)]
+pub(super) enum Pending {
+    Effect(Effect),
+    /// A checkpoint with this counter reaches the standby.
+    Arrives(CopyOrder, Box<Checkpoint>, u64),
+    /// The process stops as planned.
+    Stop,
+}
+
+impl World {
+    pub(super) fn failover(&mut self, at: usize, input: Input) -> Result<(), Violation> {
+        self.drain(at, VecDeque::from([Step::Failover(input)]))
+    }
+
+    pub(super) fn step_failover(
+        &mut self,
+        at: usize,
+        input: Input,
+        queue: &mut VecDeque<Step>,
+    ) -> Result<(), Violation> {
+        let now = self.hosts[at].clocks(self.now);
+        let process = self.hosts[at].process.as_mut().filter(|process| self.plan.protected && process.brain.is_awake());
+        let Some(process) = process else { return Ok(()) };
+        for effect in process.failover.step(now, process.replica.state(), &mut process.brain, input) {
+            // Most effects are heartbeats: a crash at each would leave no process alive for long.
+            let writes = matches!(effect, Effect::KeepLongestLease(_));
+            if (writes || matches!(effect, Effect::Append(_))) && self.dies(at, writes)? {
+                break;
+            }
+            self.say(|| format!("         site {at}: {effect:?}"));
+            match effect {
+                Effect::KeepLongestLease(duration) => self.hosts[at].protection.longest_lease = Some(duration),
+                Effect::Send(to, message) if to == self.hosts[at].id => {
+                    queue.push_back(Step::Failover(Input::Message(to, message)));
+                }
+                Effect::Send(to, message) => self.send(at, to, DirectMessage::Failover(message)),
+                Effect::Append(FailoverChange::Takeover(_)) if self.hosts[at].lies => self.later(at, 0..12_000, effect),
+                Effect::Append(change) => self.append(at, change.into(), queue)?,
+                // The kernel takes deadlines, so a late fence is never open for longer.
+                Effect::Fence(container, epoch, lease) => {
+                    self.hosts[at].protection.fences.insert(container, Some(lease.until));
+                    queue.push_back(Step::Failover(Input::Fenced(container, epoch, lease)));
+                }
+                Effect::Suspend(container) if self.hosts[at].protection.passes(&container, now) => {}
+                Effect::Suspend(_) => self.mark(Mark::FenceClosed),
+                Effect::Copy(_) | Effect::Evict(_) => self.later(at, 5..200, effect),
+                Effect::Activate(..) => self.later(at, 200..1_500, effect),
+            }
+        }
+        Ok(())
+    }
+
+    fn later(&mut self, at: usize, delay: std::ops::Range<u64>, effect: Effect) {
+        let delay = self.dice.span(delay);
+        self.put(delay, Happening::Completes(at, self.hosts[at].life, Box::new(Pending::Effect(effect))));
+    }
+
+    pub(super) fn completes(&mut self, at: usize, life: u32, pending: Pending) -> Result<(), Violation> {
+        if self.hosts[at].life != life || !self.hosts[at].is_up() {
+            if matches!(pending, Pending::Arrives(..)) {
+                self.mark(Mark::OwnerDiesInCheckpoint);
+            }
+            return Ok(());
+        }
+        let fails = self.dice.chance(self.faults.task);
+        match pending {
+            Pending::Effect(Effect::Append(change)) => self.write(at, change.into()),
+            Pending::Effect(Effect::Copy(order)) => self.take_checkpoint(at, order, fails),
+            Pending::Effect(Effect::Evict(container)) => {
+                if !fails {
+                    self.evict(at, container);
+                }
+                self.failover(at, Input::Evicted(container, !fails))
+            }
+            Pending::Effect(Effect::Activate(container, record)) => {
+                if !fails {
+                    self.activate(at, container)?;
+                    self.hosts[at].protection.activated.insert(container, record);
+                }
+                self.failover(at, Input::Activated(container, record, !fails))
+            }
+            Pending::Effect(_) => Ok(()),
+            Pending::Arrives(order, checkpoint, count) => self.store_checkpoint(at, order, *checkpoint, count),
+            Pending::Stop => self.crash(at),
+        }
+    }
+
+    fn take_checkpoint(&mut self, at: usize, order: CopyOrder, fails: bool) -> Result<(), Violation> {
+        let CopyOrder { container, epoch, term, lease_membership, .. } = order;
+        let (content, count) = match self.hosts[at].engine.copies.get(&container).filter(|_| !fails) {
+            Some(copy @ Copy::Running { .. }) if order.recovery == Recovery::Resume => {
+                (Content::Memory, copy.count(self.now))
+            }
+            Some(Copy::Running { .. }) => (Content::Files, 0),
+            Some(Copy::Exited) => (Content::Stopped, 0),
+            _ => return self.failover(at, Input::Copied(container, Copied::Failed)),
+        };
+        let (taken, root) = (self.hosts[at].clock(self.now), root_of(container, count));
+        let checkpoint = Checkpoint { container, epoch, term, sequence: 0, lease_membership, taken, content, root };
+        let (delay, arrives) = (self.dice.span(20..1_500), Pending::Arrives(order, Box::new(checkpoint), count));
+        self.put(delay, Happening::Completes(at, self.hosts[at].life, Box::new(arrives)));
+        Ok(())
+    }
+
+    fn store_checkpoint(
+        &mut self,
+        at: usize,
+        order: CopyOrder,
+        checkpoint: Checkpoint,
+        count: u64,
+    ) -> Result<(), Violation> {
+        let takes = |to: &usize| {
+            let (standby, container) = (&self.hosts[*to], &order.container);
+            let state = self.witness.state_at(standby.disk.height);
+            self.links.carries(at, *to)
+                && standby.is_up()
+                && !standby.is_full
+                && state.container(container).is_some_and(|known| known.owner == self.hosts[at].id)
+                && state.standby(container).is_some_and(|its| (its.site, its.term) == (standby.id, order.term))
+        };
+        let Some(to) = self.place(&order.standby).filter(takes) else {
+            return self.failover(at, Input::Copied(order.container, Copied::StandbyFailed));
+        };
+        let signed = Signed::sign(&self.mesh, &self.hosts[at].key, checkpoint).expect("small").into_signed();
+        self.hosts[to].protection.copies.insert(order.container, (signed.clone(), count));
+        self.failover(to, Input::Stored(signed))?;
+        self.failover(at, Input::Copied(order.container, Copied::Stored))
+    }
+
+    /// Starts a container from this host's copy, unless an earlier life of the process has.
+    fn activate(&mut self, at: usize, container: ContainerId) -> Result<(), Violation> {
+        let host = &mut self.hosts[at];
+        if matches!(host.engine.copies.get(&container), Some(Copy::Running { .. } | Copy::Frozen { .. })) {
+            return Ok(());
+        }
+        let copy = host.protection.copies.get(&container);
+        let Some((_, count)) = copy.filter(|(checkpoint, count)| checkpoint.body.root == root_of(container, *count))
+        else {
+            return Err(Violation(format!("site {at} has taken {container:?} over without a complete checkpoint")));
+        };
+        host.engine.copies.insert(container, Copy::Running { count: *count, since: self.now, lacks: None });
+        self.checker.lost(&container);
+        Ok(())
+    }
+
+    fn evict(&mut self, at: usize, container: ContainerId) {
+        if matches!(self.hosts[at].engine.copies.remove(&container), Some(Copy::Running { .. })) {
+            self.mark(Mark::EvictedRunning);
+        }
+    }
+
+    /// The work that a host does before a handoff's task.
+    pub(super) fn before_task(&mut self, at: usize, task: &Task) {
+        let state = self.witness.state_at(self.hosts[at].disk.height);
+        if matches!(task.action, Action::Prepare { .. }) && state.protected(&task.container).is_some() {
+            self.hosts[at].protection.fences.insert(task.container, None);
+        } else if state.has_leftover(self.hosts[at].id, task.container) {
+            self.evict(at, task.container);
+        }
+    }
+
+    /// Whether a resume still waits for its lease.
+    pub(super) fn lacks_lease(&self, at: usize, task: &Task) -> bool {
+        let host = &self.hosts[at];
+        task.action == Action::Resume
+            && matches!(host.engine.copies.get(&task.container), Some(Copy::Fetched { .. }))
+            && !host.protection.passes(&task.container, host.clocks(self.now))
+    }
+
+    /// An owner protects its containers, and starts those that ended with its machine once it has a lease.
+    pub(super) fn tend_protected(&mut self, at: usize) -> Result<(), Violation> {
+        let (host, now) = (&self.hosts[at], self.hosts[at].clocks(self.now));
+        let Some(process) = host.process.as_ref().filter(|process| self.plan.protected && process.brain.is_awake())
+        else {
+            return Ok(());
+        };
+        let (state, mut unprotected, mut exited) = (process.replica.state(), Vec::new(), Vec::new());
+        for (id, copy) in &host.engine.copies {
+            let Some(known) = state.container(id).filter(|known| known.owner == host.id && known.open.is_none()) else {
+                continue;
+            };
+            let has_lease = process.failover.lease(id).is_some() && host.protection.passes(id, now);
+            if state.protected(id).is_none() {
+                let is_stateful = known.register.profile.kind == Kind::Stateful;
+                unprotected.push((*id, if is_stateful { Recovery::Resume } else { Recovery::Restart }));
+            } else if *copy == Copy::Exited
+                && has_lease
+                && !process.brain.is_busy(id)
+                && !process.failover.is_activating(state, id)
+            {
+                exited.push(*id);
+            }
+        }
+        for container in exited {
+            self.hosts[at].engine.copies.insert(container, Copy::Running { count: 0, since: self.now, lacks: None });
+            self.checker.lost(&container);
+        }
+        for (container, recovery) in unprotected {
+            let protection = Some(Protection { recovery, every: Millis(5_000) });
+            self.write(at, FailoverChange::Protect { container, protection }.into())?;
+        }
+        Ok(())
+    }
+}
+
+fn root_of(container: ContainerId, count: u64) -> Hash {
+    Hash::of_parts("checkpoint", &[&container.0, &count.to_le_bytes()])
+}

@@ -1,0 +1,188 @@
+//! The faults of a run with protected containers, and its invariant: only the ledger's owner is reachable.
+
+use godwit_ledger::failover::Input;
+use godwit_ledger::replica::Commit;
+use godwit_protocol::event::EndReason;
+use godwit_protocol::handoff::direct::DirectMessage;
+use godwit_protocol::protection::{FailoverMessage, Grant};
+use godwit_protocol::record::failover::FailoverChange;
+use godwit_protocol::{ContainerId, Event, Millis, Signed};
+
+use super::failover::Pending;
+use super::{Happening, World, container};
+use crate::check::Violation;
+use crate::engine::Copy;
+use crate::marks::Mark;
+use crate::plan::Faults;
+
+/// The lease that a site asks for before a planned restart.
+const LENGTHENED: Millis = Millis(30_000);
+
+impl World {
+    /// Once a second, beside the other faults.
+    pub(super) fn outage(&mut self) -> Result<(), Violation> {
+        if !self.plan.protected || self.plan.faults == Faults::NONE {
+            return Ok(());
+        }
+        let (id, state) = (container(self.dice.index(self.clients.len())), self.witness.state());
+        let Some(owner) = state.container(&id).and_then(|known| self.place(&known.owner)) else { return Ok(()) };
+        let standby = state.standby(&id).and_then(|standby| self.place(&standby.site));
+        match (self.dice.below(120), standby) {
+            (0, _) => self.lose_power(owner)?,
+            (1, Some(standby)) => {
+                self.mark(Mark::StandbyLosesPower);
+                self.lose_power(standby)?;
+            }
+            (2, _) => self.cut_off(owner),
+            (3, _) => {
+                self.failover(owner, Input::Restarting(LENGTHENED))?;
+                self.put(Millis(300), Happening::Completes(owner, self.hosts[owner].life, Box::new(Pending::Stop)));
+            }
+            // The validators that have granted its lease restart while it runs.
+            (4, _) => {
+                self.cut_off(owner);
+                for other in self.others(owner) {
+                    if self.hosts[other].is_up() {
+                        self.die(other)?;
+                        self.put(Millis(100), Happening::Start(other));
+                    }
+                }
+            }
+            (5, _) => {
+                self.failover(owner, Input::Restarting(LENGTHENED))?;
+                self.put(Millis(300), Happening::Completes(owner, self.hosts[owner].life, Box::new(Pending::Stop)));
+                for other in self.others(owner) {
+                    let delay = self.dice.span(400..5_000);
+                    self.put(delay, Happening::Completes(other, self.hosts[other].life, Box::new(Pending::Stop)));
+                }
+            }
+            (6..=15, _) => {
+                let liar = self.dice.index(self.hosts.len());
+                if self.hosts[liar].lies {
+                    self.write(liar, FailoverChange::Suspect { site: self.hosts[owner].id }.into())?;
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn cut_off(&mut self, at: usize) {
+        let (others, until) = (self.others(at), self.dice.span(3_000..30_000));
+        self.part(&[at], &others, until);
+    }
+
+    fn lose_power(&mut self, at: usize) -> Result<(), Violation> {
+        if !self.hosts[at].is_up() {
+            return Ok(());
+        }
+        self.say(|| format!("         site {at} loses power"));
+        self.die(at)?;
+        let host = &mut self.hosts[at];
+        host.engine.lose_power();
+        host.protection.fences.values_mut().for_each(|until| *until = None);
+        let away = self.dice.span(2_000..40_000);
+        self.put(away, Happening::Start(at));
+        Ok(())
+    }
+
+    /// A validator that lies grants every lease and approves every takeover.
+    pub(super) fn told_of_failover(
+        &mut self,
+        from: usize,
+        at: usize,
+        message: FailoverMessage,
+    ) -> Result<(), Violation> {
+        let (site, host) = (self.hosts[from].id, &self.hosts[at]);
+        let lie = match &message {
+            _ if !host.lies || !host.is_up() => None,
+            FailoverMessage::LeaseRequest(request) => {
+                let grant =
+                    Grant { site, membership: request.membership, nonce: request.nonce, duration: request.duration };
+                Some(FailoverMessage::Grant(Signed::sign(&self.mesh, &host.key, grant).expect("small").into_signed()))
+            }
+            FailoverMessage::ApprovalRequest(wanted) => Some(FailoverMessage::Approval(
+                Signed::sign(&self.mesh, &host.key, *wanted).expect("small").into_signed(),
+            )),
+            _ => None,
+        };
+        if let Some(lie) = lie {
+            self.send(at, site, DirectMessage::Failover(lie));
+        }
+        self.failover(at, Input::Message(site, message))
+    }
+
+    /// After every event: no honest site but the owner has a reachable copy, so there are never two.
+    pub(super) fn check_reachable(&self) -> Result<(), Violation> {
+        for (at, host) in self.hosts.iter().enumerate().filter(|(_, host)| self.plan.protected && host.is_sound()) {
+            for (id, _) in host.engine.copies.iter().filter(|(_, copy)| matches!(copy, Copy::Running { .. })) {
+                let owner = self.witness.state().container(id).map(|known| known.owner);
+                if owner.is_some_and(|owner| !host.is_known_as(owner))
+                    && host.protection.passes(id, host.clocks(self.now))
+                {
+                    return Err(Violation(format!(
+                        "two copies of {id:?} are reachable: site {at} has one, and {owner:?} owns it"
+                    )));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a site's copy is one that was taken from it.
+    pub(super) fn is_leftover(&self, at: usize, container: &ContainerId) -> bool {
+        let host = &self.hosts[at];
+        let owner = self.witness.state().container(container).map(|known| known.owner);
+        host.protection.fences.contains_key(container) && owner.is_some_and(|owner| !host.is_known_as(owner))
+    }
+
+    /// A takeover commits only after the lease of an honest owner has ended: a site that renews in time loses nothing.
+    pub(super) fn check_takeovers(&mut self, commit: &Commit) -> Result<(), Violation> {
+        for event in &commit.events {
+            match event {
+                Event::TakenOver { container, from, epoch, checkpoint, .. } => {
+                    self.summary.takeovers += 1;
+                    self.checker.lost(container);
+                    let Some(host) = self.hosts.iter().find(|host| host.is_known_as(*from)) else { continue };
+                    let until = host.protection.fences.get(container).copied().flatten();
+                    if host.is_sound() && until.is_some_and(|until| host.protection.uptime(self.now) < until.uptime) {
+                        return Err(Violation(format!("{container:?} is taken from {from:?}, whose lease still runs")));
+                    }
+                    let runs = matches!(host.engine.copies.get(container), Some(Copy::Running { .. }));
+                    self.mark(match (runs, host.is_up()) {
+                        (true, true) => Mark::TakenFromCutOff,
+                        (true, false) => Mark::TakenFromDeadProcess,
+                        (false, _) => Mark::TakenFromDeadMachine,
+                    });
+                    if checkpoint.is_some_and(|checkpoint| checkpoint.epoch.next() != *epoch) {
+                        self.mark(Mark::CheckpointOutlivesMove);
+                    }
+                }
+                Event::Ended { reason: EndReason::OwnerLost, .. } => self.mark(Mark::TakeoverEndsOffer),
+                Event::Suspicion { by: None, .. } => self.mark(Mark::SuspicionRefuted),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// In the end each protected container is reachable at its owner, unless that is lost with no copy at an honest standby.
+    pub(super) fn check_protected(&self) -> Result<(), Violation> {
+        let state = self.witness.state();
+        let sound = |site| self.hosts.iter().find(|host| host.id == site && host.is_sound());
+        for (id, known, protected) in state.all_protected() {
+            let standby = protected.standby.as_ref().and_then(|standby| sound(standby.site));
+            let has_copy = standby.is_some_and(|host| {
+                host.protection.copies.get(&id).is_some_and(|(copy, _)| state.check_copy(&host.id, copy).is_ok())
+            });
+            let is_lost = self.place(&known.owner).is_some_and(|at| self.hosts[at].is_lost);
+            let is_closed = sound(known.owner).is_some_and(|host| !host.protection.passes(&id, host.clocks(self.now)));
+            if is_closed || (is_lost && has_copy) {
+                return Err(Violation(format!("{id:?} is not reachable at its owner {:?}", known.owner)));
+            }
+        }
+        let left =
+            state.leftovers().find(|leftover| sound(leftover.site).is_some() && state.is_eligible(&leftover.site));
+        left.map_or(Ok(()), |leftover| Err(Violation(format!("{leftover:?} was never ended"))))
+    }
+}
