@@ -6,6 +6,7 @@
 #                  [--markdown FILE] [--report]
 #   tests/bench.sh drive [--only PART]... [--handovers N] [--gaps FILE] [--json FILE]
 #   tests/bench.sh dashboard [--only page|idle] [--runs N] [--quick] [--serve]
+#   tests/bench.sh failover [--runs N]
 #
 # handoff: downtime, stalls, throughput, total time and bytes: a base (256 MB, idle, 1 Gbit/s; a hundred times) and one
 #          factor at a time around it; beside it docker checkpoint + scp, runc + rsync, docker + post-copy, podman, and CRIU
@@ -28,6 +29,10 @@
 #
 # dashboard: the time until the first page is usable in Chromium, with 200 sites and 5,000 containers; and an idle site's
 #          memory and CPU with users and the dashboard. Under five minutes. --serve only serves that mesh, to look at
+#
+# failover: a container of 256 MB that writes 5 MB/s, with --on-site-loss resume: the freeze and bytes of its checkpoints, and
+#          the outage and lost state when its site loses power. Under ten minutes
+#
 # Prints tables; asserts nothing.
 set -euo pipefail
 lab=yes
@@ -42,5 +47,9 @@ for argument in "$@"; do
 done
 cd "$(dirname "$0")/.."
 [[ $lab == no ]] || tests/setup.sh
+if [[ ${1:-} == dashboard ]]; then
+  [[ -x ${GODWIT_CHROMIUM:-/usr/bin/chromium} ]] || { echo "bench.sh: install chromium, or set GODWIT_CHROMIUM" >&2; exit 1; }
+  npm --prefix node/dashboard ci --silent --prefer-offline
+fi
 cargo build --workspace --release --quiet
 exec "${CARGO_TARGET_DIR:-target}/release/godwit-bench" "$@"

@@ -320,6 +320,8 @@ impl Engine {
                 self.copies.insert(id, copy.started(world));
                 Outcome::Settled
             }
+            // It was evicted.
+            (Action::Thaw, None) => Outcome::Settled,
             (Action::Thaw, _) => failed("nothing to thaw"),
 
             (Action::Discard | Action::Release, _) if world.fails => failed("drop"),

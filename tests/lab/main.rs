@@ -2,9 +2,11 @@
 //! the whole node.
 
 mod applications;
+mod backup;
 mod cases;
 mod compose;
 mod dashboard;
+mod failover;
 mod failures;
 mod faults;
 mod files;

@@ -15,6 +15,7 @@ pub mod mesh;
 pub mod network;
 pub mod node;
 pub mod profiler;
+pub mod protection;
 pub mod records;
 pub mod road;
 pub mod setup;

@@ -126,6 +126,16 @@ impl Workload {
         self.get("/")
     }
 
+    /// Makes one request, and gives it up after `patience`: TCP would repeat a lost SYN only after a second.
+    ///
+    /// # Errors
+    /// When it does not answer in time.
+    pub fn answers_within(&self, patience: Duration) -> Result<()> {
+        let mut command = self.lab.backbone("timeout");
+        command.arg(patience.as_secs_f64().to_string()).arg(&self.program);
+        run(command.args(["http", &format!("{}:8080", self.address), "/"])).map(drop)
+    }
+
     /// Has a value made durable.
     ///
     /// # Errors

@@ -105,6 +105,8 @@ pub enum Input {
     Fenced(ContainerId, Epoch, Lease),
     /// An [`Effect::Copy`] has ended.
     Copied(ContainerId, Copied),
+    /// A local container has stopped or started, so that its next checkpoint is due at once.
+    Outdated(ContainerId),
     /// This site has a new complete copy on disk.
     Stored(Signed<Checkpoint>),
     /// An [`Effect::Activate`] has ended, and whether it has succeeded.
@@ -194,6 +196,7 @@ impl Failover {
             }
             Input::Fenced(container, epoch, lease) => self.owner.fenced(container, epoch, lease),
             Input::Copied(container, result) => self.owner.copied(now.uptime, container, result),
+            Input::Outdated(container) => self.owner.outdated(container),
             Input::Stored(checkpoint) => self.standbys.stored(checkpoint),
             Input::Activated(container, record, is_up) => {
                 self.owner.activated(now.uptime, container, is_up.then_some(record))

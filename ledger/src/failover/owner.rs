@@ -102,6 +102,10 @@ impl Owner {
         }
     }
 
+    pub fn outdated(&mut self, container: ContainerId) {
+        self.owned.entry(container).and_modify(|owned| owned.order = None);
+    }
+
     pub fn activated(&mut self, now: Time, container: ContainerId, record: Option<RecordId>) {
         self.activated.extend(record.map(|record| (container, record)));
         self.activations.entry(container).or_default().back_off(now);

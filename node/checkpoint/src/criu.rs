@@ -69,6 +69,7 @@ mod worker;
 pub use dump::{Dump, Dumper, Held, Ready};
 pub use error::Error;
 pub use restore::{Awaiting, HeldRestore, Restore};
+pub use tcp::StaleConnections;
 pub use tree::Tree;
 pub(crate) use tree::inner_pid;
 pub use version::{Criu, MIN_VERSION, Version};

@@ -3,7 +3,7 @@
 //!
 //! [`criu`] drives CRIU's RPC and holds a dump or a restore at its commit point; [`dirty`] tracks the pages that a
 //! running process writes; [`precopy`] sends them to the target; [`pages`] serves those that a restored process still
-//! lacks; [`inventory`] lists their kernel state, and carries the part that CRIU loses.
+//! lacks; [`inventory`] lists their kernel state, and carries the part that CRIU loses; [`saved`] keeps their memory in a pack.
 //!
 //! Invariant: direct kernel calls live in this crate, and each unsafe block says why it is sound.
 
@@ -13,6 +13,7 @@ pub mod dirty;
 pub mod inventory;
 pub mod pages;
 pub mod precopy;
+pub mod saved;
 mod shared_memory;
 #[cfg(feature = "harness")]
 pub mod testing;

@@ -234,7 +234,7 @@ fn body(read: &mut impl Read, length: usize, max: usize) -> Result<Vec<u8>, Sess
     Ok(bytes)
 }
 
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, SessionError> {
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, SessionError> {
     match bincode::serde::decode_from_slice(bytes, CONFIG) {
         Ok((value, consumed)) if consumed == bytes.len() => Ok(value),
         Ok(_) => Err(SessionError::Broken("trailing bytes after a message")),

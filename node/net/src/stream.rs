@@ -66,6 +66,8 @@ pub enum Protocol {
     Proposal,
     /// One request of an invitation's holder, and the inviter's answer.
     Join,
+    /// The checkpoints of one container, for its standby.
+    Standby,
 }
 
 /// The version of every protocol.
@@ -92,6 +94,7 @@ impl Protocol {
             Self::Command,
             Self::States,
             Self::Proposal,
+            Self::Standby,
         ];
         let all = all.map(|protocol| StreamVersions {
             name: Text::clipped(protocol.word()),
@@ -131,6 +134,7 @@ impl Protocol {
             Self::States => "states",
             Self::Proposal => "proposal",
             Self::Join => "join",
+            Self::Standby => "standby",
         }
     }
 
@@ -145,6 +149,8 @@ impl Protocol {
             Self::Command => 64,
             Self::States | Self::Proposal => 4,
             Self::Join => 2,
+            // Each protected container holds one.
+            Self::Standby => 192,
             // Of a handoff one for memory and one for each tree of files, and as many more while broken ones are not given up yet.
             Self::Pages => 32,
         }

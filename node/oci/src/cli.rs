@@ -12,7 +12,7 @@ use oci_spec::runtime::Spec;
 
 use crate::arguments::{Call, CreateArgs};
 use crate::restore::{Error, restore};
-use crate::{ANNOTATION, AWAITED, HANDOFF_LINK, anchor};
+use crate::{ANNOTATION, AWAITED, HANDOFF_LINK, anchor, fence};
 
 /// Runs the program with this process's arguments.
 #[must_use]
@@ -23,6 +23,18 @@ pub fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
+    if let [hook, marker] = &arguments[..]
+        && hook == fence::HOOK
+    {
+        return match fence::apply(Path::new(marker)) {
+            // A slow `nft` has applied the rules, and the site applies them again after the start.
+            Err(error) if error.kind() != std::io::ErrorKind::TimedOut => {
+                eprintln!("godwit: cannot fence the container: {error}");
+                ExitCode::FAILURE
+            }
+            _ => ExitCode::SUCCESS,
+        };
+    }
     let call = Call::of(&arguments);
     let log = match &call {
         Some(Call::Restore(args) | Call::Create(args)) => args.log.clone(),
@@ -60,7 +72,12 @@ fn ours(call: Call) -> Option<Result<u8, Error>> {
                 anchor::take_name();
                 return Some(anchor::stay(&args, &spec, &handoff, holder));
             }
-            handoff.join(AWAITED).exists().then(|| anchor::create(&args, &handoff).map(|()| 0))
+            if handoff.join(AWAITED).exists() {
+                return Some(anchor::create(&args, &handoff).map(|()| 0));
+            }
+            fence::add_hook(&args.bundle, &handoff)
+                .err()
+                .map(|error| Err(Error::Io("add the hook for the fence", error)))
         }
         Call::Start(made) => Some(anchor::start(&made)?.map(|()| 0)),
     }

@@ -36,6 +36,7 @@ mod clock;
 mod compat;
 mod confinement;
 pub mod external;
+pub mod fence;
 pub mod foreign;
 pub mod holder;
 pub mod link;

@@ -1,10 +1,23 @@
-//! The requests about a container's specification and about named volumes.
+//! The requests about a container's specification, protection and backups, and about named volumes.
 
+use std::fs::File;
+use std::sync::Mutex;
+
+use axum::body::Body;
 use godwit_protocol::operator::TenantName;
-use godwit_protocol::{ContainerId, SiteId};
+use godwit_protocol::{ContainerId, Millis, SiteId};
 
 use super::request::Reply;
-use super::view::{CheckView, Deploy, SpecView, VolumeList};
+use super::view::{CheckView, ContainerView, Deploy, OnSiteLoss, SpecView, VolumeList};
+
+/// A backup that a site has received and checked.
+#[derive(Debug)]
+pub struct StagedBackup {
+    /// The container to create from it.
+    pub deploy: Deploy,
+    /// Its store, which is removed with this value.
+    pub directory: tempfile::TempDir,
+}
 
 /// One such request.
 #[derive(Debug)]
@@ -15,6 +28,14 @@ pub enum ApplicationRequest {
     Inspect(ContainerId, Reply<SpecView>),
     /// Whether a deployment's site has its image, or can pull it.
     Vet(Box<Deploy>, Reply<()>),
+    /// Change what happens to a container when its site is lost, or the time between its checkpoints.
+    Protect(ContainerId, Option<OnSiteLoss>, Option<Millis>, Reply<()>),
+    /// Take a backup of a local container, of its files only if that is set.
+    BackUp(ContainerId, bool, Reply<File>),
+    /// Receive a backup.
+    StageBackup(Mutex<Body>, Reply<StagedBackup>),
+    /// Create a container from a backup, from its files only if that is set.
+    Restore(Box<StagedBackup>, bool, Reply<ContainerView>),
     /// The named volumes of a tenant.
     Volumes(Option<TenantName>, Reply<VolumeList>),
     /// Delete a tenant's volume that a site keeps.

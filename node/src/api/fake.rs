@@ -299,6 +299,8 @@ pub fn containers() -> Vec<ContainerView> {
         profile: None,
         health: None,
         restarts: 0,
+        protection: None,
+        takeover: None,
         project: None,
         container: ContainerId([n; 16]),
         name: name.to_owned(),

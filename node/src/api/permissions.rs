@@ -97,11 +97,13 @@ const ROUTES: &[(Access, &[&str])] = &[
         &[
             "POST /v1/containers",
             "DELETE /v1/containers/{container}",
+            "POST /v1/containers/{container}/checkpoint",
             "POST /v1/containers/{container}/exec",
             "POST /v1/containers/{container}/migrate",
             "GET /v1/containers/{container}/spec",
             "POST /v1/containers/{container}/start",
             "POST /v1/containers/{container}/stop",
+            "POST /v1/containers/{container}/update",
             "POST /v1/deployments/check",
             "POST /v1/images/upload",
             "POST /v1/profiles",
@@ -109,12 +111,13 @@ const ROUTES: &[(Access, &[&str])] = &[
             "DELETE /v1/volumes/{volume}",
         ],
     ),
-    (SITE_DEPLOYER, &["POST /v1/assignments", "POST /v1/containers/{container}/update"]),
+    (SITE_DEPLOYER, &["POST /v1/assignments"]),
     (
         ADMIN,
         &[
             "GET /v1/actions",
             "POST /v1/approvals",
+            "POST /v1/checkpoints",
             "POST /v1/clients",
             "DELETE /v1/clients/{client}",
             "POST /v1/drain",

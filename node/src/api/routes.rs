@@ -4,6 +4,7 @@
 
 mod application;
 mod auth;
+mod backup;
 mod clients;
 mod deploy;
 mod export;
@@ -123,6 +124,7 @@ fn described() -> OpenApiRouter<Api> {
         .routes(routes!(metrics))
         .routes(routes!(openapi))
         .merge(application::described())
+        .merge(backup::described())
         .merge(clients::described())
         .merge(overview::described())
         .merge(records::described())
@@ -415,11 +417,14 @@ async fn offer(State(api): State<Api>, caller: Caller, PathParam(name): PathPara
     })
 }
 
-/// Get the steps of one handoff.
-#[utoipa::path(get, path = "/v1/offers/{offer}/timeline", params(("offer" = String, Path, description = "Offer id or unique id prefix.")),
+/// Get the steps of one handoff or takeover.
+#[utoipa::path(get, path = "/v1/offers/{offer}/timeline", params(("offer" = String, Path, description = "Id or unique id prefix of an offer, or of a takeover's record.")),
     responses((status = OK, body = TimelineView), (status = "default", body = ApiProblem)))]
 async fn timeline(State(api): State<Api>, PathParam(name): PathParam) -> Answer<TimelineView> {
-    let offer = api.offer(&name).await?;
+    let offer = match api.offer(&name).await {
+        Err(problem) if problem.kind == Kind::NotFound => api.record(&name).await.map_err(|_| problem)?.into(),
+        found => found?,
+    };
     api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Timeline(offer, reply)).await.map(Json)
 }
 

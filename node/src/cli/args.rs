@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 
 use super::commands::{
-    apply, audit, check, client, config, containers, deploy, doctor, enroll, exec, export, follow, genesis, host, init,
-    load, log, login, member, mesh, migrate, placement, profile, proof, rebuild, reclaim, run, setup, stats, status,
-    tenants, users, volumes,
+    abandon, apply, audit, backup, check, client, config, containers, deploy, doctor, enroll, exec, export, follow,
+    genesis, host, init, load, log, login, member, mesh, migrate, placement, profile, proof, rebuild, reclaim, run,
+    setup, stats, status, tenants, users, volumes,
 };
 use super::endpoint::Endpoint;
 use super::settings::SettingArgs;
@@ -124,7 +124,7 @@ pub enum Command {
     /// List the containers of the mesh
     #[command(visible_alias = "list")]
     Ps(containers::PsArgs),
-    /// Bind clients to a container, or unbind them
+    /// Change a container's clients, or its protection against the loss of its site
     Update(enroll::UpdateArgs),
     /// Start stopped containers
     Start(containers::StartArgs),
@@ -138,6 +138,10 @@ pub enum Command {
     Stats(stats::StatsArgs),
     /// Run a command in a container
     Exec(exec::ExecArgs),
+    /// Save a running container with its memory and files in an encrypted file
+    Checkpoint(backup::CheckpointArgs),
+    /// Bring a container back from a file of `checkpoint`, with a new id and address
+    Restore(backup::RestoreArgs),
     /// List open and recently ended offers
     #[command(after_help = migrate::OFFERS_EXAMPLES)]
     Offers,
@@ -145,7 +149,7 @@ pub enum Command {
     Migrate(migrate::MigrateArgs),
     /// Migrate all of a site's containers away and accept no new ones, for maintenance
     Drain(migrate::DrainArgs),
-    /// Show the steps of one handoff with their durations
+    /// Show the steps of one handoff or takeover with their durations
     Timeline(migrate::TimelineArgs),
     /// Explain why a site won an offer, and the others did not
     Explain(placement::ExplainArgs),
@@ -183,6 +187,8 @@ pub enum Command {
     /// Take a container back from a permanently lost target, with the validators' approval
     #[command(subcommand)]
     Reclaim(reclaim::ReclaimCommand),
+    /// Give up a lost site's containers, or start them anew elsewhere, with the validators' approval
+    Abandon(abandon::AbandonArgs),
     /// Enrol vehicles and devices, or act as one that reports signal strength
     #[command(subcommand)]
     Client(client::ClientCommand),

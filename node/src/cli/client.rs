@@ -200,6 +200,11 @@ impl ApiClient {
         Self::accepted(self.request(method, path, query, body).await?, path).await
     }
 
+    /// Posts without a body, and returns a response that is still to be read.
+    pub async fn download(&self, path: &[&str], query: &[(&str, String)]) -> Result<Response, ApiError> {
+        self.send(Method::POST, path, query, None::<&()>).await
+    }
+
     /// Streams a body of a known length, and reads the answer.
     pub async fn upload<T: DeserializeOwned>(
         &self,

@@ -38,6 +38,7 @@ impl Host {
                 self.enqueue_site_input(site::Input::Ledger { time, event });
             }
         }
+        self.enqueue_failover(godwit_ledger::failover::Input::Tick);
     }
 
     /// Brings the gauges up to date.
@@ -103,7 +104,14 @@ impl Host {
                     self.stopped().clear(container);
                 }
             }
+            Change::TakenOver { container, owner, .. } => {
+                self.routes.taken_over(*container, *owner);
+                if self.site.is_awake() {
+                    self.stopped().clear(container);
+                }
+            }
             Change::Retired { container, .. } => {
+                super::failover::forget_home(&self.context.config.data_dir, *container);
                 self.routes.gone(*container);
                 self.stopped().clear(container);
                 self.ledger.container_went(&self.net, container);

@@ -1,4 +1,4 @@
-//! Turns each event into inputs of the two state machines, and steps them until no input is left.
+//! Turns each event into inputs of the state machines, and steps them until no input is left.
 
 use godwit_ledger::block::may_decide;
 use godwit_ledger::replica;
@@ -58,6 +58,7 @@ impl Host {
                 load.memory = self.warm.discount(load.memory);
                 self.metrics.measured(&load);
                 self.measure_governance();
+                self.measure_protection();
                 self.load = load.clone();
                 self.observe_states();
                 self.observe_for_placement(gpu);
@@ -99,6 +100,7 @@ impl Host {
     pub(super) fn drain(&mut self) -> Result<(), Fatal> {
         while let Some(step) = self.queue.pop_front().filter(|_| !self.restart_requested) {
             match step {
+                Step::Failover(input) => self.step_failover(input)?,
                 Step::Site(input) => {
                     let effects = self.site.step(now(), input);
                     self.apply_effects(effects)?;
@@ -161,6 +163,8 @@ impl Host {
             self.enqueue_site_input(site::Input::Taken(offer));
         }
         self.enqueue_site_input(site::Input::Tick);
+        self.tidy_failover();
+        self.enqueue_failover(godwit_ledger::failover::Input::Tick);
         Ok(())
     }
 

@@ -75,20 +75,15 @@ impl Host {
                 }
                 Effect::Say { to, word } => self.send(to, word),
                 Effect::Do(task) => {
-                    // A container that has left the mesh is only ever dropped, which needs no image.
+                    let mut known = self.known(&task.container, matches!(task.action, Action::Prepare { .. }));
+                    known.guard = Some(self.guard_of(&task));
                     let state = self.ledger.state();
-                    let known = state.container(&task.container);
-                    let mut known = known.map_or_else(Known::gone, |known| Known::of(known, &self.me));
                     let (auction, image) = (state.offer(&task.offer), self.site.image_of(&task.container));
                     known.source = auction.map(|auction| auction.source);
-                    known.image = image.as_ref().map_or(known.image, |image| image.id);
                     known.variant = image.filter(|image| auction.is_some_and(|open| open.body.needs.image != image.id));
                     if let Action::Prepare { source } = task.action {
                         known.members = image_transfer::members_with(known.image, source, state, &self.net);
                         known.accepts_warm_pages = self.accepts_warm_pages(&source);
-                        known.capabilities = state.container_attributes(&task.container).get().unwrap_or_default();
-                        known.scope = godwit_ledger::state::State::name_scope(state.home(&task.container).as_ref());
-                        known.isolation = self.isolation_of(&task.container);
                     }
                     if let Action::Serve { .. } = task.action {
                         self.end_exec_sessions(task.container);
@@ -127,6 +122,20 @@ impl Host {
             }
         }
         Ok(offers)
+    }
+
+    /// What the ledger knows of a container, with the conditions on it if it `arrives`.
+    pub(super) fn known(&self, container: &ContainerId, arrives: bool) -> Known {
+        let state = self.ledger.state();
+        // A container that has left the mesh is only ever dropped, which needs no image.
+        let mut known = state.container(container).map_or_else(Known::gone, |known| Known::of(known, &self.me));
+        known.image = self.site.image_of(container).map_or(known.image, |image| image.id);
+        if arrives {
+            known.capabilities = state.container_attributes(container).get().unwrap_or_default();
+            known.scope = godwit_ledger::state::State::name_scope(state.home(container).as_ref());
+            known.isolation = self.isolation_of(container);
+        }
+        known
     }
 
     fn write_journal(&mut self, promise: JournalEntry) -> Result<(), Fatal> {

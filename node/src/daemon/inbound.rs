@@ -124,6 +124,9 @@ impl Host {
                 Ok(fix) => self.enqueue_site_input(site::Input::Fix(fix)),
                 Err(_) => self.net.metrics().refuse(Refusal::Forged),
             },
+            DirectMessage::Failover(message) => {
+                self.enqueue_failover(godwit_ledger::failover::Input::Message(from, message));
+            }
             DirectMessage::Preparing { offer, attempt } => {
                 self.enqueue_site_input(site::Input::Preparing { from, offer, attempt })
             }

@@ -1,7 +1,7 @@
 //! The daemon's Prometheus metrics: ledger height, offers, containers, misbehaviour and downtime.
 
-use godwit_protocol::Event;
 use godwit_protocol::site::Load;
+use godwit_protocol::{ContainerId, Event, Millis, SiteId};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -20,6 +20,13 @@ pub struct Part {
     part: &'static str,
 }
 
+/// The labels of a protected container: its id, and its standby's.
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+pub struct CopyLabels {
+    container: String,
+    standby: String,
+}
+
 /// The daemon's metrics. Clones share their values.
 #[derive(Clone, Debug, Default)]
 pub struct Metrics {
@@ -33,6 +40,22 @@ pub struct Metrics {
     pub warm_copies: Gauge,
     /// The memory that the warm copies take.
     pub warm_bytes: Gauge,
+    /// Local containers whose standby has a copy.
+    pub containers_protected: Gauge,
+    /// Local containers that are to be protected, and whose standby has none.
+    pub containers_unprotected: Gauge,
+    /// The age of each local container's copy.
+    pub copy_age_ms: Family<CopyLabels, Gauge>,
+    /// Copies that this site has as a standby.
+    pub standby_copies: Gauge,
+    /// Checkpoints for standbys, by outcome.
+    pub checkpoints: Family<Kind, Counter>,
+    /// The bytes that they sent.
+    pub checkpoint_bytes: Counter,
+    /// The time that containers were frozen for them.
+    pub checkpoint_frozen_ms: Counter,
+    /// Containers that were taken from a lost site.
+    pub takeovers: Counter,
     /// The site's CPU in thousandths of a core, `used` and `total`.
     pub cpu_m: Family<Kind, Gauge>,
     /// The site's memory, `used` and `total`.
@@ -72,6 +95,7 @@ impl Metrics {
         registry.register("containers", "Containers that this site owns", self.containers.clone());
         registry.register("warm_copies", "Containers of which this site has a warm copy", self.warm_copies.clone());
         registry.register("warm_bytes", "Memory that this site's warm copies take, in bytes", self.warm_bytes.clone());
+        self.register_protection(registry);
         registry.register("cpu_millicores", "This site's CPU, by kind: used or total", self.cpu_m.clone());
         registry.register("memory_bytes", "This site's memory, by kind: used or total", self.memory_bytes.clone());
         registry.register("gpus", "This site's GPUs, by kind: used or total", self.gpus.clone());
@@ -121,6 +145,49 @@ impl Metrics {
         );
     }
 
+    fn register_protection(&self, registry: &mut Registry) {
+        for (name, help, gauge) in [
+            ("containers_protected", "This site's containers whose standby has a copy", &self.containers_protected),
+            (
+                "containers_unprotected",
+                "This site's containers that are to be protected, and of which no standby has a running copy",
+                &self.containers_unprotected,
+            ),
+            ("standby_copies", "Containers of which this site has a copy as their standby", &self.standby_copies),
+        ] {
+            registry.register(name, help, gauge.clone());
+        }
+        for (name, help, counter) in [
+            ("checkpoint_bytes", "Bytes that this site has sent to standbys", &self.checkpoint_bytes),
+            (
+                "checkpoint_frozen_ms",
+                "Time that containers were frozen for checkpoints, in milliseconds",
+                &self.checkpoint_frozen_ms,
+            ),
+            ("takeovers", "Containers of the mesh that were taken from a lost site", &self.takeovers),
+        ] {
+            registry.register(name, help, counter.clone());
+        }
+        let help = "Age of the standby's copy of each of this site's containers in milliseconds, by their ids";
+        registry.register("copy_age_ms", help, self.copy_age_ms.clone());
+        registry.register(
+            "checkpoints",
+            "Checkpoints for standbys, by kind: stored or failed",
+            self.checkpoints.clone(),
+        );
+    }
+
+    /// Sets the age of a container's copy.
+    pub fn set_copy_age(&self, container: ContainerId, standby: SiteId, age: Millis) {
+        let labels = CopyLabels { container: container.to_string(), standby: standby.to_string() };
+        self.copy_age_ms.get_or_create(&labels).set(i64::try_from(age.0).unwrap_or(i64::MAX));
+    }
+
+    /// Counts a checkpoint for a standby.
+    pub fn count_checkpoint(&self, kind: &'static str) {
+        self.checkpoints.get_or_create(&Kind { kind }).inc();
+    }
+
     /// Takes a measurement of the site.
     pub fn measured(&self, Load { cpu, memory, gpu, engine_absent, .. }: &Load) {
         let set = |family: &Family<Kind, Gauge>, used: u64, total: u64| {
@@ -158,6 +225,10 @@ impl Metrics {
                 }
                 "done"
             }
+            Event::TakenOver { .. } => {
+                self.takeovers.inc();
+                return;
+            }
             Event::Ended { .. } => "ended",
             Event::Returned { .. } => "returned",
             _ => return,
@@ -177,6 +248,14 @@ impl Metrics {
             containers: _,
             warm_copies: _,
             warm_bytes: _,
+            containers_protected: _,
+            containers_unprotected: _,
+            copy_age_ms: _,
+            standby_copies: _,
+            checkpoints,
+            checkpoint_bytes: _,
+            checkpoint_frozen_ms: _,
+            takeovers: _,
             cpu_m: _,
             memory_bytes: _,
             gpus: _,
@@ -192,7 +271,8 @@ impl Metrics {
             standstill_ms,
         } = self;
         self.measured(&Load::default());
-        for family in [misbehaviour, refused, access_refused, offers] {
+        self.set_copy_age(ContainerId([0; 16]), SiteId([0; 32]), Millis(0));
+        for family in [misbehaviour, refused, access_refused, offers, checkpoints] {
             family.get_or_create(&Kind { kind: "sample" }).inc();
         }
         standstill_ms.get_or_create(&Part { part: "sample" }).inc();

@@ -17,6 +17,7 @@ mod committed;
 mod desk;
 mod dispatch;
 mod effects;
+mod failover;
 mod failures;
 mod handlers;
 mod handoff;
@@ -41,7 +42,7 @@ mod warm;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use ed25519_dalek::SigningKey;
@@ -95,6 +96,9 @@ const TICK: Duration = Duration::from_millis(200);
 /// The time that the announcement of a planned stop gets to leave.
 const LAST_GOSSIP: Duration = Duration::from_millis(50);
 
+/// The time that the validators get to lengthen this site's leases before a planned stop.
+const LENGTHENING: Duration = Duration::from_secs(2);
+
 /// Everything of a running site.
 struct Host {
     me: SiteId,
@@ -127,6 +131,7 @@ struct Host {
     publisher: reads::Publisher,
     desk: Arc<desk::Desk>,
     failures: failures::Failures,
+    failover: failover::FailoverHost,
     hook: power::RunningHook,
     metrics: Metrics,
     notices: broadcast::Sender<Notice>,
@@ -228,8 +233,9 @@ enum Fate {
     Expired,
 }
 
-/// One input for one of the two machines.
+/// One input for one of the state machines.
 enum Step {
+    Failover(godwit_ledger::failover::Input),
     Site(site::Input),
     Replica(ReplicaInput),
 }
@@ -243,6 +249,9 @@ enum Fatal {
     /// A vote that may be forgotten must not be cast.
     #[error(transparent)]
     Ledger(#[from] replica::Error),
+    /// A lease that may be forgotten must not be granted.
+    #[error("cannot store the duration of a lease")]
+    Lease(#[source] std::io::Error),
     /// Our own words fit their limits.
     #[error("cannot encode this site's own message")]
     Malformed(#[from] Malformed),
@@ -281,10 +290,17 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     info!(site = %host.me(), "running");
-    loop {
+    let mut stop_by: Option<Instant> = None;
+    while stop_by.is_none_or(|at| Instant::now() < at && !host.has_long_leases()) {
         let event = tokio::select! {
             _ = interrupted.recv() => break,
-            _ = terminated.recv() => break,
+            _ = terminated.recv() => {
+                if stop_by.is_some() || systemd::is_shutting_down().await || !host.lengthen_leases() {
+                    break;
+                }
+                stop_by = Some(Instant::now() + godwit_deadline::scaled(LENGTHENING));
+                Event::Tick
+            }
             _ = ticks.tick() => Event::Tick,
             Some(event) = sources.net.recv() => Event::Net(event),
             Some(input) = sources.vehicles.recv() => Event::Vehicle(Box::new(input)),

@@ -24,6 +24,7 @@ use tracing::{info, warn};
 
 use super::access::Access;
 use super::desk::Desk;
+use super::failover::FailoverHost;
 use super::failures::Failures;
 use super::handlers::HandlerContext;
 use super::handoff::image_store::Images;
@@ -104,8 +105,8 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
     let range = engine.range;
     let gives_gpus = matches!(config.engine, EngineKind::Docker(_));
     let warm = WarmStore::new(config.warm);
-    let runtime: Arc<dyn ContainerRuntime> =
-        Arc::new(LazyRuntime::new(config.engine.clone(), engine).with_warm(warm.clone()));
+    let lazy = Arc::new(LazyRuntime::new(config.engine.clone(), engine).with_warm(warm.clone()));
+    let runtime: Arc<dyn ContainerRuntime> = lazy.clone();
     let measured = monitor::watch(monitor::Scope::Auto).await.context("start the load monitor")?;
     let platform = monitor::platform(&config.criu).await;
     let host = monitor::restore_host(&platform);
@@ -194,6 +195,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
         usage: reads::UsageLog::default(),
     };
     let remote = remote.serve();
+    let failover = FailoverHost::start(Arc::clone(&config), lazy, Arc::clone(&remote), counted.clone());
     let listeners = listen(&config).await?;
     let parts = reads::Parts {
         started: begun,
@@ -247,6 +249,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
         publisher,
         desk,
         failures,
+        failover,
         hook: RunningHook::default(),
         metrics: counted,
         notices: end.notices,

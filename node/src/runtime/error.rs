@@ -105,6 +105,10 @@ pub enum ErrorKind {
     PagesLost,
     #[error("a worker task failed: {0}")]
     Worker(#[from] tokio::task::JoinError),
+    #[error("{0}")]
+    Pack(#[source] std::io::Error),
+    #[error("the container is protected, and this site has no lease for it")]
+    NoLease,
 }
 
 impl ErrorKind {
@@ -147,6 +151,7 @@ impl ErrorKind {
             Self::AddressTaken(_) | Self::Occupied => {
                 "godwit ps lists this site's containers; remove the conflicting one"
             }
+            Self::NoLease => "the site must reach more than two thirds of the validators: `godwit health`",
             Self::Frozen => "wait until its handoff has completed or was aborted",
             Self::StateLost { .. } => "its memory is lost; `godwit start NAME` restarts it",
             Self::DiskFull { .. } | Self::Log(_) => {

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use godwit_oci::fence::Deadline;
 use godwit_protocol::container::Mode;
 use godwit_protocol::{Address, ContainerId, Hash, ImageId, Millis};
 use tokio::sync::Mutex;
@@ -16,19 +17,24 @@ use super::containers::Containers;
 use super::engine::docker::DockerRuntime;
 use super::engine::runc::Runc;
 use super::exec::{ExecSession, ExecSpec};
+use super::migration::saved::{Saved, Saver, Unpacked};
 use super::migration::warm::WarmStore;
-use super::traits::{ContainerRuntime, ImageOps, LifecycleOps, MigrationOps, NetworkOps, StateOps};
+use super::traits::{ContainerRuntime, ImageOps, LifecycleOps, MigrationOps, NetworkOps, ProtectionOps, StateOps};
 use super::{
     Answer, Check, Deploy, Deployed, Description, Error, Filled, Frozen, Layered, ListedContainer, LogStream, Logs,
     Movability, NamedImage, NextHop, Resumed, Spec, State, Usage, doctor,
 };
+
+trait Connected: ContainerRuntime + ProtectionOps {}
+
+impl<T: ContainerRuntime + ProtectionOps> Connected for T {}
 
 /// A runtime that connects to its engine on first use.
 #[derive(Debug)]
 pub struct LazyRuntime {
     kind: EngineKind,
     config: Config,
-    engine: Mutex<Option<Arc<dyn ContainerRuntime>>>,
+    engine: Mutex<Option<Arc<dyn Connected>>>,
     /// What was asked for while there was no engine to make the network that routes lead to.
     next_hops: Mutex<BTreeMap<Address, NextHop>>,
     warm: WarmStore,
@@ -47,13 +53,13 @@ impl LazyRuntime {
         Self { warm, ..self }
     }
 
-    async fn get(&self) -> Result<Arc<dyn ContainerRuntime>, Error> {
+    async fn get(&self) -> Result<Arc<dyn Connected>, Error> {
         let mut engine = self.engine.lock().await;
         if let Some(engine) = engine.as_ref() {
             return Ok(Arc::clone(engine));
         }
         let (config, warm) = (self.config.clone(), self.warm.clone());
-        let connected: Arc<dyn ContainerRuntime> = match &self.kind {
+        let connected: Arc<dyn Connected> = match &self.kind {
             EngineKind::Docker(socket) => {
                 let docker = DockerRuntime::connect(socket.clone(), config.clone());
                 Arc::new(Containers::open(self.kind.clone(), config, docker).await?.with_warm(warm))
@@ -140,6 +146,17 @@ impl MigrationOps for LazyRuntime {
         thaw(container: ContainerId) -> Resumed;
         discard(container: ContainerId, elsewhere: bool) -> ();
         release(container: ContainerId) -> ();
+    }
+}
+
+impl ProtectionOps for LazyRuntime {
+    delegate! {
+        fence(container: ContainerId, until: Deadline) -> ();
+        unfence(container: ContainerId, present: bool) -> bool;
+        suspend(container: ContainerId) -> ();
+        save(container: ContainerId, saver: Saver, dir: PathBuf, with_memory: bool) -> Saved;
+        recover(checkpoint: Arc<Unpacked>, former: Address, with_memory: bool) -> ();
+        evict(container: ContainerId) -> Option<PathBuf>;
     }
 }
 

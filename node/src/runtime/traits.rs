@@ -6,12 +6,15 @@
 use std::fmt::Debug;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use godwit_oci::fence::Deadline;
 use godwit_protocol::container::Mode;
 use godwit_protocol::{Address, ContainerId, Hash, ImageId, Millis};
 
 use super::exec::{ExecSession, ExecSpec};
+use super::migration::saved::{Saved, Saver, Unpacked};
 use super::{
     Answer, Check, Deploy, Deployed, Description, Error, ErrorKind, Filled, Frozen, Layered, ListedContainer,
     LogStream, Logs, Movability, NamedImage, NextHop, Resumed, Spec, State, Usage,
@@ -168,6 +171,28 @@ pub trait MigrationOps: StateOps + ImageOps {
     /// Source, once the container runs elsewhere: removes the local copy, even if it was restarted through the engine, and
     /// keeps a warm copy. Fails if it runs here and was never frozen.
     fn release(&self, container: ContainerId) -> Answer<'_, ()>;
+}
+
+/// Protects containers against the loss of a site, and backs them up.
+pub trait ProtectionOps: Send + Sync + Debug {
+    /// Lets a container's packets pass only until a deadline, also in its later runs, and unpauses it. The container may be absent.
+    fn fence(&self, container: ContainerId, until: Deadline) -> Answer<'_, ()>;
+
+    /// Removes a container's fence, unless the container exists and must not be `present`. Says whether the fence is gone.
+    fn unfence(&self, container: ContainerId, present: bool) -> Answer<'_, bool>;
+
+    /// Pauses a running container whose fence has closed.
+    fn suspend(&self, container: ContainerId) -> Answer<'_, ()>;
+
+    /// Sends a checkpoint of a running container, which is frozen for a moment. The directory is on a tmpfs, and is removed again.
+    fn save(&self, container: ContainerId, saver: Saver, dir: PathBuf, with_memory: bool) -> Answer<'_, Saved>;
+
+    /// Creates a container from a checkpoint, in place of one that does not run, and resumes it or starts it from its files.
+    /// A no-op if it runs. `former` is the address that it had when it was saved.
+    fn recover(&self, checkpoint: Arc<Unpacked>, former: Address, with_memory: bool) -> Answer<'_, ()>;
+
+    /// Kills and removes a container that was taken from this site. Returns the directory in which its files are kept.
+    fn evict(&self, container: ContainerId) -> Answer<'_, Option<PathBuf>>;
 }
 
 /// Routes packets for the mesh's containers.

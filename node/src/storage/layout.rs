@@ -21,7 +21,7 @@ pub(crate) const ENGINE: &str = "engine";
 /// Cached image layers and partial image transfers.
 pub(crate) const IMAGES: &str = "images";
 
-/// Image archives while they are uploaded. Emptied at each start.
+/// Image archives and backups while they are transferred. Emptied at each start.
 pub(crate) const UPLOADS: &str = "uploads";
 
 /// One directory for each open handoff. The run directory has one of the same name.
@@ -41,6 +41,18 @@ pub(crate) const STOPPED: &str = "stopped";
 
 /// Markers of containers whose deployment or removal may be incomplete.
 pub(crate) const UNSETTLED: &str = "unsettled";
+
+/// One store for each container of which this site is the standby.
+pub(crate) const STANDBY: &str = "standby";
+
+/// For each container that this site has taken over and brought up, the id of that record.
+pub(crate) const ACTIVATED: &str = "activated";
+
+/// The longest lease that this validator may have granted, in ms.
+pub(crate) const LONGEST_LEASE: &str = "longest-lease";
+
+/// The specification of each container whose home this site is.
+pub(crate) const HOMES: &str = "homes";
 
 /// The RocksDB store of users and tenants.
 pub(crate) const USERS: &str = "users";

@@ -105,6 +105,20 @@ pub struct Takeover {
 }
 
 impl FailoverChange {
+    /// The container that it is about, if it is about one.
+    #[must_use]
+    pub const fn container(&self) -> Option<ContainerId> {
+        match self {
+            Self::Protect { container, .. }
+            | Self::SeekStandby { container, .. }
+            | Self::StandbyBid { container, .. }
+            | Self::AppointStandby { container, .. }
+            | Self::Evicted { container } => Some(*container),
+            Self::Takeover(takeover) => Some(takeover.checkpoint.body.container),
+            Self::Suspect { .. } | Self::Alive { .. } | Self::LeasesEnded { .. } => None,
+        }
+    }
+
     /// Its name, for people and metrics.
     #[must_use]
     pub const fn name(&self) -> &'static str {

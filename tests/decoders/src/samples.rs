@@ -25,6 +25,7 @@ use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::handoff::manifest::{File, Manifest};
 use godwit_protocol::handoff::yield_::Yield;
 use godwit_protocol::parameters::Setting;
+use godwit_protocol::protection::{FailoverMessage, Grant};
 use godwit_protocol::record::abort::{Abort, Then};
 use godwit_protocol::record::amendment::{Amendment, MeshChange, MeshProposal};
 use godwit_protocol::record::bid::{Bid, Decline, Reason};
@@ -335,6 +336,10 @@ pub fn words() -> Vec<Vec<u8>> {
         DirectMessage::Yield(signed(0, yielded)),
         DirectMessage::Report(report()),
         DirectMessage::ImageWanted { offer },
+        DirectMessage::Failover(FailoverMessage::Grant(signed(
+            0,
+            Grant { site: site(1), membership: 0, nonce: 7, duration: Millis(6000) },
+        ))),
         DirectMessage::Preparing { offer, attempt },
         DirectMessage::Attachment(by_client(Attachment { sequence: 1, at: Time(1_000_000), site: site(1) })),
         DirectMessage::Fix(by_client(Fix { sequence: 1, at: Time(1_000_000), position: POSITION })),

@@ -13,6 +13,7 @@ use godwit_ledger::state::State;
 use godwit_protocol::capacity::Capacity;
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::handoff::manifest::Manifest;
+use godwit_protocol::protection::FailoverMessage;
 use godwit_protocol::record::membership::{Membership, Proposal};
 use godwit_protocol::report::Report;
 use godwit_protocol::version::Announcement;
@@ -44,7 +45,9 @@ pub fn word(bytes: &[u8]) -> bool {
         DirectMessage::Report(signed) => drop(signed.verify(&mesh)),
         DirectMessage::Attachment(signed) => drop(signed.verify(&mesh)),
         DirectMessage::Fix(signed) => drop(signed.verify(&mesh)),
-        DirectMessage::ImageWanted { .. } | DirectMessage::Preparing { .. } => {}
+        DirectMessage::Failover(FailoverMessage::Grant(signed)) => drop(signed.verify(&mesh)),
+        DirectMessage::Failover(FailoverMessage::Approval(signed)) => drop(signed.verify(&mesh)),
+        DirectMessage::ImageWanted { .. } | DirectMessage::Preparing { .. } | DirectMessage::Failover(_) => {}
     }
     true
 }

@@ -210,14 +210,22 @@ impl Held {
     /// # Errors
     /// The tasks run in any case; the error says what may be lost, such as a connection that could not be taken out of repair mode, or that
     /// CRIU had to be killed.
-    pub fn abort(mut self, deadline: Instant) -> Result<(), Error> {
+    pub fn abort(self, deadline: Instant) -> Result<(), Error> {
         let caught_up = tcp::catch_up(&self.tree);
+        self.resume(deadline).and(caught_up)
+    }
+
+    /// As [`abort`](Self::abort), for a dump from which no copy was restored: the clocks of its connections stay as they are.
+    ///
+    /// # Errors
+    /// As [`abort`](Self::abort).
+    pub fn resume(mut self, deadline: Instant) -> Result<(), Error> {
         let undone = self.undo(deadline);
         if undone.is_err() {
             self.worker.end();
         }
         let repair_ended = self.let_go();
-        undone.and(caught_up).and(repair_ended)
+        undone.and(repair_ended)
     }
 
     /// CRIU reports failure for what we failed: that is success here. A lazy dump opens a port for its pages all the same,

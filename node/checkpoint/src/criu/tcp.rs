@@ -1,4 +1,4 @@
-//! Recovers the TCP connections of tasks that resume at the source after a dump.
+//! Recovers the TCP connections of tasks that resume at the source after a dump, and resets those of an old checkpoint.
 //!
 //! A connection that a dead CRIU left in repair mode sends nothing until it is taken out of it. CRIU reads a
 //! connection's queues without consuming them, so no data is lost. Only the original `SO_REUSEADDR`, which CRIU sets
@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::PathBuf;
 
@@ -30,6 +31,38 @@ sockopt_impl!(
     libc::TCP_TIMESTAMP,
     u32
 );
+
+/// The connections of restored tasks whose peers have gone on since the checkpoint.
+#[derive(Debug)]
+pub struct StaleConnections(Vec<OwnedFd>);
+
+impl StaleConnections {
+    /// Finds them in held tasks: all but those to loopback and to the `own` addresses.
+    ///
+    /// # Errors
+    /// If a socket cannot be duplicated.
+    pub fn of(tree: &Tree, own: &[IpAddr]) -> Result<Self, Error> {
+        let mut stale = Vec::new();
+        for_each(tree, "find the connections of a restored task", |socket, _| {
+            let peer = rustix::net::getpeername(socket).ok().flatten().and_then(|peer| SocketAddr::try_from(peer).ok());
+            let peer = peer.map(|peer| peer.ip().to_canonical());
+            if peer.is_some_and(|peer| !peer.is_loopback() && !own.contains(&peer)) {
+                stale.push(socket.try_clone().map_err(|_| Errno::EMFILE)?);
+            }
+            Ok(())
+        })?;
+        Ok(Self(stale))
+    }
+
+    /// Resets them, after CRIU has taken them out of repair mode. Their programs get `ECONNRESET`.
+    pub fn reset(self) {
+        for socket in self.0 {
+            // Some kernels refuse the first while a thread waits on the socket.
+            let _ = rustix::net::connect_unspec(&socket)
+                .or_else(|_| rustix::net::shutdown(&socket, rustix::net::Shutdown::Both));
+        }
+    }
+}
 
 impl Tree {
     /// Resumes what stands stopped without a tracer, after whoever held it has died, with its connections taken out of repair mode: CRIU may
@@ -88,7 +121,11 @@ fn info(socket: &OwnedFd) -> Result<TcpInfo, Errno> {
 }
 
 /// Does something with each TCP socket of the tasks, once, and says whether it is in repair mode. Goes on after an error.
-fn for_each(tree: &Tree, action: &'static str, act: impl Fn(&OwnedFd, bool) -> Result<(), Errno>) -> Result<(), Error> {
+fn for_each(
+    tree: &Tree,
+    action: &'static str,
+    mut act: impl FnMut(&OwnedFd, bool) -> Result<(), Errno>,
+) -> Result<(), Error> {
     let (mut first, mut seen) = (Ok(()), BTreeSet::new());
     for (pid, process) in tree.processes() {
         for (number, _) in sockets(pid).into_iter().filter(|(_, name)| seen.insert(name.clone())) {

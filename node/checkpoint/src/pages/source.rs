@@ -13,9 +13,10 @@ use nix::unistd::Pid;
 use super::connection::Connection;
 use super::error::WireError;
 use super::wire::{Batcher, Request, greet, greeted};
-use super::{bytes, page_size};
+use super::{Store, bytes, page_size};
 use crate::dirty;
 use crate::precopy::Sent;
+use crate::saved::SavedMemory;
 
 /// Pages of a push that are sent before faults are looked at again: 1 ms at 1 Gbit/s.
 const PORTION: u64 = 32;
@@ -61,12 +62,20 @@ pub enum ServeError {
 pub struct Server {
     tasks: HashMap<i32, Pid>,
     sent: Arc<Sent>,
+    /// Stands in for the tasks.
+    saved: Option<SavedMemory>,
 }
 
 impl Server {
     /// `tasks` maps each task's pid in CRIU's images to its pid here.
     pub fn new(tasks: impl IntoIterator<Item = (i32, Pid)>) -> Self {
-        Self { tasks: tasks.into_iter().collect(), sent: Arc::default() }
+        Self { tasks: tasks.into_iter().collect(), sent: Arc::default(), saved: None }
+    }
+
+    /// Serves the memory of a saved checkpoint.
+    #[must_use]
+    pub fn of_saved(memory: SavedMemory) -> Self {
+        Self { saved: Some(memory), ..Self::new([]) }
     }
 
     /// What was pre-copied, and may hold still: it does not travel again then.
@@ -133,13 +142,18 @@ impl Server {
     }
 
     fn add(&self, run: Run, content: &mut [u8], batcher: &mut Batcher) -> Result<(), ServeError> {
-        let Some(pid) = self.tasks.get(&run.pid) else {
-            return Err(ServeError::Wire(WireError::Broken("request for pages of an unknown task")));
-        };
         let content = &mut content[..bytes(run.pages)];
-        dirty::read_whole(pid.as_raw(), run.address, content).map_err(|source| {
+        let (pid, read) = match (&self.saved, self.tasks.get(&run.pid)) {
+            (Some(saved), _) => {
+                let failed = |source| dirty::Error::Os { operation: "read the saved memory of", pid: run.pid, source };
+                (run.pid, saved.read(run.pid, run.address, content).map_err(failed))
+            }
+            (None, Some(pid)) => (pid.as_raw(), dirty::read_whole(pid.as_raw(), run.address, content)),
+            (None, None) => return Err(ServeError::Wire(WireError::Broken("request for pages of an unknown task"))),
+        };
+        read.map_err(|source| {
             batcher.unreadable(run.pid, run.address, run.pages);
-            ServeError::Memory { pid: pid.as_raw(), address: run.address, pages: run.pages, source }
+            ServeError::Memory { pid, address: run.address, pages: run.pages, source }
         })?;
         if run.had {
             batcher.changes(run.pid, run.address, content, |address, hash| self.sent.is(run.pid, address, hash));

@@ -47,7 +47,7 @@ impl OfTenant {
 }
 
 impl Api {
-    async fn application<T>(
+    pub(super) async fn application<T>(
         &self,
         wait: std::time::Duration,
         request: impl FnOnce(Reply<T>) -> ApplicationRequest,

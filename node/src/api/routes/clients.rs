@@ -8,7 +8,9 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::{ANSWER_WAIT, Answer, Api};
+use crate::api::application::ApplicationRequest;
 use crate::api::body::{Body, PathParam};
+use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::request::ApiRequest;
 use crate::api::resolve::{Candidate, one};
@@ -50,11 +52,24 @@ async fn unenroll(State(api): State<Api>, PathParam(name): PathParam) -> Result<
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Bind clients to a container, or unbind them.
+/// Change a container's clients, or its protection against the loss of its site.
 #[utoipa::path(post, path = "/v1/containers/{container}/update", params(("container" = String, Path, description = "Container name, id or unique id prefix.")), request_body = Update,
     responses((status = OK, body = Updated), (status = "default", body = ApiProblem)))]
-async fn update(State(api): State<Api>, PathParam(name): PathParam, Body(update): Body<Update>) -> Answer<Updated> {
-    let enrolled = candidates(&api).await?;
+async fn update(
+    State(api): State<Api>,
+    caller: Caller,
+    PathParam(name): PathParam,
+    Body(update): Body<Update>,
+) -> Answer<Updated> {
+    let has_clients = !(update.add_clients.is_empty() && update.remove_clients.is_empty());
+    if has_clients && caller.tenant.is_some() {
+        return Err(ApiProblem::new(
+            Kind::Forbidden,
+            "clients belong to the whole mesh, so a tenant's user cannot bind one",
+        )
+        .remedy("ask an admin of this site"));
+    }
+    let enrolled = if has_clients { candidates(&api).await? } else { Vec::new() };
     let resolve =
         |names: &[String]| names.iter().map(|name| client_named(name, &enrolled)).collect::<Result<Vec<_>, _>>();
     let (add, remove) = (resolve(&update.add_clients)?, resolve(&update.remove_clients)?);
@@ -62,6 +77,11 @@ async fn update(State(api): State<Api>, PathParam(name): PathParam, Body(update)
         return Err(ApiProblem::new(Kind::Invalid, format!("client {} is both added and removed", client.short())));
     }
     let container = api.container(&name).await?;
+    if update.on_site_loss.is_some() || update.checkpoint_every_ms.is_some() {
+        let protect =
+            |reply| ApplicationRequest::Protect(container, update.on_site_loss, update.checkpoint_every_ms, reply);
+        api.application(super::STOP_WAIT, protect).await?;
+    }
     api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Bind { container, add, remove, reply }).await.map(Json)
 }
 

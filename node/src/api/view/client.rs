@@ -60,6 +60,13 @@ pub struct Update {
     /// Clients to unbind from it.
     #[schema(value_type = Vec<String>)]
     pub remove_clients: List<String, 16>,
+    /// What is to happen to the container when its site is lost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub on_site_loss: Option<super::OnSiteLoss>,
+    /// The time between two checkpoints of a protected container.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<u64>)]
+    pub checkpoint_every_ms: Option<godwit_protocol::Millis>,
 }
 
 /// A container after an update.

@@ -13,7 +13,7 @@ use crate::api::error::ApiProblem;
 ///
 /// - `running`: it runs at its owner. If the owner runs the first release, this is inferred from the ledger.
 /// - `moving`: it runs and has an open offer.
-/// - `frozen`: it is frozen in a handoff.
+/// - `frozen`: it is frozen in a handoff, or is being brought up after a takeover.
 /// - `stopped`: it was stopped, or has exited or crashed; see `exit_code`.
 /// - `failed`: its owner cannot run it; see that site's health.
 /// - `unknown`: its site or that site's engine does not respond, or has not reported yet.
@@ -122,6 +122,12 @@ pub struct ContainerView {
     /// The Compose project that it belongs to.
     #[serde(default)]
     pub project: Option<String>,
+    /// Its protection against the loss of its site; null if it waits for its site.
+    #[serde(default)]
+    pub protection: Option<super::ProtectionView>,
+    /// The takeover with which it came to its present site, if it did.
+    #[serde(default)]
+    pub takeover: Option<super::TakeoverView>,
 }
 
 /// The result of a container's health check.

@@ -11,6 +11,7 @@ use godwit_protocol::{Bytes, ClientId, ImageId, MilliCpu, Millis};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::OnSiteLoss;
 use crate::options::RunOptions;
 
 /// The most published ports of a container.
@@ -116,6 +117,13 @@ pub struct Deploy {
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub aliases: List<Text<63>, MAX_ALIASES>,
+    /// What happens to the container when its site is lost; `wait` by default.
+    #[serde(default, skip_serializing_if = "OnSiteLoss::is_wait")]
+    pub on_site_loss: OnSiteLoss,
+    /// The time between two checkpoints of a protected container, from 1 s to a day; 5 s by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<u64>)]
+    pub checkpoint_every_ms: Option<Millis>,
 }
 
 impl Deploy {
@@ -147,6 +155,8 @@ impl Deploy {
             multiline_command: Vec::new(),
             project: None,
             aliases: List::default(),
+            on_site_loss: OnSiteLoss::Wait,
+            checkpoint_every_ms: None,
         }
     }
 }

@@ -13,7 +13,8 @@ pub enum ProposedChange {
     /// A change of the membership: `{"put": MEMBER}`, `{"remove": SITE}` or `{"rotate": ROTATION}`.
     #[schema(value_type = HashMap<String, Value>)]
     Membership(Change),
-    /// An amendment: `{"upgrade": {"rules": N}}` or `{"parameters": [{"key": KEY, "value": VALUE}]}`.
+    /// An amendment: `{"upgrade": {"rules": N}}`, `{"parameters": [{"key": KEY, "value": VALUE}]}` or
+    /// `{"abandon": {"site": SITE, "restart": BOOLEAN}}`.
     #[schema(value_type = HashMap<String, Value>)]
     Mesh(MeshChange),
 }

@@ -4,7 +4,7 @@ use clap::Args;
 use futures::StreamExt;
 use reqwest::Method;
 
-use crate::api::view::{ContainerState, ContainerView, LogItem, Stream};
+use crate::api::view::{ContainerState, ContainerView, LogItem, ProtectionView, Stream, TakeoverView};
 use crate::cli::client::ApiClient;
 use crate::cli::error::{ApiError, CliError};
 use crate::cli::output::Out;
@@ -22,7 +22,21 @@ pub struct PsArgs {
 /// `godwit ps`.
 pub async fn ps(api: &ApiClient, args: &PsArgs, out: Out) -> Result<(), CliError> {
     let containers: Vec<ContainerView> = api.get(&["v1", "containers"], &[("local", args.local.to_string())]).await?;
-    out.show(&containers, |containers| containers_table(containers))
+    out.show(&containers, |containers| containers_table(containers))?;
+    for container in containers.iter().filter(|_| !out.json) {
+        if let Some(problem) = container.protection.as_ref().and_then(|protection| protection.problem.as_ref()) {
+            out.remark(&format!("{}: {}", container.name, problem.replace(char::is_control, " ")));
+        }
+        if let Some(TakeoverView { record, from_name, possible_second_copy, .. }) = &container.takeover {
+            let risk = if *possible_second_copy { ", possible second copy" } else { "" };
+            out.remark(&format!(
+                "{} was taken from {from_name}{risk}: `godwit timeline {}`",
+                container.name,
+                short(record)
+            ));
+        }
+    }
+    Ok(())
 }
 
 pub(in crate::cli) fn containers_table(containers: &[ContainerView]) -> String {
@@ -52,6 +66,7 @@ pub(in crate::cli) fn containers_table(containers: &[ContainerView]) -> String {
             or_dash(container.tenant.clone()),
             or_dash(container.health.map(|health| format!("{health:?}").to_lowercase())),
             container.restarts.to_string(),
+            or_dash(container.protection.as_ref().map(standby)),
         ]
     };
     let headings = [
@@ -72,8 +87,18 @@ pub(in crate::cli) fn containers_table(containers: &[ContainerView]) -> String {
         "TENANT",
         "HEALTH",
         ">RESTARTS",
+        "STANDBY",
     ];
     table(&headings, &containers.iter().map(row).collect::<Vec<_>>())
+}
+
+/// A standby with the age of its copy.
+fn standby(protection: &ProtectionView) -> String {
+    match (&protection.standby_name, protection.copy_age_ms.filter(|_| protection.protected)) {
+        (Some(name), Some(age)) => format!("{name} ({} old)", span(age)),
+        (Some(name), None) => format!("{name} (not protected)"),
+        (None, _) => "not protected".to_owned(),
+    }
 }
 
 pub(in crate::cli) fn state(state: ContainerState) -> &'static str {

@@ -10,7 +10,7 @@ use godwit_protocol::container::{Kind, Mode};
 use godwit_protocol::{Bytes, ClientId, MilliCpu, Millis};
 
 use crate::api::request::Notice;
-use crate::api::view::{ContainerView, Deploy, Port, ProfileView, SiteView};
+use crate::api::view::{ContainerView, Deploy, OnSiteLoss, Port, ProfileView, SiteView};
 use crate::cli::client::ApiClient;
 use crate::cli::error::CliError;
 use crate::cli::input;
@@ -24,6 +24,7 @@ Examples:
   godwit deploy redis:7
   godwit deploy --name cam --cpus 0.5 --memory 256m -p 8080:80 -e MODE=fast registry.example/cam:2 -- --verbose
   godwit deploy -d --restart always -v pgdata:/var/lib/postgresql/data --env-file db.env postgres:17
+  godwit deploy --on-site-loss resume redis:7
   godwit deploy --site faro --tenant acme redis:7
   godwit deploy --profile camera registry.example/cam:2
   godwit deploy --stateless --memory 64m nginx:1.29
@@ -79,9 +80,16 @@ pub struct DeployArgs {
     /// Restart the container at the target instead of migrating its state
     #[arg(long, conflicts_with = "mode")]
     pub stateless: bool,
-    /// How the container's memory is migrated
-    #[arg(long, value_enum, default_value_t, value_name = "MODE")]
+    /// How the container's memory is migrated; a protected container's default is pre-copy
+    #[arg(long, value_enum, default_value_t, value_name = "MODE",
+        default_value_ifs([("on_site_loss", "restart", "pre-copy"), ("on_site_loss", "resume", "pre-copy")]))]
     pub mode: MoveMode,
+    /// What happens to the container when its site is lost
+    #[arg(long, value_enum, default_value_t, value_name = "ACTION")]
+    pub on_site_loss: OnSiteLoss,
+    /// The time between two checkpoints of a protected container [default: 5s]
+    #[arg(long, value_name = "TIME", value_parser = input::duration)]
+    pub checkpoint_every: Option<Millis>,
     /// Downtime limit for a migration; a site that predicts more declines [default: no limit]
     #[arg(long, default_value = "0ms", hide_default_value = true, value_name = "TIME", value_parser = input::span)]
     pub max_downtime: Millis,
@@ -251,6 +259,8 @@ fn request(args: DeployArgs, profile: Option<&ProfileView>) -> Result<Deploy, Cl
         multiline_command: Vec::new(),
         project: None,
         aliases: texts(&args.aliases, "--network-alias")?,
+        on_site_loss: args.on_site_loss,
+        checkpoint_every_ms: args.checkpoint_every,
     };
     set_process(&mut deploy, args.command, [from_files.concat(), args.env].concat())?;
     Ok(deploy)

@@ -5,7 +5,7 @@ use godwit_protocol::ClientId;
 use godwit_protocol::bounded::{List, Text};
 use reqwest::Method;
 
-use crate::api::view::{ClientView, Enroll, Enrolled, Update, Updated};
+use crate::api::view::{ClientView, Enroll, Enrolled, OnSiteLoss, Update, Updated};
 use crate::cli::client::ApiClient;
 use crate::cli::error::CliError;
 use crate::cli::output::Out;
@@ -90,6 +90,7 @@ pub async fn unenroll(api: &ApiClient, UnenrollArgs { client }: &UnenrollArgs, o
 Examples:
   godwit update profiler --client car-7
   godwit update profiler --client car-8 --remove-client car-7
+  godwit update redis --on-site-loss resume --checkpoint-every 10s
 
 A bound client can reach the container, and the container follows it. The container keeps running.")]
 pub struct UpdateArgs {
@@ -101,6 +102,12 @@ pub struct UpdateArgs {
     /// Unbind this client, by id or enrolled name; repeatable
     #[arg(long = "remove-client", value_name = "CLIENT", group = "change")]
     pub remove: Vec<String>,
+    /// What happens to the container when its site is lost
+    #[arg(long, value_enum, value_name = "ACTION", group = "change")]
+    pub on_site_loss: Option<OnSiteLoss>,
+    /// The time between two checkpoints of a protected container
+    #[arg(long, value_name = "TIME", value_parser = crate::cli::input::duration, group = "change")]
+    pub checkpoint_every: Option<godwit_protocol::Millis>,
 }
 
 /// `godwit update`.
@@ -115,9 +122,14 @@ pub async fn update(api: &ApiClient, args: UpdateArgs, out: Out) -> Result<(), C
     let update = Update {
         add_clients: bounded("--client", args.add)?,
         remove_clients: bounded("--remove-client", args.remove)?,
+        on_site_loss: args.on_site_loss,
+        checkpoint_every_ms: args.checkpoint_every,
     };
     let updated: Updated = api.post(&["v1", "containers", &args.container, "update"], &update).await?;
     out.show(&updated, |updated| {
+        if update.add_clients.is_empty() && update.remove_clients.is_empty() {
+            return format!("{} updated; `godwit ps` shows its standby\n", args.container);
+        }
         let clients: Vec<String> = updated.clients.iter().map(short).collect();
         let listed = if clients.is_empty() { "none".to_owned() } else { clients.join(", ") };
         format!("clients of {}: {listed}\n", args.container)

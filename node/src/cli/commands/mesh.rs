@@ -134,7 +134,7 @@ pub async fn upgrade(api: &ApiClient, args: &UpgradeArgs, out: Out) -> Result<()
     }
     let pending = received.transpose()?.unwrap_or_else(|| propose(&mesh, change));
     if !matches!(pending.proposal.change, MeshChange::Upgrade { .. }) {
-        return Err(bad("FILE", "it proposes parameters, which `godwit mesh approve` takes".to_owned()));
+        return Err(bad("FILE", "it proposes no upgrade: `godwit mesh approve` takes it".to_owned()));
     }
     advance(api, &mesh, pending, args.force, out).await
 }
@@ -150,16 +150,26 @@ pub async fn run(api: &ApiClient, command: MeshCommand, out: Out) -> Result<(), 
         MeshCommand::Set { settings, force, delivery } => (settings, force, delivery),
         MeshCommand::Unset { keys, delivery } => (keys, false, delivery),
     };
+    let settings = List::new(settings).map_err(|long| bad("KEY", long.to_string()))?;
+    amend(api, MeshChange::Parameters(settings), force, delivery, out).await
+}
+
+/// Proposes an amendment other than an upgrade.
+pub(super) async fn amend(
+    api: &ApiClient,
+    change: MeshChange,
+    force: bool,
+    delivery: Delivery,
+    out: Out,
+) -> Result<(), CliError> {
     let mesh = view(api).await?;
     if mesh.rules < TAGGED_RULES {
         return Err(CliError::Input {
-            what: "mesh parameters".to_owned(),
+            what: if matches!(change, MeshChange::Parameters(_)) { "mesh parameters" } else { "amendments" }.to_owned(),
             reason: format!("they need rules {TAGGED_RULES}, and the mesh follows rules {}", mesh.rules),
             remedy: "run `godwit upgrade` first".to_owned(),
         });
     }
-    let settings = List::new(settings).map_err(|long| bad("KEY", long.to_string()))?;
-    let change = MeshChange::Parameters(settings);
     if delivery.is_sent(api).await? {
         return proposals::send(api, ProposedChange::Mesh(change), force, out).await;
     }
@@ -202,7 +212,7 @@ async fn advance(
     if has < needed as usize || !mesh.validator {
         let next = match pending.proposal.change {
             MeshChange::Upgrade { .. } => "godwit upgrade FILE",
-            MeshChange::Parameters(_) => "godwit mesh approve FILE",
+            MeshChange::Parameters(_) | MeshChange::Abandon { .. } => "godwit mesh approve FILE",
         };
         out.remark(&format!(
             "proposed: {what}\nit has {has} of {needed} approvals: pass it to `{next}` at another validator"

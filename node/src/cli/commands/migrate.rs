@@ -199,6 +199,7 @@ fn stage(event: &Event) -> String {
 
 fn why(reason: &EndReason) -> String {
     match reason {
+        EndReason::OwnerLost => "its owner was lost".to_owned(),
         EndReason::NoBids => "no site bid for it".to_owned(),
         EndReason::NoneLeft(last) => format!("all bidders gave up, the last one: {}", say(last)),
         EndReason::Aborted(why) => format!("the source aborted the offer: {}", say(why)),
@@ -281,7 +282,7 @@ pub(in crate::cli) fn drain_text(left: &[ContainerView], offers: &[OfferView]) -
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:\n  godwit offers\n  godwit timeline 9c1f")]
 pub struct TimelineArgs {
-    /// Offer id or unique id prefix
+    /// Id or unique id prefix of an offer, or of a takeover's record
     pub offer: String,
 }
 
@@ -294,7 +295,8 @@ pub async fn timeline(api: &ApiClient, offer: &str, out: Out) -> Result<(), CliE
 pub(in crate::cli) fn timeline_table(timeline: &TimelineView) -> String {
     let target = timeline.target_name.as_deref().unwrap_or("(no target yet)");
     let mut text = format!(
-        "offer {}: {} from {} to {target}, {}\n",
+        "{} {}: {} from {} to {target}, {}\n",
+        if timeline.steps.iter().any(|step| step.name == "takeover") { "takeover" } else { "offer" },
         short(&timeline.offer),
         timeline.container_name,
         timeline.source_name,

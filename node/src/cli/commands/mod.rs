@@ -1,7 +1,9 @@
 //! One module for each command or group of commands.
 
+pub mod abandon;
 pub mod apply;
 pub mod audit;
+pub mod backup;
 pub mod check;
 pub mod client;
 pub mod config;

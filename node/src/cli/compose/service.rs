@@ -144,6 +144,9 @@ impl Service {
                 own.fail("mode", "a stateless service is restarted, and has no mode");
             }
         }
+        let action = |text: &str| ValueEnum::from_str(text, false).map_err(|_| "expected wait, restart or resume");
+        deploy.on_site_loss = own.parse("on_site_loss", action).unwrap_or_default();
+        deploy.checkpoint_every_ms = own.parse("checkpoint_every", input::duration);
         deploy.max_delay_ms = own.parse("max_delay", input::duration).unwrap_or(deploy.max_delay_ms);
         deploy.max_downtime_ms = own.parse("max_downtime", input::duration).unwrap_or_default();
         deploy.max_dependency_ms = own.parse("max_dependency", input::duration).unwrap_or_default();
@@ -220,8 +223,7 @@ fn options(keys: &mut Keys<'_>) -> RunOptions {
         cap_drop: keys.texts("cap_drop"),
         no_new_privileges: security
             .iter()
-            .filter_map(|one| keys.ok("security_opt", run_options::security_option(one)))
-            .last()
+            .fold(None, |earlier, one| keys.ok("security_opt", run_options::security_option(one)).or(earlier))
             == Some(true),
         shm_size_bytes: keys.parse("shm_size", input::bytes).map(|size| size.0),
         read_only: keys.flag("read_only").unwrap_or(false),

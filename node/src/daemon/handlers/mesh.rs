@@ -101,6 +101,11 @@ impl Host {
         }
         match &proposal.change {
             _ if force => Ok(()),
+            MeshChange::Abandon { site, .. } if *site == self.me || !self.is_away(site) => {
+                Err(conflict(format!("{} is still heard", self.history.site(site)))
+                    .remedy("wait until `godwit sites` shows it as away; `godwit drain` empties a site that is up"))
+            }
+            MeshChange::Abandon { .. } => Ok(()),
             MeshChange::Upgrade { rules } => {
                 let blocking: Vec<OutdatedView> =
                     self.outdated(*rules).into_iter().filter(|site| site.needed).collect();

@@ -33,6 +33,7 @@ use tokio::sync::mpsc;
 use tracing::{info, warn};
 
 use crate::chunks::{self, Part, Progress};
+use crate::daemon::failover::Guard;
 use crate::daemon::routing::tenants::Tenants;
 use crate::error::chain;
 use crate::runtime::Spec;
@@ -87,6 +88,8 @@ pub struct Known {
     pub scope: Hash,
     /// The rules that must be in force before a tenant's container is prepared.
     pub(in crate::daemon) isolation: Option<Tenants>,
+    /// The work for its protection that precedes a task.
+    pub(in crate::daemon) guard: Option<Guard>,
 }
 
 impl Known {
@@ -116,6 +119,7 @@ impl Known {
             capabilities: AddedCapabilities::default(),
             scope: Hash::ZERO,
             isolation: None,
+            guard: None,
         }
     }
 
@@ -135,11 +139,18 @@ impl Known {
             capabilities: AddedCapabilities::default(),
             scope: Hash::ZERO,
             isolation: None,
+            guard: None,
         }
     }
 
     /// Whether that is what a source says it is.
     fn check(&self, spec: &Spec) -> Result<(), Failure> {
+        self.mismatch(spec).map_or(Ok(()), |what| Err(Failure::Other(what)))
+    }
+
+    /// The first part of a specification that differs from the ledger's.
+    #[must_use]
+    pub fn mismatch(&self, spec: &Spec) -> Option<&'static str> {
         let (deploy, profile) = (&spec.deploy, &self.profile);
         let same = [
             ("image", spec.image.id == self.image),
@@ -151,7 +162,7 @@ impl Known {
             ("set of capabilities", deploy.options.added_capabilities() == self.capabilities),
             ("tenant of the volumes", deploy.volume_scope.is_none_or(|scope| scope == self.scope)),
         ];
-        same.into_iter().find(|(_, is_same)| !is_same).map_or(Ok(()), |(what, _)| Err(Failure::Other(what)))
+        same.into_iter().find(|(_, is_same)| !is_same).map(|(what, _)| what)
     }
 }
 
@@ -301,6 +312,11 @@ impl Context {
         }
         if let Some(isolation) = &known.isolation
             && let Err(error) = isolation.enforce().await
+        {
+            return Outcome::Failed(Failure::from(error).into());
+        }
+        if let Some(guard) = known.guard.as_ref().filter(|_| !(task.action == Action::Resume && known.elsewhere))
+            && let Err(error) = guard.before(task).await
         {
             return Outcome::Failed(Failure::from(error).into());
         }

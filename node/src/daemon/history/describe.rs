@@ -3,9 +3,11 @@
 use godwit_protocol::effect::Step;
 use godwit_protocol::handoff::Action;
 use godwit_protocol::parameters::Setting;
+use godwit_protocol::protection::Protection;
 use godwit_protocol::record::amendment::MeshChange;
 use godwit_protocol::record::bid::Reason;
 use godwit_protocol::record::client::ClientChange;
+use godwit_protocol::record::failover::{FailoverChange, Takeover};
 use godwit_protocol::record::membership::Change;
 use godwit_protocol::record::offer::OfferReason;
 use godwit_protocol::record::profile::ProfileChange;
@@ -61,10 +63,34 @@ pub fn summary(message: &Message, names: &History) -> String {
             ProfileChange::Add(profile) | ProfileChange::Replace(profile) => format!("profile {}", profile.name),
             ProfileChange::Remove(profile) => format!("profile {}", profile.short()),
         },
+        Message::Failover(record) => failover(&record.change, names),
         Message::Tagged(_) => summary(message.untagged(), names),
         Message::Evidence(evidence) => {
             format!("{} equivocated at height {}", names.site(&evidence.culprit()), evidence.height())
         }
+    }
+}
+
+fn failover(change: &FailoverChange, names: &History) -> String {
+    let name = change.container().map(|container| names.container(&container)).unwrap_or_default();
+    match change {
+        FailoverChange::Protect { protection: None, .. } => format!("{name}: wait"),
+        FailoverChange::Protect { protection: Some(Protection { recovery, every }), .. } => {
+            format!("{name}: {}, a checkpoint every {every}", format!("{recovery:?}").to_lowercase())
+        }
+        FailoverChange::SeekStandby { named, .. } => format!("{name}: {} sites named", named.len()),
+        FailoverChange::StandbyBid { bid, .. } => format!("{name}: load {}", bid.load),
+        FailoverChange::AppointStandby { .. } | FailoverChange::Evicted { .. } => name,
+        FailoverChange::Suspect { site } => format!("{} is silent", names.site(site)),
+        FailoverChange::Alive { suspicion } => format!("refutes {}", suspicion.short()),
+        FailoverChange::Takeover(Takeover { checkpoint, approvals, .. }) => format!(
+            "{name} from {}, checkpoint {} with root {}, {} approvals",
+            approvals.first().map(|approval| names.site(&approval.body.site)).unwrap_or_default(),
+            checkpoint.body.sequence,
+            checkpoint.body.root.short(),
+            approvals.len()
+        ),
+        FailoverChange::LeasesEnded { membership } => format!("of membership epoch {membership}"),
     }
 }
 
@@ -140,7 +166,7 @@ pub(super) fn step_name(step: Step) -> &'static str {
     }
 }
 
-/// An upgrade or a change of parameters in one line.
+/// An amendment in one line.
 #[must_use]
 pub fn mesh_change(change: &MeshChange) -> String {
     let setting = |Setting { key, value }: &Setting| match value {
@@ -148,6 +174,10 @@ pub fn mesh_change(change: &MeshChange) -> String {
         None => format!("unset {key}"),
     };
     match change {
+        MeshChange::Abandon { site, restart } => {
+            let verb = if *restart { "start anew at their homes" } else { "give up" };
+            format!("{verb} the containers of site {}: possible second copy", site.short())
+        }
         MeshChange::Upgrade { rules } => format!("upgrade the mesh to rules {rules}"),
         MeshChange::Parameters(settings) => settings.iter().map(setting).collect::<Vec<_>>().join(", "),
     }

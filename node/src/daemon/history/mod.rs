@@ -6,6 +6,7 @@ pub(crate) mod describe;
 mod explain;
 mod moves;
 mod shared_map;
+mod takeovers;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -44,6 +45,7 @@ pub struct History {
     containers: SharedMap<ContainerId, String>,
     /// The omissions of the offer that is about to open.
     opening: Omissions,
+    takeovers: Arc<takeovers::Takeovers>,
 }
 
 #[derive(Clone, Debug)]
@@ -180,6 +182,7 @@ impl History {
                     entry.failures.push((entry.winner(entry.attempt), last.clone()));
                 }
                 let why = match reason {
+                    EndReason::OwnerLost => "its owner was lost".to_owned(),
                     EndReason::NoBids => "nobody bid".to_owned(),
                     EndReason::NoneLeft(last) => format!("no bidder is left: {}", say(last)),
                     EndReason::Aborted(reason) => format!("the source ended it: {}", say(reason)),
@@ -195,7 +198,10 @@ impl History {
                 let moved = self.offers.values_mut().filter(|entry| entry.source == rotation.body.old);
                 moved.for_each(|entry| entry.source = rotation.author);
             }
+            Event::Suspicion { .. } | Event::TakenOver { .. } => self.follow_takeovers(time, event),
             Event::Retired { .. }
+            | Event::Protected { .. }
+            | Event::StandbyAppointed { .. }
             | Event::MembershipChanged { .. }
             | Event::Punished { .. }
             | Event::Amended { .. }
@@ -250,28 +256,22 @@ impl History {
         self.order.iter().rev().filter_map(|id| Some(self.view(id, self.offers.get(id)?))).collect()
     }
 
-    /// One handoff.
-    #[must_use]
-    pub fn timeline(&self, offer: &OfferId) -> Option<TimelineView> {
-        let entry = self.offers.get(offer)?;
-        let mut moments = entry.steps.clone();
+    /// Steps in the order of their times. The first counts from `opened`.
+    fn steps(&self, mut moments: Vec<Moment>, mut opened: Option<Time>) -> Vec<StepView> {
         // Stable: what happened in the same millisecond stays in the order in which it was seen.
         moments.sort_by_key(|moment| moment.at);
-        let mut before = entry.opened;
-        let steps = moments
-            .into_iter()
-            .map(|moment| {
-                let since_previous_ms = moment.at.since(before);
-                before = moment.at;
-                StepView {
-                    name: moment.name.to_owned(),
-                    at_ms: moment.at,
-                    site: self.site(&moment.site),
-                    detail: moment.detail,
-                    since_previous_ms,
-                }
-            })
-            .collect();
+        let view = |Moment { name, at, site, detail }| {
+            let since_previous_ms = at.since(opened.replace(at).unwrap_or(at));
+            StepView { name: name.to_owned(), at_ms: at, site: self.site(&site), detail, since_previous_ms }
+        };
+        moments.into_iter().map(view).collect()
+    }
+
+    /// One handoff, or the takeover whose record has this id.
+    #[must_use]
+    pub fn timeline(&self, offer: &OfferId) -> Option<TimelineView> {
+        let Some(entry) = self.offers.get(offer) else { return self.takeover_timeline(offer) };
+        let steps = self.steps(entry.steps.clone(), Some(entry.opened));
         let named = |(name, span): (&str, Millis)| (name.to_owned(), span.0);
         let downtime_ms = entry.done.map(|done| done.spans.still().map(named).into());
         Some(TimelineView {

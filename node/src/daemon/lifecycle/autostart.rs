@@ -117,7 +117,7 @@ impl Host {
                 }
                 // An operator was faster, or the engine did not answer when it was started.
                 Err(error) if matches!(error.cause, ErrorKind::StillRunning) => true,
-                Err(error) if error.cause.is_unclear() => false,
+                Err(error) if error.cause.is_unclear() || matches!(error.cause, ErrorKind::NoLease) => false,
                 Err(error) => {
                     warn!(%container, %name, %error, "cannot start a container after the reboot");
                     true
@@ -133,11 +133,12 @@ impl Host {
         container: ContainerId,
     ) -> impl Future<Output = Result<(), Error>> + use<> {
         let (runtime, isolation) = (Arc::clone(&self.context.runtime), self.isolation_of(&container));
-        let inspection = self.inspection(container);
+        let (inspection, lease) = (self.inspection(container), self.lease_for_start(container));
         async move {
             if let Some(isolation) = isolation {
                 isolation.enforce().await?;
             }
+            lease.await?;
             let started = runtime.start(container).await;
             inspection.await;
             started
@@ -159,6 +160,12 @@ impl Host {
         }
         self.is_ours_and_at_rest(container).ok()?;
         Some(!self.stopped().has(container))
+    }
+
+    /// Whether a container that has exited with this code is not going to be started again by this site.
+    pub(in crate::daemon) fn stays_stopped(&self, container: &ContainerId, code: i64) -> bool {
+        let is_revived = self.ended().has(container) || self.context.config.data_dir.join(RESTARTED).exists();
+        self.stopped().has(container) || !is_revived && self.supervisor.gives_up(container, code)
     }
 
     /// Containers that an operator has stopped, and that a restart of the machine is not to run again.

@@ -1,5 +1,6 @@
 //! Deploys and removes containers: each takes a step in the engine and a record in the ledger.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::future::OptionFuture;
@@ -8,6 +9,8 @@ use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::{Kind as ContainerKind, Mode, Profile};
 use godwit_protocol::operator::Home;
+use godwit_protocol::protection::Protection;
+use godwit_protocol::record::failover::FailoverChange;
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::record::register::{Register, Retire};
 use godwit_protocol::{Address, ContainerId, ImageId, Message};
@@ -18,20 +21,33 @@ use super::{address, names};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::request::Reply;
 use crate::api::view::{ContainerView, Deploy, Transport};
+use crate::daemon::failover::{Restoration, remember_home};
 use crate::daemon::handlers::{engine, settled};
 use crate::daemon::remote::VariantSearch;
 use crate::daemon::routing::tenants;
 use crate::daemon::{Host, LoopCommand};
-use crate::runtime::traits::LifecycleOps;
+use crate::runtime::traits::{ContainerRuntime, LifecycleOps};
 use crate::runtime::{self, State};
+
+/// What a new container is made from.
+pub(in crate::daemon) enum Origin {
+    /// The image that its deployment names.
+    Named,
+    /// An image that another site has sent.
+    Image(ImageId),
+    /// A backup.
+    Backup(Box<Restoration>),
+}
 
 /// What the site has decided about a new container.
 struct Plan {
     container: ContainerId,
     name: Text<63>,
     address: Address,
-    /// Its image, if another site has sent it.
-    image: Option<ImageId>,
+    origin: Origin,
+    protection: Option<Protection>,
+    /// The data directory, if this site is to keep its specification as its home.
+    home_data: Option<PathBuf>,
     /// Those of its `Register`.
     attributes: Attributes,
     /// For a stateless container in a mesh of several architectures.
@@ -53,19 +69,20 @@ impl Host {
         let name = self.name_for(deploy, home.as_ref())?;
         self.check_grants(deploy, self.me)?;
         self.check_volumes(deploy, home.as_ref())?;
+        self.protection_for(deploy)?;
         Ok((name, home))
     }
 
     /// Deploys a container from `image` if that is given, and else from the image that the request names.
     pub(in crate::daemon) fn deploy(&self, deploy: Deploy, image: Option<ImageId>, reply: Reply<ContainerView>) {
-        self.deploy_with(deploy, image, &Attributes::default(), reply);
+        self.deploy_with(deploy, image.map_or(Origin::Named, Origin::Image), &Attributes::default(), reply);
     }
 
     /// As [`Self::deploy`], with further attributes of the container.
     pub(in crate::daemon) fn deploy_with(
         &self,
         deploy: Deploy,
-        image: Option<ImageId>,
+        origin: Origin,
         further: &Attributes,
         mut reply: Reply<ContainerView>,
     ) {
@@ -87,7 +104,11 @@ impl Host {
         // A tenant's uploaded image has a name that holds at this site alone, and then no other site resolves it.
         let search = self.variant_search().filter(|_| deploy.kind == ContainerKind::Stateless && home.is_some());
         let (note, tenants) = (home.as_ref().and_then(|home| tenants::note(address, home)), self.tenants.clone());
-        let plan = Plan { container, name, address, image, attributes, search };
+        let (protection, home_data) = (
+            self.protection_for(&deploy).unwrap_or_default(),
+            home.is_some().then(|| self.context.config.data_dir.clone()),
+        );
+        let plan = Plan { container, name, address, origin, protection, home_data, attributes, search };
         let (runtime, commands) = (Arc::clone(&self.context.runtime), self.context.commands.clone());
         let unsettled = self.unsettled();
         tokio::spawn(async move {
@@ -133,9 +154,9 @@ pub(in crate::daemon) async fn append(
 
 /// Creates and starts the container, then registers it; undone if the mesh refuses it, or nobody waits for it any more.
 async fn bring_up(
-    runtime: &dyn LifecycleOps,
+    runtime: &dyn ContainerRuntime,
     commands: &mpsc::UnboundedSender<LoopCommand>,
-    Plan { container, name, address, image, attributes, search }: Plan,
+    Plan { container, name, address, origin, protection, home_data, attributes, search }: Plan,
     deploy: Deploy,
     reply: &mut Reply<ContainerView>,
 ) -> Result<(), ApiProblem> {
@@ -169,17 +190,20 @@ async fn bring_up(
         options: deploy.options.clone(),
         volume_scope: keeps_volumes.then(|| godwit_ledger::state::State::name_scope(attributes.get().as_ref())),
     };
+    // A restore that is broken off would leave a start that waits.
+    let (kept, is_cancellable) = (wanted.clone(), !matches!(origin, Origin::Backup(_)));
     let deploying = async {
         let found = OptionFuture::from(search.as_ref().map(|search| search.resolve(&deploy.image))).await;
-        let deployed = match image {
-            Some(image) => runtime.deploy_image(wanted, image),
-            None => runtime.deploy(wanted),
+        let deployed = match origin {
+            Origin::Named => runtime.deploy(wanted).await,
+            Origin::Image(image) => runtime.deploy_image(wanted, image).await,
+            Origin::Backup(backup) => backup.run(runtime, wanted).await,
         };
-        deployed.await.map(|deployed| (deployed, found.unwrap_or_default()))
+        deployed.map(|deployed| (deployed, found.unwrap_or_default()))
     };
     let deployed = tokio::select! {
         biased;
-        () = reply.abandoned() => None,
+        () = reply.abandoned(), if is_cancellable => None,
         deployed = deploying => Some(deployed),
     };
     let Some(deployed) = deployed else {
@@ -191,6 +215,7 @@ async fn bring_up(
     let variants = search.and_then(|search| search.variants(&deployed.image, found));
     // If they do not fit, it stays on its architecture.
     let attributes = attributes.merged(&variants.iter().fold(Attributes::default(), Attributes::with));
+    let spec = runtime::Spec { deploy: kept, image: deployed.image.clone() };
     let register = Register {
         container,
         name,
@@ -222,7 +247,14 @@ async fn bring_up(
         // Refused for good: it must not run on unknown to the mesh. If the ledger has not answered, it may still take it.
         runtime.remove(container).await.map_err(engine)?;
     }
-    registered
+    registered?;
+    if let Some(data) = home_data {
+        drop(tokio::task::spawn_blocking(move || remember_home(&data, &spec)).await);
+    }
+    let Some(protection) = protection.map(Some) else { return Ok(()) };
+    append(commands, FailoverChange::Protect { container, protection }.into()).await.map_err(|problem| {
+        problem.remedy("the container runs, and is not protected: `godwit update NAME --on-site-loss` protects it")
+    })
 }
 
 async fn take_down(

@@ -7,6 +7,6 @@ pub(in crate::daemon) mod address;
 pub(in crate::daemon) mod autostart;
 pub(in crate::daemon) mod reconcile;
 
-pub(in crate::daemon) use deploy::append;
+pub(in crate::daemon) use deploy::{Origin, append};
 mod health_check;
 pub(super) mod supervisor;

@@ -67,6 +67,11 @@ impl Supervisor {
         self.watched.get(container).map_or((None, 0), |watch| (watch.health, watch.restarts))
     }
 
+    /// Whether a watched container's policy leaves it stopped after this exit code.
+    pub fn gives_up(&self, container: &ContainerId, code: i64) -> bool {
+        self.watched.get(container).is_some_and(|watch| !watch.policy.applies(code, watch.restarts))
+    }
+
     pub fn arrived(&mut self, container: ContainerId, offer: OfferId) {
         self.arrivals.insert(container, (offer, Instant::now()));
     }

@@ -96,7 +96,8 @@ impl Snapshot {
         problems.extend(common("the engine no longer has", &absent, "to deploy them again, first run: godwit rm"));
         problems.extend(self.too_old());
         let (exited, supervised) = self.judge_containers(&parts.states.table(), states);
-        problems.extend(exited);
+        let (unprotected, leftovers) = self.judge_protection(&parts.states.table());
+        problems.extend(exited.into_iter().chain(unprotected));
         problems.extend(parts.names.problem());
         let validators = self.validators(|site| parts.net.is_connected(site));
         let (problem, notes) = judge(&validators);
@@ -126,7 +127,14 @@ impl Snapshot {
         // Their operator may want that.
         let stopped = names(|state| matches!(state, State::Ended { .. }));
         let stopped = common("stopped", &stopped, "to start them with fresh processes: godwit start");
-        let notes = stopped.into_iter().chain(supervised).chain(filling).chain(notes).collect();
+        let notes = stopped
+            .into_iter()
+            .chain(supervised)
+            .chain(leftovers)
+            .chain(evicted(&parts.config.data_dir))
+            .chain(filling)
+            .chain(notes)
+            .collect();
         HealthView { healthy: problems.is_empty(), problems, notes, validators: Some(validators) }
     }
 
@@ -263,6 +271,15 @@ fn stranded(
         return None;
     };
     Some(Problem { problem, remedy: Some(remedy) })
+}
+
+/// The files of containers that were taken from this site.
+fn evicted(data: &Path) -> Option<Problem> {
+    let directory = data.join(crate::storage::layout::ENGINE).join(crate::runtime::containers::EVICTED);
+    std::fs::read_dir(&directory).ok()?.next().map(|_| Problem {
+        problem: format!("{} has the last files of containers that were taken from this site", directory.display()),
+        remedy: Some("delete them when they are not needed".to_owned()),
+    })
 }
 
 /// What the ledger takes of its disk, and what is free there.

@@ -76,7 +76,7 @@ impl Host {
             draining: self.site.is_draining(),
             abstains: self.ledger.abstains(),
             is_awake: self.site.is_awake(),
-            frozen: self.site.frozen().collect(),
+            frozen: self.site.frozen().chain(self.activating()).collect(),
             forecasts: self.failures.forecasts(),
             observed: self.publisher.observed.clone().unwrap_or_default(),
         }

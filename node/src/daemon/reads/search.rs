@@ -203,6 +203,7 @@ impl Search<'_> {
             Message::Register(register) => Some(register.container),
             Message::Retire(retire) => Some(retire.container),
             Message::Offer(offer) => Some(offer.container),
+            Message::Failover(record) => record.change.container(),
             Message::Client(ClientRecord { change: ClientChange::Bind { container, .. }, .. }) => Some(*container),
             other => other.offer().map(|offer| self.offered(offer)).transpose()?.flatten(),
         })

@@ -36,7 +36,7 @@ pub struct Snapshot {
     pub abstains: bool,
     /// Whether the site knows all that it has acted on.
     pub is_awake: bool,
-    /// Its containers that are frozen in a handoff.
+    /// Its containers that are frozen in a handoff, or still to be brought up after a takeover.
     pub frozen: Vec<ContainerId>,
     pub forecasts: Arc<Forecasts>,
     pub observed: Arc<Observed>,

@@ -141,6 +141,8 @@ impl Snapshot {
             exit_code,
             health: health.filter(|_| self.is_heard(&known.owner)),
             restarts,
+            protection: self.protection(id, known, states),
+            takeover: self.takeover(id),
             project: self
                 .state
                 .container_attributes(id)

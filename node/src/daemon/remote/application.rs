@@ -28,7 +28,7 @@ const DOWNTIME_PER_PROCESS: u64 = 35;
 const LISTING: Duration = Duration::from_secs(5);
 
 impl Host {
-    pub(in crate::daemon) fn answer_application(&self, request: ApplicationRequest) {
+    pub(in crate::daemon) fn answer_application(&mut self, request: ApplicationRequest) {
         let remote = &self.remote;
         match request {
             ApplicationRequest::Check(container, inventory, reply) => {
@@ -37,8 +37,20 @@ impl Host {
             ApplicationRequest::Inspect(container, reply) => {
                 remote.forward(Target::Container(container), Operation::Inspect, reply)
             }
+            ApplicationRequest::Protect(container, on_site_loss, every, reply) => {
+                remote.forward(Target::Container(container), Operation::Protect { on_site_loss, every }, reply);
+            }
+            ApplicationRequest::BackUp(container, files_only, reply) => self.back_up(container, files_only, reply),
+            ApplicationRequest::StageBackup(body, reply) => {
+                self.stage_backup(body.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner), reply);
+            }
+            ApplicationRequest::Restore(staged, files_only, reply) => self.restore_backup(*staged, files_only, reply),
             ApplicationRequest::Vet(deploy, reply) => {
-                match self.site_of(&deploy).and_then(|site| Ok((site, self.check_grants(&deploy, site)?))) {
+                match self
+                    .protection_for(&deploy)
+                    .and(self.site_of(&deploy))
+                    .and_then(|site| Ok((site, self.check_grants(&deploy, site)?)))
+                {
                     Ok((site, _)) => remote.reply(reply, move |remote, caller| remote.vet(site, caller, *deploy)),
                     Err(problem) => reply.send(Err(problem)),
                 }

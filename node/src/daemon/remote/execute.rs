@@ -63,6 +63,9 @@ impl Remote {
                 let _turn = self.binding.lock().await;
                 self.answer(self.request(|reply| ApiRequest::Bind { container, add, remove, reply }).await?)
             }
+            Operation::Protect { on_site_loss, every } => {
+                self.answer(self.protect_here(named?, on_site_loss, every).await?)
+            }
             Operation::Stats => self.answer(self.usage(named?).await?),
             Operation::Logs { tail } => self.send_log(named?, tail, out).await,
             Operation::Follow { tail, after } => self.send_followed_log(named?, tail, after, out).await,

@@ -14,12 +14,14 @@
 
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::operator::{Mandate, TenantName};
-use godwit_protocol::{ClientId, ContainerId, Hash, ImageId, MeshId, Signable, Signed, SiteId, Verified, decode};
+use godwit_protocol::{
+    ClientId, ContainerId, Hash, ImageId, MeshId, Millis, Signable, Signed, SiteId, Verified, decode,
+};
 use serde::{Deserialize, Serialize};
 
 pub use super::cursor::Cursor;
 use crate::api::error::ApiProblem;
-use crate::api::view::{Deploy, Exec, ExecOutput, LogLine};
+use crate::api::view::{Deploy, Exec, ExecOutput, LogLine, OnSiteLoss};
 pub use crate::daemon::services::{Intent, Serve};
 
 /// The most bytes of an operation: an API body, with room.
@@ -125,6 +127,13 @@ pub enum Operation {
     Volumes(VolumeScope),
     /// Delete one of those.
     RemoveVolume(VolumeScope, String),
+    /// Change the container's protection. An absent field stays as it is.
+    Protect {
+        /// What is to happen when its site is lost.
+        on_site_loss: Option<OnSiteLoss>,
+        /// The time between two checkpoints.
+        every: Option<Millis>,
+    },
 }
 
 /// The volumes of one tenant of the sender's realm.
@@ -156,7 +165,7 @@ impl Operation {
             Self::Stop => ("stop", Scope::Container),
             Self::Remove { .. } => ("rm", Scope::Container),
             Self::Migrate { .. } => ("migrate", Scope::Container),
-            Self::Bind { .. } => ("update", Scope::Container),
+            Self::Bind { .. } | Self::Protect { .. } => ("update", Scope::Container),
             Self::Stats => ("stats", Scope::Container),
             Self::Logs { .. } | Self::Follow { .. } => ("logs", Scope::Container),
             Self::Exec(_) => ("exec", Scope::Container),

@@ -184,6 +184,17 @@ impl Routes {
         }
     }
 
+    /// A container was taken from a lost site. No connection survives that, so none needs the way back there.
+    pub fn taken_over(&mut self, container: ContainerId, owner: SiteId) {
+        let Some((address, _)) = self.containers.get(&container).copied() else { return };
+        self.is_stale |= self.origins.remove(&container).is_some();
+        self.packets.gone(address);
+        self.container_at(container, address, owner);
+        if owner != self.me && !self.sites.contains_key(&owner) {
+            self.wish(address, NextHop::Tunnel);
+        }
+    }
+
     /// A site goes on where it is, under another key.
     pub fn renamed(&mut self, old: SiteId, new: SiteId) {
         let owners = self.containers.values_mut().map(|(_, owner)| owner);

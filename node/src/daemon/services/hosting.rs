@@ -276,7 +276,10 @@ impl Services {
             Instance { profile: wanted.id, revision: profile.revision(), delay: wanted.request.model.delay(cpu) };
         let (reply, answer) = Reply::channel();
         let attributes = Attributes::default().with(&instance);
-        on_loop(&self.remote.commands, move |host| host.deploy_with(deploy, None, &attributes, reply)).await?;
+        on_loop(&self.remote.commands, move |host| {
+            host.deploy_with(deploy, crate::daemon::lifecycle::Origin::Named, &attributes, reply)
+        })
+        .await?;
         let ContainerView { container, address, .. } = answer.await.unwrap_or_else(|_| Err(stopping()))?;
         let ended = async {
             while self.remote.runtime.state(container).await.is_ok_and(|state| state == crate::runtime::State::Running)

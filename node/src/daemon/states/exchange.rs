@@ -95,6 +95,8 @@ async fn subscribe(net: Endpoint, states: States, site: SiteId) {
                         is_complete: true,
                         entries: List::default(),
                         early_exits: List::default(),
+                        copies: List::default(),
+                        faults: List::default(),
                     })),
                 );
             }

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use crate::api::view::{ContainerState, Health, StepView, TimelineView};
 pub(super) use exchange::Subscriptions;
 pub(super) use observe::Observations;
-use report::{Condition, EarlyExit, Report};
+use report::{Condition, CopyEntry, EarlyExit, Report};
 
 /// The reports of all sites. Clones share them.
 #[derive(Clone, Default)]
@@ -66,6 +66,16 @@ impl StateTable {
     pub fn supervision(&self, id: &ContainerId, known: &Container) -> (Option<Health>, u32) {
         let entry = self.0.get(&known.owner).and_then(|report| report.entry(id, known.epoch));
         entry.map_or((None, 0), |entry| (entry.health, entry.restarts))
+    }
+
+    /// A standby's copy of a container.
+    pub fn copy(&self, standby: &SiteId, id: &ContainerId) -> Option<CopyEntry> {
+        self.0.get(standby)?.copies.iter().find(|copy| copy.container == *id).copied()
+    }
+
+    /// Why a container's protection does not work, by its owner.
+    pub fn fault(&self, owner: &SiteId, id: &ContainerId) -> Option<&str> {
+        self.0.get(owner)?.faults.iter().find(|fault| fault.container == *id).map(|fault| fault.why.as_str())
     }
 
     /// The containers that have exited at a site right after arriving.
@@ -140,7 +150,13 @@ mod tests {
         let states = States::default();
         states.set(
             site(1),
-            Some(Arc::new(Report { is_complete, entries: List::first(entry), early_exits: List::default() })),
+            Some(Arc::new(Report {
+                is_complete,
+                entries: List::first(entry),
+                early_exits: List::default(),
+                copies: List::default(),
+                faults: List::default(),
+            })),
         );
         states.table()
     }

@@ -108,8 +108,10 @@ impl Host {
 
     fn record(&mut self, container: ContainerId, observation: Observation) {
         let known = self.observed.owned.entry(container).or_default();
-        if known.is_none_or(|known| known.asked <= observation.asked) {
-            *known = Some(observation);
+        if known.is_none_or(|known| known.asked <= observation.asked)
+            && known.replace(observation).is_some_and(|before| before.state != observation.state)
+        {
+            self.enqueue_failover(godwit_ledger::failover::Input::Outdated(container));
         }
         // At the start all containers are inspected at once, and the next tick publishes them together.
         if observation.state != Some(State::Running) || !self.observed.inspecting.contains(&container) {
@@ -133,7 +135,9 @@ impl Host {
             !self.load.engine_absent && self.observed.measured.is_some_and(|at| at.elapsed() < scaled(SILENCE));
         let is_complete = answers && entries.len() <= ENTRIES_MAX;
         let early_exits = List::first(self.supervisor.early_exits.iter().copied());
-        self.states.set_own(self.me, Report { is_complete, entries: List::first(entries), early_exits });
+        let (copies, faults) = (self.reported_copies(), self.reported_faults());
+        self.states
+            .set_own(self.me, Report { is_complete, entries: List::first(entries), early_exits, copies, faults });
     }
 
     fn entry(&self, container: ContainerId, seen: Option<Observation>) -> Option<Entry> {
@@ -141,7 +145,7 @@ impl Host {
         let frozen = Condition::Frozen { offer: known.open };
         let (health, restarts) = self.supervisor.status(&container);
         let condition = match seen.filter(|seen| seen.epoch == known.epoch) {
-            _ if self.site.is_frozen(&container) => frozen,
+            _ if self.site.is_frozen(&container) || self.activating().any(|id| id == container) => frozen,
             Some(Observation { state: Some(State::Ended { code }), .. }) => Condition::Exited { code },
             Some(Observation { state: Some(State::Running), .. }) | None => {
                 (health.is_some() || restarts > 0).then_some(Condition::Running)?

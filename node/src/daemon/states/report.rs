@@ -1,6 +1,8 @@
 //! The message of a `states` stream: a big-endian u32 length, and a [`Report`] in the canonical encoding.
 
-use godwit_protocol::bounded::List;
+use godwit_ledger::block::Height;
+use godwit_protocol::bounded::{List, Text};
+use godwit_protocol::protection::Content;
 use godwit_protocol::{ContainerId, Epoch, OfferId, Time};
 use serde::{Deserialize, Serialize};
 
@@ -12,8 +14,14 @@ pub const EARLY_EXITS_MAX: usize = 64;
 /// The most entries of a report.
 pub const ENTRIES_MAX: usize = 4096;
 
-/// The most bytes of a report: an entry and an early exit have fewer than 96.
-pub const REPORT_MAX: usize = (ENTRIES_MAX + EARLY_EXITS_MAX) * 96;
+/// The most copies of a report.
+pub const COPIES_MAX: usize = 1024;
+
+/// The most faults of a report.
+pub const FAULTS_MAX: usize = 64;
+
+/// The most bytes of a report: an entry, an early exit and a copy have fewer than 96, and a fault fewer than 384.
+pub const REPORT_MAX: usize = (ENTRIES_MAX + EARLY_EXITS_MAX + COPIES_MAX + 4 * FAULTS_MAX) * 96;
 
 /// The containers of a site that do not simply run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +32,32 @@ pub struct Report {
     pub entries: List<Entry, ENTRIES_MAX>,
     /// The containers that exited within seconds of arriving, the newest last.
     pub early_exits: List<EarlyExit, EARLY_EXITS_MAX>,
+    /// The copies that the site has as a standby.
+    pub copies: List<CopyEntry, COPIES_MAX>,
+    /// The site's containers whose protection does not work.
+    pub faults: List<Fault, FAULTS_MAX>,
+}
+
+/// A standby's last complete copy of a container.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyEntry {
+    /// The container.
+    pub container: ContainerId,
+    /// The height of the standby's appointment.
+    pub term: Height,
+    /// The instant of the copy, by the owner's clock.
+    pub taken: Time,
+    /// What it holds.
+    pub content: Content,
+}
+
+/// Why a container is cut off, gets no checkpoint, or does not come up after a takeover.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fault {
+    /// The container.
+    pub container: ContainerId,
+    /// The reason.
+    pub why: Text<320>,
 }
 
 /// A container that exited within seconds of arriving.

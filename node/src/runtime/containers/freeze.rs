@@ -326,13 +326,13 @@ fn add_prefetch(init: Init, dir: &Path, precopied: Option<&precopy::Final>) {
 }
 
 /// CRIU's options for a container, with the mounts that the dump leaves out.
-fn dump_of(bundle: &Bundle, init: Init, images: PathBuf, work: PathBuf) -> Result<Dump, ErrorKind> {
+pub(super) fn dump_of(bundle: &Bundle, init: Init, images: PathBuf, work: PathBuf) -> Result<Dump, ErrorKind> {
     let (external, skipped) = left_out(init.pid, bundle).map_err(|error| ErrorKind::Unsupported(chain(&error)))?;
     Ok(Dump { pid: init.pid, images, work, lazy: true, external, skipped, ghost_limit: GHOST_MAX })
 }
 
 /// Refuses a frozen container if the dump left out a tmpfs that was empty before the freeze, and is not any more.
-fn still_left_out(bundle: &Bundle, init: Init, external: &[String]) -> Result<(), ErrorKind> {
+pub(super) fn still_left_out(bundle: &Bundle, init: Init, external: &[String]) -> Result<(), ErrorKind> {
     let (now, _) = left_out(init.pid, bundle).map_err(|error| ErrorKind::Unsupported(chain(&error)))?;
     if external.iter().all(|mount| now.contains(mount)) {
         return Ok(());
@@ -342,7 +342,7 @@ fn still_left_out(bundle: &Bundle, init: Init, external: &[String]) -> Result<()
 }
 
 /// The checkpoint is written during the downtime, when a full tmpfs would fail the migration.
-fn check_space(dir: &Path) -> Result<(), ErrorKind> {
+pub(super) fn check_space(dir: &Path) -> Result<(), ErrorKind> {
     let free = free_bytes(dir)?;
     if free < SPACE {
         return Err(ErrorKind::DiskFull { path: dir.to_owned(), needed: SPACE, free });

@@ -87,7 +87,7 @@ fn make_room(kept: &Path) -> io::Result<()> {
 }
 
 /// Between file systems `mv` copies with all attributes, and deletes the original last.
-async fn rename(from: &Path, to: &Path) -> Result<(), ErrorKind> {
+pub(super) async fn rename(from: &Path, to: &Path) -> Result<(), ErrorKind> {
     let failed = |reason: String| ErrorKind::Program { program: "mv", reason };
     let output =
         Command::new("mv").arg("-T").args([from, to]).output().await.map_err(|error| failed(error.to_string()))?;

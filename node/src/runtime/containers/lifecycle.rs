@@ -41,7 +41,7 @@ impl<E: Engine> Containers<E> {
             Ok(found) => self.adopt_volumes(found, &spec.deploy).await,
             Err(_) => Ok(()),
         };
-        let started = async { self.engine.start(&is_adopted.and(found)?).await };
+        let started = async { self.start_fenced(spec.deploy.container, &is_adopted.and(found)?).await };
         if let Err(error) = started.await {
             // It never ran, and its address must be free for the next attempt. Its volumes may be an earlier container's.
             let _ = self.remove_and_free_address(spec.deploy.container).await;
@@ -111,7 +111,7 @@ impl<E: Engine> Containers<E> {
             _ if self.is_frozen(container) => Err(ErrorKind::Frozen),
             State::Running => Err(ErrorKind::StillRunning),
             State::Ended { .. } => {
-                self.engine.start(&found).await?;
+                self.start_fenced(container, &found).await?;
                 self.mark_running(&found.spec()?).await
             }
             // It is on its way here.
@@ -123,7 +123,11 @@ impl<E: Engine> Containers<E> {
         let found = self.expect(container).await?;
         match found.state {
             _ if self.is_frozen(container) => Err(ErrorKind::Frozen),
-            State::Running => self.engine.stop(&found).await,
+            State::Running => {
+                // So that it gets its stop signal. Without a lease it stays cut off.
+                self.unpause(container).await?;
+                self.engine.stop(&found).await
+            }
             // Pages that it lost are given up with that: whoever asks has looked whether its source still has them.
             State::Ended { .. } => self.target_work_dir(container).forget_loss(),
             // It is on its way here, and would run when it may.
@@ -139,6 +143,7 @@ impl<E: Engine> Containers<E> {
             return Err(ErrorKind::Frozen);
         }
         if let Some(found) = &found {
+            self.unpause(container).await?;
             self.keep_volumes(found).await?;
         }
         self.remove_found(container).await?;

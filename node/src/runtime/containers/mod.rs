@@ -2,7 +2,9 @@
 
 mod checkpoint_dir;
 mod config_files;
+mod evict;
 mod exec;
+mod fence;
 mod freeze;
 mod frozen_flag;
 mod kept_volumes;
@@ -10,6 +12,8 @@ mod lifecycle;
 mod operations;
 mod pending_start;
 mod postcopy;
+mod recover;
+mod save;
 mod source;
 mod spec_dir;
 mod target;
@@ -39,6 +43,7 @@ use source::Precopy;
 
 use super::blocking::{QUICK, SLOW, within};
 pub use super::config::Config;
+pub(crate) use evict::EVICTED;
 pub(crate) use freeze::SPACE as CHECKPOINT_SPACE;
 
 /// The containers that an engine has.
@@ -61,6 +66,7 @@ pub struct Containers<E> {
     held_addresses: Mutex<HashSet<Address>>,
     /// Pages and files of containers that may come here again.
     warm: WarmStore,
+    fences: fence::Fences,
 }
 
 impl<E> std::fmt::Debug for Containers<E> {
@@ -90,7 +96,7 @@ impl<E: Engine> Containers<E> {
             drop(tokio::task::spawn_blocking(move || criu.look_at_kernel(Instant::now() + scaled(QUICK))));
             let run = config.run.clone();
             tokio::task::spawn_blocking(move || super::exec::end_leftovers(&run)).await?;
-            let held_addresses = Mutex::default();
+            let (held_addresses, fences) = (Mutex::default(), fence::Fences::new(&config.run));
             let containers = Self {
                 kind,
                 engine,
@@ -103,8 +109,10 @@ impl<E: Engine> Containers<E> {
                 cpu_samples,
                 held_addresses,
                 warm: WarmStore::default(),
+                fences,
             };
             containers.complete_flags().await;
+            containers.unpause_all().await;
             Ok(containers)
         })
         .await

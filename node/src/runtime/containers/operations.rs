@@ -2,14 +2,17 @@
 
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use godwit_oci::fence::Deadline;
 use godwit_protocol::container::Mode;
 use godwit_protocol::{Address, ContainerId, Hash, ImageId, Millis};
 
 use crate::runtime::engine::Engine;
 use crate::runtime::exec::{ExecSession, ExecSpec};
+use crate::runtime::migration::saved::{Saved, Saver, Unpacked};
 use crate::runtime::network::NextHop;
 use crate::runtime::{
     Answer, Check, Deploy, Deployed, Description, Filled, Frozen, Layered, ListedContainer, LogStream, Logs,
@@ -18,7 +21,7 @@ use crate::runtime::{
 
 use super::Containers;
 use crate::runtime::blocking::{MOVE, QUICK, SLOW, TRANSFER, within};
-use crate::runtime::traits::{ImageOps, LifecycleOps, MigrationOps, NetworkOps, StateOps};
+use crate::runtime::traits::{ImageOps, LifecycleOps, MigrationOps, NetworkOps, ProtectionOps, StateOps};
 
 impl<E: Engine> StateOps for Containers<E> {
     fn state(&self, container: ContainerId) -> Answer<'_, State> {
@@ -183,6 +186,39 @@ impl<E: Engine> MigrationOps for Containers<E> {
 
     fn release(&self, container: ContainerId) -> Answer<'_, ()> {
         Box::pin(within("release", Some(container), SLOW, self.release_ended(container)))
+    }
+}
+
+impl<E: Engine> ProtectionOps for Containers<E> {
+    fn fence(&self, container: ContainerId, until: Deadline) -> Answer<'_, ()> {
+        Box::pin(within("fence", Some(container), QUICK, self.set_fence(container, until)))
+    }
+
+    fn unfence(&self, container: ContainerId, present: bool) -> Answer<'_, bool> {
+        Box::pin(within("remove the fence of", Some(container), QUICK, self.remove_fence(container, present)))
+    }
+
+    fn suspend(&self, container: ContainerId) -> Answer<'_, ()> {
+        Box::pin(within("pause", Some(container), QUICK, self.pause_if_fenced(container)))
+    }
+
+    fn save(&self, container: ContainerId, saver: Saver, dir: PathBuf, with_memory: bool) -> Answer<'_, Saved> {
+        // No deadline: the stream has its own, and the caller must know when the container is no longer touched.
+        Box::pin(within(
+            "checkpoint",
+            Some(container),
+            Duration::MAX,
+            self.save_into(container, saver, dir, with_memory),
+        ))
+    }
+
+    fn recover(&self, checkpoint: Arc<Unpacked>, former: Address, with_memory: bool) -> Answer<'_, ()> {
+        let container = checkpoint.spec.deploy.container;
+        Box::pin(within("restore", Some(container), TRANSFER, self.recover_from(checkpoint, former, with_memory)))
+    }
+
+    fn evict(&self, container: ContainerId) -> Answer<'_, Option<PathBuf>> {
+        Box::pin(within("evict", Some(container), TRANSFER, self.evict_found(container)))
     }
 }
 

@@ -169,7 +169,12 @@ impl<E: Engine> Containers<E> {
         pending: &Arc<PendingStart>,
     ) -> Result<(), ErrorKind> {
         let Some(holder) = pending.restore.holder() else { return Ok(()) };
-        let connected = self.engine.connect(found, holder).await;
+        let connected = async {
+            self.fence_prepared(container, holder).await?;
+            self.routes.hold_outgoing(found.spec()?.deploy.address).await;
+            self.engine.connect(found, holder).await
+        }
+        .await;
         if connected.is_err() {
             self.cancel_start(container, pending).await;
         }

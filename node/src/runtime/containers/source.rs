@@ -136,7 +136,7 @@ impl<E: Engine> Containers<E> {
                 }
             }
             (State::Ended { .. }, _) if spec.deploy.kind == Kind::Stateless && self.is_frozen(container) => {
-                self.engine.start(&found).await?;
+                self.start_fenced(container, &found).await?;
             }
             (State::Ended { code }, _) => {
                 // As after a reboot. It may be started from its beginning.

@@ -248,7 +248,7 @@ impl<E: Engine> Containers<E> {
 
     async fn start_stateless(&self, found: &Container, spec: &Spec) -> Result<Resumed, ErrorKind> {
         let started = Instant::now();
-        self.engine.start(found).await?;
+        self.start_fenced(spec.deploy.container, found).await?;
         self.let_packets_in(spec).await?;
         Ok(Resumed { start_ms: millis(started), ..Resumed::default() })
     }
@@ -275,7 +275,7 @@ impl<E: Engine> Containers<E> {
     }
 
     /// Lets the restored processes run. Cancels the start only if they certainly do not.
-    async fn release_processes(
+    pub(super) async fn release_processes(
         &self,
         container: ContainerId,
         found: &Container,
@@ -292,14 +292,14 @@ impl<E: Engine> Containers<E> {
     }
 
     /// Notes that the container has run here. Queries go to the engine again, which answers once the OCI runtime has returned.
-    fn record_running(&self, container: ContainerId) {
+    pub(super) fn record_running(&self, container: ContainerId) {
         let work_dir = self.work_dir(container);
         Container::clear_awaited(&work_dir);
         let _ = fs::write(work_dir.ran(), "");
     }
 
     /// Routes packets to a running container. A failure is no failed restore, so it is [`ErrorKind::Deadline`], and the caller retries.
-    async fn let_packets_in(&self, spec: &Spec) -> Result<(), ErrorKind> {
+    pub(super) async fn let_packets_in(&self, spec: &Spec) -> Result<(), ErrorKind> {
         let began = Instant::now();
         self.mark_running(spec).await.map_err(|cause| {
             tracing::warn!(container = %spec.deploy.container, %cause, "the container runs, but cannot be reached yet");

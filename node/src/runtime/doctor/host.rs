@@ -5,7 +5,7 @@ use std::path::Path;
 use super::{Check, DEADLINE};
 use crate::monitor::platform::said;
 use crate::runtime::network::setup::notrack_rules;
-use crate::runtime::network::{BRIDGE, conntrack, packet_buffer, tunnel};
+use crate::runtime::network::{BRIDGE, conntrack, outgoing, packet_buffer, tunnel};
 
 /// Below this the next container may not fit.
 const MIN_FREE: u64 = 2 << 30;
@@ -143,7 +143,8 @@ fn reverse_path_filter(settings: &Path) -> Check {
     let mode =
         |device: &str| std::fs::read_to_string(settings.join(device).join("rp_filter")).ok()?.trim().parse::<u8>().ok();
     let is_strict = |device: &&str| mode(device).is_some_and(|own| own.max(mode("all").unwrap_or(0)) == 1);
-    let strict: Vec<&str> = [BRIDGE, packet_buffer::DEVICE, tunnel::DEVICE].into_iter().filter(is_strict).collect();
+    let strict: Vec<&str> =
+        [BRIDGE, packet_buffer::DEVICE, outgoing::DEVICE, tunnel::DEVICE].into_iter().filter(is_strict).collect();
     let found = if strict.is_empty() { "off or loose".to_owned() } else { format!("strict on {}", strict.join(", ")) };
     let remedy = "set rp_filter to 0 or 2 for `all` and for these devices in /etc/sysctl.d, and run sysctl --system";
     Check::new("reverse path filter", strict.is_empty(), found, remedy)

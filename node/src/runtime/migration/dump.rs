@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::holder::{Holder, Status};
-use godwit_checkpoint::criu::{Criu, Dump, Error, Tree};
+use godwit_checkpoint::criu::{Criu, Dump, Error, Ready, Tree};
 use godwit_checkpoint::pages::{Connection, Server, prefetch};
 use godwit_checkpoint::precopy;
 use godwit_deadline::scaled;
@@ -59,9 +59,7 @@ impl PreparedDump {
                 Status::Idle | Status::Committed | Status::Aborted => holder.quit(soon(SETTLING))?,
             }
         }
-        let without_sysv_objects = (!has_sysv_objects(dump.pid)?).then_some(dump.pid);
-        let shared = NAMESPACES.into_iter().filter(|name| *name != IPC || without_sysv_objects.is_some());
-        let criu = Criu::at(criu).in_namespaces(shared.map(|name| format!("/proc/{}/ns/{name}", dump.pid)));
+        let (criu, without_sysv_objects) = criu_for(criu, dump.pid)?;
         let mut holder = Holder::start(helpers::hold(&socket), &socket, &criu, soon(STARTING))?;
         holder.ready(dump, soon(CAPTURING))?;
         Ok(Self { holder, without_sysv_objects })
@@ -75,11 +73,7 @@ impl PreparedDump {
         match self.holder.hold(soon(CAPTURING)) {
             Ok(_) if self.without_sysv_objects.map_or(Ok(false), has_sysv_objects)? => {
                 self.holder.abort(soon(SETTLING))?;
-                Err(ErrorKind::Criu {
-                    reason:
-                        "the container created System V IPC objects during the dump; the next attempt includes them"
-                            .into(),
-                })
+                Err(new_sysv_objects())
             }
             Ok(_) => Ok(()),
             Err(Error::Holder { reason }) => {
@@ -88,6 +82,50 @@ impl PreparedDump {
             }
             Err(error) => Err(error.into()),
         }
+    }
+}
+
+/// CRIU in the namespaces that it shares with a container, and that container's pid if it has no System V objects.
+fn criu_for(program: &Path, pid: u32) -> Result<(Criu, Option<u32>), ErrorKind> {
+    let without_sysv_objects = (!has_sysv_objects(pid)?).then_some(pid);
+    let shared = NAMESPACES.into_iter().filter(|name| *name != IPC || without_sysv_objects.is_some());
+    Ok((Criu::at(program).in_namespaces(shared.map(|name| format!("/proc/{pid}/ns/{name}"))), without_sysv_objects))
+}
+
+fn new_sysv_objects() -> ErrorKind {
+    let reason = "the container created System V IPC objects during the dump; the next attempt includes them";
+    ErrorKind::Criu { reason: reason.into() }
+}
+
+/// A dump after which the container runs on. It needs no holder: if this process dies, CRIU resumes the container.
+#[derive(Debug)]
+pub struct BriefDump {
+    ready: Ready,
+    without_sysv_objects: Option<u32>,
+}
+
+impl BriefDump {
+    /// Has CRIU do what it can while the container runs.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Checkpoint`].
+    pub fn ready(criu: &Path, dump: Dump) -> Result<Self, ErrorKind> {
+        let (criu, without_sysv_objects) = criu_for(criu, dump.pid)?;
+        Ok(Self { ready: criu.dumper()?.ready(dump, soon(CAPTURING))?, without_sysv_objects })
+    }
+
+    /// Dumps the container, runs `while_frozen`, and resumes the container.
+    ///
+    /// # Errors
+    /// Those of CRIU and of `while_frozen`. The container runs in any case.
+    pub fn run<T>(self, while_frozen: impl FnOnce(&Tree) -> Result<T, ErrorKind>) -> Result<T, ErrorKind> {
+        let held = self.ready.hold(soon(CAPTURING))?;
+        let done = match self.without_sysv_objects.map_or(Ok(false), has_sysv_objects) {
+            Ok(false) => while_frozen(held.tree()),
+            found => found.and(Err(new_sysv_objects())),
+        };
+        held.resume(soon(SETTLING))?;
+        done
     }
 }
 

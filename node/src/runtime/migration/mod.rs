@@ -6,5 +6,6 @@ pub mod helpers;
 pub mod preflight;
 pub mod process;
 pub mod restore;
+pub mod saved;
 pub mod warm;
 pub mod work_dir;

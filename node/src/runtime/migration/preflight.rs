@@ -83,11 +83,14 @@ pub(crate) fn general_obstacles(
     memory: Bytes,
     databases: &mut Databases,
 ) -> Result<Vec<Obstacle>, ErrorKind> {
+    Ok(foreign_process(init)?.into_iter().chain(own_obstacles(init, memory, databases)?).collect())
+}
+
+/// The obstacles in the container's own process tree. A checkpoint that leaves the container running ignores other processes.
+pub(crate) fn own_obstacles(init: Init, memory: Bytes, databases: &mut Databases) -> Result<Vec<Obstacle>, ErrorKind> {
     let tree = Tree::of(init.pid)?;
     let mut found = inventory::obstacles(&tree, GHOST_MAX.into());
-    found.extend(
-        foreign_process(init)?.into_iter().chain(too_much_memory(init, memory)?).chain(databases.find(&tree).err()),
-    );
+    found.extend(too_much_memory(init, memory)?.into_iter().chain(databases.find(&tree).err()));
     match criu::watched(init.pid) {
         Err(criu::Error::Watch { pid }) => {
             found.push(Obstacle::of(

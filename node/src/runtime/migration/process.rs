@@ -33,6 +33,11 @@ impl Init {
         Ok(Self { pid, started })
     }
 
+    /// Sends SIGKILL to it and its descendants, if it still exists.
+    pub fn kill(self) {
+        self.tree().iter().for_each(Tree::kill);
+    }
+
     pub(super) fn tree(self) -> Option<Tree> {
         Tree::again(self.pid, self.started).ok()
     }

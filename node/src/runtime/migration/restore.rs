@@ -157,6 +157,17 @@ impl PendingRestore {
         }
     }
 
+    /// A process in the container, whether that is prepared, restored or released. Blocks during the restore.
+    pub fn process(&self) -> Option<u32> {
+        match &*self.link() {
+            Some((_, RuntimeStatus::Ready { holder: pid } | RuntimeStatus::Running { pid })) => {
+                u32::try_from(*pid).ok()
+            }
+            Some((_, RuntimeStatus::Held { pid })) => Some(*pid),
+            _ => None,
+        }
+    }
+
     /// Where the output of the prepared container goes, and its errors: the pipes that its process will have. None once it is
     /// restored.
     ///

@@ -28,6 +28,7 @@ pub(super) mod ipv6;
 pub(crate) mod isolation;
 pub(super) mod netlink;
 pub(super) mod nft;
+pub(super) mod outgoing;
 pub(super) mod packet_buffer;
 pub(super) mod port_forward;
 mod range;
@@ -55,6 +56,7 @@ use tokio::sync::Mutex;
 use super::Port;
 use super::error::ErrorKind;
 use netlink::{METRIC_DEVICE, METRIC_PERSISTENT, PROTOCOL, host_route, remove, replace};
+use outgoing::OutgoingHold;
 use packet_buffer::PacketBuffer;
 use port_forward::PortForwards;
 use tunnel::Tunnel;
@@ -89,6 +91,8 @@ pub struct Routes {
     tunnel: Option<u32>,
     forwards: PortForwards,
     buffer: Arc<Mutex<BufferState>>,
+    /// None until a container arrives.
+    outgoing: Arc<Mutex<Option<OutgoingHold>>>,
     /// For [announcements](arp::announce), if there can be any. To close such a socket takes milliseconds.
     announcer: Arc<nix::Result<OwnedFd>>,
 }
@@ -130,7 +134,15 @@ impl Routes {
         tokio::spawn(connection);
         let buffer = Arc::new(Mutex::new(BufferState::NotYet));
         let announcer = Arc::new(socket(AddressFamily::Packet, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None));
-        Ok(Self { handle, range, tunnel: None, forwards: PortForwards::default(), buffer, announcer })
+        Ok(Self {
+            handle,
+            range,
+            tunnel: None,
+            forwards: PortForwards::default(),
+            buffer,
+            outgoing: Arc::default(),
+            announcer,
+        })
     }
 
     /// Has packets for sites that are no next hops go through the tunnel. If there can be none, they are dropped.
@@ -190,6 +202,38 @@ impl Routes {
         }
     }
 
+    /// Holds what an arriving container sends, until its next hop is [`NextHop::Here`].
+    pub(super) async fn hold_outgoing(&self, address: Address) {
+        let mut outgoing = self.outgoing.lock().await;
+        let held = async {
+            let hold = match &mut *outgoing {
+                Some(hold) => hold,
+                none => none.insert(OutgoingHold::open(&self.handle, self.range).await?),
+            };
+            hold.hold(address.0).await
+        };
+        if let Err(error) = held.await {
+            tracing::warn!(%address, %error, "cannot hold a restored container's packets: its peers may get a retransmission early");
+        }
+    }
+
+    /// Drops what an arriving container has sent so far.
+    pub(super) async fn drop_outgoing(&self, address: Address) {
+        self.outgoing.lock().await.iter().for_each(|hold| hold.forget(address.0));
+    }
+
+    /// Reinjects what a container has sent before it ran here. `nft` runs outside the downtime, and before the next hold.
+    async fn release_outgoing(&self, address: Address) {
+        let mut outgoing = Arc::clone(&self.outgoing).lock_owned().await;
+        let Some(hold) = &mut *outgoing else { return };
+        if let Some(commands) = hold.release(address.0).await {
+            tokio::spawn(async move {
+                warn_if_failed(address, nft::apply(&commands).await);
+                drop(outgoing);
+            });
+        }
+    }
+
     /// Sends packets for an address that way from now on, first those that have waited for it.
     ///
     /// # Errors
@@ -233,6 +277,11 @@ impl Routes {
         }
         if let Err(error) = self.set_ipv6_route(address, next_hop, &buffer).await {
             tracing::warn!(%address, %error, "cannot set the container's IPv6 route");
+        }
+        match next_hop {
+            NextHop::Here => self.release_outgoing(address).await,
+            NextHop::Via(_) | NextHop::Tunnel => self.drop_outgoing(address).await,
+            NextHop::Nowhere => {}
         }
         if let BufferState::Here(hold) = &*buffer
             && next_hop != NextHop::Nowhere
@@ -317,10 +366,10 @@ impl Routes {
     }
 }
 
-/// A failed port forward is logged, and does not fail the operation.
+/// A failed change of the firewall is logged, and does not fail the operation.
 fn warn_if_failed(address: Address, done: Result<(), ErrorKind>) {
     if let Err(error) = done {
-        tracing::warn!(%address, %error, "cannot update the container's port forwards");
+        tracing::warn!(%address, %error, "cannot update the container's firewall rules");
     }
 }
 

@@ -152,6 +152,24 @@ pub(in crate::runtime) async fn session(
     .await
 }
 
+/// Adds an IPv4 and an IPv6 address to the loopback interface of a process's namespace, or removes them. IPv6 may be off.
+pub(in crate::runtime) async fn set_loopback_addresses(
+    pid: u32,
+    [four, six]: [IpAddr; 2],
+    present: bool,
+) -> Result<(), ErrorKind> {
+    const LOOPBACK: u32 = 1;
+    session(Some(pid), async move |handle| {
+        let set = async |address, prefix| {
+            let mut add = handle.address().add(LOOPBACK, address, prefix).replace();
+            if present { add.execute().await } else { handle.address().del(add.message_mut().clone()).execute().await }
+        };
+        let _ = set(six, 128).await;
+        set(four, 32).await.map_err(failed(format!("set the address {four}")))
+    })
+    .await
+}
+
 /// Sends a dump request on a connected socket, and passes each message of the answer to `each`.
 pub(in crate::runtime) fn dump<T>(kernel: &Socket, request: T, mut each: impl FnMut(T)) -> io::Result<()>
 where

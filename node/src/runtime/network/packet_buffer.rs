@@ -30,6 +30,16 @@ const MTU: u16 = 65_535;
 /// Packets that wait in the kernel while this process is not scheduled: some milliseconds of full-sized ones at 1 Gbit/s.
 const KERNEL_QUEUE: u32 = 4_096;
 
+/// The address by which packets are held.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::runtime) enum Keyed {
+    /// A packet for an address that is not held passes.
+    #[default]
+    ByDestination,
+    /// A packet from an address that is not held passes only if that address was the last to be released.
+    BySource,
+}
+
 /// The device, and what came out of it.
 pub(in crate::runtime) struct PacketBuffer {
     device: Arc<AsyncDevice>,
@@ -43,11 +53,16 @@ impl PacketBuffer {
     /// # Errors
     /// Without `/dev/net/tun`, the permission, or if another process has the device.
     pub fn open() -> io::Result<Self> {
-        let device = DeviceBuilder::new().name(DEVICE).mtu(MTU).with(|device| {
+        Self::open_as(DEVICE, Keyed::ByDestination)
+    }
+
+    /// As [`Self::open`], for another device.
+    pub fn open_as(name: &str, keyed: Keyed) -> io::Result<Self> {
+        let device = DeviceBuilder::new().name(name).mtu(MTU).with(|device| {
             device.tx_queue_len(KERNEL_QUEUE);
         });
         let device = Arc::new(device.build_async()?);
-        let queues = Arc::new(Mutex::new(Queues::default()));
+        let queues = Arc::new(Mutex::new(Queues { keyed, ..Queues::default() }));
         let reader = tokio::spawn(read(Arc::clone(&device), Arc::clone(&queues)));
         Ok(Self { device, queues, reader })
     }
@@ -63,6 +78,12 @@ impl PacketBuffer {
     /// Keeps packets for this address from now on.
     pub fn hold(&self, address: Ipv4Addr) {
         self.queues.lock().unwrap_or_else(PoisonError::into_inner).hold(address);
+    }
+
+    /// Drops the packets that wait for this address, and goes on holding.
+    pub fn discard(&self, address: Ipv4Addr) {
+        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        queues.waiting.entry(address).and_modify(|queue| *queue = Queue::default());
     }
 
     /// Gives packets for this address back to the kernel, which knows another way for them by now; how many, and how many
@@ -115,7 +136,11 @@ async fn give_back(device: &AsyncDevice, packet: &[u8]) {
 
 /// What waits, by the address that it is for.
 #[derive(Debug, Default)]
-struct Queues(BTreeMap<Ipv4Addr, Queue>);
+struct Queues {
+    waiting: BTreeMap<Ipv4Addr, Queue>,
+    keyed: Keyed,
+    released: Option<Ipv4Addr>,
+}
 
 /// What waits for one address.
 #[derive(Debug, Default)]
@@ -128,23 +153,24 @@ struct Queue {
 impl Queues {
     /// Keeps what is kept for it already.
     fn hold(&mut self, address: Ipv4Addr) {
-        self.0.entry(address).or_default();
+        self.waiting.entry(address).or_default();
     }
 
     /// Whether the packet goes back at once: it was on its way through the device when its address got another way.
     fn arrive(&mut self, packet: &[u8]) -> bool {
-        let Some(to) = destination(packet) else { return false };
-        match self.0.get_mut(&to) {
+        let Some(address) = key(packet, self.keyed) else { return false };
+        match self.waiting.get_mut(&address) {
             Some(queue) => {
                 queue.push(packet);
                 false
             }
-            None => true,
+            None => self.keyed == Keyed::ByDestination || self.released == Some(address),
         }
     }
 
     fn release(&mut self, address: Ipv4Addr) -> Queue {
-        self.0.remove(&address).unwrap_or_default()
+        self.released = Some(address);
+        self.waiting.remove(&address).unwrap_or_default()
     }
 }
 
@@ -160,12 +186,14 @@ impl Queue {
     }
 }
 
-/// Which container a packet is for, by its IPv4 address; its [other one](crate::runtime::Range::to_ipv6) ends in that (RFC 791, section 3.1; RFC
+/// Which container a packet is for or from, by its IPv4 address; its [other one](crate::runtime::Range::to_ipv6) ends in that (RFC 791, section 3.1; RFC
 /// 8200, section 3).
-fn destination(packet: &[u8]) -> Option<Ipv4Addr> {
-    let at = match packet.first()? >> 4 {
-        4 => 16,
-        6 => 36,
+fn key(packet: &[u8], keyed: Keyed) -> Option<Ipv4Addr> {
+    let at = match (packet.first()? >> 4, keyed) {
+        (4, Keyed::BySource) => 12,
+        (4, Keyed::ByDestination) => 16,
+        (6, Keyed::BySource) => 20,
+        (6, Keyed::ByDestination) => 36,
         _ => return None,
     };
     Some(Ipv4Addr::from(*packet.get(at..)?.first_chunk::<4>()?))

@@ -21,7 +21,7 @@ use rtnetlink::packet_route::route::RouteType;
 use super::interface::BRIDGE;
 use super::netlink::{METRIC_DEVICE, METRIC_PERSISTENT, add_mark_rule, default_route, host_route, remove, replace};
 use super::range::Range;
-use super::{ipv6, nft, packet_buffer, tunnel};
+use super::{ipv6, nft, outgoing, packet_buffer, tunnel};
 use crate::runtime::error::ErrorKind;
 
 /// The bit of a packet's and a connection's mark. Others that mark packets (Docker, Kubernetes, Tailscale) use lower ones.
@@ -77,15 +77,15 @@ pub(in crate::runtime) async fn set_route(
 /// what this site translates, has kept, or was sent through it, for a container that has left: on a shorter way it would look
 /// like a connection that has found another.
 fn rules(ip: &str, range: &str) -> String {
-    let (tunnel, hold) = (tunnel::DEVICE, packet_buffer::DEVICE);
+    let (tunnel, hold, out) = (tunnel::DEVICE, packet_buffer::DEVICE, outgoing::DEVICE);
     let mark = format!("meta mark set meta mark | {MARK}");
     format!(
         "table {ip} {BRIDGE} {{ chain returns {{ type filter hook prerouting priority dstnat + 10; }}; }}\n\
          flush chain {ip} {BRIDGE} returns\n\
          table {ip} {BRIDGE} {{ chain returns {{\n\
          iifname {tunnel} {ip} saddr != {range} ct mark set ct mark | {MARK}\n\
-         iifname != {{ {tunnel}, {hold}, {BRIDGE} }} {ip} daddr {range} ct mark & {MARK} != 0 ct mark set ct mark ^ {MARK}\n\
-         iifname {BRIDGE} {ip} daddr != {range} ct state new tcp flags & (syn | rst) == 0 ct mark set ct mark | {MARK}\n\
+         iifname != {{ {tunnel}, {hold}, {out}, {BRIDGE} }} {ip} daddr {range} ct mark & {MARK} != 0 ct mark set ct mark ^ {MARK}\n\
+         iifname {{ {BRIDGE}, {out} }} {ip} daddr != {range} ct state new tcp flags & (syn | rst) == 0 ct mark set ct mark | {MARK}\n\
          {ip} daddr != {range} ct mark & {MARK} != 0 {mark}\n\
          {ip} daddr {range} ct status dnat {mark}\n\
          {ip} daddr {range} ct status snat {mark}\n\

@@ -6,6 +6,7 @@
 mod award;
 mod dashboard;
 mod drive;
+mod failover;
 mod handoff;
 mod idle;
 mod journal;
@@ -56,6 +57,8 @@ enum Separate {
     Drive(drive::DriveArgs),
     /// Measure the dashboard in a mesh of 200 sites, and an idle site that serves it
     Dashboard(dashboard::DashboardArgs),
+    /// Measure a protected container's checkpoints, and its takeover after a loss of power
+    Failover(failover::FailoverArgs),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -75,6 +78,7 @@ fn main() -> Result<()> {
     match &plan.separate {
         Some(Separate::Drive(args)) => return drive::run(args),
         Some(Separate::Dashboard(args)) => return dashboard::run(args),
+        Some(Separate::Failover(args)) => return failover::run(args),
         None => {}
     }
     let mut journal = Journal::open(plan.json.as_deref(), plan.fresh)?;

@@ -4,6 +4,10 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::os::unix::fs::symlink;
 
+use super::{DockerRuntime, LABEL_CONTAINER, LABEL_MESH, LABEL_SPEC};
+use crate::runtime::engine::{Container, name_servers, without_mptcp};
+use crate::runtime::network::{self, BRIDGE, iptables, ipv6, setup};
+use crate::runtime::{Deploy, ErrorKind, Port, Range, Spec};
 use bollard::models::{
     ContainerCreateBody, DeviceRequest, EndpointIpamConfig, EndpointSettings, HostConfig, HostConfigLogConfig, Ipam,
     IpamConfig, NetworkCreateRequest, NetworkInspect, NetworkingConfig, PortBinding, RestartPolicy,
@@ -11,12 +15,6 @@ use bollard::models::{
 };
 use bollard::query_parameters::{CreateContainerOptionsBuilder, InspectNetworkOptions, ListContainersOptionsBuilder};
 use godwit_protocol::Address;
-use godwit_protocol::container::Kind;
-
-use super::{DockerRuntime, LABEL_CONTAINER, LABEL_MESH, LABEL_SPEC};
-use crate::runtime::engine::{Container, name_servers, without_mptcp};
-use crate::runtime::network::{self, BRIDGE, iptables, ipv6, setup};
-use crate::runtime::{Deploy, ErrorKind, Port, Range, Spec};
 
 /// The engine's name for the mesh's network.
 pub(in crate::runtime) const NETWORK: &str = "godwit";
@@ -184,8 +182,7 @@ impl DockerRuntime {
             capabilities: Some(vec![vec!["gpu".into()]]),
             ..DeviceRequest::default()
         };
-        let waits = knows_runtime && deploy.kind == Kind::Stateful;
-        let is_annotated = waits && self.api() >= ANNOTATIONS;
+        let is_annotated = knows_runtime && self.api() >= ANNOTATIONS;
         let work_dir = self.work_dir(deploy.container).root().to_string_lossy().into_owned();
         // The daemon's own options count where a container has none. Compressed, the older part would not travel.
         let logs = [("max-size", LOG_SIZE), ("max-file", LOG_FILES), ("compress", "false")];
@@ -196,7 +193,7 @@ impl DockerRuntime {
             // Memory that was swapped out would be read back by every capture.
             memory_swap: i64::try_from(deploy.memory.0).ok(),
             device_requests: (deploy.gpu > 0).then(|| vec![gpus]),
-            runtime: waits.then(|| RUNTIME.to_owned()),
+            runtime: knows_runtime.then(|| RUNTIME.to_owned()),
             annotations: is_annotated.then(|| HashMap::from([(godwit_oci::ANNOTATION.to_owned(), work_dir)])),
             log_config: Some(HostConfigLogConfig { typ: Some("json-file".into()), config: Some(logs.into()) }),
             dns: Some(name_servers(self.config.range)),

@@ -122,6 +122,7 @@ impl Engine for DockerRuntime {
     }
 
     async fn start(&self, found: &Container) -> Result<(), ErrorKind> {
+        self.link_handoff(found)?;
         Ok(self.docker.start_container(&found.id, None::<StartContainerOptions>).await?)
     }
 
@@ -198,7 +199,6 @@ impl Engine for DockerRuntime {
     }
 
     async fn enter(&self, found: &Container) -> Result<Starting, ErrorKind> {
-        self.link_handoff(found)?;
         // Our OCI runtime sees that the container is awaited, and the call lasts until it runs.
         let (engine, found) = (self.clone(), found.clone());
         Ok(tokio::spawn(async move { engine.start(&found).await }))

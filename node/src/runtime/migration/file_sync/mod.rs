@@ -23,6 +23,7 @@ use std::time::Instant;
 use godwit_layer::Form;
 
 pub use source::{FinalSync, Outgoing};
+pub(super) use target::open;
 pub use target::{Incoming, Settling, Syncing, apply, follow_log};
 
 /// In place of a tree's number.

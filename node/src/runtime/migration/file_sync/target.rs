@@ -305,7 +305,7 @@ pub fn follow_log(replay: Replay, source: &Path) -> Result<(LiveImport, transfer
     connect().map_err(ErrorKind::io("follow the log from", source))
 }
 
-fn open(root: &SyncRoot, merged: Option<&Path>) -> Result<Receiver, ErrorKind> {
+pub(in crate::runtime) fn open(root: &SyncRoot, merged: Option<&Path>) -> Result<Receiver, ErrorKind> {
     let room = free_bytes(&root.path)?.saturating_sub(RESERVE).saturating_add(tree_size(&root.path));
     let limits = Limits { data: room, reserve: RESERVE, ..Limits::default() };
     let mut receiver = Receiver::open(&root.path, root.form, limits)?;

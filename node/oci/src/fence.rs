@@ -1,0 +1,164 @@
+//! The fence of a protected container: nft rules in its own network namespace that pass packets only until its lease ends.
+//!
+//! The site keeps the lease in a marker file, and applies the rules at each renewal. This runtime applies them as a hook before a
+//! container's first instruction. The kernel closes the fence by itself, by two clocks: an element's timeout holds if the wall
+//! clock is set back, and `meta time` holds over a suspend.
+//!
+//! Invariant: a marker that cannot be read closes the fence.
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{SystemTime, UNIX_EPOCH};
+use std::{env, fs};
+
+use rustix::time::{ClockId, clock_gettime};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+/// The directory of the markers, in the site's run directory.
+pub const MARKERS: &str = "fences";
+
+/// The runtime's first argument when it runs as the hook; the second is the marker.
+pub(crate) const HOOK: &str = "godwit-fence";
+
+const TABLE: &str = "inet godwit-fence";
+
+/// The time that `nft` may take to apply a timeout, in milliseconds. If it takes longer, the rules are applied again.
+const MARGIN_MS: u64 = 250;
+
+/// The end of a lease, in milliseconds. The default has always passed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Deadline {
+    /// Since 1970.
+    pub wall_ms: u64,
+    /// On the clock of [`uptime_ms`].
+    pub uptime_ms: u64,
+}
+
+/// The time since the machine's start, with the time that it was suspended.
+#[must_use]
+pub fn uptime_ms() -> u64 {
+    let now = clock_gettime(ClockId::Boottime);
+    now.tv_sec.unsigned_abs() * 1000 + now.tv_nsec.unsigned_abs() / 1_000_000
+}
+
+impl Deadline {
+    /// The deadline in a marker; none without a marker.
+    #[must_use]
+    pub fn read(marker: &Path) -> Option<Self> {
+        match fs::read(marker) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            read => Some(read.ok().and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default()),
+        }
+    }
+
+    /// Whether either clock has reached it.
+    #[must_use]
+    pub fn has_passed(self) -> bool {
+        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        uptime_ms() >= self.uptime_ms || wall.as_millis() >= self.wall_ms.into()
+    }
+
+    fn rules(self, uptime_ms: u64) -> String {
+        let mut rules = format!(
+            "table {TABLE} {{\n\
+             set lease {{ type nf_proto; flags timeout; }}\n\
+             chain inbound {{ type filter hook prerouting priority -500; policy drop; }}\n\
+             chain outbound {{ type filter hook postrouting priority 500; policy drop; }}\n\
+             }}\n\
+             flush table {TABLE}\n\
+             flush set {TABLE} lease\n\
+             add rule {TABLE} inbound iifname \"lo\" accept\n\
+             add rule {TABLE} outbound oifname \"lo\" accept\n"
+        );
+        // A timeout of less than a tick would be none.
+        let left = self.uptime_ms.saturating_sub(uptime_ms + MARGIN_MS);
+        if left >= 10 {
+            rules += &format!("add element {TABLE} lease {{ ipv4 timeout {left}ms, ipv6 timeout {left}ms }}\n");
+            for chain in ["inbound", "outbound"] {
+                rules += &format!(
+                    "add rule {TABLE} {chain} meta nfproto @lease meta time < {} accept\n",
+                    self.wall_ms / 1000
+                );
+            }
+        }
+        rules
+    }
+}
+
+/// Makes the fence of this thread's network namespace match a marker. Without a marker it is removed.
+///
+/// # Errors
+/// If `nft` fails, or is too slow three times.
+pub fn apply(marker: &Path) -> io::Result<()> {
+    let Some(deadline) = Deadline::read(marker) else { return nft(&format!("table {TABLE}\ndelete table {TABLE}\n")) };
+    for _ in 0..3 {
+        let began = uptime_ms();
+        nft(&deadline.rules(began))?;
+        if uptime_ms() <= began + MARGIN_MS {
+            return Ok(());
+        }
+    }
+    // The wall clock's deadline is exact however long it took.
+    Err(io::Error::new(io::ErrorKind::TimedOut, "nft is too slow on this machine"))
+}
+
+fn nft(rules: &str) -> io::Result<()> {
+    let mut nft = Command::new("nft").args(["-f", "-"]).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    let written = nft.stdin.take().map_or(Ok(()), |mut input| input.write_all(rules.as_bytes()));
+    let output = nft.wait_with_output()?;
+    if output.status.success() {
+        written
+    } else {
+        Err(io::Error::other(format!("nft: {}", String::from_utf8_lossy(&output.stderr).trim())))
+    }
+}
+
+/// The marker of the container with this handoff directory, `RUN/containers/ID`.
+fn marker_of(handoff: &Path) -> Option<PathBuf> {
+    Some(handoff.parent()?.with_file_name(MARKERS).join(handoff.file_name()?))
+}
+
+/// Adds the hook to the bundle of a container that has a marker.
+pub(crate) fn add_hook(bundle: &Path, handoff: &Path) -> io::Result<()> {
+    let Some(marker) = marker_of(handoff).filter(|marker| marker.exists()) else { return Ok(()) };
+    // As untyped JSON, which keeps the fields that `oci-spec` does not know.
+    let path = bundle.join("config.json");
+    let mut config: Value = serde_json::from_slice(&fs::read(&path)?)?;
+    let search = format!("PATH={}:/usr/sbin:/sbin", env::var("PATH").unwrap_or_default());
+    let hook = json!({ "path": env::current_exe()?, "args": ["godwit-runtime", HOOK, marker], "env": [search] });
+    let hooks = &mut config["hooks"]["createContainer"];
+    *hooks = hooks.as_array().into_iter().flatten().cloned().chain([hook]).collect();
+    fs::write(path, config.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_running_lease_opens_the_fence() {
+        let deadline = Deadline { wall_ms: 1_800_000_006_999, uptime_ms: 106_000 };
+        let open = deadline.rules(100_000);
+        assert!(open.contains("ipv4 timeout 5750ms") && open.contains("meta time < 1800000006 accept"), "{open}");
+        for closed in [deadline.rules(105_745), deadline.rules(200_000), Deadline::default().rules(0)] {
+            assert!(!closed.contains("@lease") && closed.contains("policy drop"), "{closed}");
+        }
+    }
+
+    #[test]
+    fn a_damaged_marker_closes_the_fence_and_a_marker_adds_the_hook() {
+        let run = tempfile::tempdir().unwrap();
+        let (handoff, config) = (run.path().join("containers/id"), run.path().join("config.json"));
+        fs::write(&config, r#"{"later":1}"#).unwrap();
+        let marker = marker_of(&handoff).unwrap();
+        assert_eq!(Deadline::read(&marker), None);
+        fs::create_dir(run.path().join(MARKERS)).unwrap();
+        fs::write(&marker, "{").unwrap();
+        assert!(Deadline::read(&marker).unwrap().has_passed());
+        add_hook(run.path(), &handoff).unwrap();
+        let config: Value = serde_json::from_slice(&fs::read(config).unwrap()).unwrap();
+        assert_eq!((&config["later"], &config["hooks"]["createContainer"][0]["args"][2]), (&json!(1), &json!(marker)));
+    }
+}

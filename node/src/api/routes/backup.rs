@@ -1,0 +1,99 @@
+//! The routes that take a backup of a container, and restore one.
+
+use std::sync::Mutex;
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use godwit_protocol::bounded::{List, Text};
+use serde::Deserialize;
+use tokio_util::io::ReaderStream;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::{Api, Created, DEPLOY_WAIT};
+use crate::api::application::ApplicationRequest;
+use crate::api::body::{Params, PathParam};
+use crate::api::caller::Caller;
+use crate::api::error::ApiProblem;
+use crate::api::users::Users;
+use crate::api::view::{ContainerView, Deploy};
+
+pub(super) fn described() -> OpenApiRouter<Api> {
+    OpenApiRouter::new().routes(routes!(back_up)).routes(routes!(restore))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct Saving {
+    /// Save the files without the processes.
+    #[serde(default)]
+    files_only: bool,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct Restoring {
+    /// Restore a separate copy with this name, without the original's published ports, aliases and names of volumes.
+    #[param(value_type = Option<String>)]
+    name: Option<Text<63>>,
+    /// Start the container from its files, without the saved processes.
+    #[serde(default)]
+    files_only: bool,
+}
+
+/// Take a backup of a running container of this site.
+///
+/// The body holds the container's memory, files and secrets, and is not encrypted: `godwit checkpoint` encrypts it.
+#[utoipa::path(post, path = "/v1/containers/{container}/checkpoint", params(("container" = String, Path, description = "Container name, id or unique id prefix."), Saving),
+    responses((status = OK, body = Vec<u8>, content_type = "application/octet-stream"), (status = "default", body = ApiProblem)))]
+async fn back_up(
+    State(api): State<Api>,
+    PathParam(name): PathParam,
+    Params(saving): Params<Saving>,
+) -> Result<Response, ApiProblem> {
+    let container = api.container(&name).await?;
+    let file =
+        api.application(DEPLOY_WAIT, |reply| ApplicationRequest::BackUp(container, saving.files_only, reply)).await?;
+    let length = file.metadata().map_err(|error| ApiProblem::failed(&error))?.len();
+    let headers =
+        [(header::CONTENT_TYPE, "application/octet-stream".to_owned()), (header::CONTENT_LENGTH, length.to_string())];
+    Ok((headers, Body::from_stream(ReaderStream::with_capacity(tokio::fs::File::from_std(file), 256 << 10)))
+        .into_response())
+}
+
+/// Restore a backup at this site, as a container with a new id and address.
+///
+/// The body is a backup that is not encrypted. CRIU restores it as root, so it must come from a trusted source.
+#[utoipa::path(post, path = "/v1/checkpoints", params(Restoring), request_body(content = Vec<u8>, content_type = "application/octet-stream"),
+    responses((status = CREATED, body = ContainerView), (status = "default", body = ApiProblem)))]
+async fn restore(
+    State(api): State<Api>,
+    caller: Caller,
+    users: Result<Users, ApiProblem>,
+    Params(Restoring { name, files_only }): Params<Restoring>,
+    body: Body,
+) -> Created<ContainerView> {
+    let mut staged =
+        api.application(DEPLOY_WAIT, |reply| ApplicationRequest::StageBackup(Mutex::new(body), reply)).await?;
+    if let Some(name) = name {
+        separate(&mut staged.deploy, name);
+    }
+    let _claim = api.admit(&caller, users, &mut staged.deploy).await?;
+    let container =
+        api.application(DEPLOY_WAIT, |reply| ApplicationRequest::Restore(Box::new(staged), files_only, reply)).await?;
+    Ok((StatusCode::CREATED, Json(container)))
+}
+
+/// Removes all from a deployment that only one container can have.
+fn separate(deploy: &mut Deploy, name: Text<63>) {
+    let named = std::mem::take(&mut deploy.options.named_volumes).into_values().map(|path| Text::clipped(&path));
+    deploy.volumes = List::first(deploy.volumes.iter().cloned().chain(named));
+    (deploy.name, deploy.project, deploy.options.volume_prefix) = (Some(name), None, None);
+    (deploy.ports, deploy.aliases) = Default::default();
+}

@@ -1,0 +1,69 @@
+//! `godwit abandon`: gives up a lost site's containers, or starts them anew at their homes, with the validators' approval.
+
+use clap::Args;
+use godwit_protocol::record::amendment::MeshChange;
+
+use super::member::proposals::Delivery;
+use crate::api::resolve::{Candidate, one};
+use crate::api::view::{ContainerView, SiteView};
+use crate::cli::client::ApiClient;
+use crate::cli::error::{ApiError, CliError};
+use crate::cli::output::Out;
+
+/// Arguments of `godwit abandon`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  godwit abandon faro --restart
+  godwit abandon faro
+
+Nothing proves that the containers have ended at that site, so a second copy is possible until it returns and ends its own.
+Their memory and files are lost.")]
+pub struct AbandonArgs {
+    /// The lost site: name, id or unique id prefix
+    pub site: String,
+    /// Start each container anew at its home, the site at which it was deployed; those whose home is lost too stay
+    #[arg(long)]
+    pub restart: bool,
+    /// Go ahead although the site is still heard, or a standby can take a container over
+    #[arg(long)]
+    pub force: bool,
+    #[command(flatten)]
+    #[allow(missing_docs)]
+    pub delivery: Delivery,
+}
+
+/// `godwit abandon`.
+pub async fn abandon(api: &ApiClient, args: AbandonArgs, out: Out) -> Result<(), CliError> {
+    let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
+    let mut containers: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await?;
+    // A site that has left the mesh may still own containers.
+    let owners = containers.iter().filter(|one| sites.iter().all(|site| site.site != one.owner));
+    let mut named: Vec<_> = sites.iter().map(|site| (site.site, site.name.clone())).collect();
+    named.extend(owners.map(|one| (one.owner, one.owner_name.clone())).collect::<std::collections::BTreeSet<_>>());
+    let named: Vec<_> = named.into_iter().map(|(id, name)| Candidate { id, name }).collect();
+    let site = one("site", &args.site, &named).map_err(ApiError::Refused)?;
+    containers.retain(|one| one.owner == site);
+    let (taken, left): (Vec<_>, Vec<_>) =
+        containers.iter().partition(|one| !args.restart || one.home.is_some_and(|home| home != site));
+    let names = |all: &[&ContainerView]| all.iter().map(|one| one.name.as_str()).collect::<Vec<_>>().join(", ");
+    if !left.is_empty() {
+        out.remark(&format!(
+            "no other site knows how to start: {}; deploy them again after `godwit abandon {}`",
+            names(&left),
+            args.site
+        ));
+    }
+    if taken.is_empty() {
+        return Err(CliError::Verdict(format!("{} has no container that this would take", args.site)));
+    }
+    if let Some(one) = taken.iter().find(|one| !args.force && one.protection.as_ref().is_some_and(|its| its.protected))
+    {
+        return Err(CliError::Verdict(format!(
+            "a standby can take {} over with its state: wait for that, or add --force",
+            one.name
+        )));
+    }
+    out.remark(&format!("{}: {}", if args.restart { "starting anew" } else { "giving up" }, names(&taken)));
+    super::mesh::amend(api, MeshChange::Abandon { site, restart: args.restart }, args.force, args.delivery, out).await
+}

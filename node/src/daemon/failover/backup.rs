@@ -1,0 +1,193 @@
+//! Backups: a container's checkpoint as one stream of [`godwit_pack`], whose statement is the container's deployment as JSON.
+//!
+//! Invariant: a backup is complete on this site's disk before it is sent or restored, and leaves no file behind.
+
+use std::fs::File;
+use std::io::{self, BufWriter, Seek};
+use std::sync::Arc;
+
+use axum::body::Body;
+use futures::TryStreamExt;
+use godwit_pack::{Sender, Store};
+use godwit_protocol::ContainerId;
+use godwit_protocol::application::Naming;
+use godwit_protocol::bounded::{List, Text};
+use godwit_protocol::container::Kind as ContainerKind;
+use tokio::task::spawn_blocking;
+use tokio_util::io::{StreamReader, SyncIoBridge};
+
+use super::Protector;
+use crate::api::application::StagedBackup;
+use crate::api::error::{ApiProblem, Kind};
+use crate::api::request::Reply;
+use crate::api::view::{ContainerView, Deploy, Port, Transport};
+use crate::daemon::Host;
+use crate::daemon::handlers::{engine, unknown};
+use crate::daemon::lifecycle::Origin;
+use crate::runtime::migration::saved::{Saver, Unpacked};
+use crate::runtime::traits::ProtectionOps;
+use crate::runtime::{self, Deployed, Protocol};
+use crate::storage::layout::{HANDOFFS, UPLOADS};
+
+/// A backup from which a new container is restored.
+pub(in crate::daemon) struct Restoration {
+    runtime: Arc<dyn ProtectionOps>,
+    staged: StagedBackup,
+    files_only: bool,
+}
+
+fn disk(error: io::Error) -> ApiProblem {
+    ApiProblem::new(Kind::Failed, format!("cannot store the backup at the site: {error}"))
+        .remedy("check the disk of the site's data directory")
+}
+
+impl Host {
+    /// Takes a backup of a local container. A handoff that begins meanwhile waits for it.
+    pub(in crate::daemon) fn back_up(&mut self, container: ContainerId, files_only: bool, reply: Reply<File>) {
+        let at_rest = self.is_aware().and_then(|()| self.is_ours_and_at_rest(&container)).map_err(|problem| {
+            let is_elsewhere = self.ledger.state().container(&container).is_some() && !self.owns(&container);
+            if is_elsewhere {
+                problem.remedy("run the command at that site, or after `godwit login` to it")
+            } else {
+                problem
+            }
+        });
+        let deploy = match at_rest.and_then(|()| self.registered(&container)) {
+            Ok(deploy) => deploy,
+            Err(problem) => return reply.send(Err(problem)),
+        };
+        let protector = Arc::clone(&self.failover.protector);
+        self.tasks
+            .start_other(container, async move { reply.send(protector.back_up(container, deploy, files_only).await) });
+    }
+
+    /// The ledger's part of a container's deployment.
+    fn registered(&self, container: &ContainerId) -> Result<Deploy, ApiProblem> {
+        let state = self.ledger.state();
+        let register = &state.container(container).ok_or_else(|| unknown(container))?.register;
+        let (profile, naming) =
+            (register.profile, state.container_attributes(container).get::<Naming>().unwrap_or_default());
+        Ok(Deploy {
+            name: Some(register.name.clone()),
+            gpu: profile.gpu,
+            kind: profile.kind,
+            mode: Some(profile.mode),
+            max_downtime_ms: profile.max_downtime_ms,
+            max_dependency_ms: profile.max_dependency_ms,
+            tenant: state.home(container).and_then(|home| home.tenant),
+            project: naming.project,
+            aliases: naming.aliases,
+            ..Deploy::new(register.image.reference.clone(), profile.cpu, profile.memory, profile.max_delay_ms)
+        })
+    }
+
+    /// Receives a backup, and checks every blob of it.
+    pub(in crate::daemon) fn stage_backup(&self, body: Body, reply: Reply<StagedBackup>) {
+        let uploads = self.context.config.data_dir.join(UPLOADS);
+        let read = SyncIoBridge::new(StreamReader::new(body.into_data_stream().map_err(io::Error::other)));
+        let stage = move || {
+            let directory = tempfile::tempdir_in(uploads).map_err(disk)?;
+            let mut store = Store::open(directory.path()).map_err(disk)?;
+            let invalid = |why: String| {
+                ApiProblem::new(Kind::Invalid, format!("cannot read the backup: {why}"))
+                    .remedy("take it with `godwit checkpoint`")
+            };
+            store.receive(read, io::sink(), |_, _| Ok(()), |_| ()).map_err(|error| match error.kind() {
+                io::ErrorKind::StorageFull => disk(error),
+                _ => invalid(error.to_string()),
+            })?;
+            let deploy =
+                serde_json::from_slice(&store.head().statement).map_err(|_| invalid("it is incomplete".to_owned()))?;
+            Ok(StagedBackup { deploy, directory })
+        };
+        spawn_blocking(move || reply.send(stage()));
+    }
+
+    pub(in crate::daemon) fn restore_backup(
+        &self,
+        staged: StagedBackup,
+        files_only: bool,
+        reply: Reply<ContainerView>,
+    ) {
+        let (deploy, runtime) = (staged.deploy.clone(), Arc::clone(&self.failover.protector.runtime));
+        self.deploy_with(
+            deploy,
+            Origin::Backup(Box::new(Restoration { runtime, staged, files_only })),
+            &Default::default(),
+            reply,
+        );
+    }
+}
+
+impl Protector {
+    async fn back_up(&self, container: ContainerId, registered: Deploy, files_only: bool) -> Result<File, ApiProblem> {
+        let spec = self.remote.runtime.inspect(container).await.map_err(engine)?.deploy;
+        let port = |port: &runtime::Port| Port {
+            host: port.site,
+            container: port.container,
+            protocol: if port.protocol == Protocol::Udp { Transport::Udp } else { Transport::Tcp },
+        };
+        let deploy = Deploy {
+            ports: List::first(spec.ports.iter().map(port)),
+            volumes: List::first(spec.volumes.iter().map(|volume| Text::clipped(volume))),
+            hostname: Some(spec.hostname()),
+            options: spec.options,
+            multiline_env: spec.env,
+            multiline_command: spec.command,
+            ..registered
+        };
+        let mut file = tempfile::tempfile_in(self.config.data_dir.join(UPLOADS)).map_err(disk)?;
+        let sender = file.try_clone().and_then(|file| Sender::new(Box::new(BufWriter::new(file)), None));
+        // The standby's session tracks the same memory.
+        let (saver, _slot) = (Saver::new(sender.map_err(disk)?), self.end_session(container).await);
+        let dir = self.config.run_dir.join(HANDOFFS).join(format!("saving-{container}"));
+        let saved = self.runtime.save(container, saver.clone(), dir, !files_only).await;
+        let finish = move || {
+            let root = saved.map_err(|error| match error.cause {
+                runtime::ErrorKind::AlreadyRan { .. } => {
+                    ApiProblem::new(Kind::Conflict, "the container is not running")
+                        .remedy("start it first: `godwit start`")
+                }
+                runtime::ErrorKind::Obstacle(_) | runtime::ErrorKind::Checkpoint(_) => {
+                    engine(error).remedy("`--files-only` saves it without its processes")
+                }
+                _ => engine(error),
+            })?;
+            let statement = serde_json::to_vec(&deploy).map_err(io::Error::other);
+            statement
+                .and_then(|statement| saver.commit(Some(root.root), &statement))
+                .and_then(|_| file.rewind())
+                .map_err(disk)?;
+            Ok(file)
+        };
+        spawn_blocking(finish).await.map_err(|error| ApiProblem::failed(&error))?
+    }
+}
+
+impl Restoration {
+    /// Creates the container with this specification, and brings it up.
+    pub async fn run(
+        self,
+        images: &dyn runtime::traits::ImageOps,
+        wanted: runtime::Deploy,
+    ) -> Result<Deployed, runtime::Error> {
+        let (container, store) = (wanted.container, self.staged.directory.path().to_owned());
+        let failed = |cause| runtime::Error { operation: "restore", container: Some(container), cause };
+        let unpacked = spawn_blocking(move || Unpacked::open(&store)).await.map_err(|error| failed(error.into()))?;
+        let mut checkpoint = unpacked.map_err(failed)?;
+        let image = checkpoint.spec.image.clone();
+        // The processes have mapped the files of this very image.
+        if !images.image_present(image.id).await?
+            && images.obtain_image(image.reference.to_string()).await.ok() != Some(image.id)
+        {
+            return Err(failed(runtime::ErrorKind::ImageAbsent(format!(
+                "{} with the id {}",
+                image.reference, image.id
+            ))));
+        }
+        let with_memory = checkpoint.has_memory() && !self.files_only && wanted.kind == ContainerKind::Stateful;
+        let former = std::mem::replace(&mut checkpoint.spec.deploy, wanted).address;
+        self.runtime.recover(Arc::new(checkpoint), former, with_memory).await?;
+        Ok(Deployed { engine_id: String::new(), image })
+    }
+}

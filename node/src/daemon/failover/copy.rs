@@ -1,0 +1,241 @@
+//! The owner's side of a `standby` stream, which carries the checkpoints of one container.
+//!
+//! ```text
+//! owner                                              standby
+//!   |-- container (16), term (u64), nonce (32) -------->|  checks its ledger
+//!   |<- IMAGE_WANTED, if it lacks the image ------------|  pulls it, as for a deployment
+//!   |<- READY, the last sequence number (u64) ----------|
+//!   |== a session of godwit_pack, whose statements =====|
+//!   |   are signed checkpoints                          |
+//! ```
+
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use godwit_deadline::scaled;
+use godwit_layer::SessionError;
+use godwit_ledger::block::Height;
+use godwit_ledger::failover::{Copied, CopyOrder, Input};
+use godwit_net::{PeerStream, Protocol};
+use godwit_protocol::protection::{Checkpoint, Content, Recovery};
+use godwit_protocol::{ContainerId, Hash, Signed, encode};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::OwnedMutexGuard;
+use tokio::task::spawn_blocking;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::{debug, warn};
+
+use super::Protector;
+use crate::clock::now;
+use crate::daemon::on_loop;
+use crate::error::chain;
+use crate::runtime::migration::saved::{Saved, Saver};
+use crate::runtime::{self, ErrorKind};
+use crate::storage::layout::HANDOFFS;
+
+pub(super) const READY: u8 = 0;
+pub(super) const IMAGE_WANTED: u8 = 1;
+
+/// A standby that takes or answers nothing for this long is given up. It syncs up to a whole checkpoint before it answers.
+const SILENCE: Duration = Duration::from_secs(120);
+
+/// After so many checkpoints in a row without the processes' memory, the files are copied alone.
+const FAILURES_MAX: u32 = 3;
+
+/// The bytes on the way between a stream and its socket.
+const BUFFER: usize = 256 << 10;
+
+/// An open stream to a standby.
+pub(super) struct Session {
+    order: CopyOrder,
+    saver: Saver,
+    _bridge: AbortOnDropHandle<()>,
+    sequence: u64,
+    /// The bytes that were sent, and the failed checkpoints since the last with memory.
+    sent: u64,
+    failures: u32,
+}
+
+/// The term of the standby with which each container's last copy was ordered.
+pub(super) type Terms = Mutex<std::collections::BTreeMap<ContainerId, Height>>;
+
+/// Joins a stream to a blocking socket, until the token is cancelled or the handle is dropped.
+pub(super) fn bridge(
+    mut stream: PeerStream,
+    interrupted: CancellationToken,
+) -> io::Result<(std::os::unix::net::UnixStream, AbortOnDropHandle<()>)> {
+    let (blocking, other) = std::os::unix::net::UnixStream::pair()?;
+    other.set_nonblocking(true)?;
+    let mut other = tokio::net::UnixStream::from_std(other)?;
+    let join = async move {
+        let copy = tokio::io::copy_bidirectional_with_sizes(&mut other, &mut stream, BUFFER, BUFFER);
+        let ended = interrupted.run_until_cancelled(copy).await;
+        debug!(?ended, "standby.stream_ended");
+    };
+    Ok((blocking, AbortOnDropHandle::new(tokio::spawn(join))))
+}
+
+/// Ends a session, and with it the tracking of the container's memory, which takes a while.
+async fn close(slot: &mut Option<Session>) {
+    if let Some(session) = slot.take() {
+        drop(spawn_blocking(move || drop(session)).await);
+    }
+}
+
+fn is_stream_error(error: &runtime::Error) -> bool {
+    matches!(&error.cause, ErrorKind::Pack(cause) | ErrorKind::Session(SessionError::Lost(cause)) if cause.kind() != io::ErrorKind::Other)
+}
+
+impl Protector {
+    /// Ends a container's session. No other begins while the slot is held.
+    pub(super) async fn end_session(&self, container: ContainerId) -> OwnedMutexGuard<Option<Session>> {
+        let (mut slot, _) = self.sessions.seize(container).await;
+        close(&mut slot).await;
+        slot
+    }
+
+    /// Ends the sessions whose standby no longer has the role.
+    pub(super) fn end_sessions(self: &Arc<Self>, term_of: impl Fn(&ContainerId) -> Option<Height>) {
+        let mut terms = self.terms.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        terms.retain(|&container, term| {
+            let is_current = term_of(&container) == Some(*term);
+            if !is_current {
+                let this = Arc::clone(self);
+                tokio::spawn(async move { drop(this.end_session(container).await) });
+            }
+            is_current
+        });
+    }
+
+    pub(super) async fn copy(self: Arc<Self>, order: CopyOrder) {
+        let container = order.container;
+        self.terms.lock().unwrap_or_else(std::sync::PoisonError::into_inner).insert(container, order.term);
+        let (mut slot, interrupted) = self.sessions.take(container).await;
+        let (result, fault) = match self.copy_in(&mut slot, order, &interrupted).await {
+            Ok(outcome) => outcome,
+            Err(error) => {
+                close(&mut slot).await;
+                (
+                    Copied::StandbyFailed,
+                    Some(format!("{} takes no checkpoint: {error}", self.remote.name_of(&order.standby))),
+                )
+            }
+        };
+        let (result, fault) = if interrupted.is_cancelled() { (Copied::Failed, None) } else { (result, fault) };
+        self.metrics.count_checkpoint(if result == Copied::Stored { "stored" } else { "failed" });
+        self.tell(move |host| {
+            if let Some(fault) = fault.as_ref().filter(|fault| host.failover.faults.get(&container) != Some(fault)) {
+                warn!(%container, fault, "a checkpoint has failed");
+            }
+            host.note_fault(container, fault);
+            host.enqueue_failover(Input::Copied(container, result));
+        });
+    }
+
+    /// Takes one checkpoint. An error is the stream's; a fault on this side comes with the result.
+    async fn copy_in(
+        &self,
+        slot: &mut Option<Session>,
+        order: CopyOrder,
+        interrupted: &CancellationToken,
+    ) -> io::Result<(Copied, Option<String>)> {
+        let key = |order: &CopyOrder| (order.epoch, order.standby, order.term, order.recovery);
+        if slot.as_ref().is_some_and(|session| key(&session.order) != key(&order)) {
+            close(slot).await;
+        }
+        let session = match slot {
+            Some(session) => session,
+            none => {
+                let opened = interrupted.run_until_cancelled(self.open_session(order, interrupted.clone())).await;
+                none.insert(opened.ok_or(io::ErrorKind::Interrupted)??)
+            }
+        };
+        let dir = self.config.run_dir.join(HANDOFFS).join(format!("saving-{}", order.container));
+        let save = |with_memory| self.runtime.save(order.container, session.saver.clone(), dir.clone(), with_memory);
+        let with_memory = order.recovery == Recovery::Resume;
+        let error = match save(with_memory).await {
+            Ok(saved) => {
+                let content = if with_memory { Content::Memory } else { Content::Files };
+                session.failures = 0;
+                return self.commit(session, order, content, Some(saved)).await.map(|()| (Copied::Stored, None));
+            }
+            Err(error) if is_stream_error(&error) => return Err(io::Error::other(error.cause.to_string())),
+            Err(error) => error,
+        };
+        let fault = Some(error.cause.to_string());
+        match error.cause {
+            ErrorKind::AlreadyRan { code } => {
+                let stays =
+                    on_loop(&self.remote.commands, move |host| host.stays_stopped(&order.container, code)).await;
+                if stays == Ok(true) {
+                    return self.commit(session, order, Content::Stopped, None).await.map(|()| (Copied::Stored, None));
+                }
+                Ok((Copied::Failed, None))
+            }
+            _ if with_memory && session.failures + 1 >= FAILURES_MAX => match save(false).await {
+                Ok(saved) => {
+                    self.commit(session, order, Content::Files, Some(saved)).await.map(|()| (Copied::Stored, fault))
+                }
+                Err(error) if is_stream_error(&error) => Err(io::Error::other(chain(&error))),
+                Err(_) => Ok((Copied::Failed, fault)),
+            },
+            _ => {
+                session.failures += 1;
+                Ok((Copied::Failed, fault))
+            }
+        }
+    }
+
+    async fn open_session(&self, order: CopyOrder, interrupted: CancellationToken) -> io::Result<Session> {
+        let (remote, nonce) = (&self.remote, Hash(rand::random()));
+        let mut stream = remote.net.open(order.standby, Protocol::Standby).await.map_err(io::Error::other)?;
+        stream.write_all(&[&order.container.0[..], &order.term.0.to_be_bytes(), &nonce.0].concat()).await?;
+        let refused = |_| io::Error::other("it has closed the stream; see its log");
+        let transfer = remote.images.transfer(nonce);
+        if stream.read_u8().await.map_err(refused)? == IMAGE_WANTED {
+            let image =
+                on_loop(&remote.commands, move |host| host.site.image_of(&order.container)).await.ok().flatten();
+            transfer.send(image.ok_or(io::ErrorKind::NotFound)?.id, order.standby).await.map_err(io::Error::other)?;
+            stream.read_u8().await.map_err(refused)?;
+        }
+        let sequence = stream.read_u64().await?;
+        let (socket, _bridge) = bridge(stream, interrupted)?;
+        socket.set_read_timeout(Some(scaled(SILENCE))).and(socket.set_write_timeout(Some(scaled(SILENCE))))?;
+        let sender = godwit_pack::Sender::new(Box::new(socket.try_clone()?), Some(Box::new(socket)))?;
+        Ok(Session { order, saver: Saver::new(sender), _bridge, sequence, sent: 0, failures: 0 })
+    }
+
+    async fn commit(
+        &self,
+        session: &mut Session,
+        order: CopyOrder,
+        content: Content,
+        saved: Option<Saved>,
+    ) -> io::Result<()> {
+        let CopyOrder { container, epoch, term, lease_membership, .. } = order;
+        let (root, taken) = (saved.map(|saved| saved.root), saved.map_or_else(now, |saved| saved.taken));
+        let sequence = session.sequence.saturating_add(1);
+        let body = Checkpoint {
+            container,
+            epoch,
+            term,
+            sequence,
+            lease_membership,
+            taken,
+            content,
+            root: Hash(root.unwrap_or_default()),
+        };
+        let signed =
+            Signed::sign(&self.remote.net.mesh(), &self.remote.key, body).and_then(|it| encode(&it.into_signed()));
+        let (saver, statement) = (session.saver.clone(), signed.map_err(io::Error::other)?);
+        let sent = spawn_blocking(move || saver.commit(root, &statement)).await??;
+        let (bytes, frozen) = (sent - session.sent, saved.map(|saved| saved.frozen).unwrap_or_default());
+        (session.sequence, session.sent) = (sequence, sent);
+        debug!(%container, sequence, ?content, bytes, frozen_us = frozen.as_micros(), "standby.stored");
+        self.metrics.checkpoint_bytes.inc_by(bytes);
+        self.metrics.checkpoint_frozen_ms.inc_by(frozen.as_millis().try_into().unwrap_or(0));
+        Ok(())
+    }
+}

@@ -1,0 +1,110 @@
+//! What must happen for a protected container before a task of a handoff, and before a start.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use godwit_deadline::scaled;
+use godwit_oci::fence::Deadline;
+use godwit_protocol::handoff::{Action, Task};
+use godwit_protocol::{ContainerId, Millis};
+
+use super::{Protector, clocks};
+use crate::daemon::Host;
+use crate::runtime::{Error, ErrorKind};
+
+/// A start waits this long for a lease.
+const STARTING: Duration = Duration::from_secs(8);
+
+/// A lease with less time left does not count for a start: its fence is about to close.
+const LEFT_MIN: Millis = Millis(1_000);
+
+/// The ledger's view of one container when its task was requested.
+#[derive(Clone)]
+pub(in crate::daemon) struct Guard {
+    protector: Arc<Protector>,
+    is_protected: bool,
+    was_taken: bool,
+}
+
+impl std::fmt::Debug for Guard {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Guard").field("is_protected", &self.is_protected).finish_non_exhaustive()
+    }
+}
+
+impl Host {
+    pub(in crate::daemon) fn guard_of(&mut self, task: &Task) -> Guard {
+        let (state, container) = (self.ledger.state(), task.container);
+        let is_protected = state.protected(&container).is_some();
+        if is_protected && matches!(task.action, Action::Prepare { .. }) {
+            self.failover.fenced.insert(container);
+        }
+        Guard {
+            protector: Arc::clone(&self.failover.protector),
+            is_protected,
+            was_taken: state.has_leftover(self.me, container),
+        }
+    }
+
+    /// Resolves once a container may be started: at once unless it is protected.
+    pub(in crate::daemon) fn lease_for_start(
+        &self,
+        container: ContainerId,
+    ) -> impl Future<Output = Result<(), Error>> + use<> {
+        let protector = Arc::clone(&self.failover.protector);
+        async move {
+            let leased = tokio::time::timeout(scaled(STARTING), protector.await_lease(container, "start")).await;
+            leased.unwrap_or_else(|_| Err(no_lease(container, "start")))
+        }
+    }
+}
+
+fn no_lease(container: ContainerId, operation: &'static str) -> Error {
+    Error { operation, container: Some(container), cause: ErrorKind::NoLease }
+}
+
+impl Guard {
+    pub async fn before(&self, task: &Task) -> Result<(), Error> {
+        let (protector, container) = (&self.protector, task.container);
+        match task.action {
+            Action::Prepare { .. } if self.is_protected => {
+                protector.runtime.fence(container, Deadline::default()).await
+            }
+            Action::Prepare { .. } => protector.runtime.unfence(container, true).await.map(drop),
+            _ if self.was_taken => protector.evict(container).await,
+            // A pre-copy tracks the same memory.
+            Action::Serve { .. } => {
+                drop(protector.end_session(container).await);
+                Ok(())
+            }
+            Action::Resume if self.is_protected => protector.await_lease(container, "resume").await,
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Protector {
+    /// Waits for as long as a container is this site's, is protected, and has no lease in its fence.
+    async fn await_lease(&self, container: ContainerId, operation: &'static str) -> Result<(), Error> {
+        let (mut ledger, mut leases) = (self.remote.ledger.clone(), self.leases.subscribe());
+        loop {
+            let epoch = {
+                let state = ledger.borrow_and_update();
+                match state.container(&container).filter(|known| known.owner == self.remote.net.site()) {
+                    Some(_) if state.protected(&container).is_none() => return Ok(()),
+                    Some(known) => known.epoch,
+                    None => return Err(no_lease(container, operation)),
+                }
+            };
+            let lease = leases.borrow_and_update().get(&container).copied();
+            if lease.is_some_and(|(its, lease)| its == epoch && clocks().uptime.after(LEFT_MIN) < lease.until.uptime) {
+                return Ok(());
+            }
+            let changed = tokio::select! {
+                changed = ledger.changed() => changed,
+                changed = leases.changed() => changed,
+            };
+            changed.map_err(|_| no_lease(container, operation))?;
+        }
+    }
+}

@@ -1,0 +1,256 @@
+//! Hosts the [failover state machine](godwit_ledger::failover): performs its effects on fences, stores and containers.
+//!
+//! Invariant: a protected container is started or resumed only after its fence has a lease of its present epoch.
+
+mod backup;
+mod copy;
+mod guard;
+mod protect;
+mod recover;
+mod standby;
+mod status;
+mod turns;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use godwit_ledger::failover::{Effect, Failover, Input, Lease, Now, Stored};
+use godwit_ledger::wal::replace;
+use godwit_oci::fence::{self, Deadline};
+use godwit_protocol::handoff::direct::DirectMessage;
+use godwit_protocol::{ContainerId, Epoch, Millis, Time};
+use tokio::sync::{mpsc, watch};
+use tracing::warn;
+
+use super::metrics::Metrics;
+use super::remote::Remote;
+use super::{Fatal, Host, LoopCommand, Step};
+use crate::clock::now;
+use crate::config::Config;
+use crate::error::chain;
+use crate::runtime::traits::ProtectionOps;
+use crate::storage::layout::{ACTIVATED, LONGEST_LEASE, STANDBY};
+use crate::storage::markers::Markers;
+pub(super) use backup::Restoration;
+pub(super) use guard::Guard;
+pub(super) use recover::{forget_home, remember_home};
+use turns::Turns;
+
+/// The lease that a site asks for before a planned stop, so that it can restart without cutting its containers off.
+const RESTART_LEASE: Millis = Millis(30_000);
+
+/// The failover's part of the event loop's state.
+pub(super) struct FailoverHost {
+    machine: Failover,
+    protector: Arc<Protector>,
+    /// The containers with a marker for a fence, a store, and a note of their activation.
+    fenced: BTreeSet<ContainerId>,
+    stores: BTreeSet<ContainerId>,
+    activated: BTreeSet<ContainerId>,
+    /// The queue of each fenced container's worker.
+    workers: BTreeMap<ContainerId, mpsc::Sender<FenceJob>>,
+    /// Why a local container's last checkpoint or recovery has failed.
+    faults: BTreeMap<ContainerId, String>,
+}
+
+/// The part that tasks outside the loop share.
+struct Protector {
+    runtime: Arc<dyn ProtectionOps>,
+    remote: Arc<Remote>,
+    config: Arc<Config>,
+    metrics: Metrics,
+    /// The leases in the fences.
+    leases: watch::Sender<BTreeMap<ContainerId, (Epoch, Lease)>>,
+    /// The sessions with the standbys of local containers.
+    sessions: Turns<copy::Session>,
+    terms: copy::Terms,
+    /// The right to open a container's store.
+    stores: Turns<()>,
+}
+
+enum FenceJob {
+    Renew(Epoch, Lease),
+    Suspend,
+    /// Whether the container may still be present.
+    Remove(bool),
+}
+
+fn clocks() -> Now {
+    Now { wall: now(), uptime: Time(fence::uptime_ms()) }
+}
+
+impl FailoverHost {
+    /// Reads what the previous process has stored, and begins to serve owners.
+    pub fn start(config: Arc<Config>, runtime: Arc<dyn ProtectionOps>, remote: Arc<Remote>, metrics: Metrics) -> Self {
+        let (data, listed) = (&config.data_dir, |directory: PathBuf| Markers(directory).all());
+        let (fenced, stores) = (listed(config.run_dir.join(fence::MARKERS)), listed(data.join(STANDBY)));
+        let activated = listed(data.join(ACTIVATED));
+        let record = |id: &ContainerId| Some((*id, read_parsed(&data.join(ACTIVATED).join(id.to_string()))?));
+        let stored = Stored {
+            longest_lease: read_parsed(&data.join(LONGEST_LEASE)).map(Millis),
+            copies: stores
+                .iter()
+                .filter_map(|id| standby::statement(&data.join(STANDBY).join(id.to_string())))
+                .collect(),
+            activated: activated.iter().filter_map(record).collect(),
+        };
+        let machine = Failover::new(remote.key.clone(), clocks(), rand::random(), &remote.ledger.borrow(), stored);
+        let (leases, sessions, terms) = Default::default();
+        let protector =
+            Arc::new(Protector { runtime, remote, config, metrics, leases, sessions, terms, stores: Turns::default() });
+        protector.serve_owners();
+        Self { machine, protector, fenced, stores, activated, workers: BTreeMap::new(), faults: BTreeMap::new() }
+    }
+}
+
+fn read_parsed<T: std::str::FromStr>(path: &Path) -> Option<T> {
+    fs::read_to_string(path).ok()?.trim().parse().ok()
+}
+
+impl Protector {
+    /// Runs a closure on the loop, unless the site is stopping.
+    fn tell(&self, call: impl FnOnce(&mut Host) + Send + 'static) {
+        let call = move |host: &mut Host| {
+            call(host);
+            Ok(())
+        };
+        drop(self.remote.commands.send(LoopCommand::Call(Box::new(call))));
+    }
+
+    fn path(&self, directory: &str, container: ContainerId) -> PathBuf {
+        self.config.data_dir.join(directory).join(container.to_string())
+    }
+
+    /// Changes one container's fence, in the order of the jobs.
+    async fn keep_fence(self: Arc<Self>, container: ContainerId, mut jobs: mpsc::Receiver<FenceJob>) {
+        while let Some(job) = jobs.recv().await {
+            let done = match job {
+                FenceJob::Renew(epoch, lease) => {
+                    let until = Deadline { wall_ms: lease.until.wall.0, uptime_ms: lease.until.uptime.0 };
+                    self.runtime.fence(container, until).await.map(|()| {
+                        self.leases.send_modify(|leases| _ = leases.insert(container, (epoch, lease)));
+                        self.tell(move |host| host.enqueue_failover(Input::Fenced(container, epoch, lease)));
+                    })
+                }
+                FenceJob::Suspend => self.runtime.suspend(container).await,
+                FenceJob::Remove(present) => self.runtime.unfence(container, present).await.map(|is_gone| {
+                    self.tell(move |host| host.failover.fenced.retain(|id| !is_gone || *id != container));
+                }),
+            };
+            if let Err(error) = done {
+                warn!(%container, %error, "cannot change a fence");
+                self.tell(move |host| host.note_fault(container, Some(chain(&error))));
+            }
+        }
+    }
+}
+
+impl Host {
+    pub(super) fn enqueue_failover(&mut self, input: Input) {
+        self.queue.push_back(Step::Failover(input));
+    }
+
+    /// Steps the state machine, once this site knows the ledger, and performs the effects in order.
+    pub(super) fn step_failover(&mut self, input: Input) -> Result<(), Fatal> {
+        if !self.site.is_awake() {
+            return Ok(());
+        }
+        for effect in self.failover.machine.step(clocks(), self.ledger.state(), &mut self.site, input) {
+            match effect {
+                Effect::KeepLongestLease(duration) => {
+                    let path = self.context.config.data_dir.join(LONGEST_LEASE);
+                    replace(&path, duration.0.to_string().as_bytes()).map_err(|error| Fatal::Lease(error.source))?;
+                }
+                Effect::Send(to, message) if to == self.me => self.enqueue_failover(Input::Message(to, message)),
+                Effect::Send(to, message) => self.send(to, DirectMessage::Failover(message)),
+                Effect::Append(change) => drop(self.append(change.into())?),
+                Effect::Fence(container, epoch, lease) => {
+                    self.failover.fenced.insert(container);
+                    self.change_fence(container, FenceJob::Renew(epoch, lease));
+                }
+                Effect::Suspend(container) => self.change_fence(container, FenceJob::Suspend),
+                Effect::Copy(order) => drop(tokio::spawn(Arc::clone(&self.failover.protector).copy(order))),
+                Effect::Activate(container, record) => self.activate(container, record),
+                Effect::Evict(container) => self.evict(container),
+            }
+        }
+        Ok(())
+    }
+
+    /// A job that finds the queue full is dropped: each is asked for again.
+    fn change_fence(&mut self, container: ContainerId, job: FenceJob) {
+        let FailoverHost { workers, protector, .. } = &mut self.failover;
+        let worker = workers.entry(container).or_insert_with(|| {
+            let (worker, jobs) = mpsc::channel(4);
+            tokio::spawn(Arc::clone(protector).keep_fence(container, jobs));
+            worker
+        });
+        if matches!(job, FenceJob::Renew(..)) || worker.capacity() == worker.max_capacity() {
+            drop(worker.try_send(job));
+        }
+    }
+
+    fn note_fault(&mut self, container: ContainerId, fault: Option<String>) {
+        match fault {
+            Some(fault) => drop(self.failover.faults.insert(container, fault)),
+            None => drop(self.failover.faults.remove(&container)),
+        }
+    }
+
+    /// Removes the fences, sessions, stores and notes that the ledger no longer calls for.
+    pub(super) fn tidy_failover(&mut self) {
+        if !self.site.is_awake() {
+            return;
+        }
+        let (state, me, host) = (self.ledger.state(), self.me, &mut self.failover);
+        let is_ours = |id: &ContainerId| state.container(id).is_some_and(|known| known.owner == me);
+        let is_protected = |id: &ContainerId| is_ours(id) && state.protected(id).is_some();
+        let is_activating = |id: &ContainerId| host.machine.is_activating(state, id);
+        host.faults.retain(|id, _| is_protected(id) || is_activating(id));
+        host.protector.leases.send_if_modified(|leases| {
+            leases.retain(|id, _| is_protected(id));
+            false
+        });
+        host.protector.end_sessions(|id| state.standby(id).filter(|_| is_ours(id)).map(|standby| standby.term));
+        let is_outdated = |id: &_| state.standby(id).is_none_or(|its| its.site != me) && !is_activating(id);
+        for id in take_if(&mut host.stores, is_outdated) {
+            tokio::spawn(Arc::clone(&host.protector).remove_store(id));
+        }
+        for id in take_if(&mut host.activated, |id| state.takeover(id).is_none()) {
+            let _ = fs::remove_file(host.protector.path(ACTIVATED, id));
+        }
+        // A copy that is no longer this site's keeps its fence until it is gone.
+        let is_needless =
+            |id: &&ContainerId| !is_protected(id) && !state.has_leftover(me, **id) && !self.site.is_busy(id);
+        let needless: Vec<_> = host.fenced.iter().filter(is_needless).map(|id| (*id, is_ours(id))).collect();
+        host.workers.retain(|id, _| host.fenced.contains(id) || is_protected(id));
+        needless.into_iter().for_each(|(id, present)| self.change_fence(id, FenceJob::Remove(present)));
+    }
+
+    /// Asks for longer leases before a planned stop. False if this site has no protected container.
+    pub(super) fn lengthen_leases(&mut self) -> bool {
+        self.enqueue_failover(Input::Restarting(RESTART_LEASE));
+        !self.failover.protector.leases.borrow().is_empty()
+    }
+
+    /// Whether all fences have such a lease.
+    pub(super) fn has_long_leases(&self) -> bool {
+        let needed = clocks().uptime.after(Millis(RESTART_LEASE.0 - 5_000));
+        self.failover.protector.leases.borrow().values().all(|(_, lease)| lease.until.uptime > needed)
+    }
+
+    /// The containers that this site has taken over, and has yet to bring up.
+    pub(super) fn activating(&self) -> impl Iterator<Item = ContainerId> {
+        let state = self.ledger.state();
+        state.takeovers().map(|(id, _)| *id).filter(|id| self.failover.machine.is_activating(state, id))
+    }
+}
+
+/// Removes the matching containers from a set, and returns them.
+fn take_if(set: &mut BTreeSet<ContainerId>, matches: impl Fn(&ContainerId) -> bool) -> BTreeSet<ContainerId> {
+    let (taken, kept) = std::mem::take(set).into_iter().partition(matches);
+    *set = kept;
+    taken
+}

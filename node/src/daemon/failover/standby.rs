@@ -1,0 +1,134 @@
+//! The standby's side of a [`standby` stream](super::copy): stores the checkpoints of one container in `standby/ID`.
+//!
+//! Invariant: a checkpoint is stored only if the container's owner by this site's ledger has signed its root, for the present
+//! epoch and for this site's term.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use godwit_deadline::scaled;
+use godwit_ledger::block::Height;
+use godwit_ledger::failover::Input;
+use godwit_ledger::state::State;
+use godwit_net::{PeerStream, Protocol, greet};
+use godwit_pack::{Head, Id, Store};
+use godwit_protocol::protection::{Checkpoint, Content};
+use godwit_protocol::{ContainerId, Hash, Signed, SiteId, decode};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use tracing::{debug, warn};
+
+use super::Protector;
+use super::copy::{IMAGE_WANTED, READY, bridge};
+use crate::daemon::on_loop;
+use crate::storage::layout::STANDBY;
+
+/// The time for an owner to name its container, and for this site's ledger to catch up with the owner's.
+const OPENING: Duration = Duration::from_secs(5);
+
+/// The signed checkpoint of a store.
+pub(super) fn statement(store: &Path) -> Option<Signed<Checkpoint>> {
+    decode(&Head::read(store).ok()??.statement).ok()
+}
+
+/// Whether `owner` may send a container's checkpoints to `me` in this term.
+fn has_role(state: &State, me: SiteId, owner: SiteId, container: &ContainerId, term: Height) -> bool {
+    state.container(container).is_some_and(|known| known.owner == owner)
+        && state.standby(container).is_some_and(|standby| (standby.site, standby.term) == (me, term))
+}
+
+impl Protector {
+    pub(super) fn serve_owners(self: &Arc<Self>) {
+        let this = Arc::clone(self);
+        self.remote.net.serve(Protocol::Standby, move |owner, stream| {
+            let this = Arc::clone(&this);
+            async move {
+                match this.serve_owner(owner, stream).await {
+                    Err(error) if matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::BrokenPipe) => {}
+                    Err(error) => warn!(owner = %owner.short(), %error, "cannot store an owner's checkpoints"),
+                    Ok(()) => debug!(owner = %owner.short(), "standby.session_ended"),
+                }
+            }
+        });
+    }
+
+    async fn serve_owner(self: Arc<Self>, owner: SiteId, mut stream: PeerStream) -> io::Result<()> {
+        let (me, mut ledger) = (self.remote.net.site(), self.remote.ledger.clone());
+        let opening = async {
+            let (mut container, mut nonce) = (ContainerId([0; 16]), Hash::ZERO);
+            greet(&mut stream).await?;
+            stream.read_exact(&mut container.0).await?;
+            let term = Height(stream.read_u64().await?);
+            stream.read_exact(&mut nonce.0).await?;
+            ledger.wait_for(|state| has_role(state, me, owner, &container, term)).await.map_err(io::Error::other)?;
+            io::Result::Ok((container, term, nonce))
+        };
+        let unknown = |_| io::Error::other("this site is not the standby of its container");
+        let (container, term, nonce) = timeout(scaled(OPENING), opening).await.map_err(unknown)??;
+        let (_turn, interrupted) = self.stores.seize(container).await;
+        let prepared = self.prepare_store(owner, container, nonce, &mut stream);
+        interrupted.run_until_cancelled(prepared).await.ok_or(io::ErrorKind::BrokenPipe)??;
+
+        let directory = self.path(STANDBY, container);
+        let last = statement(&directory).filter(|last| last.body.term == term);
+        let mut sequence = last.map_or(0, |last| last.body.sequence);
+        stream.write_all(&[&[READY][..], &sequence.to_be_bytes()].concat()).await?;
+        let (socket, _bridge) = bridge(stream, interrupted)?;
+        let this = Arc::clone(&self);
+        let accept = move |root: &Id, statement: &[u8]| {
+            let (state, signed) = (ledger.borrow(), decode::<Signed<Checkpoint>>(statement).map_err(io::Error::other)?);
+            let Signed { author, body, .. } = signed.verify(&state.mesh()).map_err(io::Error::other)?.into_signed();
+            let is_current = has_role(&state, me, author, &container, term)
+                && state.container(&container).is_some_and(|known| known.epoch == body.epoch)
+                && (body.container, body.term) == (container, term)
+                && body.sequence > std::mem::replace(&mut sequence, body.sequence);
+            let is_whole = body.root.0 == *root && (body.content == Content::Stopped) == (body.root == Hash::ZERO);
+            (is_current && is_whole)
+                .then_some(())
+                .ok_or_else(|| io::Error::other("its checkpoint is not of the present epoch"))
+        };
+        let stored = move |head: &Head| {
+            if let Ok(checkpoint) = decode(&head.statement) {
+                this.tell(|host| host.enqueue_failover(Input::Stored(checkpoint)));
+            }
+        };
+        spawn_blocking(move || Store::open(&directory)?.receive(&socket, &socket, accept, stored)).await?
+    }
+
+    /// Notes the store, and obtains the container's image.
+    async fn prepare_store(
+        &self,
+        owner: SiteId,
+        container: ContainerId,
+        nonce: Hash,
+        stream: &mut PeerStream,
+    ) -> io::Result<()> {
+        let note = move |host: &mut crate::daemon::Host| {
+            host.failover.stores.insert(container);
+            host.site.image_of(&container).filter(|_| host.site.is_awake())
+        };
+        let image = on_loop(&self.remote.commands, note).await.ok().flatten().ok_or(io::ErrorKind::BrokenPipe)?.id;
+        if !self.remote.runtime.image_present(image).await.map_err(io::Error::other)? {
+            stream.write_u8(IMAGE_WANTED).await?;
+            self.remote.images.transfer(nonce).receive(image, owner).await.map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn remove_store(self: Arc<Self>, container: ContainerId) {
+        let _turn = self.stores.seize(container).await;
+        // The site may have been appointed again meanwhile.
+        if self.remote.ledger.borrow().standby(&container).is_some_and(|its| its.site == self.remote.net.site()) {
+            return;
+        }
+        match tokio::fs::remove_dir_all(self.path(STANDBY, container)).await {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                warn!(%container, %error, "cannot remove a standby's store")
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! Exclusive access to something that each container has one of, which a later user can interrupt.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use godwit_protocol::ContainerId;
+use tokio::sync::OwnedMutexGuard;
+use tokio_util::sync::CancellationToken;
+
+type Slot<T> = (CancellationToken, Arc<tokio::sync::Mutex<Option<T>>>);
+
+/// The slots of all containers.
+pub(super) struct Turns<T>(Mutex<BTreeMap<ContainerId, Slot<T>>>);
+
+impl<T> Default for Turns<T> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<T> Turns<T> {
+    fn slots(&self) -> MutexGuard<'_, BTreeMap<ContainerId, Slot<T>>> {
+        let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        slots.retain(|_, (_, value)| Arc::strong_count(value) > 1 || value.try_lock().is_ok_and(|it| it.is_some()));
+        slots
+    }
+
+    /// Waits for a container's slot. The token is cancelled when another user interrupts.
+    pub async fn take(&self, container: ContainerId) -> (OwnedMutexGuard<Option<T>>, CancellationToken) {
+        let (interrupted, value) = self.slots().entry(container).or_default().clone();
+        (value.lock_owned().await, interrupted)
+    }
+
+    /// Interrupts the present user and those who wait, and then takes the slot.
+    pub async fn seize(&self, container: ContainerId) -> (OwnedMutexGuard<Option<T>>, CancellationToken) {
+        self.slots().entry(container).and_modify(|(interrupted, _)| std::mem::take(interrupted).cancel());
+        self.take(container).await
+    }
+}

@@ -1,0 +1,74 @@
+//! Ends the local copy of a container that was taken from this site, and sets its files aside in `evicted/` for the operator.
+//!
+//! Invariant: the container is killed, not asked to stop: it must do nothing more.
+
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use godwit_protocol::ContainerId;
+
+use super::Containers;
+use super::kept_volumes::rename;
+use crate::clock::now;
+use crate::runtime::blocking::on_thread;
+use crate::runtime::engine::{Container, Engine};
+use crate::runtime::migration::dump;
+use crate::runtime::migration::process::Init;
+use crate::runtime::{ErrorKind, State};
+
+/// The directory of the files of evicted containers, in the runtime's state directory.
+pub const EVICTED: &str = "evicted";
+
+impl<E: Engine> Containers<E> {
+    pub(super) async fn evict_found(&self, container: ContainerId) -> Result<Option<PathBuf>, ErrorKind> {
+        self.stop_precopy(container).await?;
+        let mut kept = None;
+        if let Some(found) = self.find(container).await?.filter(|found| found.state != State::Prepared) {
+            let mut upper = found.upper();
+            self.kill(container, &found).await?;
+            if upper.is_none()
+                && let Ok(Some(pending)) = self.locate_upper(container).await
+            {
+                upper = found.upper();
+                self.cancel_start(container, &pending).await;
+            }
+            let name = format!("{}.{}.{}", found.spec()?.deploy.name, container.short(), now().0 / 1000);
+            let directory = self.config.state.join(EVICTED).join(name);
+            kept = set_aside(upper, &found.volumes, &directory).await?.then_some(directory);
+        }
+        self.discard_prepared(container, true).await.map(|()| kept)
+    }
+
+    async fn kill(&self, container: ContainerId, found: &Container) -> Result<(), ErrorKind> {
+        if let Some(init) = found.pid.and_then(|pid| Init::of(pid).ok()) {
+            // A paused process of cgroup v1 dies only when it is thawed.
+            init.kill();
+            self.unpause(container).await?;
+            let work_dir = self.work_dir(container);
+            on_thread(move || dump::kill(&work_dir, init)).await?;
+        }
+        for _ in 0..600 {
+            if self.find(container).await?.is_none_or(|found| found.state != State::Running) {
+                return Ok(());
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        Err(ErrorKind::StillRunning)
+    }
+}
+
+/// Moves the trees that have content into a directory, and says whether there are any.
+async fn set_aside(upper: Option<PathBuf>, volumes: &[(String, PathBuf)], directory: &Path) -> Result<bool, ErrorKind> {
+    let volumes = volumes.iter().map(|(at, path)| (format!("volume{}", at.replace('/', "-")), path.clone()));
+    let mut trees: Vec<_> = upper.map(|path| ("layer".to_owned(), path)).into_iter().chain(volumes).collect();
+    trees.retain(|(_, path)| fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_some()));
+    for (number, (name, path)) in trees.iter().enumerate() {
+        DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(ErrorKind::io("create", directory))?;
+        let name: String = name.chars().take(60).collect();
+        rename(path, &directory.join(format!("{number}-{name}"))).await?;
+        fs::create_dir(path).map_err(ErrorKind::io("create", path))?;
+    }
+    Ok(!trees.is_empty())
+}

@@ -1,0 +1,202 @@
+//! Keeps the [fences](godwit_oci::fence) of protected containers, and pauses those whose fence has closed.
+//!
+//! `fences/ID` in the run directory holds a container's deadline, and `fences/ID.paused` exists while Godwit has it paused.
+//!
+//! Invariant: the marker is written before the rules are applied, and they are applied again after each start.
+
+use std::collections::HashMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use godwit_oci::fence::{self, Deadline, MARKERS};
+use godwit_protocol::ContainerId;
+
+use super::Containers;
+use crate::runtime::blocking::{in_namespace, on_thread};
+use crate::runtime::disk::write_json;
+use crate::runtime::engine::{Container, Engine};
+use crate::runtime::migration::process::Init;
+use crate::runtime::{ErrorKind, State};
+
+const PAUSED: &str = "paused";
+
+/// The fences of one site. Clones share them.
+#[derive(Clone)]
+pub(super) struct Fences {
+    directory: PathBuf,
+    /// A process in each fenced container, so that a renewal does not depend on the engine. Locked while rules are applied.
+    processes: Arc<Mutex<HashMap<ContainerId, Init>>>,
+    /// Held to pause or unpause a container, and during a checkpoint's freeze: CRIU cannot dump a paused one.
+    pub pausing: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Fences {
+    pub fn new(run: &Path) -> Self {
+        Self { directory: run.join(MARKERS), processes: Arc::default(), pausing: Arc::default() }
+    }
+
+    fn marker(&self, container: ContainerId) -> PathBuf {
+        self.directory.join(container.to_string())
+    }
+
+    fn paused(&self, container: ContainerId) -> PathBuf {
+        self.marker(container).with_extension(PAUSED)
+    }
+
+    /// Whether a container has a fence whose lease has run out, or is still paused for that.
+    pub fn is_cut_off(&self, container: ContainerId) -> bool {
+        self.is_closed(container) || self.paused(container).exists()
+    }
+
+    fn is_closed(&self, container: ContainerId) -> bool {
+        Deadline::read(&self.marker(container)).is_some_and(Deadline::has_passed)
+    }
+
+    /// Applies the marker in the namespace of a process, or else of the one that is known. False if there is no such process.
+    async fn apply(&self, container: ContainerId, process: Option<u32>) -> Result<bool, ErrorKind> {
+        let (marker, processes) = (self.marker(container), Arc::clone(&self.processes));
+        on_thread(move || {
+            let mut processes = processes.lock().unwrap_or_else(PoisonError::into_inner);
+            let known = processes.remove(&container).filter(|known| Init::of(known.pid).is_ok_and(|now| now == *known));
+            let Some(init) = process.map_or(known, |pid| Init::of(pid).ok()) else { return Ok(false) };
+            let is_fenced = marker.exists();
+            match in_namespace(init.pid, "net", move || fence::apply(&marker)) {
+                Ok(()) => {
+                    processes.extend(is_fenced.then_some((container, init)));
+                    Ok(true)
+                }
+                Err(_) if fs::metadata(format!("/proc/{}/ns/net", init.pid)).is_err() => Ok(false),
+                Err(error) => Err(ErrorKind::Network(format!("fence the container: {error}"))),
+            }
+        })
+        .await
+    }
+
+    /// Pauses a running container. The caller holds [`Self::pausing`].
+    pub async fn pause(
+        &self,
+        engine: &impl Engine,
+        container: ContainerId,
+        found: &Container,
+    ) -> Result<(), ErrorKind> {
+        let paused = self.paused(container);
+        fs::create_dir_all(&self.directory)
+            .and_then(|()| fs::write(&paused, ""))
+            .map_err(ErrorKind::io("write", &paused))?;
+        engine.pause(&found.id, true).await
+    }
+
+    /// Undoes [`Self::pause`]. The marker stays while the engine does not answer.
+    pub async fn unpause(
+        &self,
+        engine: &impl Engine,
+        container: ContainerId,
+        found: Option<&Container>,
+    ) -> Result<(), ErrorKind> {
+        if let Some(found) = found
+            && let Err(cause) = engine.pause(&found.id, false).await
+            && cause.is_unclear()
+        {
+            return Err(cause);
+        }
+        let _ = fs::remove_file(self.paused(container));
+        Ok(())
+    }
+}
+
+impl<E: Engine> Containers<E> {
+    pub(super) async fn set_fence(&self, container: ContainerId, until: Deadline) -> Result<(), ErrorKind> {
+        let Fences { directory, .. } = &self.fences;
+        let marker = self.fences.marker(container);
+        if !marker.exists() {
+            // Only our OCI runtime fences a container before its first instruction.
+            self.engine.can_enter().await?;
+            fs::create_dir_all(directory).map_err(ErrorKind::io("create", directory))?;
+        }
+        write_json(&marker, &until)?;
+        self.apply_fence(container).await?;
+        if until.has_passed() { Ok(()) } else { self.unpause(container).await }
+    }
+
+    pub(super) async fn remove_fence(&self, container: ContainerId, present: bool) -> Result<bool, ErrorKind> {
+        let marker = self.fences.marker(container);
+        if marker.exists() && !present && self.find(container).await?.is_some() {
+            return Ok(false);
+        }
+        if let Some(deadline) = Deadline::read(&marker) {
+            fs::remove_file(&marker).map_err(ErrorKind::io("remove", &marker))?;
+            if let Err(cause) = self.apply_fence(container).await {
+                return write_json(&marker, &deadline).and(Err(cause));
+            }
+        }
+        self.unpause(container).await.map(|()| true)
+    }
+
+    /// Makes the container's rules match its marker, if it has a network namespace.
+    async fn apply_fence(&self, container: ContainerId) -> Result<(), ErrorKind> {
+        if self.fences.apply(container, None).await? {
+            return Ok(());
+        }
+        let process = match self.pending_start(container).await? {
+            Some(pending) => on_thread(move || Ok(pending.restore.process())).await?,
+            None => self.find(container).await?.and_then(|found| found.pid),
+        };
+        self.fences.apply(container, process).await.map(drop)
+    }
+
+    /// Fences a container that waits for its checkpoint, if it has a marker.
+    pub(super) async fn fence_prepared(&self, container: ContainerId, holder: u32) -> Result<(), ErrorKind> {
+        if self.fences.marker(container).exists() {
+            self.fences.apply(container, Some(holder)).await?;
+        }
+        Ok(())
+    }
+
+    /// Starts a container from its beginning. A renewal during the start may have missed its new namespace.
+    pub(super) async fn start_fenced(&self, container: ContainerId, found: &Container) -> Result<(), ErrorKind> {
+        self.engine.start(found).await?;
+        if self.fences.marker(container).exists()
+            && let Err(cause) = self.apply_fence(container).await
+        {
+            tracing::warn!(%container, %cause, "cannot renew a fence after a start");
+        }
+        Ok(())
+    }
+
+    pub(super) async fn pause_if_fenced(&self, container: ContainerId) -> Result<(), ErrorKind> {
+        if !self.fences.is_closed(container) || self.fences.paused(container).exists() || self.is_frozen(container) {
+            return Ok(());
+        }
+        let _turn = self.fences.pausing.lock().await;
+        let Some(found) = self.find(container).await?.filter(|found| found.state == State::Running) else {
+            return Ok(());
+        };
+        tracing::warn!(%container, "the lease has run out: the container is cut off and paused");
+        self.fences.pause(&self.engine, container, &found).await
+    }
+
+    /// Unpauses a container that Godwit has paused.
+    pub(super) async fn unpause(&self, container: ContainerId) -> Result<(), ErrorKind> {
+        if !self.fences.paused(container).exists() {
+            return Ok(());
+        }
+        let _turn = self.fences.pausing.lock().await;
+        if !self.fences.paused(container).exists() {
+            return Ok(());
+        }
+        self.fences.unpause(&self.engine, container, self.find(container).await?.as_ref()).await
+    }
+
+    /// Unpauses the containers that the previous process paused for a checkpoint.
+    pub(super) async fn unpause_all(&self) {
+        let paths = fs::read_dir(&self.fences.directory).into_iter().flatten().flatten().map(|entry| entry.path());
+        let paused = paths.filter(|path| path.extension().is_some_and(|ending| ending == PAUSED));
+        let paused: Vec<ContainerId> = paused.filter_map(|path| path.file_stem()?.to_str()?.parse().ok()).collect();
+        for container in paused.into_iter().filter(|container| !self.fences.is_closed(*container)) {
+            if let Err(cause) = self.unpause(container).await {
+                tracing::warn!(%container, %cause, "cannot unpause a container");
+            }
+        }
+    }
+}

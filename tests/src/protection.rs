@@ -1,0 +1,63 @@
+//! Waits for a protected container's standby, and for its takeover.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use crate::wait::LONG;
+use crate::{Mesh, Node};
+
+/// The time in milliseconds since the Unix epoch. All sites of a lab share this clock.
+#[must_use]
+pub fn now_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis().try_into().unwrap_or(u64::MAX))
+}
+
+impl Node {
+    /// A container's line of `godwit ps --json`.
+    ///
+    /// # Errors
+    /// If the site does not list it.
+    pub fn line(&self, name: &str) -> Result<Value> {
+        let all: Vec<Value> = self.ask(&["ps"])?;
+        all.into_iter().find(|one| one["name"] == name).with_context(|| format!("{} does not list {name}", self.name))
+    }
+}
+
+impl Mesh {
+    /// Waits until `viewer` sees a standby with a copy that was taken after this call, and returns that site.
+    ///
+    /// # Errors
+    /// If none gets one in time.
+    pub fn fresh_standby(&self, viewer: &Node, name: &str) -> Result<Node> {
+        let since = now_ms();
+        self.until("a standby has a new copy", LONG, |mesh| {
+            let (asked, protection) = (now_ms(), viewer.line(name)?["protection"].take());
+            let is_new = protection["copy_age_ms"].as_u64().is_some_and(|age| asked.saturating_sub(age) > since);
+            ensure!(protection["protected"] == true && is_new, "{protection}");
+            mesh.named(protection["standby_name"].as_str().unwrap_or_default()).cloned()
+        })
+    }
+
+    /// Waits until a container runs at a site after a takeover, and returns the takeover.
+    ///
+    /// # Errors
+    /// If it does not in time.
+    pub fn taken_over(&self, by: &Node, name: &str) -> Result<Value> {
+        self.until("the standby runs the container", LONG, |_| {
+            let mut line = by.line(name)?;
+            ensure!(line["local"] == true && line["state"] == "running" && line["takeover"].is_object(), "{line}");
+            Ok(line["takeover"].take())
+        })
+    }
+
+    /// A site that is none of these.
+    ///
+    /// # Panics
+    /// If there is none.
+    #[must_use]
+    pub fn bystander(&self, of: &[&Node]) -> &Node {
+        self.nodes.iter().find(|node| of.iter().all(|other| other.name != node.name)).expect("enough sites")
+    }
+}
