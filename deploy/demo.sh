@@ -4,18 +4,23 @@
 #   deploy/demo.sh          installs what is missing, builds, shows two handoffs and their audit, leaves nothing running
 #   deploy/demo.sh --keep   leaves the sites running afterwards, and prints the address of their dashboard
 #   deploy/demo.sh --drive  shows a vehicle that passes the four sites, with two services that follow it
+#   deploy/demo.sh --kubernetes  shows a Pod that moves from one Kubernetes cluster to another; needs micromamba
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=deploy/lib/demo-drive.sh
 . deploy/lib/demo-drive.sh
 
-keep=no with_vehicle=no
+# shellcheck source=deploy/lib/demo-kubernetes.sh
+. deploy/lib/demo-kubernetes.sh
+
+keep=no with_vehicle=no with_clusters=no
 for argument in "$@"; do
   case $argument in
     --keep) keep=yes ;;
     --drive) with_vehicle=yes ;;
+    --kubernetes) with_clusters=yes ;;
     -h | --help)
-      sed -n '2,6s/^# \{0,1\}//p' "$0"
+      sed -n '2,7s/^# \{0,1\}//p' "$0"
       exit 0
       ;;
     *)
@@ -82,6 +87,12 @@ main() {
   if [[ $with_vehicle == yes ]]; then build_services; else tests/workload/image.sh "$image"; fi
 
   trap cleanup EXIT
+  if [[ $with_clusters == yes ]]; then
+    join_clusters
+    move_a_pod
+    finished=yes
+    return
+  fi
   step "four sites, each with its own network, disk and Docker engine"
   "$lab" up 4 --memory 2g --rate 1gbit --bin "$godwit"
   dashboard_port=$(free_port 4180)

@@ -9,6 +9,7 @@
 #     slow       the long runs of the simulator, and the other slow tests without a lab
 #     lab        the remaining tests with real sites
 #     faults     every kill at every step of a handoff, and every fault
+#     kubernetes Pods that move between real clusters, and their faults; needs micromamba
 #     install    cargo install from a git URL, then a move in the lab
 #     package    the .debs and the tarballs; package-arm64 cross-builds them
 #     vm-GUEST   the package on stock guests under QEMU: vm-debian13, vm-debian12, vm-arm64-16k
@@ -17,9 +18,10 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-PARTS=(slow lab faults install package vm-debian13 vm-debian12 package-arm64 vm-arm64-16k)
+PARTS=(slow lab faults kubernetes install package vm-debian13 vm-debian12 package-arm64 vm-arm64-16k)
 LAB='binary(/^lab/)'
 FAULTS='(package(godwit-tests) and test(/^(kill|faults)::/))'
+KUBERNETES='(package(godwit-tests) and test(/^kubernetes::/))'
 # One selection of crates and features for every command: another one would be compiled again. The simulator's deliberate
 # bugs stay off until a test plants one.
 SELECTION=(--workspace --features godwit-sim/planted)
@@ -32,7 +34,7 @@ step() { printf '\n== %s (%d min %d s so far)\n' "$*" $((SECONDS / 60)) $((SECON
 
 lint() {
   step "scripts"
-  git ls-files -z '*.sh' .ci/run deploy/lab/{lab,site-init,test} deploy/package/{postinst,prerm,postrm} |
+  git ls-files -z '*.sh' .ci/run deploy/lab/{lab,kubernetes-node,site-init,test} deploy/package/{postinst,prerm,postrm} |
     xargs -0 shellcheck --external-sources
   step "Python"
   local python=$target/python-linters/bin/python example=deploy/examples/recognition
@@ -114,8 +116,9 @@ part() {
   step "part $1"
   case $1 in
     slow) build; other_tests "not $LAB" ;;
-    lab) build; prepare_lab; prepare_applications; prepare_services; tests/first-release.sh "$target"; other_tests "$LAB and not $FAULTS" ;;
+    lab) build; prepare_lab; prepare_applications; prepare_services; tests/first-release.sh "$target"; other_tests "$LAB and not ($FAULTS or $KUBERNETES)" ;;
     faults) build; prepare_lab; other_tests "$LAB and $FAULTS" ;;
+    kubernetes) build; prepare_lab; other_tests "$LAB and $KUBERNETES" ;;
     install) build; tests/install.sh "${SELECTION[@]}" ;;
     package) deploy/package.sh ;;
     package-arm64) deploy/package.sh --arch arm64 ;;
@@ -129,7 +132,7 @@ for argument in "$@"; do
     --no-lab) lab=no ;;
     --full) full=yes ;;
     -h | --help)
-      sed -n '2,16s/^# \{0,1\}//p' "$0"
+      sed -n '2,17s/^# \{0,1\}//p' "$0"
       exit 0
       ;;
     *)

@@ -24,7 +24,7 @@ use godwit_protocol::{Address, Dbm, Millis, OperatorId, PerMille};
 use libp2p::Multiaddr;
 
 use crate::api::view::Registration;
-use crate::runtime::config::EngineKind;
+use crate::runtime::config::{EngineKind, KubernetesSettings};
 
 pub use access::Access;
 pub use keys::{KEYS, example};
@@ -176,6 +176,14 @@ impl Config {
         let deadline_scale = layers.get("deadline_scale", parse::integer(1, godwit_deadline::SCALE_MAX))?;
         let offer_window: u64 = layers.get("offer_window_ms", parse::integer(50, MAX_WINDOW.0))?;
         let net = Net::check(layers)?;
+        let kubernetes = KubernetesSettings {
+            kubeconfig: layers.get("kubeconfig", parse::path)?,
+            node: layers.get("kubernetes_node", parse::node_name)?,
+            containerd: layers.get("containerd", parse::auto_or_path)?,
+            address: net.address.0,
+            guest_namespaces: layers.get("guest_namespaces", parse::namespaces)?,
+            guest_fields: layers.get("guest_pod_fields", parse::pod_fields)?,
+        };
         Ok(Self {
             data_dir: layers.get("data_dir", parse::path)?,
             run_dir: layers.get("run_dir", parse::socket_dir)?,
@@ -209,6 +217,7 @@ impl Config {
             engine: match layers.get("engine", parse::engine)? {
                 Engine::Docker => EngineKind::Docker(layers.get("docker", parse::unix_socket)?),
                 Engine::Runc => EngineKind::Runc,
+                Engine::Kubernetes => EngineKind::Kubernetes(Box::new(kubernetes)),
             },
             criu: layers.get("criu", parse::auto_or_path)?.unwrap_or_else(default_criu),
             deadline_scale,

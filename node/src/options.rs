@@ -83,6 +83,23 @@ pub struct RunOptions {
     pub named_volumes: BTreeMap<String, String>,
     /// If set, the volumes without a name outlive it too, under names that begin with this.
     pub volume_prefix: Option<String>,
+    /// The Pod in which it runs, if it was applied as a `MobilePod`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod: Option<PodOptions>,
+}
+
+/// The `MobilePod` of a container.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PodOptions {
+    /// Its namespace in every cluster.
+    pub namespace: String,
+    /// Its name in every cluster.
+    pub name: String,
+    /// Its uid in the cluster in which it was applied.
+    pub uid: String,
+    /// Its Pod template, as JSON.
+    pub template: String,
 }
 
 /// The soft and hard value of a resource limit; -1 means none.
@@ -300,6 +317,13 @@ impl RunOptions {
         refuse(words.into_iter().any(|word| word.contains('\0')), &|| "an option contains a NUL".to_owned())?;
         refuse(self.workdir.as_ref().is_some_and(|path| !path.starts_with('/')), &|| {
             "the working directory must be an absolute path".to_owned()
+        })?;
+        let is_name = |name: &&String| {
+            let is_plain = name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.'));
+            is_plain && name.len() <= 63 && name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        };
+        refuse(!self.pod.iter().flat_map(|pod| [&pod.namespace, &pod.name]).all(|name| is_name(&name)), &|| {
+            "a MobilePod's name and namespace have 1 to 63 lower-case letters, digits, `-` and `.`".to_owned()
         })?;
         for key in self.labels.keys() {
             refuse(key.is_empty() || key.starts_with("io.godwit."), &|| {

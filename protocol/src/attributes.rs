@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::application::{AddedCapabilities, Naming};
 use crate::availability::Witnessed;
 use crate::bounded::List;
+use crate::cluster::{ClusterNode, PodHome};
 use crate::codec::{decode, encode};
 use crate::operator::Home;
 use crate::policy::facts::{ImageVariants, OfferFacts, Omissions, Quote, RoundTrips, SiteTraits};
@@ -66,6 +67,8 @@ impl Attribute {
             || self.read::<Coverage>().is_some()
             || self.read::<Home>().is_some()
             || self.read::<Naming>().is_some()
+            || self.read::<ClusterNode>().is_some()
+            || self.read::<PodHome>().is_some()
             || self.read::<AddedCapabilities>().is_some()
     }
 

@@ -25,6 +25,7 @@ pub mod units;
 pub mod application;
 pub mod availability;
 pub mod capacity;
+pub mod cluster;
 pub mod container;
 pub mod delay;
 pub mod operator;

@@ -17,6 +17,8 @@ pub struct HostProtection {
     pub copies: BTreeMap<ContainerId, (Signed<Checkpoint>, u64)>,
     /// The longest lease that it may have granted.
     pub longest_lease: Option<Millis>,
+    /// Whether the network delays the grants to it.
+    pub gets_grants_late: bool,
     /// The takeovers that it has carried out.
     pub activated: BTreeMap<ContainerId, RecordId>,
 }

@@ -24,8 +24,8 @@ fn runc_mesh(sites: usize) -> Result<Mesh> {
 }
 
 fn power_off(node: &Node) -> Result<()> {
-    node.site().lab().power_off(node.site())?;
-    node.kill()
+    node.kill()?;
+    node.site().lab().power_off(node.site())
 }
 
 fn power_on(node: &Node) -> Result<()> {
@@ -137,7 +137,7 @@ fn clients_on_both_sides_of_a_cut_never_reach_two_copies() -> Result<()> {
 
 #[test]
 fn the_kernel_fences_a_container_whose_godwit_is_killed_and_a_restart_loses_nothing() -> Result<()> {
-    let mesh = runc_mesh(4)?;
+    let mesh = Mesh::in_lab(4, &[], &Settings::for_tests())?;
     let (owner, gateway) = (mesh.node(1), mesh.node(4));
     let redis = Application::deploy_with(&mesh, owner, gateway, &REDIS, &RESUME)?;
     let ping = format!("printf 'PING\\r\\n' | curl -s -m 1 telnet://{}:6379 | grep PONG", redis.address());

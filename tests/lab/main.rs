@@ -16,6 +16,7 @@ mod images;
 mod itself;
 mod joining;
 mod kill;
+mod kubernetes;
 mod meddling;
 mod modes;
 mod moves;

@@ -20,6 +20,9 @@ pub enum Engine {
     Docker,
     /// Without a daemon.
     Runc,
+    /// The kubelet of a cluster.
+    #[value(skip)]
+    Kubernetes,
 }
 
 /// A running lab. Taken down when the last handle goes, or with the process.

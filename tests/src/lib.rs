@@ -10,6 +10,7 @@ pub mod chance;
 pub mod events;
 pub mod genesis;
 pub mod inspect;
+pub mod kubernetes;
 pub mod lab;
 pub mod mesh;
 pub mod network;

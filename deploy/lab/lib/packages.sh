@@ -10,6 +10,10 @@ add_command() {
   done
   [ -d "$RUN" ] || die "lab '$LAB_NAME' is not up"
   take_lock
+  packages_add "$@"
+}
+
+packages_add() {
   local kept site pid
   kept=$LAB_DIR/base/packages/$BASE_RECIPE/$(printf '%s\n' "$@" | sort -u | paste -sd _)
   [ -d "$kept" ] || packages_fetch "$kept" "$@"

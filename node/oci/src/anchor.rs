@@ -103,17 +103,21 @@ pub fn stay(args: &CreateArgs, spec: &Spec, handoff: &Path, holder: i32) -> Resu
     let decided = Arc::new(AtomicBool::new(false));
     let mut ties = vec![tie(Tree::of(holder.pid.unsigned_abs())?.root()?, holder.pid, &decided)];
     let mut engine = None;
+    let pod_pid_file = spec.annotations().as_ref().and_then(|all| all.get(crate::pod::PID_ANNOTATION)).map(Path::new);
     let ran = restore::watched(handoff, |site| {
         let call = called(&handoff.join(SOCKET)).map_err(at("wait for the engine to start the container"))?;
-        let ear = call.ear().try_clone_to_owned().map_err(at("watch the engine's connection"))?;
-        ties.push(tie(ear, holder.pid, &decided));
-        engine = Some(call);
+        // The call for a Pod's container has returned.
+        if pod_pid_file.is_none() {
+            let ear = call.ear().try_clone_to_owned().map_err(at("watch the engine's connection"))?;
+            ties.push(tie(ear, holder.pid, &decided));
+            engine = Some(call);
+        }
         // What this process uses is not the container's. It began in the cgroups of the one that now is its parent.
         let parent = ContainerView::by(nix::unistd::getppid().as_raw()).map_err(io::Error::other);
         if let Err(error) = parent.and_then(|parent| parent.take_in(std::process::id())) {
             eprintln!("godwit: leave the container's cgroups: {error}");
         }
-        restore::enter(args, spec, handoff, site, &mut holder, &Engine::Anchor(&decided))
+        restore::enter(args, spec, handoff, site, &mut holder, &Engine::Anchor(&decided, pod_pid_file))
     });
     // If it failed, the holder's end is this process's doing, and the engine is told after it.
     decided.store(true, Ordering::SeqCst);
@@ -161,6 +165,13 @@ pub fn start(args: &StartArgs) -> Option<Result<(), Error>> {
         Ok(_) => Err(Error::Refused("unexpected status from the container's anchor process".into())),
         Err(broken) => Err(broken.into()),
     })
+}
+
+/// As [`start`], without waiting for the restore. Does nothing for a container that has no anchor.
+pub(crate) fn wake(args: &StartArgs) -> Result<(), Error> {
+    let Ok(handoff) = fs::read_link(args.root.join(&args.id).join(LINK)) else { return Ok(()) };
+    godwit_deadline::set_scale(Settings::read(&handoff).deadline_scale);
+    Ok(Link::call(&handoff.join(SOCKET), Some(scaled(CALLING))).map(drop)?)
 }
 
 /// The first process of a container, of which the engine says that it is `pid`. That may be an anchor, which is in this

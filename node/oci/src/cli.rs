@@ -12,11 +12,14 @@ use oci_spec::runtime::Spec;
 
 use crate::arguments::{Call, CreateArgs};
 use crate::restore::{Error, restore};
-use crate::{ANNOTATION, AWAITED, HANDOFF_LINK, anchor, fence};
+use crate::{ANNOTATION, AWAITED, HANDOFF_LINK, anchor, cni, fence, pod};
 
 /// Runs the program with this process's arguments.
 #[must_use]
 pub fn main() -> ExitCode {
+    if std::env::args_os().next().is_some_and(|program| Path::new(&program).ends_with(cni::PLUGIN)) {
+        return cni::main();
+    }
     if let Some(ward) = std::env::var(anchor::WARD).ok().and_then(|pid| pid.parse().ok()) {
         anchor::take_name();
         anchor::second(ward);
@@ -67,11 +70,17 @@ fn ours(call: Call) -> Option<Result<u8, Error>> {
             Some(restore(&args, &spec, &handoff).map(|()| 0))
         }
         Call::Create(args) => {
-            let (spec, handoff) = handoff(&args)?;
             if let Some(holder) = std::env::var(anchor::HOLDER).ok().and_then(|pid| pid.parse().ok()) {
+                let (spec, handoff) = handoff(&args)?;
                 anchor::take_name();
                 return Some(anchor::stay(&args, &spec, &handoff, holder));
             }
+            match pod::admit(Path::new(pod::TICKETS), &args) {
+                Ok(pod::Subject::Ours | pod::Subject::NoPod) => {}
+                Ok(pod::Subject::Other) => return None,
+                Err(error) => return Some(Err(Error::Io("create a Pod's container", error))),
+            }
+            let (_, handoff) = handoff(&args)?;
             if handoff.join(AWAITED).exists() {
                 return Some(anchor::create(&args, &handoff).map(|()| 0));
             }
@@ -79,7 +88,11 @@ fn ours(call: Call) -> Option<Result<u8, Error>> {
                 .err()
                 .map(|error| Err(Error::Io("add the hook for the fence", error)))
         }
-        Call::Start(made) => Some(anchor::start(&made)?.map(|()| 0)),
+        Call::Start(made) => match pod::start(Path::new(pod::TICKETS), &made.root.join(&made.id)) {
+            Ok(true) => Some(anchor::wake(&made).map(|()| 0)),
+            Ok(false) => Some(anchor::start(&made)?.map(|()| 0)),
+            Err(error) => Some(Err(Error::Io("start a Pod's container", error))),
+        },
     }
 }
 

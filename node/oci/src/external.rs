@@ -149,11 +149,14 @@ impl ContainerView {
         }
     }
 
-    /// Its file systems in memory, but for those that hide something. Of one that is mounted in parts, the whole.
+    /// Its file systems in memory, but for those that hide something or are bound from the host, as a Kubernetes Secret is. Of one
+    /// that is mounted in parts, the whole.
     #[must_use]
     pub fn tmpfs(&self, spec: &Spec) -> Vec<Tmpfs> {
         let masked = masked::paths(spec);
-        let whole = |mount: &&MountInfo| mount.fs_type == "tmpfs" && mount.root == "/";
+        let bound: Vec<PathBuf> = binds(spec).map(|mount| self.resolve(mount.destination()).into()).collect();
+        let whole =
+            |mount: &&MountInfo| mount.fs_type == "tmpfs" && mount.root == "/" && !bound.contains(&mount.mount_point);
         let hides = |mount: &MountInfo| masked.iter().any(|path| mount.mount_point == Path::new(path));
         self.mounts
             .iter()

@@ -19,7 +19,7 @@
 //!   |<-- started -----------------|<-- exit 0 -------------|
 //! ```
 //!
-//! Without Docker, conmon requests all of it in one call, `restore`, which needs no [anchor].
+//! Without Docker, conmon requests all of it in one call, `restore`, which needs no [anchor]. For Kubernetes see [`pod`].
 //!
 //! The container's annotation [`ANNOTATION`] names the directory in which the site listens. If the site dies, the
 //! runtime waits for it: before the restore for [`AWAY`], and after it without limit, since only the site knows whether
@@ -33,6 +33,7 @@ pub mod anchor;
 pub mod arguments;
 pub mod cli;
 mod clock;
+pub mod cni;
 mod compat;
 mod confinement;
 pub mod external;
@@ -42,6 +43,7 @@ pub mod holder;
 pub mod link;
 pub mod masked;
 pub mod mounts;
+pub mod pod;
 pub mod quota;
 pub mod restore;
 pub mod settings;

@@ -26,6 +26,19 @@ impl Lifted {
         container.own_cgroups().iter().find_map(|cgroup| Self::at(cgroup))
     }
 
+    /// That of the Kubernetes Pod in which a container is.
+    #[must_use]
+    pub fn of_pod(container: &ContainerView) -> Option<Self> {
+        container.own_cgroups().iter().find_map(|cgroup| Self::above(cgroup))
+    }
+
+    /// The kubelet names a Pod's cgroup `podUID`, or `kubepods-CLASS-podUID.slice` for systemd.
+    fn above(cgroup: &Path) -> Option<Self> {
+        let name = cgroup.parent()?.file_name()?.to_str()?;
+        let is_pod = (name.starts_with("pod") || name.contains("-pod")) && cgroup.to_str()?.contains("/kubepods");
+        Self::at(cgroup.parent().filter(|_| is_pod)?)
+    }
+
     fn at(cgroup: &Path) -> Option<Self> {
         LIMITS.into_iter().find_map(|(file, unlimited)| {
             let path = cgroup.join(file);

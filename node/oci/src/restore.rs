@@ -104,7 +104,8 @@ pub(crate) enum Engine<'a> {
     /// The number of its first process, which it reads in this file.
     PidFile(&'a Path),
     /// A process that stands for it, and ends this one with the engine's call, until this is set.
-    Anchor(&'a AtomicBool),
+    /// The site reads the number of a Pod's first process in the file.
+    Anchor(&'a AtomicBool, Option<&'a Path>),
 }
 
 /// Does something of which the site sees that it is being done, and hears if it fails.
@@ -140,7 +141,7 @@ pub(crate) fn enter(
     };
     let worker = start(Criu::at(Settings::read(handoff).criu), &seen, holder.pid, &stdio)?;
     let worker = worker.with_mount_context(mount_label(spec).map(str::to_owned));
-    let unlimited = Lifted::of(&seen);
+    let unlimited = (Lifted::of_pod(&seen), Lifted::of(&seen));
     let external = seen.prepared(spec, &below).into_iter().map(|(key, path)| format!("mnt[{key}]:{path}")).collect();
     let (images, root, confinement) = (work.join(IMAGES), Some(root_of(args, spec)), confinement(spec));
     let begun = begin(worker, Restore { images, work, root, lazy, external, confinement })?;
@@ -153,7 +154,7 @@ pub(crate) fn enter(
         other => return Err(not_due(&other)),
     };
     let held = begun.restore(&images, site.ear(), Instant::now() + scaled(RESTORING)).inspect_err(|_| {
-        if let Engine::Anchor(decided) = engine {
+        if let Engine::Anchor(decided, _) = engine {
             // The holder is killed, too, and that is no reason to end without saying why.
             decided.store(true, Ordering::SeqCst);
         }
@@ -170,7 +171,7 @@ pub(crate) fn enter(
     };
     let pid = match site.order(&RuntimeStatus::Held { pid: root }, None)? {
         SiteCommand::Release => {
-            if let Engine::Anchor(decided) = engine
+            if let Engine::Anchor(decided, _) = engine
                 && decided.swap(true, Ordering::SeqCst)
             {
                 return Err(Error::Cancelled); // this process is ending
@@ -210,8 +211,8 @@ fn prepare_adoption(args: &CreateArgs, root: u32, engine: &Engine) -> Result<(Ad
     let pid = i32::try_from(root).map_err(|_| Error::Io("convert a process id", io::ErrorKind::InvalidData.into()))?;
     let adoption = Adoption::prepare(&args.root, &args.id, pid).map_err(Error::Record)?;
     let pid_file = match engine {
-        Engine::PidFile(path) => Some(PidFile::prepare(path, root)),
-        Engine::Anchor(_) => None,
+        Engine::PidFile(path) | Engine::Anchor(_, Some(path)) => Some(PidFile::prepare(path, root)),
+        Engine::Anchor(_, None) => None,
     };
     Ok((adoption, pid_file.transpose().map_err(|error| Error::Io("write the engine's pid file", error))?))
 }

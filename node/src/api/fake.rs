@@ -252,6 +252,8 @@ pub fn sites() -> Vec<SiteView> {
         capacity: Some(capacity),
         placement: None,
         announced: Some(AnnouncedView {
+            cluster: None,
+            node: None,
             version: "0.2.0".to_owned(),
             newest_rules: 2,
             streams: BTreeMap::from([("pull".to_owned(), vec![1, 1])]),

@@ -106,6 +106,9 @@ pub enum Command {
     /// List the sites of the mesh with their capacity
     #[command(after_help = status::SITES_EXAMPLES)]
     Sites,
+    /// List the Kubernetes clusters of the mesh with their summed capacity
+    #[command(after_help = super::commands::clusters::EXAMPLES)]
+    Clusters,
     /// Load an image from a `docker save` archive or an OCI layout in a tar file
     Load(load::LoadArgs),
     /// Run a container on this or another site, and register it in the mesh

@@ -139,6 +139,7 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         Command::HoldDump { .. } | Command::GuardPages { .. } => Ok(()),
         Command::Status => status::status(&api()?, out).await,
         Command::Health => status::health(&api()?, out).await,
+        Command::Clusters => commands::clusters::clusters(&api()?, out).await,
         Command::Sites => status::sites(&api()?, out).await,
         Command::Load(args) => commands::load::load(&api()?, &args, out).await,
         Command::Deploy(args) => deploy::deploy(&api()?, *args, out).await,

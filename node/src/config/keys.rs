@@ -227,10 +227,30 @@ pub const KEYS: &[Key] = &[
     key(
         "engine",
         r#""docker""#,
-        "The container engine: \"docker\", or \"runc\", which needs no daemon. Existing containers stay with the \
-         engine that created them.",
+        "The container engine: \"docker\"; \"runc\", which needs no daemon; or \"kubernetes\" on a cluster's node. Existing \
+         containers stay with the engine that created them.",
     ),
     key("docker", r#""unix:///var/run/docker.sock""#, "Docker's socket, for the \"docker\" engine."),
+    key(
+        "kubeconfig",
+        r#""/etc/godwit/kubeconfig""#,
+        "The site's credentials for its cluster, for the \"kubernetes\" engine. The cluster's name in this file is its name in \
+         the mesh.",
+    ),
+    key("kubernetes_node", r#""auto""#, "This machine's name in `kubectl get nodes`. \"auto\" is its host name."),
+    key("containerd", r#""auto""#, "Absolute path of the socket of the kubelet's containerd. \"auto\" finds k3s' too."),
+    key(
+        "guest_namespaces",
+        r#"["default"]"#,
+        "The namespaces in which the MobilePods of other clusters may run at this node.",
+    ),
+    key(
+        "guest_pod_fields",
+        r#"["annotations", "configMap"]"#,
+        "What the templates of other clusters' MobilePods may use here: \"annotations\", \"configMap\", \"priorityClassName\", \
+         \"secret\", \"serviceAccount\" and \"tolerations\". With \"secret\" or \"serviceAccount\", every member of the mesh can \
+         read the Secrets or use the accounts of `guest_namespaces`.",
+    ),
     key(
         "criu",
         r#""auto""#,

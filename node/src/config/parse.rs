@@ -7,6 +7,7 @@ use std::fmt::Display;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
+use godwit_kube::template::SENSITIVE;
 use godwit_ledger::store::MIN_RETAINED;
 use godwit_protocol::OperatorId;
 use godwit_protocol::SiteId;
@@ -94,14 +95,39 @@ pub(super) fn unix_socket(value: &Value) -> Result<PathBuf, String> {
 pub(super) enum Engine {
     Docker,
     Runc,
+    Kubernetes,
 }
 
 pub(super) fn engine(value: &Value) -> Result<Engine, String> {
     match text(value) {
         Some("docker") => Ok(Engine::Docker),
         Some("runc") => Ok(Engine::Runc),
-        _ => Err("\"docker\" or \"runc\"".to_owned()),
+        Some("kubernetes") => Ok(Engine::Kubernetes),
+        _ => Err("\"docker\", \"runc\" or \"kubernetes\"".to_owned()),
     }
+}
+
+fn is_kubernetes_name(name: &str) -> bool {
+    (1..=253).contains(&name.len()) && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.'))
+}
+
+/// A kubelet names its node after the host, in lower case.
+pub(super) fn node_name(value: &Value) -> Result<String, String> {
+    match text(value) {
+        Some("auto") => Ok(nix::unistd::gethostname().unwrap_or_default().to_string_lossy().to_lowercase()),
+        Some(name) if is_kubernetes_name(name) => Ok(name.to_owned()),
+        _ => Err("\"auto\", or a name of `kubectl get nodes`".to_owned()),
+    }
+}
+
+pub(super) fn namespaces(value: &Value) -> Result<BTreeSet<String>, String> {
+    let names = list::<String>(value).filter(|names| names.iter().all(|name| is_kubernetes_name(name)));
+    names.map(BTreeSet::from_iter).ok_or_else(|| "a list of namespaces, such as [\"default\"]".to_owned())
+}
+
+pub(super) fn pod_fields(value: &Value) -> Result<BTreeSet<String>, String> {
+    let names = list::<String>(value).filter(|names| names.iter().all(|name| SENSITIVE.contains(&name.as_str())));
+    names.map(BTreeSet::from_iter).ok_or_else(|| format!("a list of some of {}", SENSITIVE.join(", ")))
 }
 
 pub(super) fn label(value: &Value) -> Result<Text<64>, String> {

@@ -8,6 +8,7 @@ use godwit_protocol::site::{Load, Use};
 use tokio::sync::{mpsc, watch};
 use tracing::warn;
 
+use super::kubernetes::NodeRequests;
 use crate::monitor::SiteLoad;
 use crate::runtime::traits::LifecycleOps;
 
@@ -16,6 +17,7 @@ pub fn watch(
     mut site: watch::Receiver<SiteLoad>,
     runtime: Arc<dyn LifecycleOps>,
     gives_gpus: bool,
+    requests: Option<watch::Receiver<NodeRequests>>,
 ) -> mpsc::Receiver<(Load, GpuUse)> {
     // One waits while the loop is busy: an older measurement is worth nothing.
     let (loads, receiver) = mpsc::channel(1);
@@ -40,6 +42,9 @@ pub fn watch(
                         warn!(%error, "the container engine does not answer: this site takes no containers");
                     }
                 }
+            }
+            if let Some(requests) = &requests {
+                requests.borrow().count_in(&mut load);
             }
             if loads.send((load, gpu_use)).await.is_err() || site.changed().await.is_err() {
                 return;

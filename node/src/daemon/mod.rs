@@ -24,6 +24,7 @@ mod handoff;
 mod history;
 mod images;
 mod inbound;
+mod kubernetes;
 mod lifecycle;
 mod load;
 mod membership;

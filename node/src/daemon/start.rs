@@ -51,6 +51,7 @@ use crate::api::tls::Identity;
 use crate::api::users::Users;
 use crate::clock::now;
 use crate::config::Config;
+use crate::daemon::kubernetes;
 use crate::error::chain;
 use crate::runtime::Range;
 use crate::runtime::config::{Config as RuntimeConfig, EngineKind};
@@ -104,6 +105,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
     let engine = engine_config(&config, &founding, tunnel.clone());
     let range = engine.range;
     let gives_gpus = matches!(config.engine, EngineKind::Docker(_));
+    let node = kubernetes::Node::open(&config.engine).await?;
     let warm = WarmStore::new(config.warm);
     let lazy = Arc::new(LazyRuntime::new(config.engine.clone(), engine).with_warm(warm.clone()));
     let runtime: Arc<dyn ContainerRuntime> = lazy.clone();
@@ -149,6 +151,8 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
             sources: config.restore_from.clone(),
             guest_capabilities: config.guest_capabilities,
             operator: operator.mandate.as_ref().map(|mandate| mandate.author),
+            node: node.as_ref().map(|node| node.name.clone()),
+            guest_namespaces: node.as_ref().map(|node| node.guest_namespaces.clone()).unwrap_or_default(),
         })
         .with_coverage(config.access.coverage.clone());
 
@@ -218,6 +222,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
     net.metrics().register(&mut registry);
     counted.register(&mut registry);
     let site_handle = handle.with_reader(desk.clone());
+    let requests = node.map(|node| node.serve(site_handle.clone(), &config.data_dir, stopping.clone()));
     let routes_api = api::routes::Api { site: site_handle, metrics: Arc::new(registry), stopping: stopping.clone() };
     let api = tokio::spawn(listeners.serve(routes_api));
 
@@ -274,7 +279,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
     host.measure();
     host.observe();
     info!(mesh = %mesh, height = %host.ledger.state().height(), open = host.promises.len(), "recovered");
-    let loads = load::watch(measured, runtime, gives_gpus);
+    let loads = load::watch(measured, runtime, gives_gpus, requests);
     let sources = Sources {
         net: heard,
         vehicles,

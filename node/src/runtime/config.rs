@@ -1,5 +1,7 @@
 //! Settings of the runtime: which engine, its directories, and the mesh's network.
 
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use godwit_protocol::{ContainerId, MeshId};
@@ -15,6 +17,25 @@ pub enum EngineKind {
     Docker(PathBuf),
     /// Runc, without a daemon.
     Runc,
+    /// The kubelet and containerd of a cluster's node.
+    Kubernetes(Box<KubernetesSettings>),
+}
+
+/// Settings of the Kubernetes engine.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KubernetesSettings {
+    /// The site's credentials, which also name the cluster.
+    pub kubeconfig: PathBuf,
+    /// The node's name.
+    pub node: String,
+    /// containerd's socket; found if absent.
+    pub containerd: Option<PathBuf>,
+    /// The site's address, which connections through a Service get as their source.
+    pub address: Ipv4Addr,
+    /// The namespaces in which the Pods of other clusters may run.
+    pub guest_namespaces: BTreeSet<String>,
+    /// Those of [`godwit_kube::template::SENSITIVE`] that their templates may use.
+    pub guest_fields: BTreeSet<String>,
 }
 
 /// Directories, programs and addresses of the runtime.

@@ -177,6 +177,12 @@ impl From<godwit_checkpoint::inventory::Obstacle> for ErrorKind {
     }
 }
 
+impl From<godwit_kube::Error> for ErrorKind {
+    fn from(error: godwit_kube::Error) -> Self {
+        Self::Program { program: "Kubernetes", reason: error.to_string() }
+    }
+}
+
 impl From<bollard::errors::Error> for ErrorKind {
     fn from(error: bollard::errors::Error) -> Self {
         match error {

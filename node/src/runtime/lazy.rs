@@ -15,6 +15,7 @@ use tracing::{info, warn};
 use super::config::{Config, EngineKind};
 use super::containers::Containers;
 use super::engine::docker::DockerRuntime;
+use super::engine::kubernetes::Kubernetes;
 use super::engine::runc::Runc;
 use super::exec::{ExecSession, ExecSpec};
 use super::migration::saved::{Saved, Saver, Unpacked};
@@ -63,6 +64,10 @@ impl LazyRuntime {
             EngineKind::Docker(socket) => {
                 let docker = DockerRuntime::connect(socket.clone(), config.clone());
                 Arc::new(Containers::open(self.kind.clone(), config, docker).await?.with_warm(warm))
+            }
+            EngineKind::Kubernetes(settings) => {
+                let kubernetes = Kubernetes::connect(settings.as_ref().clone(), config.clone());
+                Arc::new(Containers::open(self.kind.clone(), config, kubernetes).await?.with_warm(warm))
             }
             EngineKind::Runc => Arc::new(
                 Containers::open(EngineKind::Runc, config.clone(), Runc::connect(config)).await?.with_warm(warm),

@@ -20,7 +20,7 @@ pub(crate) async fn stop_containers(runtime: &dyn LifecycleOps) -> Result<usize,
     stopped.into_iter().collect::<Result<(), Error>>().map(|()| count)
 }
 
-/// Removes the site's firewall rules, routes and policy rules; for the runc engine its bridge, cgroups and AppArmor profile too.
+/// Removes the site's firewall rules, routes and policy rules; without Docker its bridge, cgroups and AppArmor profile too.
 /// Docker's network stays for as long as stopped containers belong to it.
 pub(crate) async fn clear_kernel(engine: &EngineKind, range: Range) -> Result<(), ErrorKind> {
     iptables::close(range).await;
@@ -28,10 +28,10 @@ pub(crate) async fn clear_kernel(engine: &EngineKind, range: Range) -> Result<()
     let ours = tables.lines().filter(|line| line.split(' ').nth(2).is_some_and(|name| name.starts_with("godwit")));
     nft::apply(&ours.map(|table| format!("delete {table}\n")).collect::<String>()).await?;
 
-    let is_runc = *engine == EngineKind::Runc;
+    let (is_runc, has_bridge) = (*engine == EngineKind::Runc, !matches!(engine, EngineKind::Docker(_)));
     let flushed = netlink::session(None, async move |handle| {
         netlink::flush(&handle).await;
-        if is_runc { netlink::delete_link(&handle, BRIDGE).await } else { Ok(()) }
+        if has_bridge { netlink::delete_link(&handle, BRIDGE).await } else { Ok(()) }
     });
     if let Err(error) = flushed.await {
         tracing::warn!(%error, "some of the site's routes, or its bridge, may remain");

@@ -75,3 +75,6 @@ pub(crate) const RUNNING: &str = "running";
 /// The log and the process id of a site that `godwit up` or `join` started without systemd.
 pub(crate) const DETACHED_LOG: &str = "godwit.log";
 pub(crate) const DETACHED_PID: &str = "godwit.pid";
+
+/// Exists while the site is drained because its Kubernetes node is cordoned.
+pub const CORDONED: &str = "cordoned";

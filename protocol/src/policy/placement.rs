@@ -113,7 +113,7 @@ impl Strategy {
         let bidder =
             &Bidder { quote: Quote { outlook: bidder.quote.outlook.worse(witnessed), ..bidder.quote }, ..*bidder };
         let merit = self.policy.placement().merit(self, offer, bidder);
-        if self.policy == Policy::Classic { merit } else { score::with_precedence(offer.body, bidder, merit) }
+        if self.policy == Policy::Classic { merit } else { score::with_precedence(offer, bidder, merit) }
     }
 }
 

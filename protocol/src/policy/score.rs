@@ -1,7 +1,7 @@
 //! A bid's score as a list of terms, and the terms that precede every policy's own.
 //!
 //! In order of precedence: a client's predicted site, the operator's preference, an edge site, a moving client's signal, a
-//! site that is awake, and then the policy's merit. Each outweighs all that follow it.
+//! site that is awake, a node of the source's cluster, and then the policy's merit. Each outweighs all that follow it.
 //!
 //! Invariant: a score is below 2^53, so that JSON readers keep it exact.
 
@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::facts::{Quote, SiteClass};
 use crate::attributes::Attributes;
+use crate::cluster::ClusterNode;
 use crate::id::SiteId;
 use crate::record::bid::Bid;
 use crate::record::offer::{Offer, OfferReason};
@@ -23,6 +24,7 @@ pub const MAX_POINTS: i64 = 1 << 27;
 /// The most terms of a policy.
 const MAX_TERMS: usize = 16;
 
+const SAME_CLUSTER: i64 = (1 << 32) + 1;
 const ASLEEP: i64 = 1 << 33;
 /// For each dB.
 const SIGNAL: i64 = 1 << 34;
@@ -85,6 +87,8 @@ pub enum Part {
     Signal,
     /// 1 for a sleeping site.
     Asleep,
+    /// 1 for a node of the source's Kubernetes cluster.
+    Cluster,
     /// 1 for a site on the source's network.
     Network,
     /// The load with the container, in thousandths.
@@ -117,6 +121,7 @@ impl Part {
             Self::Cloud => "cloud",
             Self::Signal => "signal",
             Self::Asleep => "asleep",
+            Self::Cluster => "cluster",
             Self::Network => "network",
             Self::Load => "load",
             Self::Latency => "latency",
@@ -138,7 +143,7 @@ impl Part {
             Self::Predicted | Self::Preferred | Self::Cloud | Self::Asleep => {
                 String::from(if value == 0 { "no" } else { "yes" })
             }
-            Self::Network => String::from(if value == 0 { "other" } else { "same" }),
+            Self::Cluster | Self::Network => String::from(if value == 0 { "other" } else { "same" }),
             Self::Signal if value <= i64::from(UNHEARD_DBM) => String::from("not heard"),
             Self::Signal => format!("{value} dBm"),
             Self::Load | Self::Warm | Self::Record => tenths(value, "%"),
@@ -193,13 +198,17 @@ pub(super) fn signal(offer: &Offer, bidder: &SiteId) -> Option<i16> {
 
 /// The common terms that apply to the offer, followed by a policy's terms within their bounds.
 #[must_use]
-pub fn with_precedence(offer: &Offer, bidder: &Bidder<'_>, merit: Vec<Term>) -> Vec<Term> {
-    let mut terms = vec![];
+pub fn with_precedence(context: &OfferContext<'_>, bidder: &Bidder<'_>, merit: Vec<Term>) -> Vec<Term> {
+    let (offer, mut terms) = (context.body, vec![]);
     terms.extend(offer.approached().map(|site| Term::linear(Part::Predicted, site == bidder.site, PREDICTED)));
     terms.extend(offer.preferred().map(|site| Term::linear(Part::Preferred, site == bidder.site, PREFERRED)));
     terms.push(Term::linear(Part::Cloud, bidder.quote.class == SiteClass::Cloud, -CLOUD));
     terms.extend(signal(offer, &bidder.site).map(|dbm| Term::linear(Part::Signal, dbm.min(STRONGEST_DBM), SIGNAL)));
     terms.push(Term::linear(Part::Asleep, bidder.quote.asleep, -ASLEEP));
+    if let Some(source) = context.attributes.get::<ClusterNode>().filter(|_| !offer.why.follows_client()) {
+        let is_same = bidder.attributes.get::<ClusterNode>().is_some_and(|node| node.cluster == source.cluster);
+        terms.push(Term::linear(Part::Cluster, is_same, SAME_CLUSTER));
+    }
     let bounded = |term: Term| Term { points: term.points.clamp(-MAX_POINTS, MAX_POINTS), ..term };
     terms.extend(merit.into_iter().take(MAX_TERMS).map(bounded));
     terms

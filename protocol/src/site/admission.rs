@@ -1,10 +1,13 @@
-//! The operator's limits on the containers that a site takes: whose checkpoints it restores, and the capabilities of guests.
+//! The operator's limits on the containers that a site takes: whose checkpoints it restores, and what guests may have.
 
 use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::String;
 
 use super::{Open, Site};
 use crate::application::AddedCapabilities;
 use crate::bounded::Text;
+use crate::cluster::{ClusterNode, PodHome};
 use crate::id::{OperatorId, SiteId};
 use crate::operator::{Home, Realm};
 use crate::record::bid::Reason;
@@ -18,9 +21,30 @@ pub struct Admission {
     pub guest_capabilities: AddedCapabilities,
     /// This site's operator.
     pub operator: Option<OperatorId>,
+    /// This site's node, if it is one of a Kubernetes cluster. It then takes only Pods, and other sites take none.
+    pub node: Option<ClusterNode>,
+    /// The namespaces in which the Pods of other clusters may run.
+    pub guest_namespaces: BTreeSet<String>,
 }
 
 impl Admission {
+    /// Checks that this site runs containers of a kind: those of a Pod, or others.
+    ///
+    /// # Errors
+    /// With the reason.
+    pub fn check_pod(&self, pod: Option<&PodHome>) -> Result<(), String> {
+        match (&self.node, pod) {
+            (None, Some(_)) => Err("it is no node of a Kubernetes cluster, and the container is a MobilePod".into()),
+            (Some(_), None) => Err("it is a node of a Kubernetes cluster, and runs only MobilePods".into()),
+            (Some(node), Some(pod))
+                if pod.cluster != node.cluster && !self.guest_namespaces.contains(pod.namespace.as_str()) =>
+            {
+                Err(format!("its setting `guest_namespaces` lacks `{}`", pod.namespace))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// The added capabilities that the site `me` does not grant. A guest is a tenant's container, or another operator's.
     #[must_use]
     pub fn refused(&self, me: SiteId, home: Option<&Home>, added: AddedCapabilities) -> AddedCapabilities {
@@ -50,6 +74,7 @@ impl Site {
         if !is_trusted && self.is_stateful(&open.body.container) {
             return Err(Reason::Failed(Text::clipped("its setting `restore_from` does not list the source")));
         }
+        admission.check_pod(attributes.get().as_ref()).map_err(|why| Reason::Failed(Text::clipped(&why)))?;
         let Some(added) = attributes.get() else { return Ok(()) };
         if admission.refused(self.config.me, attributes.get().as_ref(), added).0 != 0 {
             return Err(Reason::Failed(Text::clipped(

@@ -80,7 +80,7 @@ impl Site {
     /// Names sites and appends the offer. One of a batch is made only if an edge site has room for it.
     fn ask(&mut self, now: Time, mut offer: Offer, batch: Option<&mut Promised>) -> Option<Effect> {
         let facts = OfferFacts { edge_only: batch.is_some(), ..self.facts(now, &offer.container) };
-        let attributes = Attributes::default().with(&facts);
+        let attributes = self.with_node(Attributes::default().with(&facts));
         let own = self.policy().placement().offer_attributes(&self.view(now), &self.drafted(&offer, &attributes));
         let attributes = attributes.merged(&own);
         let survey = self.survey(now, &self.drafted(&offer, &attributes), &facts, batch.as_deref());

@@ -10,6 +10,7 @@ use alloc::{format, vec};
 use super::Site;
 use crate::attributes::Attributes;
 use crate::bounded::Text;
+use crate::cluster::{ClusterNode, PodHome};
 use crate::container::Kind;
 use crate::effect::Effect;
 use crate::event::Event;
@@ -213,7 +214,12 @@ impl Site {
     fn own_announcement(&self) -> Option<Attributes> {
         let attributes = self.versions.own.as_ref()?.announced(self.status());
         let placement = Attributes::default().with(&self.own_traits(None)).with(&self.announced_round_trips());
-        Some(self.versions.coverage.iter().fold(attributes, Attributes::with).merged(&placement))
+        Some(self.with_node(self.versions.coverage.iter().fold(attributes, Attributes::with)).merged(&placement))
+    }
+
+    /// Adds this site's cluster, if it has one.
+    pub(super) fn with_node(&self, attributes: Attributes) -> Attributes {
+        self.versions.admission.node.iter().fold(attributes, Attributes::with)
     }
 
     fn handoff_attributes(&self) -> Attributes {
@@ -225,7 +231,7 @@ impl Site {
         if self.versions.ledger.rules < TAGGED_RULES {
             return message;
         }
-        message.with_attributes(self.handoff_attributes().merged(further))
+        message.with_attributes(self.with_node(self.handoff_attributes()).merged(further))
     }
 
     /// Checks that this site understands an offer and fits its source's versions and host.
@@ -246,10 +252,11 @@ impl Site {
     /// Whether a peer's announcement rules it out as the target of a local container.
     pub(super) fn is_incompatible(&self, now: Time, site: &SiteId, container: &ContainerId) -> bool {
         let stateful = self.is_stateful(container);
+        let is_pod = self.container_attributes(container).has::<PodHome>();
         !self.is_ready_for(now, site, self.versions.ledger.rules)
-            || self
-                .announced(now, site)
-                .is_some_and(|to| check_handoff(&self.handoff_attributes(), &to, stateful).is_err())
+            || self.announced(now, site).is_some_and(|to| {
+                to.has::<ClusterNode>() != is_pod || check_handoff(&self.handoff_attributes(), &to, stateful).is_err()
+            })
     }
 
     pub(super) fn is_stateful(&self, container: &ContainerId) -> bool {

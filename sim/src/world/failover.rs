@@ -6,9 +6,9 @@ use godwit_ledger::failover::{Copied, CopyOrder, Effect, Input};
 use godwit_protocol::container::Kind;
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::handoff::{Action, Task};
-use godwit_protocol::protection::{Checkpoint, Content, Protection, Recovery};
+use godwit_protocol::protection::{Checkpoint, Content, FailoverMessage, Protection, Recovery};
 use godwit_protocol::record::failover::FailoverChange;
-use godwit_protocol::{ContainerId, Hash, Millis, Signed};
+use godwit_protocol::{ContainerId, Hash, Millis, Signed, SiteId};
 
 use super::{Happening, Step, World};
 use crate::check::Violation;
@@ -21,6 +21,10 @@ pub(super) enum Pending {
     Effect(Effect),
     /// A checkpoint with this counter reaches the standby.
     Arrives(CopyOrder, Box<Checkpoint>, u64),
+    /// A grant of this site's arrives late.
+    Grant(SiteId, FailoverMessage),
+    /// The host is cut off, with grants still on their way.
+    CutOff,
     /// The process stops as planned.
     Stop,
 }
@@ -75,6 +79,7 @@ impl World {
 
     pub(super) fn completes(&mut self, at: usize, life: u32, pending: Pending) -> Result<(), Violation> {
         if self.hosts[at].life != life || !self.hosts[at].is_up() {
+            self.hosts[at].protection.gets_grants_late &= !matches!(pending, Pending::CutOff);
             if matches!(pending, Pending::Arrives(..)) {
                 self.mark(Mark::OwnerDiesInCheckpoint);
             }
@@ -99,6 +104,12 @@ impl World {
             }
             Pending::Effect(_) => Ok(()),
             Pending::Arrives(order, checkpoint, count) => self.store_checkpoint(at, order, *checkpoint, count),
+            Pending::Grant(from, grant) => self.failover(at, Input::Message(from, grant)),
+            Pending::CutOff => {
+                self.hosts[at].protection.gets_grants_late = false;
+                self.cut_off(at);
+                Ok(())
+            }
             Pending::Stop => self.crash(at),
         }
     }

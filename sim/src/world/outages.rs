@@ -18,6 +18,9 @@ use crate::plan::Faults;
 /// The lease that a site asks for before a planned restart.
 const LENGTHENED: Millis = Millis(30_000);
 
+/// The delay of a late grant: longer than the time between two requests.
+const LATE: Millis = Millis(2_500);
+
 impl World {
     /// Once a second, beside the other faults.
     pub(super) fn outage(&mut self) -> Result<(), Violation> {
@@ -62,12 +65,16 @@ impl World {
                     self.write(liar, FailoverChange::Suspect { site: self.hosts[owner].id }.into())?;
                 }
             }
+            (16, _) => {
+                self.hosts[owner].protection.gets_grants_late = true;
+                self.put(LATE, Happening::Completes(owner, self.hosts[owner].life, Box::new(Pending::CutOff)));
+            }
             _ => {}
         }
         Ok(())
     }
 
-    fn cut_off(&mut self, at: usize) {
+    pub(super) fn cut_off(&mut self, at: usize) {
         let (others, until) = (self.others(at), self.dice.span(3_000..30_000));
         self.part(&[at], &others, until);
     }
@@ -94,6 +101,10 @@ impl World {
         message: FailoverMessage,
     ) -> Result<(), Violation> {
         let (site, host) = (self.hosts[from].id, &self.hosts[at]);
+        if host.protection.gets_grants_late && matches!(message, FailoverMessage::Grant(_)) {
+            self.put(LATE, Happening::Completes(at, host.life, Box::new(Pending::Grant(site, message))));
+            return Ok(());
+        }
         let lie = match &message {
             _ if !host.lies || !host.is_up() => None,
             FailoverMessage::LeaseRequest(request) => {

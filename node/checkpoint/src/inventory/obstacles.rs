@@ -93,6 +93,13 @@ pub fn obstacles(tree: &Tree, ghost_limit: u64) -> Vec<Obstacle> {
     found
 }
 
+/// Whether a path lies in a directory such as `..2026_12_25_10_00_00.123`, which the kubelet names after the time of its writing.
+fn is_projected(path: &str) -> bool {
+    let is_time =
+        |name: &str| name.len() > 19 && name.bytes().all(|byte| byte.is_ascii_digit() || b"_.".contains(&byte));
+    path.split('/').any(|name| name.strip_prefix("..").is_some_and(is_time))
+}
+
 fn in_descriptor(descriptor: &Descriptor<'_>, ghost_limit: u64) -> Option<Obstacle> {
     let has = |object: &str, remedy: &str| Obstacle::of(descriptor.pid, object, remedy);
     if let Some(kind) = descriptor.target.strip_prefix("anon_inode:") {
@@ -107,6 +114,10 @@ fn in_descriptor(descriptor: &Descriptor<'_>, ghost_limit: u64) -> Option<Obstac
             "[userfaultfd]" => Some(has("has a userfaultfd", "turn that feature off").passing()),
             _ => Some(has(&format!("has a descriptor of {kind}"), "turn that feature off")),
         };
+    }
+    if is_projected(&descriptor.target) {
+        let object = format!("holds {} open, a file of a ConfigMap or Secret", descriptor.target);
+        return Some(has(&object, "have it close the file after reading, or mount the file with subPath").passing());
     }
     if descriptor.is_socket() {
         let mut name = [0; 32];

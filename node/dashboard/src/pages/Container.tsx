@@ -11,6 +11,7 @@ import { ActionButton, DialogButton, type Fields } from "../components/actions";
 import { Loaded, Notice } from "../components/feedback";
 import { Card, Facts, Page } from "../components/layout";
 import { Log } from "../components/Log";
+import { Protection } from "../components/protection";
 import { MovesTable } from "../components/tables";
 import { toast } from "../components/Toasts";
 import { Usage, USAGE_REFRESH } from "../components/Usage";
@@ -51,6 +52,7 @@ export default function Container({ id }: { id: string }) {
     >
       <Condition container={container} exitCode={details.data?.exit_code} />
       <Loaded query={details}>{(view) => <Details view={view} />}</Loaded>
+      {details.data && <Protection view={details.data} />}
       <History container={container} />
     </Page>
   );

@@ -12,6 +12,7 @@ import { Form, type Fields } from "../components/actions";
 import { Empty } from "../components/feedback";
 import { FileDrop } from "../components/FileDrop";
 import { Card, Page } from "../components/layout";
+import { ProtectionInputs, protectionOf } from "../components/protection";
 import { ResourceInputs, resourcesOf, TenantInput } from "../components/resources";
 import { toast, toastError } from "../components/Toasts";
 import { bytes, capitalize, linesOf } from "../format";
@@ -60,6 +61,7 @@ function requestOf(fields: Fields): Omit<Schemas["Deploy"], "image"> {
   const optional = (name: string) => fields.optional(name) ?? undefined;
   return {
     ...resourcesOf(fields),
+    ...protectionOf(fields),
     name: optional("name"),
     site: optional("site"),
     tenant: optional("tenant"),
@@ -269,6 +271,7 @@ function ContainerInputs() {
       </div>
       <input type="hidden" name="profile" value={profile?.name ?? ""} />
       <ResourceInputs key={profile?.id} profile={profile} delayLabel="Tolerated delay" />
+      <ProtectionInputs />
     </div>
   );
 }

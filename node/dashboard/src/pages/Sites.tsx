@@ -3,6 +3,7 @@
 import { useState } from "react";
 import { sortedSites, useMesh } from "../api/live";
 import { SearchInput } from "../components/actions";
+import { Clusters } from "../components/Clusters";
 import { DataTable } from "../components/DataTable";
 import { Empty } from "../components/feedback";
 import { Card, Page } from "../components/layout";
@@ -14,7 +15,7 @@ export default function Sites() {
   const [search, setSearch] = useState("");
   const all = sortedSites(mesh.sites);
   const sites = all.filter(
-    (site) => matches(search, site.name, site.state, site.role, site.class) || site.site.startsWith(search),
+    (site) => matches(search, site.name, site.state, site.role, site.class, site.cluster) || site.site.startsWith(search),
   );
   const vehicles = [...mesh.vehicles.values()].filter((vehicle) => matches(search, vehicle.name)).sort(compareNames);
   return (
@@ -66,6 +67,7 @@ export default function Sites() {
           ]}
         />
       </Card>
+      <Clusters sites={all} />
       {mesh.vehicles.size > 0 && (
         <Card title="Vehicles" flush>
           <DataTable

@@ -86,4 +86,10 @@ pub struct AnnouncedView {
     pub draining: bool,
     /// Whether its container engine is missing or does not answer.
     pub engine_absent: bool,
+    /// The Kubernetes cluster of which it is a node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<String>,
+    /// Its name in that cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
 }

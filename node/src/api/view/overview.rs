@@ -176,6 +176,9 @@ pub struct OverviewSite {
     pub class: Option<String>,
     /// Whether it has announced that it sleeps.
     pub asleep: bool,
+    /// The Kubernetes cluster of which it is a node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<String>,
     /// Number of the caller's containers that it owns.
     pub containers: u32,
     /// Its last gossiped resources; null while it is away.

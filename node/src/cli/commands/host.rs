@@ -13,6 +13,7 @@ use crate::cli::settings::{SettingArgs, load};
 use crate::config::Config;
 use crate::runtime::config::EngineKind;
 use crate::runtime::engine::docker::daemon_config;
+use crate::runtime::engine::kubernetes::containerd::{Changed, Containerd};
 use crate::runtime::lazy::LazyRuntime;
 use crate::runtime::network::tunnel::Tunnel;
 use crate::runtime::{network, teardown};
@@ -62,7 +63,7 @@ Examples:
   godwit teardown
 
 Stop godwit first. This removes the site's firewall rules and routes, and what `godwit doctor --fix` added to Docker's
-configuration. The containers lose their memory; their files, the ledger and the key are kept.";
+or containerd's configuration. The containers lose their memory; their files, the ledger and the key are kept.";
 
 /// `godwit teardown`.
 pub async fn teardown(config: Option<&Path>, settings: &SettingArgs, out: Out) -> Result<(), CliError> {
@@ -81,6 +82,12 @@ pub async fn teardown(config: Option<&Path>, settings: &SettingArgs, out: Out) -
     if matches!(config.engine, EngineKind::Docker(_)) {
         daemon_config::unregister(Path::new(daemon_config::DAEMON_FILE))
             .map_err(failed("remove godwit's runtime from Docker"))?;
+    }
+    if let EngineKind::Kubernetes(settings) = &config.engine {
+        let removed = Containerd::find(settings.containerd.as_deref()).unregister().await;
+        if removed.map_err(failed("remove godwit's runtime handler from containerd"))? == Changed::AtRestart {
+            out.remark("removed godwit's runtime handler; restart containerd now");
+        }
     }
     let stopped = stopped?;
     out.show(&json!({ "stopped_containers": stopped }), |_| {

@@ -6,6 +6,7 @@ pub mod audit;
 pub mod backup;
 pub mod check;
 pub mod client;
+pub mod clusters;
 pub mod config;
 pub mod containers;
 pub mod deploy;

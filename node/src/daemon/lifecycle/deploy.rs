@@ -7,6 +7,7 @@ use futures::future::OptionFuture;
 use godwit_protocol::application::Naming;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::{List, Text};
+use godwit_protocol::cluster::PodHome;
 use godwit_protocol::container::{Kind as ContainerKind, Mode, Profile};
 use godwit_protocol::operator::Home;
 use godwit_protocol::protection::Protection;
@@ -65,12 +66,21 @@ impl Host {
             let fault = ApiProblem::new(Kind::Conflict, "this site is being drained");
             return Err(fault.remedy("`godwit drain --off`, or deploy at another site"));
         }
+        self.site.admission().check_pod(self.pod_home(deploy).as_ref()).map_err(|why| {
+            ApiProblem::new(Kind::Conflict, format!("this site cannot run the container: {why}"))
+                .remedy("apply a MobilePod with kubectl in a cluster, and deploy other containers at other sites")
+        })?;
         let home = self.home_for(deploy)?;
         let name = self.name_for(deploy, home.as_ref())?;
         self.check_grants(deploy, self.me)?;
         self.check_volumes(deploy, home.as_ref())?;
         self.protection_for(deploy)?;
         Ok((name, home))
+    }
+
+    fn pod_home(&self, deploy: &Deploy) -> Option<PodHome> {
+        let cluster = self.site.admission().node.as_ref().map(|node| node.cluster.clone()).unwrap_or_default();
+        Some(PodHome { cluster, namespace: Text::clipped(&deploy.options.pod.as_ref()?.namespace) })
     }
 
     /// Deploys a container from `image` if that is given, and else from the image that the request names.
@@ -101,6 +111,7 @@ impl Host {
         let (naming, added) = (names::naming(&deploy), deploy.options.added_capabilities());
         let attributes = if naming == Naming::default() { attributes } else { attributes.with(&naming) };
         let attributes = if added.0 == 0 { attributes } else { attributes.with(&added) };
+        let attributes = self.pod_home(&deploy).iter().fold(attributes, Attributes::with);
         // A tenant's uploaded image has a name that holds at this site alone, and then no other site resolves it.
         let search = self.variant_search().filter(|_| deploy.kind == ContainerKind::Stateless && home.is_some());
         let (note, tenants) = (home.as_ref().and_then(|home| tenants::note(address, home)), self.tenants.clone());

@@ -228,23 +228,26 @@ impl Governance {
     }
 }
 
-/// At most `count` connected members, on networks that have no validator yet where possible.
+/// At most `count` connected members, in clusters and on networks that have no validator yet where possible.
 fn candidates(state: &State, sites: &[SiteView], count: usize) -> Vec<Member> {
     let network = |site: &SiteView| site.capacity.as_ref().map(|capacity| capacity.network.clone());
     let mut networks: Vec<_> = sites.iter().filter(|site| site.role == Role::Validator).map(network).collect();
+    let cluster = |site: &SiteView| site.announced.as_ref()?.cluster.clone();
+    let mut clusters: Vec<_> = sites.iter().filter(|site| site.role == Role::Validator).filter_map(cluster).collect();
     let mut left: Vec<&SiteView> = sites
         .iter()
         .filter(|site| site.role == Role::Member && site.connected && !state.is_suspended(&site.site))
         .collect();
     let mut chosen = Vec::new();
     while chosen.len() < count
-        && let Some(next) = left
-            .iter()
-            .copied()
-            .min_by_key(|site| (site.relay.is_some(), networks.contains(&network(site)), &site.name))
+        && let Some(next) = left.iter().copied().min_by_key(|site| {
+            let has_vote = cluster(site).is_some_and(|name| clusters.contains(&name));
+            (site.relay.is_some(), has_vote, networks.contains(&network(site)), &site.name)
+        })
     {
         left.retain(|site| site.site != next.site);
         networks.push(network(next));
+        clusters.extend(cluster(next));
         chosen.extend(state.member(&next.site).cloned());
     }
     chosen

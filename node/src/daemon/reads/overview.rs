@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use godwit_ledger::block::Height;
+use godwit_protocol::cluster::ClusterNode;
 use godwit_protocol::record::membership::{Member, Role};
 use godwit_protocol::vehicle::Coverage;
 use godwit_protocol::version::SiteStatus;
@@ -202,6 +203,7 @@ fn site(snapshot: &Snapshot, member: &Member, census: &Census) -> OverviewSite {
         position: attributes.and_then(|attributes| LatLon::of(attributes.get::<Coverage>()?.position?)),
         class: peer.traits.map(|traits| traits.class.to_string()),
         asleep: peer.traits.is_some_and(|traits| traits.asleep),
+        cluster: attributes.and_then(|attributes| Some(attributes.get::<ClusterNode>()?.cluster.to_string())),
         containers: census.owned.get(&member.site).copied().unwrap_or(0),
         load: peer.resources.as_ref().map(|has| has.load()),
     }

@@ -6,6 +6,7 @@ use godwit_ledger::state::Container;
 use godwit_protocol::application::Naming;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::capacity::Share;
+use godwit_protocol::cluster::ClusterNode;
 use godwit_protocol::profile::Urgency;
 use godwit_protocol::record::membership::Member;
 use godwit_protocol::version::{RestoreHost, SiteStatus, Software, Streams};
@@ -211,7 +212,7 @@ fn share<T: Copy>(share: &Share<T>, number: impl Fn(T) -> u64) -> ShareView {
 fn announced(attributes: &Attributes) -> Option<AnnouncedView> {
     let software: Software = attributes.get()?;
     let (host, status) = (attributes.get::<RestoreHost>(), attributes.get::<SiteStatus>());
-    let streams = attributes.get::<Streams>().unwrap_or_default();
+    let (streams, node) = (attributes.get::<Streams>().unwrap_or_default(), attributes.get::<ClusterNode>());
     let criu = |version: u32| format!("{}.{}.{}", version / 10_000, version / 100 % 100, version % 100);
     Some(AnnouncedView {
         version: software.version.to_string(),
@@ -222,5 +223,7 @@ fn announced(attributes: &Attributes) -> Option<AnnouncedView> {
         criu: host.map(|host| host.criu).filter(|version| *version > 0).map(criu),
         draining: status.is_some_and(|status| status.draining),
         engine_absent: status.is_some_and(|status| status.engine_absent),
+        cluster: node.as_ref().map(|node| node.cluster.to_string()),
+        node: node.map(|node| node.node.to_string()),
     })
 }

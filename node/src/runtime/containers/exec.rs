@@ -28,7 +28,8 @@ impl<E: Engine> Containers<E> {
             process_of(base, wanted, Path::new(&format!("/proc/{init}/root")))
         })
         .await?;
-        let target = RuncContainer { records: self.engine.records(&found)?, id: found.id, init };
+        let (records, id) = self.engine.runc_name(&found)?;
+        let target = RuncContainer { records, id, init };
         exec::start(&self.config.run, &target, &process, &spec).await
     }
 }

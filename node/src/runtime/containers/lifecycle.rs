@@ -53,6 +53,9 @@ impl<E: Engine> Containers<E> {
 
     /// Creates a container with its configuration files. `spec_dir` is the directory that came with one that arrives.
     pub(super) async fn create(&self, spec: &Spec, spec_dir: Option<PathBuf>) -> Result<String, ErrorKind> {
+        if spec.deploy.options.pod.is_some() && !self.engine.has_pods() {
+            return Err(ErrorKind::Unsupported("a MobilePod needs the engine `kubernetes`".into()));
+        }
         let (config, deploy) = (self.config.clone(), spec.deploy.clone());
         let written = on_thread(move || config_files::write(&config, &deploy, spec_dir.as_deref())).await;
         let created = async {

@@ -90,8 +90,8 @@ impl<E: Engine> Containers<E> {
         let pending = self.begin_start(container, stdio).await?;
         let found = self.expect(container).await?;
         self.lay_out(checkpoint, found.clone(), true).await?;
-        let unpacked = Arc::clone(checkpoint);
-        let (images, memory) = on_thread(move || unpacked.processes()).await?;
+        let (unpacked, images) = (Arc::clone(checkpoint), self.work_dir(container).root().join("saved"));
+        let (images, memory) = on_thread(move || unpacked.processes(images)).await?;
         let socket = self.work_dir(container).root().join("saved.sock");
         let _server = PageServer::listen(&socket, memory.clone())?;
 

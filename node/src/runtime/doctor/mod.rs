@@ -3,6 +3,7 @@
 mod criu;
 mod docker;
 mod host;
+mod kubernetes;
 mod runc;
 
 use std::path::Path;
@@ -51,6 +52,7 @@ pub async fn checks(kind: &EngineKind, criu: &Path, state: &Path) -> Vec<Check> 
     let (mut checks, full) = match kind {
         EngineKind::Docker(socket) => (docker::checks(socket).await, PRUNE),
         EngineKind::Runc => (runc::checks().await, "free space, or use a larger disk"),
+        EngineKind::Kubernetes(settings) => (kubernetes::checks(settings).await, "free space, or use a larger disk"),
     };
     checks.extend(criu::checks(criu).await);
     checks.push(criu::moves(&checks));

@@ -41,7 +41,7 @@ pub(super) async fn checks() -> Vec<Check> {
 }
 
 /// Whether a program runs, and which version it says it is.
-async fn program(name: &str, remedy: &str) -> Check {
+pub(super) async fn program(name: &str, remedy: &str) -> Check {
     let ran = said(Path::new(name), &["--version"], DEADLINE).await;
     let (Ok(text) | Err(text)) = &ran;
     Check::new(name, ran.is_ok(), text.lines().next().unwrap_or_default(), remedy)

@@ -1,7 +1,8 @@
-//! The [`Engine`] trait: the operations that differ between Docker and runc. Everything else is shared, in
+//! The [`Engine`] trait: the operations that differ between Docker, runc and Kubernetes. Everything else is shared, in
 //! [`containers`](super::containers).
 
 pub mod docker;
+pub mod kubernetes;
 pub mod runc;
 
 use std::fs::File;
@@ -131,6 +132,19 @@ pub trait Engine: Clone + Send + Sync + 'static {
     /// # Errors
     /// [`ErrorKind::Unsupported`], [`ErrorKind::Io`] if the engine does not say.
     fn records(&self, found: &Container) -> Result<PathBuf, ErrorKind>;
+
+    /// The `--root` and the id by which runc's commands find a container that runs.
+    ///
+    /// # Errors
+    /// As [`Self::records`].
+    fn runc_name(&self, found: &Container) -> Result<(PathBuf, String), ErrorKind> {
+        Ok((self.records(found)?, found.id.clone()))
+    }
+
+    /// Whether it runs its containers in Pods. It then runs no others.
+    fn has_pods(&self) -> bool {
+        false
+    }
 
     /// The standard streams that it has given a container that runs, as CRIU names them.
     ///

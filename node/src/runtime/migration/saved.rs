@@ -186,11 +186,11 @@ impl Unpacked {
         Ok(())
     }
 
-    /// Writes CRIU's images into a directory, and returns it with the memory.
-    pub(in crate::runtime) fn processes(&self) -> Result<(PathBuf, SavedMemory), ErrorKind> {
+    /// Writes CRIU's images into a directory, and returns it with the memory. CRIU's work directory must be on the same file system.
+    pub(in crate::runtime) fn processes(&self, directory: PathBuf) -> Result<(PathBuf, SavedMemory), ErrorKind> {
         let unpack = || {
             let [images, memory] = self.processes.ok_or_else(|| corrupt("it has no processes"))?;
-            let (directory, limit) = (self.dir.path().join("images"), self.spec.deploy.memory.0);
+            let limit = self.spec.deploy.memory.0;
             godwit_pack::read_directory(&self.store, &images, &directory, limit.saturating_add(IMAGES_MAX))?;
             Ok((directory, SavedMemory::open(Arc::clone(&self.store), &memory, limit.saturating_mul(2))?))
         };

@@ -98,8 +98,8 @@ fn lose(mesh: &Mesh, owner: &Node, workload: &Workload, writing: Duration) -> Re
         workload.acknowledge(now_ms())?;
     }
     let lost_at = now_ms();
-    owner.site().lab().power_off(owner.site())?;
     owner.kill()?;
+    owner.site().lab().power_off(owner.site())?;
     while workload.answers_within(Duration::from_millis(200)).is_err() {
         ensure!(Duration::from_millis(now_ms() - lost_at) < LONG, "no answer\n{}", mesh.explain());
     }

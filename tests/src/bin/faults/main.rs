@@ -169,6 +169,7 @@ fn found(plan: &Plan) -> Result<(Mesh, Workload)> {
     // Disks in memory can be made full without filling the machine's.
     let lab = ["--rate", RATE, "--tmpfs"];
     let mesh = match plan.engine {
+        Engine::Kubernetes => anyhow::bail!("`tests/run.sh --full kubernetes` has the faults of Pods"),
         Engine::Runc => Mesh::in_lab(SITES, &lab, &settings.with("engine", "runc"))?,
         // The engines are of two generations.
         Engine::Docker => Mesh::in_lab(SITES, &[&lab[..], &["--newest-docker", "3"]].concat(), &settings)?,

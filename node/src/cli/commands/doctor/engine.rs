@@ -26,9 +26,11 @@ pub async fn engine_checks(config: &Config) -> Vec<CheckResult> {
     found.into_iter().map(convert).collect()
 }
 
-/// Registers the OCI runtime with Docker and enables live-restore, or installs runc's drop-in. Returns a message for
-/// the operator.
+/// Registers the OCI runtime with Docker or containerd, or installs runc's drop-in. Returns a message for the operator.
 pub async fn register_runtime(config: &Config) -> Result<&'static str, CliError> {
+    if let EngineKind::Kubernetes(settings) = &config.engine {
+        return super::kubernetes::set_up(settings, &program()?).await;
+    }
     let EngineKind::Docker(socket) = &config.engine else {
         let failed = |cause: runtime::ErrorKind| CliError::Part {
             what: "install the systemd drop-in for the runc engine",
@@ -41,11 +43,7 @@ pub async fn register_runtime(config: &Config) -> Result<&'static str, CliError>
             "the runc engine needs no configuration"
         });
     };
-    let program = daemon_config::program().ok_or_else(|| CliError::Input {
-        what: daemon_config::PROGRAM.to_owned(),
-        reason: "not found beside godwit or in PATH".to_owned(),
-        remedy: daemon_config::INSTALL.to_owned(),
-    })?;
+    let program = program()?;
     let live_restore = runtime::doctor::lacks_live_restore(socket).await;
     let registered = daemon_config::register(Path::new(daemon_config::DAEMON_FILE), &program, live_restore);
     let failed = |cause| CliError::Input {
@@ -59,5 +57,13 @@ pub async fn register_runtime(config: &Config) -> Result<&'static str, CliError>
         daemon_config::Registered::AtRestart => {
             "updated Docker's configuration; Docker is not running: systemctl start docker"
         }
+    })
+}
+
+fn program() -> Result<std::path::PathBuf, CliError> {
+    daemon_config::program().ok_or_else(|| CliError::Input {
+        what: daemon_config::PROGRAM.to_owned(),
+        reason: "not found beside godwit or in PATH".to_owned(),
+        remedy: daemon_config::INSTALL.to_owned(),
     })
 }

@@ -2,6 +2,7 @@
 
 pub mod check;
 pub mod engine;
+mod kubernetes;
 pub mod site;
 
 use std::path::Path;
@@ -25,7 +26,7 @@ Prints a remedy for each failure. Exits with 1 if a check fails.")]
 #[allow(missing_docs)] // flattened fields have no help
 pub struct DoctorArgs {
     /// First register Godwit's OCI runtime and enable live-restore in /etc/docker/daemon.json; for the runc engine,
-    /// install the systemd drop-in
+    /// install the systemd drop-in; for Kubernetes, fetch the site's credentials and add containerd's runtime handler
     #[arg(long)]
     pub fix: bool,
     #[command(flatten)]

@@ -10,6 +10,7 @@ use crate::cli::commands::init::{self, InitArgs, quoted};
 use crate::cli::error::CliError;
 use crate::cli::output::Out;
 use crate::config::{Config, DEFAULT_FILE, example};
+use crate::runtime::engine::kubernetes::containerd;
 use crate::storage::{key, operator};
 
 const DEFAULT_API: &str = "0.0.0.0:4180";
@@ -48,6 +49,12 @@ impl SiteFiles {
         let is_new = before.as_ref().is_none_or(|config| !config.genesis.exists() && config.api.listen.is_none());
         let api = args.api_listen.map(|address| address.to_string()).or(is_new.then(|| DEFAULT_API.to_owned()));
         settings.extend(api.map(|address| ("api_listen", quoted(&address))));
+        if before.is_none() && containerd::is_node() && args.set.iter().all(|(key, _)| key != "engine") {
+            out.remark(
+                "this machine is a Kubernetes node, so its site runs MobilePods; `--set engine=docker` overrides that",
+            );
+            settings.push(("engine", quoted("kubernetes")));
+        }
         settings.extend(args.set.iter().map(|(key, value)| (key.as_str(), literal(value))));
         if write(&file, &settings)? {
             out.remark(&format!("wrote the configuration {}", file.display()));

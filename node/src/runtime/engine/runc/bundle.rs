@@ -185,7 +185,7 @@ impl Bundle<'_> {
 }
 
 /// A tmpfs with Docker's default flags, unless its own options say otherwise.
-fn tmpfs((path, options): (&String, &String)) -> Mount {
+pub fn tmpfs((path, options): (&String, &String)) -> Mount {
     let options =
         ["noexec", "nosuid", "nodev"].into_iter().chain(options.split(',')).filter(|option| !option.is_empty());
     let mut mount = Mount::default();
@@ -198,7 +198,7 @@ fn defaults() -> Config {
     serde_json::from_str(DEFAULTS).expect(IN_DEFAULTS)
 }
 
-fn bind(source: PathBuf, destination: PathBuf, options: &[&str]) -> Mount {
+pub fn bind(source: PathBuf, destination: PathBuf, options: &[&str]) -> Mount {
     let mut mount = Mount::default();
     let options = options.iter().map(ToString::to_string).collect();
     mount.set_typ(Some("bind".into())).set_source(Some(source)).set_destination(destination).set_options(Some(options));
@@ -267,7 +267,7 @@ fn entries(root: &Path, name: &str) -> Result<Vec<Vec<String>>, ErrorKind> {
 }
 
 /// Opens what a process in this root file system would find there.
-pub(super) fn open_inside(root: &Path, name: &str) -> io::Result<File> {
+pub fn open_inside(root: &Path, name: &str) -> io::Result<File> {
     let root = File::open(root)?;
     let how = OpenHow::new()
         .flags(OFlag::O_RDONLY | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)

@@ -18,27 +18,33 @@ use crate::runtime::{ErrorKind, Spec, State};
 const NOTING: Duration = Duration::from_secs(1);
 
 /// As often it is looked whether something has ended.
-pub(super) const LOOK: Duration = Duration::from_millis(5);
+pub const LOOK: Duration = Duration::from_millis(5);
 
 /// The code of a container whose end nobody has seen, as after a reboot.
-pub(super) const UNSEEN: i64 = 255;
+pub const UNSEEN: i64 = 255;
 
 pub(super) const CONTAINER: &str = "container.json";
 
 /// How a container had ended when it was started again.
-pub(super) const RAN: &str = "ran";
+pub const RAN: &str = "ran";
 
 /// What matters of runc's record.
 #[derive(Deserialize)]
-struct Record {
+pub struct Record {
     init_process_pid: i32,
     /// In clock ticks since the machine was started: it tells the process from another that was given its number.
     init_process_start: u64,
 }
 
 impl Record {
-    fn read(directory: &Path) -> Option<Self> {
+    /// The record in runc's directory for a container.
+    pub fn read(directory: &Path) -> Option<Self> {
         serde_json::from_slice(&fs::read(directory.join("state.json")).ok()?).ok()
+    }
+
+    /// The container's first process, if it is alive.
+    pub fn pid(&self) -> Option<u32> {
+        u32::try_from(self.init_process_pid).ok().filter(|_| self.is_alive())
     }
 
     fn is_alive(&self) -> bool {
@@ -73,9 +79,8 @@ impl Runc {
             }
             return Ok(found);
         }
-        if let Some(alive) = known.filter(Record::is_alive) {
-            found.state = State::Running;
-            found.pid = u32::try_from(alive.init_process_pid).ok();
+        if let Some(pid) = known.and_then(|known| known.pid()) {
+            (found.state, found.pid) = (State::Running, Some(pid));
             return Ok(found);
         }
         let until = Instant::now() + scaled(NOTING);

@@ -361,7 +361,8 @@ impl Images {
             .unwrap_or_default()
     }
 
-    fn config(&self, image: ImageId) -> PathBuf {
+    /// The file with an image's configuration.
+    pub fn config(&self, image: ImageId) -> PathBuf {
         self.root.join("images").join(format!("{image}.json"))
     }
 

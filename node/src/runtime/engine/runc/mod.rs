@@ -14,13 +14,13 @@
 //! ```
 
 pub(in crate::runtime) mod apparmor;
-mod bundle;
+pub(super) mod bundle;
 pub(in crate::runtime) mod conmon;
-mod container_dir;
+pub(super) mod container_dir;
 mod images;
 mod layer;
 mod logs;
-mod mount;
+pub(super) mod mount;
 pub mod network;
 mod pull;
 #[cfg(test)]
@@ -35,6 +35,7 @@ use std::time::{Duration, Instant};
 
 use futures::stream::BoxStream;
 use godwit_deadline::scaled;
+use godwit_oci::external::ContainerView;
 use godwit_protocol::{Address, Bytes, ContainerId, ImageId};
 use tokio::process::Command;
 
@@ -57,20 +58,20 @@ use images::Images;
 pub(in crate::runtime) use bundle::user as resolve_user;
 
 /// How long a container may take to end when it is asked to.
-const GRACE: Duration = Duration::from_secs(10);
+pub(super) const GRACE: Duration = Duration::from_secs(10);
 
 /// Our OCI runtime tells runc of the process that it has restored within milliseconds, or gives up after ten seconds.
-const ADOPTING: Duration = Duration::from_secs(12);
+pub(super) const ADOPTING: Duration = Duration::from_secs(12);
 
 /// The backend.
 #[derive(Clone)]
 pub struct Runc {
-    config: Config,
-    images: Images,
+    pub(super) config: Config,
+    pub(super) images: Images,
     /// The containers' directories.
-    containers: PathBuf,
-    /// Runc's records.
-    records: PathBuf,
+    pub(super) containers: PathBuf,
+    /// Runc's records, or links to those in containerd's directory.
+    pub(super) records: PathBuf,
 }
 
 impl Runc {
@@ -79,9 +80,17 @@ impl Runc {
     /// # Errors
     /// [`ErrorKind::Network`], [`ErrorKind::Io`].
     pub async fn connect(config: Config) -> Result<Self, ErrorKind> {
-        let root = config.state.join("runc");
+        if let Err(cause) = apparmor::load().await {
+            tracing::warn!(%cause, "containers run without AppArmor; install the package apparmor and restart godwit");
+        }
+        Self::open(config, "runc").await
+    }
+
+    /// As [`Self::connect`], in the directories of this name.
+    pub(super) async fn open(config: Config, name: &str) -> Result<Self, ErrorKind> {
+        let root = config.state.join(name);
         let containers = root.join("containers").join(config.mesh.to_string());
-        let records = config.run.join("runc");
+        let records = config.run.join(name);
         let images = Images::open(root)?;
         fs::DirBuilder::new()
             .recursive(true)
@@ -91,17 +100,14 @@ impl Runc {
         let all = containers.clone();
         on_thread(move || tidy(&all)).await?;
         network::open(config.range).await?;
-        if let Err(cause) = apparmor::load().await {
-            tracing::warn!(%cause, "containers run without AppArmor; install the package apparmor and restart godwit");
-        }
         Ok(Self { config, images, containers, records })
     }
 
-    fn directory(&self, id: &str) -> PathBuf {
+    pub(super) fn directory(&self, id: &str) -> PathBuf {
         self.containers.join(id)
     }
 
-    async fn all(&self) -> Result<Vec<Container>, ErrorKind> {
+    pub(super) async fn all(&self) -> Result<Vec<Container>, ErrorKind> {
         let engine = self.clone();
         on_thread(move || {
             let ids = list_dir(&engine.containers)?;
@@ -113,7 +119,7 @@ impl Runc {
 
     /// What is taken would be found out too late: when the container that moves is started.
     async fn check(&self, deploy: &Deploy) -> Result<(), ErrorKind> {
-        if deploy.gpu > 0 {
+        if deploy.gpu > 0 && deploy.options.pod.is_none() {
             return Err(ErrorKind::Unsupported("GPUs need the engine `docker`".into()));
         }
         if !self.config.range.admits(deploy.address.0) {
@@ -166,14 +172,14 @@ impl Runc {
         let conmon = Conmon::start(&found.id, &self.directory(&found.id), &self.records, false)?;
         let pid = conmon.answer().await?;
         self.connect(found, pid).await?;
-        self.runc(&["start", &found.id]).await
+        self.runc(&["start"], &found.id, None).await
     }
 
     /// Ends what runs of a container, and clears away what its last run has left but for its files and its log.
-    async fn end(&self, id: &str) -> Result<(), ErrorKind> {
+    pub(super) async fn end(&self, id: &str) -> Result<(), ErrorKind> {
         let directory = self.directory(id);
         if self.records.join(id).exists() {
-            self.runc(&["delete", "--force", id]).await?;
+            self.runc(&["delete", "--force"], id, None).await?;
         }
         if !conmon::ended(&directory, scaled(GRACE)).await {
             return Err(ErrorKind::Program {
@@ -193,10 +199,18 @@ impl Runc {
         Ok(())
     }
 
-    async fn runc(&self, arguments: &[&str]) -> Result<(), ErrorKind> {
+    fn name_of(&self, id: &str) -> (PathBuf, String) {
+        let linked = fs::read_link(self.records.join(id)).ok();
+        let named =
+            linked.and_then(|record| Some((record.parent()?.to_owned(), record.file_name()?.to_str()?.to_owned())));
+        named.unwrap_or_else(|| (self.records.clone(), id.to_owned()))
+    }
+
+    /// Runs `runc ARGUMENTS ID [SIGNAL]`.
+    pub(super) async fn runc(&self, arguments: &[&str], id: &str, signal: Option<&str>) -> Result<(), ErrorKind> {
         let refused = |reason: String| ErrorKind::Program { program: "runc", reason };
-        let mut command = Command::new("runc");
-        command.arg("--root").arg(&self.records).args(arguments).stdin(Stdio::null()).kill_on_drop(true);
+        let (mut command, (root, id)) = (Command::new("runc"), self.name_of(id));
+        command.arg("--root").arg(root).args(arguments).arg(id).args(signal).stdin(Stdio::null()).kill_on_drop(true);
         let output = command.output().await.map_err(|error| refused(error.to_string()))?;
         let said = String::from_utf8_lossy(&output.stderr);
         if output.status.success() { Ok(()) } else { Err(refused(format!("{}: {}", arguments.join(" "), said.trim()))) }
@@ -267,7 +281,7 @@ impl Engine for Runc {
         let signal = signal.as_deref().filter(|signal| !signal.is_empty()).unwrap_or("TERM");
         let mut asked = Ok(());
         for signal in [known_to_runc(signal), "KILL".into()] {
-            asked = self.runc(&["kill", &found.id, &signal]).await;
+            asked = self.runc(&["kill"], &found.id, Some(&signal)).await;
             // Nobody may have heard it.
             let grace = if asked.is_ok() { GRACE } else { Duration::ZERO };
             if self.has_ended(&found.id, grace).await? {
@@ -279,7 +293,7 @@ impl Engine for Runc {
     }
 
     async fn pause(&self, id: &str, stands: bool) -> Result<(), ErrorKind> {
-        self.runc(&[if stands { "pause" } else { "resume" }, id]).await
+        self.runc(&[if stands { "pause" } else { "resume" }], id, None).await
     }
 
     async fn remove(&self, id: &str) -> Result<(), ErrorKind> {
@@ -403,6 +417,10 @@ impl Engine for Runc {
         Ok(self.records.clone())
     }
 
+    fn runc_name(&self, found: &Container) -> Result<(PathBuf, String), ErrorKind> {
+        Ok(self.name_of(&found.id))
+    }
+
     fn drain(pipes: &[File], log: &Path) -> io::Result<()> {
         flush::conmon(pipes, log, scaled(flush::STANDING))
     }
@@ -422,14 +440,15 @@ impl Engine for Runc {
         let busy = running.filter_map(|found| {
             let container = found.id.parse().ok()?;
             // One that ends meanwhile has no figures, and needs none.
-            let cgroup = figures(&found.id).ok()?;
+            let cgroup = figures(found.pid?).ok()?;
             Some(UsageCounters { container, cpu_time: cgroup.cpu_time().ok()?, memory: cgroup.memory_used().ok()? })
         });
         Ok(busy.collect())
     }
 
     async fn memory_of(&self, id: &str) -> Result<Bytes, ErrorKind> {
-        let used = figures(id).and_then(|cgroup| cgroup.memory_used());
+        let used =
+            figures(self.inspect(id).await?.pid.ok_or(ErrorKind::NotRunning)?).and_then(|cgroup| cgroup.memory_used());
         used.map_err(|error| ErrorKind::Program { program: "cgroup", reason: crate::error::chain(&error) })
     }
 }
@@ -447,13 +466,13 @@ fn cgroup(id: &str) -> String {
     format!("/godwit/{id}")
 }
 
-fn figures(id: &str) -> Result<Cgroup, crate::monitor::Error> {
-    let root = Path::new("/sys/fs/cgroup");
-    let below = |controller: &str| root.join(controller).join(cgroup(id).trim_start_matches('/'));
-    Cgroup::at(&["", "memory", "cpu", "cpuacct"].map(below))
+/// The cgroups of a container, by its first process.
+fn figures(pid: u32) -> Result<Cgroup, crate::monitor::Error> {
+    let all = ContainerView::by(pid.cast_signed()).map(|view| view.cgroups()).unwrap_or_default();
+    Cgroup::at(&all)
 }
 
-fn number(id: &str) -> Result<ContainerId, ErrorKind> {
+pub(super) fn number(id: &str) -> Result<ContainerId, ErrorKind> {
     id.parse().map_err(|_| ErrorKind::Absent)
 }
 

@@ -101,6 +101,7 @@ pub fn all() -> Vec<Cell> {
         ("runc", Conditions { engine: Engine::Runc, ..BASE }, RUNS, false),
         ("runc-memory-1", Conditions { engine: Engine::Runc, mb: 1, ..BASE }, RUNS, false),
         ("runc-memory-1024", Conditions { engine: Engine::Runc, mb: 1024, ..BASE }, RUNS, false),
+        ("kubernetes", Conditions { engine: Engine::Kubernetes, ..BASE }, RUNS, false),
         ("two-at-once", Conditions { mb: 64, at_once: 2, ..BASE }, RUNS, false),
         ("four-at-once", Conditions { mb: 64, at_once: 4, ..BASE }, RUNS, false),
     ];

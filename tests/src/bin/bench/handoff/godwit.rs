@@ -5,6 +5,8 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
+use godwit_tests::kubernetes::mobile_pod;
+use godwit_tests::lab::Engine;
 use godwit_tests::mesh::Load;
 use godwit_tests::view::{Gaps, Offer, Timeline};
 use godwit_tests::wait::LONG;
@@ -56,6 +58,9 @@ pub fn measure(
         mesh.node(DEAD).start()?;
         mesh.until("all sites agree again", LONG, |mesh| mesh.agree(&mesh.nodes))?;
     }
+    if conditions.engine == Engine::Kubernetes {
+        return mesh.node(1).kubectl("delete mobilepods --all").map(drop);
+    }
     remove(mesh, names)
 }
 
@@ -64,6 +69,9 @@ fn deploy(mesh: &Mesh, name: &'static str, conditions: &Conditions) -> Result<Wo
     let idle = Load::new(name, mb);
     // Writing a GiB takes less than a second of a processor.
     let load = Load { shared_mb: 0, dirty_mb_s, layer_mb, log_mb, cpu_m: idle.cpu_m + dirty_mb_s, ..idle };
+    if conditions.engine == Engine::Kubernetes {
+        return mesh.apply_workload(mesh.node(1), mesh.node(4), &mobile_pod(&load));
+    }
     mesh.deploy(mesh.node(1), mesh.node(4), &load).map(|(_, workload)| workload)
 }
 

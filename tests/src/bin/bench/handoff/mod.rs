@@ -50,10 +50,13 @@ pub fn cells(wish: &Wish) -> Result<Vec<Cell>> {
     }
     let wished = |cell: &Cell| match wish.only.as_slice() {
         [] => cell.quick || !wish.quick,
-        only => only.contains(&cell.name),
+        // A Pod's downtime is given in times Docker's in the same run.
+        only => only.contains(&cell.name) || (cell.name == "base" && only.iter().any(|name| name == "kubernetes")),
     };
     let cells = all.into_iter().filter(wished);
-    let cells = cells.map(|cell| if wish.quick { cell.shortened() } else { cell });
+    let cells = cells.map(|cell| {
+        if wish.quick || !wish.only.is_empty() && !wish.only.contains(&cell.name) { cell.shortened() } else { cell }
+    });
     Ok(cells.map(|cell| Cell { runs: wish.runs.unwrap_or(cell.runs), ..cell }).collect())
 }
 
@@ -113,15 +116,20 @@ impl Stage {
     fn mesh(&mut self, link: Link, engine: Engine) -> Result<&Mesh> {
         if self.0.as_ref().is_none_or(|(up, with, _)| (*up, *with) != (link, engine)) {
             self.clear();
-            let (options, settings) = match engine {
-                Engine::Docker => (link.options().to_vec(), Settings::for_bench()),
+            // Containers move back and forth here, and each move is measured as a first one.
+            let (options, settings) = (link.options(), Settings::for_bench().with("warm_budget", 0));
+            let mesh = match engine {
+                Engine::Docker => Mesh::in_lab(4, options, &settings)?,
                 Engine::Runc => {
-                    ([link.options(), &["--no-engine"]].concat(), Settings::for_bench().with("engine", "runc"))
+                    Mesh::in_lab(4, &[options, &["--no-engine"]].concat(), &settings.with("engine", "runc"))?
+                }
+                Engine::Kubernetes => {
+                    let mesh = Mesh::of_clusters(4, 2, options, &settings)?;
+                    mesh.node(1).say(&["member", "promote", "--auto"])?;
+                    mesh
                 }
             };
-            // Containers move back and forth here, and each move is measured as a first one.
-            let settings = settings.with("warm_budget", 0);
-            self.0 = Some((link, engine, Mesh::in_lab(4, &options, &settings)?));
+            self.0 = Some((link, engine, mesh));
         }
         self.0.as_ref().map(|(_, _, mesh)| mesh).ok_or_else(|| anyhow::anyhow!("no mesh"))
     }

@@ -76,9 +76,11 @@ fn row(label: &str, runs: &[&Run]) -> String {
 fn label(conditions: &Conditions, runs: &[&Run]) -> String {
     let Conditions { mb, dirty_mb_s, layer_mb, log_mb, link, engine, at_once, dead_validators } = *conditions;
     let mut label = format!("{mb} MB");
-    if engine == Engine::Runc {
-        label += ", runc without Docker";
-    }
+    label += match engine {
+        Engine::Docker => "",
+        Engine::Runc => ", runc without Docker",
+        Engine::Kubernetes => ", a Pod between two clusters",
+    };
     if dirty_mb_s > 0 {
         let _ = write!(label, ", writing {dirty_mb_s} MB/s (it reached {})", median(runs, |run| run.dirty_mb_s));
     }

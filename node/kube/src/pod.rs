@@ -1,0 +1,238 @@
+//! The bare Pod in which a container runs at one node.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret, Toleration};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::Api;
+use kube::api::{DeleteParams, ListParams, PostParams};
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{Cluster, Error, answer, unless};
+use crate::node::{GPU, Resources};
+use crate::quantity::thousandths;
+use crate::{CONTAINER_LABEL, MobilePod, RUNTIME, Template};
+
+/// The reasons for which a container waits in vain.
+const HOPELESS: [&str; 5] = [
+    "CreateContainerConfigError",
+    "CreateContainerError",
+    "ErrImageNeverPull",
+    "InvalidImageName",
+    "RunContainerError",
+];
+
+/// Names a Pod.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PodName {
+    /// Its namespace.
+    pub namespace: String,
+    /// Its name, which is new for each start.
+    pub name: String,
+}
+
+/// A template, and what the site puts in the place of the template's own words.
+#[derive(Clone, Debug)]
+pub struct PodPlan {
+    /// The Pod.
+    pub name: PodName,
+    /// The container's id in the mesh.
+    pub container: String,
+    /// Its template.
+    pub template: Template,
+    /// The image's name in this node's containerd.
+    pub image: String,
+    /// Its host name, the same at every node.
+    pub hostname: String,
+    /// The limits that the site has bid for.
+    pub limits: Resources,
+    /// The added capabilities that the site has granted.
+    pub added_capabilities: Vec<String>,
+}
+
+/// What the kubelet reports of a Pod.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PodState {
+    /// It starts or runs.
+    Alive,
+    /// Its container has exited with this code.
+    Exited(i32),
+    /// Its container cannot start, or the Pod is gone.
+    Failed(String),
+}
+
+impl PodPlan {
+    fn pod(&self, node: &str, owner: Option<&MobilePod>) -> Pod {
+        let (mut spec, mut labels) = (self.template.spec.clone(), self.template.labels.clone());
+        labels.insert(CONTAINER_LABEL.into(), self.container.clone());
+        (spec.node_name, spec.runtime_class_name) = (Some(node.into()), Some(RUNTIME.into()));
+        // The kubelet would start a second copy when the source's has ended.
+        (spec.restart_policy, spec.hostname) = (Some("Never".into()), Some(self.hostname.clone()));
+        spec.automount_service_account_token.get_or_insert(false);
+        // The variables would name the first cluster's addresses for ever.
+        spec.enable_service_links.get_or_insert(false);
+        // The ledger decides whether a site is lost.
+        let tolerate = |taint: &str| Toleration {
+            key: Some(format!("node.kubernetes.io/{taint}")),
+            operator: Some("Exists".into()),
+            effect: Some("NoExecute".into()),
+            ..Toleration::default()
+        };
+        spec.tolerations.get_or_insert_default().extend(["not-ready", "unreachable"].map(tolerate));
+
+        let container = &mut spec.containers[0];
+        (container.image, container.image_pull_policy) = (Some(self.image.clone()), Some("Never".into()));
+        container.security_context.get_or_insert_default().capabilities.get_or_insert_default().add =
+            Some(self.added_capabilities.clone());
+        let Resources { cpu_m, memory_bytes, gpus } = self.limits;
+        let resources = container.resources.get_or_insert_default();
+        for (name, limit) in
+            [("cpu", format!("{cpu_m}m")), ("memory", memory_bytes.to_string()), (GPU, gpus.to_string())]
+        {
+            let requests = resources.requests.get_or_insert_default();
+            requests.retain(|key, request| key != name || thousandths(&request.0) < thousandths(&limit) && name != GPU);
+            let limits: &mut BTreeMap<_, _> = resources.limits.get_or_insert_default();
+            drop(if limit == "0" { limits.remove(name) } else { limits.insert(name.into(), Quantity(limit)) });
+        }
+        let metadata = ObjectMeta {
+            name: Some(self.name.name.clone()),
+            labels: Some(labels),
+            annotations: Some(self.template.annotations.clone()),
+            owner_references: owner.map(|owner| vec![owner.as_owner()]),
+            ..ObjectMeta::default()
+        };
+        Pod { metadata, spec: Some(spec), status: None }
+    }
+}
+
+impl Cluster {
+    fn pods(&self, namespace: &str) -> Api<Pod> {
+        Api::namespaced(self.client.clone(), namespace)
+    }
+
+    /// Checks that this cluster has what a Pod names, and that its quotas and admission would take it.
+    ///
+    /// # Errors
+    /// [`Error`] with the reason.
+    pub async fn try_pod(&self, plan: &PodPlan) -> Result<(), Error> {
+        let (client, namespace) = (|| self.client.clone(), plan.name.namespace.as_str());
+        for wanted in plan.template.references().into_iter().filter(|reference| !reference.is_optional) {
+            let (kind, keys): (_, Option<Vec<String>>) = if wanted.is_secret {
+                let found = answer(Api::<Secret>::namespaced(client(), namespace).get_opt(&wanted.name)).await?;
+                ("Secret", found.map(|it| it.data.unwrap_or_default().into_keys().collect()))
+            } else {
+                let found = answer(Api::<ConfigMap>::namespaced(client(), namespace).get_opt(&wanted.name)).await?;
+                let keys = |it: ConfigMap| {
+                    it.data.unwrap_or_default().into_keys().chain(it.binary_data.unwrap_or_default().into_keys())
+                };
+                ("ConfigMap", found.map(|it| keys(it).collect()))
+            };
+            let named = format!("the {kind} {namespace}/{}", wanted.name);
+            let keys = keys.ok_or_else(|| Error::Refused(format!("this cluster lacks {named}")))?;
+            if let Some(key) = wanted.key.filter(|key| !keys.contains(key)) {
+                return Err(Error::Refused(format!("{named} lacks the key {key} in this cluster")));
+            }
+        }
+        self.post_pod(plan, None, true).await.map(drop)
+    }
+
+    /// Creates a Pod, and returns its uid.
+    ///
+    /// # Errors
+    /// [`Error`]. The Pod may exist all the same.
+    pub async fn create_pod(&self, plan: &PodPlan, owner: &MobilePod) -> Result<String, Error> {
+        self.post_pod(plan, Some(owner), false).await
+    }
+
+    async fn post_pod(&self, plan: &PodPlan, owner: Option<&MobilePod>, dry_run: bool) -> Result<String, Error> {
+        let params = PostParams { dry_run, ..PostParams::default() };
+        let pod = answer(self.pods(&plan.name.namespace).create(&params, &plan.pod(&self.node, owner))).await?;
+        let spec = pod.spec.unwrap_or_default();
+        let mut all = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+        match all.find(|one| one.name != plan.template.container_name()) {
+            Some(added) => Err(Error::Refused(format!(
+                "this cluster's admission adds the container {}, and only one can move",
+                added.name
+            ))),
+            None => Ok(pod.metadata.uid.unwrap_or_default()),
+        }
+    }
+
+    /// What the kubelet last reported of a Pod.
+    ///
+    /// # Errors
+    /// [`Error`].
+    pub async fn pod_state(&self, pod: &PodName) -> Result<PodState, Error> {
+        let Some(found) = answer(self.pods(&pod.namespace).get_opt(&pod.name)).await? else {
+            return Ok(PodState::Failed("it was deleted".to_owned()));
+        };
+        let status = found.status.unwrap_or_default();
+        let state = status.container_statuses.into_iter().flatten().find_map(|one| one.state).unwrap_or_default();
+        let failed = |reason: Option<String>, message: Option<String>| {
+            PodState::Failed(reason.into_iter().chain(message).collect::<Vec<_>>().join(": "))
+        };
+        Ok(match (state.terminated, state.waiting) {
+            (Some(end), _) if end.reason.as_deref() == Some("StartError") => failed(end.reason, end.message),
+            (Some(end), _) => PodState::Exited(end.exit_code),
+            (_, Some(wait)) if wait.reason.as_deref().is_some_and(|it| HOPELESS.contains(&it)) => {
+                failed(wait.reason, wait.message)
+            }
+            _ if status.phase.as_deref() == Some("Failed") => failed(status.reason, status.message),
+            _ => PodState::Alive,
+        })
+    }
+
+    /// Godwit's Pods at this node, each with its container's id in the mesh.
+    ///
+    /// # Errors
+    /// [`Error`].
+    pub async fn own_pods(&self) -> Result<Vec<(PodName, String)>, Error> {
+        let params = ListParams::default().fields(&format!("spec.nodeName={}", self.node)).labels(CONTAINER_LABEL);
+        let named = |Pod { metadata, spec, .. }| {
+            let container = metadata
+                .labels?
+                .remove(CONTAINER_LABEL)
+                .filter(|_| spec.and_then(|it| it.runtime_class_name).as_deref() == Some(RUNTIME))?;
+            Some((PodName { namespace: metadata.namespace?, name: metadata.name? }, container))
+        };
+        Ok(answer(Api::<Pod>::all(self.client.clone()).list(&params)).await?.into_iter().filter_map(named).collect())
+    }
+
+    /// Deletes a Pod whose container has ended, without waiting for the kubelet.
+    ///
+    /// # Errors
+    /// [`Error`].
+    pub async fn delete_pod(&self, pod: &PodName) -> Result<(), Error> {
+        unless(404, self.pods(&pod.namespace).delete(&pod.name, &DeleteParams::default().grace_period(0))).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::template::tests::redis;
+
+    #[test]
+    fn the_sites_limits_capabilities_and_restart_policy_replace_the_templates() {
+        let mut template = redis();
+        template["spec"]["restartPolicy"] = json!("Always");
+        template["spec"]["containers"][0]["securityContext"] = json!({ "capabilities": { "add": ["SYS_ADMIN"] } });
+        let plan = PodPlan {
+            name: PodName { namespace: "default".into(), name: "redis-1".into() },
+            container: "ab".into(),
+            template: Template::parse(&template.to_string()).unwrap(),
+            image: "redis:godwit-1".into(),
+            hostname: "redis".into(),
+            limits: Resources { cpu_m: 50, memory_bytes: 64 << 20, gpus: 0 },
+            added_capabilities: Vec::new(),
+        };
+        let spec = json!(plan.pod("n1", None).spec);
+        assert_eq!((&spec["restartPolicy"], &spec["automountServiceAccountToken"]), (&json!("Never"), &json!(false)));
+        let resources = json!({ "limits": { "cpu": "50m", "memory": "67108864" }, "requests": { "memory": "32Mi" } });
+        assert_eq!(spec["containers"][0]["resources"], resources);
+        assert_eq!(spec["containers"][0]["securityContext"]["capabilities"]["add"], json!([]));
+    }
+}

@@ -1,0 +1,241 @@
+//! Runs a Kubernetes Pod's container as the site's ticket says, and refuses every container that the site has not asked for.
+//!
+//! ```text
+//! /run/godwit-pods/POD_UID/ticket.json    by the site, once the API server has named the Pod
+//!                          created        by `create`, which succeeds only once
+//!                          started        the same file, renamed by `start`
+//! ```
+//!
+//! `create` replaces containerd's root file system and volumes with the site's, which outlive the Pod. `start` returns at once,
+//! because the kubelet gives it two minutes and a pre-copy may take longer. The site starts or restores the container afterwards.
+//!
+//! Invariant: nothing that a Pod's author writes can name a path of the host. A ticket is found by the Pod's uid alone.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::ANNOTATION;
+use crate::arguments::CreateArgs;
+
+/// The directory of all tickets. It is in memory, so a reboot withdraws them.
+pub const TICKETS: &str = "/run/godwit-pods";
+
+/// The annotation with [`Ticket::pid_file`], which only this module sets.
+pub(crate) const PID_ANNOTATION: &str = "org.godwit.pid-file";
+
+const TICKET: &str = "ticket.json";
+const CREATED: &str = "created";
+const STARTED: &str = "started";
+
+/// The kubelet may hear of a Pod before the site has the API server's answer.
+const ISSUING: Duration = Duration::from_secs(3);
+
+/// The site's permission for one Pod.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Ticket {
+    /// The name of the container in the Pod.
+    pub container: String,
+    /// Its address in the mesh.
+    pub address: Ipv4Addr,
+    /// The length of the mesh's prefix.
+    pub prefix: u8,
+    /// Its root file system, mounted.
+    pub root: PathBuf,
+    /// The mounts that replace containerd's at the same destinations.
+    pub mounts: Vec<oci_spec::runtime::Mount>,
+    /// The directory of [`ANNOTATION`].
+    pub handoff: PathBuf,
+    /// The file that gets the pid of a restored container when it runs.
+    pub pid_file: PathBuf,
+}
+
+/// The container that containerd has made for a ticket.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Created {
+    /// runc's directory for it, whose name is containerd's id.
+    pub record: PathBuf,
+    /// The directory of its `config.json`.
+    pub bundle: PathBuf,
+}
+
+/// Whom a `create` is for.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Subject {
+    /// The container of a ticket.
+    Ours,
+    /// A Pod's sandbox or debug container, which is runc's.
+    Other,
+    /// No container of Kubernetes.
+    NoPod,
+}
+
+fn directory(tickets: &Path, uid: &str) -> io::Result<PathBuf> {
+    let is_uid = !uid.is_empty() && uid.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
+    is_uid.then(|| tickets.join(uid)).ok_or_else(|| io::Error::other("the Pod has no valid uid"))
+}
+
+impl Ticket {
+    /// Allows a Pod.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn issue(&self, tickets: &Path, uid: &str) -> io::Result<()> {
+        let directory = directory(tickets, uid)?;
+        std::os::unix::fs::DirBuilderExt::mode(fs::DirBuilder::new().recursive(true), 0o700).create(&directory)?;
+        fs::write(directory.join("new"), serde_json::to_vec(self)?)?;
+        fs::rename(directory.join("new"), directory.join(TICKET))
+    }
+
+    /// Withdraws a Pod's ticket, if it has one.
+    pub fn withdraw(tickets: &Path, uid: &str) {
+        drop(directory(tickets, uid).and_then(fs::remove_dir_all));
+    }
+
+    pub(crate) fn of(tickets: &Path, uid: &str) -> io::Result<Self> {
+        let (path, until) = (directory(tickets, uid)?.join(TICKET), Instant::now() + ISSUING);
+        while !path.exists() {
+            if Instant::now() > until {
+                return Err(io::Error::other("this node's site has not asked for the Pod: apply a MobilePod instead"));
+            }
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        Ok(serde_json::from_slice(&fs::read(path)?)?)
+    }
+
+    fn apply(&self, config: &mut Value) {
+        config["root"]["path"] = json!(self.root);
+        config["annotations"][ANNOTATION] = json!(self.handoff);
+        config["annotations"][PID_ANNOTATION] = json!(self.pid_file);
+        // System V objects travel with a namespace that is the container's own.
+        for namespace in config["linux"]["namespaces"].as_array_mut().into_iter().flatten() {
+            if namespace["type"] == "ipc" {
+                *namespace = json!({ "type": "ipc" });
+            }
+        }
+        let destination = |mount: &Value| PathBuf::from(mount["destination"].as_str().unwrap_or_default());
+        let mut mounts = config["mounts"].as_array().cloned().unwrap_or_default();
+        mounts.retain(|mount| self.mounts.iter().all(|ours| *ours.destination() != destination(mount)));
+        mounts.extend(self.mounts.iter().map(|mount| json!(mount)));
+        mounts.sort_by_key(|mount| destination(mount).components().count());
+        config["mounts"] = mounts.into();
+    }
+}
+
+impl Created {
+    /// The container of a Pod, once containerd has called `start` for it.
+    #[must_use]
+    pub fn started(tickets: &Path, uid: &str) -> Option<Self> {
+        Self::read(&directory(tickets, uid).ok()?.join(STARTED))
+    }
+
+    /// The container of a Pod, started or not.
+    #[must_use]
+    pub fn of(tickets: &Path, uid: &str) -> Option<Self> {
+        Self::read(&directory(tickets, uid).ok()?.join(CREATED)).or_else(|| Self::started(tickets, uid))
+    }
+
+    fn read(path: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(path).ok()?).ok()
+    }
+}
+
+/// Checks a `create` against the Pod's ticket, and rewrites the bundle of the ticket's container.
+pub(crate) fn admit(tickets: &Path, args: &CreateArgs) -> io::Result<Subject> {
+    // As untyped JSON, which keeps the fields that `oci-spec` does not know.
+    let path = args.bundle.join("config.json");
+    let mut config: Value =
+        fs::read(&path).ok().and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
+    let said = |name: &str| config["annotations"][format!("io.kubernetes.cri.{name}")].as_str().map(str::to_owned);
+    let Some(kind) = said("container-type") else { return Ok(Subject::NoPod) };
+    let uid = said("sandbox-uid").unwrap_or_default();
+    let ticket = Ticket::of(tickets, &uid)?;
+    if kind != "container" || said("container-name").as_ref() != Some(&ticket.container) {
+        return Ok(Subject::Other);
+    }
+    let directory = directory(tickets, &uid)?;
+    if directory.join(CREATED).exists() || directory.join(STARTED).exists() {
+        return Err(io::Error::other("the container was created before, and only its site starts it again"));
+    }
+    let created = Created { record: args.root.join(&args.id), bundle: args.bundle.clone() };
+    File::create_new(directory.join(CREATED))?.write_all(&serde_json::to_vec(&created)?)?;
+    ticket.apply(&mut config);
+    fs::write(path, config.to_string())?;
+    Ok(Subject::Ours)
+}
+
+/// Takes a `start` for the container of a ticket, and returns whether it is one. One whose ticket is withdrawn is refused.
+pub(crate) fn start(tickets: &Path, record: &Path) -> io::Result<bool> {
+    let mut directories = fs::read_dir(tickets).into_iter().flatten().flatten().map(|entry| entry.path());
+    if let Some(directory) =
+        directories.find(|it| Created::read(&it.join(CREATED)).is_some_and(|it| it.record == record))
+    {
+        return fs::rename(directory.join(CREATED), directory.join(STARTED)).map(|()| true);
+    }
+    // runc keeps a container's annotations as its labels.
+    if fs::read_to_string(record.join("state.json")).is_ok_and(|state| state.contains(&format!("\"{PID_ANNOTATION}=")))
+    {
+        return Err(io::Error::other("the site has withdrawn the Pod"));
+    }
+    Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const UID: &str = "0a-1b";
+
+    fn create(root: &Path, id: &str, kind: &str, uid: &str) -> (io::Result<Subject>, Value) {
+        let bundle = root.join(id);
+        let annotations = json!({
+            "io.kubernetes.cri.container-type": kind, "io.kubernetes.cri.container-name": "main",
+            "io.kubernetes.cri.sandbox-uid": uid, ANNOTATION: "/chosen/by/the/pod",
+        });
+        let mounts = json!([{ "destination": "/data/secret" }, { "destination": "/data", "source": "/kubelet" }]);
+        let config = json!({ "root": { "path": "rootfs" }, "annotations": annotations, "mounts": mounts });
+        fs::create_dir(&bundle).and_then(|()| fs::write(bundle.join("config.json"), config.to_string())).unwrap();
+        let (globals, pid_file) = (Vec::new(), PathBuf::new());
+        let args =
+            CreateArgs { globals, root: root.into(), log: None, bundle: bundle.clone(), pid_file, id: id.into() };
+        (
+            admit(&root.join("tickets"), &args),
+            serde_json::from_slice(&fs::read(bundle.join("config.json")).unwrap()).unwrap(),
+        )
+    }
+
+    #[test]
+    fn a_ticket_allows_one_container_once_and_decides_its_paths() {
+        let dir = tempfile::tempdir().unwrap();
+        let (root, tickets) = (dir.path(), dir.path().join("tickets"));
+        let ticket = json!({
+            "container": "main", "address": "10.77.0.5", "prefix": 16, "root": "/site/rootfs", "handoff": "/site/handoff",
+            "pid_file": "/site/pid", "mounts": [{ "destination": "/data", "source": "/site/data" }],
+        });
+        serde_json::from_value::<Ticket>(ticket).unwrap().issue(&tickets, UID).unwrap();
+        assert_eq!(create(root, "sandbox", "sandbox", UID).0.unwrap(), Subject::Other);
+        assert!(!start(&tickets, &root.join("sandbox")).unwrap());
+
+        let (subject, config) = create(root, "first", "container", UID);
+        assert_eq!(subject.unwrap(), Subject::Ours);
+        assert_eq!(
+            (&config["root"]["path"], &config["annotations"][ANNOTATION]),
+            (&json!("/site/rootfs"), &json!("/site/handoff"))
+        );
+        assert_eq!(
+            config["mounts"],
+            json!([{ "destination": "/data", "source": "/site/data" }, { "destination": "/data/secret" }])
+        );
+        assert!(create(root, "second", "container", UID).0.is_err());
+        assert!(start(&tickets, &root.join("first")).unwrap() && Created::started(&tickets, UID).is_some());
+        assert!(create(root, "third", "container", UID).0.is_err());
+
+        assert!(create(root, "outside", "container", "../tickets/0a-1b").0.is_err());
+        assert!(create(root, "stranger", "sandbox", "2c").0.unwrap_err().to_string().contains("MobilePod"));
+    }
+}

@@ -1,0 +1,75 @@
+//! Turns a `MobilePod` into a deployment.
+
+use godwit_kube::{MobilePod, Template};
+use godwit_protocol::bounded::{List, Text};
+use godwit_protocol::container::{Kind, Mode};
+use godwit_protocol::{Bytes, MilliCpu, Millis};
+use serde::de::DeserializeOwned;
+
+use crate::api::view::{Deploy, OnSiteLoss, ProfileView};
+use crate::options::{PodOptions, Restart};
+
+/// The limits of a template without any, and without a profile.
+const DEFAULT_CPU: MilliCpu = MilliCpu(500);
+const DEFAULT_MEMORY: Bytes = Bytes(512 << 20);
+const DEFAULT_DELAY: Millis = Millis(100);
+
+/// The container's name in the mesh: `NAME`, or `NAME.NAMESPACE` outside the default namespace.
+pub(super) fn container_name(object: &MobilePod) -> String {
+    match object.namespace() {
+        "default" => object.name().to_owned(),
+        namespace => format!("{}.{namespace}", object.name()),
+    }
+}
+
+fn word<T: DeserializeOwned>(field: &str, word: Option<&String>) -> Result<Option<T>, String> {
+    word.map(|word| serde_json::from_value(word.as_str().into()).map_err(|error| format!("spec.{field}: {error}")))
+        .transpose()
+}
+
+/// What is to happen on the loss of its site, and the time between two checkpoints.
+pub(super) fn protection(object: &MobilePod) -> Result<(OnSiteLoss, Option<Millis>), String> {
+    let every = object.spec.checkpoint_every_seconds.map(|seconds| Millis(seconds.saturating_mul(1000)));
+    Ok((word("onSiteLoss", object.spec.on_site_loss.as_ref())?.unwrap_or_default(), every))
+}
+
+pub(super) fn deployment(object: &MobilePod, profile: Option<&ProfileView>) -> Result<Deploy, String> {
+    let json = object.spec.template.to_string();
+    let (template, name) = (Template::parse(&json)?, container_name(object));
+    let limits = template.limits();
+    let cpu = Some(MilliCpu(limits.cpu_m.try_into().unwrap_or(u32::MAX))).filter(|cpu| cpu.0 > 0);
+    let memory = Some(Bytes(limits.memory_bytes)).filter(|memory| memory.0 > 0);
+    let mut deploy = Deploy::new(
+        Text::new(template.image()).map_err(|_| "the image's name is longer than 255 bytes")?,
+        cpu.or(profile.map(|profile| profile.cpu_m)).unwrap_or(DEFAULT_CPU),
+        memory.or(profile.map(|profile| profile.memory_bytes)).unwrap_or(DEFAULT_MEMORY),
+        profile.map_or(DEFAULT_DELAY, |profile| profile.deadline_ms),
+    );
+    deploy.name = Some(Text::new(&name).map_err(|_| format!("its name in the mesh, {name}, is longer than 63 bytes"))?);
+    deploy.hostname = Some(template.hostname().map_or_else(|| object.name().replace('.', "-"), str::to_owned));
+    deploy.gpu = limits.gpus.try_into().unwrap_or(u16::MAX);
+    deploy.profile = profile.map(|profile| Text::clipped(&profile.name));
+    deploy.mode = word("mode", object.spec.mode.as_ref())?;
+    let is_stateless =
+        deploy.mode.map_or(profile.is_some_and(|it| it.kind == Kind::Stateless), |mode| mode == Mode::Restart);
+    deploy.kind = if is_stateless { Kind::Stateless } else { Kind::Stateful };
+    deploy.max_downtime_ms = Millis(object.spec.max_downtime_ms.unwrap_or(0));
+    (deploy.on_site_loss, deploy.checkpoint_every_ms) = protection(object)?;
+
+    let (in_memory, on_disk): (Vec<_>, Vec<_>) = template.empty_dirs().into_iter().partition(|dir| dir.is_in_memory);
+    let volumes = on_disk.iter().map(|dir| Text::clipped(&dir.path)).collect();
+    deploy.volumes = List::new(volumes).map_err(|_| "more than 16 emptyDir volumes cannot move")?;
+    let options = &mut deploy.options;
+    for dir in in_memory {
+        options.tmpfs.insert(dir.path, format!("exec,mode=1777,size={}", dir.size.unwrap_or(deploy.memory_bytes.0)));
+    }
+    (options.cap_add, options.cap_drop) = template.capabilities();
+    options.restart = match template.restart_policy() {
+        "Never" => Restart::No,
+        "OnFailure" => Restart::OnFailure(0),
+        _ => Restart::Always,
+    };
+    let (namespace, name, uid) = (object.namespace().to_owned(), object.name().to_owned(), object.uid().to_owned());
+    options.pod = Some(PodOptions { namespace, name, uid, template: json });
+    Ok(deploy)
+}

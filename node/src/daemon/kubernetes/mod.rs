@@ -1,0 +1,203 @@
+//! The controller of a site that is a Kubernetes node: carries out `MobilePod`s, shows the ledger in their status, drains the site
+//! while its node is cordoned, and counts what other Pods have requested.
+//!
+//! Invariant: the ledger says where a container runs, and Kubernetes only shows it. Each round starts from what both say now.
+
+mod deploy;
+mod reconcile;
+mod status;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use godwit_kube::{Cluster, Resources, cluster_name};
+use godwit_protocol::bounded::Text;
+use godwit_protocol::cluster::ClusterNode;
+use godwit_protocol::site::Load;
+use godwit_protocol::{Bytes, MilliCpu};
+use tokio::sync::{Notify, watch};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, info};
+
+use crate::api::{ApiProblem, ApiRequest, Notice, Reply, SiteHandle};
+use crate::runtime::config::EngineKind;
+use crate::storage::layout::CORDONED;
+
+/// The time between two looks at the node, and between two rounds while nothing is heard of.
+const RESYNC: Duration = Duration::from_secs(5);
+
+/// The least time between two rounds.
+const PACE: Duration = Duration::from_millis(250);
+
+/// The time for a request to this site.
+const ANSWER: Duration = Duration::from_secs(60);
+
+/// This site as a node of its cluster.
+pub(super) struct Node {
+    pub name: ClusterNode,
+    pub guest_namespaces: BTreeSet<String>,
+    cluster: Cluster,
+}
+
+/// What the cluster has promised at this node.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct NodeRequests {
+    /// By the Pods that are not Godwit's.
+    others: Resources,
+    gpus: u64,
+    is_unready: bool,
+}
+
+struct Controller {
+    cluster: Cluster,
+    name: ClusterNode,
+    site: SiteHandle,
+    changed: Notify,
+}
+
+/// Why a step of a round has failed. The next round tries it again.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error(transparent)]
+    Cluster(#[from] godwit_kube::Error),
+    #[error("{}{}", .0.error, .0.remedy.as_ref().map(|remedy| format!("; {remedy}")).unwrap_or_default())]
+    Site(ApiProblem),
+}
+
+impl From<ApiProblem> for Failure {
+    fn from(problem: ApiProblem) -> Self {
+        Self::Site(problem)
+    }
+}
+
+impl NodeRequests {
+    /// Reserves what other Pods have requested and do not use.
+    pub fn count_in(&self, load: &mut Load) {
+        let ours = || load.containers.values();
+        let cpu = load.cpu.used.minus(ours().fold(MilliCpu(0), |sum, one| sum.plus(one.cpu)));
+        let memory = load.memory.used.minus(ours().fold(Bytes(0), |sum, one| sum.plus(one.memory)));
+        load.cpu.reserved = MilliCpu(self.others.cpu_m.try_into().unwrap_or(u32::MAX)).minus(cpu);
+        load.memory.reserved = Bytes(self.others.memory_bytes).minus(memory);
+        // Their GPUs are not this site's to give.
+        load.gpu.total = self.gpus.saturating_sub(self.others.gpus).try_into().unwrap_or(u16::MAX);
+        load.engine_absent |= self.is_unready;
+    }
+}
+
+impl Node {
+    /// None for another engine.
+    pub async fn open(engine: &EngineKind) -> anyhow::Result<Option<Self>> {
+        let EngineKind::Kubernetes(settings) = engine else { return Ok(None) };
+        let remedy = "read the site's credentials for its cluster, which `godwit doctor --fix` fetches";
+        let cluster = Text::clipped(&cluster_name(&settings.kubeconfig).context(remedy)?);
+        Ok(Some(Self {
+            name: ClusterNode { cluster, node: Text::clipped(&settings.node) },
+            guest_namespaces: settings.guest_namespaces.clone(),
+            cluster: Cluster::open(&settings.kubeconfig, &settings.node).await.context(remedy)?,
+        }))
+    }
+
+    /// Runs the controller until the site stops.
+    pub fn serve(self, site: SiteHandle, data: &Path, stopping: CancellationToken) -> watch::Receiver<NodeRequests> {
+        let controller = Arc::new(Controller { cluster: self.cluster, name: self.name, site, changed: Notify::new() });
+        let ((requests, receiver), marker) = (watch::channel(NodeRequests::default()), data.join(CORDONED));
+        tokio::spawn(stopping.run_until_cancelled_owned(async move {
+            let this = &controller;
+            tokio::join!(
+                this.cluster.watch(&this.changed),
+                this.hear_ledger(),
+                this.follow_node(requests, marker),
+                this.run()
+            );
+        }));
+        receiver
+    }
+}
+
+impl Controller {
+    async fn ask<T>(&self, request: impl FnOnce(Reply<T>) -> ApiRequest) -> Result<T, ApiProblem> {
+        self.site.ask(ANSWER, request).await
+    }
+
+    async fn run(self: &Arc<Self>) {
+        let mut memory = reconcile::Memory::default();
+        loop {
+            if let Err(cause) = self.round(&mut memory).await {
+                debug!(%cause, "kubernetes.round");
+            }
+            sleep(PACE).await;
+            drop(tokio::time::timeout(RESYNC, self.changed.notified()).await);
+        }
+    }
+
+    async fn hear_ledger(&self) {
+        let mut notices = self.site.notices();
+        loop {
+            match notices.recv().await {
+                Ok(Notice::Committed { .. }) => self.changed.notify_one(),
+                Ok(_) => {}
+                Err(_) => sleep(PACE).await,
+            }
+        }
+    }
+
+    async fn follow_node(&self, requests: watch::Sender<NodeRequests>, marker: PathBuf) {
+        loop {
+            let looked = async {
+                let (state, others) = tokio::try_join!(self.cluster.node_state(), self.cluster.requested_by_others())?;
+                requests.send_replace(NodeRequests {
+                    others,
+                    gpus: state.allocatable.gpus,
+                    is_unready: !state.is_ready,
+                });
+                self.follow_cordon(state.is_cordoned, &marker).await
+            };
+            if let Err(cause) = looked.await {
+                debug!(%cause, "kubernetes.node");
+            }
+            sleep(RESYNC).await;
+        }
+    }
+
+    /// The marker tells this drain from an operator's, which an uncordon must not end.
+    async fn follow_cordon(&self, is_cordoned: bool, marker: &Path) -> Result<(), Failure> {
+        if !is_cordoned && !marker.exists() {
+            return Ok(());
+        }
+        let sites = self.ask(ApiRequest::Sites).await?;
+        if sites.iter().any(|site| site.local && site.announced.as_ref().is_some_and(|it| it.draining != is_cordoned)) {
+            info!(is_cordoned, "the site follows its node's cordon");
+            if is_cordoned {
+                fs::write(marker, "").map_err(|error| ApiProblem::failed(&error))?;
+            }
+            self.ask(|reply| ApiRequest::Drain { on: is_cordoned, reply }).await?;
+        }
+        if !is_cordoned {
+            drop(fs::remove_file(marker));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use godwit_protocol::ContainerId;
+    use godwit_protocol::site::Use;
+
+    use super::*;
+
+    #[test]
+    fn other_pods_count_with_their_requests_or_their_use_whichever_is_more() {
+        let mut load = Load::default();
+        (load.cpu.used, load.memory.used) = (MilliCpu(500), Bytes(900));
+        load.containers.insert(ContainerId([1; 16]), Use { cpu: MilliCpu(400), memory: Bytes(100), layer: Bytes(0) });
+        NodeRequests { others: Resources { cpu_m: 1000, memory_bytes: 300, gpus: 1 }, gpus: 4, is_unready: false }
+            .count_in(&mut load);
+        assert_eq!((load.cpu.reserved, load.memory.reserved, load.gpu.total), (MilliCpu(900), Bytes(0), 3));
+    }
+}

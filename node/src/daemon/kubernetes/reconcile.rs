@@ -1,0 +1,278 @@
+//! One round of the controller: brings each `MobilePod` that this node keeps in line with the ledger, and the other way round.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use godwit_kube::{MobilePod, MobilePodStatus, Template};
+use godwit_protocol::ClientId;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::debug;
+
+use super::deploy::{container_name, deployment, protection};
+use super::status::Shown;
+use super::{Controller, Failure};
+use crate::api::application::ApplicationRequest;
+use crate::api::query::ServiceRequest;
+use crate::api::view::{AnnouncedView, ContainerState, ContainerView, OnSiteLoss, SiteView};
+use crate::api::{ApiProblem, ApiRequest, Kind};
+
+/// The time for a deployment, with the pull of its image.
+const DEPLOYING: Duration = Duration::from_secs(3600);
+
+/// The pause after a deployment that has failed.
+const RETRY: Duration = Duration::from_secs(10);
+
+/// The time between two looks at the Services of a namespace.
+const PUBLISHING: Duration = Duration::from_secs(4);
+
+/// What the controller remembers between rounds, by the uid of each object. It saves requests, and can be lost.
+#[derive(Default)]
+pub(super) struct Memory(HashMap<String, Remembered>);
+
+#[derive(Default)]
+struct Remembered {
+    deployment: Option<AbortOnDropHandle<Result<ContainerView, ApiProblem>>>,
+    /// When a deployment has last failed, and for which generation.
+    failed: Option<(Instant, Option<i64>)>,
+    /// When the Services were last looked at, and whether they got the address.
+    published: Option<(Instant, bool)>,
+    shown: Shown,
+}
+
+/// What the ledger says in this round.
+pub(super) struct Mesh {
+    containers: Vec<ContainerView>,
+    sites: Vec<SiteView>,
+}
+
+impl Mesh {
+    fn container(&self, id: &str) -> Option<&ContainerView> {
+        self.containers.iter().find(|one| one.container.to_string() == id)
+    }
+
+    /// What a container's owner has last announced.
+    pub fn owner(&self, container: &ContainerView) -> Option<&AnnouncedView> {
+        self.sites.iter().find(|site| site.site == container.owner)?.announced.as_ref()
+    }
+}
+
+fn invalid(why: String) -> ApiProblem {
+    ApiProblem::new(Kind::Invalid, why)
+}
+
+impl Controller {
+    pub(super) async fn round(self: &Arc<Self>, memory: &mut Memory) -> Result<(), Failure> {
+        // Objects first: a guest's is created during an offer, so the ledger that is read afterwards knows that offer.
+        let objects = self.cluster.mobile_pods().await?;
+        memory.0.retain(|uid, _| objects.iter().any(|object| object.uid() == uid));
+        if objects.is_empty() {
+            return Ok(());
+        }
+        let (containers, sites) = tokio::try_join!(self.ask(ApiRequest::Containers), self.ask(ApiRequest::Sites))?;
+        let mesh = Mesh { containers, sites };
+        for mut object in objects {
+            let remembered = memory.0.entry(object.uid().to_owned()).or_default();
+            let done = match object.guest().map(|(container, node)| (container.to_owned(), node == self.cluster.node()))
+            {
+                Some((container, true)) => {
+                    self.keep_guest(&mut object, mesh.container(&container), &mesh, remembered).await
+                }
+                Some(_) => Ok(()),
+                None => self.keep(&mut object, &mesh, remembered).await,
+            };
+            if let Err(cause) = done {
+                debug!(object = object.name(), %cause, "kubernetes.reconcile");
+            }
+        }
+        Ok(())
+    }
+
+    /// Deleting a guest's object removes the container while it runs in this cluster.
+    async fn keep_guest(
+        &self,
+        object: &mut MobilePod,
+        container: Option<&ContainerView>,
+        mesh: &Mesh,
+        remembered: &mut Remembered,
+    ) -> Result<(), Failure> {
+        // A site that is not heard may be of this cluster.
+        let is_here = |one: &ContainerView| {
+            mesh.owner(one).is_none_or(|it| it.cluster.as_deref() == Some(self.name.cluster.as_str()))
+        };
+        match container {
+            Some(container) if object.is_deleted() && is_here(container) => self.remove(object, container).await,
+            Some(container) if is_here(container) || container.offer.is_some() => {
+                self.show(object, container, mesh, None, &mut remembered.shown).await
+            }
+            _ => Ok(self.cluster.release(object).await?),
+        }
+    }
+
+    async fn keep(
+        self: &Arc<Self>,
+        object: &mut MobilePod,
+        mesh: &Mesh,
+        remembered: &mut Remembered,
+    ) -> Result<(), Failure> {
+        let (node, me) = (self.cluster.node(), mesh.sites.iter().find(|site| site.local));
+        let is_accepting = me.and_then(|site| site.capacity.as_ref()).is_some_and(|capacity| capacity.accepting);
+        let is_wanted = object.spec.node.as_ref().map_or(is_accepting, |wanted| wanted == node);
+        match object.status.keeper.as_deref() {
+            None if object.is_deleted() => return Ok(self.cluster.release(object).await?),
+            None if is_wanted => self.cluster.claim(object).await?,
+            Some(keeper) if keeper == node => {}
+            _ => return Ok(()),
+        }
+        // The site may have stopped between the deployment and the status.
+        let is_its = |one: &&ContainerView| one.name == container_name(object) && one.home == me.map(|site| site.site);
+        let container = match &object.status.container {
+            Some(id) => mesh.container(id),
+            None => mesh.containers.iter().find(is_its).filter(|_| object.status.template_digest.is_some()),
+        };
+        let Some(container) = container else {
+            return match (&object.status.container, object.is_deleted()) {
+                (_, true) if remembered.deployment.as_ref().is_some_and(|task| !task.is_finished()) => Ok(()),
+                (_, true) => Ok(self.cluster.release(object).await?),
+                (None, false) => self.deploy(object, remembered).await,
+                (Some(_), false) => {
+                    self.publish(object, None, remembered).await?;
+                    self.report(
+                        object,
+                        "Removed",
+                        "its container was removed from the mesh: delete this object, and apply it again",
+                    )
+                    .await
+                }
+            };
+        };
+        remembered.deployment = None;
+        if object.is_deleted() {
+            return self.remove(object, container).await;
+        }
+        let problem = self.update(object, container, mesh).await.err().map(|cause| cause.to_string());
+        self.show(object, container, mesh, problem, &mut remembered.shown).await?;
+        let serves = !matches!(container.state, ContainerState::Stopped | ContainerState::Failed);
+        self.publish(object, serves.then(|| container.address.to_string()), remembered).await
+    }
+
+    /// The object goes in a later round, when the ledger has retired the container.
+    async fn remove(&self, object: &mut MobilePod, container: &ContainerView) -> Result<(), Failure> {
+        match self.ask(|reply| ApiRequest::Remove { container: container.container, force: true, reply }).await {
+            Ok(()) => Ok(()),
+            Err(problem) => self.report(object, "Terminating", &Failure::from(problem).to_string()).await,
+        }
+    }
+
+    async fn deploy(self: &Arc<Self>, object: &mut MobilePod, remembered: &mut Remembered) -> Result<(), Failure> {
+        let is_resting =
+            remembered.failed.is_some_and(|(at, generation)| at.elapsed() < RETRY && generation == object.generation());
+        let problem = match remembered.deployment.take_if(|task| task.is_finished()) {
+            Some(task) => match task.await {
+                Ok(Err(problem)) => Failure::from(problem),
+                // The next round finds the container.
+                _ => return Ok(()),
+            },
+            None if remembered.deployment.is_some() || is_resting => return Ok(()),
+            None => match self.begin_deployment(object).await {
+                Ok(task) => {
+                    remembered.deployment = Some(task);
+                    return Ok(());
+                }
+                Err(cause) => cause,
+            },
+        };
+        remembered.failed = Some((Instant::now(), object.generation()));
+        self.report(object, "Refused", &problem.to_string()).await
+    }
+
+    async fn begin_deployment(
+        self: &Arc<Self>,
+        object: &mut MobilePod,
+    ) -> Result<AbortOnDropHandle<Result<ContainerView, ApiProblem>>, Failure> {
+        let mut profiles = self.ask(|reply| ApiRequest::Service(Box::new(ServiceRequest::Profiles(reply)))).await?;
+        profiles.retain(|one| !one.foreign && one.tenant.is_none() && Some(&one.name) == object.spec.profile.as_ref());
+        if let Some(name) = object.spec.profile.as_ref().filter(|_| profiles.is_empty()) {
+            return Err(invalid(format!("the mesh has no profile `{name}`"))
+                .remedy("`godwit profile list` shows them")
+                .into());
+        }
+        let mut deploy = deployment(object, profiles.first()).map_err(invalid)?;
+        deploy.clients = godwit_protocol::bounded::List::first(self.clients(object).await?);
+        // By this the engine knows the container for this cluster's own.
+        let template_digest = Some(MobilePod::digest(&object.spec.template.to_string()));
+        self.cluster.set_status(object, MobilePodStatus { template_digest, ..object.status.clone() }).await?;
+        let this = Arc::clone(self);
+        Ok(AbortOnDropHandle::new(tokio::spawn(async move {
+            let deployed = this.site.ask(DEPLOYING, |reply| ApiRequest::Deploy(Box::new(deploy), reply)).await;
+            this.changed.notify_one();
+            deployed
+        })))
+    }
+
+    async fn clients(&self, object: &MobilePod) -> Result<Vec<ClientId>, ApiProblem> {
+        let enrolled = self.ask(ApiRequest::Clients).await?;
+        let resolve = |name: &String| {
+            let named = enrolled.iter().find(|client| client.name == *name).map(|client| client.client);
+            named.or_else(|| name.parse().ok()).ok_or_else(|| invalid(format!("the mesh has no client `{name}`")))
+        };
+        object.spec.clients.iter().map(resolve).collect()
+    }
+
+    /// Carries out a change of the object's `spec`, once.
+    async fn update(&self, object: &mut MobilePod, view: &ContainerView, mesh: &Mesh) -> Result<(), Failure> {
+        let container = view.container;
+        if object.status.observed_generation != object.generation() {
+            let wanted = self.clients(object).await?;
+            let lacking = |these: &[ClientId], those: &[ClientId]| {
+                these.iter().filter(|it| !those.contains(it)).copied().collect()
+            };
+            let (add, remove): (Vec<_>, Vec<_>) = (lacking(&wanted, &view.clients), lacking(&view.clients, &wanted));
+            if !(add.is_empty() && remove.is_empty()) {
+                self.ask(|reply| ApiRequest::Bind { container, add, remove, reply }).await?;
+            }
+            let (action, every) = protection(object).map_err(invalid)?;
+            let present = view.protection.as_ref().map(|it| (it.on_site_loss, it.checkpoint_every_ms));
+            if present.map_or(action != OnSiteLoss::Wait, |(its, interval)| {
+                its != action || every.is_some_and(|it| it != interval)
+            }) {
+                let protect = |reply| ApplicationRequest::Protect(container, Some(action), every, reply);
+                self.ask(|reply| ApiRequest::Application(Box::new(protect(reply)))).await?;
+            }
+            let move_to = object.spec.move_to.clone();
+            if let Some(name) = move_to
+                .as_ref()
+                .filter(|name| object.status.move_to.as_ref() != Some(name) && **name != view.owner_name)
+            {
+                let site = mesh.sites.iter().find(|site| site.name == *name);
+                let prefer =
+                    Some(site.ok_or_else(|| invalid(format!("spec.moveTo: the mesh has no site `{name}`")))?.site);
+                self.ask(|reply| ApiRequest::Migrate { container, prefer, reply }).await?;
+            }
+            let status = MobilePodStatus { observed_generation: object.generation(), move_to, ..object.status.clone() };
+            self.cluster.set_status(object, status).await?;
+        }
+        if object.status.template_digest != Some(MobilePod::digest(&object.spec.template.to_string())) {
+            let why = "spec.template has changed, and the container runs on with the former one";
+            return Err(invalid(why.to_owned())
+                .remedy("delete this object and apply it again, which loses its state")
+                .into());
+        }
+        Ok(())
+    }
+
+    async fn publish(
+        &self,
+        object: &MobilePod,
+        address: Option<String>,
+        remembered: &mut Remembered,
+    ) -> Result<(), Failure> {
+        if remembered.published.is_none_or(|(at, had)| at.elapsed() > PUBLISHING || had != address.is_some())
+            && let Ok(template) = Template::parse(&object.spec.template.to_string())
+        {
+            self.cluster.publish(object, &template, address.as_deref()).await?;
+            remembered.published = Some((Instant::now(), address.is_some()));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,92 @@
+//! Shows a container in its `MobilePod`: its place and state as the status, and the steps of its moves as Events.
+
+use std::collections::BTreeSet;
+
+use godwit_kube::{MobilePod, MobilePodStatus, Step};
+use godwit_protocol::OfferId;
+
+use super::reconcile::Mesh;
+use super::{Controller, Failure};
+use crate::api::ApiRequest;
+use crate::api::caller::Caller;
+use crate::api::query::Query;
+use crate::api::view::{ContainerView, Move, OfferState};
+use crate::clock::now;
+
+/// The newest moves whose steps become Events.
+const MOVES_SHOWN: usize = 2;
+
+/// The steps that have become Events, each by its offer and its number.
+#[derive(Default)]
+pub(super) struct Shown(BTreeSet<(OfferId, usize)>);
+
+/// `take-over` as `TakeOver`.
+fn camel_case(words: &str) -> String {
+    let capitalize =
+        |word: &str| word.chars().take(1).flat_map(char::to_uppercase).chain(word.chars().skip(1)).collect::<String>();
+    words.split(|c: char| !c.is_alphanumeric()).map(capitalize).collect()
+}
+
+impl Controller {
+    /// Writes a state that has no container, or one that cannot be removed, and a warning when that changes.
+    pub(super) async fn report(&self, object: &mut MobilePod, state: &str, message: &str) -> Result<(), Failure> {
+        if object.status.message.as_deref() != Some(message) {
+            let (reason, at_ms) = (state.to_owned(), now().0);
+            self.cluster
+                .record(object, &Step { key: message.into(), reason, message: message.into(), at_ms, is_warning: true })
+                .await?;
+        }
+        let status =
+            MobilePodStatus { state: Some(state.into()), message: Some(message.into()), ..object.status.clone() };
+        Ok(self.cluster.set_status(object, status).await?)
+    }
+
+    pub(super) async fn show(
+        &self,
+        object: &mut MobilePod,
+        view: &ContainerView,
+        mesh: &Mesh,
+        problem: Option<String>,
+        shown: &mut Shown,
+    ) -> Result<(), Failure> {
+        let moves = |reply| ApiRequest::Query(Box::new(Query::Moves(Caller::local(), Some(view.container), reply)));
+        let (moves, owner): (Vec<Move>, _) = (self.ask(moves).await?, mesh.owner(view));
+        let downtime = moves.iter().find_map(|one| one.downtime_ms).map(|downtime| format!("{}ms", downtime.0));
+        let failed = moves.first().and_then(|last| Some(format!("its last move has failed: {}", last.ended.as_ref()?)));
+        let status = MobilePodStatus {
+            container: Some(view.container.to_string()),
+            address: Some(view.address.to_string()),
+            cluster: owner.and_then(|owner| owner.cluster.clone()),
+            node: owner.and_then(|owner| owner.node.clone()),
+            site: Some(view.owner_name.clone()),
+            state: Some(camel_case(&format!("{:?}", view.state).to_lowercase())),
+            moves: Some(view.epoch.0.saturating_sub(1)),
+            last_downtime: downtime.or_else(|| object.status.last_downtime.clone()),
+            message: problem.or_else(|| view.protection.as_ref()?.problem.clone()).or(failed),
+            ..object.status.clone()
+        };
+        self.cluster.set_status(object, status).await?;
+
+        let moves = &moves[..moves.len().min(MOVES_SHOWN)];
+        shown.0.retain(|(offer, _)| moves.iter().any(|one| one.offer == *offer));
+        for one in moves.iter().rev() {
+            let timeline = self.ask(|reply| ApiRequest::Timeline(one.offer, reply)).await?;
+            let last = timeline.steps.len();
+            for (number, step) in timeline.steps.into_iter().enumerate() {
+                if shown.0.contains(&(one.offer, number)) {
+                    continue;
+                }
+                let step = Step {
+                    key: format!("{} {} {}", one.offer, step.name, step.site),
+                    reason: camel_case(&step.name),
+                    message: [step.site, step.detail].join(": ").trim_matches([':', ' ']).to_owned(),
+                    at_ms: step.at_ms.0,
+                    is_warning: step.name == "decline" || (one.state == OfferState::Ended && number + 1 == last),
+                };
+                self.cluster.record(object, &step).await?;
+                shown.0.insert((one.offer, number));
+            }
+        }
+        Ok(())
+    }
+}

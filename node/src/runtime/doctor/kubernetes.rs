@@ -1,0 +1,40 @@
+//! Checks of the Kubernetes engine: the site's credentials, its node, the Helm chart, and containerd's runtime handler.
+
+use godwit_kube::{Cluster, cluster_name};
+
+use super::Check;
+use crate::runtime::config::KubernetesSettings;
+use crate::runtime::engine::kubernetes::containerd::Containerd;
+
+fn check(name: &str, found: Result<String, impl ToString>, remedy: &str) -> Check {
+    Check::new(name, found.is_ok(), found.unwrap_or_else(|error| error.to_string()), remedy)
+}
+
+pub(super) async fn checks(settings: &KubernetesSettings) -> Vec<Check> {
+    let containerd = Containerd::find(settings.containerd.as_deref());
+    let (runs, configured) = (containerd.check_cri().await, containerd.check_handler().await);
+    let mut checks = vec![
+        check("containerd", runs.map(|()| "runs".into()), "start it, or correct the setting `containerd`"),
+        check("runtime handler", configured.map(|()| "configured".into()), "godwit doctor --fix"),
+        super::runc::program("runc", "install runc 1.1 or newer in godwit's PATH (apt-get install runc)").await,
+        check(
+            "cluster",
+            cluster_name(&settings.kubeconfig),
+            "install the Helm chart, and run `godwit doctor --fix` with KUBECONFIG set to an administrator's; or copy the file from \
+             another node",
+        ),
+    ];
+    if let Ok(cluster) = Cluster::open(&settings.kubeconfig, &settings.node).await {
+        let state = cluster.node_state().await.map_err(|error| error.to_string());
+        let ready =
+            state.and_then(|state| state.is_ready.then(|| settings.node.clone()).ok_or_else(|| "not ready".into()));
+        checks.push(check(
+            "node",
+            ready,
+            "the setting `kubernetes_node` must name a ready node of `kubectl get nodes`",
+        ));
+        let chart = cluster.check_chart().await.map(|()| "installed".into());
+        checks.push(check("Helm chart", chart, "helm upgrade --install godwit deploy/helm/godwit"));
+    }
+    checks
+}

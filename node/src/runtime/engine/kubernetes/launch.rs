@@ -1,0 +1,272 @@
+//! Creates and ends the Pod of a container, and deletes the Pods that no container has any more.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use godwit_deadline::scaled;
+use godwit_kube::{PodName, PodPlan, PodState};
+use godwit_oci::pod::{Created, TICKETS, Ticket};
+use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
+
+use super::Kubernetes;
+use crate::runtime::blocking::on_thread;
+use crate::runtime::disk::{read_json, write_json};
+use crate::runtime::engine::Container;
+use crate::runtime::engine::runc::container_dir::{LOOK, Record, UNSEEN};
+use crate::runtime::engine::runc::{ADOPTING, GRACE, bundle, conmon, mount, number};
+use crate::runtime::migration::work_dir::WorkDir;
+use crate::runtime::{ErrorKind, Spec};
+
+const POD: &str = "pod.json";
+
+/// Where the kubelet keeps the logs of Pods.
+const POD_LOGS: &str = "/var/log/pods";
+
+/// The output of a container's earlier Pods is dropped when it has grown to this size.
+const EARLIER_LOG_MAX: u64 = 16 << 20;
+
+/// A kubelet starts a Pod within seconds. The target of a handoff declines after this.
+const LAUNCHING: Duration = Duration::from_secs(50);
+
+/// The kubelet reports an exit within two seconds.
+const REPORTING: Duration = Duration::from_secs(5);
+
+/// The time between two questions to the API server about a Pod.
+const ASKING: Duration = Duration::from_millis(500);
+
+/// The times between two sweeps: after one that has failed, and otherwise.
+const SWEEPS: [Duration; 2] = [Duration::from_secs(3), Duration::from_secs(60)];
+
+/// A container's present Pod.
+#[derive(Serialize, Deserialize)]
+struct Pod {
+    name: PodName,
+    /// Empty until the API server has answered.
+    uid: String,
+}
+
+fn failed(reason: impl Into<String>) -> ErrorKind {
+    godwit_kube::Error::Refused(reason.into()).into()
+}
+
+impl Kubernetes {
+    fn pod_file(&self, id: &str) -> PathBuf {
+        self.store.directory(id).join(POD)
+    }
+
+    fn pod(&self, id: &str) -> Option<Pod> {
+        read_json(&self.pod_file(id)).ok().flatten()
+    }
+
+    fn work_dir(&self, id: &str) -> Result<WorkDir, ErrorKind> {
+        Ok(WorkDir::of(&self.store.config.run, number(id)?))
+    }
+
+    pub(super) fn created(&self, id: &str) -> Option<Created> {
+        Created::of(Path::new(TICKETS), &self.pod(id)?.uid)
+    }
+
+    /// Has the kubelet make a new Pod, up to the container's first instruction. Returns the pid of runc's waiting process.
+    pub(super) async fn launch(&self, found: &Container) -> Result<u32, ErrorKind> {
+        let (id, spec) = (&found.id, found.spec()?);
+        let plan = self.plan(&spec)?;
+        self.end(id).await?;
+        let (directory, image) = (self.store.directory(id), self.store.images.get(spec.image.id)?);
+        let (at, layers) = (directory.clone(), self.store.images.folders(&image));
+        on_thread(move || mount::mount(&at, &layers)).await?;
+        // The kubelet would count an earlier Pod's requests too.
+        let (owner, (), ()) =
+            tokio::try_join!(self.owner(&spec, &plan), self.sweep(), self.import_stub(&spec.image, found.merged()?))?;
+
+        let mut pod = Pod { name: plan.name.clone(), uid: String::new() };
+        write_json(&self.pod_file(id), &pod)?;
+        pod.uid = self.cluster.create_pod(&plan, &owner).await?;
+        write_json(&self.pod_file(id), &pod)?;
+        let issued = self.ticket(found, &spec, &plan)?.issue(Path::new(TICKETS), &pod.uid);
+        issued.map_err(ErrorKind::io("write a ticket in", Path::new(TICKETS)))?;
+
+        let created = self.await_start(&pod).await?;
+        let log = format!(
+            "{POD_LOGS}/{}_{}_{}/{}/0.log",
+            pod.name.namespace,
+            pod.name.name,
+            pod.uid,
+            plan.template.container_name()
+        );
+        fs::create_dir_all(&self.store.records)
+            .and_then(|()| symlink(&created.record, self.store.records.join(id)))
+            .and_then(|()| symlink(log, &found.log))
+            .map_err(ErrorKind::io("link the Pod's files in", &directory))?;
+        Record::read(&created.record)
+            .and_then(|record| record.pid())
+            .ok_or_else(|| failed("the Pod's container has ended at its start"))
+    }
+
+    fn ticket(&self, found: &Container, spec: &Spec, plan: &PodPlan) -> Result<Ticket, ErrorKind> {
+        // The sandbox's /dev/shm is bound from the host, and would stay behind.
+        let mut tmpfs = spec.deploy.options.tmpfs.clone();
+        if found.volumes.iter().all(|(at, _)| at != "/dev/shm") {
+            tmpfs.entry("/dev/shm".into()).or_insert_with(|| "mode=1777,size=65536k".into());
+        }
+        let volumes = found.volumes.iter().map(|(at, from)| bundle::bind(from.clone(), at.into(), &["rbind"]));
+        Ok(Ticket {
+            container: plan.template.container_name().to_owned(),
+            address: spec.deploy.address.0,
+            prefix: self.store.config.range.prefix,
+            root: found.merged()?.clone(),
+            mounts: volumes.chain(tmpfs.iter().map(bundle::tmpfs)).collect(),
+            handoff: self.work_dir(&found.id)?.root().to_owned(),
+            pid_file: self.store.directory(&found.id).join(conmon::PID),
+        })
+    }
+
+    async fn await_start(&self, pod: &Pod) -> Result<Created, ErrorKind> {
+        let started = async {
+            loop {
+                match Created::started(Path::new(TICKETS), &pod.uid) {
+                    Some(created) => return created,
+                    None => sleep(LOOK * 2).await,
+                }
+            }
+        };
+        let name = format!("{}/{}", pod.name.namespace, pod.name.name);
+        tokio::select! {
+            created = started => Ok(created),
+            end = self.await_end(&pod.name) => Err(failed(match end {
+                PodState::Failed(why) => format!("the Pod {name} does not start: {why}"),
+                _ => format!("the Pod {name} has ended at its start"),
+            })),
+            () = sleep(scaled(LAUNCHING)) => {
+                Err(failed(format!("the kubelet has not started the Pod {name} in time; `kubectl get events` says why")))
+            }
+        }
+    }
+
+    async fn await_end(&self, pod: &PodName) -> PodState {
+        loop {
+            match self.cluster.pod_state(pod).await {
+                Ok(PodState::Alive) | Err(_) => sleep(ASKING).await,
+                Ok(end) => return end,
+            }
+        }
+    }
+
+    /// Whether our OCI runtime is at work on the container.
+    fn is_restoring(&self, id: &str) -> bool {
+        let lock = self.work_dir(id).ok().and_then(|work_dir| File::open(work_dir.root().join(godwit_oci::LOCK)).ok());
+        lock.is_some_and(|lock| lock.try_lock_shared().is_err())
+    }
+
+    /// Ends when a launched container runs, or never will.
+    pub(super) async fn await_restore(self, id: String) -> Result<(), ErrorKind> {
+        let (pid_file, record) = (self.store.directory(&id).join(conmon::PID), self.store.records.join(&id));
+        loop {
+            let is_alive = self.is_restoring(&id) || Record::read(&record).and_then(|record| record.pid()).is_some();
+            match (pid_file.exists(), is_alive) {
+                (true, _) => return Ok(()),
+                (false, true) => sleep(LOOK * 10).await,
+                (false, false) => return Err(failed("the Pod's container has ended before its restore")),
+            }
+        }
+    }
+
+    /// A released container runs a moment before our OCI runtime writes its pid, and must not be taken for one that never ran.
+    pub(super) async fn await_adoption(&self, id: &str) {
+        let (pid_file, until) = (self.store.directory(id).join(conmon::PID), Instant::now() + scaled(ADOPTING));
+        while !pid_file.exists() && self.is_restoring(id) && Instant::now() < until {
+            sleep(LOOK).await;
+        }
+    }
+
+    /// Asks the cluster for the exit code of a container that has ended, and records it.
+    pub(super) async fn note_exit(&self, id: &str) -> i64 {
+        // After a reboot there is no ticket, and nobody has seen the end.
+        let Some(pod) = self.pod(id).filter(|_| self.created(id).is_some()) else { return UNSEEN };
+        let code = match timeout(scaled(REPORTING), self.await_end(&pod.name)).await {
+            Ok(PodState::Exited(code)) => code.into(),
+            _ => UNSEEN,
+        };
+        if self.pod(id).is_some_and(|present| present.uid == pod.uid) {
+            drop(fs::write(self.store.directory(id).join(conmon::EXIT), code.to_string()));
+        }
+        code
+    }
+
+    /// Kills what runs of a container, and gives up its Pod. Its files and its output stay.
+    pub(super) async fn end(&self, id: &str) -> Result<(), ErrorKind> {
+        let (created, link) = (self.created(id), self.store.records.join(id));
+        if let Some(pod) = self.pod(id) {
+            // So that no late call of the kubelet's creates or starts it.
+            if created.is_none() {
+                Ticket::withdraw(Path::new(TICKETS), &pod.uid);
+            }
+            if let Some(Created { record, .. }) = created {
+                drop(fs::create_dir_all(&self.store.records).and_then(|()| symlink(record, &link)));
+            }
+            self.kill(id).await?;
+            Ticket::withdraw(Path::new(TICKETS), &pod.uid);
+            self.ended.notify_one();
+        }
+        let log = self.store.directory(id).join(conmon::LOG);
+        if let Err(error) = keep_output(&log) {
+            tracing::debug!(container = id, %error, "kubernetes.output_lost");
+        }
+        for path in [link, log, self.pod_file(id)] {
+            match fs::remove_file(&path) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    return Err(ErrorKind::io("remove", &path)(error));
+                }
+                _ => {}
+            }
+        }
+        self.store.end(id).await
+    }
+
+    /// containerd deletes runc's record once it has seen the exit.
+    async fn kill(&self, id: &str) -> Result<(), ErrorKind> {
+        let (record, until) = (self.store.records.join(id), Instant::now() + scaled(GRACE));
+        while let Some(pid) = Record::read(&record).and_then(|record| record.pid()) {
+            if Instant::now() > until {
+                return Err(ErrorKind::StillRunning);
+            }
+            let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid.cast_signed()), nix::sys::signal::SIGKILL);
+            sleep(LOOK * 4).await;
+            // Processes in a frozen cgroup of version 1 die only when it is thawed.
+            if Record::read(&record).and_then(|record| record.pid()).is_some() {
+                drop(self.store.runc(&["resume"], id, None).await);
+            }
+        }
+        Ok(())
+    }
+
+    async fn sweep(&self) -> Result<(), ErrorKind> {
+        for (name, container) in self.cluster.own_pods().await? {
+            if number(&container).is_ok() && self.pod(&container).is_none_or(|present| present.name != name) {
+                self.cluster.delete_pod(&name).await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn keep_sweeping(self) {
+        loop {
+            let swept = self.sweep().await.inspect_err(|cause| tracing::debug!(%cause, "kubernetes.sweep"));
+            // `end` wakes this task before it has removed the Pod's file.
+            if timeout(SWEEPS[usize::from(swept.is_ok())], self.ended.notified()).await.is_ok() {
+                sleep(LOOK * 20).await;
+            }
+        }
+    }
+}
+
+/// Appends the log of a Pod to the container's earlier output.
+fn keep_output(log: &Path) -> io::Result<()> {
+    let (mut output, earlier) = (File::open(log)?, log.with_extension("1"));
+    let is_full = fs::metadata(&earlier).is_ok_and(|earlier| earlier.len() > EARLIER_LOG_MAX);
+    let mut earlier = File::options().create(true).write(true).append(!is_full).truncate(is_full).open(earlier)?;
+    io::copy(&mut output, &mut earlier).map(drop)
+}
