@@ -12,13 +12,13 @@
 #     kubernetes Pods that move between real clusters, and their faults; needs micromamba
 #     install    cargo install from a git URL, then a move in the lab
 #     package    the .debs and the tarballs; package-arm64 cross-builds them
-#     vm-GUEST   the package on stock guests under QEMU: vm-debian13, vm-debian12, vm-arm64-16k
+#     vm-GUEST   the package on stock guests under QEMU: vm-debian13, vm-debian12, vm-arm64-16k, vm-kubernetes
 #
 # .config/nextest.toml says which tests are in the default suite.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-PARTS=(slow lab faults kubernetes install package vm-debian13 vm-debian12 package-arm64 vm-arm64-16k)
+PARTS=(slow lab faults kubernetes install package vm-debian13 vm-debian12 vm-kubernetes package-arm64 vm-arm64-16k)
 LAB='binary(/^lab/)'
 FAULTS='(package(godwit-tests) and test(/^(kill|faults)::/))'
 KUBERNETES='(package(godwit-tests) and test(/^kubernetes::/))'
@@ -122,6 +122,7 @@ part() {
     install) build; tests/install.sh "${SELECTION[@]}" ;;
     package) deploy/package.sh ;;
     package-arm64) deploy/package.sh --arch arm64 ;;
+    vm-kubernetes) tests/vm.sh --kubernetes debian13 ;;
     vm-*) tests/vm.sh "${1#vm-}" ;;
   esac
 }

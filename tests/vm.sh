@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # Installs the package on two stock guests under QEMU and moves redis there and back. Run it as root.
 #
-#   tests/vm.sh [--keep] [GUEST...]     default: debian13 debian12
+#   tests/vm.sh [--keep] [--kubernetes] [GUEST...]     default: debian13 debian12
 #
 # GUEST is debian13, debian12, arm64 (Debian 13) or arm64-16k (Debian 13 with 16 KiB pages). The package is built first,
 # unless $GODWIT_DEB names one. The guests are emulated, on a bridge in a network namespace with no way out. Their disks are
 # cached in $GODWIT_CACHE (default /var/cache/godwit-build), and their logs go to target/vm/. --keep leaves the guests
-# running after a failure.
+# running after a failure. --kubernetes makes each guest the node of a cluster, and moves a Pod; it needs micromamba.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 umask 022
@@ -25,9 +25,11 @@ die() {
 . tests/vm/guests.sh
 # shellcheck source=tests/vm/checks.sh
 . tests/vm/checks.sh
+# shellcheck source=tests/vm/kubernetes.sh
+. tests/vm/kubernetes.sh
 
 cache=${GODWIT_CACHE:-/var/cache/godwit-build}/vm
-keep=no
+keep=no scenario=with_docker
 
 # choose GUEST: sets suite, arch, and kernel, which is Debian's name for the kernel's flavour.
 choose() {
@@ -49,8 +51,14 @@ test_guest() {
   make_image
   say "$1: booting"
   start_guests
-  lab_leaves_cgroups_as_they_were
   install_package
+  "$scenario" "$1"
+  stop_guests
+  say "$1: passed"
+}
+
+with_docker() {
+  lab_leaves_cgroups_as_they_were
   found_mesh
   redis_moves_there_and_back
   upgrade_leaves_containers_running
@@ -59,8 +67,6 @@ test_guest() {
     reboot_does_not_wait_for_containers
   fi
   purge_leaves_nothing
-  stop_guests
-  say "$1: passed"
 }
 
 finish() {
@@ -73,6 +79,7 @@ guests=()
 for argument in "$@"; do
   case $argument in
     --keep) keep=yes ;;
+    --kubernetes) scenario=a_pod_moves_between_clusters ;;
     -h | --help)
       sed -n '2,9s/^# \{0,1\}//p' "$0"
       exit 0

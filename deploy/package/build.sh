@@ -84,6 +84,8 @@ install_into() {
 
   local docs=$to/share/doc/godwit
   install -D -m 644 -t "$docs" /src/{README.md,CHANGELOG.md,LICENSE} /src/deploy/config/godwit.toml
+  install -d "$to/share/godwit"
+  cp -r /src/deploy/helm/godwit "$to/share/godwit/helm"
   (cd /src && find docs -name '*.md' -exec install -D -m 644 {} "$docs/{}" \;)
   install -m 644 "$criu/COPYING" "$docs/LICENSE.criu"
   sed "s/@CRIU_VERSION@/$criu_version/g; s/@CRIU_SHA256@/$criu_sha256/" /src/deploy/package/copyright >"$docs/copyright"

@@ -23,16 +23,6 @@ fn runc_mesh(sites: usize) -> Result<Mesh> {
     Mesh::in_lab(sites, &["--no-engine"], &Settings::impatient().with("engine", "runc"))
 }
 
-fn power_off(node: &Node) -> Result<()> {
-    node.kill()?;
-    node.site().lab().power_off(node.site())
-}
-
-fn power_on(node: &Node) -> Result<()> {
-    node.site().lab().power_on(node.site())?;
-    node.start()
-}
-
 /// The workload as a client sees it whose route leads over `gateway`, once it answers there.
 fn reach(mesh: &Mesh, gateway: &Node, address: &str) -> Result<Workload> {
     let workload = Workload::at(gateway.site(), address)?;
@@ -62,7 +52,7 @@ fn redis_resumes_and_a_stateless_service_restarts_when_their_machine_dies() -> R
     let (process, instance) = (run_id(&redis)?, service.count()?.instance);
     let (standby, web_standby) = (mesh.fresh_standby(gateway, "redis")?, mesh.fresh_standby(gateway, "web")?);
 
-    power_off(owner)?;
+    owner.power_off()?;
     let takeover = mesh.taken_over(&standby, "redis")?;
     ensure!(mesh.until("redis answers", LONG, |_| redis_cli(&redis, &["DBSIZE"]))? == "1000");
     ensure!(run_id(&redis)? == process, "redis was started anew");
@@ -76,7 +66,7 @@ fn redis_resumes_and_a_stateless_service_restarts_when_their_machine_dies() -> R
     gateway.say(&["verify", "--genesis", &gateway.genesis(), "/tmp/takeover.proof"])?;
     gateway.say(&["audit", "--live"])?;
 
-    power_on(owner)?;
+    owner.power_on()?;
     mesh.until("the site that returns has set its copies aside", LONG, |_| {
         let left = godwit_tests::inspect::containers(owner.site(), "exited")?;
         ensure!(left.is_empty() && godwit_tests::inspect::containers(owner.site(), "running")?.is_empty(), "{left:?}");
@@ -178,15 +168,15 @@ fn a_lost_standby_is_replaced_and_the_owner_may_die_during_a_checkpoint() -> Res
     let before = workload.remember()?;
     let first = mesh.fresh_standby(owner, "counter")?;
 
-    power_off(&first)?;
+    first.power_off()?;
     let second = mesh.fresh_standby(owner, "counter")?;
     ensure!(second.name != first.name);
-    power_on(&first)?;
+    first.power_on()?;
     mesh.until("all sites agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
 
     let dumping = "until pgrep -x criu >/dev/null; do sleep 0.01; done";
     owner.site().shell(&format!("timeout 60 sh -c '{dumping}'"))?;
-    power_off(owner)?;
+    owner.power_off()?;
     mesh.taken_over(&second, "counter")?;
     reach(&mesh, &first, &container.address)?.check(&before)
 }
@@ -212,11 +202,11 @@ fn protection_follows_a_move_and_holds_when_the_owner_dies_during_one() -> Resul
         ensure!(target.offer(&offer.offer)?.winner_name.is_some());
         Ok(())
     })?;
-    power_off(&owner)?;
+    owner.power_off()?;
     mesh.taken_over(&standby, "counter")?;
     reach(&mesh, target, &container.address)?.check(&before)?;
     ensure!(target.offer(&offer.offer)?.ended.is_some());
-    power_on(&owner)?;
+    owner.power_on()?;
     standby.say(&["update", "counter", "--on-site-loss", "wait"])?;
     mesh.one_copy("counter").map(drop)
 }
@@ -232,12 +222,12 @@ fn an_operator_starts_a_lost_sites_container_at_its_home_and_the_site_that_retur
     let instance = workload.count()?.instance;
     mesh.moves("counter", &home.name, &lost.name)?;
 
-    power_off(lost)?;
+    lost.power_off()?;
     mesh.until("the lost site can be given up", LONG, |_| home.say(&["abandon", &lost.name, "--restart"]))?;
     ensure!(mesh.taken_over(home, "counter")?["possible_second_copy"] == true);
     ensure!(mesh.until("it answers", LONG, |_| workload.count())?.instance != instance);
 
-    power_on(lost)?;
+    lost.power_on()?;
     mesh.one_copy("counter")?;
     mesh.until("the mark is gone", LONG, |_| {
         ensure!(home.line("counter")?["takeover"]["possible_second_copy"] != true);

@@ -25,8 +25,7 @@ fn refusal<T: std::fmt::Debug>(result: Result<T>, cause: &str) -> Result<()> {
 fn redis_moves_by_auction_by_drain_and_by_a_vehicles_signals_without_a_failed_request() -> Result<()> {
     let mesh = Mesh::of_clusters(3, 1, &[], &Settings::for_tests())?;
     let [home, second, worker] = [1, 2, 3].map(|number| mesh.node(number));
-    let car = home.say(&["client", "init", "--key", "/tmp/car.key"])?;
-    let car = car.split_whitespace().find(|word| word.len() == 64).context("no client id")?.to_owned();
+    let car = home.ask::<Value>(&["client", "init", "--key", "/tmp/car.key"])?["client"].take();
     home.import_application(&REDIS, "docker.io/library/redis:7")?;
     let example = std::fs::read_to_string(artifacts::root().join("deploy/examples/kubernetes/redis.yaml"))?;
     home.apply(&example)?;

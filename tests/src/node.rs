@@ -224,6 +224,16 @@ impl Node {
         Ok(())
     }
 
+    /// Cuts the power of the site's machine.
+    ///
+    /// # Errors
+    /// When the daemon does not run, or the lab refuses.
+    pub fn power_off(&self) -> Result<()> {
+        let mut child = self.process().take().with_context(|| format!("{} does not run", self.name))?;
+        self.site().lab().power_off(self.site())?;
+        child.wait().map(drop).context("wait")
+    }
+
     /// Cuts the power of its machine for a moment, and waits until the site has dealt with what ended by that.
     ///
     /// # Errors

@@ -15,6 +15,15 @@ pub fn now_ms() -> u64 {
 }
 
 impl Node {
+    /// Starts the machine of a site that has lost power, and its daemon.
+    ///
+    /// # Errors
+    /// If either does not start.
+    pub fn power_on(&self) -> Result<()> {
+        self.site().lab().power_on(self.site())?;
+        self.start()
+    }
+
     /// A container's line of `godwit ps --json`.
     ///
     /// # Errors

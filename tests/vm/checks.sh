@@ -85,15 +85,20 @@ move() {
   eventually "g$1 has released it" on "$1" '! pgrep -x redis-server'
 }
 
+fill_redis() {
+  address=$(on 1 'godwit ps --json' | jq -r '.[0].address')
+  eventually "redis listens" on_bridge timeout 10 bash -c "</dev/tcp/$address/6379"
+  connect_clients
+  local key
+  for ((key = 0; key < KEYS; key++)); do expect "SET" +OK "$(ask 0 "SET key$key value$key")"; done
+}
+
 redis_moves_there_and_back() {
   say "deploying redis"
   on 1 'docker import redis.tar redis >/dev/null
     godwit deploy --name redis --memory 128m --cpus 0.2 redis -- /usr/bin/redis-server --protected-mode no --save "" >/dev/null'
-  address=$(on 1 'godwit ps --json' | jq -r '.[0].address')
-  eventually "redis listens" on_bridge timeout 10 bash -c "</dev/tcp/$address/6379"
-  connect_clients
-  local key from to
-  for ((key = 0; key < KEYS; key++)); do expect "SET" +OK "$(ask 0 "SET key$key value$key")"; done
+  fill_redis
+  local from to
   for from in 1 2; do
     to=$((3 - from))
     move "$from" "$to" redis

@@ -36,6 +36,7 @@ make_image() {
     # shellcheck disable=SC2086 # a list of packages
     download "$root" needed $needs
     download "$root" conmon conmon
+    download "$root" cni containernetworking-plugins
     pack_redis "$root"
     rm -rf --one-file-system "$root"
   )

@@ -33,6 +33,8 @@ kubernetes_up() {
   ((clusters >= 1)) || die "up: --workers $WORKERS leaves no site for a control plane"
   kubernetes_install
   packages_add "${KUBERNETES_PACKAGES[@]}"
+  # Other labs need not wait for the clusters.
+  exec 9>&-
   for ((k = 1; k <= clusters; k++)); do
     kubernetes_in "s$k" found "c$k" </dev/null &
     jobs+=($!)

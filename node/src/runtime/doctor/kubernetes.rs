@@ -34,7 +34,7 @@ pub(super) async fn checks(settings: &KubernetesSettings) -> Vec<Check> {
             "the setting `kubernetes_node` must name a ready node of `kubectl get nodes`",
         ));
         let chart = cluster.check_chart().await.map(|()| "installed".into());
-        checks.push(check("Helm chart", chart, "helm upgrade --install godwit deploy/helm/godwit"));
+        checks.push(check("Helm chart", chart, "install or upgrade the chart, as docs/kubernetes.md shows"));
     }
     checks
 }

@@ -47,8 +47,7 @@ pub fn run(args: &FailoverArgs) -> Result<()> {
         let (outage, loss) = lose(&mesh, &owner, &workload, Duration::from_millis(6000 + 5000 * run / args.runs))?;
         outages.push(outage);
         losses.push(loss);
-        owner.site().lab().power_on(owner.site())?;
-        owner.start()?;
+        owner.power_on()?;
         mesh.until("all sites agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
         owner = standby;
     }
@@ -98,8 +97,7 @@ fn lose(mesh: &Mesh, owner: &Node, workload: &Workload, writing: Duration) -> Re
         workload.acknowledge(now_ms())?;
     }
     let lost_at = now_ms();
-    owner.kill()?;
-    owner.site().lab().power_off(owner.site())?;
+    owner.power_off()?;
     while workload.answers_within(Duration::from_millis(200)).is_err() {
         ensure!(Duration::from_millis(now_ms() - lost_at) < LONG, "no answer\n{}", mesh.explain());
     }

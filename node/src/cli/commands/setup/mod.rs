@@ -173,7 +173,7 @@ fn started_text(started: &Started) -> String {
         );
     }
     if started.role != Some(Role::Observer) {
-        text.push_str("Next: `godwit deploy IMAGE` runs a container, and `godwit invite` adds a site.\n");
+        text.push_str("Next: `godwit deploy IMAGE` runs a container (in a cluster, a MobilePod does), and `godwit invite` adds a site.\n");
     }
     text
 }

@@ -212,7 +212,7 @@ impl Kubernetes {
             self.ended.notify_one();
         }
         let log = self.store.directory(id).join(conmon::LOG);
-        if let Err(error) = keep_output(&log) {
+        if let Some(error) = keep_output(&log).err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
             tracing::debug!(container = id, %error, "kubernetes.output_lost");
         }
         for path in [link, log, self.pod_file(id)] {
