@@ -15,7 +15,8 @@ export default function Sites() {
   const [search, setSearch] = useState("");
   const all = sortedSites(mesh.sites);
   const sites = all.filter(
-    (site) => matches(search, site.name, site.state, site.role, site.class, site.cluster) || site.site.startsWith(search),
+    (site) =>
+      matches(search, site.name, site.state, site.role, site.class, site.cluster) || site.site.startsWith(search),
   );
   const vehicles = [...mesh.vehicles.values()].filter((vehicle) => matches(search, vehicle.name)).sort(compareNames);
   return (
