@@ -19,6 +19,8 @@ pub struct HostProtection {
     pub longest_lease: Option<Millis>,
     /// Whether the network delays the grants to it.
     pub gets_grants_late: bool,
+    /// Until this time the network delays its takeover records.
+    pub takes_over_late: Option<Time>,
     /// The takeovers that it has carried out.
     pub activated: BTreeMap<ContainerId, RecordId>,
 }

@@ -5,6 +5,7 @@
 
 use std::sync::{Mutex, PoisonError};
 
+use godwit_protocol::Millis;
 use godwit_protocol::planted::{Bug, plant};
 use godwit_sim::campaign::run;
 use godwit_sim::shrink::shrink;
@@ -21,7 +22,7 @@ const PATIENCE: usize = 2_000;
 const fn known_seed(bug: Bug) -> u64 {
     match bug {
         Bug::DoneBeforeFilled => 1,
-        Bug::CrashThaws => 2,
+        Bug::CrashThaws => 4,
         Bug::StaleYield => 24,
         Bug::ActOnLostLedger => 27,
         Bug::QuorumOffByOne => 74,
@@ -38,10 +39,12 @@ fn every_planted_bug_is_caught() {
         let protected = [Bug::LeaseFromAnswer, Bug::ApproveWithoutWaiting, Bug::ForgetGrants, Bug::TakeoverAfterAlive]
             .contains(&bug);
         let caught = (known_seed(bug)..).take(PATIENCE).find_map(|seed| {
-            let plan = Plan {
-                faults: if seed % 2 == 0 { Faults::ALL } else { Faults::drawn(seed) },
-                protected,
-                ..Plan::drawn(seed)
+            let plan = if protected {
+                // Few other faults, which would delay a takeover until any lease has ended.
+                let faults = Faults { crash: 1, ..Faults::NONE };
+                Plan { protected, sites: 4, active: Millis(40_000), ..Plan::new(seed, faults) }
+            } else {
+                Plan { faults: if seed % 2 == 0 { Faults::ALL } else { Faults::drawn(seed) }, ..Plan::drawn(seed) }
             };
             let violation = run(&plan).violations.first()?.clone();
             Some((seed, plan, violation))

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::{Cluster, Error, answer, unless};
 use crate::node::{GPU, Resources};
 use crate::quantity::thousandths;
+use crate::template::is_empty_dir;
 use crate::{CONTAINER_LABEL, MobilePod, RUNTIME, Template};
 
 /// The reasons for which a container waits in vain.
@@ -81,7 +82,11 @@ impl PodPlan {
         };
         spec.tolerations.get_or_insert_default().extend(["not-ready", "unreachable"].map(tolerate));
 
+        // The site mounts them. In the Pod they would make `kubectl drain` warn of a loss of data.
+        let volumes = spec.volumes.get_or_insert_default();
+        volumes.retain(|volume| !is_empty_dir(volume));
         let container = &mut spec.containers[0];
+        container.volume_mounts.get_or_insert_default().retain(|mount| volumes.iter().any(|it| it.name == mount.name));
         (container.image, container.image_pull_policy) = (Some(self.image.clone()), Some("Never".into()));
         container.security_context.get_or_insert_default().capabilities.get_or_insert_default().add =
             Some(self.added_capabilities.clone());
@@ -233,6 +238,7 @@ mod tests {
         assert_eq!((&spec["restartPolicy"], &spec["automountServiceAccountToken"]), (&json!("Never"), &json!(false)));
         let resources = json!({ "limits": { "cpu": "50m", "memory": "67108864" }, "requests": { "memory": "32Mi" } });
         assert_eq!(spec["containers"][0]["resources"], resources);
+        assert_eq!((&spec["volumes"], &spec["containers"][0]["volumeMounts"]), (&json!([]), &json!([])));
         assert_eq!(spec["containers"][0]["securityContext"]["capabilities"]["add"], json!([]));
     }
 }

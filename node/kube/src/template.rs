@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k8s_openapi::api::core::v1::{Container, PodSpec, PodTemplateSpec};
+use k8s_openapi::api::core::v1::{Container, PodSpec, PodTemplateSpec, Volume, VolumeMount};
 use serde_json::Value;
 
 use crate::node::{GPU, Resources};
@@ -159,6 +159,9 @@ impl Template {
         }
         let mut mounted = BTreeSet::new();
         for mount in container.volume_mounts.iter().flatten() {
+            if self.volume(&mount.name).is_none() {
+                refused.push(format!("spec.volumes lacks {}", mount.name));
+            }
             let is_plain = mount.sub_path.is_none() && mount.read_only != Some(true) && mounted.insert(&mount.name);
             if !is_plain && self.volume(&mount.name).is_some_and(is_empty_dir) {
                 refused.push(format!(
@@ -179,7 +182,7 @@ impl Template {
         &self.spec.containers[0]
     }
 
-    fn volume(&self, name: &str) -> Option<&k8s_openapi::api::core::v1::Volume> {
+    fn volume(&self, name: &str) -> Option<&Volume> {
         self.spec.volumes.iter().flatten().find(|volume| volume.name == name)
     }
 
@@ -226,7 +229,7 @@ impl Template {
     #[must_use]
     pub fn empty_dirs(&self) -> Vec<EmptyDir> {
         let mounts = self.container().volume_mounts.iter().flatten();
-        let empty_dir = |mount: &k8s_openapi::api::core::v1::VolumeMount| {
+        let empty_dir = |mount: &VolumeMount| {
             let source =
                 self.volume(&mount.name).filter(|volume| is_empty_dir(volume))?.empty_dir.clone().unwrap_or_default();
             Some(EmptyDir {
@@ -287,7 +290,7 @@ impl Template {
 }
 
 /// A volume without a source is an `emptyDir`.
-fn is_empty_dir(volume: &k8s_openapi::api::core::v1::Volume) -> bool {
+pub(crate) fn is_empty_dir(volume: &Volume) -> bool {
     volume.config_map.is_none() && volume.secret.is_none()
 }
 

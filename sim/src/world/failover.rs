@@ -25,6 +25,8 @@ pub(super) enum Pending {
     Grant(SiteId, FailoverMessage),
     /// The host is cut off, with grants still on their way.
     CutOff,
+    /// The process is killed, and started again at once.
+    Restart,
     /// The process stops as planned.
     Stop,
 }
@@ -57,6 +59,11 @@ impl World {
                 }
                 Effect::Send(to, message) => self.send(at, to, DirectMessage::Failover(message)),
                 Effect::Append(FailoverChange::Takeover(_)) if self.hosts[at].lies => self.later(at, 0..12_000, effect),
+                Effect::Append(FailoverChange::Takeover(_))
+                    if Some(self.now) < self.hosts[at].protection.takes_over_late =>
+                {
+                    self.later(at, 6_000..7_000, effect);
+                }
                 Effect::Append(change) => self.append(at, change.into(), queue)?,
                 // The kernel takes deadlines, so a late fence is never open for longer.
                 Effect::Fence(container, epoch, lease) => {
@@ -110,6 +117,7 @@ impl World {
                 self.cut_off(at);
                 Ok(())
             }
+            Pending::Restart => self.restart_at_once(at),
             Pending::Stop => self.crash(at),
         }
     }

@@ -45,18 +45,15 @@ impl World {
             (4, _) => {
                 self.cut_off(owner);
                 for other in self.others(owner) {
-                    if self.hosts[other].is_up() {
-                        self.die(other)?;
-                        self.put(Millis(100), Happening::Start(other));
-                    }
+                    self.restart_at_once(other)?;
                 }
             }
             (5, _) => {
                 self.failover(owner, Input::Restarting(LENGTHENED))?;
-                self.put(Millis(300), Happening::Completes(owner, self.hosts[owner].life, Box::new(Pending::Stop)));
+                self.put(Millis(300), Happening::Completes(owner, self.hosts[owner].life, Box::new(Pending::CutOff)));
                 for other in self.others(owner) {
-                    let delay = self.dice.span(400..5_000);
-                    self.put(delay, Happening::Completes(other, self.hosts[other].life, Box::new(Pending::Stop)));
+                    let delay = self.dice.span(400..2_000);
+                    self.put(delay, Happening::Completes(other, self.hosts[other].life, Box::new(Pending::Restart)));
                 }
             }
             (6..=15, _) => {
@@ -69,7 +66,20 @@ impl World {
                 self.hosts[owner].protection.gets_grants_late = true;
                 self.put(LATE, Happening::Completes(owner, self.hosts[owner].life, Box::new(Pending::CutOff)));
             }
+            // The owner is back between the approvals and the takeover.
+            (17, Some(standby)) => {
+                self.hosts[standby].protection.takes_over_late = Some(self.now.after(Millis(12_000)));
+                self.part(&[owner], &self.others(owner), Millis(8_000));
+            }
             _ => {}
+        }
+        Ok(())
+    }
+
+    pub(super) fn restart_at_once(&mut self, at: usize) -> Result<(), Violation> {
+        if self.hosts[at].is_up() {
+            self.die(at)?;
+            self.put(Millis(100), Happening::Start(at));
         }
         Ok(())
     }
