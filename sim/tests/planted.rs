@@ -23,6 +23,7 @@ const fn known_seed(bug: Bug) -> u64 {
     match bug {
         Bug::DoneBeforeFilled => 1,
         Bug::CrashThaws => 4,
+        Bug::TakeoverAfterAlive => 9,
         Bug::StaleYield => 24,
         Bug::ActOnLostLedger => 27,
         Bug::QuorumOffByOne => 74,

@@ -73,9 +73,12 @@ fn redis_moves_by_auction_by_drain_and_by_a_vehicles_signals_without_a_failed_re
     mesh.until("the guest's object is gone", LONG, |_| refusal(second.object("mobilepod redis"), "NotFound"))?;
 
     change(json!({ "clients": [car] }))?;
+    let heard = |(node, dbm): (&Node, i32)| Ok(format!("{}={dbm}", node.status()?.site));
+    let signals = [(home, -110), (second, -90), (worker, -60)].into_iter().map(heard).collect::<Result<Vec<_>>>()?;
     mesh.until("it follows its vehicle", LONG, |_| {
-        let signals = ["--signal", "s1=-110", "--signal", "s2=-90", "--signal", "s3=-60"];
-        home.say(&[&["client", "report", "--key", "/tmp/car.key"], &signals[..]].concat())?;
+        let mut report = vec!["client", "report", "--key", "/tmp/car.key"];
+        report.extend(signals.iter().flat_map(|signal| ["--signal", signal]));
+        home.say(&report)?;
         ensure!(home.container("redis")?.owner_name == "s3");
         Ok(())
     })?;
