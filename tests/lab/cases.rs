@@ -178,7 +178,7 @@ fn the_inventory_is_the_same_after_a_move_unless_timers_are_not_repaired() -> Re
         ("bound name", "inventory"),
         ("IPv4 membership", "239.1.2.3"),
         ("IPv6 membership", "ff02::fb"),
-        ("timerfd", r#""interval":"1ms""#),
+        ("timerfd", r#""interval":"1000000 ns""#),
         ("POSIX timer", "ClockID: 7"),
         ("flock", "FLOCK ADVISORY WRITE"),
         ("record lock", "POSIX ADVISORY READ 5 14"),

@@ -116,6 +116,7 @@ impl Work {
         self.state.addresses.remove(&address);
         self.state.extensions.failover.takeovers.remove(&id);
         self.end_protection(&id);
+        self.forget_leftovers(|state, one| one.container == id && state.member(&one.site).is_none());
         self.let_go(author);
         self.events.push(Event::Retired { owner: author, container: id });
     }

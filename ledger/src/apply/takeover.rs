@@ -179,9 +179,12 @@ impl Work {
         if heir.is_none() {
             self.retire(from, &Retire { container: id });
         }
-        if self.state.member(&from).is_some() {
+        let is_member = self.state.member(&from).is_some();
+        if is_member || heir.is_some() {
             let leftover = Leftover { site: from, container: id };
             self.state.extensions.failover.leftovers.insert(leftover.key(), leftover);
+        }
+        if is_member {
             self.standing(from).last_takeover = self.height();
         }
     }
@@ -206,7 +209,7 @@ impl Work {
             // A site is the same validator under its new key.
             Change::Rotate(rotation) => return self.follow_rotation(rotation.body.old, rotation.author),
             Change::Remove(site) => {
-                self.rename_leftovers(site, None);
+                self.forget_leftovers(|state, one| one.site == *site && state.container(&one.container).is_none());
                 self.state.extensions.failover.standings.remove(site);
             }
             Change::Put(_) => {}
@@ -227,7 +230,7 @@ impl Work {
 
     /// Only checkpoints under the new key count, because a lease of the old one may still run.
     fn follow_rotation(&mut self, old: SiteId, new: SiteId) {
-        self.rename_leftovers(&old, Some(new));
+        self.rename_leftovers(&old, new);
         let owned: Vec<_> =
             self.state.all_protected().filter(|(_, known, _)| known.owner == old).map(|one| one.0).collect();
         let tables = &mut self.state.extensions.failover;
@@ -244,12 +247,21 @@ impl Work {
         seats.filter(|(site, _)| *site == old).for_each(|(site, _)| *site = new);
     }
 
-    fn rename_leftovers(&mut self, site: &SiteId, new: Option<SiteId>) {
+    /// A former member may be admitted again, so its copy is remembered for as long as the container exists.
+    pub(super) fn forget_leftovers(&mut self, is_needless: impl Fn(&State, &Leftover) -> bool) {
+        let needless = self.state.leftovers().filter(|one| is_needless(&self.state, one));
+        for key in needless.map(Leftover::key).collect::<Vec<_>>() {
+            self.state.extensions.failover.leftovers.remove(&key);
+        }
+    }
+
+    fn rename_leftovers(&mut self, site: &SiteId, new: SiteId) {
         let theirs: Vec<Leftover> = self.state.leftovers().filter(|leftover| leftover.site == *site).copied().collect();
         let leftovers = &mut self.state.extensions.failover.leftovers;
         for leftover in theirs {
             leftovers.remove(&leftover.key());
-            new.map(|site| Leftover { site, ..leftover }).into_iter().for_each(|one| leftovers.insert(one.key(), one));
+            let renamed = Leftover { site: new, ..leftover };
+            leftovers.insert(renamed.key(), renamed);
         }
     }
 

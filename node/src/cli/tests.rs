@@ -61,7 +61,8 @@ fn the_examples_in_the_help_can_be_typed() {
     examples(&Cli::command(), &mut found);
     assert!(found.len() > 40, "{}", found.len());
     for line in found {
-        if let Err(refused) = parse(&line) {
+        // An example may name a file of the user's.
+        if let Some(refused) = parse(&line).err().filter(|refused| !refused.to_string().contains("cannot read")) {
             panic!("`{line}`: {refused}");
         }
     }

@@ -118,8 +118,10 @@ impl Bundle<'_> {
             shm.set_options(Some(kept.chain([format!("size={size}")]).collect()));
         }
         let volumes = self.volumes.iter().map(|(at, from)| bind(from.clone(), at.into(), &["rbind"]));
+        // As with Docker, whose site would otherwise refuse the container's writable mounts.
+        let access: &[&str] = if options.read_only { &["rbind", "ro", "rprivate"] } else { &["rbind", "rprivate"] };
         let own = ["resolv.conf", "hostname", "hosts"]
-            .map(|name| bind(self.directory.join(name), Path::new("/etc").join(name), &["rbind", "rprivate"]));
+            .map(|name| bind(self.directory.join(name), Path::new("/etc").join(name), access));
         let files = self.files.iter().map(|(from, at)| bind(from.clone(), at.into(), &["rbind", "ro", "rprivate"]));
         let mut added: Vec<Mount> = volumes.chain(own).chain(options.tmpfs.iter().map(tmpfs)).chain(files).collect();
         added.sort_by_key(|mount| mount.destination().components().count());
