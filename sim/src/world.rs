@@ -52,6 +52,9 @@ const LONGER: Millis = Millis(20_000);
 /// After what it is first looked whether all has settled: everything that was to come has come.
 const AT_LEAST: Millis = Millis(260_000);
 
+/// The same for protected containers, whose leases make each calm second cost many signatures.
+const AT_LEAST_PROTECTED: Millis = Millis(40_000);
+
 /// How often it is looked again.
 const LOOK: Millis = Millis(20_000);
 
@@ -237,7 +240,8 @@ impl World {
         }
         let end = self.now.after(self.plan.settle);
         self.calm();
-        self.run_until(self.now.after(AT_LEAST.min(self.plan.settle)))?;
+        let at_least = if self.plan.protected { AT_LEAST_PROTECTED } else { AT_LEAST };
+        self.run_until(self.now.after(at_least.min(self.plan.settle)))?;
         // The promise is that all has settled by the end; when that is seen earlier, the rest would show nothing more.
         while self.now < end && self.settled().is_err() {
             self.run_until(self.now.after(LOOK).min(end))?;

@@ -262,9 +262,32 @@ fn a_target_may_take_longer_than_the_kubelet_waits_for_a_start() -> Result<()> {
     mesh.until("the target has its Pod", LONG, |_| {
         target.site().shell(&format!("ls /run/godwit/pods/{}", offer.container))
     })?;
+    // CRIU hangs if packets on the waiting Pod's loopback interface are held.
+    let holder = format!("$(jq .init_process_pid /run/godwit/pods/{}/state.json)", offer.container);
+    refusal(target.site().shell(&format!("nsenter -n -t {holder} curl -sS -m 2 http://127.0.0.1:9/")), "(7)")?;
     sleep(Duration::from_secs(125));
     ensure!(home.container("counter")?.owner_name == "s1", "the move was too fast for this test");
     ensure!(mesh.ended(home, &offer.offer)?.state == "done", "{}", mesh.explain());
     ensure!(mesh.one_pod("counter")?.0.name == "s2");
     workload.check(&before)
+}
+
+#[test]
+fn a_protected_pod_resumes_at_its_standby_when_its_node_loses_power() -> Result<()> {
+    let mesh = Mesh::of_clusters(4, 2, &[], &Settings::for_tests())?;
+    let (control_plane, lost) = (mesh.node(2), mesh.node(4));
+    mesh.node(1).say(&["member", "promote", "--auto"])?;
+    let mut object = mobile_pod(&Load::new("counter", 8));
+    (object["spec"]["node"], object["spec"]["onSiteLoss"]) = ("s4".into(), "resume".into());
+    let workload = mesh.apply_workload(lost, control_plane, &object)?;
+    workload.acknowledge(7)?;
+    let (before, standby) = (workload.remember()?, mesh.fresh_standby(control_plane, "counter")?);
+
+    lost.power_off()?;
+    mesh.taken_over(&standby, "counter")?;
+    mesh.until("it answers", LONG, |_| workload.count())?;
+    workload.check(&before)?;
+    lost.power_on()?;
+    ensure!(mesh.one_pod("counter")?.0.name == standby.name);
+    mesh.shows(control_plane, "counter", "node", &standby.name).map(drop)
 }

@@ -6,6 +6,7 @@ mod amendment;
 mod approaching;
 mod bidding;
 mod clients;
+mod clusters;
 mod containers;
 mod every_record;
 mod evidence;

@@ -63,6 +63,22 @@ impl Drop for Lifted {
 #[cfg(test)]
 mod tests {
     use super::*;
+    #[test]
+    fn the_limit_of_a_pod_is_lifted_with_either_cgroup_driver_and_no_other_parents() {
+        for (parent, is_pod) in [
+            ("kubepods/burstable/pod0a-1b", true),
+            ("kubepods.slice/kubepods-pod0a_1b.slice", true),
+            ("kubepods/burstable", false),
+            ("podman", false),
+        ] {
+            let root = tempfile::tempdir().expect("a folder");
+            let parent = root.path().join(parent);
+            fs::create_dir_all(&parent)
+                .and_then(|()| fs::write(parent.join("cpu.max"), "20000 100000"))
+                .expect("writes");
+            assert_eq!(Lifted::above(&parent.join("container")).is_some(), is_pod, "{}", parent.display());
+        }
+    }
 
     #[test]
     fn a_limit_holds_again_when_the_restore_is_over_and_none_is_invented() {

@@ -30,7 +30,7 @@ impl World {
         let (id, state) = (container(self.dice.index(self.clients.len())), self.witness.state());
         let Some(owner) = state.container(&id).and_then(|known| self.place(&known.owner)) else { return Ok(()) };
         let standby = state.standby(&id).and_then(|standby| self.place(&standby.site));
-        match (self.dice.below(120), standby) {
+        match (self.dice.below(80), standby) {
             (0, _) => self.lose_power(owner)?,
             (1, Some(standby)) => {
                 self.mark(Mark::StandbyLosesPower);
