@@ -24,7 +24,7 @@ start_control_plane() {
   token=$(openssl rand -hex 16)
   echo "$token,admin,admin,system:masters" >"$at/tokens.csv"
   openssl req -x509 -days 2 -newkey rsa:2048 -nodes -keyout "$at/key" -out "$at/crt" -subj "/CN=c$1" \
-    -addext subjectAltName=IP:192.0.2.254 2>/dev/null
+    -addext subjectAltName=IP:192.0.2.254 -addext basicConstraints=critical,CA:FALSE 2>/dev/null
   jq -n --arg server "https://192.0.2.254:644$1" --rawfile ca "$at/crt" --arg token "$token" '{
     apiVersion: "v1", kind: "Config", "current-context": "vm", contexts: [{name: "vm", context: {cluster: "vm", user: "vm"}}],
     clusters: [{name: "vm", cluster: {$server, "certificate-authority-data": ($ca | @base64)}}], users: [{name: "vm", user: {$token}}]}' \

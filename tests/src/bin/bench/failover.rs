@@ -68,7 +68,7 @@ fn checkpoints(mesh: &Mesh, owner: &Node, workload: &Workload) -> Result<()> {
             Ok(line.rsplit(' ').next().unwrap_or_default().parse()?)
         };
         Ok([
-            metric("godwit_checkpoints_total{result=\"stored\"}")?,
+            metric("godwit_checkpoints_total{kind=\"stored\"}")?,
             metric("godwit_checkpoint_frozen_ms_total")?,
             metric("godwit_checkpoint_bytes_total")?,
             workload.count()?.pages_written as f64 * PAGE_BYTES,
