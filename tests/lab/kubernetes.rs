@@ -168,6 +168,11 @@ fn files_travel_secrets_are_the_targets_and_what_cannot_move_is_refused_before_t
     target.run_with(vec!["--set".into(), r#"guest_pod_fields=["configMap", "secret", "serviceAccount"]"#.into()]);
     target.start()?;
     mesh.until("all sites agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
+    mesh.until("the target has measured itself", LONG, |_| {
+        let sites: Vec<Value> = target.ask(&["sites"])?;
+        ensure!(sites.iter().any(|site| site["local"] == true && site["capacity"]["accepting"] == true));
+        Ok(())
+    })?;
     declined("lacks the Secret default/keys")?;
     target.kubectl("create secret generic keys --from-literal key=of-c2")?;
     inside("touch /memory/hold; sleep 1")?;
