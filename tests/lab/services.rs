@@ -38,7 +38,9 @@ fn settings() -> Settings {
 #[test]
 fn a_request_is_served_at_the_edge_or_displaces_a_tolerant_container_or_goes_to_the_cloud() -> Result<()> {
     // The edge has room for 1.4 cores.
-    let sites = [settings().with("cpu_threshold", 780), settings().with("class", "cloud")];
+    // With the tests' short dwell, the displaced container would return before the new one has started.
+    let cloud = settings().with("class", "cloud").with("dwell_ms", 30_000);
+    let sites = [settings().with("cpu_threshold", 780), cloud];
     let mesh = Mesh::joined_in_lab(&["--cpus", "1.8", "--memory", "3g"], &sites)?;
     mesh.nodes.iter().try_for_each(load_image)?;
     let edge = mesh.node(1);
