@@ -182,7 +182,8 @@ async fn who_is_no_longer_a_member_is_disconnected() {
 async fn a_site_that_was_killed_and_is_back_is_heard() {
     let mut b = Site::start(2, MESH, QUIC).await;
     let (tell, told) = oneshot::channel();
-    let (_ends, killed) = std::sync::mpsc::channel::<()>();
+    let ((kill, is_killed), (dead, is_dead)) = (oneshot::channel(), oneshot::channel());
+    let (_ends, has_ended) = std::sync::mpsc::channel::<()>();
     let other = b.as_member();
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -191,18 +192,32 @@ async fn a_site_that_was_killed_and_is_back_is_heard() {
             a.net.admit([a.as_member(), other].into());
             tell.send(a.as_member()).unwrap();
             a.connected(site(2)).await;
+            // Not before `b` has its answer to identify.
+            is_killed.await.unwrap();
+            dead.send(()).unwrap();
             // All of its tasks stand still from here on.
-            let _ = killed.recv();
+            let _ = has_ended.recv();
         });
     });
     b.net.admit([told.await.unwrap(), b.as_member()].into());
     b.connected(site(1)).await;
+    kill.send(()).unwrap();
+    soon(is_dead).await.unwrap();
 
     let back = Site::start(1, MESH, QUIC).await;
     admit_each_other(&[&back, &b]);
-    let sent = capacity(1, 1);
-    publish(&back, Kind::Capacity, encode(&sent).unwrap()).await;
-    assert_eq!(capacity_heard(&mut b).await, sent);
+    // `b` closes the first new connection when it sees the restart, with any gossip on it. A site repeats its capacity.
+    let announce = async {
+        for sequence in 1.. {
+            publish(&back, Kind::Capacity, encode(&capacity(1, sequence)).unwrap()).await;
+            tokio::time::sleep(Duration::from_millis(250)).await;
+        }
+    };
+    let heard = tokio::select! {
+        heard = capacity_heard(&mut b) => heard,
+        () = announce => unreachable!(),
+    };
+    assert_eq!(heard, capacity(1, heard.body.sequence));
 }
 
 #[tokio::test]
