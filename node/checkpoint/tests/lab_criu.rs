@@ -580,17 +580,22 @@ fn a_dump_at_its_deadline_runs_on() {
 /// that CRIU has forked to try something out is stopped at times, and lives on without it.
 fn a_dump_whose_criu_is_killed_runs_on() {
     let mut container = Container::start(32);
-    let mut killed = 0;
-    for moment in 1.. {
+    let (mut killed, mut moment, mut sweeps) = (0, 0, 0);
+    // A busy machine may oversleep the whole dump, which ends a sweep early.
+    while sweeps == 0 || killed < 10 {
+        assert!(sweeps < 100, "CRIU was killed only {killed} times");
+        moment += 1;
         let dumper = criu().dumper().unwrap();
         let (dump, process) = (container.dump(true), pid(dumper.pid()));
         let kills = std::thread::spawn(move || {
             std::thread::sleep(Duration::from_micros(500 * moment));
+            // Stopped, it cannot pass into its last steps between the look and the kill.
+            kill(process, Signal::SIGSTOP).unwrap();
+            let stat = || std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
+            until("CRIU is stopped", || stat().contains(") T ").then_some(()));
             let mut images = std::fs::read_dir("/tmp/images").unwrap().map(|entry| entry.unwrap().file_name());
             let late = images.any(|name| name.to_string_lossy().starts_with("core-"));
-            if !late {
-                kill(process, Signal::SIGKILL).unwrap();
-            }
+            kill(process, if late { Signal::SIGCONT } else { Signal::SIGKILL }).unwrap();
             late
         });
         let held = dumper.dump(&dump, soon());
@@ -604,10 +609,9 @@ fn a_dump_whose_criu_is_killed_runs_on() {
         until("nothing is left of CRIU", || find("criu").is_empty().then_some(()));
         assert_eq!(container.report().wrong, 0);
         if late {
-            break;
+            (moment, sweeps) = (0, sweeps + 1);
         }
     }
-    assert!(killed > 9, "{killed}");
 }
 
 fn a_refused_dump_says_why_and_runs_on() {
