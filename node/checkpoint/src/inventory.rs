@@ -28,11 +28,11 @@ pub use descriptors::DescriptorState;
 pub use obstacles::{Obstacle, obstacles};
 pub use sqlite::Databases;
 
-/// The lines of a thread's `status` that a move must keep. The number of seccomp filters grows: a target adds its own.
+/// The lines of a thread's `status` that a move must keep. Only a target with another seccomp profile adds a filter.
 #[rustfmt::skip]
-const STATUS: [&str; 15] = [
+const STATUS: [&str; 16] = [
     "Name", "Umask", "Uid", "Gid", "Groups", "SigBlk", "SigIgn", "SigCgt", "CapInh", "CapPrm", "CapEff", "CapBnd",
-    "CapAmb", "NoNewPrivs", "Seccomp",
+    "CapAmb", "NoNewPrivs", "Seccomp", "Seccomp_filters",
 ];
 
 const NAMESPACES: [&str; 6] = ["ipc", "mnt", "net", "pid", "user", "uts"];
