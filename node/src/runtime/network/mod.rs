@@ -185,17 +185,17 @@ impl Routes {
         }
     }
 
-    /// Holds SYNs for an address, for two seconds or until its next hop is set. Other packets
-    /// pass. Without this, connections that are being set up at the freeze are lost.
+    /// Holds SYNs for an address, until its next hop is set to anything but [`NextHop::Nowhere`]. Other packets pass. Without this,
+    /// connections that are being set up at the freeze are lost.
     pub(super) async fn hold_syns(&self, address: Address) {
-        let addresses = [address.0.into(), self.range.to_ipv6(address.0).into()];
         let kept = async {
+            syn_hold::install(self.range).await?;
             let mut buffer = self.buffer.lock().await;
             let Some(hold) = buffer.open(&self.handle, self.range).await else { return Ok(()) };
             let device =
                 hold.index().map_err(|error| ErrorKind::Network(format!("find {}: {error}", packet_buffer::DEVICE)))?;
             hold.hold(address.0);
-            syn_hold::install(&self.handle, device, addresses).await
+            syn_hold::hold(&self.handle, self.range, device, address.0).await
         };
         if let Err(error) = kept.await {
             tracing::warn!(%address, %error, "cannot hold SYNs: connections that are opened during the freeze may be lost");
@@ -287,6 +287,8 @@ impl Routes {
             && next_hop != NextHop::Nowhere
         {
             let (packets, dropped) = hold.release(address.0).await;
+            // Meanwhile the buffer passes SYNs on at once.
+            warn_if_failed(address, syn_hold::release(&self.handle, self.range, address.0).await);
             tracing::debug!(%address, packets, dropped, "network.released");
         }
         tracing::debug!(%address, ?next_hop, "network.route");

@@ -1,24 +1,27 @@
 //! Holds new SYNs for a container that is about to be frozen, and lets pending handshakes finish.
 //!
 //! A dump contains only accepted connections. A client whose connection is still being set up would consider it established, send,
-//! and get a reset; the longer the round trip, the more such clients there are. So shortly before the freeze [`install`] diverts SYNs
+//! and get a reset; the longer the round trip, the more such clients there are. So shortly before the freeze [`hold`] diverts SYNs
 //! into the packet buffer, and [`await_handshakes`] waits for the connections that have begun.
+//!
+//! A firewall rule looks each SYN up in a routing table of held addresses. To hold an address is therefore one netlink request:
+//! clients do not wait while `nft` runs.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use netlink_packet_sock_diag::SockDiagMessage;
 use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP, TCP_LISTEN};
 use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, SocketId, StateFlags};
-use rtnetlink::Handle;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::sys::protocols::NETLINK_SOCK_DIAG;
 use rtnetlink::sys::{Socket, SocketAddr};
+use rtnetlink::{Handle, RouteMessageBuilder};
 
 use super::interface::BRIDGE;
-use super::netlink::{self, METRIC_DEVICE, add_mark_rule, default_route, replace};
-use super::{ipv6, nft, packet_buffer};
+use super::netlink::{self, METRIC_DEVICE, add_mark_rule, default_route, remove, replace};
+use super::{Range, ipv6, nft, packet_buffer};
 use crate::runtime::blocking::in_namespace;
 use crate::runtime::error::ErrorKind;
 
@@ -32,37 +35,53 @@ const TABLE: u32 = 102;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(300);
 const LOOK: Duration = Duration::from_millis(1);
 
-/// First packets for the addresses go into the device from now on, for two seconds: by then the container is frozen, and all of them
-/// do, or it goes on.
-pub(in crate::runtime) async fn install(handle: &Handle, device: u32, addresses: [IpAddr; 2]) -> Result<(), ErrorKind> {
-    let failed = |error: rtnetlink::Error| ErrorKind::Network(format!("add the routes for held SYNs: {error}"));
-    let (mut all_rules, mut elements) = (String::new(), Vec::new());
-    for address in addresses.into_iter().filter(|address| address.is_ipv4() || ipv6::is_enabled()) {
-        let (family, ip, kind) = match address {
-            IpAddr::V4(_) => (AddressFamily::Inet, "ip", "ipv4_addr"),
-            IpAddr::V6(_) => (AddressFamily::Inet6, "ip6", "ipv6_addr"),
-        };
-        let all = default_route(family, TABLE).priority(METRIC_DEVICE).output_interface(device);
-        replace(handle, all).await.map_err(failed)?;
-        add_mark_rule(handle, family, TABLE, MARK).await.map_err(failed)?;
-        all_rules += &rules(ip, kind);
-        elements.push(format!("add element {ip} {BRIDGE} knock {{ {address} }}\n"));
+/// Installs the firewall rules, which hold nothing yet. Precedes each [`hold`]: a reload of the host's firewall removes them.
+pub(super) async fn install(range: Range) -> Result<(), ErrorKind> {
+    let mut all = rules("ip", &format!("{}/{}", range.network, range.prefix));
+    if ipv6::is_enabled() {
+        all += &rules("ip6", &format!("{}/64", range.six));
     }
-    // Apart: who replaces a rule is kept some 15 ms, until the kernel has freed the old one. No client is to wait for that.
-    nft::apply(&all_rules).await?;
-    nft::apply(&elements.concat()).await
+    nft::apply(&all).await
 }
 
-/// For one family of addresses, as nftables names it and their type.
-fn rules(ip: &str, kind: &str) -> String {
+/// Diverts the SYNs for an address into the device, until [`release`].
+pub(super) async fn hold(handle: &Handle, range: Range, device: u32, address: Ipv4Addr) -> Result<(), ErrorKind> {
+    for (family, route) in routes(range, address) {
+        add_mark_rule(handle, family, TABLE, MARK).await.map_err(netlink::failed("add the rule for held SYNs"))?;
+        replace(handle, route.output_interface(device))
+            .await
+            .map_err(netlink::failed("add the route for held SYNs"))?;
+    }
+    Ok(())
+}
+
+/// Routes the SYNs for an address like its other packets again.
+pub(super) async fn release(handle: &Handle, range: Range, address: Ipv4Addr) -> Result<(), ErrorKind> {
+    for (_, route) in routes(range, address) {
+        remove(handle, route).await.map_err(netlink::failed("remove the routes for held SYNs"))?;
+    }
+    Ok(())
+}
+
+/// The host routes of a container's IPv4 and IPv6 address in [`TABLE`].
+fn routes(range: Range, address: Ipv4Addr) -> Vec<(AddressFamily, RouteMessageBuilder<IpAddr>)> {
+    let six = ipv6::is_enabled().then(|| (AddressFamily::Inet6, range.to_ipv6(address).into(), 128));
+    let route = |(family, address, prefix)| {
+        Some((family, default_route(family, TABLE).priority(METRIC_DEVICE).destination_prefix(address, prefix).ok()?))
+    };
+    [(AddressFamily::Inet, address.into(), 32)].into_iter().chain(six).filter_map(route).collect()
+}
+
+/// For one address family. The mark stays only on SYNs that it leads into the device: other firewalls read marks too.
+fn rules(ip: &str, range: &str) -> String {
+    let device = packet_buffer::DEVICE;
     format!(
-        "table {ip} {BRIDGE} {{ set knock {{ type {kind}; flags timeout; timeout 2s; }};\n\
-         chain knock {{ type filter hook prerouting priority dstnat + 11; }}; }}\n\
+        "table {ip} {BRIDGE} {{ chain knock {{ type filter hook prerouting priority dstnat + 11; }}; }}\n\
          flush chain {ip} {BRIDGE} knock\n\
          table {ip} {BRIDGE} {{ chain knock {{\n\
-         iifname != {} {ip} daddr @knock tcp flags & (syn | ack) == syn meta mark set meta mark | {MARK}\n\
-         }}; }}\n",
-        packet_buffer::DEVICE
+         iifname != {device} {ip} daddr {range} tcp flags & (syn | ack) == syn meta mark set meta mark | {MARK} \
+         fib daddr . mark oifname != {device} meta mark set meta mark ^ {MARK}\n\
+         }}; }}\n"
     )
 }
 
