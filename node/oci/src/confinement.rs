@@ -3,14 +3,17 @@
 //!
 //! CRIU opens whatever the images name, as root and before the engine's masks apply, and the images come from another site.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::thread;
 
 use oci_spec::runtime::Spec;
+use procfs::process::MountInfo;
 use rustix::fs::{AtFlags, CWD, MemfdFlags, Statx, StatxFlags, memfd_create, statfs, statx};
 
 use crate::foreign::{all_mounts, may_mount};
@@ -21,6 +24,9 @@ const INTERNAL: [u64; 5] = [0x5049_5045, 0x534f_434b, 0x0904_1934, 0x5049_4446, 
 
 /// The kernel's mount for anonymous huge pages has this one, and so have the host's.
 const HUGETLBFS: u64 = 0x9584_58f6;
+
+/// The most threads that inspect tasks side by side.
+const CHECKING_THREADS: usize = 4;
 
 /// The bounds of a fresh container.
 pub(crate) struct Fresh<'a> {
@@ -38,7 +44,7 @@ impl<'a> Fresh<'a> {
     pub fn of(spec: &'a Spec, holder: i32, host: i32) -> io::Result<Self> {
         let memory = memfd_create("godwit", MemfdFlags::CLOEXEC)?;
         let shared_memory = statx(memory.as_fd(), "", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID)?.stx_mnt_id;
-        let streams = (0..3).filter_map(|fd| look(Path::new(&format!("/proc/{holder}/fd/{fd}"))).ok());
+        let streams = (0..3).filter_map(|fd| look(CWD, Path::new(&format!("/proc/{holder}/fd/{fd}"))).ok());
         let mut namespaces = Vec::new();
         for kind in ["ipc", "mnt", "net", "pid", "user", "uts"] {
             let [given, hosts] = [holder, host].map(|pid| fs::read_link(format!("/proc/{pid}/ns/{kind}")));
@@ -55,62 +61,75 @@ impl<'a> Fresh<'a> {
 
     /// Names the first thing that a stopped task has beyond these bounds.
     pub fn check(&self, tasks: impl Iterator<Item = u32>) -> Result<(), String> {
-        let mut mounts = BTreeMap::new();
+        let (mut views, mut viewers) = (BTreeMap::new(), Vec::new());
         for pid in tasks {
             // A zombie holds nothing.
-            let Ok(view) = fs::read_link(format!("/proc/{pid}/ns/mnt")) else { continue };
-            let check = |mounts: &mut BTreeMap<PathBuf, BTreeSet<u64>>| {
-                if !mounts.contains_key(&view) {
-                    let ids = all_mounts(pid)?.into_iter().map(|mount| mount.mnt_id.unsigned_abs().into());
-                    mounts.insert(view.clone(), ids.collect());
-                }
-                self.excess(pid, &mounts[&view])
-            };
-            if let Some(excess) =
-                check(&mut mounts).map_err(|error| format!("process {pid} cannot be inspected: {error}"))?
-            {
-                return Err(format!("process {pid} has {excess}"));
+            let Ok(namespace) = fs::read_link(format!("/proc/{pid}/ns/mnt")) else { continue };
+            if let Entry::Vacant(new) = views.entry(namespace.clone()) {
+                new.insert(View::of(&all_mounts(pid).map_err(|error| uninspectable(pid, &error))?, self.spec));
             }
+            viewers.push((pid, namespace));
         }
-        Ok(())
+        let check = |(pid, namespace): &(u32, PathBuf)| match self.excess(*pid, &views[namespace]) {
+            Ok(None) => Ok(()),
+            Ok(Some(excess)) => Err(format!("process {pid} has {excess}")),
+            Err(error) => Err(uninspectable(*pid, &error)),
+        };
+        // A process with many libraries takes a millisecond or two of the downtime.
+        let mut shares = viewers.chunks(viewers.len().div_ceil(CHECKING_THREADS).max(1));
+        thread::scope(|scope| {
+            let own = shares.next().unwrap_or_default();
+            let others: Vec<_> = shares.map(|share| scope.spawn(move || share.iter().try_for_each(check))).collect();
+            own.iter().try_for_each(check)?;
+            others.into_iter().try_for_each(|other| other.join().unwrap_or_else(|_| Err("a thread panicked".into())))
+        })
     }
 
-    fn excess(&self, pid: u32, mounts: &BTreeSet<u64>) -> io::Result<Option<String>> {
+    fn excess(&self, pid: u32, view: &View) -> io::Result<Option<String>> {
         let process = PathBuf::from(format!("/proc/{pid}"));
         for (kind, namespace, is_required) in &self.namespaces {
             if (fs::read_link(process.join("ns").join(kind))? == *namespace) != *is_required {
                 return Ok(Some(format!("another {kind} namespace")));
             }
         }
-        let entries = |directory: &str| {
-            fs::read_dir(process.join(directory))?.map(|it| Ok(it?.path())).collect::<io::Result<Vec<_>>>()
-        };
-        let mut links = [entries("fd")?, entries("map_files")?, vec![process.join("exe")]].concat();
-        for thread in entries("task")? {
+        let names =
+            |directory: &Path| fs::read_dir(directory)?.map(|it| Ok(it?.file_name())).collect::<io::Result<Vec<_>>>();
+        let mut links = Vec::new();
+        for directory in ["fd", "map_files"].map(|name| process.join(name)) {
+            links.push((names(&directory)?, directory));
+        }
+        links.push((vec!["exe".into()], process.clone()));
+        for thread in names(&process.join("task"))?.into_iter().map(|id| process.join("task").join(id)) {
             if let Some(label) = self.wrong_label(&thread) {
                 return Ok(Some(format!("the security label `{label}`")));
             }
-            links.extend(["cwd", "root"].map(|link| thread.join(link)));
+            links.push((vec!["cwd".into(), "root".into()], thread));
         }
-        for link in links {
-            if !self.may_hold(&link, mounts)? {
-                return Ok(Some(format!("{} open, outside of its root and volumes", fs::read_link(link)?.display())));
+        for (names, directory) in links {
+            let open = fs::File::open(&directory)?;
+            for name in names {
+                let link = directory.join(&name);
+                if !self.may_hold(&link, &look(&open, name.as_ref())?, view)? {
+                    return Ok(Some(format!(
+                        "{} open, outside of its root and volumes",
+                        fs::read_link(link)?.display()
+                    )));
+                }
             }
         }
         Ok(None)
     }
 
-    fn may_hold(&self, link: &Path, mounts: &BTreeSet<u64>) -> io::Result<bool> {
-        let file = look(link)?;
-        if file.stx_mnt_id == self.shared_memory || self.streams.contains(&identity(&file)) {
+    fn may_hold(&self, link: &Path, file: &Statx, view: &View) -> io::Result<bool> {
+        if file.stx_mnt_id == self.shared_memory || self.streams.contains(&identity(file)) {
             return Ok(true);
         }
-        if !mounts.contains(&file.stx_mnt_id) {
+        if !view.mounts.contains(&file.stx_mnt_id) {
             let kind = u64::try_from(statfs(link)?.f_type).unwrap_or(0);
             return Ok(INTERNAL.contains(&kind) || (kind == HUGETLBFS && file.stx_nlink == 0));
         }
         // The masks are over file systems without a disk.
-        if file.stx_dev_major != 0 {
+        if file.stx_dev_major != 0 || !view.masked.contains(&file.stx_mnt_id) {
             return Ok(true);
         }
         let path = fs::read_link(link)?;
@@ -135,8 +154,35 @@ impl<'a> Fresh<'a> {
     }
 }
 
-fn look(link: &Path) -> io::Result<Statx> {
-    Ok(statx(CWD, link, AtFlags::STATX_DONT_SYNC, StatxFlags::MNT_ID | StatxFlags::INO | StatxFlags::NLINK)?)
+/// The mounts of a mount namespace, by id.
+struct View {
+    mounts: BTreeSet<u64>,
+    /// Those that may hold a file at or below a masked or read-only path.
+    masked: BTreeSet<u64>,
+}
+
+impl View {
+    /// The root file system counts as masked only if a masked path lies on it, and not in `/proc` or another mount.
+    fn of(mounts: &[MountInfo], spec: &Spec) -> Self {
+        let paths = || masked::paths(spec).iter().chain(masked::read_only(spec)).map(Path::new);
+        let is_root = |mount: &MountInfo| mount.mount_point == Path::new("/");
+        let is_on_root = |path: &Path| {
+            let is_above = |mount: &&MountInfo| mount.mount_point != path && path.starts_with(&mount.mount_point);
+            mounts.iter().filter(is_above).all(is_root)
+        };
+        let root_is_masked = paths().any(is_on_root);
+        let id = |mount: &MountInfo| u64::from(mount.mnt_id.unsigned_abs());
+        let masked = mounts.iter().filter(|mount| root_is_masked || !is_root(mount));
+        Self { mounts: mounts.iter().map(id).collect(), masked: masked.map(id).collect() }
+    }
+}
+
+fn uninspectable(pid: u32, error: &io::Error) -> String {
+    format!("process {pid} cannot be inspected: {error}")
+}
+
+fn look(directory: impl AsFd, link: &Path) -> io::Result<Statx> {
+    Ok(statx(directory, link, AtFlags::STATX_DONT_SYNC, StatxFlags::MNT_ID | StatxFlags::INO | StatxFlags::NLINK)?)
 }
 
 const fn identity(file: &Statx) -> (u32, u32, u64) {
@@ -170,7 +216,7 @@ mod tests {
         for (script, excess) in cases {
             let mut task = apart(&format!("exec 0</dev/null 2>/dev/null; {script}"));
             while fs::read_to_string(format!("/proc/{}/wchan", task.id())).is_ok_and(|at| !at.contains("sleep")) {
-                std::thread::yield_now();
+                thread::yield_now();
             }
             let found = fresh.check([task.id()].into_iter()).err().unwrap_or_default();
             task.kill().and_then(|()| task.wait()).unwrap();

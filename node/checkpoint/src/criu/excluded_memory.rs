@@ -2,7 +2,7 @@
 //!
 //! CRIU asks the kernel which pages of a task are resident and moves each through a pipe, even those that its images
 //! omit: 150 ms of downtime per gigabyte. A preloaded library (`preload.rs`) forwards that query (`PAGEMAP_SCAN`, one
-//! per mapping) to this module, which returns the kernel's result without private anonymous memory. After the dump, the
+//! per mapping that has private pages) to this module, which returns the kernel's result without private anonymous memory. After the dump, the
 //! excluded pages are added to CRIU's page maps as lazy pages, to be read from the frozen tasks.
 //!
 //! ```text

@@ -61,6 +61,10 @@ unsafe extern "C" {
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ioctl(descriptor: c_int, request: c_ulong, argument: *mut c_void) -> c_int {
     if request == PAGEMAP_SCAN {
+        // SAFETY: the argument is a `pm_scan_arg`, as the request says.
+        if unsafe { finds_nothing(descriptor, argument) } {
+            return 0;
+        }
         // SAFETY: ask's is ours.
         if let Some(answer) = unsafe { ask([PAGES, descriptor as u64, argument as u64]) } {
             return answer;
@@ -68,6 +72,18 @@ pub unsafe extern "C" fn ioctl(descriptor: c_int, request: c_ulong, argument: *m
     }
     // SAFETY: this is what the caller asked for; an error is left in errno.
     (unsafe { syscall(call::IOCTL, descriptor, request, argument) }) as c_int
+}
+
+/// Runs a short, read-only scan in the kernel, and says whether its result is empty. That of most mappings is, such as a library's
+/// code, and then there is nothing for the parent process to exclude.
+unsafe fn finds_nothing(page_map: c_int, scan: *mut c_void) -> bool {
+    /// Walking so many bytes of page tables costs less than asking.
+    const SHORT: u64 = 4 << 20;
+    // SAFETY: the structure begins with these fields; the kernel writes only to the results and to `walk_end`.
+    unsafe {
+        let [_size, flags, start, end] = scan.cast::<[u64; 4]>().read_unaligned();
+        flags == 0 && end.wrapping_sub(start) <= SHORT && syscall(call::IOCTL, page_map, PAGEMAP_SCAN, scan) == 0
+    }
 }
 
 /// openat(2), as CRIU calls it.

@@ -289,11 +289,13 @@ impl Captured {
                     tracing::warn!(%container, %error, "cannot flush the container's output: its last lines may be missing from the log");
                 }
             });
+            let images = dir.join(IMAGES);
+            let packing = scope.spawn(|| packed::pack(&dir.join(IMAGES)));
             let finished = precopy.map_or(Ok(None), |sender| finish_precopy(sender, dir))?;
             let compared = started.elapsed();
             add_prefetch(init, dir, finished.as_ref().map(|(summary, _)| summary));
-            let images = dir.join(IMAGES);
-            packed::pack(&images).map_err(ErrorKind::io("pack the images in", &images))?;
+            let packed = packing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            packed.map_err(ErrorKind::io("pack the images in", &images))?;
             tracing::debug!(?captured, ?compared, packed = ?started.elapsed(), "containers.captured");
             Ok(finished.map(|(_, tail)| tail))
         })
