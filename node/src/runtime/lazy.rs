@@ -140,6 +140,7 @@ impl MigrationOps for LazyRuntime {
         prepare(container: ContainerId, dir: PathBuf, files: PathBuf) -> Spec;
         files(container: ContainerId) -> UnixStream;
         send_precopy(container: ContainerId, mode: Mode) -> UnixStream;
+        begin_precopy(container: ContainerId, dir: PathBuf, source: PathBuf, warm: bool) -> ();
         receive_precopy(container: ContainerId, source: PathBuf) -> ();
         receive_warm_precopy(container: ContainerId, source: PathBuf) -> ();
         precopy_remaining(container: ContainerId) -> Option<Millis>;

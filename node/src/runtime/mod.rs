@@ -8,7 +8,8 @@
 //! describe      spec.json, stdio.json     load_image       if the image is absent: see [`image`]
 //! save_image    the image                 prepare          creates the container, without processes,
 //! files         file sync, while it runs                   and keeps its files in sync
-//! send_precopy  memory, while it runs     receive_precopy  keeps the pages for the restore
+//! send_precopy  memory, while it runs     begin_precopy    before `prepare`, so that memory and files arrive side by side
+//!                                         receive_precopy  keeps the pages for the restore
 //! freeze        images/, files-N, log,    restore          applies the last file changes and the log, and restores
 //!               frozen.json, written last                  the processes, held before their first instruction
 //!                                         resume           lets them run

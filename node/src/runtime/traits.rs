@@ -129,6 +129,12 @@ pub trait MigrationOps: StateOps + ImageOps {
     /// Source: opens a stream that pre-copies the running container's memory for a migration in `mode`. Replaces an earlier one.
     fn send_precopy(&self, container: ContainerId, mode: Mode) -> Answer<'_, UnixStream>;
 
+    /// Target: starts to receive pre-copied memory for the `spec.json` in `dir`, and returns at once, so that it arrives during
+    /// [`Self::prepare`]. Optional: [`Self::receive_precopy`] continues this stream, or opens its own.
+    fn begin_precopy(&self, _container: ContainerId, _dir: PathBuf, _source: PathBuf, _warm: bool) -> Answer<'_, ()> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     /// Target: receives pre-copied memory from the Unix socket `source` until little remains. [`Self::restore`] uses these
     /// pages; without this call, or after an error, all pages come by post-copy.
     fn receive_precopy(&self, container: ContainerId, source: PathBuf) -> Answer<'_, ()>;

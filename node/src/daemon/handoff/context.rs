@@ -38,6 +38,7 @@ pub(super) struct Context {
     pub(super) net: Endpoint,
     pub(super) dirs: HandoffDirs,
     pub(super) leaving: streams::Leaving,
+    pub(super) turns: super::freeze_turns::FreezeTurns,
     /// Ways to the sources of containers that arrive.
     pub(super) bridges: Mutex<BTreeMap<OfferId, streams::Bridge>>,
     pub(super) finished: mpsc::UnboundedSender<Finished>,

@@ -10,6 +10,7 @@
 mod context;
 mod deployment;
 mod dirs;
+mod freeze_turns;
 pub(in crate::daemon) mod image_store;
 pub(super) mod image_transfer;
 mod layer_cache;
@@ -204,8 +205,8 @@ impl Tasks {
         advances: mpsc::UnboundedSender<Advance>,
     ) -> Self {
         dirs.clear_sockets();
-        let leaving = streams::Leaving::default();
-        streams::serve(&net, &server, &leaving, &runtime);
+        let (leaving, turns) = (streams::Leaving::default(), freeze_turns::FreezeTurns::default());
+        streams::serve(&net, &server, &leaving, &turns, &runtime);
         let images = Arc::new(images);
         let lender = Arc::clone(&images);
         server.lend(Box::new(move |layers| {
@@ -220,6 +221,7 @@ impl Tasks {
             net,
             dirs,
             leaving,
+            turns,
             bridges,
             finished,
             advances,

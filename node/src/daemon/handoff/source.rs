@@ -1,6 +1,6 @@
 //! The source's tasks in a handoff: serve, freeze, then thaw or release.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use godwit_protocol::container::{Mode, Profile};
 use godwit_protocol::handoff::Outcome;
@@ -10,6 +10,9 @@ use crate::chunks::{Part, PartKey};
 use crate::runtime::ErrorKind;
 
 use super::context::{Context, Failure, make, remove};
+
+/// Sending, committing and restoring a checkpoint take about so many times as long as dumping it.
+const RESTORE_IN_DUMPS: u32 = 3;
 
 impl Context {
     // H4, source
@@ -46,6 +49,7 @@ impl Context {
         let (freeze, copy) = if dir.join("frozen.json").exists() {
             (Millis(0), Millis(0))
         } else {
+            let turn = self.turns.take(offer).await;
             if mode == Mode::PreCopy && max_downtime > Millis(0) {
                 let left = self.runtime.precopy_remaining(container).await?;
                 if let Some(left) = left.filter(|left| *left > max_downtime) {
@@ -53,6 +57,7 @@ impl Context {
                 }
             }
             let frozen = self.runtime.freeze(container, dir.clone()).await?;
+            turn.end_after(Duration::from_millis(frozen.stop_ms.0) * RESTORE_IN_DUMPS);
             (frozen.stop_ms, frozen.copy_ms)
         };
         let hashing = Instant::now();

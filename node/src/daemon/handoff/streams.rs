@@ -27,6 +27,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::context::lock;
+use super::freeze_turns::FreezeTurns;
 use crate::chunks::{self, Part, PartKey};
 use crate::runtime::traits::MigrationOps;
 
@@ -99,13 +100,18 @@ impl Leaving {
 }
 
 /// Serves the memory of containers, each to the site that takes it over. To be called once for an endpoint.
-pub fn serve(net: &Endpoint, parts: &chunks::Server, leaving: &Leaving, runtime: &Arc<dyn MigrationOps>) {
-    let (parts, leaving, runtime, refusals) = (parts.clone(), leaving.clone(), Arc::clone(runtime), net.refusals());
+pub fn serve(
+    net: &Endpoint,
+    parts: &chunks::Server,
+    leaving: &Leaving,
+    turns: &FreezeTurns,
+    runtime: &Arc<dyn MigrationOps>,
+) {
+    let shared = (parts.clone(), leaving.clone(), turns.clone(), Arc::clone(runtime), net.refusals());
     net.serve(Protocol::Pages, move |site, stream| {
-        let (parts, leaving, runtime, refusals) =
-            (parts.clone(), leaving.clone(), Arc::clone(&runtime), refusals.clone());
+        let (parts, leaving, turns, runtime, refusals) = shared.clone();
         async move {
-            if let Err(error) = serve_one(site, stream, &parts, &leaving, runtime.as_ref(), &refusals).await {
+            if let Err(error) = serve_one(site, stream, &parts, &leaving, &turns, runtime.as_ref(), &refusals).await {
                 debug!(%site, %error, "pages.stream_ended");
             }
         }
@@ -117,6 +123,7 @@ async fn serve_one(
     mut stream: PeerStream,
     parts: &chunks::Server,
     leaving: &Leaving,
+    turns: &FreezeTurns,
     runtime: &dyn MigrationOps,
     refusals: &Refusals,
 ) -> io::Result<()> {
@@ -144,7 +151,14 @@ async fn serve_one(
     memory.set_nonblocking(true)?;
     // A target that lives is one that takes.
     let memory = InspectReader::new(UnixStream::from_std(memory)?, |_| parts.took(offer));
-    end.run_until_cancelled(join(memory, stream)).await.unwrap_or(Ok(()))
+    let copy = async {
+        match which {
+            // A running container waits for these pages.
+            Which::Late => join(memory, stream).await,
+            Which::Ahead | Which::Files => turns.between_freezes(offer, join(memory, stream)).await,
+        }
+    };
+    end.run_until_cancelled(copy).await.unwrap_or(Ok(()))
 }
 
 /// A Unix socket that leads to the source of one handoff; gone when dropped.

@@ -2,7 +2,7 @@
 
 use crate::runtime::Spec;
 use godwit_protocol::container::Image;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use godwit_protocol::bounded::Text;
@@ -45,6 +45,13 @@ impl Context {
         }
         // Before the engine sees it, and again for what the engine was given.
         Spec::peek(&dir, container).map_or(Ok(()), |spec| known.check(&spec))?;
+        let precopy = known.profile.mode.uses_precopy().then(|| self.open(offer, source, Which::Ahead)).transpose()?;
+        if let Some((socket, _)) = &precopy
+            && let Err(error) =
+                self.runtime.begin_precopy(container, dir.clone(), socket.clone(), known.accepts_warm_pages).await
+        {
+            info!(offer = %offer.short(), error = chain(&error), "cannot start the pre-copy before the container is created");
+        }
         let (files, bridge) = self.open(offer, source, Which::Files)?;
         let spec = self.runtime.prepare(container, dir, files).await?;
         // What has come through it goes on.
@@ -53,8 +60,8 @@ impl Context {
             self.runtime.discard(container, false).await?;
             return Err(failure);
         }
-        if known.profile.mode.uses_precopy() {
-            self.receive_ahead(offer, container, source, known.accepts_warm_pages).await?;
+        if let Some((socket, _bridge)) = precopy {
+            self.receive_ahead(offer, container, socket, known.accepts_warm_pages).await?;
         }
         self.expect_checkpoint(offer, source);
         Ok(Outcome::Prepared)
@@ -94,10 +101,9 @@ impl Context {
         &self,
         offer: OfferId,
         container: ContainerId,
-        source: SiteId,
+        ahead: PathBuf,
         accepts_warm_pages: bool,
     ) -> Result<(), Failure> {
-        let (ahead, bridge) = self.open(offer, source, Which::Ahead)?;
         let receive = if accepts_warm_pages {
             self.runtime.receive_warm_precopy(container, ahead)
         } else {
@@ -106,7 +112,6 @@ impl Context {
         if let Err(error) = self.unless_ended(offer, receive).await? {
             info!(offer = %offer.short(), error = chain(&error), "pre-copy failed: the memory is transferred later");
         }
-        drop(bridge);
         Ok(())
     }
 

@@ -12,6 +12,7 @@ mod lifecycle;
 mod operations;
 mod pending_start;
 mod postcopy;
+mod receive_memory;
 mod recover;
 mod save;
 mod source;
@@ -28,6 +29,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::Criu;
+use godwit_checkpoint::precopy;
 use godwit_deadline::scaled;
 use godwit_protocol::{Address, ContainerId, Millis};
 
@@ -56,6 +58,8 @@ pub struct Containers<E> {
     pending_starts: Mutex<HashMap<ContainerId, Arc<PendingStart>>>,
     /// Pre-copies from this site, running or finished.
     precopies: Mutex<HashMap<ContainerId, Precopy>>,
+    /// Pre-copies to this site that began before their container's start was pending.
+    early_precopies: Mutex<HashMap<ContainerId, precopy::Receiver>>,
     /// Files of containers that leave, kept up to date at their targets.
     outgoing: Mutex<HashMap<ContainerId, Outgoing>>,
     /// Files of containers that arrive.
@@ -104,6 +108,7 @@ impl<E: Engine> Containers<E> {
                 routes,
                 pending_starts,
                 precopies,
+                early_precopies: Mutex::default(),
                 outgoing,
                 incoming,
                 cpu_samples,
@@ -128,6 +133,10 @@ impl<E: Engine> Containers<E> {
 
     fn precopies(&self) -> MutexGuard<'_, HashMap<ContainerId, Precopy>> {
         self.precopies.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn early_precopies(&self) -> MutexGuard<'_, HashMap<ContainerId, precopy::Receiver>> {
+        self.early_precopies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn outgoing(&self) -> MutexGuard<'_, HashMap<ContainerId, Outgoing>> {

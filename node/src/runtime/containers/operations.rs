@@ -141,6 +141,11 @@ impl<E: Engine> MigrationOps for Containers<E> {
         Box::pin(within("send the memory of", Some(container), QUICK, self.start_precopy(container, mode)))
     }
 
+    fn begin_precopy(&self, container: ContainerId, dir: PathBuf, source: PathBuf, warm: bool) -> Answer<'_, ()> {
+        let begin = self.begin_memory(container, dir, source, warm);
+        Box::pin(within("receive the memory of", Some(container), QUICK, begin))
+    }
+
     fn receive_precopy(&self, container: ContainerId, source: PathBuf) -> Answer<'_, ()> {
         let receive = self.receive_memory(container, source, false);
         Box::pin(within("receive the memory of", Some(container), TRANSFER, receive))

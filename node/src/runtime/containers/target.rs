@@ -3,35 +3,25 @@
 //! Every step is idempotent, and finds the work of a previous process through its [`PendingStart`].
 
 use std::fs;
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use godwit_checkpoint::criu::packed;
-use godwit_checkpoint::pages::{self, Connection};
-use godwit_checkpoint::precopy;
-use godwit_deadline::scaled;
+use godwit_checkpoint::pages;
 use godwit_protocol::container::Kind;
 use godwit_protocol::{ContainerId, Millis};
 
 use super::checkpoint_dir::{self, CheckpointInfo, IMAGES};
 use super::pending_start::PendingStart;
 use super::{Containers, millis, spec_dir};
-use crate::clock::now;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::engine::{Container, Engine};
 use crate::runtime::logs::transfer::{self, LiveImport, Replay};
 use crate::runtime::migration::file_sync::{Incoming, follow_log};
 use crate::runtime::migration::work_dir::WorkDir;
 use crate::runtime::{ErrorKind, Resumed, Spec, State};
-
-/// The longest pre-copy: 16 GB at 1 Gbit/s, several times.
-const PRECOPY: Duration = Duration::from_secs(600);
-
-/// How long the restore waits for the last pre-copied pages, which arrive during the dump within a few milliseconds.
-const LAST_PAGES: Duration = Duration::from_millis(50);
 
 /// The exit code of a container that was removed while it ran: 128 + SIGKILL.
 const KILLED: i64 = 137;
@@ -142,37 +132,6 @@ impl<E: Engine> Containers<E> {
             files.go_on(&merged);
         }
         Ok(())
-    }
-
-    /// Receives pre-copied memory until the source says that more rounds would gain nothing, and goes on receiving until the
-    /// restore. Offers the source the warm pages if it `accepts_warm` ones.
-    pub(super) async fn receive_memory(
-        &self,
-        container: ContainerId,
-        source: PathBuf,
-        accepts_warm: bool,
-    ) -> Result<(), ErrorKind> {
-        // A stateless container does not wait.
-        let Some(pending) = self.pending_start(container).await? else { return Ok(()) };
-        let most = self.expect(container).await?.spec()?.deploy.memory.0;
-        let warm = self.warm.clone();
-        on_thread(move || {
-            let limits = precopy::Limits { bytes: most, patience: LAST_PAGES };
-            let stream = UnixStream::connect(&source).map_err(ErrorKind::io("connect to", &source))?;
-            let connection = Connection::unix(stream).map_err(ErrorKind::io("share", &source))?;
-            let pages = if accepts_warm { warm.take_pages(container) } else { None };
-            tracing::debug!(%container, bytes = pages.as_ref().map_or(0, precopy::WarmPages::bytes), "warm.offered");
-            let receiver = precopy::Receiver::start_warm(connection, limits, pages)?;
-            let settled = receiver.wait(scaled(PRECOPY));
-            if matches!(settled, Ok(true)) {
-                *pending.precopy() = Some(receiver);
-            } else if let Some(pages) = receiver.into_warm() {
-                warm.keep_pages(now(), container, pages);
-            }
-            settled?;
-            Ok(())
-        })
-        .await
     }
 
     /// Restores what was prepared, and holds it.
@@ -315,6 +274,7 @@ impl<E: Engine> Containers<E> {
             Ok(())
         })
         .await?;
+        self.end_early_memory(container).await?;
         self.keep_prepared(container).await;
         while let Some(pending) = self.pending_start(container).await? {
             self.cancel_start(container, &pending).await;
@@ -348,11 +308,16 @@ struct RestoreJob<E> {
 impl<E: Engine> RestoreJob<E> {
     fn run(self, files: Option<Incoming>, pages: &Path) -> Result<(), ErrorKind> {
         let began = Instant::now();
-        let replay = self.apply_files_and_log(files)?;
-        let laid = began.elapsed();
-        let store = self.load_local_pages()?;
+        let images = self.dir.join(IMAGES);
+        let (replay, laid, store) = std::thread::scope(|scope| {
+            let unpacking = scope.spawn(|| packed::unpack(&images));
+            let loaded = (self.apply_files_and_log(files)?, began.elapsed(), self.load_local_pages()?);
+            let unpacked = unpacking.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            unpacked.map_err(ErrorKind::io("unpack the images in", &images)).map(|()| loaded)
+        })?;
         let kept = began.elapsed();
-        self.restore_processes(pages, store)?;
+        self.pending.restore.restore(&images, pages, store)?;
+        self.pending.restore.repair(|| checkpoint_dir::read_carried(&self.dir))?;
         // Last, so that the engine writes the log while CRIU restores.
         replay.map_or(Ok(()), Replay::written)?;
         tracing::debug!(?laid, ?kept, restored = ?began.elapsed(), "containers.restored");
@@ -379,13 +344,6 @@ impl<E: Engine> RestoreJob<E> {
         let precopy = self.pending.precopy().take();
         self.count(precopy.as_ref().map_or(0, |precopy| precopy.progress().0));
         checkpoint_dir::local_pages(&self.dir, precopy)
-    }
-
-    fn restore_processes(&self, pages: &Path, store: Box<dyn pages::Store>) -> Result<(), ErrorKind> {
-        let images = self.dir.join(IMAGES);
-        packed::unpack(&images).map_err(ErrorKind::io("unpack the images in", &images))?;
-        self.pending.restore.restore(&images, pages, store)?;
-        self.pending.restore.repair(|| checkpoint_dir::read_carried(&self.dir))
     }
 
     /// Adds to the bytes that were received before the freeze.

@@ -57,6 +57,7 @@ pub fn containers(directory: &Path, state: State) -> Containers<Idle> {
         routes: Routes::open(range).unwrap(),
         pending_starts: Mutex::default(),
         precopies: Mutex::default(),
+        early_precopies: Mutex::default(),
         outgoing: Mutex::default(),
         incoming: Mutex::default(),
         cpu_samples: Mutex::default(),
