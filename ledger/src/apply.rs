@@ -105,7 +105,7 @@ impl Work {
         match body.message.untagged() {
             Message::Register(register) => self.check_register(&author, register, body.message.attributes()),
             Message::Retire(retire) => self.check_retire(&author, retire),
-            Message::Offer(offer) => self.check_offer(&author, offer),
+            Message::Offer(offer) => self.check_offer(&author, offer, body.message.attributes()),
             Message::Bid(bid) => self.check_bid(&author, bid),
             Message::Decline(decline) => self.check_decline(&author, decline),
             Message::Ready(ready) => self.check_ready(&author, ready),

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::auction::award::Award;
 use godwit_protocol::event::EndReason;
+use godwit_protocol::policy::facts::Omissions;
 use godwit_protocol::policy::score::{Bidder, OfferContext, Scorecard};
 use godwit_protocol::policy::{Policy, Strategy};
 use godwit_protocol::record::bid::{Bid, Decline};
-use godwit_protocol::record::offer::{MAX_WINDOW, MIN_NAMED, Offer, OfferReason};
+use godwit_protocol::record::offer::{MAX_WINDOW, Offer, OfferReason};
 use godwit_protocol::report::Report;
 use godwit_protocol::{Event, Millis, OfferId, Signed, SiteId, auction};
 
@@ -21,7 +22,7 @@ use crate::state::{Auction, Container, Phase};
 pub const MAX_UNNAMED_BIDS: usize = 256;
 
 impl Work {
-    pub(super) fn check_offer(&self, author: &SiteId, offer: &Offer) -> Result<(), Refusal> {
+    pub(super) fn check_offer(&self, author: &SiteId, offer: &Offer, attributes: &Attributes) -> Result<(), Refusal> {
         let container = self.owned(author, &offer.container)?;
         if offer.epoch != container.epoch {
             return Err(Refusal::WrongEpoch { current: container.epoch, got: offer.epoch });
@@ -29,7 +30,7 @@ impl Work {
         if let Some(open) = container.open {
             return Err(Refusal::OfferOpen(open));
         }
-        self.check_named(author, offer)?;
+        self.check_named(author, offer, &attributes.get().unwrap_or_default())?;
         self.check_window(offer.window)?;
         // Before a signature is verified: such an offer waits in all mempools, to be judged again after each block.
         let open_offers = self.state.authors.get(author).map_or(0, |author| author.open_offers);
@@ -157,7 +158,7 @@ impl Work {
         auction::close_by(strategy, &self.parent(), id, &offer, &bids.iter().map(bidder).collect::<Vec<_>>())
     }
 
-    fn check_named(&self, author: &SiteId, offer: &Offer) -> Result<(), Refusal> {
+    fn check_named(&self, author: &SiteId, offer: &Offer, omissions: &Omissions) -> Result<(), Refusal> {
         if let Some(site) = twice(&offer.named) {
             return Err(Refusal::NamedTwice(site));
         }
@@ -169,7 +170,7 @@ impl Work {
         }
         // No more than are needed are counted: a mesh has thousands of members.
         let others = self.state.members().filter(|m| m.site != *author && self.state.is_eligible(&m.site));
-        let (got, least) = (offer.named.len(), others.take(MIN_NAMED).count());
+        let (got, least) = (offer.named.len(), omissions.least_named(others.map(|member| &member.site)));
         if got > 0 && got < least { Err(Refusal::TooFewNamed { got, least }) } else { Ok(()) }
     }
 

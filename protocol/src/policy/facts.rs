@@ -10,6 +10,7 @@ use crate::availability::Outlook;
 use crate::bounded::{List, Text};
 use crate::container::Image;
 use crate::id::SiteId;
+use crate::record::offer::MIN_NAMED;
 use crate::units::PerMille;
 
 /// A site's class.
@@ -171,7 +172,7 @@ pub enum Omission {
     Silent,
 }
 
-/// The attribute of an offer that lists sites which it does not name, for `godwit explain`.
+/// The attribute of an offer that lists sites which it does not name, with the reasons that `godwit explain` shows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Omissions(pub List<(SitePrefix, Omission), MAX_OMISSIONS>);
 
@@ -184,6 +185,13 @@ impl Omissions {
     pub fn of(&self, site: &SiteId) -> Option<Omission> {
         let wanted = SitePrefix::of(site);
         self.0.iter().find(|(prefix, _)| *prefix == wanted).map(|(_, omission)| *omission)
+    }
+
+    /// The fewest sites that an offer may name, of the `eligible` ones beside its source. Sites that it lists as silent do not
+    /// count: bidding would wait for them until its window ends.
+    #[must_use]
+    pub fn least_named<'a>(&self, eligible: impl Iterator<Item = &'a SiteId>) -> usize {
+        eligible.filter(|site| self.of(site) != Some(Omission::Silent)).take(MIN_NAMED).count()
     }
 }
 

@@ -12,7 +12,7 @@ use crate::units::{Address, Bytes, Epoch, MilliCpu, Millis, PerMille};
 /// At most this many sites are named by an offer.
 pub const MAX_NAMED: usize = 16;
 
-/// Unless none is eligible, an offer names at least this many, or all that there are.
+/// An offer that names sites names at least this many, or all that are eligible and that it does not list as silent.
 pub const MIN_NAMED: usize = 3;
 
 /// The default time for bidding, ended early when all named sites have answered.

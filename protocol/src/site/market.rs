@@ -305,12 +305,10 @@ impl Site {
         Effect::Append(self.tag(Message::Offer(offer), attributes))
     }
 
-    /// Under `classic`: the sites that gossip says are able, filled up with others; none at all if there are too
-    /// few for the ledger. The best by score come first: bidding ends when all that are named have answered, so whoever
+    /// Under `classic`: the sites that gossip says are able, filled up with others; none at all if fewer than `least`
+    /// are heard. The best by score come first: bidding ends when all that are named have answered, so whoever
     /// should win must be among them.
-    pub(super) fn named(&self, now: Time, offer: &Offer) -> List<SiteId, MAX_NAMED> {
-        let eligible =
-            self.members.iter().filter(|(site, role)| **role != Role::Observer && **site != self.config.me).count();
+    pub(super) fn named(&self, now: Time, offer: &Offer, least: usize) -> List<SiteId, MAX_NAMED> {
         let mut heard: Vec<(bool, Reverse<i64>, SiteId)> = self
             .heard(now)
             .filter(|(site, _)| self.is_eligible(site))
@@ -326,7 +324,6 @@ impl Site {
             .collect();
         heard.sort_unstable();
         let able = heard.iter().filter(|(unable, ..)| !unable).count();
-        let least = MIN_NAMED.min(eligible);
         if heard.len() < least {
             return List::default();
         }

@@ -22,6 +22,7 @@ use crate::policy::score::{Bidder, OfferContext, total};
 use crate::record::bid::Bid;
 use crate::record::offer::{MAX_NAMED, MIN_NAMED, Offer, OfferReason};
 use crate::units::{PerMille, Time};
+use crate::version::TAGGED_RULES;
 
 /// The edge sites that a single offer names. The rest is for the wanted site and for a cloud site.
 const WIDE: usize = MAX_NAMED - 2;
@@ -73,8 +74,24 @@ impl Site {
         if !self.is_classic() {
             return self.ask(now, offer, None);
         }
-        let named = self.named(now, &offer);
-        Some(self.submit(now, Offer { named, ..offer }, Attributes::NONE))
+        let silent = if self.versions.ledger.rules < TAGGED_RULES { Omissions::default() } else { self.unheard(now) };
+        let named = self.named(now, &offer, silent.least_named(self.other_eligible()));
+        let attributes = if silent.0.is_empty() { Attributes::default() } else { Attributes::default().with(&silent) };
+        Some(self.submit(now, Offer { named, ..offer }, &attributes))
+    }
+
+    fn other_eligible(&self) -> impl Iterator<Item = &SiteId> {
+        self.members.keys().filter(|site| **site != self.config.me && self.is_eligible(site))
+    }
+
+    /// The eligible sites without fresh gossip.
+    fn unheard(&self, now: Time) -> Omissions {
+        let is_heard =
+            |site: &SiteId| self.peers.get(site).is_some_and(|peer| now.since(peer.seen) <= self.config.stale);
+        Omissions(List::first(self.other_eligible().filter(|site| !is_heard(site)).take(MAX_OMISSIONS).map(|site| {
+            let is_asleep = self.traits(site).is_some_and(|traits| traits.asleep);
+            (SitePrefix::of(site), if is_asleep { Omission::Asleep } else { Omission::Silent })
+        })))
     }
 
     /// Names sites and appends the offer. One of a batch is made only if an edge site has room for it.
@@ -157,8 +174,8 @@ impl Site {
         let reserved = all.iter().filter(|one| one.is_merely_reserved && !one.is_cloud && Some(one.site) != wanted);
         named.extend(reserved.take(MIN_NAMED.min(width).saturating_sub(edges)).map(|one| one.site));
 
-        let others = self.members.keys().filter(|site| **site != self.config.me && self.is_eligible(site));
-        let least = others.clone().take(MIN_NAMED).count();
+        let unheard = self.unheard(now);
+        let least = unheard.least_named(self.other_eligible());
         let fillers: Vec<SiteId> =
             all.iter().map(|one| one.site).filter(|site| !named.contains(site)).take(MIN_NAMED).collect();
         named.extend(fillers.into_iter().take(least.saturating_sub(named.len())));
@@ -171,14 +188,8 @@ impl Site {
             obstacle => obstacle.unwrap_or(Omission::Outranked),
         };
         let unnamed = all.iter().filter(|one| !named.is_empty() && !named.contains(&one.site));
-        let is_heard =
-            |site: &SiteId| self.peers.get(site).is_some_and(|peer| now.since(peer.seen) <= self.config.stale);
-        let silent = others.filter(|site| !is_heard(site)).map(|site| {
-            let is_asleep = self.traits(site).is_some_and(|traits| traits.asleep);
-            (*site, if is_asleep { Omission::Asleep } else { Omission::Silent })
-        });
-        let omitted = unnamed.map(|one| (one.site, reason(one))).chain(silent).take(MAX_OMISSIONS);
-        let omissions = Omissions(List::first(omitted.map(|(site, reason)| (SitePrefix::of(&site), reason))));
+        let unnamed = unnamed.map(|one| (SitePrefix::of(&one.site), reason(one)));
+        let omissions = Omissions(List::first(unnamed.chain(unheard.0.iter().copied()).take(MAX_OMISSIONS)));
         Survey { named, has_edge: edges > 0, omissions }
     }
 

@@ -1,7 +1,9 @@
 //! `Offer`, `Bid`, `Decline` before the award, and the award.
 
+use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::List;
 use godwit_protocol::event::EndReason;
+use godwit_protocol::policy::facts::{Omission, Omissions, SitePrefix};
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::record::offer::{MAX_WINDOW, Offer, OfferReason};
 use godwit_protocol::{Epoch, Event, Message, Millis, OfferId, SiteId, Time};
@@ -58,6 +60,27 @@ fn an_offer_names_enough_other_members_or_nobody() {
         ],
     );
     mesh.say(0, naming(&[1, 2, 3, 4]));
+}
+
+#[test]
+fn an_offer_need_not_name_the_sites_that_it_lists_as_silent() {
+    let mut mesh = Mesh::founded_at(2);
+    mesh.say(0, Message::Register(register(1)));
+    let omitting = |named: &[u8], omitted: &[u8], reason| {
+        let omissions = Omissions(List::first(omitted.iter().map(|n| (SitePrefix::of(&site(*n)), reason))));
+        naming(named).with_attributes(Attributes::default().with(&omissions))
+    };
+    refuses(
+        &mut mesh,
+        vec![
+            (0, omitting(&[1, 2], &[3, 4], Omission::Full), Refusal::TooFewNamed { got: 2, least: 3 }),
+            (0, omitting(&[1, 2], &[3], Omission::Silent), Refusal::TooFewNamed { got: 2, least: 3 }),
+            (0, omitting(&[1], &[3, 4], Omission::Silent), Refusal::TooFewNamed { got: 1, least: 2 }),
+        ],
+    );
+    let offer = mesh.say(0, omitting(&[1, 2], &[3, 4], Omission::Silent));
+    let answers = vec![mesh.sign(1, bid(offer, 100)), mesh.sign(2, decline(offer, 0))];
+    assert!(mesh.commit(answers).iter().any(|event| matches!(event, Event::Awarded { .. })));
 }
 
 #[test]

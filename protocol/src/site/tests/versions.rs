@@ -4,6 +4,7 @@ use alloc::string::{String, ToString};
 
 use super::*;
 use crate::attributes::Attribute;
+use crate::policy::facts::{Omission, Omissions};
 use crate::record::amendment::MeshChange;
 use crate::version::{Capabilities, RestoreHost, SiteStatus, Software, StreamVersions, Streams};
 
@@ -27,6 +28,21 @@ impl Bench {
         let attributes = capabilities.announced(SiteStatus { rules: 1, draining: false, engine_absent: false });
         let announcement = Announcement { sequence: self.now.0, attributes };
         self.on(Input::Announcement(Signed::sign(&MESH, &key(n), announcement).unwrap()));
+    }
+}
+
+#[test]
+fn under_rules_2_an_offer_names_the_sites_that_are_heard_and_lists_the_silent_one() {
+    for (rules, expected) in [(1, vec![]), (2, vec![site(1), site(2)])] {
+        let mut bench = Bench::owning(4, &[1]).capable(rules);
+        bench.loaded(1, &[1]);
+        [1, 2].into_iter().for_each(|n| bench.hears(n, 1));
+        let effects = bench.on(Input::Operator(OperatorCommand::Drain(true)));
+        let mut named = offers(&effects)[0].named.to_vec();
+        named.sort_by_key(|named| *named != site(1));
+        assert_eq!(named, expected);
+        let omissions = appended(effects).attributes().get::<Omissions>().unwrap_or_default();
+        assert_eq!(omissions.of(&site(3)), (rules == 2).then_some(Omission::Silent));
     }
 }
 
