@@ -2,7 +2,7 @@
 
 use godwit_protocol::bounded::List;
 use godwit_protocol::signed::Keys;
-use godwit_protocol::{Millis, RecordId, SiteId, Time};
+use godwit_protocol::{Message, Millis, RecordId, SiteId, Time};
 
 use super::mempool::Full;
 use super::message::MAX_RECORDS_SENT;
@@ -19,6 +19,9 @@ impl Replica {
         let signed = record.clone().into_signed();
         if self.take(record, true) {
             self.resend.get_or_insert(self.host.now.after(RESEND));
+            if is_answer(&signed) {
+                return self.host.outbox.say(Effect::Broadcast(LedgerMessage::Records(List::first([signed]))));
+            }
             // Gossip takes its time to find a site that has just come back; bidding does not wait for it.
             let to = self.committee.proposer(self.core.round().as_u32().unwrap_or(0));
             if to != self.host.me {
@@ -123,7 +126,8 @@ impl Replica {
         }
     }
 
-    /// Gossip may lose a record: all validators get it directly. What was ahead of this clock may be due by now.
+    /// Sends the uncommitted own records the other way: to all validators directly, and answers by gossip too. What was ahead of
+    /// this clock may be due by now.
     pub(super) fn resend_records(&mut self) {
         if !self.mempool.has_ready() {
             self.revalidate();
@@ -134,6 +138,9 @@ impl Replica {
         if let Some(message) = self.own_records() {
             self.resend = Some(self.host.now.after(RESEND));
             self.host.outbox.say(Effect::Broadcast(message));
+        }
+        for answer in self.mempool.own().take(MAX_RECORDS_SENT).filter(|record| is_answer(record)) {
+            self.host.outbox.say(Effect::Gossip(answer.clone().into_signed()));
         }
     }
 
@@ -161,6 +168,11 @@ impl Replica {
             self.host.outbox.say(Effect::Broadcast(message));
         }
     }
+}
+
+/// Bids and declines go straight to the validators, who alone need them. Gossip would have every site forward every answer.
+fn is_answer(record: &SignedRecord) -> bool {
+    matches!(record.body.message.untagged(), Message::Bid(_) | Message::Decline(_))
 }
 
 fn message_of<'a>(records: impl Iterator<Item = &'a VerifiedRecord>) -> Option<LedgerMessage> {

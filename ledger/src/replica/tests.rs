@@ -1,6 +1,7 @@
 //! Tests of replicas in a seeded network. The network checks safety: agreement, no equivocation, and that signed
 //! messages are on disk before they are sent. The tests add the liveness checks.
 
+mod answers;
 mod assembling;
 mod evidence;
 

@@ -146,9 +146,12 @@ impl Writer {
         Ok(())
     }
 
-    /// Sends a record as a site does that says it for the first time: to the validators and by gossip.
+    /// Sends a record as a site does that says it for the first time: to the validators and, unless it is a bid, by gossip.
     pub async fn say(&self, record: &VerifiedRecord) -> Result<()> {
         self.send(&[record.clone().into_signed()])?;
+        if matches!(record.body.message, Message::Bid(_)) {
+            return Ok(());
+        }
         self.net.publish_record(record).await.context("gossip a record")
     }
 
