@@ -21,7 +21,9 @@
 # --runs N         runs each cell N times instead of its default
 # --markdown FILE  writes the handoff tables between the markers of a document, or creates one
 # --report         measures nothing; prints the tables from the --json file
-# --quick          fewer cells and runs, to see that it works; --no-lab: on loopback only, without privileges
+# --quick          fewer cells and runs. For handoff: those behind the ratios, which it compares with the ones in
+#                  docs/performance/handoff.md; it fails if one is more than a quarter worse, unless --markdown is given
+# --no-lab         on loopback only, without privileges
 #
 # drive:   a vehicle passes a cell every 12 s, in under ten minutes. Its parts are predictive, reactive and off (the setting
 #          `mobility`), return and client. --handovers N shortens each drive; --gaps FILE draws the radio's gaps from a CSV
@@ -32,8 +34,6 @@
 #
 # failover: a container of 256 MB that writes 5 MB/s, with --on-site-loss resume: the freeze and bytes of its checkpoints, and
 #          the outage and lost state when its site loses power. Under ten minutes
-#
-# Prints tables; asserts nothing.
 set -euo pipefail
 lab=yes
 for argument in "$@"; do

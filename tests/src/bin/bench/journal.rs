@@ -9,7 +9,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
-use super::report::{Figures, Idle, Session};
+use super::report::{Figures, Idle, Saturation, Session};
 
 /// A line.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -26,6 +26,7 @@ pub enum Line {
     Idle(Idle),
     OfferToAward(Figures),
     Ledger(serde_json::Value),
+    Saturation(Saturation),
 }
 
 /// One container's handoff. What a method does not show is absent.
@@ -117,6 +118,13 @@ impl Journal {
     pub fn idle(&self) -> Option<&Idle> {
         self.lines.iter().rev().find_map(|line| match line {
             Line::Idle(idle) => Some(idle),
+            _ => None,
+        })
+    }
+
+    pub fn saturation(&self) -> Option<&Saturation> {
+        self.lines.iter().rev().find_map(|line| match line {
+            Line::Saturation(saturation) => Some(saturation),
             _ => None,
         })
     }

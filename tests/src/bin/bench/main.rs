@@ -1,7 +1,7 @@
 //! Benchmarks, as `tests/bench.sh` runs them: in the lab (real sites, real engines, real links), and of the ledger alone on
 //! loopback.
 //!
-//! Results are appended to the [`journal`], and the tables are made from it. Nothing here asserts a time.
+//! Results are appended to the [`journal`], and the tables are made from it. Only `--quick` asserts something: the handoff's ratios.
 
 mod award;
 mod dashboard;
@@ -19,7 +19,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand, ValueEnum};
 
-use handoff::{Stage, Wish, table};
+use handoff::{Stage, Wish, ratios, table};
 use journal::{Journal, Line};
 use report::Session;
 
@@ -98,11 +98,16 @@ fn main() -> Result<()> {
         );
     }
     if plan.has(Part::Handoff) {
-        let tables = table::tables(&journal);
-        text += &format!("\n{tables}");
+        let ratios = ratios::of(&journal);
+        let tables = table::tables(&journal) + &ratios::table(&ratios);
+        print!("{text}\n{tables}");
         if let Some(file) = &plan.markdown {
-            table::publish(&tables, file)?;
+            return table::publish(&tables, file);
         }
+        if plan.wish.quick && !plan.no_lab {
+            return ratios::check(&ratios, &ratios::record()?, plan.wish.only.is_empty());
+        }
+        return Ok(());
     }
     print!("{text}");
     Ok(())
@@ -113,6 +118,9 @@ fn measure(plan: &Plan, journal: &mut Journal) -> Result<()> {
         let ledger = ledger::measure(plan.wish.quick)?;
         print!("{}", ledger.tables());
         journal.keep(Line::Ledger(serde_json::to_value(&ledger).context("write the ledger's figures")?))?;
+    }
+    if plan.has(Part::Handoff) && journal.saturation().is_none() && plan.wish.only.is_empty() {
+        journal.keep(Line::Saturation(ledger::saturation()?))?;
     }
     if plan.no_lab {
         return Ok(());

@@ -18,6 +18,15 @@ pub struct Idle {
     pub cpu_percent: f64,
 }
 
+/// The CPU time of one record with four validators at saturation, in microseconds.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Saturation {
+    /// In one validator's process.
+    pub validator_us: f64,
+    /// In one replica alone, without network and disk.
+    pub replica_us: f64,
+}
+
 /// Median, 99th percentile (with fewer than a hundred: the largest) and count.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Figures {

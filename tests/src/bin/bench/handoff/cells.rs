@@ -6,6 +6,7 @@ use godwit_tests::application::known::{NGINX, POSTGRESQL, PYTHON, REDIS};
 use godwit_tests::lab::Engine;
 
 use super::others::{METHODS, Method};
+use super::ratios::FLOOR;
 
 /// One row of a table.
 #[derive(Clone, Debug)]
@@ -15,7 +16,7 @@ pub struct Cell {
     pub subject: Subject,
     /// Handoffs of it that make a row.
     pub runs: usize,
-    /// Part of `--quick` too.
+    /// Part of `--quick` too, because a ratio needs it.
     pub quick: bool,
 }
 
@@ -81,6 +82,9 @@ const BASE: Conditions = Conditions {
 /// A median of fewer says little.
 const RUNS: usize = 10;
 
+/// Five ratios are divided by the floor.
+const FLOOR_RUNS: usize = 30;
+
 /// From here on the 99th percentile is one.
 const MANY: usize = 100;
 
@@ -89,21 +93,21 @@ pub fn all() -> Vec<Cell> {
     let godwit = [
         ("base", BASE, MANY, true),
         ("memory-1", Conditions { mb: 1, ..BASE }, RUNS, true),
-        ("memory-64", Conditions { mb: 64, ..BASE }, RUNS, false),
+        ("memory-64", Conditions { mb: 64, ..BASE }, RUNS, true),
         ("memory-1024", Conditions { mb: 1024, ..BASE }, RUNS, true),
-        ("writing-10", Conditions { dirty_mb_s: 10, ..BASE }, RUNS, false),
-        ("writing-100", Conditions { dirty_mb_s: 100, ..BASE }, RUNS, true),
+        ("writing-10", Conditions { dirty_mb_s: 10, ..BASE }, RUNS, true),
+        ("writing-100", Conditions { dirty_mb_s: 100, ..BASE }, RUNS, false),
         ("writing-1000", Conditions { dirty_mb_s: 1000, ..BASE }, RUNS, false),
         ("layer-256", Conditions { layer_mb: 256, ..BASE }, RUNS, false),
         ("log-16", Conditions { log_mb: 16, ..BASE }, RUNS, false),
         ("far", Conditions { link: Link::Far, ..BASE }, RUNS, false),
-        ("validator-dead", Conditions { dead_validators: 1, ..BASE }, MANY, false),
+        ("validator-dead", Conditions { dead_validators: 1, ..BASE }, MANY, true),
         ("runc", Conditions { engine: Engine::Runc, ..BASE }, RUNS, false),
         ("runc-memory-1", Conditions { engine: Engine::Runc, mb: 1, ..BASE }, RUNS, false),
         ("runc-memory-1024", Conditions { engine: Engine::Runc, mb: 1024, ..BASE }, RUNS, false),
         ("kubernetes", Conditions { engine: Engine::Kubernetes, ..BASE }, RUNS, false),
         ("two-at-once", Conditions { mb: 64, at_once: 2, ..BASE }, RUNS, false),
-        ("four-at-once", Conditions { mb: 64, at_once: 4, ..BASE }, RUNS, false),
+        ("four-at-once", Conditions { mb: 64, at_once: 4, ..BASE }, RUNS, true),
     ];
     let godwit = godwit.map(|(name, conditions, runs, quick)| Cell {
         name: name.to_owned(),
@@ -121,14 +125,13 @@ pub fn all() -> Vec<Cell> {
         name: recipe.name.to_owned(),
         subject: Subject::Application(label, recipe),
         runs: RUNS,
-        quick: false,
+        quick: recipe.name == POSTGRESQL.name,
     });
     let others = METHODS.iter().flat_map(|method| {
-        [1, 64, 256, 1024].map(|mb| Cell {
-            name: format!("{}-{mb}", method.name),
-            subject: Subject::Other(method, mb),
-            runs: RUNS,
-            quick: mb == 1 || (mb == 256 && method.quick),
+        [1, 64, 256, 1024].map(|mb| {
+            let name = format!("{}-{mb}", method.name);
+            let quick = name == FLOOR;
+            Cell { name, subject: Subject::Other(method, mb), runs: if quick { FLOOR_RUNS } else { RUNS }, quick }
         })
     });
     godwit.into_iter().chain(applications).chain(others).collect()
@@ -137,7 +140,13 @@ pub fn all() -> Vec<Cell> {
 impl Cell {
     /// With fewer runs, as `--quick` does.
     pub fn shortened(self) -> Self {
-        Self { runs: self.runs.min(RUNS), ..self }
+        let most = match self.subject {
+            Subject::Godwit(Conditions { mb: 1024, .. }) => RUNS / 2,
+            Subject::Godwit(Conditions { at_once: 2.., .. }) => RUNS * 2,
+            Subject::Other(..) if self.name == FLOOR => FLOOR_RUNS,
+            _ => RUNS,
+        };
+        Self { runs: self.runs.min(most), ..self }
     }
 }
 

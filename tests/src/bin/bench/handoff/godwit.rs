@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use godwit_tests::kubernetes::mobile_pod;
 use godwit_tests::lab::Engine;
 use godwit_tests::mesh::Load;
-use godwit_tests::view::{Gaps, Offer, Timeline};
+use godwit_tests::view::{Gaps, Offer, SiteLine, Timeline};
 use godwit_tests::wait::LONG;
 use godwit_tests::workload::{Asking, Probe};
 use godwit_tests::{Mesh, Node, Workload, inspect};
@@ -47,6 +47,12 @@ pub fn measure(
     let workloads = names.iter().map(|name| deploy(mesh, name, conditions)).collect::<Result<Vec<_>>>()?;
     if conditions.dead_validators > 0 {
         mesh.node(DEAD).kill()?;
+        mesh.until("source and target know that it is down", LONG, |mesh| {
+            let is_down = |site: &SiteLine| {
+                site.name == mesh.node(DEAD).name && site.capacity.as_ref().is_none_or(|capacity| capacity.stale)
+            };
+            [1, 2].into_iter().try_for_each(|n| Ok(ensure!(mesh.node(n).sites()?.iter().any(is_down))))
+        })?;
     }
     for round in 0..most.div_ceil(conditions.at_once) {
         let (from, to) = if round % 2 == 0 { (1, 2) } else { (2, 1) };

@@ -9,6 +9,7 @@ mod cells;
 mod dip;
 mod godwit;
 mod others;
+pub mod ratios;
 pub mod table;
 
 use anyhow::{Result, bail};
@@ -27,7 +28,7 @@ const FAILURES_MAX: usize = 3;
 /// How much of it.
 #[derive(Clone, Debug, Default, Args)]
 pub struct Wish {
-    /// Fewer cells and runs, to see that it works
+    /// Only the cells behind the ratios, with fewer runs; fails if a ratio is a quarter worse than the recorded one
     #[arg(long)]
     pub quick: bool,
     /// That cell alone; may be given again, and a wrong name lists them
@@ -151,7 +152,7 @@ mod tests {
     #[test]
     fn quick_is_less_of_the_same() {
         let (all, quick) = (names(&Wish::default()), names(&Wish { quick: true, ..Wish::default() }));
-        assert!(quick.len() < all.len() / 2 && quick.iter().all(|(_, runs)| *runs <= 10), "{quick:?}");
+        assert!(quick.len() < all.len() / 2 && quick.iter().all(|(_, runs)| *runs <= 30), "{quick:?}");
         assert!(quick.iter().all(|(name, _)| all.iter().any(|(other, _)| other == name)));
     }
 

@@ -38,8 +38,6 @@ pub struct Method {
     alone: bool,
     /// CRIU moves the memory through pipes that it enlarges, which needs a right that a machine may withhold.
     large_pipes: bool,
-    /// Part of `--quick` at the base's size too.
-    pub quick: bool,
 }
 
 /// In the order of the table.
@@ -64,7 +62,6 @@ pub static METHODS: [Method; 5] = [
         clean: CLEAN_DOCKER,
         alone: false,
         large_pipes: false,
-        quick: true,
     },
     Method {
         name: "runc-rsync",
@@ -83,7 +80,6 @@ pub static METHODS: [Method; 5] = [
         clean: "runc delete --force peer",
         alone: false,
         large_pipes: false,
-        quick: false,
     },
     Method {
         name: "docker-postcopy",
@@ -113,7 +109,6 @@ pub static METHODS: [Method; 5] = [
         clean: CLEAN_DOCKER,
         alone: false,
         large_pipes: true,
-        quick: false,
     },
     Method {
         name: "podman",
@@ -130,7 +125,6 @@ pub static METHODS: [Method; 5] = [
         clean: "$PODMAN rm --force --time 0 peer",
         alone: false,
         large_pipes: false,
-        quick: false,
     },
     Method {
         name: "criu-alone",
@@ -149,7 +143,6 @@ pub static METHODS: [Method; 5] = [
         clean: "kill -KILL $(cat /run/peer/pid)",
         alone: true,
         large_pipes: false,
-        quick: true,
     },
 ];
 

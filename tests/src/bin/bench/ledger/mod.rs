@@ -22,6 +22,7 @@ use godwit_tests::artifacts;
 
 pub use report::Ledger;
 
+use crate::report::{Figures, Saturation};
 use founding::Founded;
 use load::Load;
 use report::{Loaded, Usage};
@@ -80,7 +81,7 @@ pub fn measure(quick: bool) -> Result<Ledger> {
     }
     for validators in COMMITTEES {
         let folder = folder.join(format!("loads-{validators}"));
-        runtime.block_on(loads(&folder, validators, amount, &mut ledger))?;
+        ledger.loads.extend(runtime.block_on(loads(&folder, validators, &IN_FLIGHT, amount))?);
         let folder = folder.with_file_name(format!("auctions-{validators}"));
         runtime.block_on(auctions(&folder, validators, amount, &mut ledger))?;
     }
@@ -92,13 +93,29 @@ pub fn measure(quick: bool) -> Result<Ledger> {
     Ok(ledger)
 }
 
+/// What a record costs four saturated validators, and their replicas alone: the median of some rounds, each on a new mesh.
+pub fn saturation() -> Result<Saturation> {
+    const ROUNDS: usize = 7;
+    let folder = artifacts::scratch("bench-saturation")?;
+    let runtime = tokio::runtime::Runtime::new().context("start a runtime")?;
+    let (mut validator_us, mut replica_us) = (Vec::new(), Vec::new());
+    for round in 0..ROUNDS {
+        replica_us.push(core::measure(4, FULL.alone)?.us_per_record_and_replica);
+        let loaded = runtime.block_on(loads(&folder.join(round.to_string()), 4, &IN_FLIGHT[3..], FULL))?;
+        validator_us.extend(loaded.iter().map(|load| load.validators_us_per_record / 4.0));
+    }
+    // Kept when something failed.
+    let _ = std::fs::remove_dir_all(&folder);
+    Ok(Saturation { validator_us: Figures::of(validator_us).p50, replica_us: Figures::of(replica_us).p50 })
+}
+
 /// One load after the other on one mesh.
-async fn loads(folder: &Path, validators: usize, amount: Amount, ledger: &mut Ledger) -> Result<()> {
+async fn loads(folder: &Path, validators: usize, in_flight: &[usize], amount: Amount) -> Result<Vec<Loaded>> {
     let Founded { nodes, genesis, writers } = founding::found(folder, validators)?;
     let mesh = founding::start(nodes)?;
     let mut writer = Writer::connect(&genesis, writers).await?;
-    let mut first = 0;
-    for in_flight in IN_FLIGHT {
+    let (mut first, mut all) = (0, Vec::new());
+    for &in_flight in in_flight {
         eprintln!("bench: {validators} validators, {in_flight} records under way");
         let load = Load { in_flight, span: amount.span, most: amount.records };
         let mut usages = Vec::new();
@@ -107,10 +124,10 @@ async fn loads(folder: &Path, validators: usize, amount: Amount, ledger: &mut Le
         first += u32::try_from(amount.records)?;
         let loaded = Loaded::of(validators, in_flight, &outcome, &usages)?;
         eprintln!("bench: {}", loaded.line());
-        ledger.loads.push(loaded);
+        all.push(loaded);
     }
     writer.close().await;
-    founding::stop(&mesh)
+    founding::stop(&mesh).map(|()| all)
 }
 
 /// On a mesh of its own, whose state is small.
