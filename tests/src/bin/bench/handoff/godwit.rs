@@ -51,7 +51,10 @@ pub fn measure(
             let is_down = |site: &SiteLine| {
                 site.name == mesh.node(DEAD).name && site.capacity.as_ref().is_none_or(|capacity| capacity.stale)
             };
-            [1, 2].into_iter().try_for_each(|n| Ok(ensure!(mesh.node(n).sites()?.iter().any(is_down))))
+            for node in [mesh.node(1), mesh.node(2)] {
+                ensure!(node.sites()?.iter().any(is_down), "{} has fresh gossip of it", node.name);
+            }
+            Ok(())
         })?;
     }
     for round in 0..most.div_ceil(conditions.at_once) {
