@@ -183,7 +183,8 @@ fn a_lost_standby_is_replaced_and_the_owner_may_die_during_a_checkpoint() -> Res
 
 #[test]
 fn protection_follows_a_move_and_holds_when_the_owner_dies_during_one() -> Result<()> {
-    let mesh = runc_mesh(4)?;
+    // With a warm copy at its target, the second move could end before the power is off.
+    let mesh = Mesh::in_lab(4, &["--no-engine"], &Settings::impatient().with("engine", "runc").with("warm_budget", 0))?;
     let (container, workload) = mesh.deploy(mesh.node(1), mesh.node(1), &protected(96))?;
     workload.acknowledge(7)?;
     let before = workload.remember()?;
