@@ -66,7 +66,7 @@ pub fn cells(wish: &Wish) -> Result<Vec<Cell>> {
 /// # Errors
 /// When results cannot be kept.
 pub fn measure(cells: &[Cell], stage: &mut Stage, journal: &mut Journal) -> Result<()> {
-    for cell in cells {
+    for cell in &with_floor_between(cells) {
         let mut failures = 0;
         while let missing @ 1.. = cell.runs.saturating_sub(journal.runs(&cell.name).len()) {
             eprintln!("bench: {}, {missing} times", cell.name);
@@ -82,6 +82,21 @@ pub fn measure(cells: &[Cell], stage: &mut Stage, journal: &mut Journal) -> Resu
         }
     }
     Ok(())
+}
+
+/// The cells, with the floor's runs spread among those that have a ratio: a shared machine's speed drifts within minutes.
+fn with_floor_between(cells: &[Cell]) -> Vec<Cell> {
+    let Some(floor) = cells.iter().find(|cell| cell.name == ratios::FLOOR) else { return cells.to_vec() };
+    let has_ratio = |cell: &Cell| cell.quick && cell.name != floor.name;
+    let (slices, mut slice, mut order) = (cells.iter().filter(|cell| has_ratio(cell)).count(), 0, Vec::new());
+    for cell in cells {
+        order.push(cell.clone());
+        if has_ratio(cell) {
+            slice += 1;
+            order.push(Cell { runs: floor.runs * slice / slices, ..floor.clone() });
+        }
+    }
+    order
 }
 
 fn fill(cell: &Cell, missing: usize, stage: &mut Stage, journal: &mut Journal) -> Result<()> {
@@ -154,6 +169,15 @@ mod tests {
         let (all, quick) = (names(&Wish::default()), names(&Wish { quick: true, ..Wish::default() }));
         assert!(quick.len() < all.len() / 2 && quick.iter().all(|(_, runs)| *runs <= 30), "{quick:?}");
         assert!(quick.iter().all(|(name, _)| all.iter().any(|(other, _)| other == name)));
+    }
+
+    #[test]
+    fn the_floor_is_measured_between_the_cells() {
+        let only = ["base", "far", "postgresql", ratios::FLOOR].map(str::to_owned).into();
+        let order = with_floor_between(&cells(&Wish { only, runs: Some(6), quick: false }).unwrap());
+        let order: Vec<(&str, usize)> = order.iter().map(|cell| (cell.name.as_str(), cell.runs)).collect();
+        let floor = |runs| (ratios::FLOOR, runs);
+        assert_eq!(order, [("base", 6), floor(3), ("far", 6), ("postgresql", 6), floor(6), floor(6)]);
     }
 
     #[test]

@@ -205,8 +205,13 @@ impl Pair<'_> {
         until("the workload answers", ANSWERING, || self.gap(source))?;
         self.run(target, method.prepare)?;
         let (sent, start) = (sent_bytes(source)?, Instant::now());
-        self.run(source, method.leave)?;
-        self.run(here, method.arrive)?;
+        if method.alone {
+            // In one script: entering the site again would count as downtime, and takes as long as CRIU.
+            self.run(source, &format!("{}\n{}", method.leave, method.arrive))?;
+        } else {
+            self.run(source, method.leave)?;
+            self.run(target, method.arrive)?;
+        }
         let total_ms = start.elapsed().as_secs_f64() * 1000.0;
         let bytes = if method.alone { 0 } else { sent_bytes(source)?.saturating_sub(sent) };
         let downtime_ms = until("the workload's own account", ANSWERING, || self.gap(here))?;
