@@ -29,9 +29,6 @@ const THREAD_CORE: usize = 5;
 const MODE: usize = 11;
 const FILTER: usize = 12;
 
-/// `SECCOMP_MODE_FILTER`.
-const MODE_FILTER: usize = 2;
-
 /// `linux/ptrace.h`.
 const PTRACE_SECCOMP_GET_FILTER: libc::c_uint = 0x420c;
 
@@ -83,13 +80,18 @@ pub(super) fn require(images: &Path, filters: &[Vec<u8>]) -> io::Result<()> {
         if image.file_name().as_encoded_bytes().starts_with(b"core-") {
             let core = fs::read(image.path())?;
             let thread = held(record(&core, MAGIC).ok_or_else(damaged)?, THREAD_CORE);
-            let filtered = thread.filter(|thread| number(thread, MODE) == Some(MODE_FILTER));
-            leaves.extend(filtered.map(|thread| number(&thread, FILTER).unwrap_or(0)));
+            leaves.extend(thread.as_deref().and_then(leaf_of));
         }
     }
     leaves.sort_unstable();
     leaves.dedup();
     rewrite(&images.join(IMAGE), |entry| with_programs(entry, &leaves, filters))
+}
+
+/// Where a thread's chain begins, unless its mode is plainly absent, disabled or strict. CRIU reads only a mode's low 32 bits.
+fn leaf_of(thread: &[u8]) -> Option<usize> {
+    let has_chain = !matches!(value(thread, MODE), None | Some([0 | 1]));
+    has_chain.then(|| number(thread, FILTER).unwrap_or(0))
 }
 
 /// The image's entry, with all `programs` in each chain that begins at one of the `leaves`.
@@ -183,6 +185,13 @@ mod tests {
         let (own, engines) = ((program(2, 1), 0), (program(1, 2), 0));
         assert_eq!(installed(&[engines, own.clone()], &[program(1, 1)]), [(program(1, 1), 0), own]);
         assert_eq!(installed(&[(program(1, 3), 0)], &[program(1, 1), program(1, 2)]).len(), 2);
+    }
+
+    #[test]
+    fn a_thread_cannot_hide_its_chain_behind_an_oversized_mode() {
+        let leaf = |mode| leaf_of(&with_number(&with_number(&[], FILTER, 3).unwrap(), MODE, mode).unwrap());
+        assert_eq!([0, 1, 2, (1 << 32) + 2].map(leaf), [None, None, Some(3), Some(3)]);
+        assert_eq!(leaf_of(&[]), None);
     }
 
     #[test]
