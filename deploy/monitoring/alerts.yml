@@ -87,6 +87,13 @@ groups:
         annotations:
           summary: "Handoffs freeze containers for {{ $value | humanize }} ms on average"
           description: "`godwit timeline` shows the parts of the downtime."
+      - alert: GodwitMemoryLost
+        expr: max by (job) (increase(godwit_memory_losses_total[30m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "A protected container was restarted without its memory"
+          description: "`godwit ps` names the container and the reason."
       - alert: GodwitProposalWaiting
         expr: max by (job) (godwit_proposals_pending) > 0
         for: 30m

@@ -14,6 +14,7 @@ mod handoff;
 mod membership;
 mod profiles;
 mod standby;
+mod succession;
 mod takeover;
 #[cfg(test)]
 mod tests;
@@ -83,7 +84,7 @@ impl Work {
             Message::Membership(membership) => self.membership(membership),
             Message::Evidence(evidence) => self.evidence(evidence),
             Message::Amend(amendment) => self.amendment(*id, amendment),
-            Message::Failover(record) => self.failover(author, *id, &record.change),
+            Message::Failover(record) => self.failover(author, *id, record),
             Message::Client(record) => self.client(author, record),
             Message::Profile(record) => self.profile_record(record),
             Message::Tagged(_) => unreachable!("attributes do not nest"),

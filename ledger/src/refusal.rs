@@ -264,6 +264,10 @@ pub enum Refusal {
     FormerLeases(u64),
     #[error("its author has not ended its old copy of the container")]
     HasLeftover,
+    #[error("container {0} is being brought up after the loss of its site")]
+    Recovering(ContainerId),
+    #[error("it would leave {0} validators, and protected containers need 4: promote another site first")]
+    TooFewForProtected(usize),
 }
 
 impl Refusal {
@@ -276,6 +280,7 @@ impl Refusal {
             | Self::BlockFull
             | Self::AddressTaken { .. }
             | Self::OfferOpen(_)
+            | Self::Recovering(_)
             | Self::TooManyOffers(_)
             | Self::ReportAhead { .. }
             | Self::UnknownOffer(_)

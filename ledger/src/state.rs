@@ -12,6 +12,7 @@ mod recovery;
 mod roll;
 mod seat;
 mod snapshot;
+mod succession;
 mod table;
 
 use std::collections::BTreeSet;
@@ -33,6 +34,7 @@ pub use extensions::{Enrollment, OfferAttributes, StoredProfile};
 pub use failover::{FormerValidators, Leftover, Protected, Standby, StandbyAuction, Standing, TakenOver};
 pub use seat::Seat;
 pub use snapshot::BadSnapshot;
+pub use succession::{Holder, MemoryLoss, OpenRecovery, Succession, Tried};
 pub(crate) use table::Table;
 
 /// The ledger's state after a block. A clone costs microseconds, because it shares unchanged data.

@@ -17,6 +17,7 @@ use crate::record::done::Done;
 use crate::record::evidence::Penalty;
 use crate::record::membership::Change;
 use crate::record::offer::Offer;
+use crate::record::recovery::{Explanation, RecoveryOutcome};
 use crate::record::register::Register;
 use crate::units::{Epoch, Time};
 use crate::vote::Height;
@@ -215,6 +216,46 @@ pub enum Event {
         /// The copy that it continues from. Without one it starts anew, and a second copy is possible.
         checkpoint: Option<Checkpoint>,
     },
+    /// A protected container passed to a holder of a copy that the record does not embed. An [`Event::Ended`] of its open offer
+    /// follows.
+    PassedOn {
+        /// The record.
+        record: RecordId,
+        /// The container.
+        container: ContainerId,
+        /// Its former owner.
+        from: SiteId,
+        /// Its new owner. It is the former one if no other copy is left to try.
+        owner: SiteId,
+        /// The new epoch.
+        epoch: Epoch,
+        /// Whether the new owner continues from the copy that it ran before, and not from a checkpoint.
+        is_own_copy: bool,
+        /// Why the former owner cannot run it; none if that site is silent.
+        reason: Option<Explanation>,
+    },
+    /// The owner has brought up a container that was taken over or passed on.
+    Recovered {
+        /// The record by which the site got it.
+        record: RecordId,
+        /// The container.
+        container: ContainerId,
+        /// Its owner.
+        site: SiteId,
+        /// How it came up.
+        outcome: RecoveryOutcome,
+    },
+    /// A container that was to resume was restarted without its memory.
+    MemoryLost {
+        /// The record by which the site got it.
+        record: RecordId,
+        /// The container.
+        container: ContainerId,
+        /// Its owner.
+        site: SiteId,
+        /// The cause.
+        reason: Explanation,
+    },
 }
 
 /// The reason why an offer ended without a completed handoff.
@@ -246,6 +287,9 @@ impl Event {
             | Self::StandbyAppointed { .. }
             | Self::Suspicion { .. }
             | Self::TakenOver { .. }
+            | Self::PassedOn { .. }
+            | Self::Recovered { .. }
+            | Self::MemoryLost { .. }
             | Self::ContainerTagged { .. } => None,
             Self::BidPlaced { bid, .. } => Some(bid.offer),
             Self::OfferTagged { offer, .. }

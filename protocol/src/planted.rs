@@ -36,11 +36,15 @@ pub enum Bug {
     ForgetGrants,
     /// The ledger accepts a takeover after its suspicion was refuted.
     TakeoverAfterAlive,
+    /// A standby that is replaced drops its copy before its successor has one.
+    DropFormerStandby,
+    /// A site ends a container that was taken from it before the new owner runs it.
+    EvictEarly,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 17] = [
         Self::SpeakBeforeSync,
         Self::ReceiptTwice,
         Self::QuorumOffByOne,
@@ -56,6 +60,8 @@ impl Bug {
         Self::ApproveWithoutWaiting,
         Self::ForgetGrants,
         Self::TakeoverAfterAlive,
+        Self::DropFormerStandby,
+        Self::EvictEarly,
     ];
 }
 

@@ -78,7 +78,7 @@ pub enum Content {
     Memory,
     /// The specification, and the files of a stateful container.
     Files,
-    /// The container does not run, and is not taken over.
+    /// The container does not run. Under rules 3 the checkpoint has its files, and it is taken over as a stopped container.
     Stopped,
 }
 
@@ -130,7 +130,7 @@ pub struct Grant {
     pub membership: u64,
     /// Of the request.
     pub nonce: u64,
-    /// For how long.
+    /// For how long. Zero is a refusal, which shows the site that the validator hears it.
     pub duration: Millis,
 }
 

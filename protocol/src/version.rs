@@ -19,8 +19,11 @@ pub const FIRST_RULES: u16 = 1;
 /// The rules that add tagged attributes and mesh parameters.
 pub const TAGGED_RULES: u16 = 2;
 
+/// The rules that keep a protected container's copies until their successors exist, and record its recoveries.
+pub const RECOVERY_RULES: u16 = 3;
+
 /// The newest rules that this release supports. A new mesh begins with them.
-pub const NEWEST_RULES: u16 = 2;
+pub const NEWEST_RULES: u16 = 3;
 
 /// Whether this release supports a rules version.
 #[must_use]

@@ -70,7 +70,9 @@ impl Checker {
                 }
                 (*container, *owner, *epoch)
             }
-            Event::TakenOver { container, owner, epoch, .. } => (*container, *owner, *epoch),
+            Event::TakenOver { container, owner, epoch, .. } | Event::PassedOn { container, owner, epoch, .. } => {
+                (*container, *owner, *epoch)
+            }
             Event::Retired { container, .. } => {
                 if let Some(done) = self.probes.get_mut(container) {
                     *done = true;
@@ -291,8 +293,9 @@ impl Checker {
             if let Some(promise) = host.binding().iter().find(|promise| !theirs(&promise.offer())) {
                 return refuse(format!("site {at} still has the journal entry {promise:?}"));
             }
-            let standing_by =
-                state.all_protected().filter(|(id, ..)| state.standby(id).is_some_and(|its| its.site == host.id));
+            let standing_by = state
+                .all_protected()
+                .filter(|(id, known, _)| known.owner != host.id && state.keeps_checkpoint(&host.id, id));
             let room = Bytes(CONTAINER_MEMORY.0 * standing_by.count() as u64);
             if let Some(Capacity { memory, .. }) = host.capacity(now).filter(|has| has.memory.reserved != room) {
                 return refuse(format!("site {at} still reserves {}", memory.reserved));

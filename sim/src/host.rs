@@ -184,7 +184,8 @@ impl Host {
         let author = Author::new(state, self.key.clone());
         self.life += 1;
         let nonce = u64::from(self.life) << 32;
-        let failover = Failover::new(self.key.clone(), self.clocks(now), nonce, state, self.protection.stored());
+        let failover = Failover::new(self.key.clone(), self.clocks(now), nonce, state, self.protection.stored())
+            .with_verdicts(self.protection.verdicts.values().cloned());
         self.process = Some(Process { brain, replica, failover, author, timers: BTreeSet::new() });
         Ok(())
     }

@@ -45,6 +45,18 @@ marks! {
     TakeoverEndsOffer = "takeover-ends-offer",
     /// A container continues from the checkpoint of an earlier owner.
     CheckpointOutlivesMove = "checkpoint-outlives-move",
+    /// A former standby takes over, because its successor has no confirmed copy.
+    FormerStandbyTakesOver = "former-standby-takes-over",
+    /// An owner passes a container on: it has rebooted, or cannot bring the container up.
+    PassedOn = "passed-on",
+    /// A container passes back to a former owner, whose paused copy runs again.
+    OwnCopyResumes = "own-copy-resumes",
+    /// The source of a handoff resumes its frozen copy after a takeover.
+    SourceResumes = "source-resumes",
+    /// A container that was to resume is restarted, because no copy can be resumed.
+    MemoryLost = "memory-lost",
+    /// A checkpoint is taken while the container has an open offer.
+    CheckpointInOffer = "checkpoint-in-offer",
     /// An owner has no lease.
     FenceClosed = "fence-closed",
     /// A site refutes a suspicion.

@@ -1,10 +1,11 @@
 //! What a simulated host has for protected containers: its uptime clock, its fences, and its copies as a standby.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use godwit_ledger::failover::{Now, Stored};
 use godwit_protocol::protection::Checkpoint;
-use godwit_protocol::{ContainerId, Millis, RecordId, Signed, Time};
+use godwit_protocol::record::failover::FailoverChange;
+use godwit_protocol::{ContainerId, Millis, OfferId, RecordId, Signed, Time};
 
 /// The part of a host that outlives its process.
 #[derive(Clone, Debug, Default)]
@@ -23,6 +24,14 @@ pub struct HostProtection {
     pub takes_over_late: Option<Time>,
     /// The takeovers that it has carried out.
     pub activated: BTreeMap<ContainerId, RecordId>,
+    /// The true time of each copy's state.
+    pub(crate) taken: BTreeMap<ContainerId, Time>,
+    /// Its last `PassOn` or `Recovered` record of each container.
+    pub(crate) verdicts: BTreeMap<ContainerId, FailoverChange>,
+    /// The handoffs that must not end its copy, which a recovery may need.
+    pub(crate) spared: BTreeSet<OfferId>,
+    /// Until this time it can bring no container up.
+    pub(crate) is_broken_until: Option<Time>,
 }
 
 impl HostProtection {

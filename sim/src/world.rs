@@ -33,6 +33,8 @@ mod network;
 mod operators;
 mod outages;
 mod process;
+mod promises;
+mod recoveries;
 mod rollout;
 mod vehicle;
 mod warm;
@@ -211,6 +213,7 @@ pub struct World {
     awarded: Vec<u64>,
     witness: Witness,
     checker: Checker,
+    promises: promises::Promises,
     entrusted: warm::Entrusted,
     hasher: blake3::Hasher,
     trace: Option<Vec<String>>,
@@ -254,6 +257,7 @@ impl World {
             return Err(Violation("the mesh was never upgraded".to_owned()));
         }
         self.check_protected()?;
+        self.check_promises()?;
         self.checker.settled(self.now, &self.hosts, &self.witness)
     }
 
@@ -297,6 +301,7 @@ impl World {
             Happening::Measure(at) => {
                 self.put(Millis(1_000), Happening::Measure(at));
                 self.evict_warm(at)?;
+                self.tidy_stores(at)?;
                 self.tend_protected(at)?;
                 let load = self.hosts[at].load();
                 self.brain(at, site::Input::Load(load))

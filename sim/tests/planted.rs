@@ -37,8 +37,15 @@ fn every_planted_bug_is_caught() {
     let (mut missed, mut broken) = (Vec::new(), Vec::new());
     for bug in Bug::ALL {
         plant(Some(bug));
-        let protected = [Bug::LeaseFromAnswer, Bug::ApproveWithoutWaiting, Bug::ForgetGrants, Bug::TakeoverAfterAlive]
-            .contains(&bug);
+        let protected = matches!(
+            bug,
+            Bug::LeaseFromAnswer
+                | Bug::ApproveWithoutWaiting
+                | Bug::ForgetGrants
+                | Bug::TakeoverAfterAlive
+                | Bug::DropFormerStandby
+                | Bug::EvictEarly
+        );
         let caught = (known_seed(bug)..).take(PATIENCE).find_map(|seed| {
             let plan = if protected {
                 // Few other faults, which would delay a takeover until any lease has ended.

@@ -80,6 +80,12 @@ fn only_the_owner_of_a_protected_container_is_reachable_whatever_goes_wrong() {
         Mark::OwnerDiesInCheckpoint,
         Mark::TakeoverEndsOffer,
         Mark::CheckpointOutlivesMove,
+        Mark::FormerStandbyTakesOver,
+        Mark::PassedOn,
+        Mark::OwnCopyResumes,
+        Mark::SourceResumes,
+        Mark::MemoryLost,
+        Mark::CheckpointInOffer,
         Mark::FenceClosed,
         Mark::SuspicionRefuted,
     ];

@@ -115,6 +115,7 @@ impl Work {
         self.state.extensions.containers.remove(&id);
         self.state.addresses.remove(&address);
         self.state.extensions.failover.takeovers.remove(&id);
+        self.state.extensions.failover.successions.remove(&id);
         self.end_protection(&id);
         self.forget_leftovers(|state, one| one.container == id && state.member(&one.site).is_none());
         self.let_go(author);

@@ -1,11 +1,13 @@
 //! Applies `Membership`, and checks the validators' approvals.
 
+use godwit_protocol::protection::VALIDATORS_MIN;
 use godwit_protocol::record::membership::{Change, MAX_VALIDATORS, Member, Membership, Role, Rotation};
 use godwit_protocol::{Signable, Signed, SiteId};
 
 use super::{Turn, Work};
 use crate::block::is_quorum;
 use crate::genesis::is_key;
+use crate::light::validator_chain::elect;
 use crate::refusal::Refusal;
 use crate::state::State;
 
@@ -18,7 +20,20 @@ impl State {
     /// # Errors
     /// Why not.
     pub fn check_change(&self, change: &Change) -> Result<(), Refusal> {
-        Work::begin(self, self.time()).check_change(change)
+        Work::begin(self, self.time()).check_change(change)?;
+        self.check_keeps_protection(change)
+    }
+
+    /// With fewer than four validators, the loss of one would pause every protected container. Before rules 3 only the
+    /// validators check this, when they approve.
+    fn check_keeps_protection(&self, change: &Change) -> Result<(), Refusal> {
+        let left = elect(self.validators(), change).len();
+        let is_too_few = left < VALIDATORS_MIN && left < self.validators().len();
+        if is_too_few && self.all_protected().next().is_some() {
+            Err(Refusal::TooFewForProtected(left))
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -27,6 +42,9 @@ impl Work {
         let proposal = &membership.proposal;
         self.check_turn(author, proposal.epoch)?;
         self.check_change(&proposal.change)?;
+        if self.state.records_recoveries() {
+            self.state.check_keeps_protection(&proposal.change)?;
+        }
         self.check_approvals(&membership.approvals, |approval| approval.body == *proposal)
     }
 
@@ -99,6 +117,9 @@ impl Work {
         if let Some((offer, _)) = self.state.offers().find(|(_, auction)| auction.is_party(&old)) {
             return Err(Refusal::PartyOf { site: old, offer: *offer });
         }
+        // A lease of the old key could outlast a `TakeBack` from the new one.
+        let mut owned = self.state.all_protected().filter(|(_, container, _)| container.owner == old);
+        owned.try_for_each(|(id, ..)| self.check_not_recovering(&id))?;
         rotation.clone().verify(&self.state.mesh()).map(|_| ()).map_err(|_| Refusal::RotationForged)
     }
 

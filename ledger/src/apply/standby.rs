@@ -1,6 +1,7 @@
 //! Applies `Protect`, and the auction for a standby.
 
 use godwit_protocol::application::AddedCapabilities;
+use godwit_protocol::attributes::Attributes;
 use godwit_protocol::container::{Kind, Needs};
 use godwit_protocol::protection::{INTERVALS, Protection, Recovery, VALIDATORS_MIN};
 use godwit_protocol::record::failover::StandbyBid;
@@ -13,7 +14,7 @@ use crate::block::Height;
 use crate::refusal::Refusal;
 use crate::state::{Protected, Standby, StandbyAuction, State};
 
-/// A checkpoint outlives so many moves of its container.
+/// Under rules 2 a checkpoint outlives so many moves of its container.
 const FORMER_OWNERS_MAX: usize = 8;
 
 /// `CAP_NET_ADMIN`, with which a container could remove its fence.
@@ -43,6 +44,17 @@ impl State {
             Ok(())
         }
     }
+
+    /// Checks that an auction for a container's standby may open.
+    pub(crate) fn check_may_seek(&self, id: &ContainerId) -> Result<(), Refusal> {
+        self.protected(id).ok_or(Refusal::NotProtected(*id))?;
+        // After a receipt the source still has a copy, and must not become the standby. Rules 2 refuses during the whole offer.
+        let open = self.container(id).and_then(|container| container.open);
+        if let Some(offer) = open.filter(|_| !self.records_recoveries() || self.frozen_source(id).is_some()) {
+            return Err(Refusal::OfferOpen(offer));
+        }
+        self.recovery(id).map_or(Ok(()), |_| Err(Refusal::Recovering(*id)))
+    }
 }
 
 impl Work {
@@ -55,6 +67,11 @@ impl Work {
         let container = self.owned(author, id)?;
         if let Some(offer) = container.open {
             return Err(Refusal::OfferOpen(offer));
+        }
+        self.check_not_recovering(id)?;
+        // The change takes effect at the end of this block, and may leave too few validators.
+        if self.state.records_recoveries() && self.turn.is_some() {
+            return Err(Refusal::MembershipPending);
         }
         let added = self.state.container_attributes(id).get().unwrap_or_default();
         protection.map_or(Ok(()), |wanted| self.state.check_protection(wanted, container.register.profile.kind, added))
@@ -70,6 +87,7 @@ impl Work {
     }
 
     pub(super) fn end_protection(&mut self, id: &ContainerId) {
+        self.release_holders(id);
         let tables = &mut self.state.extensions.failover;
         tables.protected.remove(id);
         if tables.protected.len() == 0 {
@@ -78,12 +96,8 @@ impl Work {
     }
 
     pub(super) fn check_seek(&self, author: &SiteId, id: &ContainerId, named: &[SiteId]) -> Result<(), Refusal> {
-        let container = self.owned(author, id)?;
-        self.state.protected(id).ok_or(Refusal::NotProtected(*id))?;
-        // The source of a handoff still has a copy, and must not become the standby.
-        if let Some(offer) = container.open {
-            return Err(Refusal::OfferOpen(offer));
-        }
+        self.owned(author, id)?;
+        self.state.check_may_seek(id)?;
         match (named.iter().find(|site| *site == author || !self.state.is_eligible(site)), twice(named)) {
             (Some(site), _) => Err(Refusal::NamedNotEligible(*site)),
             (_, Some(site)) => Err(Refusal::NamedTwice(site)),
@@ -92,10 +106,13 @@ impl Work {
         }
     }
 
-    pub(super) fn seek(&mut self, id: &ContainerId, needs: &Needs, named: &[SiteId]) {
+    pub(super) fn seek(&mut self, id: &ContainerId, needs: &Needs, named: &[SiteId], attributes: &Attributes) {
         let (round, closes) = (self.height(), self.at.after(DEFAULT_WINDOW.max(self.state.min_window())));
         let auction = StandbyAuction { round, closes, needs: needs.clone(), named: named.to_vec(), bids: Vec::new() };
         self.change_protected(id).auction = Some(auction);
+        if self.state.records_recoveries() {
+            self.succession(*id).standby_needs = attributes.clone();
+        }
     }
 
     pub(super) fn check_standby_bid(&self, author: &SiteId, id: &ContainerId, round: Height) -> Result<(), Refusal> {
@@ -129,20 +146,27 @@ impl Work {
         let tie = |site: &SiteId| Hash::of_parts("godwit/standby-tie", &[&parent.0, &id.0, &site.0]);
         let best = bids.into_iter().filter(|(site, _)| self.may_win(site)).min_by_key(|(site, bid)| (*bid, tie(site)));
         if let Some((site, _)) = best {
+            self.retire_standby(id);
             self.change_protected(&id).standby = Some(Standby { site, term, former_owners: Vec::new() });
             self.events.push(Event::StandbyAppointed { container: id, standby: site });
         }
     }
 
-    /// Runs before a container gets a new owner. Its standby keeps its role and its copy, unless it is that owner.
+    /// Runs before a container gets a new owner. Its standby keeps its role, unless it is that owner.
     pub(super) fn follow_owner(&mut self, id: &ContainerId, owner: SiteId) {
-        let former = self.state.container(id).map(|container| (container.epoch, container.owner));
+        let former = self.state.container(id).map(|known| (known.epoch, known.owner)).expect("it was checked");
         self.state.extensions.failover.takeovers.remove(id);
-        let Some(protected) = self.state.extensions.failover.protected.modify(id) else { return };
-        protected.auction = None;
-        protected.standby.take_if(|standby| standby.site == owner);
-        if let Some(Standby { former_owners, .. }) = &mut protected.standby {
-            former_owners.extend(former);
+        if self.state.standby(id).is_some_and(|standby| standby.site == owner) {
+            self.retire_standby(*id);
+        }
+        let protected = self.state.extensions.failover.protected.modify(id);
+        let is_protected = protected.map(|protected| protected.auction = None).is_some();
+        if self.state.records_recoveries() {
+            if is_protected || self.state.succession(id).is_some() {
+                self.follow_owner_in_succession(*id, former);
+            }
+        } else if is_protected && let Some(Standby { former_owners, .. }) = &mut self.change_protected(id).standby {
+            former_owners.push(former);
             former_owners.drain(..former_owners.len().saturating_sub(FORMER_OWNERS_MAX));
         }
     }

@@ -6,13 +6,14 @@
 
 use std::sync::Arc;
 
+use godwit_protocol::bounded::Text;
 use godwit_protocol::event::EndReason;
 use godwit_protocol::planted::{self, Bug};
 use godwit_protocol::protection::{Checkpoint, Content, TakeoverApproval};
-use godwit_protocol::record::failover::{FailoverChange, Takeover};
+use godwit_protocol::record::failover::{FailoverChange, FailoverRecord, Takeover};
 use godwit_protocol::record::membership::Change;
 use godwit_protocol::record::register::Retire;
-use godwit_protocol::{ContainerId, Event, RecordId, Signed, SiteId};
+use godwit_protocol::{ContainerId, Epoch, Event, Hash, RecordId, Signed, SiteId};
 
 use super::Work;
 use crate::block::is_quorum;
@@ -28,19 +29,41 @@ impl State {
     /// # Errors
     /// The precondition that it misses.
     pub fn check_copy(&self, site: &SiteId, checkpoint: &Signed<Checkpoint>) -> Result<(), Refusal> {
-        let Checkpoint { container: id, epoch, term, content, lease_membership, .. } = checkpoint.body;
-        let container = self.container(&id).ok_or(Refusal::UnknownContainer(id))?;
-        let standby = self.standby(&id).filter(|standby| standby.site == *site).ok_or(Refusal::NotTheStandby)?;
-        let signer = (epoch, checkpoint.author);
-        if term != standby.term
-            || !(signer == (container.epoch, container.owner) || standby.former_owners.contains(&signer))
-        {
+        let Checkpoint { container: id, epoch, term, content, lease_membership, root, .. } = checkpoint.body;
+        let (container, holders) = (self.container(&id).ok_or(Refusal::UnknownContainer(id))?, self.holders(&id));
+        let holder = holders.iter().find(|holder| holder.is_checkpoint(site) && *site != container.owner);
+        let holder = holder.ok_or(Refusal::NotTheStandby)?;
+        let mut signers = holder.former_owners.iter().copied().chain([(container.epoch, container.owner)]);
+        let is_current = if self.records_recoveries() {
+            Some(term) >= holder.term && signers.any(|(last, signer)| signer == checkpoint.author && epoch <= last)
+        } else {
+            Some(term) == holder.term && signers.any(|signer| signer == (epoch, checkpoint.author))
+        };
+        if !is_current {
             return Err(Refusal::StaleCheckpoint);
         }
-        if content == Content::Stopped {
+        if content == Content::Stopped && (root == Hash::ZERO || !self.records_recoveries()) {
             return Err(Refusal::WasStopped);
         }
-        let open = self.former_validators().iter().find(|set| set.membership >= lease_membership);
+        self.check_heir(site, &id, lease_membership)
+    }
+
+    /// Checks that the copy which a site has run before would serve for a `TakeBack`.
+    pub(crate) fn check_own_copy(&self, site: &SiteId, id: &ContainerId) -> Result<(), Refusal> {
+        let owner = self.container(id).ok_or(Refusal::UnknownContainer(*id))?.owner;
+        if *site == owner || !self.holders(id).iter().any(|holder| holder.is_own(site)) {
+            return Err(Refusal::NotTheStandby);
+        }
+        self.check_heir(site, id, 0)
+    }
+
+    /// Checks that a site has no older copy to end, and that no former validator set can have a lease in the owner's fence.
+    fn check_heir(&self, site: &SiteId, id: &ContainerId, lease_membership: u64) -> Result<(), Refusal> {
+        if self.records_recoveries() && self.has_leftover(*site, *id) && !self.keeps_own_copy(site, id) {
+            return Err(Refusal::HasLeftover);
+        }
+        let oldest = self.succession(id).map_or(0, |succession| succession.owned_since).max(lease_membership);
+        let open = self.former_validators().iter().find(|set| set.membership >= oldest);
         open.map_or(Ok(()), |set| Err(Refusal::FormerLeases(set.membership)))
     }
 
@@ -71,6 +94,13 @@ impl Work {
             FailoverChange::Alive { suspicion } if self.state.suspicion(author) == Some(*suspicion) => Ok(()),
             FailoverChange::Alive { .. } => Err(Refusal::NotSuspected),
             FailoverChange::Takeover(takeover) => self.check_takeover(author, takeover),
+            FailoverChange::ConfirmCopy { container, term } => self.check_confirm(author, container, *term),
+            FailoverChange::PassOn(pass) => self.check_pass_on(author, pass),
+            FailoverChange::TakeBack(claim) => self.check_take_back(author, claim),
+            FailoverChange::Recovered(recovered) => self.check_recovered(author, recovered),
+            FailoverChange::Evicted { container } if self.state.keeps_own_copy(author, container) => {
+                Err(Refusal::NoChange)
+            }
             FailoverChange::Evicted { container } if self.state.has_leftover(*author, *container) => Ok(()),
             FailoverChange::Evicted { .. } => Err(Refusal::NoChange),
             FailoverChange::LeasesEnded { membership } => {
@@ -80,10 +110,12 @@ impl Work {
         }
     }
 
-    pub(super) fn failover(&mut self, author: SiteId, record: RecordId, change: &FailoverChange) {
-        match change {
+    pub(super) fn failover(&mut self, author: SiteId, record: RecordId, body: &FailoverRecord) {
+        match &body.change {
             FailoverChange::Protect { container, protection } => self.protect(*container, *protection),
-            FailoverChange::SeekStandby { container, needs, named } => self.seek(container, needs, named),
+            FailoverChange::SeekStandby { container, needs, named } => {
+                self.seek(container, needs, named, &body.attributes)
+            }
             FailoverChange::StandbyBid { container, bid, .. } => self.standby_bid(author, *container, *bid),
             FailoverChange::AppointStandby { container, .. } => self.appoint(*container),
             FailoverChange::Suspect { site } => {
@@ -91,6 +123,13 @@ impl Work {
                 self.events.push(Event::Suspicion { site: *site, by: Some(author) });
             }
             FailoverChange::Alive { .. } => self.alive(author),
+            FailoverChange::ConfirmCopy { container, term } => self.confirm(*container, *term),
+            FailoverChange::PassOn(pass) => self.pass_on(author, record, pass),
+            FailoverChange::TakeBack(claim) => self.take_from_silent(author, record, claim.container, None),
+            FailoverChange::Recovered(recovered) => self.recovered(author, recovered),
+            FailoverChange::Takeover(Takeover { checkpoint, .. }) if self.state.records_recoveries() => {
+                self.take_from_silent(author, record, checkpoint.body.container, Some(checkpoint.body));
+            }
             FailoverChange::Takeover(Takeover { checkpoint, .. }) => {
                 self.take_from_owner(record, checkpoint.body.container, Some(author), Some(checkpoint.body));
             }
@@ -108,11 +147,8 @@ impl Work {
     fn check_suspect(&self, author: &SiteId, site: &SiteId) -> Result<(), Refusal> {
         let is_validator = self.state.validators().contains(author);
         let owned = self.state.all_protected().filter(|(_, container, _)| container.owner == *site);
-        if author == site
-            || !owned
-                .filter_map(|(.., protected)| protected.standby.as_ref())
-                .any(|one| is_validator || one.site == *author)
-        {
+        let mut holders = owned.flat_map(|(id, ..)| self.state.holders(&id)).filter(|holder| holder.site != *site);
+        if author == site || !holders.any(|holder| is_validator || holder.site == *author) {
             return Err(Refusal::NotTheStandby);
         }
         match self.state.standing(site) {
@@ -133,25 +169,38 @@ impl Work {
     fn check_takeover(&self, author: &SiteId, takeover: &Takeover) -> Result<(), Refusal> {
         let Takeover { epoch, suspicion, checkpoint, approvals } = takeover;
         self.state.check_copy(author, checkpoint)?;
-        let container = self.state.container(&checkpoint.body.container).expect("the copy was checked");
-        if *epoch != container.epoch {
-            return Err(Refusal::WrongEpoch { current: container.epoch, got: *epoch });
-        }
-        if self.state.suspicion(&container.owner) != Some(*suspicion) && !planted::is(Bug::TakeoverAfterAlive) {
+        self.check_claim(author, &checkpoint.body.container, *epoch, *suspicion, approvals)?;
+        checkpoint.clone().verify(&self.state.mesh()).map(drop).map_err(|_| Refusal::CheckpointForged)
+    }
+
+    /// Checks that a container's owner is suspected, and that the validators have let its leases run out.
+    pub(super) fn check_claim(
+        &self,
+        author: &SiteId,
+        id: &ContainerId,
+        epoch: Epoch,
+        suspicion: RecordId,
+        approvals: &[Signed<TakeoverApproval>],
+    ) -> Result<(), Refusal> {
+        self.check_epoch(id, epoch)?;
+        let site = self.state.container(id).expect("its epoch was checked").owner;
+        if self.state.suspicion(&site) != Some(suspicion) && !planted::is(Bug::TakeoverAfterAlive) {
             return Err(Refusal::NotSuspected);
         }
         if !self.may_win(author) {
             return Err(Refusal::MembershipPending);
         }
-        let meant =
-            TakeoverApproval { site: container.owner, suspicion: *suspicion, membership: self.state.membership_epoch };
-        self.check_approvals(approvals, |approval| approval.body == meant)?;
-        checkpoint.clone().verify(&self.state.mesh()).map(drop).map_err(|_| Refusal::CheckpointForged)
+        let meant = TakeoverApproval { site, suspicion, membership: self.state.membership_epoch };
+        self.check_approvals(approvals, |approval| approval.body == meant)
     }
 
     pub(super) fn abandon(&mut self, record: RecordId, site: SiteId, restart: bool) {
         for (container, heir) in self.state.abandoned(site, restart) {
             self.take_from_owner(record, container, heir, None);
+            self.release_holders(&container);
+            if let Some(heir) = heir.filter(|_| self.state.records_recoveries()) {
+                self.note_restart(record, container, heir, Text::clipped("the operators gave up its site"));
+            }
         }
     }
 
@@ -231,6 +280,9 @@ impl Work {
     /// Only checkpoints under the new key count, because a lease of the old one may still run.
     fn follow_rotation(&mut self, old: SiteId, new: SiteId) {
         self.rename_leftovers(&old, new);
+        if self.state.records_recoveries() {
+            self.rotate_holders(old, new);
+        }
         let owned: Vec<_> =
             self.state.all_protected().filter(|(_, known, _)| known.owner == old).map(|one| one.0).collect();
         let tables = &mut self.state.extensions.failover;
@@ -265,7 +317,7 @@ impl Work {
         }
     }
 
-    fn standing(&mut self, site: SiteId) -> &mut Standing {
+    pub(super) fn standing(&mut self, site: SiteId) -> &mut Standing {
         let standings = &mut self.state.extensions.failover.standings;
         if !standings.contains(&site) {
             standings.insert(site, Standing::default());

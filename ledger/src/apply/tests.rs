@@ -18,6 +18,7 @@ mod profiles;
 mod random;
 mod receipts;
 mod rotation;
+mod succession;
 mod takeover;
 mod time;
 

@@ -40,8 +40,12 @@ impl Grantor {
         let LeaseRequest { nonce, height, membership, duration } = request;
         let is_barred =
             step.state.standing(&site).is_some_and(|its| its.suspicion.is_some() || height < its.last_takeover);
-        if is_barred || !step.is_validator() || membership != step.state.membership_epoch() || duration > LEASE_MAX {
+        if !step.is_validator() {
             return;
+        }
+        if is_barred || membership != step.state.membership_epoch() || duration > LEASE_MAX {
+            let refusal = Grant { site, membership: step.state.membership_epoch(), nonce, duration: Millis(0) };
+            return step.effects.push(Effect::Send(site, FailoverMessage::Grant(step.sign(refusal))));
         }
         if self.kept < Some(duration) {
             self.keep(step, duration.max(step.state.lease_time()));

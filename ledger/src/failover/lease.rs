@@ -1,13 +1,16 @@
 //! Asks the validators for this site's lease, and refutes suspicions.
 //!
 //! Invariant: a lease runs from its request, and opens only the containers that this site owned at that request.
+//! Invariant: a site refutes only while a quorum answers it directly. Otherwise it could get no lease, and its containers would stay
+//! paused for as long as its records reach the ledger.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use godwit_protocol::planted::{self, Bug};
 use godwit_protocol::protection::{FailoverMessage, Grant, LeaseRequest};
 use godwit_protocol::record::failover::FailoverChange;
-use godwit_protocol::{ContainerId, Epoch, Millis, Signed, SiteId};
+use godwit_protocol::version::RECOVERY_RULES;
+use godwit_protocol::{ContainerId, Epoch, Millis, Signed, SiteId, Time};
 
 use super::{Effect, Lease, Now, Step};
 use crate::block::is_quorum;
@@ -16,7 +19,7 @@ use crate::block::is_quorum;
 const PENDING_MAX: usize = 12;
 
 #[derive(Debug)]
-pub(super) struct Holder {
+pub(super) struct Lessee {
     nonce: u64,
     /// The oldest first.
     pending: VecDeque<Pending>,
@@ -24,6 +27,12 @@ pub(super) struct Holder {
     last: Option<(Now, Terms)>,
     /// The duration to ask for before a planned restart.
     lengthened: Option<Millis>,
+    /// The key under which the ledger has this site's containers, between a rotation and the restart.
+    successor: Option<SiteId>,
+    /// The site stops for good: its requests are only signs of life.
+    is_stopping: bool,
+    /// The time of the last request that a quorum has granted or refused.
+    answered: Option<Time>,
 }
 
 /// A change of these calls for a new request at once.
@@ -41,41 +50,52 @@ struct Pending {
     asked: Now,
     terms: Terms,
     grants: BTreeSet<SiteId>,
+    /// The validators that have granted or refused it.
+    answers: BTreeSet<SiteId>,
 }
 
-impl Holder {
+impl Lessee {
     pub fn new(nonce: u64) -> Self {
-        Self { nonce, pending: VecDeque::new(), last: None, lengthened: None }
+        let pending = VecDeque::new();
+        Self { nonce, pending, last: None, lengthened: None, successor: None, is_stopping: false, answered: None }
     }
 
-    pub fn lengthen(&mut self, duration: Millis) {
-        self.lengthened = Some(duration);
+    pub fn lengthen(&mut self, duration: Millis, successor: Option<SiteId>) {
+        (self.lengthened, self.successor) = (Some(duration), successor);
+    }
+
+    pub fn stop(&mut self) {
+        self.is_stopping = true;
+    }
+
+    pub fn refute(&self, step: &mut Step<'_>) {
+        let Some(suspicion) = step.state.suspicion(&step.me) else { return };
+        let is_answered = self.answered.is_some_and(|asked| step.now.uptime.since(asked) < step.state.lease_time());
+        if is_answered || !do_validators_refuse(step) {
+            step.append(FailoverChange::Alive { suspicion });
+        }
     }
 
     /// Asks three times in a lease time, and four times as often while the validators do not grant.
     pub fn renew(&mut self, step: &mut Step<'_>) {
-        let (state, me, usual) = (step.state, step.me, step.state.lease_time());
-        let suspicion = state.suspicion(&me);
-        if let Some(suspicion) = suspicion {
-            step.append(FailoverChange::Alive { suspicion });
-        }
+        let (state, me, usual) = (step.state, self.successor.unwrap_or(step.me), step.state.lease_time());
         let owned = || state.all_protected().filter(|(_, container, _)| container.owner == me);
         let terms = Terms {
             containers: owned().map(|(id, container, _)| (id, container.epoch)).collect(),
             membership: state.membership_epoch(),
             duration: self.lengthened.map_or(usual, |longer| longer.max(usual)),
-            is_suspected: suspicion.is_some(),
+            is_suspected: state.suspicion(&me).is_some(),
         };
         // A container whose protection has ended is no part of a lease that was asked for before.
         self.pending.iter_mut().for_each(|one| one.terms.containers.retain(|kept| terms.containers.contains(kept)));
         self.pending.retain(|one| one.terms.membership == terms.membership);
         let wait = Millis(usual.0 / if self.pending.is_empty() { 3 } else { 12 });
         let is_recent = |(at, last): &(Now, Terms)| *last == terms && step.now.uptime.since(at.uptime) < wait;
-        if terms.containers.is_empty() {
+        if terms.containers.is_empty() && !(terms.is_suspected && state.is_eligible(&me)) {
             self.last = None;
         } else if !self.last.as_ref().is_some_and(is_recent) {
-            let standbys = owned().filter_map(|(.., protected)| Some(protected.standby.as_ref()?.site));
-            self.ask(step, terms, state.validators().iter().copied().chain(standbys).collect());
+            let holders = owned().flat_map(|(id, ..)| state.holders(&id)).map(|holder| holder.site);
+            self.ask(step, terms, state.validators().iter().copied().chain(holders).collect());
         }
     }
 
@@ -86,16 +106,24 @@ impl Holder {
         step.effects.extend(sites.into_iter().map(|site| Effect::Send(site, FailoverMessage::LeaseRequest(request))));
         self.last = Some((step.now, terms.clone()));
         self.pending.drain(..self.pending.len().saturating_sub(PENDING_MAX - 1));
-        self.pending.push_back(Pending { nonce, asked: step.now, terms, grants: BTreeSet::new() });
+        let (grants, answers) = Default::default();
+        self.pending.push_back(Pending { nonce, asked: step.now, terms, grants, answers });
     }
 
     pub fn granted(&mut self, step: &mut Step<'_>, grant: Signed<Grant>) {
         let (state, Grant { site, membership, nonce, duration }) = (step.state, grant.body);
         let Some(index) = self.pending.iter().position(|one| one.nonce == nonce) else { return };
         let pending = &mut self.pending[index];
-        let is_meant = site == step.me && [pending.terms.membership, state.membership_epoch()] == [membership; 2];
+        if site != step.me || !step.is_vouched(&grant) {
+            return;
+        }
+        pending.answers.insert(grant.author);
+        if is_quorum(pending.answers.len(), state.validators().len()) {
+            self.answered = self.answered.max(Some(pending.asked.uptime));
+        }
         // A shorter grant is ignored, so that one validator cannot shorten the lease.
-        if !is_meant || duration < pending.terms.duration || !step.is_vouched(&grant) {
+        if [pending.terms.membership, state.membership_epoch()] != [membership; 2] || duration < pending.terms.duration
+        {
             return;
         }
         pending.grants.insert(grant.author);
@@ -104,12 +132,19 @@ impl Holder {
         }
         let from = if planted::is(Bug::LeaseFromAnswer) { step.now } else { pending.asked };
         let lease = Lease { until: from.after(pending.terms.duration), membership };
+        let owner = self.successor.unwrap_or(site);
         let is_ours = |(id, epoch): &&(ContainerId, Epoch)| {
             let known = state.container(id).filter(|_| state.protected(id).is_some());
-            known.is_some_and(|known| (known.owner, known.epoch) == (site, *epoch))
+            known.is_some_and(|known| (known.owner, known.epoch) == (owner, *epoch))
         };
-        let opened = pending.terms.containers.iter().filter(is_ours);
+        let opened = pending.terms.containers.iter().filter(is_ours).filter(|_| !self.is_stopping);
         step.effects.extend(opened.map(|(id, epoch)| Effect::Fence(*id, *epoch, lease)));
         self.pending.drain(..=index);
     }
+}
+
+/// Whether all validators answer a request that they do not grant. Those of releases before rules 3 stay silent.
+fn do_validators_refuse(step: &Step<'_>) -> bool {
+    let is_ready = |site: &SiteId| *site == step.me || step.site.is_ready_for(step.now.wall, site, RECOVERY_RULES);
+    step.state.records_recoveries() || step.state.validators().iter().all(is_ready)
 }

@@ -1,15 +1,20 @@
-//! The failover state machine of one site, in its three roles: [owner](owner) of protected containers with a [lease](lease),
-//! their [standby](standby), and [validator](grantor).
+//! The failover state machine of one site, in its roles: the owner of protected containers, with a lease; their standby, which
+//! claims and recovers them; and the validator that grants leases.
 //!
 //! It follows no events. Each step compares the ledger's state with what this site has, so a restart needs no recovery.
 //!
 //! Invariant: performs no IO. The host steps it only while its ledger is current, and performs the effects in order.
 //! Invariant: leases are measured by [`Now::uptime`], which is never set and counts through a suspend.
 
+mod attempts;
+mod claims;
 mod grantor;
 mod lease;
 mod owner;
+mod recovery;
 mod standby;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 
@@ -21,9 +26,12 @@ use godwit_protocol::{ContainerId, Epoch, Millis, RecordId, Signable, Signed, Si
 
 use crate::block::Height;
 use crate::state::State;
+use claims::Claims;
 use grantor::Grantor;
-use lease::Holder;
+use lease::Lessee;
 use owner::Owner;
+use recovery::Recoveries;
+pub use recovery::{RecoveryOrder, RecoveryResult, yields_after_reboot};
 use standby::Standbys;
 
 /// A record that has not had its effect is appended again after this time.
@@ -92,6 +100,8 @@ pub enum Copied {
     StandbyFailed,
     /// This site could not take the checkpoint.
     Failed,
+    /// The standby has the checkpoint, but could not start the container.
+    StandbyUnready,
 }
 
 /// An input to the state machine.
@@ -113,8 +123,26 @@ pub enum Input {
     Activated(ContainerId, RecordId, bool),
     /// An [`Effect::Evict`] has ended, and whether it has succeeded.
     Evicted(ContainerId, bool),
-    /// The site is about to restart, and asks for leases of this duration from now on.
+    /// The site is about to restart. It asks for leases of this duration from now on, and takes one more checkpoint.
     Restarting(Millis),
+    /// The site is about to stop for good. It closes its fences, and then takes one more checkpoint.
+    Stopping,
+    /// The process is about to replace itself, and from now on only asks for leases of this duration. After a rotation the ledger
+    /// has its containers under the given key.
+    Reexecuting(Millis, Option<SiteId>),
+    /// An [`Effect::Fence`] has failed.
+    Unfenced(ContainerId),
+    /// An [`Effect::Vet`] has found nothing lacking.
+    Vetted(ContainerId, Height),
+    /// An [`Effect::Recover`] has ended.
+    Attempted(RecoveryOrder, RecoveryResult),
+    /// A local container has ended with this machine, and no start of it is under way. See [`yields_after_reboot`].
+    Rebooted {
+        /// The container.
+        container: ContainerId,
+        /// Whether it ran for long after its last checkpoint.
+        are_copies_stale: bool,
+    },
 }
 
 /// A request to the host.
@@ -132,21 +160,30 @@ pub enum Effect {
     Suspend(ContainerId),
     /// Take a checkpoint, sign it, and send it to the standby.
     Copy(CopyOrder),
-    /// Bring up a container after the takeover with this record, and note that on disk.
+    /// Bring up a container after the `abandon` or the takeover of rules 2 with this record, and note that on disk.
     Activate(ContainerId, RecordId),
     /// End the local copy of a container that was taken from this site, and set its files aside.
     Evict(ContainerId),
+    /// Check that this site has the ports and the disk to be a container's standby, for the auction of this round.
+    Vet(ContainerId, Height),
+    /// Bring up a container in an open recovery.
+    Recover(RecoveryOrder),
+    /// Sync this record to disk before what follows, in place of its container's last, for [`Failover::with_verdicts`].
+    KeepVerdict(FailoverChange),
 }
 
 /// The state machine.
 #[derive(Debug)]
 pub struct Failover {
     key: SigningKey,
-    holder: Holder,
+    lessee: Lessee,
     grantor: Grantor,
     owner: Owner,
+    recoveries: Recoveries,
     standbys: Standbys,
+    claims: Claims,
     appended: Vec<(Time, FailoverChange)>,
+    is_reexecuting: bool,
 }
 
 /// What the roles share during one step.
@@ -167,12 +204,22 @@ impl Failover {
     pub fn new(key: SigningKey, now: Now, nonce: u64, state: &State, stored: Stored) -> Self {
         Self {
             key,
-            holder: Holder::new(nonce),
+            lessee: Lessee::new(nonce),
             grantor: Grantor::new(now.uptime, stored.longest_lease, state.lease_time()),
-            owner: Owner::new(stored.activated),
+            owner: Owner::default(),
+            recoveries: Recoveries::new(stored.activated),
             standbys: Standbys::new(stored.copies),
+            claims: Claims::default(),
             appended: Vec::new(),
+            is_reexecuting: false,
         }
+    }
+
+    /// Adds the records that earlier processes have stored by [`Effect::KeepVerdict`].
+    #[must_use]
+    pub fn with_verdicts(mut self, verdicts: impl IntoIterator<Item = FailoverChange>) -> Self {
+        verdicts.into_iter().for_each(|verdict| self.recoveries.remember(verdict));
+        self
     }
 
     /// The effects of an input. It also sets the room that `site` keeps as a standby.
@@ -185,29 +232,58 @@ impl Failover {
             Input::Message(from, message) => {
                 match message {
                     FailoverMessage::LeaseRequest(request) => {
-                        self.standbys.heard(&step, from, request.duration);
+                        self.claims.heard(&step, from, request.duration);
                         self.grantor.grant(&mut step, from, request);
                     }
-                    FailoverMessage::Grant(grant) => self.holder.granted(&mut step, grant),
+                    FailoverMessage::Grant(grant) => self.lessee.granted(&mut step, grant),
+                    FailoverMessage::ApprovalRequest(_) | FailoverMessage::Approval(_) if self.is_reexecuting => {}
                     FailoverMessage::ApprovalRequest(wanted) => self.grantor.approve(&mut step, from, wanted),
-                    FailoverMessage::Approval(approval) => self.standbys.approved(&mut step, approval),
+                    FailoverMessage::Approval(approval) => {
+                        self.claims.approved(&mut step, approval, &self.standbys.copies);
+                    }
+                }
+                if !self.is_reexecuting {
+                    self.lessee.refute(&mut step);
                 }
                 return step.effects;
             }
             Input::Fenced(container, epoch, lease) => self.owner.fenced(container, epoch, lease),
+            Input::Unfenced(container) => drop(self.recoveries.unfenced.insert(container)),
             Input::Copied(container, result) => self.owner.copied(now.uptime, container, result),
             Input::Outdated(container) => self.owner.outdated(container),
             Input::Stored(checkpoint) => self.standbys.stored(checkpoint),
+            Input::Vetted(container, round) => self.standbys.vetted(container, round),
             Input::Activated(container, record, is_up) => {
-                self.owner.activated(now.uptime, container, is_up.then_some(record))
+                self.recoveries.activated(now.uptime, container, is_up.then_some(record))
             }
-            Input::Evicted(container, is_gone) => self.owner.evicted(now.uptime, container, is_gone),
-            Input::Restarting(duration) => self.holder.lengthen(duration),
+            Input::Attempted(order, result) => self.recoveries.attempted(&mut step, order, result),
+            Input::Rebooted { container, are_copies_stale } => {
+                self.recoveries.rebooted(&mut step, container, are_copies_stale);
+            }
+            Input::Evicted(container, is_gone) => self.recoveries.evicted(now.uptime, container, is_gone),
+            Input::Restarting(duration) => {
+                self.lessee.lengthen(duration, None);
+                self.owner.order_last_copies(&mut step, false);
+            }
+            Input::Stopping => {
+                self.lessee.stop();
+                self.owner.order_last_copies(&mut step, true);
+            }
+            Input::Reexecuting(duration, successor) => {
+                self.lessee.lengthen(duration, successor);
+                self.is_reexecuting = true;
+            }
         }
-        self.holder.renew(&mut step);
+        self.lessee.renew(&mut step);
+        if self.is_reexecuting {
+            return step.effects;
+        }
+        self.lessee.refute(&mut step);
         self.grantor.review(&mut step);
-        self.owner.review(&mut step);
+        self.owner.review(&mut step, &self.recoveries);
+        self.recoveries.review(&mut step, &self.owner);
         self.standbys.review(&mut step);
+        self.claims.review(&mut step, &self.standbys.copies);
         let (effects, room) = (std::mem::take(&mut step.effects), self.standbys.room(&step));
         site.keep_room_for(room);
         effects
@@ -222,13 +298,25 @@ impl Failover {
     /// This site's copy of another site's container.
     #[must_use]
     pub fn copy(&self, container: &ContainerId) -> Option<&Signed<Checkpoint>> {
-        self.standbys.copy(container)
+        self.standbys.copies.get(container)
     }
 
-    /// Whether this site has taken a container over, and has yet to bring it up.
+    /// Whether this site owns a container that it has yet to bring up, or has passed on. Nothing else may start that container.
     #[must_use]
     pub fn is_activating(&self, state: &State, container: &ContainerId) -> bool {
-        self.owner.pending_takeover(state, self.key.verifying_key().into(), container).is_some()
+        self.recoveries.is_down(state, self.key.verifying_key().into(), container)
+    }
+
+    /// Whether the last [`Effect::KeepVerdict`] of a container still binds.
+    #[must_use]
+    pub fn has_verdict(&self, container: &ContainerId) -> bool {
+        self.recoveries.verdict(container).is_some()
+    }
+
+    /// Whether the checkpoints after [`Input::Restarting`] or [`Input::Stopping`] have ended.
+    #[must_use]
+    pub fn has_last_copies(&self) -> bool {
+        self.owner.has_last_copies()
     }
 }
 

@@ -1,5 +1,4 @@
-//! An owner's part: keeps a standby for each protected container, has it copied, brings up what it has taken over, and ends
-//! what was taken from it.
+//! An owner's part: keeps a standby for each protected container, and has the container copied to it.
 //!
 //! Invariant: a container is copied only once it has a fence, because its copy allows a takeover.
 
@@ -7,31 +6,30 @@ use std::collections::BTreeMap;
 
 use godwit_protocol::bounded::List;
 use godwit_protocol::record::failover::FailoverChange;
-use godwit_protocol::{ContainerId, Epoch, Millis, RecordId, SiteId, Time};
+use godwit_protocol::{ContainerId, Epoch, Millis, Time};
 
+use super::attempts::{Attempts, FIRST_WAIT};
+use super::recovery::Recoveries;
 use super::{Copied, CopyOrder, Effect, Lease, Step};
-use crate::state::{Container, Protected, State};
+use crate::block::Height;
+use crate::state::{Container, Protected};
 
 /// The sites that an auction for a standby names.
 const NAMED: usize = 3;
 
-/// The wait before another auction doubles between these, and so does that before an action that has failed.
-const BACK_OFF: (Millis, Millis) = (Millis(2_000), Millis(120_000));
+/// The longest wait before another auction.
+const AUCTION_WAIT_MAX: Millis = Millis(120_000);
 
 /// A standby that is silent, draining or takes no checkpoint for this long is replaced.
 const REPLACE: Millis = Millis(3_000);
 const FAILING: Millis = Millis(15_000);
 
 /// The interval at which a container without a lease is looked at, and the least time between two checkpoints.
-const SOON: Millis = Millis(500);
+pub(super) const SOON: Millis = Millis(500);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Owner {
     owned: BTreeMap<ContainerId, Owned>,
-    activated: BTreeMap<ContainerId, RecordId>,
-    activations: BTreeMap<ContainerId, Attempts>,
-    /// None once the copy is gone.
-    evictions: BTreeMap<ContainerId, Option<Attempts>>,
 }
 
 #[derive(Debug, Default)]
@@ -41,63 +39,53 @@ struct Owned {
     suspended: Time,
     /// The last order, and when it was given.
     order: Option<(CopyOrder, Time)>,
-    is_copying: bool,
+    /// The term of the order that is being carried out, and of the last one whose standby could take over.
+    copying: Option<Height>,
+    stored: Option<Height>,
     /// The earliest time of the next order, and whether the last one has failed.
     next: (Time, bool),
     /// Since when the standby has been silent or draining, and since when it has taken no checkpoint.
     unfit: Option<Time>,
     failing: Option<Time>,
     auctions: Attempts,
+    last_copy: LastCopy,
 }
 
-/// Something that is tried until it succeeds.
-#[derive(Clone, Copy, Debug, Default)]
-struct Attempts {
-    is_running: bool,
-    next: Time,
-    wait: Millis,
-}
-
-impl Attempts {
-    fn begin(&mut self, now: Time) -> bool {
-        let is_due = !self.is_running && now >= self.next;
-        self.is_running |= is_due;
-        is_due
-    }
-
-    fn back_off(&mut self, now: Time) {
-        self.wait = self.wait.plus(self.wait).clamp(BACK_OFF.0, BACK_OFF.1);
-        (self.is_running, self.next) = (false, now.after(self.wait));
-    }
+/// The progress of the checkpoint before a planned stop.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum LastCopy {
+    #[default]
+    Unwanted,
+    /// It waits until the fence has this lease, which has ended.
+    AwaitsFence(Lease),
+    Due,
+    Running,
 }
 
 impl Owner {
-    pub fn new(activated: BTreeMap<ContainerId, RecordId>) -> Self {
-        Self { owned: BTreeMap::new(), activated, activations: BTreeMap::new(), evictions: BTreeMap::new() }
-    }
-
     pub fn lease(&self, container: &ContainerId) -> Option<Lease> {
         self.owned.get(container)?.lease
-    }
-
-    /// The record of a takeover by `me` after which the container has not been brought up.
-    pub fn pending_takeover(&self, state: &State, me: SiteId, id: &ContainerId) -> Option<RecordId> {
-        let record = state.takeover(id)?.record;
-        (state.container(id)?.owner == me && self.activated.get(id) != Some(&record)).then_some(record)
     }
 
     pub fn fenced(&mut self, container: ContainerId, epoch: Epoch, lease: Lease) {
         if let Some(owned) = self.owned.get_mut(&container).filter(|owned| owned.epoch == epoch) {
             owned.lease = Some(lease);
+            if owned.last_copy == LastCopy::AwaitsFence(lease) {
+                owned.last_copy = LastCopy::Due;
+            }
         }
     }
 
     pub fn copied(&mut self, now: Time, container: ContainerId, result: Copied) {
         let Some(owned) = self.owned.get_mut(&container) else { return };
-        (owned.is_copying, owned.next) = (false, (now.after(SOON), result != Copied::Stored));
+        let Some(term) = owned.copying.take() else { return };
+        owned.next = (now.after(SOON), matches!(result, Copied::Failed | Copied::StandbyFailed));
+        if owned.last_copy == LastCopy::Running {
+            owned.last_copy = LastCopy::Unwanted;
+        }
         match result {
-            Copied::Stored => (owned.failing, owned.auctions) = (None, Attempts::default()),
-            Copied::StandbyFailed => drop(owned.failing.get_or_insert(now)),
+            Copied::Stored => (owned.stored, owned.failing, owned.auctions) = (Some(term), None, Attempts::default()),
+            Copied::StandbyFailed | Copied::StandbyUnready => drop(owned.failing.get_or_insert(now)),
             Copied::Failed => {}
         }
     }
@@ -106,63 +94,37 @@ impl Owner {
         self.owned.entry(container).and_modify(|owned| owned.order = None);
     }
 
-    pub fn activated(&mut self, now: Time, container: ContainerId, record: Option<RecordId>) {
-        self.activated.extend(record.map(|record| (container, record)));
-        self.activations.entry(container).or_default().back_off(now);
-    }
-
-    pub fn evicted(&mut self, now: Time, container: ContainerId, is_gone: bool) {
-        if let Some(eviction) = self.evictions.get_mut(&container) {
-            *eviction = eviction.filter(|_| !is_gone);
-            eviction.iter_mut().for_each(|attempts| attempts.back_off(now));
+    /// Orders one more checkpoint of each container that has a lease. With `closes_fences` it lacks nothing that a client saw.
+    pub fn order_last_copies(&mut self, step: &mut Step<'_>, closes_fences: bool) {
+        for (id, owned) in &mut self.owned {
+            let Some(lease) = owned.lease.filter(|lease| step.now.uptime < lease.until.uptime) else { continue };
+            let ended = Lease { until: step.now, ..lease };
+            owned.last_copy = if closes_fences { LastCopy::AwaitsFence(ended) } else { LastCopy::Due };
+            step.effects.extend(closes_fences.then_some(Effect::Fence(*id, owned.epoch, ended)));
         }
     }
 
-    pub fn review(&mut self, step: &mut Step<'_>) {
+    pub fn has_last_copies(&self) -> bool {
+        self.owned.values().all(|owned| owned.last_copy == LastCopy::Unwanted)
+    }
+
+    pub fn review(&mut self, step: &mut Step<'_>, recoveries: &Recoveries) {
         let (state, me) = (step.state, step.me);
         let is_ours =
             |id: &ContainerId, epoch| state.container(id).is_some_and(|its| (its.owner, its.epoch) == (me, epoch));
         self.owned.retain(|id, owned| is_ours(id, owned.epoch) && state.protected(id).is_some());
         for (id, container, protected) in state.all_protected().filter(|(_, container, _)| container.owner == me) {
-            let is_up = self.pending_takeover(state, me, &id).is_none();
             let owned = self.owned.entry(id).or_insert_with(|| Owned { epoch: container.epoch, ..Owned::default() });
             owned.keep_standby(step, container, protected);
-            match owned.lease.filter(|lease| step.now.uptime < lease.until.uptime) {
-                Some(lease) if is_up => owned.copy(step, container, protected, lease),
+            owned.confirm(step, id, protected);
+            let awaits_last_copy = owned.last_copy != LastCopy::Unwanted;
+            match owned.lease.filter(|lease| step.now.uptime < lease.until.uptime || awaits_last_copy) {
+                Some(_) if recoveries.is_down(state, me, &id) => owned.last_copy = LastCopy::Unwanted,
+                Some(lease) => owned.copy(step, container, protected, lease),
                 None if step.now.uptime.since(owned.suspended) >= SOON => {
                     owned.suspended = step.now.uptime;
                     step.effects.push(Effect::Suspend(id));
                 }
-                _ => {}
-            }
-        }
-        self.activate(step);
-        self.evict(step);
-    }
-
-    fn activate(&mut self, step: &mut Step<'_>) {
-        let (state, now) = (step.state, step.now.uptime);
-        let pending = |id: &ContainerId| Some((*id, self.pending_takeover(state, step.me, id)?));
-        let pending: BTreeMap<_, _> = state.takeovers().filter_map(|(id, _)| pending(id)).collect();
-        self.activations.retain(|id, attempts| attempts.is_running || pending.contains_key(id));
-        for (id, record) in pending {
-            let has_lease =
-                state.protected(&id).is_none() || self.lease(&id).is_some_and(|lease| now < lease.until.uptime);
-            if has_lease && !step.site.is_busy(&id) && self.activations.entry(id).or_default().begin(now) {
-                step.effects.push(Effect::Activate(id, record));
-            }
-        }
-    }
-
-    fn evict(&mut self, step: &mut Step<'_>) {
-        let (state, me) = (step.state, step.me);
-        self.evictions.retain(|id, _| state.has_leftover(me, *id));
-        for container in state.leftovers().filter(|leftover| leftover.site == me).map(|leftover| leftover.container) {
-            match self.evictions.entry(container).or_insert(Some(Attempts::default())) {
-                Some(attempts) => {
-                    step.effects.extend(attempts.begin(step.now.uptime).then_some(Effect::Evict(container)))
-                }
-                None if !step.site.is_busy(&container) => step.append(FailoverChange::Evicted { container }),
                 None => {}
             }
         }
@@ -174,7 +136,7 @@ impl Owned {
         let (container, now, wall) = (known.register.container, step.now.uptime, step.now.wall);
         let standby = protected.standby.as_ref();
         if self.order.is_some_and(|(order, _)| Some(order.term) != standby.map(|standby| standby.term))
-            && !self.is_copying
+            && self.copying.is_none()
         {
             (self.order, self.failing) = (None, None);
         }
@@ -188,7 +150,8 @@ impl Owned {
         }
         let has_lasted = |since: Option<Time>, span| since.is_some_and(|since| now.since(since) >= span);
         let is_wanted = standby.is_none() || has_lasted(self.unfit, REPLACE) || has_lasted(self.failing, FAILING);
-        if !is_wanted || known.open.is_some() || now < self.auctions.next || !step.state.is_eligible(&step.me) {
+        let may_seek = step.state.is_eligible(&step.me) && step.state.check_may_seek(&container).is_ok();
+        if !is_wanted || !may_seek || now < self.auctions.next {
             return;
         }
         let Some((needs, mut able)) = step.site.standby_candidates(wall, &container) else { return };
@@ -199,16 +162,30 @@ impl Owned {
                 && !step.state.has_leftover(*site, container)
         });
         // After an auction in vain the next one names more sites.
-        able.truncate(if self.auctions.wait > BACK_OFF.0 { usize::MAX } else { NAMED });
+        able.truncate(if self.auctions.wait > FIRST_WAIT { usize::MAX } else { NAMED });
         if !able.is_empty() {
-            self.auctions.back_off(now);
+            self.auctions.back_off(now, AUCTION_WAIT_MAX);
             step.append(FailoverChange::SeekStandby { container, needs, named: List::first(able) });
+        }
+    }
+
+    /// Records the first complete copy of a standby's term, which releases the former standby.
+    fn confirm(&self, step: &mut Step<'_>, container: ContainerId, protected: &Protected) {
+        let (state, term) = (step.state, protected.standby.as_ref().map(|standby| standby.term));
+        let confirmed = state.succession(&container).and_then(|succession| succession.confirmed);
+        if let Some(term) = term.filter(|_| state.records_recoveries() && self.stored == term && confirmed != term) {
+            step.append(FailoverChange::ConfirmCopy { container, term });
         }
     }
 
     fn copy(&mut self, step: &mut Step<'_>, known: &Container, protected: &Protected, lease: Lease) {
         let (container, now) = (known.register.container, step.now.uptime);
-        let Some(standby) = &protected.standby else { return };
+        // Until `Done` the source's frozen copy is the newest beside the running one.
+        let is_moving = step.site.is_frozen(&container) || step.state.frozen_source(&container).is_some();
+        let Some(standby) = protected.standby.as_ref().filter(|_| !is_moving) else {
+            self.last_copy = LastCopy::Unwanted;
+            return;
+        };
         let order = CopyOrder {
             container,
             epoch: known.epoch,
@@ -218,10 +195,18 @@ impl Owned {
             recovery: protected.protection.recovery,
         };
         let (earliest, has_failed) = self.next;
-        let every = if has_failed { protected.protection.every.min(BACK_OFF.0) } else { protected.protection.every };
-        let is_due = self.order.is_none_or(|(last, at)| last != order || now.since(at) >= every);
-        if is_due && now >= earliest && !self.is_copying && known.open.is_none() && !step.site.is_busy(&container) {
-            (self.order, self.is_copying) = (Some((order, now)), true);
+        let every = if has_failed { protected.protection.every.min(FIRST_WAIT) } else { protected.protection.every };
+        let is_due = match self.last_copy {
+            LastCopy::Unwanted => {
+                now >= earliest && self.order.is_none_or(|(last, at)| last != order || now.since(at) >= every)
+            }
+            last_copy => last_copy == LastCopy::Due,
+        };
+        if is_due && self.copying.is_none() {
+            (self.order, self.copying) = (Some((order, now)), Some(order.term));
+            if self.last_copy == LastCopy::Due {
+                self.last_copy = LastCopy::Running;
+            }
             step.effects.push(Effect::Copy(order));
         }
     }

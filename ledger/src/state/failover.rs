@@ -8,7 +8,7 @@ use godwit_protocol::record::failover::StandbyBid;
 use godwit_protocol::{ContainerId, Epoch, Hash, Millis, RecordId, SiteId, Time, encode};
 use serde::{Deserialize, Serialize};
 
-use super::{State, Table};
+use super::{State, Succession, Table};
 use crate::block::Height;
 
 /// An author may not suspect a site again for this long after that site has refuted it.
@@ -24,6 +24,8 @@ pub(crate) struct FailoverTables {
     pub leftovers: Table<Hash, Leftover>,
     /// The oldest first.
     pub former_validators: Arc<Vec<FormerValidators>>,
+    /// Empty before rules 3.
+    pub successions: Table<ContainerId, Succession>,
 }
 
 /// A protected container.
@@ -81,7 +83,7 @@ pub struct TakenOver {
     pub record: RecordId,
     /// The lost site.
     pub from: SiteId,
-    /// The copy that the container continues from. Without one it starts anew, and a second copy is possible.
+    /// The checkpoint in that record. See [`State::was_abandoned`] for a takeover without one.
     pub checkpoint: Option<Checkpoint>,
 }
 
@@ -120,11 +122,27 @@ impl Standing {
 impl FailoverTables {
     pub fn new() -> Self {
         let (protected, standings, takeovers, leftovers) = (Table::new(), Table::new(), Table::new(), Table::new());
-        Self { protected, standings, takeovers, leftovers, former_validators: Arc::default() }
+        Self {
+            protected,
+            standings,
+            takeovers,
+            leftovers,
+            former_validators: Arc::default(),
+            successions: Table::new(),
+        }
     }
 
     /// The state root, given that of the other tables. It is theirs while these are empty.
     pub fn seal(&mut self, others: Hash) -> Hash {
+        let root = self.seal_rules_2(others);
+        if self.successions.len() == 0 {
+            return root;
+        }
+        self.successions.seal();
+        Hash::of_parts("godwit/state-successions", &[&root.0, &self.successions.root().0])
+    }
+
+    fn seal_rules_2(&mut self, others: Hash) -> Hash {
         self.protected.seal();
         self.standings.seal();
         self.takeovers.seal();

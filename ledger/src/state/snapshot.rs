@@ -15,7 +15,7 @@ use godwit_protocol::{ClientId, ContainerId, Hash, Malformed, MeshId, OfferId, P
 use serde::{Deserialize, Serialize};
 
 use super::{Auction, Author, Container, Enrollment, OfferAttributes, Phase, Seat, State, StoredProfile};
-use super::{FormerValidators, Leftover, Protected, Standing, TakenOver};
+use super::{FormerValidators, Leftover, Protected, Standing, Succession, TakenOver};
 use crate::block::Header;
 use crate::genesis::{Genesis, VersionedGenesis};
 
@@ -48,6 +48,7 @@ enum Entry {
     TakenOver(ContainerId, Box<TakenOver>),
     Leftover(Leftover),
     FormerValidators(FormerValidators),
+    Succession(ContainerId, Box<Succession>),
 }
 
 /// The reason why bytes are not a valid snapshot.
@@ -206,6 +207,7 @@ impl State {
             .chain(self.takeovers().map(|(id, takeover)| Entry::TakenOver(*id, Box::new(*takeover))))
             .chain(self.leftovers().copied().map(Entry::Leftover))
             .chain(self.former_validators().iter().cloned().map(Entry::FormerValidators))
+            .chain(self.successions().map(|(id, succession)| Entry::Succession(*id, Box::new(succession.clone()))))
     }
 
     fn put(&mut self, entry: Entry) {
@@ -228,6 +230,7 @@ impl State {
             Entry::TakenOver(id, takeover) => self.extensions.failover.takeovers.insert(id, *takeover),
             Entry::Leftover(leftover) => self.extensions.failover.leftovers.insert(leftover.key(), leftover),
             Entry::FormerValidators(set) => Arc::make_mut(&mut self.extensions.failover.former_validators).push(set),
+            Entry::Succession(id, succession) => self.extensions.failover.successions.insert(id, *succession),
         }
     }
 

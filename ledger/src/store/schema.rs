@@ -4,12 +4,12 @@
 //! | --- | --- |
 //! | 1 | blocks and snapshots of rules 1; the first release wrote no key |
 //! | 2 | blocks or snapshots of rules 2 |
+//! | 3 | blocks or snapshots of rules 3 |
 //!
 //! The key rises in the same write as the first data that needs it, so a site can go back to an older release until its mesh
 //! is upgraded. The first release does not read the key. From schema 2 on, the mesh id is therefore stored with an unknown
 //! codec version, which that release reports as a store of another version instead of as damage.
 
-use godwit_protocol::version::TAGGED_RULES;
 use godwit_protocol::{MeshId, codec, decode};
 use rocksdb::WriteBatch;
 
@@ -20,7 +20,7 @@ use crate::state::State;
 pub(super) const SCHEMA: &[u8] = b"schema";
 
 /// The newest schema that this release opens.
-pub const NEWEST_SCHEMA: u16 = 2;
+pub const NEWEST_SCHEMA: u16 = 3;
 
 const FIRST_SCHEMA: u16 = 1;
 
@@ -29,7 +29,7 @@ const NOT_FOR_THE_FIRST_RELEASE: u8 = 2;
 
 /// The schema of a store that holds this state.
 pub(super) const fn of(state: &State) -> u16 {
-    if state.rules() < TAGGED_RULES { FIRST_SCHEMA } else { 2 }
+    state.rules()
 }
 
 impl Tables<'_> {

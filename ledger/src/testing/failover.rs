@@ -10,7 +10,12 @@ use crate::block::Height;
 
 /// Site 0 owns container 1, and site 1 is its standby.
 pub fn protected() -> Mesh {
-    let mut mesh = Mesh::founded_at(2);
+    protected_at(2)
+}
+
+/// The same under other rules.
+pub fn protected_at(rules: u16) -> Mesh {
+    let mut mesh = Mesh::founded_at(rules);
     mesh.say(0, Message::Register(register(1)));
     let protection = Some(Protection { recovery: Recovery::Resume, every: Millis(5_000) });
     mesh.say(0, FailoverChange::Protect { container: container(1), protection }.into());

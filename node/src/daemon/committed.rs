@@ -104,11 +104,18 @@ impl Host {
                     self.stopped().clear(container);
                 }
             }
-            Change::TakenOver { container, owner, .. } => {
+            Change::TakenOver { container, owner, .. } | Change::PassedOn { container, owner, .. } => {
                 self.routes.taken_over(*container, *owner);
                 if self.site.is_awake() {
                     self.stopped().clear(container);
                 }
+            }
+            Change::MemoryLost { container, site, reason, .. } if self.site.is_awake() => {
+                let (name, site) = (self.history.container(container), self.history.site(site));
+                self.alert(
+                    format!("{name} lost its memory at {site}: {reason}"),
+                    super::failover::LOSS_REMEDY.to_owned(),
+                );
             }
             Change::Retired { container, .. } => {
                 super::failover::forget_home(&self.context.config.data_dir, *container);
@@ -149,7 +156,7 @@ impl Host {
         self.ledger.give_up(now(), old);
         if old == self.me {
             info!(site = %new, "this site's key was rotated: restarting with the new key");
-            self.restart_requested = true;
+            (self.restart_requested, self.failover.successor) = (true, Some(new));
             return;
         }
         self.routes.renamed(old, new);

@@ -56,6 +56,8 @@ pub struct Metrics {
     pub checkpoint_frozen_ms: Counter,
     /// Containers that were taken from a lost site.
     pub takeovers: Counter,
+    /// Containers that were to resume, and were restarted without their memory.
+    pub memory_losses: Counter,
     /// The site's CPU in thousandths of a core, `used` and `total`.
     pub cpu_m: Family<Kind, Gauge>,
     /// The site's memory, `used` and `total`.
@@ -165,6 +167,11 @@ impl Metrics {
                 &self.checkpoint_frozen_ms,
             ),
             ("takeovers", "Containers of the mesh that were taken from a lost site", &self.takeovers),
+            (
+                "memory_losses",
+                "Containers of the mesh that were to resume, and were restarted without their memory",
+                &self.memory_losses,
+            ),
         ] {
             registry.register(name, help, counter.clone());
         }
@@ -225,8 +232,12 @@ impl Metrics {
                 }
                 "done"
             }
-            Event::TakenOver { .. } => {
+            Event::TakenOver { .. } | Event::PassedOn { reason: None, .. } => {
                 self.takeovers.inc();
+                return;
+            }
+            Event::MemoryLost { .. } => {
+                self.memory_losses.inc();
                 return;
             }
             Event::Ended { .. } => "ended",
@@ -256,6 +267,7 @@ impl Metrics {
             checkpoint_bytes: _,
             checkpoint_frozen_ms: _,
             takeovers: _,
+            memory_losses: _,
             cpu_m: _,
             memory_bytes: _,
             gpus: _,

@@ -43,7 +43,7 @@ mod warm;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Context;
 use ed25519_dalek::SigningKey;
@@ -96,9 +96,6 @@ const TICK: Duration = Duration::from_millis(200);
 
 /// The time that the announcement of a planned stop gets to leave.
 const LAST_GOSSIP: Duration = Duration::from_millis(50);
-
-/// The time that the validators get to lengthen this site's leases before a planned stop.
-const LENGTHENING: Duration = Duration::from_secs(2);
 
 /// Everything of a running site.
 struct Host {
@@ -253,6 +250,9 @@ enum Fatal {
     /// A lease that may be forgotten must not be granted.
     #[error("cannot store the duration of a lease")]
     Lease(#[source] std::io::Error),
+    /// A container that was passed on must never be started here.
+    #[error("cannot store the outcome of a recovery")]
+    Verdict(#[source] std::io::Error),
     /// Our own words fit their limits.
     #[error("cannot encode this site's own message")]
     Malformed(#[from] Malformed),
@@ -291,15 +291,18 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     info!(site = %host.me(), "running");
-    let mut stop_by: Option<Instant> = None;
-    while stop_by.is_none_or(|at| Instant::now() < at && !host.has_long_leases()) {
+    let (mut farewell, mut is_stopping) = (None, false);
+    while !is_stopping || farewell.is_some_and(|farewell| !host.may_exit(farewell)) {
         let event = tokio::select! {
-            _ = interrupted.recv() => break,
+            // A second signal does not wait for the protected containers.
+            _ = interrupted.recv() => {
+                farewell = if is_stopping { None } else { host.begin_farewell(true) };
+                is_stopping = true;
+                Event::Tick
+            }
             _ = terminated.recv() => {
-                if stop_by.is_some() || systemd::is_shutting_down().await || !host.lengthen_leases() {
-                    break;
-                }
-                stop_by = Some(Instant::now() + godwit_deadline::scaled(LENGTHENING));
+                farewell = if is_stopping { None } else { host.begin_farewell(systemd::is_stopping_for_good().await) };
+                is_stopping = true;
                 Event::Tick
             }
             _ = ticks.tick() => Event::Tick,
@@ -319,9 +322,11 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
             break;
         }
     }
-    let restart_requested = host.restart_requested;
+    let restart_requested = host.restart_requested && !is_stopping;
     info!("stopping; containers keep running");
-    if !restart_requested {
+    if restart_requested {
+        host.lengthen_leases(&mut sources.net).await?;
+    } else {
         host.enqueue_site_input(site::Input::Stopping);
         tokio::task::block_in_place(|| host.drain())?;
         tokio::time::sleep(LAST_GOSSIP).await;

@@ -162,6 +162,8 @@ impl ProtectionOps for LazyRuntime {
         suspend(container: ContainerId) -> ();
         save(container: ContainerId, saver: Saver, dir: PathBuf, with_memory: bool) -> Saved;
         recover(checkpoint: Arc<Unpacked>, former: Address, with_memory: bool) -> ();
+        save_stopped(container: ContainerId, saver: Saver, dir: PathBuf) -> Saved;
+        recover_stopped(checkpoint: Arc<Unpacked>) -> ();
         evict(container: ContainerId) -> Option<PathBuf>;
     }
 }

@@ -23,13 +23,27 @@ pub(crate) fn runs_this_process() -> bool {
 
 /// Whether systemd stops this service because the machine shuts down or reboots.
 pub(crate) async fn is_shutting_down() -> bool {
+    systemctl(&["is-system-running"]).await.trim() == "stopping"
+}
+
+/// Whether systemd stops this service without starting it again, as for `systemctl stop` or a shutdown.
+pub(crate) async fn is_stopping_for_good() -> bool {
+    has_stop_job(&systemctl(&["list-jobs", "--no-legend", "godwit.service"]).await) || is_shutting_down().await
+}
+
+/// The columns of `systemctl list-jobs` are the job's number, its unit, its type and its state.
+fn has_stop_job(jobs: &str) -> bool {
+    jobs.lines().any(|job| job.split_whitespace().nth(2) == Some("stop"))
+}
+
+/// The output of a query, whatever its exit code; empty unless systemd runs this process.
+async fn systemctl(arguments: &[&str]) -> String {
     if !runs_this_process() {
-        return false;
+        return String::new();
     }
-    // Its exit code is 1 for every state but `running`.
-    let state = Command::new("systemctl").arg("is-system-running").kill_on_drop(true).output();
-    let state = tokio::time::timeout(scaled(DEADLINE), state).await;
-    matches!(state, Ok(Ok(output)) if output.stdout.trim_ascii() == b"stopping")
+    let query = Command::new("systemctl").args(arguments).kill_on_drop(true).output();
+    let output = tokio::time::timeout(scaled(DEADLINE), query).await.ok().and_then(Result::ok);
+    output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default()
 }
 
 /// Installs the drop-in for the runc engine; false if the machine has no systemd, or has the file already.
@@ -45,4 +59,15 @@ pub(crate) async fn install_runc_drop_in() -> Result<bool, ErrorKind> {
     write().map_err(ErrorKind::io("write", file))?;
     let reloaded = said(Path::new("systemctl"), &["daemon-reload"], DEADLINE).await;
     reloaded.map(|_| true).map_err(|reason| ErrorKind::Program { program: "systemctl", reason })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restart_is_no_stop() {
+        assert!(has_stop_job("812 godwit.service stop running\n"));
+        assert!(!has_stop_job("812 godwit.service restart running\n") && !has_stop_job(""));
+    }
 }

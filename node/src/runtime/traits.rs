@@ -197,6 +197,19 @@ pub trait ProtectionOps: Send + Sync + Debug {
     /// A no-op if it runs. `former` is the address that it had when it was saved.
     fn recover(&self, checkpoint: Arc<Unpacked>, former: Address, with_memory: bool) -> Answer<'_, ()>;
 
+    /// As [`Self::save`], for the files of a container that has exited.
+    fn save_stopped(&self, container: ContainerId, _saver: Saver, _dir: PathBuf) -> Answer<'_, Saved> {
+        let cause = ErrorKind::Unsupported("this runtime saves only running containers".into());
+        Box::pin(std::future::ready(Err(Error { operation: "checkpoint", container: Some(container), cause })))
+    }
+
+    /// Creates a stopped container with a checkpoint's files, in place of one that exists.
+    fn recover_stopped(&self, checkpoint: Arc<Unpacked>) -> Answer<'_, ()> {
+        let cause = ErrorKind::Unsupported("this runtime creates only running containers".into());
+        let container = Some(checkpoint.spec.deploy.container);
+        Box::pin(std::future::ready(Err(Error { operation: "restore", container, cause })))
+    }
+
     /// Kills and removes a container that was taken from this site. Returns the directory in which its files are kept.
     fn evict(&self, container: ContainerId) -> Answer<'_, Option<PathBuf>>;
 }

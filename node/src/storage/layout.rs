@@ -48,6 +48,10 @@ pub(crate) const STANDBY: &str = "standby";
 /// For each container that this site has taken over and brought up, the id of that record.
 pub(crate) const ACTIVATED: &str = "activated";
 
+/// For each container, this site's `PassOn` or `Recovered` record, until the ledger has it.
+pub(crate) const VERDICTS: &str = "verdicts";
+/// Markers of protected containers that have run for long since their last checkpoint.
+pub(crate) const STALE: &str = "stale";
 /// The longest lease that this validator may have granted, in ms.
 pub(crate) const LONGEST_LEASE: &str = "longest-lease";
 

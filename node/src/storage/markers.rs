@@ -31,9 +31,14 @@ impl Markers {
         fs::write(self.file(container), note)
     }
 
+    /// The note in a marker that is set.
+    pub fn note(&self, container: &ContainerId) -> Option<String> {
+        fs::read_to_string(self.file(container)).ok()
+    }
+
     /// The notes of all markers.
     pub fn notes(&self) -> Vec<String> {
-        self.all().iter().filter_map(|container| fs::read_to_string(self.file(container)).ok()).collect()
+        self.all().iter().filter_map(|container| self.note(container)).collect()
     }
 
     pub fn has(&self, container: &ContainerId) -> bool {

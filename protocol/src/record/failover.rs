@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::membership::MAX_VALIDATORS;
 use super::offer::MAX_NAMED;
+use super::recovery::{PassOn, Recovered, TakeBack};
 use crate::attributes::Attributes;
 use crate::bounded::List;
 use crate::container::Needs;
@@ -11,6 +12,7 @@ use crate::id::{ContainerId, RecordId, SiteId};
 use crate::protection::{Checkpoint, Protection, TakeoverApproval};
 use crate::signed::Signed;
 use crate::units::{Epoch, PerMille};
+use crate::version::{RECOVERY_RULES, TAGGED_RULES};
 use crate::vote::Height;
 
 /// One such record.
@@ -80,6 +82,19 @@ pub enum FailoverChange {
         /// The last membership epoch of that set.
         membership: u64,
     },
+    /// The owner confirms that the standby has a complete copy. Former standbys may drop theirs.
+    ConfirmCopy {
+        /// The container.
+        container: ContainerId,
+        /// The height of the standby's appointment.
+        term: Height,
+    },
+    /// The owner cannot run the container, which passes to the next holder of a copy.
+    PassOn(PassOn),
+    /// A former owner that still has its copy becomes the owner.
+    TakeBack(TakeBack),
+    /// The owner has brought the container up. Former owners may end their copies.
+    Recovered(Recovered),
 }
 
 /// The terms of a bid for a standby's role.
@@ -113,7 +128,11 @@ impl FailoverChange {
             | Self::SeekStandby { container, .. }
             | Self::StandbyBid { container, .. }
             | Self::AppointStandby { container, .. }
-            | Self::Evicted { container } => Some(*container),
+            | Self::Evicted { container }
+            | Self::ConfirmCopy { container, .. }
+            | Self::PassOn(PassOn { container, .. })
+            | Self::TakeBack(TakeBack { container, .. })
+            | Self::Recovered(Recovered { container, .. }) => Some(*container),
             Self::Takeover(takeover) => Some(takeover.checkpoint.body.container),
             Self::Suspect { .. } | Self::Alive { .. } | Self::LeasesEnded { .. } => None,
         }
@@ -132,6 +151,17 @@ impl FailoverChange {
             Self::Takeover(_) => "takeover",
             Self::Evicted { .. } => "evicted",
             Self::LeasesEnded { .. } => "leases-ended",
+            Self::ConfirmCopy { .. } => "confirm-copy",
+            Self::PassOn(_) => "pass-on",
+            Self::TakeBack(_) => "take-back",
+            Self::Recovered(_) => "recovered",
+        }
+    }
+
+    pub(super) const fn since_rules(&self) -> u16 {
+        match self {
+            Self::ConfirmCopy { .. } | Self::PassOn(_) | Self::TakeBack(_) | Self::Recovered(_) => RECOVERY_RULES,
+            _ => TAGGED_RULES,
         }
     }
 }

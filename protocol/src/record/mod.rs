@@ -11,6 +11,7 @@ pub mod membership;
 pub mod offer;
 pub mod profile;
 pub mod receipt;
+pub mod recovery;
 pub mod register;
 pub mod tagged;
 
@@ -101,7 +102,8 @@ impl Message {
     pub fn since_rules(&self) -> u16 {
         match self {
             Self::Amend(amendment) if matches!(amendment.proposal.change, MeshChange::Upgrade { .. }) => FIRST_RULES,
-            Self::Amend(_) | Self::Tagged(_) | Self::Client(_) | Self::Profile(_) | Self::Failover(_) => TAGGED_RULES,
+            Self::Failover(record) => record.change.since_rules(),
+            Self::Amend(_) | Self::Tagged(_) | Self::Client(_) | Self::Profile(_) => TAGGED_RULES,
             Self::Offer(offer) if offer.approached().is_some() || offer.why.is_elective() => TAGGED_RULES,
             _ => FIRST_RULES,
         }

@@ -317,7 +317,7 @@ impl Site {
             Event::Protected { container, protection: Some(_) } => {
                 self.known(*container, |known| known.register.profile = known.register.profile.protected());
             }
-            Event::TakenOver { container, owner, epoch, .. } => {
+            Event::TakenOver { container, owner, epoch, .. } | Event::PassedOn { container, owner, epoch, .. } => {
                 self.known(*container, |known| (known.owner, known.epoch, known.since) = (*owner, *epoch, now));
                 self.known(*container, |known| known.asked = None);
                 self.reindex(*container);
@@ -325,6 +325,8 @@ impl Site {
             Event::Scored { .. }
             | Event::Protected { .. }
             | Event::StandbyAppointed { .. }
+            | Event::Recovered { .. }
+            | Event::MemoryLost { .. }
             | Event::Suspicion { .. } => {}
         }
     }

@@ -42,6 +42,14 @@ impl World {
             self.put(LOOK, Happening::Ends(at, container));
             return Ok(());
         }
+        if self.is_spared(at, &asked.task) {
+            if let Some(next) = self.hosts[at].engine.cancel(&container) {
+                self.begin(at, &next.task);
+            }
+            let Task { offer, action, .. } = asked.task;
+            let settled = site::Input::Outcome { offer, action, outcome: Outcome::Settled };
+            return if asked.life == self.hosts[at].life { self.brain(at, settled) } else { Ok(()) };
+        }
         if self.lacks_lease(at, &asked.task) {
             let host = &mut self.hosts[at];
             if host.is_up() && asked.life == host.life && !host.engine.is_awaited(&container) {

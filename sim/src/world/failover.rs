@@ -2,13 +2,13 @@
 
 use std::collections::VecDeque;
 
-use godwit_ledger::failover::{Copied, CopyOrder, Effect, Input};
+use godwit_ledger::failover::{Copied, CopyOrder, Effect, Input, yields_after_reboot};
 use godwit_protocol::container::Kind;
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::handoff::{Action, Task};
 use godwit_protocol::protection::{Checkpoint, Content, FailoverMessage, Protection, Recovery};
 use godwit_protocol::record::failover::FailoverChange;
-use godwit_protocol::{ContainerId, Hash, Millis, Signed, SiteId};
+use godwit_protocol::{ContainerId, Hash, Millis, Signed, SiteId, Time};
 
 use super::{Happening, Step, World};
 use crate::check::Violation;
@@ -19,8 +19,8 @@ use crate::marks::Mark;
 #[derive(Clone, Debug)]
 pub(super) enum Pending {
     Effect(Effect),
-    /// A checkpoint with this counter reaches the standby.
-    Arrives(CopyOrder, Box<Checkpoint>, u64),
+    /// A checkpoint with this counter and this true time reaches the standby.
+    Arrives(CopyOrder, Box<Checkpoint>, u64, Time),
     /// A grant of this site's arrives late.
     Grant(SiteId, FailoverMessage),
     /// The host is cut off, with grants still on their way.
@@ -29,6 +29,8 @@ pub(super) enum Pending {
     Restart,
     /// The process stops as planned.
     Stop,
+    /// The machine loses power.
+    PowerOff,
 }
 
 impl World {
@@ -47,13 +49,21 @@ impl World {
         let Some(process) = process else { return Ok(()) };
         for effect in process.failover.step(now, process.replica.state(), &mut process.brain, input) {
             // Most effects are heartbeats: a crash at each would leave no process alive for long.
-            let writes = matches!(effect, Effect::KeepLongestLease(_));
+            let writes = matches!(effect, Effect::KeepLongestLease(_) | Effect::KeepVerdict(_));
             if (writes || matches!(effect, Effect::Append(_))) && self.dies(at, writes)? {
                 break;
             }
             self.say(|| format!("         site {at}: {effect:?}"));
             match effect {
                 Effect::KeepLongestLease(duration) => self.hosts[at].protection.longest_lease = Some(duration),
+                Effect::KeepVerdict(verdict) => {
+                    self.hosts[at]
+                        .protection
+                        .verdicts
+                        .extend(verdict.container().map(|container| (container, verdict)));
+                }
+                Effect::Vet(..) if self.hosts[at].is_full => {}
+                Effect::Vet(container, round) => queue.push_back(Step::Failover(Input::Vetted(container, round))),
                 Effect::Send(to, message) if to == self.hosts[at].id => {
                     queue.push_back(Step::Failover(Input::Message(to, message)));
                 }
@@ -73,7 +83,13 @@ impl World {
                 Effect::Suspend(container) if self.hosts[at].protection.passes(&container, now) => {}
                 Effect::Suspend(_) => self.mark(Mark::FenceClosed),
                 Effect::Copy(_) | Effect::Evict(_) => self.later(at, 5..200, effect),
-                Effect::Activate(..) => self.later(at, 200..1_500, effect),
+                Effect::Recover(order) => {
+                    self.check_order(at, &order)?;
+                    self.later(at, 200..1_500, effect);
+                }
+                Effect::Activate(container, _) => {
+                    return Err(Violation(format!("site {at} brings {container:?} up outside a recovery")));
+                }
             }
         }
         Ok(())
@@ -98,19 +114,15 @@ impl World {
             Pending::Effect(Effect::Copy(order)) => self.take_checkpoint(at, order, fails),
             Pending::Effect(Effect::Evict(container)) => {
                 if !fails {
-                    self.evict(at, container);
+                    self.evict(at, container)?;
                 }
                 self.failover(at, Input::Evicted(container, !fails))
             }
-            Pending::Effect(Effect::Activate(container, record)) => {
-                if !fails {
-                    self.activate(at, container)?;
-                    self.hosts[at].protection.activated.insert(container, record);
-                }
-                self.failover(at, Input::Activated(container, record, !fails))
-            }
+            Pending::Effect(Effect::Recover(order)) => self.recover(at, order, fails),
             Pending::Effect(_) => Ok(()),
-            Pending::Arrives(order, checkpoint, count) => self.store_checkpoint(at, order, *checkpoint, count),
+            Pending::Arrives(order, checkpoint, count, taken) => {
+                self.store_checkpoint(at, order, *checkpoint, (count, taken))
+            }
             Pending::Grant(from, grant) => self.failover(at, Input::Message(from, grant)),
             Pending::CutOff => {
                 self.hosts[at].protection.gets_grants_late = false;
@@ -119,6 +131,7 @@ impl World {
             }
             Pending::Restart => self.restart_at_once(at),
             Pending::Stop => self.crash(at),
+            Pending::PowerOff => self.lose_power(at, 2_000..40_000),
         }
     }
 
@@ -129,12 +142,15 @@ impl World {
                 (Content::Memory, copy.count(self.now))
             }
             Some(Copy::Running { .. }) => (Content::Files, 0),
-            Some(Copy::Exited) => (Content::Stopped, 0),
             _ => return self.failover(at, Input::Copied(container, Copied::Failed)),
         };
         let (taken, root) = (self.hosts[at].clock(self.now), root_of(container, count));
         let checkpoint = Checkpoint { container, epoch, term, sequence: 0, lease_membership, taken, content, root };
-        let (delay, arrives) = (self.dice.span(20..1_500), Pending::Arrives(order, Box::new(checkpoint), count));
+        let (delay, arrives) =
+            (self.dice.span(20..1_500), Pending::Arrives(order, Box::new(checkpoint), count, self.now));
+        if self.witness.state().container(&container).is_some_and(|known| known.open.is_some()) {
+            self.mark(Mark::CheckpointInOffer);
+        }
         self.put(delay, Happening::Completes(at, self.hosts[at].life, Box::new(arrives)));
         Ok(())
     }
@@ -144,7 +160,7 @@ impl World {
         at: usize,
         order: CopyOrder,
         checkpoint: Checkpoint,
-        count: u64,
+        (count, taken): (u64, Time),
     ) -> Result<(), Violation> {
         let takes = |to: &usize| {
             let (standby, container) = (&self.hosts[*to], &order.container);
@@ -152,7 +168,9 @@ impl World {
             self.links.carries(at, *to)
                 && standby.is_up()
                 && !standby.is_full
-                && state.container(container).is_some_and(|known| known.owner == self.hosts[at].id)
+                && state
+                    .container(container)
+                    .is_some_and(|its| (its.owner, its.epoch) == (self.hosts[at].id, order.epoch))
                 && state.standby(container).is_some_and(|its| (its.site, its.term) == (standby.id, order.term))
         };
         let Some(to) = self.place(&order.standby).filter(takes) else {
@@ -160,40 +178,10 @@ impl World {
         };
         let signed = Signed::sign(&self.mesh, &self.hosts[at].key, checkpoint).expect("small").into_signed();
         self.hosts[to].protection.copies.insert(order.container, (signed.clone(), count));
+        self.hosts[to].protection.taken.insert(order.container, taken);
+        self.report_protection();
         self.failover(to, Input::Stored(signed))?;
         self.failover(at, Input::Copied(order.container, Copied::Stored))
-    }
-
-    /// Starts a container from this host's copy, unless an earlier life of the process has.
-    fn activate(&mut self, at: usize, container: ContainerId) -> Result<(), Violation> {
-        let host = &mut self.hosts[at];
-        if matches!(host.engine.copies.get(&container), Some(Copy::Running { .. } | Copy::Frozen { .. })) {
-            return Ok(());
-        }
-        let copy = host.protection.copies.get(&container);
-        let Some((_, count)) = copy.filter(|(checkpoint, count)| checkpoint.body.root == root_of(container, *count))
-        else {
-            return Err(Violation(format!("site {at} has taken {container:?} over without a complete checkpoint")));
-        };
-        host.engine.copies.insert(container, Copy::Running { count: *count, since: self.now, lacks: None });
-        self.checker.lost(&container);
-        Ok(())
-    }
-
-    fn evict(&mut self, at: usize, container: ContainerId) {
-        if matches!(self.hosts[at].engine.copies.remove(&container), Some(Copy::Running { .. })) {
-            self.mark(Mark::EvictedRunning);
-        }
-    }
-
-    /// The work that a host does before a handoff's task.
-    pub(super) fn before_task(&mut self, at: usize, task: &Task) {
-        let state = self.witness.state_at(self.hosts[at].disk.height);
-        if matches!(task.action, Action::Prepare { .. }) && state.protected(&task.container).is_some() {
-            self.hosts[at].protection.fences.insert(task.container, None);
-        } else if state.has_leftover(self.hosts[at].id, task.container) {
-            self.evict(at, task.container);
-        }
     }
 
     /// Whether a resume still waits for its lease.
@@ -204,14 +192,15 @@ impl World {
             && !host.protection.passes(&task.container, host.clocks(self.now))
     }
 
-    /// An owner protects its containers, and starts those that ended with its machine once it has a lease.
+    /// An owner protects its containers, and passes on or starts those that have ended with its machine.
     pub(super) fn tend_protected(&mut self, at: usize) -> Result<(), Violation> {
         let (host, now) = (&self.hosts[at], self.hosts[at].clocks(self.now));
         let Some(process) = host.process.as_ref().filter(|process| self.plan.protected && process.brain.is_awake())
         else {
             return Ok(());
         };
-        let (state, mut unprotected, mut exited) = (process.replica.state(), Vec::new(), Vec::new());
+        let (state, mut unprotected, mut exited, mut rebooted) =
+            (process.replica.state(), Vec::new(), Vec::new(), Vec::new());
         for (id, copy) in &host.engine.copies {
             let Some(known) = state.container(id).filter(|known| known.owner == host.id && known.open.is_none()) else {
                 continue;
@@ -220,13 +209,16 @@ impl World {
             if state.protected(id).is_none() {
                 let is_stateful = known.register.profile.kind == Kind::Stateful;
                 unprotected.push((*id, if is_stateful { Recovery::Resume } else { Recovery::Restart }));
-            } else if *copy == Copy::Exited
-                && has_lease
-                && !process.brain.is_busy(id)
-                && !process.failover.is_activating(state, id)
-            {
+            } else if *copy != Copy::Exited || process.brain.is_busy(id) || process.failover.is_activating(state, id) {
+                continue;
+            } else if yields_after_reboot(state, id) {
+                rebooted.push(*id);
+            } else if has_lease {
                 exited.push(*id);
             }
+        }
+        for container in rebooted {
+            self.failover(at, Input::Rebooted { container, are_copies_stale: false })?;
         }
         for container in exited {
             self.hosts[at].engine.copies.insert(container, Copy::Running { count: 0, since: self.now, lacks: None });

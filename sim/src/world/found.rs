@@ -87,6 +87,7 @@ impl World {
             awarded: Vec::new(),
             witness: Witness::founded(&genesis),
             checker: Checker::default(),
+            promises: super::promises::Promises::default(),
             entrusted: super::warm::Entrusted::default(),
             hasher: blake3::Hasher::new(),
             trace: with_trace.then(Vec::new),

@@ -247,6 +247,7 @@ impl World {
         if self.witness.commit(self.hosts[at].id, &commit)? {
             self.mark_commit(&commit);
             self.check_takeovers(&commit)?;
+            self.report_protection();
             self.checker.committed(self.witness.state_at(Height(height.0 - 1)), &self.hosts, &commit)?;
             for event in &commit.events {
                 self.say(|| format!("         block {height}: {event:?}"));

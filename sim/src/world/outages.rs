@@ -1,12 +1,16 @@
 //! The faults of a run with protected containers, and its invariant: only the ledger's owner is reachable.
 
+use std::ops::Range;
+
+use godwit_ledger::block::Height;
 use godwit_ledger::failover::Input;
 use godwit_ledger::replica::Commit;
 use godwit_protocol::event::EndReason;
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::protection::{FailoverMessage, Grant};
 use godwit_protocol::record::failover::FailoverChange;
-use godwit_protocol::{ContainerId, Event, Millis, Signed};
+use godwit_protocol::site::OperatorCommand;
+use godwit_protocol::{ContainerId, Event, Millis, Signed, SiteId};
 
 use super::failover::Pending;
 use super::{Happening, World, container};
@@ -30,11 +34,15 @@ impl World {
         let (id, state) = (container(self.dice.index(self.clients.len())), self.witness.state());
         let Some(owner) = state.container(&id).and_then(|known| self.place(&known.owner)) else { return Ok(()) };
         let standby = state.standby(&id).and_then(|standby| self.place(&standby.site));
+        let has_just_moved = state.frozen_source(&id).is_some();
+        if has_just_moved && self.dice.chance(2_000) {
+            return if self.dice.chance(5_000) { self.lose_power(owner, 10_000..40_000) } else { self.crash(owner) };
+        }
         match (self.dice.below(80), standby) {
-            (0, _) => self.lose_power(owner)?,
+            (0, _) => self.lose_power(owner, 2_000..40_000)?,
             (1, Some(standby)) => {
                 self.mark(Mark::StandbyLosesPower);
-                self.lose_power(standby)?;
+                self.lose_power(standby, 2_000..40_000)?;
             }
             (2, _) => self.cut_off(owner),
             (3, _) => {
@@ -71,6 +79,36 @@ impl World {
                 self.hosts[standby].protection.takes_over_late = Some(self.now.after(Millis(12_000)));
                 self.part(&[owner], &self.others(owner), Millis(8_000));
             }
+            // The owner reboots before a takeover.
+            (18, _) => self.lose_power(owner, 100..3_000)?,
+            // The owner reaches the ledger only through its standby.
+            (19, Some(standby)) => {
+                let (others, until) = (self.others(owner).into_iter(), self.dice.span(10_000..30_000));
+                self.part(&[owner], &others.filter(|other| *other != standby).collect::<Vec<_>>(), until);
+            }
+            // The owner is lost while its standby is being replaced.
+            (20, Some(standby)) => {
+                self.put(Millis(0), Happening::Wished(standby, OperatorCommand::Drain(true)));
+                self.put(Millis(20_000), Happening::Wished(standby, OperatorCommand::Drain(false)));
+                let (delay, life) = (self.dice.span(3_000..5_500), self.hosts[owner].life);
+                self.put(delay, Happening::Completes(owner, life, Box::new(Pending::PowerOff)));
+            }
+            // The standby cannot bring the container up, and the owner returns.
+            (21, Some(standby)) => {
+                self.hosts[standby].protection.is_broken_until = Some(self.now.after(Millis(30_000)));
+                let until = self.dice.span(8_000..20_000);
+                self.part(&[owner], &self.others(owner), until);
+            }
+            // All sites are cut off, and the owner is the last to return.
+            (22, _) if self.dice.chance(3_000) => {
+                for at in 0..self.hosts.len() {
+                    self.part(&[at], &self.others(at), Millis(if at == owner { 14_000 } else { 12_000 }));
+                }
+            }
+            (23, _) => {
+                self.failover(owner, Input::Stopping)?;
+                self.put(Millis(1_000), Happening::Completes(owner, self.hosts[owner].life, Box::new(Pending::Stop)));
+            }
             _ => {}
         }
         Ok(())
@@ -89,7 +127,7 @@ impl World {
         self.part(&[at], &others, until);
     }
 
-    fn lose_power(&mut self, at: usize) -> Result<(), Violation> {
+    pub(super) fn lose_power(&mut self, at: usize, away: Range<u64>) -> Result<(), Violation> {
         if !self.hosts[at].is_up() {
             return Ok(());
         }
@@ -98,7 +136,7 @@ impl World {
         let host = &mut self.hosts[at];
         host.engine.lose_power();
         host.protection.fences.values_mut().for_each(|until| *until = None);
-        let away = self.dice.span(2_000..40_000);
+        let away = self.dice.span(away);
         self.put(away, Happening::Start(at));
         Ok(())
     }
@@ -159,26 +197,25 @@ impl World {
 
     /// A takeover commits only after the lease of an honest owner has ended: a site that renews in time loses nothing.
     pub(super) fn check_takeovers(&mut self, commit: &Commit) -> Result<(), Violation> {
+        self.follow_promises(commit);
         for event in &commit.events {
             match event {
-                Event::TakenOver { container, from, epoch, checkpoint, .. } => {
-                    self.summary.takeovers += 1;
-                    self.checker.lost(container);
-                    let Some(host) = self.hosts.iter().find(|host| host.is_known_as(*from)) else { continue };
-                    let until = host.protection.fences.get(container).copied().flatten();
-                    if host.is_sound() && until.is_some_and(|until| host.protection.uptime(self.now) < until.uptime) {
-                        return Err(Violation(format!("{container:?} is taken from {from:?}, whose lease still runs")));
-                    }
-                    let runs = matches!(host.engine.copies.get(container), Some(Copy::Running { .. }));
-                    self.mark(match (runs, host.is_up()) {
-                        (true, true) => Mark::TakenFromCutOff,
-                        (true, false) => Mark::TakenFromDeadProcess,
-                        (false, _) => Mark::TakenFromDeadMachine,
-                    });
+                Event::TakenOver { container, from, owner, epoch, checkpoint, .. } => {
+                    self.check_lease_has_ended(container, from)?;
                     if checkpoint.is_some_and(|checkpoint| checkpoint.epoch.next() != *epoch) {
                         self.mark(Mark::CheckpointOutlivesMove);
                     }
+                    let before = self.witness.state_at(Height(commit.state.height().0 - 1));
+                    if before.standby(container).is_none_or(|standby| standby.site != *owner) {
+                        self.mark(Mark::FormerStandbyTakesOver);
+                    }
                 }
+                Event::PassedOn { container, from, reason: None, .. } => self.check_lease_has_ended(container, from)?,
+                Event::PassedOn { container, .. } => {
+                    self.checker.lost(container);
+                    self.mark(Mark::PassedOn);
+                }
+                Event::MemoryLost { .. } => self.mark(Mark::MemoryLost),
                 Event::Ended { reason: EndReason::OwnerLost, .. } => self.mark(Mark::TakeoverEndsOffer),
                 Event::Suspicion { by: None, .. } => self.mark(Mark::SuspicionRefuted),
                 _ => {}
@@ -187,18 +224,29 @@ impl World {
         Ok(())
     }
 
-    /// In the end each protected container is reachable at its owner, unless that is lost with no copy at an honest standby.
+    fn check_lease_has_ended(&mut self, container: &ContainerId, from: &SiteId) -> Result<(), Violation> {
+        self.summary.takeovers += 1;
+        self.checker.lost(container);
+        let Some(host) = self.hosts.iter().find(|host| host.is_known_as(*from)) else { return Ok(()) };
+        let until = host.protection.fences.get(container).copied().flatten();
+        if host.is_sound() && until.is_some_and(|until| host.protection.uptime(self.now) < until.uptime) {
+            return Err(Violation(format!("{container:?} is taken from {from:?}, whose lease still runs")));
+        }
+        let runs = matches!(host.engine.copies.get(container), Some(Copy::Running { .. }));
+        self.mark(match (runs, host.is_up()) {
+            (true, true) => Mark::TakenFromCutOff,
+            (true, false) => Mark::TakenFromDeadProcess,
+            (false, _) => Mark::TakenFromDeadMachine,
+        });
+        Ok(())
+    }
+
+    /// In the end each protected container of an honest owner is reachable, and no copy is left over.
     pub(super) fn check_protected(&self) -> Result<(), Violation> {
         let state = self.witness.state();
         let sound = |site| self.hosts.iter().find(|host| host.id == site && host.is_sound());
-        for (id, known, protected) in state.all_protected() {
-            let standby = protected.standby.as_ref().and_then(|standby| sound(standby.site));
-            let has_copy = standby.is_some_and(|host| {
-                host.protection.copies.get(&id).is_some_and(|(copy, _)| state.check_copy(&host.id, copy).is_ok())
-            });
-            let is_lost = self.place(&known.owner).is_some_and(|at| self.hosts[at].is_lost);
-            let is_closed = sound(known.owner).is_some_and(|host| !host.protection.passes(&id, host.clocks(self.now)));
-            if is_closed || (is_lost && has_copy) {
+        for (id, known, _) in state.all_protected() {
+            if sound(known.owner).is_some_and(|host| !host.protection.passes(&id, host.clocks(self.now))) {
                 return Err(Violation(format!("{id:?} is not reachable at its owner {:?}", known.owner)));
             }
         }

@@ -214,7 +214,7 @@ impl World {
             }
             Effect::Say { to, word } => self.send(at, to, word),
             Effect::Do(task) => {
-                self.before_task(at, &task);
+                self.before_task(at, &task)?;
                 let life = self.hosts[at].life;
                 if self.hosts[at].engine.ask(Asked { task: task.clone(), life }) {
                     self.begin(at, &task);

@@ -50,7 +50,8 @@ export const protectionOf = (fields: Fields) => ({
   checkpoint_every_ms: fields.number("checkpoint_every", 1000) ?? undefined,
 });
 
-export function Protection({ view: { container, name, protection, takeover } }: { view: Schemas["ContainerView"] }) {
+export function Protection({ view }: { view: Schemas["ContainerView"] }) {
+  const { container, name, protection, takeover, memory_loss: loss } = view;
   const update = (fields: Fields) =>
     http.POST("/v1/containers/{container}/update", { params: { path: { container } }, body: protectionOf(fields) });
   const change = useHasRole("deployer") && (
@@ -66,6 +67,13 @@ export function Protection({ view: { container, name, protection, takeover } }: 
           tone="warning"
           title={protection.protected ? "Its protection is limited" : "It is not protected"}
           remedy={protection.problem}
+        />
+      )}
+      {loss && (
+        <Notice
+          tone="warning"
+          title={`It lost its memory at ${loss.site_name} (${time(loss.at_ms)})`}
+          remedy={`It was restarted with its last files: ${loss.reason}`}
         />
       )}
       {takeover?.possible_second_copy && (

@@ -128,6 +128,9 @@ pub struct ContainerView {
     /// The takeover with which it came to its present site, if it did.
     #[serde(default)]
     pub takeover: Option<super::TakeoverView>,
+    /// Its last restart without memory, although it was to resume.
+    #[serde(default)]
+    pub memory_loss: Option<super::MemoryLossView>,
 }
 
 /// The result of a container's health check.

@@ -69,6 +69,10 @@ pub struct ProtectionView {
     /// What the standby's copy holds: `memory`, `files`, or `stopped` for a container that does not run.
     #[schema(value_type = Option<String>)]
     pub copy: Option<Content>,
+    /// Id of the site that has that copy: the standby, or the former one until the standby has its first.
+    #[serde(default)]
+    #[schema(value_type = Option<String>)]
+    pub copy_site: Option<SiteId>,
     /// The age of that copy.
     #[schema(value_type = Option<u64>)]
     pub copy_age_ms: Option<Millis>,
@@ -87,9 +91,29 @@ pub struct TakeoverView {
     pub from: SiteId,
     /// The lost site's name.
     pub from_name: String,
-    /// The instant of the copy that the container continued from, in ms since the Unix epoch; null if it started anew.
+    /// The instant of the copy that the container continued from, in ms since the Unix epoch; null if it started
+    /// anew, or continued from a former owner's own copy.
     #[schema(value_type = Option<u64>)]
     pub copy_taken_ms: Option<Time>,
     /// Whether operators gave up the lost site, and that site has not ended its unfenced copy yet.
     pub possible_second_copy: bool,
+}
+
+/// The last time that a container which was to resume was restarted without its memory.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct MemoryLossView {
+    /// Id of the record by which the site got the container, for `godwit timeline`.
+    #[schema(value_type = String)]
+    pub record: RecordId,
+    /// When the ledger recorded the loss, in ms since the Unix epoch.
+    #[schema(value_type = u64)]
+    pub at_ms: Time,
+    /// Id of the site that restarted the container.
+    #[schema(value_type = String)]
+    pub site: SiteId,
+    /// That site's name.
+    pub site_name: String,
+    /// Why no copy could be resumed.
+    pub reason: String,
 }

@@ -4,7 +4,7 @@ use clap::Args;
 use futures::StreamExt;
 use reqwest::Method;
 
-use crate::api::view::{ContainerState, ContainerView, LogItem, ProtectionView, Stream, TakeoverView};
+use crate::api::view::{ContainerState, ContainerView, LogItem, MemoryLossView, ProtectionView, Stream, TakeoverView};
 use crate::cli::client::ApiClient;
 use crate::cli::error::{ApiError, CliError};
 use crate::cli::output::Out;
@@ -32,6 +32,15 @@ pub async fn ps(api: &ApiClient, args: &PsArgs, out: Out) -> Result<(), CliError
             out.remark(&format!(
                 "{} was taken from {from_name}{risk}: `godwit timeline {}`",
                 container.name,
+                short(record)
+            ));
+        }
+        if let Some(MemoryLossView { record, at_ms, site_name, reason, .. }) = &container.memory_loss {
+            out.remark(&format!(
+                "{} lost its memory {} ago at {site_name}: {}; `godwit timeline {}`",
+                container.name,
+                span(crate::clock::now().since(*at_ms)),
+                reason.replace(char::is_control, " "),
                 short(record)
             ));
         }

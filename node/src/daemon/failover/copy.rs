@@ -10,6 +10,7 @@
 //! ```
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -50,6 +51,8 @@ const BUFFER: usize = 256 << 10;
 /// An open stream to a standby.
 pub(super) struct Session {
     order: CopyOrder,
+    /// Whether the container had an open offer, whose pre-copy may track its memory.
+    is_offered: bool,
     saver: Saver,
     _bridge: AbortOnDropHandle<()>,
     sequence: u64,
@@ -130,6 +133,12 @@ impl Protector {
                 warn!(%container, fault, "a checkpoint has failed");
             }
             host.note_fault(container, fault);
+            if result == Copied::Stored {
+                host.failover.freshness.stored(container);
+            }
+            let is_unready =
+                result == Copied::Stored && host.states.table().fault(&order.standby, &container).is_some();
+            let result = if is_unready { Copied::StandbyUnready } else { result };
             host.enqueue_failover(Input::Copied(container, result));
         });
     }
@@ -142,13 +151,15 @@ impl Protector {
         interrupted: &CancellationToken,
     ) -> io::Result<(Copied, Option<String>)> {
         let key = |order: &CopyOrder| (order.epoch, order.standby, order.term, order.recovery);
-        if slot.as_ref().is_some_and(|session| key(&session.order) != key(&order)) {
+        let is_offered = self.remote.ledger.borrow().container(&order.container).is_some_and(|its| its.open.is_some());
+        if slot.as_ref().is_some_and(|session| (key(&session.order), session.is_offered) != (key(&order), is_offered)) {
             close(slot).await;
         }
         let session = match slot {
             Some(session) => session,
             none => {
-                let opened = interrupted.run_until_cancelled(self.open_session(order, interrupted.clone())).await;
+                let opening = self.open_session(order, is_offered, interrupted.clone());
+                let opened = interrupted.run_until_cancelled(opening).await;
                 none.insert(opened.ok_or(io::ErrorKind::Interrupted)??)
             }
         };
@@ -170,10 +181,13 @@ impl Protector {
                 let stays =
                     on_loop(&self.remote.commands, move |host| host.stays_stopped(&order.container, code)).await;
                 if stays == Ok(true) {
-                    return self.commit(session, order, Content::Stopped, None).await.map(|()| (Copied::Stored, None));
+                    self.copy_stopped(session, order, dir).await
+                } else {
+                    Ok((Copied::Failed, None))
                 }
-                Ok((Copied::Failed, None))
             }
+            // A handoff or the end of the lease has come between. Neither is a reason to give up the memory.
+            ErrorKind::Frozen | ErrorKind::NoLease => Ok((Copied::Failed, None)),
             _ if with_memory && session.failures + 1 >= FAILURES_MAX => match save(false).await {
                 Ok(saved) => {
                     self.commit(session, order, Content::Files, Some(saved)).await.map(|()| (Copied::Stored, fault))
@@ -188,7 +202,35 @@ impl Protector {
         }
     }
 
-    async fn open_session(&self, order: CopyOrder, interrupted: CancellationToken) -> io::Result<Session> {
+    /// Tells the standby that a container is stopped, with its files if the rules let it take such a container over.
+    async fn copy_stopped(
+        &self,
+        session: &mut Session,
+        order: CopyOrder,
+        dir: PathBuf,
+    ) -> io::Result<(Copied, Option<String>)> {
+        let mut saved = None;
+        if self.remote.ledger.borrow().records_recoveries() {
+            match self.runtime.save_stopped(order.container, session.saver.clone(), dir).await {
+                Ok(files) => saved = Some(files),
+                Err(error) if is_stream_error(&error) => return Err(io::Error::other(chain(&error))),
+                Err(error) if matches!(error.cause, ErrorKind::StillRunning) => return Ok((Copied::Failed, None)),
+                // Without files, so that a takeover does not run it again.
+                Err(error) => {
+                    let fault = Some(format!("the files of the stopped container cannot be read: {}", error.cause));
+                    return self.commit(session, order, Content::Stopped, None).await.map(|()| (Copied::Failed, fault));
+                }
+            }
+        }
+        self.commit(session, order, Content::Stopped, saved).await.map(|()| (Copied::Stored, None))
+    }
+
+    async fn open_session(
+        &self,
+        order: CopyOrder,
+        is_offered: bool,
+        interrupted: CancellationToken,
+    ) -> io::Result<Session> {
         let (remote, nonce) = (&self.remote, Hash(rand::random()));
         let mut stream = remote.net.open(order.standby, Protocol::Standby).await.map_err(io::Error::other)?;
         stream.write_all(&[&order.container.0[..], &order.term.0.to_be_bytes(), &nonce.0].concat()).await?;
@@ -204,7 +246,8 @@ impl Protector {
         let (socket, _bridge) = bridge(stream, interrupted)?;
         socket.set_read_timeout(Some(scaled(SILENCE))).and(socket.set_write_timeout(Some(scaled(SILENCE))))?;
         let sender = godwit_pack::Sender::new(Box::new(socket.try_clone()?), Some(Box::new(socket)))?;
-        Ok(Session { order, saver: Saver::new(sender), _bridge, sequence, sent: 0, failures: 0 })
+        let saver = if is_offered { Saver::new(sender).without_tracking() } else { Saver::new(sender) };
+        Ok(Session { order, is_offered, saver, _bridge, sequence, sent: 0, failures: 0 })
     }
 
     async fn commit(

@@ -7,10 +7,12 @@ use godwit_deadline::scaled;
 use godwit_oci::fence::Deadline;
 use godwit_protocol::handoff::{Action, Task};
 use godwit_protocol::{ContainerId, Millis};
+use tokio::sync::OwnedMutexGuard;
 
+use super::copy::Session;
 use super::{Protector, clocks};
-use crate::daemon::Host;
-use crate::runtime::{Error, ErrorKind};
+use crate::daemon::{Host, on_loop};
+use crate::runtime::{Error, ErrorKind, State};
 
 /// A start waits this long for a lease.
 const STARTING: Duration = Duration::from_secs(8);
@@ -24,6 +26,16 @@ pub(in crate::daemon) struct Guard {
     protector: Arc<Protector>,
     is_protected: bool,
     was_taken: bool,
+    /// Whether a recovery may still need the copy that this site has run.
+    keeps_copy: bool,
+}
+
+/// The guard's answer to a task.
+pub(in crate::daemon) struct Permit {
+    /// False if the task would end a copy that a recovery may need. The failover ends that copy later.
+    pub is_granted: bool,
+    /// No checkpoint is taken while this is held.
+    _slot: Option<OwnedMutexGuard<Option<Session>>>,
 }
 
 impl std::fmt::Debug for Guard {
@@ -43,6 +55,7 @@ impl Host {
             protector: Arc::clone(&self.failover.protector),
             is_protected,
             was_taken: state.has_leftover(self.me, container),
+            keeps_copy: state.keeps_own_copy(&self.me, &container),
         }
     }
 
@@ -54,7 +67,12 @@ impl Host {
         let protector = Arc::clone(&self.failover.protector);
         async move {
             let leased = tokio::time::timeout(scaled(STARTING), protector.await_lease(container, "start")).await;
-            leased.unwrap_or_else(|_| Err(no_lease(container, "start")))
+            leased.unwrap_or_else(|_| Err(no_lease(container, "start")))?;
+            // It may have been passed on since the start was requested.
+            match on_loop(&protector.remote.commands, move |host| host.is_activating(&container)).await {
+                Ok(false) => Ok(()),
+                _ => Err(no_lease(container, "start")),
+            }
         }
     }
 }
@@ -64,22 +82,26 @@ fn no_lease(container: ContainerId, operation: &'static str) -> Error {
 }
 
 impl Guard {
-    pub async fn before(&self, task: &Task) -> Result<(), Error> {
+    pub async fn before(&self, task: &Task) -> Result<Permit, Error> {
         let (protector, container) = (&self.protector, task.container);
+        let mut permit = Permit { is_granted: true, _slot: None };
         match task.action {
             Action::Prepare { .. } if self.is_protected => {
-                protector.runtime.fence(container, Deadline::default()).await
+                protector.runtime.fence(container, Deadline::default()).await?;
             }
-            Action::Prepare { .. } => protector.runtime.unfence(container, true).await.map(drop),
-            _ if self.was_taken => protector.evict(container).await,
+            Action::Prepare { .. } => drop(protector.runtime.unfence(container, true).await?),
+            Action::Release | Action::Discard if self.keeps_copy => {
+                let state = protector.remote.runtime.state(container).await?;
+                permit.is_granted = matches!(state, State::Prepared | State::Absent);
+            }
+            _ if self.was_taken && !self.keeps_copy => protector.evict(container).await?,
             // A pre-copy tracks the same memory.
-            Action::Serve { .. } => {
-                drop(protector.end_session(container).await);
-                Ok(())
-            }
-            Action::Resume if self.is_protected => protector.await_lease(container, "resume").await,
-            _ => Ok(()),
+            Action::Serve { .. } => drop(protector.end_session(container).await),
+            Action::Freeze { .. } if self.is_protected => permit._slot = Some(protector.end_session(container).await),
+            Action::Resume if self.is_protected => protector.await_lease(container, "resume").await?,
+            _ => {}
         }
+        Ok(permit)
     }
 }
 

@@ -4,11 +4,15 @@
 
 mod backup;
 mod copy;
+mod evict;
+mod farewell;
+mod freshness;
 mod guard;
 mod protect;
 mod recover;
 mod standby;
 mod status;
+mod stub;
 mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,13 +20,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use godwit_ledger::block::Height;
 use godwit_ledger::failover::{Effect, Failover, Input, Lease, Now, Stored};
 use godwit_ledger::wal::replace;
 use godwit_oci::fence::{self, Deadline};
 use godwit_protocol::handoff::direct::DirectMessage;
-use godwit_protocol::{ContainerId, Epoch, Millis, Time};
+use godwit_protocol::record::failover::FailoverChange;
+use godwit_protocol::{ContainerId, Epoch, Message, Millis, SiteId, Time, decode, encode};
 use tokio::sync::{mpsc, watch};
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::metrics::Metrics;
 use super::remote::Remote;
@@ -31,24 +37,28 @@ use crate::clock::now;
 use crate::config::Config;
 use crate::error::chain;
 use crate::runtime::traits::ProtectionOps;
-use crate::storage::layout::{ACTIVATED, LONGEST_LEASE, STANDBY};
+use crate::storage::layout::{ACTIVATED, LONGEST_LEASE, STANDBY, VERDICTS};
 use crate::storage::markers::Markers;
 pub(super) use backup::Restoration;
-pub(super) use guard::Guard;
+use freshness::Freshness;
+pub(super) use guard::{Guard, Permit};
 pub(super) use recover::{forget_home, remember_home};
+pub(super) use status::LOSS_REMEDY;
 use turns::Turns;
-
-/// The lease that a site asks for before a planned stop, so that it can restart without cutting its containers off.
-const RESTART_LEASE: Millis = Millis(30_000);
 
 /// The failover's part of the event loop's state.
 pub(super) struct FailoverHost {
     machine: Failover,
     protector: Arc<Protector>,
-    /// The containers with a marker for a fence, a store, and a note of their activation.
+    /// The containers with a marker for a fence, a store, a note of their activation, and a verdict.
     fenced: BTreeSet<ContainerId>,
     stores: BTreeSet<ContainerId>,
     activated: BTreeSet<ContainerId>,
+    verdicts: BTreeSet<ContainerId>,
+    freshness: Freshness,
+    /// This site's new key, between its rotation and the restart.
+    pub successor: Option<SiteId>,
+    unready: BTreeMap<ContainerId, String>,
     /// The queue of each fenced container's worker.
     workers: BTreeMap<ContainerId, mpsc::Sender<FenceJob>>,
     /// Why a local container's last checkpoint or recovery has failed.
@@ -97,11 +107,26 @@ impl FailoverHost {
             activated: activated.iter().filter_map(record).collect(),
         };
         let machine = Failover::new(remote.key.clone(), clocks(), rand::random(), &remote.ledger.borrow(), stored);
+        let (verdicts, freshness) = (listed(data.join(VERDICTS)), Freshness::read(data));
+        let verdict = |id: &ContainerId| decode(&fs::read(data.join(VERDICTS).join(id.to_string())).ok()?).ok();
+        let machine = machine.with_verdicts(verdicts.iter().filter_map(verdict));
         let (leases, sessions, terms) = Default::default();
         let protector =
             Arc::new(Protector { runtime, remote, config, metrics, leases, sessions, terms, stores: Turns::default() });
         protector.serve_owners();
-        Self { machine, protector, fenced, stores, activated, workers: BTreeMap::new(), faults: BTreeMap::new() }
+        Self {
+            machine,
+            protector,
+            fenced,
+            stores,
+            activated,
+            verdicts,
+            freshness,
+            successor: None,
+            unready: BTreeMap::new(),
+            workers: BTreeMap::new(),
+            faults: BTreeMap::new(),
+        }
     }
 }
 
@@ -126,6 +151,7 @@ impl Protector {
     /// Changes one container's fence, in the order of the jobs.
     async fn keep_fence(self: Arc<Self>, container: ContainerId, mut jobs: mpsc::Receiver<FenceJob>) {
         while let Some(job) = jobs.recv().await {
+            let is_renewal = matches!(job, FenceJob::Renew(..));
             let done = match job {
                 FenceJob::Renew(epoch, lease) => {
                     let until = Deadline { wall_ms: lease.until.wall.0, uptime_ms: lease.until.uptime.0 };
@@ -141,7 +167,12 @@ impl Protector {
             };
             if let Err(error) = done {
                 warn!(%container, %error, "cannot change a fence");
-                self.tell(move |host| host.note_fault(container, Some(chain(&error))));
+                self.tell(move |host| {
+                    host.note_fault(container, Some(chain(&error)));
+                    if is_renewal {
+                        host.enqueue_failover(Input::Unfenced(container));
+                    }
+                });
             }
         }
     }
@@ -165,6 +196,10 @@ impl Host {
                 }
                 Effect::Send(to, message) if to == self.me => self.enqueue_failover(Input::Message(to, message)),
                 Effect::Send(to, message) => self.send(to, DirectMessage::Failover(message)),
+                Effect::KeepVerdict(verdict) => self.keep_verdict(&verdict)?,
+                Effect::Append(seek @ FailoverChange::SeekStandby { container, .. }) => self.seek(container, seek),
+                Effect::Vet(container, round) => self.vet(container, round),
+                Effect::Recover(order) => self.recover(order),
                 Effect::Append(change) => drop(self.append(change.into())?),
                 Effect::Fence(container, epoch, lease) => {
                     self.failover.fenced.insert(container);
@@ -177,6 +212,34 @@ impl Host {
             }
         }
         Ok(())
+    }
+
+    fn keep_verdict(&mut self, verdict: &FailoverChange) -> Result<(), Fatal> {
+        let Some(container) = verdict.container() else { return Ok(()) };
+        self.failover.verdicts.insert(container);
+        let path = self.failover.protector.path(VERDICTS, container);
+        recover::write_private(&path, &encode(verdict)?).map_err(Fatal::Verdict)
+    }
+
+    /// Opens an auction for a standby, with the ports and the disk that the container needs there.
+    fn seek(&self, container: ContainerId, seek: FailoverChange) {
+        let protector = Arc::clone(&self.failover.protector);
+        tokio::spawn(async move {
+            let record = Message::from(seek).with_attributes(protector.needs_of(container).await);
+            let append = move |host: &mut Host| host.append(record).map(drop);
+            drop(protector.remote.commands.send(LoopCommand::Call(Box::new(append))));
+        });
+    }
+
+    fn vet(&self, container: ContainerId, round: Height) {
+        let needs = self.ledger.state().succession(&container).map(|succession| succession.standby_needs.clone());
+        let protector = Arc::clone(&self.failover.protector);
+        tokio::spawn(async move {
+            match protector.vet(container, &needs.unwrap_or_default()).await {
+                Ok(()) => protector.tell(move |host| host.enqueue_failover(Input::Vetted(container, round))),
+                Err(reason) => info!(%container, reason, "this site does not bid to be a container's standby"),
+            }
+        });
     }
 
     /// A job that finds the queue full is dropped: each is asked for again.
@@ -214,10 +277,15 @@ impl Host {
             false
         });
         host.protector.end_sessions(|id| state.standby(id).filter(|_| is_ours(id)).map(|standby| standby.term));
-        let is_outdated = |id: &_| state.standby(id).is_none_or(|its| its.site != me) && !is_activating(id);
-        for id in take_if(&mut host.stores, is_outdated) {
-            tokio::spawn(Arc::clone(&host.protector).remove_store(id));
+        host.freshness.retain(is_protected);
+        for id in take_if(&mut host.stores, |id| !state.keeps_checkpoint(&me, id) && !is_activating(id)) {
+            tokio::spawn(Arc::clone(&host.protector).retire_store(id));
         }
+        for id in take_if(&mut host.verdicts, |id| !host.machine.has_verdict(id)) {
+            let _ = fs::remove_file(host.protector.path(VERDICTS, id));
+        }
+        let recovering = host.protector.recovering();
+        recovering.all().iter().filter(|id| !is_activating(id)).for_each(|id| recovering.clear(id));
         for id in take_if(&mut host.activated, |id| state.takeover(id).is_none()) {
             let _ = fs::remove_file(host.protector.path(ACTIVATED, id));
         }
@@ -229,22 +297,15 @@ impl Host {
         needless.into_iter().for_each(|(id, present)| self.change_fence(id, FenceJob::Remove(present)));
     }
 
-    /// Asks for longer leases before a planned stop. False if this site has no protected container.
-    pub(super) fn lengthen_leases(&mut self) -> bool {
-        self.enqueue_failover(Input::Restarting(RESTART_LEASE));
-        !self.failover.protector.leases.borrow().is_empty()
+    /// Whether this site has yet to bring a container up, or has passed it on.
+    pub(super) fn is_activating(&self, container: &ContainerId) -> bool {
+        self.failover.machine.is_activating(self.ledger.state(), container)
     }
 
-    /// Whether all fences have such a lease.
-    pub(super) fn has_long_leases(&self) -> bool {
-        let needed = clocks().uptime.after(Millis(RESTART_LEASE.0 - 5_000));
-        self.failover.protector.leases.borrow().values().all(|(_, lease)| lease.until.uptime > needed)
-    }
-
-    /// The containers that this site has taken over, and has yet to bring up.
+    /// All such containers.
     pub(super) fn activating(&self) -> impl Iterator<Item = ContainerId> {
-        let state = self.ledger.state();
-        state.takeovers().map(|(id, _)| *id).filter(|id| self.failover.machine.is_activating(state, id))
+        let taken = self.ledger.state().takeovers().map(|(id, _)| id);
+        taken.chain(&self.failover.verdicts).copied().filter(|id| self.is_activating(id))
     }
 }
 

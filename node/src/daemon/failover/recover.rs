@@ -1,4 +1,7 @@
-//! Brings up a container that this site has taken over, and ends one that was taken from it.
+//! Brings up a container that this site has taken over or was passed, and passes one on after a reboot.
+//!
+//! Invariant: an attempt is reported as failed only if the container certainly does not run here. `recovering/ID` in the run
+//! directory exists from before its processes may start until that is known.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -6,23 +9,59 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use godwit_ledger::failover::Input;
+use godwit_ledger::failover::{Input, RecoveryOrder, RecoveryResult};
 use godwit_ledger::wal::replace;
+use godwit_protocol::bounded::Text;
+use godwit_protocol::record::recovery::RecoveryOutcome;
 use godwit_protocol::{ContainerId, RecordId};
+use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use super::Protector;
 use crate::clock::now;
-use crate::daemon::Host;
 use crate::daemon::handoff::Known;
+use crate::daemon::{Host, on_loop};
 use crate::error::chain;
 use crate::runtime::migration::saved::Unpacked;
-use crate::runtime::{Error, Spec, State};
+use crate::runtime::{Error, ErrorKind, Spec, State};
 use crate::storage::layout::{ACTIVATED, HOMES, STANDBY};
+use crate::storage::markers::Markers;
+
+/// The markers of the attempts whose processes may run. One that restarts a container holds the reason.
+const RECOVERING: &str = "recovering";
+
+/// Why an attempt has not brought a container up.
+struct Setback {
+    reason: String,
+    may_run: bool,
+}
+
+impl Setback {
+    fn certain(reason: impl ToString) -> Self {
+        Self { reason: reason.to_string(), may_run: false }
+    }
+
+    fn unclear(reason: impl ToString) -> Self {
+        Self { reason: reason.to_string(), may_run: true }
+    }
+}
+
+impl From<Error> for Setback {
+    fn from(error: Error) -> Self {
+        Self { reason: error.cause.to_string(), may_run: error.cause.is_unclear() }
+    }
+}
+
+/// The ways in which a checkpoint may be brought up.
+#[derive(Clone, Copy)]
+struct Allowed {
+    is_stopped: bool,
+    may_restart: bool,
+}
 
 /// Writes a file that only its owner reads, and syncs it.
-fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
+pub(super) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     path.parent().map_or(Ok(()), |directory| DirBuilder::new().recursive(true).mode(0o700).create(directory))?;
     replace(path, content).map(drop).map_err(|error| error.source)
 }
@@ -42,29 +81,78 @@ pub(in crate::daemon) fn forget_home(data: &Path, container: ContainerId) {
 }
 
 impl Host {
-    pub(super) fn activate(&mut self, container: ContainerId, record: RecordId) {
-        let (protector, known) = (Arc::clone(&self.failover.protector), self.known(&container, true));
-        let has_copy = self.ledger.state().takeover(&container).is_some_and(|taken| taken.checkpoint.is_some());
+    pub(super) fn recover(&mut self, order: RecoveryOrder) {
+        let (container, protector) = (order.container, Arc::clone(&self.failover.protector));
+        let (known, stopped) = (self.known(&container, true), self.stopped());
+        let taken = self.failover.machine.copy(&container).filter(|_| !order.is_own_copy).map(|copy| copy.body.taken);
+        let fault = self.failover.faults.get(&container).cloned();
         self.tasks.start_other(container, async move {
-            let up = protector.bring_up(container, known, has_copy).await.and_then(|how| {
-                let noted = write_private(&protector.path(ACTIVATED, container), record.to_string().as_bytes());
-                noted.map(|()| how).map_err(|error| format!("cannot note the takeover: {error}"))
+            let allowed = Allowed { is_stopped: order.is_stopped, may_restart: order.may_restart };
+            let up = async {
+                if order.is_stopped {
+                    stopped.set(&container).map_err(Setback::unclear)?;
+                }
+                match order {
+                    RecoveryOrder { has_fence: false, is_own_copy, .. } => Err(Setback {
+                        reason: fault.unwrap_or_else(|| "it cannot be fenced".to_owned()),
+                        may_run: is_own_copy || protector.recovering().has(&container),
+                    }),
+                    RecoveryOrder { is_own_copy: true, .. } => protector.continue_own(container, known, allowed).await,
+                    _ if taken.is_none() => Err(Setback::certain("this site has no complete checkpoint of it")),
+                    _ => protector.restore_checkpoint(container, known, allowed).await,
+                }
+            };
+            let up = up.await;
+            protector.tell(move |host| {
+                host.note_attempt(container, up.as_ref().map(ToString::to_string).map_err(|its| its.reason.clone()));
+                if up.as_ref().is_ok_and(|outcome| *outcome != RecoveryOutcome::Stopped) {
+                    host.stopped().clear(&container);
+                }
+                let result = match up {
+                    Ok(outcome) => RecoveryResult::Up(outcome, taken),
+                    Err(Setback { may_run: true, .. }) => RecoveryResult::Unclear,
+                    Err(Setback { reason, .. }) => RecoveryResult::Failed(Text::clipped(&reason)),
+                };
+                host.enqueue_failover(Input::Attempted(order, result));
             });
-            protector.tell(move |host| host.activated(container, record, up));
         });
     }
 
-    fn activated(&mut self, container: ContainerId, record: RecordId, up: Result<String, String>) {
-        let (name, is_up) = (self.history.container(&container), up.is_ok());
+    /// Brings a container up after an `abandon`, or after a takeover under rules 2. Neither has a recovery in the ledger.
+    pub(super) fn activate(&mut self, container: ContainerId, record: RecordId) {
+        let (protector, known) = (Arc::clone(&self.failover.protector), self.known(&container, true));
+        let is_abandoned = self.ledger.state().was_abandoned(&container);
+        self.tasks.start_other(container, async move {
+            let up = if is_abandoned {
+                protector.start_anew(container, known).await.map(|()| "started anew from its image".to_owned())
+            } else {
+                let allowed = Allowed { is_stopped: false, may_restart: true };
+                protector.restore_checkpoint(container, known, allowed).await.map(|outcome| outcome.to_string())
+            };
+            let up = up.map_err(|setback| setback.reason).and_then(|how| {
+                let noted = write_private(&protector.path(ACTIVATED, container), record.to_string().as_bytes());
+                noted.map(|()| how).map_err(|error| format!("cannot note the takeover: {error}"))
+            });
+            protector.tell(move |host| {
+                let (step, detail) = up.clone().map_or_else(|why| ("failed", why), |how| ("recovered", how));
+                host.history.takeover_step(record, step, now(), host.me, detail);
+                host.failover.activated.extend(up.is_ok().then_some(container));
+                host.enqueue_failover(Input::Activated(container, record, up.is_ok()));
+                host.note_attempt(container, up);
+            });
+        });
+    }
+
+    fn note_attempt(&mut self, container: ContainerId, up: Result<String, String>) {
+        let name = self.history.container(&container);
         match &up {
-            Ok(how) => info!(%container, %name, how, "brought up a container of a lost site"),
+            Ok(how) => {
+                info!(%container, %name, how, "brought up a container of a lost site");
+                self.ended().clear(&container);
+            }
             Err(why) => warn!(%container, %name, why, "cannot bring up a container of a lost site"),
         }
-        let (step, detail) = up.clone().map_or_else(|why| ("failed", why), |how| ("recovered", how));
-        self.history.takeover_step(record, step, now(), self.me, detail);
         self.note_fault(container, up.err());
-        self.failover.activated.extend(is_up.then_some(container));
-        self.enqueue_failover(Input::Activated(container, record, is_up));
         self.resumed(container);
         if self.ledger.state().container(&container).is_none() {
             // It was removed meanwhile.
@@ -73,79 +161,172 @@ impl Host {
         }
     }
 
-    pub(super) fn evict(&mut self, container: ContainerId) {
-        let protector = Arc::clone(&self.failover.protector);
+    /// Passes on a container that has ended with the machine. Tells true only if it runs after all: otherwise the ledger settles it.
+    pub(in crate::daemon) fn pass_on_after_reboot(&mut self, container: ContainerId, tell: oneshot::Sender<bool>) {
+        let (runtime, commands) = (Arc::clone(&self.context.runtime), self.context.commands.clone());
+        // In the container's queue, so that no start of it is under way, and every later one finds the verdict.
         self.tasks.start_other(container, async move {
-            let evicted = protector.evict(container).await;
-            let is_gone =
-                evicted.inspect_err(|error| warn!(%container, %error, "cannot end a container's old copy")).is_ok();
-            protector.tell(move |host| {
-                host.routes.not_coming(container);
-                host.enqueue_failover(Input::Evicted(container, is_gone));
-            });
+            let state = runtime.state(container).await;
+            if matches!(state, Ok(State::Ended { .. } | State::Absent)) {
+                let decide = move |host: &mut Host| {
+                    let are_copies_stale = host.failover.freshness.is_stale(&container);
+                    if host.ended().has(&container) && !host.stopped().has(&container) {
+                        host.enqueue_failover(Input::Rebooted { container, are_copies_stale });
+                    }
+                };
+                drop(on_loop(&commands, decide).await);
+            }
+            let _ = tell.send(matches!(state, Ok(State::Running)));
         });
     }
 }
 
 impl Protector {
-    /// Says how the container came up, or why it has not.
-    async fn bring_up(&self, container: ContainerId, known: Known, has_copy: bool) -> Result<String, String> {
-        if let Some(isolation) = &known.isolation {
-            isolation.enforce().await.map_err(|error| chain(&error))?;
-        }
-        let check = |spec: &Spec| match known.mismatch(spec) {
-            Some(what) => Err(format!("the {what} in its specification differs from the ledger's")),
-            None if spec.deploy.container != container => Err("the specification is another container's".to_owned()),
-            None => Ok(()),
-        };
-        if !has_copy {
-            let json = fs::read_to_string(self.path(HOMES, container));
-            let spec = Spec::from_json(&json.map_err(|error| format!("its home has no specification of it: {error}"))?);
-            let spec = spec.map_err(|error| chain(&error))?;
-            check(&spec)?;
-            return self
-                .start_anew(spec)
-                .await
-                .map(|()| "started anew from its image".to_owned())
-                .map_err(|error| chain(&error));
-        }
-        let (_turn, store) = (self.stores.seize(container).await, self.path(STANDBY, container));
-        let unpacked = spawn_blocking(move || Unpacked::open(&store)).await.map_err(|error| error.to_string())?;
-        let checkpoint = Arc::new(unpacked.map_err(|cause| cause.to_string())?);
-        check(&checkpoint.spec)?;
-        let recover = |with_memory| self.runtime.recover(Arc::clone(&checkpoint), known.address, with_memory);
-        let mut how = "restarted with its last files".to_owned();
-        if checkpoint.has_memory() {
-            match recover(true).await {
-                Ok(()) => return Ok("resumed from its last checkpoint".to_owned()),
-                Err(error) if error.cause.is_unclear() => return Err(error.to_string()),
-                Err(error) => how = format!("{how}, because it could not be resumed: {}", error.cause),
-            }
-        }
-        recover(false).await.map(|()| how).map_err(|error| error.to_string())
+    pub(super) fn recovering(&self) -> Markers {
+        Markers(self.config.run_dir.join(RECOVERING))
     }
 
-    async fn start_anew(&self, spec: Spec) -> Result<(), Error> {
-        let (runtime, container) = (&self.remote.runtime, spec.deploy.container);
+    /// Notes that processes may start from now on: restored ones, or new ones for this reason.
+    fn begin_attempt(&self, container: ContainerId, restart: Option<&str>) -> Result<(), Setback> {
+        let markers = self.recovering();
+        let noted = markers.set(&container).and_then(|()| markers.annotate(&container, restart.unwrap_or_default()));
+        noted.map_err(Setback::certain)
+    }
+
+    /// The outcome for a container that is found running: an earlier attempt has brought it up, or it never ended.
+    async fn let_run(&self, container: ContainerId) -> Result<RecoveryOutcome, Setback> {
+        self.remote.runtime.thaw(container).await.map_err(|error| Setback::unclear(error.cause))?;
+        let reason = self.recovering().note(&container).filter(|reason| !reason.is_empty());
+        Ok(reason.map_or(RecoveryOutcome::Resumed, |reason| RecoveryOutcome::Restarted(Text::clipped(&reason))))
+    }
+
+    /// Continues the copy that this site has run before. Its fence has opened, so it may run already.
+    async fn continue_own(
+        &self,
+        container: ContainerId,
+        known: Known,
+        allowed: Allowed,
+    ) -> Result<RecoveryOutcome, Setback> {
+        const GONE: &str = "its processes have ended with their site, and no checkpoint could be resumed";
+        let runtime = &self.remote.runtime;
+        isolate(&known).await.map_err(|setback| Setback::unclear(setback.reason))?;
+        match runtime.state(container).await.map_err(|error| Setback::unclear(error.cause))? {
+            State::Running => return self.let_run(container).await,
+            State::Ended { .. } => {}
+            State::Prepared | State::Absent => {
+                runtime.discard(container, true).await.map_err(|error| Setback::unclear(error.cause))?;
+                return Err(Setback::certain("this site no longer has the container"));
+            }
+        }
+        // A handoff may have frozen it, or stopped it if it is stateless.
+        match runtime.thaw(container).await {
+            Ok(_) => return Ok(RecoveryOutcome::Resumed),
+            Err(Error { cause: ErrorKind::AlreadyRan { .. }, .. }) => {}
+            Err(error) => return Err(Setback::unclear(error.cause)),
+        }
+        if allowed.is_stopped {
+            return Ok(RecoveryOutcome::Stopped);
+        }
+        if !allowed.may_restart {
+            return Err(Setback::certain("its processes have ended"));
+        }
+        self.begin_attempt(container, Some(GONE))?;
+        match runtime.start(container).await {
+            Ok(()) => Ok(RecoveryOutcome::Restarted(Text::clipped(GONE))),
+            Err(Error { cause: cause @ ErrorKind::StillRunning, .. }) => Err(Setback::unclear(cause)),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn restore_checkpoint(
+        &self,
+        container: ContainerId,
+        known: Known,
+        allowed: Allowed,
+    ) -> Result<RecoveryOutcome, Setback> {
+        let markers = self.recovering();
+        let unless_begun = |reason: String| Setback { reason, may_run: markers.has(&container) };
+        isolate(&known).await.map_err(|setback| unless_begun(setback.reason))?;
+        match self.remote.runtime.state(container).await.map_err(|error| unless_begun(error.cause.to_string()))? {
+            State::Running => return self.let_run(container).await,
+            // Its files are newer than the checkpoint's.
+            State::Ended { .. } => self.evict(container).await.map_err(|error| Setback::certain(error.cause))?,
+            State::Prepared | State::Absent => {}
+        }
+        let (_turn, store) = (self.stores.seize(container).await, self.path(STANDBY, container));
+        let up = async {
+            let unpacked = spawn_blocking(move || Unpacked::open(&store)).await.map_err(Setback::certain)?;
+            let checkpoint = Arc::new(unpacked.map_err(Setback::certain)?);
+            check(&known, container, &checkpoint.spec)?;
+            self.make_ready(container, &checkpoint).await.map_err(Setback::certain)?;
+            Ok(checkpoint)
+        };
+        let checkpoint = up.await.map_err(|setback: Setback| unless_begun(setback.reason))?;
+        let up = self.start_from(checkpoint, &known, allowed).await;
+        if up.as_ref().is_err_and(|setback| !setback.may_run) {
+            // A failure may follow the start of the processes.
+            self.remote
+                .runtime
+                .discard(container, true)
+                .await
+                .map_err(|error| unless_begun(error.cause.to_string()))?;
+            markers.clear(&container);
+        }
+        up
+    }
+
+    async fn start_from(
+        &self,
+        checkpoint: Arc<Unpacked>,
+        known: &Known,
+        allowed: Allowed,
+    ) -> Result<RecoveryOutcome, Setback> {
+        let container = checkpoint.spec.deploy.container;
+        if allowed.is_stopped {
+            self.runtime.recover_stopped(checkpoint).await.map_err(|error| Setback::certain(error.cause))?;
+            return Ok(RecoveryOutcome::Stopped);
+        }
+        let recover = |with_memory| self.runtime.recover(Arc::clone(&checkpoint), known.address, with_memory);
+        let mut reason = "its checkpoint has only its files".to_owned();
+        if checkpoint.has_memory() {
+            self.begin_attempt(container, None)?;
+            match recover(true).await {
+                Ok(()) => return Ok(RecoveryOutcome::Resumed),
+                Err(error) if error.cause.is_unclear() => return Err(error.into()),
+                Err(error) => reason = format!("its checkpoint cannot be resumed: {}", error.cause),
+            }
+        }
+        if !allowed.may_restart {
+            return Err(Setback::certain(reason));
+        }
+        self.begin_attempt(container, Some(&reason))?;
+        recover(false).await?;
+        Ok(RecoveryOutcome::Restarted(Text::clipped(&reason)))
+    }
+
+    async fn start_anew(&self, container: ContainerId, known: Known) -> Result<(), Setback> {
+        isolate(&known).await?;
+        let json = fs::read_to_string(self.path(HOMES, container));
+        let json = json.map_err(|error| Setback::certain(format!("its home has no specification of it: {error}")))?;
+        let (runtime, spec) = (&self.remote.runtime, Spec::from_json(&json).map_err(Setback::certain)?);
+        check(&known, container, &spec)?;
         if runtime.state(container).await? != State::Running {
             runtime.discard(container, true).await?;
             runtime.deploy_image(spec.deploy, spec.image.id).await?;
         }
         Ok(())
     }
+}
 
-    pub(super) async fn evict(&self, container: ContainerId) -> Result<(), Error> {
-        let _slot = self.end_session(container).await;
-        if let Some(kept) = self.runtime.evict(container).await? {
-            self.tell(move |host| {
-                let problem =
-                    format!("{} was taken from this site while it was away", host.history.container(&container));
-                host.alert(
-                    problem,
-                    format!("its last files here are in {}: delete them when they are not needed", kept.display()),
-                );
-            });
-        }
-        Ok(())
+async fn isolate(known: &Known) -> Result<(), Setback> {
+    let Some(isolation) = &known.isolation else { return Ok(()) };
+    isolation.enforce().await.map_err(|error| Setback::certain(chain(&error)))
+}
+
+fn check(known: &Known, container: ContainerId, spec: &Spec) -> Result<(), Setback> {
+    match known.mismatch(spec) {
+        Some(what) => Err(Setback::certain(format!("the {what} in its specification differs from the ledger's"))),
+        None if spec.deploy.container != container => Err(Setback::certain("the specification is another container's")),
+        None => Ok(()),
     }
 }

@@ -85,7 +85,7 @@ impl Protector {
                 && state.container(&container).is_some_and(|known| known.epoch == body.epoch)
                 && (body.container, body.term) == (container, term)
                 && body.sequence > std::mem::replace(&mut sequence, body.sequence);
-            let is_whole = body.root.0 == *root && (body.content == Content::Stopped) == (body.root == Hash::ZERO);
+            let is_whole = body.root.0 == *root && (body.content == Content::Stopped || body.root != Hash::ZERO);
             (is_current && is_whole)
                 .then_some(())
                 .ok_or_else(|| io::Error::other("its checkpoint is not of the present epoch"))
@@ -121,7 +121,7 @@ impl Protector {
     pub(super) async fn remove_store(self: Arc<Self>, container: ContainerId) {
         let _turn = self.stores.seize(container).await;
         // The site may have been appointed again meanwhile.
-        if self.remote.ledger.borrow().standby(&container).is_some_and(|its| its.site == self.remote.net.site()) {
+        if self.remote.ledger.borrow().keeps_checkpoint(&self.remote.net.site(), &container) {
             return;
         }
         match tokio::fs::remove_dir_all(self.path(STANDBY, container)).await {

@@ -1,12 +1,15 @@
 //! Says how well containers are protected: in this site's report, in views, in health and in metrics.
 
+use std::time::Instant;
+
+use godwit_ledger::refusal::Refusal;
 use godwit_ledger::state::Container;
 use godwit_protocol::bounded::{List, Text};
-use godwit_protocol::protection::{Content, Recovery};
-use godwit_protocol::{ContainerId, Millis};
+use godwit_protocol::protection::{Checkpoint, Content, Recovery};
+use godwit_protocol::{ContainerId, Millis, Signed};
 
 use super::clocks;
-use crate::api::view::{OnSiteLoss, Problem, ProtectionView, TakeoverView};
+use crate::api::view::{ContainerState, MemoryLossView, OnSiteLoss, Problem, ProtectionView, TakeoverView};
 use crate::clock::now;
 use crate::daemon::Host;
 use crate::daemon::reads::Snapshot;
@@ -16,21 +19,37 @@ use crate::daemon::states::report::{COPIES_MAX, CopyEntry, FAULTS_MAX, Fault};
 /// A copy is overdue when it is older than three intervals and this.
 const OVERDUE: Millis = Millis(10_000);
 
+/// A recovery that takes longer is a problem in every site's health.
+const SLOW: Millis = Millis(10_000);
+
+/// A loss of memory is a problem for the first of these times, and a note for the second.
+const LOSS_SHOWN: (Millis, Millis) = (Millis(600_000), Millis(86_400_000));
+
+pub(in crate::daemon) const LOSS_REMEDY: &str =
+    "it runs with its last files; check its data, and see `godwit timeline` for the copies that were tried";
+
 impl Host {
-    /// The copies that this site has as a standby.
+    /// The copies with which this site could take over, and those that say that a container is stopped.
     pub(in crate::daemon) fn reported_copies(&self) -> List<CopyEntry, COPIES_MAX> {
-        let copies = self.failover.stores.iter().filter_map(|id| Some(self.failover.machine.copy(id)?.body));
-        List::first(copies.map(|it| CopyEntry {
-            container: it.container,
-            term: it.term,
-            taken: it.taken,
-            content: it.content,
+        let state = self.ledger.state();
+        let counts = |copy: &&Signed<Checkpoint>| match state.check_copy(&self.me, copy) {
+            Err(Refusal::WasStopped) => !state.records_recoveries(),
+            checked => checked.is_ok(),
+        };
+        let copies = self.failover.stores.iter().filter_map(|id| self.failover.machine.copy(id)).filter(counts);
+        List::first(copies.map(|Signed { body, .. }| CopyEntry {
+            container: body.container,
+            term: body.term,
+            taken: body.taken,
+            content: body.content,
         }))
     }
 
-    /// Why local containers are cut off, or get no checkpoint.
+    /// Why local containers are cut off or get no checkpoint, and why this site could not start those of which it has copies.
     pub(in crate::daemon) fn reported_faults(&self) -> List<Fault, FAULTS_MAX> {
         let (mut faults, uptime) = (self.failover.faults.clone(), clocks().uptime);
+        let unready = self.failover.unready.iter().filter(|(id, _)| !self.owns(id));
+        faults.extend(unready.map(|(id, why)| (*id, why.clone())));
         for (id, _) in
             self.failover.protector.leases.borrow().iter().filter(|(_, (_, lease))| lease.until.uptime <= uptime)
         {
@@ -39,7 +58,13 @@ impl Host {
         List::first(faults.iter().map(|(container, why)| Fault { container: *container, why: Text::clipped(why) }))
     }
 
-    pub(in crate::daemon) fn measure_protection(&self) {
+    pub(in crate::daemon) fn measure_protection(&mut self) {
+        for (id, _, protected) in self.ledger.state().all_protected() {
+            let has_lease = self.failover.machine.lease(&id).is_some_and(|lease| clocks().uptime < lease.until.uptime);
+            if has_lease && self.load.containers.contains_key(&id) {
+                self.failover.freshness.runs(id, protected.protection.every, Instant::now());
+            }
+        }
         let (state, metrics) = (self.ledger.state(), &self.metrics);
         let (mut counts, table) = ([0, 0], self.states.table());
         metrics.copy_age_ms.clear();
@@ -66,75 +91,120 @@ impl Snapshot {
     ) -> Option<ProtectionView> {
         let protected = self.state.protected(id)?;
         let (setting, standby) = (protected.protection, protected.standby.as_ref());
-        let heard = standby.filter(|standby| self.is_heard(&standby.site));
-        let copy = heard.and_then(|standby| states.copy(&standby.site, id).filter(|copy| copy.term == standby.term));
-        let age = copy.map(|copy| now().since(copy.taken));
-        let lack = match (standby, copy.map(|copy| copy.content)) {
-            (None, _) => Some("it has no standby yet"),
-            (Some(_), None) if heard.is_none() => Some("its standby does not answer"),
-            (Some(_), None) => Some("its standby has no copy yet"),
-            (_, Some(Content::Files)) if setting.recovery == Recovery::Resume => Some("its standby has only its files"),
-            (_, Some(Content::Memory | Content::Files)) if age > Some(Millis(setting.every.0 * 3).plus(OVERDUE)) => {
-                Some("its standby's copy is overdue")
+        let holder = self.state.protector(id).or(standby.map(|standby| (standby.site, standby.term)));
+        let heard = holder.filter(|(site, _)| self.is_heard(site));
+        let copy = heard.and_then(|(site, term)| states.copy(&site, id).filter(|copy| copy.term == term));
+        let (age, unready) = (copy.map(|copy| now().since(copy.taken)), heard.and_then(|its| states.fault(&its.0, id)));
+        let (is_recovering, copy_site) = (self.is_recovering(id, known, states), copy.and(heard).map(|(site, _)| site));
+        let is_confirmed = self.state.protector(id).is_some();
+        let lack = match (holder, copy.map(|copy| copy.content), unready) {
+            _ if is_recovering => Some(format!("it is being brought up at {}", self.history.site(&known.owner))),
+            (None, ..) => Some("it has no standby yet".to_owned()),
+            (Some(_), None, _) if heard.is_none() => Some("its standby does not answer".to_owned()),
+            (_, _, Some(why)) => Some(format!("its standby could not start it: {why}")),
+            (_, copy, _) if copy.is_none() || !is_confirmed => Some("its standby has no copy yet".to_owned()),
+            (_, Some(Content::Files), _) if setting.recovery == Recovery::Resume => {
+                Some("its standby has only its files".to_owned())
             }
-            _ => None,
+            (_, Some(Content::Memory | Content::Files), _) if age > Some(Millis(setting.every.0 * 3).plus(OVERDUE)) => {
+                Some("its standby's copy is overdue".to_owned())
+            }
+            _ => copy_site.filter(|site| standby.is_none_or(|standby| standby.site != *site)).map(|site| {
+                format!("its former standby {} keeps its copy until the next has one", self.history.site(&site))
+            }),
         };
         let problem = match (lack, states.fault(&known.owner, id)) {
             (Some(lack), Some(fault)) => Some(format!("{lack}: {fault}")),
-            (lack, fault) => lack.or(fault).map(str::to_owned),
+            (lack, fault) => lack.or(fault.map(str::to_owned)),
         };
+        let is_usable = copy.is_some_and(|copy| copy.content != Content::Stopped || self.state.records_recoveries());
         Some(ProtectionView {
             on_site_loss: OnSiteLoss::of(Some(setting)),
             checkpoint_every_ms: setting.every,
-            protected: copy.is_some_and(|copy| copy.content != Content::Stopped),
+            protected: is_usable && is_confirmed && unready.is_none() && !is_recovering,
             standby: standby.map(|standby| standby.site),
             standby_name: standby.map(|standby| self.history.site(&standby.site)),
             copy: copy.map(|copy| copy.content),
+            copy_site,
             copy_age_ms: age,
             problem,
         })
     }
 
+    /// Whether a container's owner has yet to bring it up. Without a recovery in the ledger, only its report says so.
+    fn is_recovering(&self, id: &ContainerId, known: &Container, states: &StateTable) -> bool {
+        let is_frozen = || states.state(id, known, true).0 == ContainerState::Frozen;
+        self.state.recovery(id).is_some() || (self.state.takeover(id).is_some() && known.open.is_none() && is_frozen())
+    }
+
     pub(in crate::daemon) fn takeover(&self, id: &ContainerId) -> Option<TakeoverView> {
-        let taken = self.state.takeover(id)?;
+        let owner = self.state.container(id)?.owner;
+        let taken = self.state.takeover(id).filter(|taken| taken.from != owner)?;
+        let recovered = self.state.succession(id).and_then(|succession| succession.copy_taken);
         Some(TakeoverView {
             record: taken.record,
             from: taken.from,
             from_name: self.history.site(&taken.from),
-            copy_taken_ms: taken.checkpoint.map(|checkpoint| checkpoint.taken),
-            possible_second_copy: taken.checkpoint.is_none() && self.state.has_leftover(taken.from, *id),
+            copy_taken_ms: taken.checkpoint.map(|checkpoint| checkpoint.taken).or(recovered),
+            possible_second_copy: self.state.was_abandoned(id) && self.state.has_leftover(taken.from, *id),
         })
     }
 
-    /// The problems of this site's protected containers and takeovers, and notes on sites that have lost containers.
+    pub(in crate::daemon) fn memory_loss(&self, id: &ContainerId) -> Option<MemoryLossView> {
+        let loss = self.state.succession(id)?.memory_loss.as_ref()?;
+        Some(MemoryLossView {
+            record: loss.record,
+            at_ms: loss.at,
+            site: loss.site,
+            site_name: self.history.site(&loss.site),
+            reason: loss.reason.to_string(),
+        })
+    }
+
+    /// The problem of a container that does not come up, at whichever site.
+    fn judge_recovery(&self, id: &ContainerId, known: &Container, states: &StateTable) -> Option<Problem> {
+        let (name, site) = (&known.register.name, self.history.site(&known.owner));
+        let is_slow = self.state.recovery(id).is_none_or(|recovery| now().since(recovery.since) > SLOW);
+        let problem = match states.fault(&known.owner, id) {
+            Some(fault) => format!("{name} was taken over, and does not come up at {site}: {fault}"),
+            None if is_slow => format!("{name} is being brought up at {site}, and does not run yet"),
+            None => return None,
+        };
+        Some(Problem {
+            problem,
+            remedy: Some(format!("see the health and the log of {site}, or run: godwit rm {name}")),
+        })
+    }
+
+    /// The problems of the mesh's recoveries and of this site's protected containers, and notes on what was lost.
     pub(in crate::daemon) fn judge_protection(&self, states: &StateTable) -> (Vec<Problem>, Vec<Problem>) {
-        let mut problems = Vec::new();
-        for (id, known) in self.state.containers().filter(|(_, known)| known.owner == self.me) {
-            let (name, view) = (&known.register.name, self.protection(id, known, states));
-            let (problem, remedy) = match (&view, states.fault(&self.me, id)) {
-                (_, Some(fault)) if self.frozen.contains(id) => (
-                    format!("{name} was taken over, and does not come up: {fault}"),
-                    format!("remove the cause, or run: godwit rm {name}"),
-                ),
-                (Some(ProtectionView { problem: Some(problem), protected, standby, .. }), _) => {
-                    let remedy = match standby {
-                        None => {
-                            "a site of the same architecture must have room for it below its thresholds: godwit sites"
-                                .to_owned()
-                        }
-                        Some(_) => {
-                            format!("see `godwit check {name}`, and the health of its standby and the validators")
-                        }
-                    };
-                    (format!("{name} is {}: {problem}", if *protected { "at risk" } else { "not protected" }), remedy)
-                }
-                _ => continue,
+        let (mut problems, mut losses) = (Vec::new(), Vec::new());
+        for (id, known) in self.state.containers() {
+            let name = &known.register.name;
+            if let Some(loss) = self.memory_loss(id).filter(|loss| now().since(loss.at_ms) < LOSS_SHOWN.1) {
+                let problem = format!("{name} lost its memory at {}: {}", loss.site_name, loss.reason);
+                let list = if now().since(loss.at_ms) < LOSS_SHOWN.0 { &mut problems } else { &mut losses };
+                list.push(Problem { problem, remedy: Some(LOSS_REMEDY.to_owned()) });
+            }
+            if self.is_recovering(id, known, states) {
+                problems.extend(self.judge_recovery(id, known, states));
+                continue;
+            }
+            let view = (known.owner == self.me).then(|| self.protection(id, known, states)).flatten();
+            let Some(ProtectionView { problem: Some(problem), protected, standby, .. }) = view else { continue };
+            let remedy = match standby {
+                None => "a site of the same architecture must have room for it below its thresholds, its ports and \
+                         disk space: godwit sites"
+                    .to_owned(),
+                Some(_) => format!("see `godwit check {name}`, and the health of its standby and the validators"),
             };
+            let problem = format!("{name} is {}: {problem}", if protected { "at risk" } else { "not protected" });
             problems.push(Problem { problem, remedy: Some(remedy) });
         }
         let notes = self.state.leftovers().map(|leftover| {
             let (site, name) = (self.history.site(&leftover.site), self.history.container(&leftover.container));
-            let is_fenced = self.state.takeover(&leftover.container).is_some_and(|taken| taken.checkpoint.is_some());
+            let is_fenced =
+                self.state.protected(&leftover.container).is_some() && !self.state.was_abandoned(&leftover.container);
             let copy = if is_fenced { "a fenced copy" } else { "a second copy" };
             Problem {
                 problem: format!("{name} was taken from {site}, which may still have {copy}"),
@@ -143,6 +213,6 @@ impl Snapshot {
                 )),
             }
         });
-        (problems, notes.collect())
+        (problems, losses.into_iter().chain(notes).collect())
     }
 }

@@ -114,6 +114,10 @@ impl Host {
                 Err(ApiProblem::new(Kind::Conflict, "the container is still frozen after a failed handoff")
                     .remedy("try again when it runs: `godwit ps`"))
             }
+            None if self.is_activating(container) => {
+                Err(ApiProblem::new(Kind::Conflict, "the container is being brought up after the loss of its site")
+                    .remedy("try again when it runs; `godwit health` says why it does not"))
+            }
             None => Ok(()),
         }
     }

@@ -34,7 +34,7 @@ use tokio::sync::mpsc;
 use tracing::{info, warn};
 
 use crate::chunks::{self, Part, Progress};
-use crate::daemon::failover::Guard;
+use crate::daemon::failover::{Guard, Permit};
 use crate::daemon::routing::tenants::Tenants;
 use crate::error::chain;
 use crate::runtime::Spec;
@@ -317,11 +317,14 @@ impl Context {
         {
             return Outcome::Failed(Failure::from(error).into());
         }
-        if let Some(guard) = known.guard.as_ref().filter(|_| !(task.action == Action::Resume && known.elsewhere))
-            && let Err(error) = guard.before(task).await
-        {
-            return Outcome::Failed(Failure::from(error).into());
-        }
+        let _permit = match known.guard.as_ref().filter(|_| !(task.action == Action::Resume && known.elsewhere)) {
+            None => None,
+            Some(guard) => match guard.before(task).await {
+                Ok(Permit { is_granted: false, .. }) => return Outcome::Settled,
+                Ok(permit) => Some(permit),
+                Err(error) => return Outcome::Failed(Failure::from(error).into()),
+            },
+        };
         let result = match task.action {
             Action::Serve { target } => self.serve(offer, container, known.profile.mode, target).await,
             Action::Prepare { source } => self.prepare(offer, container, known, source).await,

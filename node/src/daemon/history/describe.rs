@@ -80,7 +80,12 @@ fn failover(change: &FailoverChange, names: &History) -> String {
         }
         FailoverChange::SeekStandby { named, .. } => format!("{name}: {} sites named", named.len()),
         FailoverChange::StandbyBid { bid, .. } => format!("{name}: load {}", bid.load),
-        FailoverChange::AppointStandby { .. } | FailoverChange::Evicted { .. } => name,
+        FailoverChange::AppointStandby { .. } | FailoverChange::Evicted { .. } | FailoverChange::ConfirmCopy { .. } => {
+            name
+        }
+        FailoverChange::PassOn(pass) => format!("{name}: {}", pass.reason),
+        FailoverChange::TakeBack(claim) => format!("{name}, {} approvals", claim.approvals.len()),
+        FailoverChange::Recovered(recovered) => format!("{name}: {}", recovered.outcome),
         FailoverChange::Suspect { site } => format!("{} is silent", names.site(site)),
         FailoverChange::Alive { suspicion } => format!("refutes {}", suspicion.short()),
         FailoverChange::Takeover(Takeover { checkpoint, approvals, .. }) => format!(

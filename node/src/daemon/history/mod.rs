@@ -198,7 +198,11 @@ impl History {
                 let moved = self.offers.values_mut().filter(|entry| entry.source == rotation.body.old);
                 moved.for_each(|entry| entry.source = rotation.author);
             }
-            Event::Suspicion { .. } | Event::TakenOver { .. } => self.follow_takeovers(time, event),
+            Event::Suspicion { .. }
+            | Event::TakenOver { .. }
+            | Event::PassedOn { .. }
+            | Event::Recovered { .. }
+            | Event::MemoryLost { .. } => self.follow_takeovers(time, event),
             Event::Retired { .. }
             | Event::Protected { .. }
             | Event::StandbyAppointed { .. }

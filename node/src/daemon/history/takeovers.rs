@@ -26,6 +26,8 @@ struct Takeover {
     from: SiteId,
     owner: SiteId,
     steps: Vec<Moment>,
+    /// Whether the ledger has a record of the container coming up.
+    is_recovered: bool,
 }
 
 impl History {
@@ -48,23 +50,61 @@ impl History {
                             site: from,
                             detail: detail.to_lowercase(),
                         });
-                        let suspect =
-                            |&(at, site)| Moment { name: "suspect", at, site, detail: format!("{lost} is silent") };
-                        steps.extend(self.takeovers.suspicions.get(&from).map(suspect));
+                        steps.extend(self.suspicion_of(&from));
                         format!("owner from epoch {epoch} on; the copy is {} old", at.since(copy.taken))
                     }
                     None => format!("the operators gave up {name} at {lost}: possible second copy"),
                 };
                 steps.push(Moment { name: "takeover", at, site: owner, detail });
-                let all = &mut Arc::make_mut(&mut self.takeovers).all;
-                match all.back_mut().filter(|last| last.record == record) {
-                    Some(last) => last.steps.extend(steps.into_iter().take(STEPS_MAX.saturating_sub(last.steps.len()))),
-                    None => all.push_back(Takeover { record, container, from, owner, steps }),
-                }
-                all.drain(..all.len().saturating_sub(TAKEOVERS_MAX));
+                self.add_takeover(Takeover {
+                    record,
+                    container,
+                    from,
+                    owner,
+                    steps,
+                    is_recovered: checkpoint.is_none(),
+                });
+            }
+            Event::PassedOn { record, container, from, owner, epoch, is_own_copy, ref reason } => {
+                let passed = |reason| Moment { name: "pass-on", at, site: from, detail: format!("{reason}") };
+                let mut steps = Vec::from_iter(reason.as_ref().map(passed).or_else(|| self.suspicion_of(&from)));
+                let copy = if is_own_copy { "the copy that it ran before" } else { "its checkpoint" };
+                let detail = format!("owner from epoch {epoch} on, with {copy}");
+                steps.push(Moment { name: "takeover", at, site: owner, detail });
+                self.add_takeover(Takeover { record, container, from, owner, steps, is_recovered: false });
+            }
+            Event::Recovered { record, site, ref outcome, .. } => {
+                self.takeover_step(record, "recovered", at, site, outcome.to_string());
+                let all = Arc::make_mut(&mut self.takeovers).all.iter_mut();
+                all.filter(|one| one.record == record).for_each(|one| one.is_recovered = true);
+            }
+            Event::MemoryLost { record, container, site, .. } => {
+                let detail = format!("{} lost its memory", self.container(&container));
+                self.takeover_step(record, "memory-lost", at, site, detail);
             }
             _ => {}
         }
+    }
+
+    fn suspicion_of(&self, lost: &SiteId) -> Option<Moment> {
+        let (at, site) = *self.takeovers.suspicions.get(lost)?;
+        Some(Moment { name: "suspect", at, site, detail: format!("{} is silent", self.site(lost)) })
+    }
+
+    /// Adds a timeline. It begins with the steps of the earlier owners that could not bring the container up.
+    fn add_takeover(&mut self, mut new: Takeover) {
+        let is_passed = new.steps.iter().any(|step| step.name == "pass-on");
+        let all = &mut Arc::make_mut(&mut self.takeovers).all;
+        if let Some(last) = all.back_mut().filter(|last| last.record == new.record) {
+            return last.steps.extend(new.steps.into_iter().take(STEPS_MAX.saturating_sub(last.steps.len())));
+        }
+        let earlier = all.iter().rfind(|one| one.container == new.container);
+        if let Some(earlier) = earlier.filter(|one| !one.is_recovered && one.owner == new.from && is_passed) {
+            new.from = earlier.from;
+            new.steps.splice(..0, earlier.steps.iter().take(STEPS_MAX / 2).cloned());
+        }
+        all.push_back(new);
+        all.drain(..all.len().saturating_sub(TAKEOVERS_MAX));
     }
 
     /// Adds a step that only this site sees.

@@ -1,5 +1,5 @@
 //! Starts a site's containers after a reboot, once each and with fresh processes, because a site may be unattended.
-//! Containers that an operator stopped stay stopped.
+//! Containers that an operator stopped stay stopped, and those that are to resume are passed on to their standbys.
 //!
 //! Invariant: a container that may run elsewhere is never started. Its ownership must be certain and it must have no
 //! open handoff. A later handoff waits for the start, as it waits for any operator command.
@@ -108,6 +108,9 @@ impl Host {
             let _ = tell.send(is_to_run.is_some());
             return;
         }
+        if godwit_ledger::failover::yields_after_reboot(self.ledger.state(), &container) {
+            return self.pass_on_after_reboot(container, tell);
+        }
         let (starting, name) = (self.starting(container), self.history.container(&container));
         self.tasks.start_other(container, async move {
             let is_settled = match starting.await {
@@ -164,8 +167,13 @@ impl Host {
 
     /// Whether a container that has exited with this code is not going to be started again by this site.
     pub(in crate::daemon) fn stays_stopped(&self, container: &ContainerId, code: i64) -> bool {
-        let is_revived = self.ended().has(container) || self.context.config.data_dir.join(RESTARTED).exists();
+        let is_revived = self.ended().has(container) || self.has_rebooted();
         self.stopped().has(container) || !is_revived && self.supervisor.gives_up(container, code)
+    }
+
+    /// Whether the containers that a reboot has ended are still to be marked.
+    pub(super) fn has_rebooted(&self) -> bool {
+        self.context.config.data_dir.join(RESTARTED).exists()
     }
 
     /// Containers that an operator has stopped, and that a restart of the machine is not to run again.

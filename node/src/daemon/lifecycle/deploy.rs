@@ -140,7 +140,11 @@ impl Host {
     }
 
     pub(in crate::daemon) fn remove(&self, container: ContainerId, force: bool, reply: Reply<()>) {
-        if let Err(fault) = self.is_aware().and_then(|()| self.is_ours_and_at_rest(&container)) {
+        // One that does not come up after a takeover can be given up.
+        let is_down = self.is_activating(&container) && !self.site.is_busy(&container);
+        if let Err(fault) =
+            self.is_aware().and_then(|()| if is_down { Ok(()) } else { self.is_ours_and_at_rest(&container) })
+        {
             return reply.send(Err(fault));
         }
         let (runtime, commands) = (Arc::clone(&self.context.runtime), self.context.commands.clone());

@@ -182,7 +182,7 @@ impl Host {
 
     fn may_be_restarted(&self, container: &ContainerId) -> bool {
         let is_marked = [self.stopped(), self.ended(), self.unsettled().marks].iter().any(|marks| marks.has(container));
-        self.site.is_awake() && self.is_ours_and_at_rest(container).is_ok() && !is_marked
+        self.site.is_awake() && self.is_ours_and_at_rest(container).is_ok() && !is_marked && !self.has_rebooted()
     }
 
     fn restart(&mut self, container: ContainerId, code: i64) {

@@ -144,6 +144,7 @@ impl Snapshot {
             restarts,
             protection: self.protection(id, known, states),
             takeover: self.takeover(id),
+            memory_loss: self.memory_loss(id),
             project: self
                 .state
                 .container_attributes(id)

@@ -145,7 +145,7 @@ impl Host {
         let frozen = Condition::Frozen { offer: known.open };
         let (health, restarts) = self.supervisor.status(&container);
         let condition = match seen.filter(|seen| seen.epoch == known.epoch) {
-            _ if self.site.is_frozen(&container) || self.activating().any(|id| id == container) => frozen,
+            _ if self.site.is_frozen(&container) || self.is_activating(&container) => frozen,
             Some(Observation { state: Some(State::Ended { code }), .. }) => Condition::Exited { code },
             Some(Observation { state: Some(State::Running), .. }) | None => {
                 (health.is_some() || restarts > 0).then_some(Condition::Running)?

@@ -7,6 +7,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use godwit_layer::Form;
 use godwit_protocol::ContainerId;
 
 use super::Containers;
@@ -15,8 +16,10 @@ use crate::clock::now;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::engine::{Container, Engine};
 use crate::runtime::migration::dump;
+use crate::runtime::migration::file_sync::SyncRoot;
 use crate::runtime::migration::process::Init;
-use crate::runtime::{ErrorKind, State};
+use crate::runtime::migration::saved::Unpacked;
+use crate::runtime::{Deploy, ErrorKind, State};
 
 /// The directory of the files of evicted containers, in the runtime's state directory.
 pub const EVICTED: &str = "evicted";
@@ -34,8 +37,7 @@ impl<E: Engine> Containers<E> {
                 upper = found.upper();
                 self.cancel_start(container, &pending).await;
             }
-            let name = format!("{}.{}.{}", found.spec()?.deploy.name, container.short(), now().0 / 1000);
-            let directory = self.config.state.join(EVICTED).join(name);
+            let directory = directory_for(&self.config.state, &found.spec()?.deploy);
             kept = set_aside(upper, &found.volumes, &directory).await?.then_some(directory);
         }
         self.discard_prepared(container, true).await.map(|()| kept)
@@ -61,14 +63,35 @@ impl<E: Engine> Containers<E> {
 
 /// Moves the trees that have content into a directory, and says whether there are any.
 async fn set_aside(upper: Option<PathBuf>, volumes: &[(String, PathBuf)], directory: &Path) -> Result<bool, ErrorKind> {
-    let volumes = volumes.iter().map(|(at, path)| (format!("volume{}", at.replace('/', "-")), path.clone()));
+    let volumes = volumes.iter().map(|(at, path)| (volume_name(at), path.clone()));
     let mut trees: Vec<_> = upper.map(|path| ("layer".to_owned(), path)).into_iter().chain(volumes).collect();
     trees.retain(|(_, path)| fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_some()));
     for (number, (name, path)) in trees.iter().enumerate() {
         DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(ErrorKind::io("create", directory))?;
-        let name: String = name.chars().take(60).collect();
         rename(path, &directory.join(format!("{number}-{name}"))).await?;
         fs::create_dir(path).map_err(ErrorKind::io("create", path))?;
     }
     Ok(!trees.is_empty())
+}
+
+/// Writes the files of a store's checkpoint into `evicted/` of a state directory, and returns their directory. Blocks.
+pub(crate) fn set_aside_checkpoint(store: &Path, state: &Path) -> Result<PathBuf, ErrorKind> {
+    let checkpoint = Unpacked::open(store)?;
+    let directory = directory_for(state, &checkpoint.spec.deploy);
+    let volumes = checkpoint.info.volumes.iter().map(|at| (volume_name(at), Form::Plain));
+    let mut roots = Vec::new();
+    for (number, (name, form)) in [("layer".to_owned(), Form::Overlay)].into_iter().chain(volumes).enumerate() {
+        let path = directory.join(format!("{number}-{name}"));
+        DirBuilder::new().recursive(true).mode(0o700).create(&path).map_err(ErrorKind::io("create", &path))?;
+        roots.push(SyncRoot { path, form });
+    }
+    checkpoint.lay_out(&roots, None).map(|()| directory)
+}
+
+fn directory_for(state: &Path, deploy: &Deploy) -> PathBuf {
+    state.join(EVICTED).join(format!("{}.{}.{}", deploy.name, deploy.container.short(), now().0 / 1000))
+}
+
+fn volume_name(mount_point: &str) -> String {
+    format!("volume{}", mount_point.replace('/', "-")).chars().take(60).collect()
 }

@@ -44,9 +44,9 @@ impl Fences {
         self.marker(container).with_extension(PAUSED)
     }
 
-    /// Whether a container has a fence whose lease has run out, or is still paused for that.
-    pub fn is_cut_off(&self, container: ContainerId) -> bool {
-        self.is_closed(container) || self.paused(container).exists()
+    /// Whether a container is paused, because its lease has run out.
+    pub fn is_paused(&self, container: ContainerId) -> bool {
+        self.paused(container).exists()
     }
 
     fn is_closed(&self, container: ContainerId) -> bool {

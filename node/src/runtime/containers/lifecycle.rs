@@ -56,6 +56,7 @@ impl<E: Engine> Containers<E> {
         if spec.deploy.options.pod.is_some() && !self.engine.has_pods() {
             return Err(ErrorKind::Unsupported("a MobilePod needs the engine `kubernetes`".into()));
         }
+        self.clear_stopped_flag(spec.deploy.container);
         let (config, deploy) = (self.config.clone(), spec.deploy.clone());
         let written = on_thread(move || config_files::write(&config, &deploy, spec_dir.as_deref())).await;
         let created = async {
@@ -170,6 +171,7 @@ impl<E: Engine> Containers<E> {
             }
         }
         config_files::remove(&self.config, container)?;
+        self.clear_stopped_flag(container);
         self.set_frozen(container, false)?;
         // Nobody waits for its packets any more.
         match found.and_then(|found| found.spec().ok()).map(|spec| spec.deploy.address) {
@@ -183,7 +185,7 @@ impl<E: Engine> Containers<E> {
         for (container, id) in self.engine.ids(None).await? {
             let inspected = match Container::read_awaited(&self.work_dir(container))? {
                 Some(entering) => Ok(entering),
-                None => self.engine.inspect(&id).await,
+                None => self.engine.inspect(&id).await.map(|found| self.with_stopped_flag(container, found)),
             };
             match inspected {
                 Ok(container) => match container.spec() {

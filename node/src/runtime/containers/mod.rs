@@ -17,6 +17,7 @@ mod recover;
 mod save;
 mod source;
 mod spec_dir;
+mod stopped;
 mod target;
 #[cfg(test)]
 mod testing;
@@ -45,7 +46,7 @@ use source::Precopy;
 
 use super::blocking::{QUICK, SLOW, within};
 pub use super::config::Config;
-pub(crate) use evict::EVICTED;
+pub(crate) use evict::{EVICTED, set_aside_checkpoint};
 pub(crate) use freeze::SPACE as CHECKPOINT_SPACE;
 
 /// The containers that an engine has.
@@ -159,7 +160,7 @@ impl<E: Engine> Containers<E> {
         }
         let Some((_, id)) = self.engine.ids(Some(container)).await?.into_iter().next() else { return Ok(None) };
         match self.engine.inspect(&id).await {
-            Ok(found) => Ok(Some(found)),
+            Ok(found) => Ok(Some(self.with_stopped_flag(container, found))),
             Err(ErrorKind::Absent) => Ok(None),
             Err(error) => Err(error),
         }

@@ -222,6 +222,15 @@ impl<E: Engine> ProtectionOps for Containers<E> {
         Box::pin(within("restore", Some(container), TRANSFER, self.recover_from(checkpoint, former, with_memory)))
     }
 
+    fn save_stopped(&self, container: ContainerId, saver: Saver, dir: PathBuf) -> Answer<'_, Saved> {
+        Box::pin(within("checkpoint", Some(container), Duration::MAX, self.save_stopped_into(container, saver, dir)))
+    }
+
+    fn recover_stopped(&self, checkpoint: Arc<Unpacked>) -> Answer<'_, ()> {
+        let container = checkpoint.spec.deploy.container;
+        Box::pin(within("restore", Some(container), TRANSFER, self.create_stopped(checkpoint)))
+    }
+
     fn evict(&self, container: ContainerId) -> Answer<'_, Option<PathBuf>> {
         Box::pin(within("evict", Some(container), TRANSFER, self.evict_found(container)))
     }

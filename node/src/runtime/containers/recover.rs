@@ -56,17 +56,24 @@ impl<E: Engine> Containers<E> {
 
     async fn start_saved(&self, checkpoint: &Arc<Unpacked>) -> Result<(), ErrorKind> {
         let (spec, container) = (&checkpoint.spec, checkpoint.spec.deploy.container);
-        if spec.deploy.kind == Kind::Stateful {
-            let pending = self.locate_upper(container).await?;
-            let laid = self.lay_out(checkpoint, self.expect(container).await?, pending.is_some()).await;
-            if let Some(pending) = pending {
-                self.cancel_start(container, &pending).await;
-            }
-            laid?;
-        }
+        self.lay_out_unstarted(checkpoint).await?;
         self.start_fenced(container, &self.expect(container).await?).await?;
         self.work_dir(container).clear();
         self.let_packets_in(spec).await
+    }
+
+    /// Gives a new container the checkpoint's files.
+    pub(super) async fn lay_out_unstarted(&self, checkpoint: &Arc<Unpacked>) -> Result<(), ErrorKind> {
+        let container = checkpoint.spec.deploy.container;
+        if checkpoint.spec.deploy.kind == Kind::Stateless {
+            return Ok(());
+        }
+        let pending = self.locate_upper(container).await?;
+        let laid = self.lay_out(checkpoint, self.expect(container).await?, pending.is_some()).await;
+        if let Some(pending) = pending {
+            self.cancel_start(container, &pending).await;
+        }
+        laid
     }
 
     /// Mounts the layer of a container that does not run, by a start that waits, if only that shows where the layer is.

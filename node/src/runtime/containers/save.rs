@@ -5,7 +5,7 @@
 
 use std::fs;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use godwit_checkpoint::inventory::{Carried, Databases};
@@ -86,23 +86,20 @@ impl<E: Engine> SaveJob<E> {
                 if with_memory { self.capture_all(saver) } else { self.capture_files(saver) }?
             }
         };
-        let root = self.assemble(saver, memory.as_ref()).map_err(ErrorKind::Pack)?;
+        let root = assemble(saver, &self.dir, memory.as_ref()).map_err(ErrorKind::Pack)?;
         Ok(Saved { root, taken, frozen })
     }
 
     fn describe(&self) -> Result<(), ErrorKind> {
-        checkpoint_dir::begin(&self.dir)?;
-        self.spec.write(&self.dir)?;
-        config_files::send(&self.config, &self.spec.deploy, &self.dir)?;
         let stdio = (self.spec.deploy.kind == Kind::Stateful).then(|| self.engine.stdio(&self.found)).transpose()?;
         let volumes = self.found.volumes.iter().map(|(at, _)| at.clone()).collect();
-        write_json(&self.dir.join(INFO), &SavedInfo { volumes, stdio })
+        describe(&self.config, &self.spec, &SavedInfo { volumes, stdio, exit_code: None }, &self.dir)
     }
 
     /// The right to freeze the container. One container of a site is frozen for a checkpoint at a time.
     fn turn(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, ErrorKind> {
         let turn = self.fences.pausing.blocking_lock();
-        if self.fences.is_cut_off(self.spec.deploy.container) { Err(ErrorKind::NoLease) } else { Ok(turn) }
+        if self.fences.is_paused(self.spec.deploy.container) { Err(ErrorKind::NoLease) } else { Ok(turn) }
     }
 
     fn capture_files(&self, saver: &mut SaverState) -> Result<Captured, ErrorKind> {
@@ -128,8 +125,12 @@ impl<E: Engine> SaveJob<E> {
         let dump = dump_of(&bundle, init, images.clone(), work)?;
         let (external, dump) = (dump.external.clone(), BriefDump::ready(&self.config.criu, dump)?);
         saver.sender.defer();
-        let SaverState { sender, memory: Some(memory), trees, .. } = saver else { return Err(ErrorKind::NotRunning) };
-        memory.round(sender).map_err(ErrorKind::Pack)?;
+        let SaverState { sender, memory: Some(memory), trees, is_tracking, .. } = saver else {
+            return Err(ErrorKind::NotRunning);
+        };
+        if *is_tracking {
+            memory.round(sender).map_err(ErrorKind::Pack)?;
+        }
         memory.prepare_freeze(sender);
 
         let (began, taken) = (Instant::now(), now());
@@ -147,16 +148,24 @@ impl<E: Engine> SaveJob<E> {
         checkpoint_dir::write_carried(&self.dir, &carried)?;
         Ok((taken, frozen, Some(memory)))
     }
+}
 
-    /// Sends the rest while the container runs again, and returns the root.
-    fn assemble(&self, saver: &mut SaverState, frozen: Option<&FrozenMemory>) -> io::Result<Id> {
-        let SaverState { sender, memory, trees, .. } = saver;
-        sender.flush()?;
-        let trees = trees.iter_mut().map(|tree| tree.finish(sender)).collect::<io::Result<_>>()?;
-        let mut children = vec![write_directory(sender, &self.dir)?, sender.node(&[], trees)?];
-        if let Some((memory, frozen)) = memory.as_ref().zip(frozen) {
-            children.extend([write_directory(sender, &self.dir.join(IMAGES))?, memory.finish(sender, frozen)?]);
-        }
-        sender.node(&[], children)
+/// Writes the files that describe a container into a new directory.
+pub(super) fn describe(config: &Config, spec: &Spec, info: &SavedInfo, dir: &Path) -> Result<(), ErrorKind> {
+    checkpoint_dir::begin(dir)?;
+    spec.write(dir)?;
+    config_files::send(config, &spec.deploy, dir)?;
+    write_json(&dir.join(INFO), info)
+}
+
+/// Sends the rest of a checkpoint, for which the container need not be frozen, and returns the root.
+pub(super) fn assemble(saver: &mut SaverState, dir: &Path, frozen: Option<&FrozenMemory>) -> io::Result<Id> {
+    let SaverState { sender, memory, trees, .. } = saver;
+    sender.flush()?;
+    let trees = trees.iter_mut().map(|tree| tree.finish(sender)).collect::<io::Result<_>>()?;
+    let mut children = vec![write_directory(sender, dir)?, sender.node(&[], trees)?];
+    if let Some((memory, frozen)) = memory.as_ref().zip(frozen) {
+        children.extend([write_directory(sender, &dir.join(IMAGES))?, memory.finish(sender, frozen)?]);
     }
+    sender.node(&[], children)
 }

@@ -43,6 +43,9 @@ pub(in crate::runtime) struct SavedInfo {
     pub volumes: Vec<String>,
     /// Its standard streams, as CRIU names them; none for a stateless container.
     pub stdio: Option<[String; 3]>,
+    /// The exit code of a stopped container.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exit_code: Option<i64>,
 }
 
 /// A checkpoint whose blobs are sent, and whose root is still to be committed.
@@ -64,6 +67,8 @@ pub(in crate::runtime) struct SaverState {
     pub sender: Sender,
     /// The run that `memory` and `trees` are of.
     run: Option<Init>,
+    /// Whether written pages are tracked between checkpoints. Otherwise each freeze reads all memory.
+    pub is_tracking: bool,
     pub memory: Option<MemorySaver>,
     pub trees: Vec<TreeSaver>,
 }
@@ -78,7 +83,13 @@ impl Saver {
     /// For a session with a store.
     #[must_use]
     pub fn new(sender: Sender) -> Self {
-        Self(Arc::new(Mutex::new(SaverState { sender, run: None, memory: None, trees: Vec::new() })))
+        Self(Arc::new(Mutex::new(SaverState { sender, run: None, is_tracking: true, memory: None, trees: Vec::new() })))
+    }
+
+    /// Leaves the tracking of the container's memory to a pre-copy: a page can have only one tracker.
+    pub(crate) fn without_tracking(self) -> Self {
+        self.lock().is_tracking = false;
+        self
     }
 
     pub(in crate::runtime) fn lock(&self) -> MutexGuard<'_, SaverState> {
@@ -99,15 +110,14 @@ impl SaverState {
     /// Sends what has changed in a running container, until little is left.
     pub fn catch_up(&mut self, init: Init, roots: &[SyncRoot], with_memory: bool) -> Result<(), ErrorKind> {
         if self.run != Some(init) {
-            let trees = roots.iter().map(|root| TreeSaver::open(&root.path, root.form));
-            (self.trees, self.memory, self.run) = (trees.collect::<Result<_, _>>()?, None, Some(init));
+            (self.trees, self.memory, self.run) = (open_trees(roots)?, None, Some(init));
         }
         if with_memory {
             self.memory.get_or_insert_with(|| MemorySaver::new(init.pid));
         }
         for _ in 0..ROUNDS_MAX {
             let mut bytes = self.round_of_files(Moment::Running)?;
-            if let Some(memory) = self.memory.as_mut().filter(|_| with_memory) {
+            if let Some(memory) = self.memory.as_mut().filter(|_| with_memory && self.is_tracking) {
                 bytes += memory.round(&mut self.sender).map_err(ErrorKind::Pack)?;
             }
             self.sender.flush().map_err(ErrorKind::Pack)?;
@@ -118,9 +128,23 @@ impl SaverState {
         Ok(())
     }
 
+    /// Sends the files of a container that has exited. An engine may name its layer only while it runs, so the trees of its last
+    /// run go first.
+    pub fn read_stopped(&mut self, roots: Result<Vec<SyncRoot>, ErrorKind>) -> Result<(), ErrorKind> {
+        (self.memory, self.run) = (None, None);
+        if self.trees.is_empty() {
+            self.trees = open_trees(&roots?)?;
+        }
+        self.round_of_files(Moment::Stopped).map(drop)
+    }
+
     pub fn round_of_files(&mut self, moment: Moment) -> Result<u64, ErrorKind> {
         self.trees.iter_mut().map(|tree| Ok(tree.round(&mut self.sender, moment)?)).sum()
     }
+}
+
+fn open_trees(roots: &[SyncRoot]) -> Result<Vec<TreeSaver>, ErrorKind> {
+    roots.iter().map(|root| Ok(TreeSaver::open(&root.path, root.form)?)).collect()
 }
 
 /// The last complete checkpoint of a store, ready to be restored.

@@ -4,8 +4,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
-use godwit_protocol::Millis;
+use godwit_protocol::protection::VALIDATORS_MIN;
 use godwit_protocol::record::membership::{Change, Role};
+use godwit_protocol::{Millis, SiteId};
 use tokio::time::{Instant, sleep};
 
 use super::{POLL, service};
@@ -44,8 +45,16 @@ pub async fn leave(args: &LeaveArgs, file: Option<&Path>, out: Out) -> Result<()
         };
         return Err(stays("it is the mesh's only validator".to_owned(), remedy));
     }
+    if status.role == Some(Role::Validator)
+        && status.validators as usize <= VALIDATORS_MIN
+        && containers(&api).await?.iter().any(|one| one.protection.is_some())
+    {
+        let remedy = "promote another site first (`godwit member promote SITE`), or end their protection";
+        return Err(stays(format!("protected containers need {VALIDATORS_MIN} validators"), remedy));
+    }
     if status.role.is_some() {
         drain(&api, wait, out).await?;
+        hand_copies_over(&api, status.site, wait, out).await?;
         let removal = ProposedChange::Membership(Change::Remove(status.site));
         let proposal = proposals::settled(&api, proposals::propose(&api, removal, false).await?, wait, out).await?;
         if proposal.state != ProposalState::Committed {
@@ -62,6 +71,30 @@ fn stays(reason: String, remedy: &str) -> CliError {
     CliError::Input { what: "this site has not left".to_owned(), reason, remedy: remedy.to_owned() }
 }
 
+async fn containers(api: &ApiClient) -> Result<Vec<ContainerView>, CliError> {
+    api.get(&["v1", "containers"], &[]).await
+}
+
+/// Waits until no container depends on a checkpoint at this site.
+async fn hand_copies_over(api: &ApiClient, me: SiteId, wait: Duration, out: Out) -> Result<(), CliError> {
+    let (bar, begun) = (out.progress("copies"), Instant::now());
+    loop {
+        let mut left = containers(api).await?;
+        left.retain(|one| one.protection.as_ref().is_some_and(|its| its.protected && its.copy_site == Some(me)));
+        if left.is_empty() {
+            bar.finish_and_clear();
+            return Ok(());
+        }
+        let names = left.iter().map(|one| one.name.as_str()).collect::<Vec<_>>().join(", ");
+        if begun.elapsed() > wait {
+            let remedy = "make room for them at another site, or run `godwit update NAME --on-site-loss wait`";
+            return Err(stays(format!("it has the only checkpoints of {names}"), remedy));
+        }
+        bar.set_message(format!("waiting for another standby of {names}"));
+        sleep(POLL * 5).await;
+    }
+}
+
 async fn drain(api: &ApiClient, wait: Duration, out: Out) -> Result<(), CliError> {
     let (bar, begun) = (out.progress("drain"), Instant::now());
     for round in 0.. {
@@ -70,7 +103,7 @@ async fn drain(api: &ApiClient, wait: Duration, out: Out) -> Result<(), CliError
         if containers.is_empty() {
             break;
         }
-        let mut left: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await?;
+        let mut left = self::containers(api).await?;
         left.retain(|one| containers.contains(&one.container));
         let names = left.iter().map(|one| one.name.as_str()).collect::<Vec<_>>().join(", ");
         let is_stopped =

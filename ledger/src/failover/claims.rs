@@ -1,0 +1,157 @@
+//! A holder's part: suspects a silent owner, collects the validators' approvals, and takes over. Validators suspect a silent
+//! owner too, a little later.
+
+use std::collections::BTreeMap;
+
+use godwit_protocol::bounded::List;
+use godwit_protocol::protection::{Checkpoint, FailoverMessage, LEASE_MAX, TakeoverApproval};
+use godwit_protocol::record::failover::{FailoverChange, Takeover};
+use godwit_protocol::record::recovery::TakeBack;
+use godwit_protocol::{ContainerId, Millis, Signed, SiteId, Time};
+
+use super::{Effect, Step};
+use crate::block::is_quorum;
+use crate::state::{Holder, Tried};
+
+/// The interval of the requests for approvals.
+const ASKING: Millis = Millis(150);
+
+/// The lease times that an owner gets to come back, after a general outage or before its container loses its memory.
+const GRACE: u64 = 2;
+
+type Copies = BTreeMap<ContainerId, Signed<Checkpoint>>;
+
+#[derive(Debug, Default)]
+pub(super) struct Claims {
+    watches: BTreeMap<SiteId, Watch>,
+    /// By suspected site.
+    claims: BTreeMap<SiteId, Claim>,
+}
+
+/// What this site has heard of an owner.
+#[derive(Clone, Copy, Debug)]
+struct Watch {
+    /// The time and the duration of its last request for a lease.
+    heard: (Time, Millis),
+    /// The last time at which a suspicion of it was overdue: the ledger was out of reach, so the silence may be anybody's fault.
+    stalled: Option<Time>,
+}
+
+#[derive(Debug)]
+struct Claim {
+    wanted: TakeoverApproval,
+    asked: Option<Time>,
+    approvals: BTreeMap<SiteId, Signed<TakeoverApproval>>,
+}
+
+/// This site's best copy of another site's container.
+struct Held<'a> {
+    /// None for its own copy.
+    checkpoint: Option<&'a Signed<Checkpoint>>,
+    tried: Tried,
+}
+
+impl Claims {
+    pub fn heard(&mut self, step: &Step<'_>, owner: SiteId, duration: Millis) {
+        self.watches.entry(owner).and_modify(|watch| watch.heard = (step.now.uptime, duration.min(LEASE_MAX)));
+    }
+
+    pub fn approved(&mut self, step: &mut Step<'_>, approval: Signed<TakeoverApproval>, copies: &Copies) {
+        let claim = self.claims.get_mut(&approval.body.site).filter(|claim| claim.wanted == approval.body);
+        if let Some(claim) = claim.filter(|claim| !claim.is_approved(step) && step.is_vouched(&approval)) {
+            claim.approvals.insert(approval.author, approval);
+            self.take_over(step, copies);
+        }
+    }
+
+    pub fn review(&mut self, step: &mut Step<'_>, copies: &Copies) {
+        if step.state.is_eligible(&step.me) {
+            self.suspect(step, copies);
+            self.take_over(step, copies);
+        }
+    }
+
+    /// A holder suspects an owner that has missed two renewals, and a validator one whose lease has run out.
+    fn suspect(&mut self, step: &mut Step<'_>, copies: &Copies) {
+        let (state, me, now) = (step.state, step.me, step.now);
+        let mut watched: BTreeMap<SiteId, bool> = BTreeMap::new();
+        for (id, container, _) in state.all_protected().filter(|(_, container, _)| container.owner != me) {
+            let has_copy = held(step, copies, &id).is_some();
+            let has_holder = || state.holders(&id).iter().any(|holder| holder.site != container.owner);
+            if has_copy || (step.is_validator() && has_holder()) {
+                *watched.entry(container.owner).or_default() |= has_copy;
+            }
+        }
+        self.watches.retain(|owner, _| watched.contains_key(owner));
+        for (site, is_holder) in watched {
+            let watch = self.watches.entry(site);
+            let watch = watch.or_insert(Watch { heard: (now.uptime, state.lease_time()), stalled: None });
+            let (silence, duration) = (now.uptime.since(watch.heard.0).0, watch.heard.1.0);
+            let patience = if is_holder { duration * 3 / 4 } else { duration };
+            if state.suspicion(&site).is_some() || silence <= patience {
+                continue;
+            }
+            if silence > patience + state.lease_time().0 / 2 {
+                watch.stalled = Some(now.uptime);
+            }
+            if !state.standing(&site).is_some_and(|its| its.has_refuted(&me, now.wall)) {
+                step.append(FailoverChange::Suspect { site });
+            }
+        }
+    }
+
+    fn take_over(&mut self, step: &mut Step<'_>, copies: &Copies) {
+        let (state, now) = (step.state, step.now.uptime);
+        let mut claims = BTreeMap::new();
+        for (id, container, _) in state.all_protected() {
+            let Some(suspicion) = state.suspicion(&container.owner) else { continue };
+            let Some(copy) = held(step, copies, &id).filter(|copy| !self.waits(step, &container.owner, copy)) else {
+                continue;
+            };
+            let wanted = TakeoverApproval { site: container.owner, suspicion, membership: state.membership_epoch() };
+            let claim: &mut Claim = claims.entry(wanted.site).or_insert_with(|| {
+                let earlier = self.claims.remove(&wanted.site).filter(|claim| claim.wanted == wanted);
+                earlier.unwrap_or(Claim { wanted, asked: None, approvals: BTreeMap::new() })
+            });
+            if claim.is_approved(step) {
+                let (epoch, approvals) = (container.epoch, List::first(claim.approvals.values().cloned()));
+                step.append(match copy.checkpoint.cloned() {
+                    Some(checkpoint) => FailoverChange::Takeover(Takeover { epoch, suspicion, checkpoint, approvals }),
+                    None => FailoverChange::TakeBack(TakeBack { container: id, epoch, suspicion, approvals }),
+                });
+            } else if claim.asked.is_none_or(|asked| now.since(asked) >= ASKING) {
+                claim.asked = Some(now);
+                let missing = state.validators().iter().filter(|site| !claim.approvals.contains_key(site));
+                step.effects.extend(missing.map(|site| Effect::Send(*site, FailoverMessage::ApprovalRequest(wanted))));
+            }
+        }
+        self.claims = claims;
+    }
+
+    /// Whether a suspected owner still has its grace.
+    fn waits(&self, step: &Step<'_>, owner: &SiteId, copy: &Held<'_>) -> bool {
+        let Some(Watch { heard: (heard, duration), stalled }) = self.watches.get(owner).copied() else { return true };
+        let lease_end = (copy.tried > Tried::Nothing).then(|| heard.after(duration));
+        stalled
+            .max(lease_end)
+            .is_some_and(|from| step.now.uptime < from.after(Millis(GRACE * step.state.lease_time().0)))
+    }
+}
+
+fn held<'a>(step: &Step<'_>, copies: &'a Copies, id: &ContainerId) -> Option<Held<'a>> {
+    let (state, me) = (step.state, step.me);
+    let usable = |holder: &Holder| {
+        let checkpoint = match holder.term {
+            Some(_) => Some(copies.get(id).filter(|copy| state.check_copy(&me, copy).is_ok())?),
+            None => state.check_own_copy(&me, id).map(|()| None).ok()?,
+        };
+        Some(Held { checkpoint, tried: holder.tried })
+    };
+    state.holders(id).iter().filter(|holder| holder.site == me).filter_map(usable).min_by_key(|copy| copy.tried)
+}
+
+impl Claim {
+    fn is_approved(&self, step: &Step<'_>) -> bool {
+        is_quorum(self.approvals.len(), step.state.validators().len())
+    }
+}

@@ -1,0 +1,67 @@
+//! Ends the copies that the ledger no longer calls for, and keeps their files aside where they may be the last.
+
+use std::sync::Arc;
+
+use godwit_ledger::failover::Input;
+use godwit_ledger::state::State;
+use godwit_protocol::ContainerId;
+use tokio::task::spawn_blocking;
+use tracing::warn;
+
+use super::{Protector, standby};
+use crate::daemon::Host;
+use crate::runtime::Error;
+use crate::runtime::containers::set_aside_checkpoint;
+use crate::storage::layout::{ENGINE, STANDBY};
+
+impl Host {
+    pub(super) fn evict(&mut self, container: ContainerId) {
+        let protector = Arc::clone(&self.failover.protector);
+        self.tasks.start_other(container, async move {
+            let evicted = protector.evict(container).await;
+            let is_gone =
+                evicted.inspect_err(|error| warn!(%container, %error, "cannot end a container's old copy")).is_ok();
+            protector.tell(move |host| {
+                host.routes.not_coming(container);
+                host.enqueue_failover(Input::Evicted(container, is_gone));
+            });
+        });
+    }
+}
+
+impl Protector {
+    pub(super) async fn evict(&self, container: ContainerId) -> Result<(), Error> {
+        let _slot = self.end_session(container).await;
+        if let Some(kept) = self.runtime.evict(container).await? {
+            self.tell(move |host| {
+                let problem = format!("{} continues from another copy", host.history.container(&container));
+                host.alert(
+                    problem,
+                    format!("its last files here are in {}: delete them when they are not needed", kept.display()),
+                );
+            });
+        }
+        Ok(())
+    }
+
+    /// Removes a store. If operators have given up the container's site, the store has the last copy of its files, which are kept.
+    pub(super) async fn retire_store(self: Arc<Self>, container: ContainerId) {
+        let (store, state) = (self.path(STANDBY, container), self.config.data_dir.join(ENGINE));
+        let is_abandoned = |ledger: &State| {
+            let is_taken = ledger.container(&container).is_none() || ledger.was_abandoned(&container);
+            is_taken && standby::statement(&store).is_some_and(|last| ledger.has_leftover(last.author, container))
+        };
+        let is_last = is_abandoned(&self.remote.ledger.borrow());
+        if is_last {
+            let _turn = self.stores.seize(container).await;
+            match spawn_blocking(move || set_aside_checkpoint(&store, &state)).await {
+                Ok(Ok(kept)) => self.tell(move |host| {
+                    let problem = format!("the site of {} was given up", host.history.container(&container));
+                    host.alert(problem, format!("its files, as last copied, are in {}", kept.display()));
+                }),
+                failed => return warn!(%container, ?failed, "cannot set a checkpoint's files aside: its store stays"),
+            }
+        }
+        self.remove_store(container).await;
+    }
+}

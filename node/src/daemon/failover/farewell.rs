@@ -1,0 +1,82 @@
+//! Prepares this site's protected containers for the end of its process.
+//!
+//! | end | leases | checkpoints |
+//! | --- | --- | --- |
+//! | restart | lengthened | one more |
+//! | stop for good | ended at once | one more behind the closed fence, so that a takeover loses nothing |
+//! | re-execution | lengthened | none |
+
+use std::time::{Duration, Instant};
+
+use godwit_deadline::scaled;
+use godwit_ledger::failover::Input;
+use godwit_net::NetEvent;
+use godwit_protocol::Millis;
+use godwit_protocol::handoff::direct::DirectMessage;
+use tokio::sync::mpsc;
+
+use super::clocks;
+use crate::daemon::{Fatal, Host, Step};
+
+/// The lease with which a site restarts, so that its containers are not cut off meanwhile.
+const RESTART_LEASE: Millis = Millis(30_000);
+
+/// The time that the validators get to grant it.
+const LENGTHENING: Duration = Duration::from_secs(2);
+
+/// The time for the last checkpoints: before a restart, and before a stop for good.
+const COPYING: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(30));
+
+/// The interval at which a process that is about to replace itself looks at its fences.
+const LOOK: Duration = Duration::from_millis(10);
+
+/// A planned stop that is under way.
+#[derive(Clone, Copy)]
+pub(in crate::daemon) struct Farewell {
+    began: Instant,
+    is_for_good: bool,
+}
+
+impl Host {
+    /// None if this site has no protected container. The next event begins the work.
+    pub(in crate::daemon) fn begin_farewell(&mut self, is_for_good: bool) -> Option<Farewell> {
+        self.enqueue_failover(if is_for_good { Input::Stopping } else { Input::Restarting(RESTART_LEASE) });
+        let has_leases = !self.failover.protector.leases.borrow().is_empty();
+        has_leases.then(|| Farewell { began: Instant::now(), is_for_good })
+    }
+
+    pub(in crate::daemon) fn may_exit(&self, Farewell { began, is_for_good }: Farewell) -> bool {
+        let is_over = |limit| began.elapsed() >= scaled(limit);
+        let has_leases = is_for_good || self.has_long_leases() || is_over(LENGTHENING);
+        let has_copies = self.failover.machine.has_last_copies();
+        has_leases && (has_copies || is_over(if is_for_good { COPYING.1 } else { COPYING.0 }))
+    }
+
+    /// Lengthens the leases before this process replaces itself. Nothing else is stepped: the reason for the re-execution is that
+    /// the other state machines cannot go on.
+    pub(in crate::daemon) async fn lengthen_leases(&mut self, net: &mut mpsc::Receiver<NetEvent>) -> Result<(), Fatal> {
+        let (until, successor) = (Instant::now() + scaled(LENGTHENING), self.failover.successor);
+        let mut input = Input::Reexecuting(RESTART_LEASE, successor);
+        self.queue.clear();
+        while !self.has_long_leases() && Instant::now() < until {
+            self.enqueue_failover(input);
+            while let Some(step) = self.queue.pop_front() {
+                if let Step::Failover(input) = step {
+                    self.step_failover(input)?;
+                }
+            }
+            input = match tokio::time::timeout(LOOK, net.recv()).await {
+                Ok(Some(NetEvent::Word { from, word: DirectMessage::Failover(message) })) => {
+                    Input::Message(from, message)
+                }
+                _ => Input::Tick,
+            };
+        }
+        Ok(())
+    }
+
+    fn has_long_leases(&self) -> bool {
+        let needed = clocks().uptime.after(Millis(RESTART_LEASE.0 - 5_000));
+        self.failover.protector.leases.borrow().values().all(|(_, lease)| lease.until.uptime > needed)
+    }
+}

@@ -1,0 +1,121 @@
+//! Brings containers up on the simulated engines after a takeover, and ends the copies that the ledger no longer calls for.
+
+use godwit_ledger::failover::{Input, RecoveryOrder, RecoveryResult};
+use godwit_protocol::bounded::Text;
+use godwit_protocol::handoff::{Action, Task};
+use godwit_protocol::protection::Content;
+use godwit_protocol::record::recovery::RecoveryOutcome;
+use godwit_protocol::{ContainerId, Time};
+
+use super::World;
+use crate::check::Violation;
+use crate::engine::Copy;
+use crate::marks::Mark;
+
+impl World {
+    pub(super) fn recover(&mut self, at: usize, order: RecoveryOrder, fails: bool) -> Result<(), Violation> {
+        let fails = fails || Some(self.now) < self.hosts[at].protection.is_broken_until;
+        let (container, present) = (order.container, self.hosts[at].engine.copies.get(&order.container).copied());
+        self.promises.tried(container, at, order.is_own_copy);
+        let result = match present {
+            Some(Copy::Running { .. } | Copy::Frozen { .. }) if fails => RecoveryResult::Unclear,
+            Some(copy @ (Copy::Running { .. } | Copy::Frozen { .. })) => {
+                if order.is_own_copy {
+                    self.mark(if matches!(copy, Copy::Frozen { .. }) {
+                        Mark::SourceResumes
+                    } else {
+                        Mark::OwnCopyResumes
+                    });
+                    self.check_own_copy(at, container)?;
+                }
+                self.run_again(at, container, copy.count(self.now));
+                RecoveryResult::Up(RecoveryOutcome::Resumed, None)
+            }
+            Some(Copy::Exited) if order.is_own_copy && order.may_restart && !fails => self.start_anew(at, container),
+            Some(Copy::Exited) if order.is_own_copy => failed("its processes have ended"),
+            _ => {
+                self.hosts[at].engine.copies.remove(&container);
+                self.restore(at, order, fails)?
+            }
+        };
+        self.failover(at, Input::Attempted(order, result))
+    }
+
+    fn restore(&mut self, at: usize, order: RecoveryOrder, fails: bool) -> Result<RecoveryResult, Violation> {
+        let (container, protection) = (order.container, &self.hosts[at].protection);
+        let copy = protection.copies.get(&container).filter(|_| !order.is_own_copy && !fails);
+        let Some((checkpoint, count)) = copy.map(|(checkpoint, count)| (checkpoint.body, *count)) else {
+            return Ok(failed("its copy cannot be brought up"));
+        };
+        if checkpoint.content != Content::Memory && !order.may_restart {
+            return Ok(failed("its checkpoint has only its files"));
+        }
+        self.check_age(container, protection.taken.get(&container).copied().unwrap_or(Time(0)))?;
+        if checkpoint.content != Content::Memory {
+            return Ok(self.start_anew(at, container));
+        }
+        self.run_again(at, container, count);
+        Ok(RecoveryResult::Up(RecoveryOutcome::Resumed, Some(checkpoint.taken)))
+    }
+
+    fn start_anew(&mut self, at: usize, container: ContainerId) -> RecoveryResult {
+        self.run_again(at, container, 0);
+        RecoveryResult::Up(RecoveryOutcome::Restarted(Text::clipped("no copy has its memory")), None)
+    }
+
+    fn run_again(&mut self, at: usize, container: ContainerId, count: u64) {
+        self.hosts[at].engine.copies.insert(container, Copy::Running { count, since: self.now, lacks: None });
+        self.promises.came_up(container, self.now);
+        self.checker.lost(&container);
+    }
+
+    pub(super) fn evict(&mut self, at: usize, container: ContainerId) -> Result<(), Violation> {
+        let copy = self.hosts[at].engine.copies.remove(&container);
+        if matches!(copy, Some(Copy::Running { .. })) {
+            self.mark(Mark::EvictedRunning);
+        }
+        let has_memory = matches!(copy, Some(Copy::Running { .. } | Copy::Frozen { .. }));
+        if has_memory { self.check_eviction(at, container) } else { Ok(()) }
+    }
+
+    /// The work that a host does before a handoff's task.
+    pub(super) fn before_task(&mut self, at: usize, task: &Task) -> Result<(), Violation> {
+        let (host, container) = (&mut self.hosts[at], task.container);
+        let state = self.witness.state_at(host.disk.height);
+        host.protection.spared.remove(&task.offer);
+        if matches!(task.action, Action::Prepare { .. }) && state.protected(&container).is_some() {
+            host.protection.fences.insert(container, None);
+        } else if state.keeps_own_copy(&host.id, &container) {
+            host.protection.spared.insert(task.offer);
+        } else if state.has_leftover(host.id, container) {
+            return self.evict(at, container);
+        }
+        Ok(())
+    }
+
+    /// Whether a task would end a copy that a recovery may need.
+    pub(super) fn is_spared(&self, at: usize, task: &Task) -> bool {
+        let host = &self.hosts[at];
+        let has_run = |copy: &Copy| matches!(copy, Copy::Running { .. } | Copy::Frozen { .. } | Copy::Exited);
+        matches!(task.action, Action::Release | Action::Discard)
+            && host.protection.spared.contains(&task.offer)
+            && host.engine.copies.get(&task.container).is_some_and(has_run)
+    }
+
+    /// Deletes the checkpoints that a site need not keep.
+    pub(super) fn tidy_stores(&mut self, at: usize) -> Result<(), Violation> {
+        let host = &self.hosts[at];
+        let Some(process) = host.process.as_ref().filter(|process| process.brain.is_awake()) else { return Ok(()) };
+        let state = process.replica.state();
+        let is_kept = |id: &_| state.keeps_checkpoint(&host.id, id) || process.failover.is_activating(state, id);
+        for container in host.protection.copies.keys().filter(|id| !is_kept(id)).copied().collect::<Vec<_>>() {
+            self.hosts[at].protection.copies.remove(&container);
+            self.check_deletion(at, container)?;
+        }
+        Ok(())
+    }
+}
+
+fn failed(reason: &str) -> RecoveryResult {
+    RecoveryResult::Failed(Text::clipped(reason))
+}
