@@ -5,9 +5,9 @@
 //! Invariant: the marker is written before the rules are applied, and they are applied again after each start.
 
 use std::collections::HashMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::{fs, io};
 
 use godwit_oci::fence::{self, Deadline, MARKERS};
 use godwit_protocol::ContainerId;
@@ -60,13 +60,17 @@ impl Fences {
             let mut processes = processes.lock().unwrap_or_else(PoisonError::into_inner);
             let known = processes.remove(&container).filter(|known| Init::of(known.pid).is_ok_and(|now| now == *known));
             let Some(init) = process.map_or(known, |pid| Init::of(pid).ok()) else { return Ok(false) };
-            let is_fenced = marker.exists();
+            let (is_fenced, late) = (marker.exists(), marker.clone());
             match in_namespace(init.pid, "net", move || fence::apply(&marker)) {
                 Ok(()) => {
                     processes.extend(is_fenced.then_some((container, init)));
                     Ok(true)
                 }
                 Err(_) if fs::metadata(format!("/proc/{}/ns/net", init.pid)).is_err() => Ok(false),
+                Err(error) if error.kind() == io::ErrorKind::TimedOut => {
+                    processes.insert(container, init);
+                    Err(ErrorKind::io("apply the fence", &late)(error))
+                }
                 Err(error) => Err(ErrorKind::Network(format!("fence the container: {error}"))),
             }
         })
@@ -139,7 +143,8 @@ impl<E: Engine> Containers<E> {
             return Ok(());
         }
         let process = match self.pending_start(container).await? {
-            Some(pending) => on_thread(move || Ok(pending.restore.process())).await?,
+            // A start that has no process yet applies the marker itself, in `fence_prepared`.
+            Some(pending) => pending.restore.process(),
             None => self.find(container).await?.and_then(|found| found.pid),
         };
         self.fences.apply(container, process).await.map(drop)
@@ -147,10 +152,14 @@ impl<E: Engine> Containers<E> {
 
     /// Fences a container that waits for its checkpoint, if it has a marker.
     pub(super) async fn fence_prepared(&self, container: ContainerId, holder: u32) -> Result<(), ErrorKind> {
-        if self.fences.marker(container).exists() {
-            self.fences.apply(container, Some(holder)).await?;
+        if !self.fences.marker(container).exists() {
+            return Ok(());
         }
-        Ok(())
+        match self.fences.apply(container, Some(holder)).await {
+            // As in the hook of a start: a slow `nft` has applied the rules, and the next renewal applies them again.
+            Err(ErrorKind::Io { source, .. }) if source.kind() == io::ErrorKind::TimedOut => Ok(()),
+            applied => applied.map(drop),
+        }
     }
 
     /// Starts a container from its beginning. A renewal during the start may have missed its new namespace.

@@ -15,7 +15,7 @@ use super::{Containers, config_files, spec_dir};
 use crate::monitor::milli_cpu;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::disk::tree_size;
-use crate::runtime::engine::{Container, Engine};
+use crate::runtime::engine::Engine;
 use crate::runtime::migration::preflight;
 use crate::runtime::migration::process::Init;
 use crate::runtime::{
@@ -181,11 +181,7 @@ impl<E: Engine> Containers<E> {
     pub(super) async fn list_found(&self) -> Result<Vec<ListedContainer>, ErrorKind> {
         let mut found = Vec::new();
         for (container, id) in self.engine.ids(None).await? {
-            let inspected = match Container::read_awaited(&self.work_dir(container))? {
-                Some(entering) => Ok(entering),
-                None => self.engine.inspect(&id).await,
-            };
-            match inspected {
+            match self.inspect_or_note(container, &id).await {
                 Ok(container) => match container.spec() {
                     Ok(spec) => found.push(ListedContainer { engine_id: id, spec, state: container.state }),
                     Err(error) => {

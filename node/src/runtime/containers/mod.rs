@@ -25,7 +25,7 @@ mod warm;
 use std::collections::{HashMap, HashSet};
 use std::fs;
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::Criu;
@@ -40,7 +40,7 @@ use super::migration::warm::WarmStore;
 use super::migration::work_dir::WorkDir;
 use super::network::Routes;
 use super::{Error, ErrorKind};
-use pending_start::PendingStart;
+use pending_start::PendingStarts;
 use source::Precopy;
 
 use super::blocking::{QUICK, SLOW, within};
@@ -54,8 +54,7 @@ pub struct Containers<E> {
     engine: E,
     config: Config,
     routes: Routes,
-    /// Containers that wait for their checkpoint in our OCI runtime.
-    pending_starts: Mutex<HashMap<ContainerId, Arc<PendingStart>>>,
+    pending_starts: PendingStarts,
     /// Pre-copies from this site, running or finished.
     precopies: Mutex<HashMap<ContainerId, Precopy>>,
     /// Pre-copies to this site that began before their container's start was pending.
@@ -92,7 +91,7 @@ impl<E: Engine> Containers<E> {
         within("connect to the engine", None, SLOW, async {
             fs::create_dir_all(&config.state).map_err(ErrorKind::io("create", &config.state))?;
             let routes = Routes::open(config.range)?.with_tunnel(&config.tunnel).await;
-            let (pending_starts, precopies, cpu_samples) = (Mutex::default(), Mutex::default(), Mutex::default());
+            let (precopies, cpu_samples) = (Mutex::default(), Mutex::default());
             let (outgoing, incoming) = (Mutex::default(), Mutex::default());
             let engine = connect.await?;
             // At startup, and not during the first migration's downtime. `doctor` says what is wrong, if anything is.
@@ -106,7 +105,7 @@ impl<E: Engine> Containers<E> {
                 engine,
                 config,
                 routes,
-                pending_starts,
+                pending_starts: PendingStarts::default(),
                 precopies,
                 early_precopies: Mutex::default(),
                 outgoing,
@@ -125,10 +124,6 @@ impl<E: Engine> Containers<E> {
 
     fn work_dir(&self, container: ContainerId) -> WorkDir {
         WorkDir::of(&self.config.run, container)
-    }
-
-    fn pending_starts(&self) -> MutexGuard<'_, HashMap<ContainerId, Arc<PendingStart>>> {
-        self.pending_starts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn precopies(&self) -> MutexGuard<'_, HashMap<ContainerId, Precopy>> {
@@ -158,7 +153,7 @@ impl<E: Engine> Containers<E> {
             return Ok(Some(entering));
         }
         let Some((_, id)) = self.engine.ids(Some(container)).await?.into_iter().next() else { return Ok(None) };
-        match self.engine.inspect(&id).await {
+        match self.inspect_or_note(container, &id).await {
             Ok(found) => Ok(Some(found)),
             Err(ErrorKind::Absent) => Ok(None),
             Err(error) => Err(error),

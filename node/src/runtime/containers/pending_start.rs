@@ -2,10 +2,18 @@
 //!
 //! Meanwhile the engine has the container locked and answers no query about it. The last inspect result is therefore saved in the
 //! work directory, as [`AWAITED`], and read from there.
+//!
+//! Fence renewals and queries run beside a container's tasks, so two rules keep the runtime's socket with one listener:
+//!
+//! Invariant: a start is registered in [`PendingStarts`] before its note is written, and until its cancellation has ended. A note
+//! without an entry therefore belongs to no start of this process, and may be adopted.
+//! Invariant: the socket is opened only with the container's [`Turn`], which is held until the start is registered or given up.
 
+use std::collections::HashMap;
 use std::fs;
+use std::pin::pin;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use godwit_checkpoint::precopy;
@@ -13,7 +21,7 @@ use godwit_deadline::scaled;
 use godwit_oci::AWAITED;
 use godwit_oci::settings::Settings;
 use godwit_protocol::ContainerId;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Notify, OwnedMutexGuard};
 use tokio::time::timeout;
 
 use super::Containers;
@@ -28,6 +36,51 @@ use crate::runtime::migration::work_dir::WorkDir;
 
 /// An engine whose container's runtime has ended clears its network away: a second, on a busy machine many.
 const ENDING: Duration = Duration::from_secs(30);
+
+/// The containers that wait for their checkpoint in our OCI runtime.
+#[derive(Default)]
+pub(super) struct PendingStarts {
+    registered: std::sync::Mutex<HashMap<ContainerId, Arc<PendingStart>>>,
+    turns: std::sync::Mutex<HashMap<ContainerId, Weak<Mutex<()>>>>,
+    /// Notified when a note was written, before the engine locks its container.
+    noted: Notify,
+}
+
+/// The exclusive right to listen for one container's runtime. Blocking work owns it, because that outlives a cancelled caller.
+struct Turn {
+    _held: OwnedMutexGuard<()>,
+}
+
+impl PendingStarts {
+    fn registered(&self) -> std::sync::MutexGuard<'_, HashMap<ContainerId, Arc<PendingStart>>> {
+        self.registered.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn get(&self, container: ContainerId) -> Option<Arc<PendingStart>> {
+        self.registered().get(&container).cloned()
+    }
+
+    pub(super) fn remove(&self, container: ContainerId) -> Option<Arc<PendingStart>> {
+        self.registered().remove(&container)
+    }
+
+    fn register(&self, container: ContainerId, restore: PendingRestore, _: &Turn) -> Arc<PendingStart> {
+        let pending = PendingStart::new(restore);
+        self.registered().insert(container, Arc::clone(&pending));
+        pending
+    }
+
+    async fn turn(&self, container: ContainerId) -> Turn {
+        let lock = {
+            let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+            turns.retain(|_, turn| turn.strong_count() > 0);
+            let lock = turns.get(&container).and_then(Weak::upgrade).unwrap_or_default();
+            turns.insert(container, Arc::downgrade(&lock));
+            lock
+        };
+        Turn { _held: lock.lock_owned().await }
+    }
+}
 
 /// A start call to the engine that waits for the container's checkpoint.
 pub(super) struct PendingStart {
@@ -110,55 +163,87 @@ impl<E: Engine> Containers<E> {
         container: ContainerId,
         stdio: &[String; 3],
     ) -> Result<Arc<PendingStart>, ErrorKind> {
-        let stdio = stdio.clone();
-        if let Some(pending) = self.pending_start(container).await? {
-            let waits = Arc::clone(&pending);
+        let (turn, adopted) = self.adopt_start(container, self.pending_starts.turn(container).await).await?;
+        if let Some(pending) = adopted {
+            drop(turn);
+            let (waits, stdio) = (Arc::clone(&pending), stdio.clone());
             on_thread(move || waits.restore.expect(&stdio)).await?;
             self.connect(container, &self.expect(container).await?, &pending).await?;
             return Ok(pending);
         }
         let found = self.expect(container).await?;
-        let work_dir = self.target_work_dir(container);
-        let (at, known) = (work_dir.clone(), found.clone());
+        let pending = self.register_start(container, &found, turn).await?;
+        match self.enter(container, &found, &pending, stdio.clone()).await {
+            Ok(Ok(())) => self.connect(container, &found, &pending).await.map(|()| pending),
+            Ok(Err(unprepared)) => {
+                self.cancel_start(container, &pending).await;
+                Err(unprepared)
+            }
+            Err(refused) => {
+                Container::clear_awaited(&self.work_dir(container));
+                self.pending_starts.remove(container);
+                Err(refused)
+            }
+        }
+    }
+
+    /// Listens for the runtime of a new start.
+    async fn register_start(
+        &self,
+        container: ContainerId,
+        found: &Container,
+        turn: Turn,
+    ) -> Result<Arc<PendingStart>, ErrorKind> {
+        let (at, log) = (self.target_work_dir(container), found.log.clone());
         let settings = Settings { criu: self.config.criu.clone(), deadline_scale: godwit_deadline::scale() };
-        let restore = on_thread(move || {
+        let (restore, turn) = on_thread(move || {
             let restore = PendingRestore::open(at.clone())?;
             restore.begin();
             settings.write(at.root()).map_err(ErrorKind::io("write the runtime's settings in", at.root()))?;
             // It never ran: what it has logged is from a restore that failed.
-            transfer::begin_again(&known.log, at.root())?;
-            known.mark_awaited(&at)?;
-            Ok(restore)
+            transfer::begin_again(&log, at.root())?;
+            Ok((restore, turn))
         })
         .await?;
-        let mut starting = match self.engine.enter(&found).await {
-            Ok(starting) => starting,
-            Err(cause) => {
-                Container::clear_awaited(&work_dir);
-                return Err(cause);
-            }
-        };
-        let pending = PendingStart::new(restore);
-        let waits = Arc::clone(&pending);
-        let prepared = tokio::select! {
+        Ok(self.pending_starts.register(container, restore, &turn))
+    }
+
+    /// Writes the note, calls the engine, and waits for the runtime. After the outer error no start call is under way; the inner
+    /// one is the runtime's.
+    async fn enter(
+        &self,
+        container: ContainerId,
+        found: &Container,
+        pending: &Arc<PendingStart>,
+        stdio: [String; 3],
+    ) -> Result<Result<(), ErrorKind>, ErrorKind> {
+        let mut started = pending.started.lock().await;
+        found.mark_awaited(&self.work_dir(container))?;
+        self.pending_starts.noted.notify_waiters();
+        let (starting, waits) = (started.insert(self.engine.enter(found).await?), Arc::clone(pending));
+        let answer = tokio::select! {
             biased;
-            refused = &mut starting => {
-                Container::clear_awaited(&work_dir);
-                return Err(match refused? {
-                    Ok(()) => ErrorKind::Runtime { reason: "the engine started the container without waiting for its checkpoint".into() },
-                    Err(cause) => cause,
-                });
-            }
-            prepared = on_thread(move || waits.restore.expect(&stdio)) => prepared,
+            answer = starting => answer,
+            prepared = on_thread(move || waits.restore.expect(&stdio)) => return Ok(prepared),
         };
-        *pending.started.lock().await = Some(starting);
-        if let Err(cause) = prepared {
-            self.cancel_start(container, &pending).await;
-            return Err(cause);
+        *started = None;
+        answer??;
+        Err(ErrorKind::Runtime { reason: "the engine started the container without waiting for its checkpoint".into() })
+    }
+
+    /// Inspects a container, or reads its note as soon as it has one: the engine may lock it while the query is on its way.
+    pub(super) async fn inspect_or_note(&self, container: ContainerId, id: &str) -> Result<Container, ErrorKind> {
+        let mut inspected = pin!(self.engine.inspect(id));
+        loop {
+            let noted = self.pending_starts.noted.notified();
+            if let Some(entering) = Container::read_awaited(&self.work_dir(container))? {
+                return Ok(entering);
+            }
+            tokio::select! {
+                answer = &mut inspected => return answer,
+                () = noted => {}
+            }
         }
-        self.pending_starts().insert(container, Arc::clone(&pending));
-        self.connect(container, &found, &pending).await?;
-        Ok(pending)
     }
 
     /// It has a network once it is prepared.
@@ -181,15 +266,30 @@ impl<E: Engine> Containers<E> {
         connected
     }
 
-    /// The container that waits in our OCI runtime, if it does; also since the previous process.
+    /// The container's start, from its registration on; also one of the previous process, whose runtime still waits.
+    ///
+    /// It waits for neither the engine nor the runtime, unless it has to adopt a start.
     pub(super) async fn pending_start(&self, container: ContainerId) -> Result<Option<Arc<PendingStart>>, ErrorKind> {
-        if let Some(pending) = self.pending_starts().get(&container) {
-            return Ok(Some(Arc::clone(pending)));
+        let is_noted = self.work_dir(container).root().join(AWAITED).exists();
+        match self.pending_starts.get(container) {
+            None if is_noted => Ok(self.adopt_start(container, self.pending_starts.turn(container).await).await?.1),
+            registered => Ok(registered),
+        }
+    }
+
+    /// The registered start, or else the one that the note tells of. Removes a note whose start has ended.
+    async fn adopt_start(
+        &self,
+        container: ContainerId,
+        turn: Turn,
+    ) -> Result<(Turn, Option<Arc<PendingStart>>), ErrorKind> {
+        if let Some(pending) = self.pending_starts.get(container) {
+            return Ok((turn, Some(pending)));
         }
         let work_dir = self.target_work_dir(container);
-        let Some(known) = Container::read_awaited(&work_dir)? else { return Ok(None) };
+        let Some(known) = Container::read_awaited(&work_dir)? else { return Ok((turn, None)) };
         let (at, log) = (work_dir.clone(), known.log.clone());
-        let (restore, awaited) = on_thread(move || {
+        let (restore, awaited, turn) = on_thread(move || {
             let restore = PendingRestore::open(at.clone())?;
             let mut awaited = restore.is_awaited();
             if restore.is_ready_or_held() && !transfer::is_settled(&log, at.root())? {
@@ -197,7 +297,7 @@ impl<E: Engine> Containers<E> {
                 restore.give_up();
                 awaited = false;
             }
-            Ok((restore, awaited))
+            Ok((restore, awaited, turn))
         })
         .await?;
         if !awaited {
@@ -208,16 +308,14 @@ impl<E: Engine> Containers<E> {
                 Ok(_) | Err(ErrorKind::Absent) => Container::clear_awaited(&work_dir),
                 Err(cause) => return Err(cause),
             }
-            return Ok(None);
+            return Ok((turn, None));
         }
-        let pending = PendingStart::new(restore);
-        self.pending_starts().insert(container, Arc::clone(&pending));
-        Ok(Some(pending))
+        let pending = self.pending_starts.register(container, restore, &turn);
+        Ok((turn, Some(pending)))
     }
 
     /// Cancels the restore. The engine answers queries about the container again once its start call has returned.
     pub(super) async fn cancel_start(&self, container: ContainerId, pending: &Arc<PendingStart>) {
-        self.pending_starts().remove(&container);
         let ends = Arc::clone(pending);
         if let Err(cause) = on_thread(move || {
             // The engine waits until nobody can write to its container's output.
@@ -233,11 +331,15 @@ impl<E: Engine> Containers<E> {
         if timeout(scaled(ENDING), self.await_engine(container, pending)).await.is_ok() {
             Container::clear_awaited(&self.work_dir(container));
         }
+        self.pending_starts.remove(container);
     }
 
     pub(super) async fn await_engine(&self, container: ContainerId, pending: &PendingStart) {
-        let Some(started) = pending.started.lock().await.take() else { return };
-        match started.await {
+        let mut started = pending.started.lock().await;
+        let Some(starting) = started.as_mut() else { return };
+        let answer = starting.await;
+        *started = None;
+        match answer {
             Ok(Ok(())) => {}
             Ok(Err(cause)) => tracing::info!(%container, %cause, "the engine failed to start the container"),
             Err(error) => tracing::warn!(%container, %error, "the task that starts the container failed"),
@@ -249,13 +351,14 @@ impl<E: Engine> Containers<E> {
 mod tests {
     use super::*;
     use crate::runtime::State;
-    use crate::runtime::containers::testing::containers;
+    use crate::runtime::containers::fence::Fences;
+    use crate::runtime::containers::testing::{Idle, containers};
     use crate::runtime::spec::tests::spec;
+    use godwit_oci::fence::{Deadline, MARKERS};
     use godwit_oci::link::{Link, RuntimeStatus, SiteCommand};
     use godwit_oci::{LOCK, SOCKET};
     use std::fs::File;
-    use std::path::PathBuf;
-    use std::pin::pin;
+    use std::path::{Path, PathBuf};
     use std::thread;
     use tokio::sync::oneshot;
 
@@ -326,6 +429,98 @@ mod tests {
             assert_eq!(containers.pending_start(container).await.unwrap().is_some(), is_kept, "{logged:?}");
             drop(containers);
             assert_eq!(runtime.join().unwrap(), (!is_kept).then_some(SiteCommand::Cancel));
+        }
+    }
+
+    /// Containers with a fence, on an engine whose start call never returns.
+    fn fenced(directory: &Path) -> (Containers<Idle>, ContainerId, WorkDir) {
+        let (mut containers, container) = (containers(directory, State::Prepared), spec().deploy.container);
+        containers.fences = Fences::new(directory);
+        fs::create_dir(directory.join(MARKERS)).unwrap();
+        File::create(directory.join(MARKERS).join(container.to_string())).unwrap();
+        let work_dir = containers.work_dir(container);
+        work_dir.make().unwrap();
+        (containers, container, work_dir)
+    }
+
+    /// Acts as an OCI runtime that has prepared its container. Returns the site's first command.
+    async fn call_site(work_dir: &WorkDir) -> Option<SiteCommand> {
+        let socket = work_dir.root().join(SOCKET);
+        let call = move || {
+            let mut site = Link::call(&socket, None).unwrap();
+            site.say(&RuntimeStatus::Prepared { container: "here".into(), holder: 1 }).unwrap();
+            site.hear(Some(QUICK)).ok()
+        };
+        tokio::task::spawn_blocking(call).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_renewal_of_the_fence_leaves_a_start_that_waits_for_its_runtime_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        let (containers, container, work_dir) = fenced(dir.path());
+        let meanwhile = async {
+            while Container::read_awaited(&work_dir).unwrap().is_none() {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            // The runtime calls only after the renewal, which therefore cannot have waited for it.
+            containers.set_fence(container, Deadline::default()).await.unwrap();
+            assert!(Container::read_awaited(&work_dir).unwrap().is_some(), "the renewal has removed the note");
+            call_site(&work_dir).await
+        };
+        let stdio = ["/dev/null"; 3].map(str::to_owned);
+        tokio::select! {
+            _ = containers.begin_start(container, &stdio) => panic!("its engine has not answered"),
+            command = meanwhile => assert!(matches!(command, Some(SiteCommand::Expect { .. })), "{command:?}"),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_renewal_of_the_fence_leaves_a_start_that_is_being_cancelled_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        let (containers, container, work_dir) = fenced(dir.path());
+        containers.engine.found.mark_awaited(&work_dir).unwrap();
+        let adopted = async {
+            let pending = containers.pending_start(container).await.unwrap().unwrap();
+            *pending.started.lock().await = Some(tokio::spawn(std::future::pending()));
+            containers.cancel_start(container, &pending).await;
+        };
+        let meanwhile = async {
+            assert_eq!(call_site(&work_dir).await, Some(SiteCommand::Cancel));
+            File::create(work_dir.root().join(LOCK)).unwrap();
+            containers.set_fence(container, Deadline::default()).await.unwrap();
+        };
+        tokio::select! {
+            () = adopted => panic!("its engine has not answered"),
+            () = meanwhile => assert!(Container::read_awaited(&work_dir).unwrap().is_some(), "the note is gone"),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_query_does_not_wait_for_an_engine_that_has_locked_the_container_meanwhile() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut containers, container, work_dir) = fenced(dir.path());
+        containers.engine.is_starting = true;
+        let mut query = pin!(containers.find(container));
+        assert!(futures::poll!(&mut query).is_pending());
+        let found = containers.engine.found.clone();
+        let turn = containers.pending_starts.turn(container).await;
+        let pending = containers.register_start(container, &found, turn).await.unwrap();
+        let mut enters = pin!(containers.enter(container, &found, &pending, Default::default()));
+        assert!(futures::poll!(&mut enters).is_pending());
+        let answer = futures::poll!(&mut query);
+        call_site(&work_dir).await;
+        assert!(matches!(answer, std::task::Poll::Ready(Ok(Some(_)))), "{answer:?}");
+    }
+
+    #[tokio::test]
+    async fn two_callers_adopt_the_same_start_of_the_previous_process() {
+        let dir = tempfile::tempdir().unwrap();
+        let (containers, container, work_dir) = fenced(dir.path());
+        containers.engine.found.mark_awaited(&work_dir).unwrap();
+        let adopt = || async { containers.pending_start(container).await.unwrap().expect("its runtime waits") };
+        tokio::select! {
+            (one, other) = async { tokio::join!(adopt(), adopt()) } => assert!(Arc::ptr_eq(&one, &other)),
+            command = call_site(&work_dir) => panic!("the runtime was dropped, or told {command:?}"),
         }
     }
 

@@ -33,7 +33,7 @@ impl<E: Engine> Containers<E> {
             // Somebody has removed it, as `docker rm --force` does. It needs no page any more, unless it was for one that will
             // never come.
             let filled = self.fetch_pages(container, dir, pages, None, |_| ()).await?;
-            self.pending_starts().remove(&container);
+            self.pending_starts.remove(container);
             self.target_work_dir(container).clear();
             return Ok(filled);
         };
@@ -69,7 +69,7 @@ impl<E: Engine> Containers<E> {
         // Its source deletes its copy next, and the log with it.
         let folders = found.folders();
         on_thread(move || disk::sync(&folders)).await?;
-        let pending = self.pending_starts().remove(&container);
+        let pending = self.pending_starts.remove(container);
         if let Some(pending) = pending {
             self.await_engine(container, &pending).await;
         }
@@ -87,11 +87,11 @@ impl<E: Engine> Containers<E> {
         first: Option<u32>,
         news: impl FnMut(SourceEvent) + Send + 'static,
     ) -> Result<Filled, ErrorKind> {
-        let (known, work_dir) = (self.pending_starts().get(&container).cloned(), self.target_work_dir(container));
+        let (known, work_dir) = (self.pending_starts.get(container), self.target_work_dir(container));
         on_thread(move || {
             let pending = match known {
                 Some(pending) => pending,
-                None => PendingStart::new(PendingRestore::open(work_dir)?),
+                None => PendingStart::new(PendingRestore::released(work_dir)?),
             };
             let filled = pending.restore.fill(&dir.join(IMAGES), &pages, first, news)?;
             let bytes = filled.wire_bytes + pending.precopy_bytes.load(Ordering::Relaxed);

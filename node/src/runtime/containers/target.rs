@@ -244,7 +244,7 @@ impl<E: Engine> Containers<E> {
         let Err(cause) = on_thread(move || start.release(&found)).await else { return Ok(()) };
         match cause {
             // They may run. The next call finds out, as after a restart of godwit.
-            ErrorKind::Deadline(_) => drop(self.pending_starts().remove(&container)),
+            ErrorKind::Deadline(_) => drop(self.pending_starts.remove(container)),
             _ => self.cancel_start(container, pending).await,
         }
         Err(cause)

@@ -55,7 +55,7 @@ pub fn containers(directory: &Path, state: State) -> Containers<Idle> {
             tunnel: Tunnel::new().0,
         },
         routes: Routes::open(range).unwrap(),
-        pending_starts: Mutex::default(),
+        pending_starts: Default::default(),
         precopies: Mutex::default(),
         early_precopies: Mutex::default(),
         outgoing: Mutex::default(),

@@ -56,7 +56,7 @@ impl<E: Engine> Containers<E> {
     /// Keeps the memory and files that a prepared container has received. Precedes the end of its start.
     pub(super) async fn keep_prepared(&self, container: ContainerId) {
         // Without a pending start its files are incomplete, and an earlier warm copy is the better one.
-        let Some(pending) = self.pending_starts().get(&container).cloned() else { return };
+        let Some(pending) = self.pending_starts.get(container) else { return };
         let Ok(Some(found @ Container { state: State::Prepared, .. })) = self.find(container).await else { return };
         let warm = self.warm.clone();
         let keep = move || {

@@ -8,6 +8,7 @@
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
+use std::ops::{Deref, DerefMut};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -63,8 +64,12 @@ const LOOK: Duration = Duration::from_millis(20);
 /// The site's side of one restore: its link to our OCI runtime, and the page service.
 pub struct PendingRestore {
     work_dir: WorkDir,
-    listener: Listener,
+    /// None for a container whose runtime has returned.
+    listener: Option<Listener>,
+    /// Locked for as long as the runtime takes to answer.
     link: Mutex<Option<(Link, RuntimeStatus)>>,
+    /// The process in the link's status when that was last unlocked.
+    process: Mutex<Option<u32>>,
     service: Mutex<Option<Service>>,
     is_repaired: AtomicBool,
 }
@@ -72,6 +77,38 @@ pub struct PendingRestore {
 impl std::fmt::Debug for PendingRestore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Arrival").field("place", &self.work_dir).finish_non_exhaustive()
+    }
+}
+
+/// The locked link. Unlocking it publishes the container's process.
+struct LinkGuard<'a> {
+    link: MutexGuard<'a, Option<(Link, RuntimeStatus)>>,
+    process: &'a Mutex<Option<u32>>,
+}
+
+impl Deref for LinkGuard<'_> {
+    type Target = Option<(Link, RuntimeStatus)>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.link
+    }
+}
+
+impl DerefMut for LinkGuard<'_> {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.link
+    }
+}
+
+impl Drop for LinkGuard<'_> {
+    fn drop(&mut self) {
+        *self.process.lock().unwrap_or_else(PoisonError::into_inner) = match &*self.link {
+            Some((_, RuntimeStatus::Ready { holder: pid } | RuntimeStatus::Running { pid })) => {
+                u32::try_from(*pid).ok()
+            }
+            Some((_, RuntimeStatus::Held { pid })) => Some(*pid),
+            _ => None,
+        };
     }
 }
 
@@ -90,16 +127,16 @@ impl PendingRestore {
     /// # Errors
     /// [`ErrorKind::Io`].
     pub fn open(work_dir: WorkDir) -> Result<Self, ErrorKind> {
-        work_dir.make()?;
-        let path = work_dir.root().join(SOCKET);
+        let (restore, path) = (Self::released(work_dir.clone())?, work_dir.root().join(SOCKET));
         let listener = Listener::at(&path).map_err(ErrorKind::io("listen at", &path))?;
-        Ok(Self {
-            work_dir,
-            listener,
-            link: Mutex::default(),
-            service: Mutex::default(),
-            is_repaired: AtomicBool::new(false),
-        })
+        Ok(Self { listener: Some(listener), ..restore })
+    }
+
+    /// For the post-copy of a container that runs already. It leaves the runtime's socket alone.
+    pub(in crate::runtime) fn released(work_dir: WorkDir) -> Result<Self, ErrorKind> {
+        work_dir.make()?;
+        let (link, process, service, is_repaired) = Default::default();
+        Ok(Self { work_dir, listener: None, link, process, service, is_repaired })
     }
 
     /// Waits until the container is prepared as far as it can be without its images. `stdio` names the standard streams that
@@ -157,15 +194,9 @@ impl PendingRestore {
         }
     }
 
-    /// A process in the container, whether that is prepared, restored or released. Blocks during the restore.
+    /// A process in the container, whether that is prepared, restored or released. Does not wait for the runtime.
     pub fn process(&self) -> Option<u32> {
-        match &*self.link() {
-            Some((_, RuntimeStatus::Ready { holder: pid } | RuntimeStatus::Running { pid })) => {
-                u32::try_from(*pid).ok()
-            }
-            Some((_, RuntimeStatus::Held { pid })) => Some(*pid),
-            _ => None,
-        }
+        *self.process.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Where the output of the prepared container goes, and its errors: the pipes that its process will have. None once it is
@@ -394,9 +425,10 @@ impl PendingRestore {
         if link.is_some() {
             return Ok(());
         }
+        let listener = self.listener.as_ref().ok_or_else(|| unexpected_state(link))?;
         loop {
             let called =
-                self.listener.accept(until).map_err(ErrorKind::io("listen at", &self.work_dir.root().join(SOCKET)))?;
+                listener.accept(until).map_err(ErrorKind::io("listen at", &self.work_dir.root().join(SOCKET)))?;
             let mut met = called.ok_or_else(|| ErrorKind::Runtime { reason: "it does not respond".into() })?;
             match met.hear::<RuntimeStatus>(Some(scaled(CALLING))) {
                 Ok(RuntimeStatus::Failed { why }) => return Err(ErrorKind::Runtime { reason: why }),
@@ -465,8 +497,8 @@ impl PendingRestore {
         Ok(self.service().as_ref().map_or(Ok(()), |service| service.protect(root))?)
     }
 
-    fn link(&self) -> MutexGuard<'_, Option<(Link, RuntimeStatus)>> {
-        self.link.lock().unwrap_or_else(PoisonError::into_inner)
+    fn link(&self) -> LinkGuard<'_> {
+        LinkGuard { link: self.link.lock().unwrap_or_else(PoisonError::into_inner), process: &self.process }
     }
 
     fn service(&self) -> MutexGuard<'_, Option<Service>> {
