@@ -19,10 +19,16 @@ const PAGE_BYTES: f64 = 4096.0;
 /// The time over which checkpoints and the ledger are watched.
 const WATCHED: Duration = Duration::from_secs(30);
 
+/// The least time for which the workload is written to before a loss: more than the interval between two checkpoints.
+const WRITING: Duration = Duration::from_secs(6);
+
+const OUTAGE: &str = "from the loss of power to the first answer";
+const LOSS: &str = "state lost";
+
 /// Options of `tests/bench.sh failover`.
 #[derive(Debug, Args)]
 pub struct FailoverArgs {
-    /// Cut the owner's power this many times
+    /// Cut the owner's power this many times after a handoff, and once before it
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..))]
     runs: u64,
 }
@@ -35,28 +41,43 @@ pub fn run(args: &FailoverArgs) -> Result<()> {
     println!("| | median | worst | aim |\n| --- | --- | --- | --- |");
     checkpoints(&mesh, mesh.node(1), &workload)?;
 
+    // The first takeover is of a container that has never moved.
+    let (owner, outage, loss) = take_over(&mesh, mesh.node(1), &container.address, WRITING)?;
+    for (what, value, aim) in [(OUTAGE, outage, 10), (LOSS, loss, 6)] {
+        println!("| {what}, of a container that has never moved | {value:.1} s | | {aim} s |");
+    }
+
+    // Not the former owner, which may still be setting its copy aside.
+    let mut next = mesh.bystander(&[&owner, mesh.node(1)]).clone();
+    let workload = Workload::at(owner.site(), &container.address)?;
     workload.reset()?;
-    mesh.moves(NAME, "s1", "s2")?;
+    mesh.moves(NAME, &owner.name, &next.name)?;
     println!("| downtime of a handoff of the same container | {:.0} ms | | |", workload.gaps()?.max_gap_ms);
 
-    let (mut owner, mut outages, mut losses) = (mesh.node(2).clone(), Vec::new(), Vec::new());
+    let (mut outages, mut losses) = (Vec::new(), Vec::new());
     for run in 0..args.runs {
-        let standby = mesh.fresh_standby(&owner, NAME)?;
-        let workload = Workload::at(mesh.bystander(&[&owner, &standby]).site(), &container.address)?;
         // Spreads the losses over the interval between two checkpoints.
-        let (outage, loss) = lose(&mesh, &owner, &workload, Duration::from_millis(6000 + 5000 * run / args.runs))?;
+        let writing = WRITING + Duration::from_millis(5000 * run / args.runs);
+        let (standby, outage, loss) = take_over(&mesh, &next, &container.address, writing)?;
         outages.push(outage);
         losses.push(loss);
-        owner.power_on()?;
-        mesh.until("all sites agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
-        owner = standby;
+        next = standby;
     }
-    for (what, values, aim) in [("from the loss of power to the first answer", outages, 10), ("state lost", losses, 6)]
-    {
+    for (what, values, aim) in [(OUTAGE, outages, 10), (LOSS, losses, 6)] {
         let Figures { p50, p99, n } = Figures::of(values);
         println!("| {what} (n = {n}) | {p50:.1} s | {p99:.1} s | {aim} s |");
     }
     Ok(())
+}
+
+/// Cuts the owner's power, and restores it after the takeover. Returns the new owner, and the figures of [`lose`].
+fn take_over(mesh: &Mesh, owner: &Node, address: &str, writing: Duration) -> Result<(Node, f64, f64)> {
+    let standby = mesh.fresh_standby(owner, NAME)?;
+    let workload = Workload::at(mesh.bystander(&[owner, &standby]).site(), address)?;
+    let (outage, loss) = lose(mesh, owner, &workload, writing)?;
+    owner.power_on()?;
+    mesh.until("all sites agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
+    Ok((standby, outage, loss))
 }
 
 fn checkpoints(mesh: &Mesh, owner: &Node, workload: &Workload) -> Result<()> {
