@@ -34,6 +34,7 @@ mod runtime;
 mod services;
 mod shared;
 mod stock;
+mod takeovers;
 mod upgrade;
 mod vehicles;
 mod warm;

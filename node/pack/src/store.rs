@@ -12,6 +12,7 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufReader, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use crate::format::{
     self, BATCH, BLOBS_MAX, BODY_MAX, COMMIT, DATA, GREETING, HAVE, Id, NODE, Node, STORED, UNCHANGED,
@@ -34,6 +35,12 @@ const STATEMENT_MAX: usize = 8 << 20;
 
 /// The children of one node: a few lists can claim any number.
 const CHILDREN_MAX: usize = 1 << 22;
+
+/// The levels below a node that is measured: a few of nodes, each with a few of lists.
+const DEPTH_MAX: u32 = 64;
+
+/// The room that a file system takes for an inode, or for the end of a file.
+const BLOCK: u64 = 4096;
 
 /// The last complete checkpoint of a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -58,6 +65,8 @@ pub struct Store {
     end: u64,
     /// The bytes of the checkpoint when they were last counted.
     live: u64,
+    /// The results of [`Store::expanded_size`] for nodes, since the last compaction.
+    sizes: Mutex<HashMap<Id, u64>>,
 }
 
 impl Head {
@@ -119,7 +128,7 @@ impl Store {
             index.insert(id, (end + PREFIX, length, kind));
             end += PREFIX + u64::from(length);
         }
-        let store = Self { directory: directory.to_owned(), head, pack, index, end, live: 0 };
+        let store = Self { directory: directory.to_owned(), head, pack, index, end, live: 0, sizes: Mutex::default() };
         store.remove_other_packs().map(|()| store)
     }
 
@@ -134,9 +143,20 @@ impl Store {
     pub fn receive(
         &mut self,
         read: impl Read,
+        write: impl Write,
+        accept: impl FnMut(&Id, &[u8]) -> io::Result<()>,
+        mut stored: impl FnMut(&Head),
+    ) -> io::Result<()> {
+        self.receive_and_inspect(read, write, accept, |store| stored(&store.head))
+    }
+
+    /// As [`Self::receive`], and `stored` may read each checkpoint before the sender learns that it is stored.
+    pub fn receive_and_inspect(
+        &mut self,
+        read: impl Read,
         mut write: impl Write,
         mut accept: impl FnMut(&Id, &[u8]) -> io::Result<()>,
-        mut stored: impl FnMut(&Head),
+        mut stored: impl FnMut(&Self),
     ) -> io::Result<()> {
         let (mut read, mut body) = (BufReader::new(read), Vec::new());
         if array(&mut read)? != GREETING {
@@ -152,7 +172,7 @@ impl Store {
             let (root, statement) = commit.ok_or_else(|| corrupt("an unknown record"))?;
             accept(root, statement)?;
             self.commit(*root, statement)?;
-            stored(&self.head);
+            stored(self);
             write.write_all(&[STORED])?;
             write.flush()?;
             if self.compact()? { self.list(&mut write) } else { write.write_all(&[UNCHANGED]) }?;
@@ -235,6 +255,7 @@ impl Store {
         pack.sync_all()?;
         head.write(&self.directory)?;
         (self.head, self.pack, self.index, self.end) = (head, pack, index, end);
+        self.sizes = Mutex::default();
         self.remove_other_packs().map(|()| true)
     }
 
@@ -276,6 +297,30 @@ impl Store {
             }
         }
         Err(corrupt("a node has too many children"))
+    }
+
+    /// Estimates the room that a node takes as files, from above: its data as often as it occurs, and a block for each node.
+    /// A later call reads only the nodes that are new.
+    pub fn expanded_size(&self, id: &Id) -> io::Result<u64> {
+        self.measure(id, &mut self.sizes.lock().unwrap_or_else(PoisonError::into_inner), DEPTH_MAX)
+    }
+
+    fn measure(&self, id: &Id, sizes: &mut HashMap<Id, u64>, depth: u32) -> io::Result<u64> {
+        if let Some((_, length, DATA)) = self.index.get(id) {
+            return Ok(u64::from(*length));
+        }
+        if let Some(size) = sizes.get(id) {
+            return Ok(*size);
+        }
+        let depth = depth.checked_sub(1).ok_or_else(|| corrupt("its nodes are nested too deeply"))?;
+        let body = self.blob(id, NODE)?;
+        let (is_list, children, _) = format::decode_node(&body)?;
+        let mut size = if is_list { 0 } else { BLOCK };
+        for child in children {
+            size = size.saturating_add(self.measure(child, sizes, depth)?);
+        }
+        sizes.insert(*id, size);
+        Ok(size)
     }
 
     fn is_list(&self, id: &Id) -> io::Result<bool> {

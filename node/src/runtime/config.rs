@@ -5,10 +5,23 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use godwit_protocol::{ContainerId, MeshId};
+use serde::{Deserialize, Serialize};
 
+use super::disk::read_json;
 use super::network::Range;
 use super::network::tunnel::Tunnel;
-use super::spec::{Deploy, INIT};
+use super::spec::{Deploy, INIT, Port};
+
+/// The directory of the [`WithheldPorts`], in the state directory.
+pub(super) const WITHHELD: &str = "withheld";
+
+/// The ports that were taken when a container was taken over, and that its engine therefore does not publish.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct WithheldPorts {
+    pub ports: Vec<Port>,
+    /// Those that are still taken. Godwit publishes the others.
+    pub taken: Vec<Port>,
+}
 
 /// Which engine, and where it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,5 +80,16 @@ impl Config {
         let files = deploy.options.files.iter().enumerate();
         let files = files.map(|(number, file)| (directory.join(number.to_string()), file.path.clone()));
         files.chain(deploy.options.init.then(|| (directory.join("init"), INIT.to_owned()))).collect()
+    }
+
+    pub(super) fn withheld_file(&self, container: ContainerId) -> PathBuf {
+        self.state.join(WITHHELD).join(container.to_string())
+    }
+
+    /// The ports of a container that its engine publishes.
+    pub(super) fn published_ports(&self, deploy: &Deploy) -> Vec<Port> {
+        let withheld: Option<WithheldPorts> = read_json(&self.withheld_file(deploy.container)).ok().flatten();
+        let withheld = withheld.map(|withheld| withheld.ports).unwrap_or_default();
+        deploy.ports.iter().copied().filter(|port| !withheld.contains(port)).collect()
     }
 }

@@ -23,7 +23,7 @@ use super::migration::warm::WarmStore;
 use super::traits::{ContainerRuntime, ImageOps, LifecycleOps, MigrationOps, NetworkOps, ProtectionOps, StateOps};
 use super::{
     Answer, Check, Deploy, Deployed, Description, Error, Filled, Frozen, Layered, ListedContainer, LogStream, Logs,
-    Movability, NamedImage, NextHop, Resumed, Spec, State, Usage, doctor,
+    Movability, NamedImage, NextHop, Port, Resumed, Spec, State, Usage, doctor,
 };
 
 trait Connected: ContainerRuntime + ProtectionOps {}
@@ -163,6 +163,13 @@ impl ProtectionOps for LazyRuntime {
         save(container: ContainerId, saver: Saver, dir: PathBuf, with_memory: bool) -> Saved;
         recover(checkpoint: Arc<Unpacked>, former: Address, with_memory: bool) -> ();
         evict(container: ContainerId) -> Option<PathBuf>;
+        measure(container: ContainerId) -> Description;
+        storage() -> Vec<PathBuf>;
+        check_ports(container: ContainerId, ports: Vec<Port>) -> ();
+        reserve_ports(container: ContainerId, ports: Vec<Port>) -> ();
+        expect_takeover(container: ContainerId, image: PathBuf) -> ();
+        release_standby(container: ContainerId) -> ();
+        publish_freed_ports() -> ();
     }
 }
 

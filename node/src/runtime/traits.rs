@@ -17,7 +17,7 @@ use super::exec::{ExecSession, ExecSpec};
 use super::migration::saved::{Saved, Saver, Unpacked};
 use super::{
     Answer, Check, Deploy, Deployed, Description, Error, ErrorKind, Filled, Frozen, Layered, ListedContainer,
-    LogStream, Logs, Movability, NamedImage, NextHop, Resumed, Spec, State, Usage,
+    LogStream, Logs, Movability, NamedImage, NextHop, Port, Resumed, Spec, State, Usage,
 };
 
 /// All operations. An `Arc<dyn ContainerRuntime>` coerces to an `Arc` of any of its parts.
@@ -199,6 +199,47 @@ pub trait ProtectionOps: Send + Sync + Debug {
 
     /// Kills and removes a container that was taken from this site. Returns the directory in which its files are kept.
     fn evict(&self, container: ContainerId) -> Answer<'_, Option<PathBuf>>;
+
+    /// The specification and the sizes of a container, which need not run.
+    fn measure(&self, _container: ContainerId) -> Answer<'_, Description> {
+        no_standby()
+    }
+
+    /// The directories in which the engine keeps images, writable layers and volumes.
+    fn storage(&self) -> Answer<'_, Vec<PathBuf>> {
+        no_standby()
+    }
+
+    /// Fails as [`Self::reserve_ports`] would, and reserves nothing.
+    fn check_ports(&self, _container: ContainerId, _ports: Vec<Port>) -> Answer<'_, ()> {
+        no_standby()
+    }
+
+    /// Keeps these ports free for a container until it is created here, or this process ends. A no-op if it is here. Fails with
+    /// [`PortTaken`](super::ErrorKind::PortTaken), and then keeps the other ports.
+    fn reserve_ports(&self, _container: ContainerId, _ports: Vec<Port>) -> Answer<'_, ()> {
+        no_standby()
+    }
+
+    /// Lets [`Self::recover`] load the container's image from a directory, and do without the ports that are taken.
+    fn expect_takeover(&self, _container: ContainerId, _image: PathBuf) -> Answer<'_, ()> {
+        no_standby()
+    }
+
+    /// Undoes [`Self::reserve_ports`] and [`Self::expect_takeover`].
+    fn release_standby(&self, _container: ContainerId) -> Answer<'_, ()> {
+        no_standby()
+    }
+
+    /// Publishes the ports that containers had to do without at their takeover, as far as they are free now.
+    fn publish_freed_ports(&self) -> Answer<'_, ()> {
+        no_standby()
+    }
+}
+
+fn no_standby<T: Send + 'static>() -> Answer<'static, T> {
+    let cause = ErrorKind::Unsupported("this runtime cannot be a standby".into());
+    Box::pin(std::future::ready(Err(Error { operation: "prepare a takeover", container: None, cause })))
 }
 
 /// Routes packets for the mesh's containers.

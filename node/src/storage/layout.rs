@@ -45,6 +45,9 @@ pub(crate) const UNSETTLED: &str = "unsettled";
 /// One store for each container of which this site is the standby.
 pub(crate) const STANDBY: &str = "standby";
 
+/// In each such store, the container's image.
+pub(crate) const HELD_IMAGE: &str = "image";
+
 /// For each container that this site has taken over and brought up, the id of that record.
 pub(crate) const ACTIVATED: &str = "activated";
 

@@ -5,7 +5,9 @@
 mod backup;
 mod copy;
 mod guard;
+mod held_image;
 mod protect;
+mod readiness;
 mod recover;
 mod standby;
 mod status;
@@ -53,6 +55,8 @@ pub(super) struct FailoverHost {
     workers: BTreeMap<ContainerId, mpsc::Sender<FenceJob>>,
     /// Why a local container's last checkpoint or recovery has failed.
     faults: BTreeMap<ContainerId, String>,
+    /// Why this site could not start a container of which it has a store.
+    unready: BTreeMap<ContainerId, String>,
 }
 
 /// The part that tasks outside the loop share.
@@ -68,6 +72,7 @@ struct Protector {
     terms: copy::Terms,
     /// The right to open a container's store.
     stores: Turns<()>,
+    readiness: readiness::Readiness,
 }
 
 enum FenceJob {
@@ -97,11 +102,29 @@ impl FailoverHost {
             activated: activated.iter().filter_map(record).collect(),
         };
         let machine = Failover::new(remote.key.clone(), clocks(), rand::random(), &remote.ledger.borrow(), stored);
-        let (leases, sessions, terms) = Default::default();
-        let protector =
-            Arc::new(Protector { runtime, remote, config, metrics, leases, sessions, terms, stores: Turns::default() });
+        let (leases, sessions, terms, readiness, unready) = Default::default();
+        let protector = Arc::new(Protector {
+            runtime,
+            remote,
+            config,
+            metrics,
+            leases,
+            sessions,
+            terms,
+            stores: Turns::default(),
+            readiness,
+        });
         protector.serve_owners();
-        Self { machine, protector, fenced, stores, activated, workers: BTreeMap::new(), faults: BTreeMap::new() }
+        Self {
+            machine,
+            protector,
+            fenced,
+            stores,
+            activated,
+            workers: BTreeMap::new(),
+            faults: BTreeMap::new(),
+            unready,
+        }
     }
 }
 
@@ -196,6 +219,13 @@ impl Host {
         match fault {
             Some(fault) => drop(self.failover.faults.insert(container, fault)),
             None => drop(self.failover.faults.remove(&container)),
+        }
+    }
+
+    fn note_unready(&mut self, container: ContainerId, why: Option<String>) {
+        let Some(why) = why else { return drop(self.failover.unready.remove(&container)) };
+        if self.failover.unready.insert(container, why.clone()).is_none() {
+            warn!(%container, why, "this standby could not start its container");
         }
     }
 

@@ -113,6 +113,7 @@ impl Protector {
         let unpacked = spawn_blocking(move || Unpacked::open(&store)).await.map_err(|error| error.to_string())?;
         let checkpoint = Arc::new(unpacked.map_err(|cause| cause.to_string())?);
         check(&checkpoint.spec)?;
+        self.make_ready(container, &checkpoint).await?;
         let recover = |with_memory| self.runtime.recover(Arc::clone(&checkpoint), known.address, with_memory);
         let mut how = "restarted with its last files".to_owned();
         if checkpoint.has_memory() {

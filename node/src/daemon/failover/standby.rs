@@ -15,8 +15,9 @@ use godwit_ledger::state::State;
 use godwit_net::{PeerStream, Protocol, greet};
 use godwit_pack::{Head, Id, Store};
 use godwit_protocol::protection::{Checkpoint, Content};
-use godwit_protocol::{ContainerId, Hash, Signed, SiteId, decode};
+use godwit_protocol::{ContainerId, Hash, ImageId, Signed, SiteId, decode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tracing::{debug, warn};
@@ -24,6 +25,7 @@ use tracing::{debug, warn};
 use super::Protector;
 use super::copy::{IMAGE_WANTED, READY, bridge};
 use crate::daemon::on_loop;
+use crate::runtime::migration::footprint::Footprint;
 use crate::storage::layout::STANDBY;
 
 /// The time for an owner to name its container, and for this site's ledger to catch up with the owner's.
@@ -42,6 +44,7 @@ fn has_role(state: &State, me: SiteId, owner: SiteId, container: &ContainerId, t
 
 impl Protector {
     pub(super) fn serve_owners(self: &Arc<Self>) {
+        self.watch_readiness();
         let this = Arc::clone(self);
         self.remote.net.serve(Protocol::Standby, move |owner, stream| {
             let this = Arc::clone(&this);
@@ -70,14 +73,14 @@ impl Protector {
         let (container, term, nonce) = timeout(scaled(OPENING), opening).await.map_err(unknown)??;
         let (_turn, interrupted) = self.stores.seize(container).await;
         let prepared = self.prepare_store(owner, container, nonce, &mut stream);
-        interrupted.run_until_cancelled(prepared).await.ok_or(io::ErrorKind::BrokenPipe)??;
+        let image = interrupted.run_until_cancelled(prepared).await.ok_or(io::ErrorKind::BrokenPipe)??;
 
         let directory = self.path(STANDBY, container);
         let last = statement(&directory).filter(|last| last.body.term == term);
         let mut sequence = last.map_or(0, |last| last.body.sequence);
         stream.write_all(&[&[READY][..], &sequence.to_be_bytes()].concat()).await?;
-        let (socket, _bridge) = bridge(stream, interrupted)?;
-        let this = Arc::clone(&self);
+        let session = interrupted.child_token();
+        let (socket, _bridge) = bridge(stream, session.clone())?;
         let accept = move |root: &Id, statement: &[u8]| {
             let (state, signed) = (ledger.borrow(), decode::<Signed<Checkpoint>>(statement).map_err(io::Error::other)?);
             let Signed { author, body, .. } = signed.verify(&state.mesh()).map_err(io::Error::other)?.into_signed();
@@ -90,32 +93,67 @@ impl Protector {
                 .then_some(())
                 .ok_or_else(|| io::Error::other("its checkpoint is not of the present epoch"))
         };
-        let stored = move |head: &Head| {
-            if let Ok(checkpoint) = decode(&head.statement) {
-                this.tell(|host| host.enqueue_failover(Input::Stored(checkpoint)));
-            }
+        let handle = Handle::current();
+        let receive = move || {
+            let check = |store: &Store| {
+                let footprint = Footprint::read(store).map_err(|cause| cause.to_string());
+                let has_checkpoint = matches!(footprint, Ok(Some(_)));
+                handle.block_on(session.run_until_cancelled(async {
+                    if !self.check_store(container, Some(image), footprint).await
+                        && self.lacks_image(container, image).await.unwrap_or(false)
+                    {
+                        // The next session asks the owner for it.
+                        session.cancel();
+                    }
+                }));
+                has_checkpoint
+            };
+            let mut store = Store::open(&directory)?;
+            let mut is_checked = check(&store);
+            let stored = |store: &Store| {
+                // The first copy is reported only after its check. Later ones do not wait for the engine.
+                let was_checked = is_checked;
+                is_checked = was_checked || check(store);
+                if let Ok(checkpoint) = decode(&store.head().statement) {
+                    self.tell(|host| host.enqueue_failover(Input::Stored(checkpoint)));
+                }
+                if was_checked {
+                    check(store);
+                }
+            };
+            store.receive_and_inspect(&socket, &socket, accept, stored)
         };
-        spawn_blocking(move || Store::open(&directory)?.receive(&socket, &socket, accept, stored)).await?
+        spawn_blocking(receive).await?
     }
 
-    /// Notes the store, and obtains the container's image.
+    /// Whether neither a store nor the engine has a container's image.
+    async fn lacks_image(&self, container: ContainerId, image: ImageId) -> io::Result<bool> {
+        if self.held_image(container, image).is_at_site() {
+            return Ok(false);
+        }
+        self.remote.runtime.image_present(image).await.map(|is_present| !is_present).map_err(io::Error::other)
+    }
+
+    /// Notes the store, and obtains and holds the container's image.
     async fn prepare_store(
         &self,
         owner: SiteId,
         container: ContainerId,
         nonce: Hash,
         stream: &mut PeerStream,
-    ) -> io::Result<()> {
+    ) -> io::Result<ImageId> {
         let note = move |host: &mut crate::daemon::Host| {
             host.failover.stores.insert(container);
             host.site.image_of(&container).filter(|_| host.site.is_awake())
         };
         let image = on_loop(&self.remote.commands, note).await.ok().flatten().ok_or(io::ErrorKind::BrokenPipe)?.id;
-        if !self.remote.runtime.image_present(image).await.map_err(io::Error::other)? {
+        if self.lacks_image(container, image).await? {
             stream.write_u8(IMAGE_WANTED).await?;
             self.remote.images.transfer(nonce).receive(image, owner).await.map_err(io::Error::other)?;
         }
-        Ok(())
+        // Before the owner begins to wait with a deadline. The check of the store repeats and reports a failure.
+        drop(self.hold_image(&self.held_image(container, image)).await);
+        Ok(image)
     }
 
     pub(super) async fn remove_store(self: Arc<Self>, container: ContainerId) {
@@ -130,5 +168,6 @@ impl Protector {
             }
             _ => {}
         }
+        self.release_store(container).await;
     }
 }

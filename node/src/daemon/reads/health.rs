@@ -98,6 +98,7 @@ impl Snapshot {
         let (exited, supervised) = self.judge_containers(&parts.states.table(), states);
         let (unprotected, leftovers) = self.judge_protection(&parts.states.table());
         problems.extend(exited.into_iter().chain(unprotected));
+        problems.extend(self.judge_ports(&parts.config.data_dir));
         problems.extend(parts.names.problem());
         let validators = self.validators(|site| parts.net.is_connected(site));
         let (problem, notes) = judge(&validators);

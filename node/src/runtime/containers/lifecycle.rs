@@ -8,13 +8,12 @@ use godwit_checkpoint::criu::Tree;
 use godwit_checkpoint::inventory::Inventory;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::container::{Image, Kind};
-use godwit_protocol::{Bytes, ContainerId, ImageId, MilliCpu};
+use godwit_protocol::{ContainerId, ImageId, MilliCpu};
 
 use super::spec_dir::Stdio;
 use super::{Containers, config_files, spec_dir};
 use crate::monitor::milli_cpu;
 use crate::runtime::blocking::on_thread;
-use crate::runtime::disk::tree_size;
 use crate::runtime::engine::Engine;
 use crate::runtime::migration::preflight;
 use crate::runtime::migration::process::Init;
@@ -60,11 +59,15 @@ impl<E: Engine> Containers<E> {
         let written = on_thread(move || config_files::write(&config, &deploy, spec_dir.as_deref())).await;
         let created = async {
             written?;
+            self.load_held_image(spec).await?;
+            let _creating = self.ports.hand_over(spec.deploy.container).await;
+            self.withhold_taken_ports(&spec.deploy).await?;
             self.engine.create(spec).await
         }
         .await;
         if created.as_ref().is_err_and(|cause| !cause.is_unclear()) {
             config_files::remove(&self.config, spec.deploy.container)?;
+            self.forget_withheld(spec.deploy.container).await?;
         }
         created
     }
@@ -170,6 +173,7 @@ impl<E: Engine> Containers<E> {
             }
         }
         config_files::remove(&self.config, container)?;
+        self.forget_withheld(container).await?;
         self.set_frozen(container, false)?;
         // Nobody waits for its packets any more.
         match found.and_then(|found| found.spec().ok()).map(|spec| spec.deploy.address) {
@@ -230,14 +234,8 @@ impl<E: Engine> Containers<E> {
             let deploy = spec.deploy.clone();
             has_databases = !on_thread(move || preflight::refuse_obstacles(Init::of(pid)?, &deploy)).await?.is_empty();
         }
-        let image = Bytes(self.engine.image_size(spec.image.id).await?);
-        let (mut memory, mut layer) = (Bytes(0), Bytes(0));
-        if spec.deploy.kind == Kind::Stateful {
-            memory = self.engine.memory_of(&found.id).await?;
-            let trees = found.folders();
-            layer = on_thread(move || Ok(Bytes(trees.iter().map(|tree| tree_size(tree)).sum()))).await?;
-        }
-        let (written, engine, config) = (spec.clone(), self.engine.clone(), self.config.clone());
+        let description = self.measure_sizes(&found).await?;
+        let (written, engine, config) = (spec, self.engine.clone(), self.config.clone());
         on_thread(move || {
             std::fs::create_dir_all(&dir).map_err(ErrorKind::io("create", &dir))?;
             if written.deploy.kind == Kind::Stateful {
@@ -247,7 +245,7 @@ impl<E: Engine> Containers<E> {
             written.write(&dir)
         })
         .await?;
-        Ok(Description { spec, memory, layer, image })
+        Ok(description)
     }
 }
 

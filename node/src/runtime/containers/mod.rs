@@ -11,12 +11,14 @@ mod kept_volumes;
 mod lifecycle;
 mod operations;
 mod pending_start;
+mod ports;
 mod postcopy;
 mod receive_memory;
 mod recover;
 mod save;
 mod source;
 mod spec_dir;
+mod takeover;
 mod target;
 #[cfg(test)]
 mod testing;
@@ -25,6 +27,7 @@ mod warm;
 use std::collections::{HashMap, HashSet};
 use std::fs;
 use std::future::Future;
+use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -47,6 +50,7 @@ use super::blocking::{QUICK, SLOW, within};
 pub use super::config::Config;
 pub(crate) use evict::EVICTED;
 pub(crate) use freeze::SPACE as CHECKPOINT_SPACE;
+pub(crate) use ports::taken_ports;
 
 /// The containers that an engine has.
 pub struct Containers<E> {
@@ -70,6 +74,9 @@ pub struct Containers<E> {
     /// Pages and files of containers that may come here again.
     warm: WarmStore,
     fences: fence::Fences,
+    ports: ports::PortReservations,
+    /// The containers that this site is taking over, each with the directory of its image.
+    takeovers: Mutex<HashMap<ContainerId, PathBuf>>,
 }
 
 impl<E> std::fmt::Debug for Containers<E> {
@@ -114,6 +121,8 @@ impl<E: Engine> Containers<E> {
                 held_addresses,
                 warm: WarmStore::default(),
                 fences,
+                ports: ports::PortReservations::default(),
+                takeovers: Mutex::default(),
             };
             containers.complete_flags().await;
             containers.unpause_all().await;

@@ -16,7 +16,7 @@ use crate::runtime::migration::saved::{Saved, Saver, Unpacked};
 use crate::runtime::network::NextHop;
 use crate::runtime::{
     Answer, Check, Deploy, Deployed, Description, Filled, Frozen, Layered, ListedContainer, LogStream, Logs,
-    Movability, NamedImage, Resumed, Spec, State, Usage, doctor,
+    Movability, NamedImage, Port, Resumed, Spec, State, Usage, doctor,
 };
 
 use super::Containers;
@@ -219,11 +219,50 @@ impl<E: Engine> ProtectionOps for Containers<E> {
 
     fn recover(&self, checkpoint: Arc<Unpacked>, former: Address, with_memory: bool) -> Answer<'_, ()> {
         let container = checkpoint.spec.deploy.container;
-        Box::pin(within("restore", Some(container), TRANSFER, self.recover_from(checkpoint, former, with_memory)))
+        Box::pin(within(
+            "restore",
+            Some(container),
+            TRANSFER,
+            self.recover_persistently(checkpoint, former, with_memory),
+        ))
     }
 
     fn evict(&self, container: ContainerId) -> Answer<'_, Option<PathBuf>> {
         Box::pin(within("evict", Some(container), TRANSFER, self.evict_found(container)))
+    }
+
+    fn measure(&self, container: ContainerId) -> Answer<'_, Description> {
+        let measure = async move { self.measure_sizes(&self.expect(container).await?).await };
+        Box::pin(within("measure", Some(container), SLOW, measure))
+    }
+
+    fn storage(&self) -> Answer<'_, Vec<PathBuf>> {
+        Box::pin(std::future::ready(Ok(self.engine.storage().unwrap_or_else(|| vec![self.config.state.clone()]))))
+    }
+
+    fn check_ports(&self, container: ContainerId, ports: Vec<Port>) -> Answer<'_, ()> {
+        let check = async move { self.reserve(container, &ports, false).await };
+        Box::pin(within("check the ports of", Some(container), QUICK, check))
+    }
+
+    fn reserve_ports(&self, container: ContainerId, ports: Vec<Port>) -> Answer<'_, ()> {
+        let reserve = async move { self.reserve(container, &ports, true).await };
+        Box::pin(within("reserve the ports of", Some(container), QUICK, reserve))
+    }
+
+    fn expect_takeover(&self, container: ContainerId, image: PathBuf) -> Answer<'_, ()> {
+        self.takeovers().insert(container, image);
+        Box::pin(std::future::ready(Ok(())))
+    }
+
+    fn release_standby(&self, container: ContainerId) -> Answer<'_, ()> {
+        self.takeovers().remove(&container);
+        self.ports.release(container);
+        Box::pin(std::future::ready(Ok(())))
+    }
+
+    fn publish_freed_ports(&self) -> Answer<'_, ()> {
+        Box::pin(within("publish ports", None, QUICK, self.publish_withheld()))
     }
 }
 

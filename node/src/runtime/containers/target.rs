@@ -72,6 +72,8 @@ impl<E: Engine> Containers<E> {
             self.engine.can_enter().await?;
         }
         if is_new {
+            // An earlier takeover may have failed here. A handoff needs all its ports.
+            self.takeovers().remove(&spec.deploy.container);
             self.create(spec, Some(dir.to_owned())).await?;
         }
         Ok(())

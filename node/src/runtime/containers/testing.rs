@@ -63,6 +63,8 @@ pub fn containers(directory: &Path, state: State) -> Containers<Idle> {
         cpu_samples: Mutex::default(),
         held_addresses: Mutex::default(),
         warm: WarmStore::default(),
+        ports: Default::default(),
+        takeovers: Mutex::default(),
         fences: super::fence::Fences::new(Path::new("/nonexistent")),
     }
 }

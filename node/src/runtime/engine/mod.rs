@@ -141,6 +141,11 @@ pub trait Engine: Clone + Send + Sync + 'static {
         Ok((self.records(found)?, found.id.clone()))
     }
 
+    /// The directories of its images, writable layers and volumes, unless they lie in the runtime's state directory.
+    fn storage(&self) -> Option<Vec<PathBuf>> {
+        None
+    }
+
     /// Whether it runs its containers in Pods. It then runs no others.
     fn has_pods(&self) -> bool {
         false

@@ -2,6 +2,7 @@
 
 pub mod dump;
 pub mod file_sync;
+pub(crate) mod footprint;
 pub mod helpers;
 pub mod preflight;
 pub mod process;

@@ -173,7 +173,7 @@ impl DockerRuntime {
         ]);
         let port = |port: &Port| format!("{}/{}", port.container, port.protocol);
         let mut bindings: HashMap<String, Option<Vec<PortBinding>>> = HashMap::new();
-        for published in &deploy.ports {
+        for published in &self.config.published_ports(deploy) {
             let binding = PortBinding { host_ip: None, host_port: Some(published.site.to_string()) };
             bindings.entry(port(published)).or_default().get_or_insert_default().push(binding);
         }
@@ -259,7 +259,7 @@ impl DockerRuntime {
                 return Err(ErrorKind::AddressTaken(Address(deploy.address.0)));
             }
         }
-        deploy.ports.iter().try_for_each(Port::check_free)
+        self.config.published_ports(deploy).iter().try_for_each(Port::check_free)
     }
 }
 

@@ -222,6 +222,10 @@ impl Engine for DockerRuntime {
         self.persist_state(id).await
     }
 
+    fn storage(&self) -> Option<Vec<PathBuf>> {
+        Some(vec![self.root.clone(), self.store_root.clone()])
+    }
+
     fn bundle(&self, found: &Container) -> Result<PathBuf, ErrorKind> {
         wait::bundle(&found.id)
     }

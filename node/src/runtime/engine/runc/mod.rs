@@ -126,18 +126,18 @@ impl Runc {
             let reason = format!("not a container address in {}", self.config.range);
             return Err(ErrorKind::Route { address: deploy.address, reason });
         }
+        let ports = self.config.published_ports(deploy);
         for other in self.all().await?.iter().filter_map(|other| other.spec().ok()) {
             if other.deploy.address == deploy.address {
                 return Err(ErrorKind::AddressTaken(Address(deploy.address.0)));
             }
             let site = |port: &crate::runtime::Port| (port.site, port.protocol);
-            if let Some(port) =
-                deploy.ports.iter().find(|port| other.deploy.ports.iter().any(|o| site(o) == site(port)))
-            {
+            let others = self.config.published_ports(&other.deploy);
+            if let Some(port) = ports.iter().find(|port| others.iter().any(|o| site(o) == site(port))) {
                 return Err(ErrorKind::PortTaken(port.site));
             }
         }
-        deploy.ports.iter().try_for_each(crate::runtime::Port::check_free)
+        ports.iter().try_for_each(crate::runtime::Port::check_free)
     }
 
     /// All that a start takes but the container's processes.
@@ -384,8 +384,15 @@ impl Engine for Runc {
     }
 
     async fn connect(&self, found: &Container, holder: u32) -> Result<(), ErrorKind> {
-        let Deploy { container, address, ports, .. } = found.spec()?.deploy;
-        network::plug(container, address, &ports, self.config.range, holder).await
+        let deploy = found.spec()?.deploy;
+        network::plug(
+            deploy.container,
+            deploy.address,
+            &self.config.published_ports(&deploy),
+            self.config.range,
+            holder,
+        )
+        .await
     }
 
     fn replay_to(&self, found: &Container, _: [File; 2]) -> Result<Output, ErrorKind> {

@@ -2,7 +2,6 @@
 //!
 //! A container's network namespace exists only while it has a process, so a reboot leaves nothing to clean up.
 
-use std::fmt::Write as _;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 
@@ -13,7 +12,8 @@ use rtnetlink::{Handle, LinkBridge, LinkUnspec, LinkVeth, RouteMessageBuilder};
 
 use crate::runtime::network::interface::mac_bytes;
 use crate::runtime::network::netlink::{self, failed, index_of};
-use crate::runtime::network::{BRIDGE, Range, ipv6, nft, setup};
+use crate::runtime::network::publish::{publish, unpublish};
+use crate::runtime::network::{BRIDGE, Range, ipv6, setup};
 use crate::runtime::{ErrorKind, Port};
 
 /// The container's end of its veth pair.
@@ -46,7 +46,7 @@ pub async fn plug(
     netlink::session(None, async move |handle| add_veth(&handle, &name, address, pid).await).await?;
     netlink::session(Some(pid), async move |handle| set_up_peer(&handle, address, range).await).await?;
     if !ports.is_empty() {
-        publish(container, address, ports).await?;
+        publish(&table(container), address, ports).await?;
     }
     // Last, because it marks the container as connected.
     netlink::session(None, async move |handle| attach_to_bridge(&handle, &veth).await).await
@@ -57,7 +57,7 @@ pub async fn plug(
 pub async fn unplug(container: ContainerId) -> Result<(), ErrorKind> {
     let veth = veth(container);
     netlink::session(None, async move |handle| netlink::delete_link(&handle, &veth).await).await?;
-    nft::apply(&format!("table ip {0}\ndelete table ip {0}\n", table(container))).await
+    unpublish(&table(container)).await
 }
 
 async fn set_up_bridge(handle: &Handle, range: Range, exists: bool) -> Result<(), ErrorKind> {
@@ -110,27 +110,6 @@ async fn set_up(handle: &Handle, name: &str) -> Result<u32, ErrorKind> {
     let request = handle.link().set(LinkUnspec::new_with_index(index).up().build());
     request.execute().await.map_err(failed(format!("bring {name} up")))?;
     Ok(index)
-}
-
-/// A table for each container, which is replaced and removed as a whole.
-async fn publish(container: ContainerId, address: Address, ports: &[Port]) -> Result<(), ErrorKind> {
-    nft::apply(&rules(container, address, ports)).await
-}
-
-fn rules(container: ContainerId, address: Address, ports: &[Port]) -> String {
-    let mut to = String::new();
-    for port in ports {
-        let Port { site, container, protocol } = port;
-        // Writing to a string does not fail.
-        let _ = writeln!(to, "fib daddr type local {protocol} dport {site} dnat to {address}:{container}");
-    }
-    let own = to.lines().map(|rule| format!("ip daddr != 127.0.0.0/8 {rule}\n")).collect::<String>();
-    format!(
-        "table ip {0}\ndelete table ip {0}\ntable ip {0} {{\n\
-         chain others {{\ntype nat hook prerouting priority dstnat; policy accept;\n{to}}}\n\
-         chain own {{\ntype nat hook output priority -100; policy accept;\n{own}}}\n}}\n",
-        table(container)
-    )
 }
 
 /// Names of interfaces have at most 15 letters.

@@ -1,0 +1,299 @@
+//! Checks that a standby could start a container now: it holds the image, has reserved the published ports, and has room for the
+//! files.
+//!
+//! A recovery writes the files a second time, so their room is counted beside the store's. The pack keeps them as deduplicated
+//! pieces at unaligned offsets, which no file system can share with whole files, and it must stay intact until the container runs.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use godwit_pack::{Head, Store};
+use godwit_protocol::attributes::{Attributes, Tag};
+use godwit_protocol::bounded::List;
+use godwit_protocol::{Bytes, ContainerId, ImageId};
+use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
+use tracing::warn;
+
+use super::Protector;
+use super::held_image::HeldImage;
+use crate::api::view::Problem;
+use crate::daemon::reads::Snapshot;
+use crate::runtime::containers::taken_ports;
+use crate::runtime::disk::free_bytes;
+use crate::runtime::migration::footprint::Footprint;
+use crate::runtime::migration::saved::Unpacked;
+use crate::runtime::{self, Port};
+use crate::storage::layout::{ENGINE, STANDBY};
+use crate::storage::markers::Markers;
+
+/// The interval at which withheld ports are tried, and a store of the previous process that is not ready is checked.
+const AGAIN: Duration = Duration::from_secs(2);
+
+/// The room that stays free after a recovery: a store takes no checkpoint on a fuller disk.
+const MARGIN: u64 = 256 << 20;
+
+/// The most ports that a container publishes.
+const PORTS_MAX: usize = 64;
+
+/// The attribute in which an owner tells bidders what a container's standby needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct StandbyNeeds {
+    ports: List<Port, PORTS_MAX>,
+    image: Bytes,
+    /// The writable layer and the volumes.
+    files: Bytes,
+    memory: Bytes,
+}
+
+impl Tag for StandbyNeeds {
+    const TAG: u16 = 34;
+    const CRITICAL: bool = false;
+}
+
+/// The state of the checks, for all stores.
+#[derive(Default)]
+pub(super) struct Readiness {
+    /// The bytes on the engine's disk that each container was found to have room for. They may all be taken over at once.
+    room: Mutex<BTreeMap<ContainerId, u64>>,
+    /// Held while an image is exported, so that a second container of it finds it.
+    exporting: tokio::sync::Mutex<()>,
+}
+
+impl Readiness {
+    fn room(&self) -> MutexGuard<'_, BTreeMap<ContainerId, u64>> {
+        self.room.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn cause(error: runtime::Error) -> String {
+    error.cause.to_string()
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> std::io::Result<T> + Send + 'static) -> Result<T, String> {
+    spawn_blocking(work).await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+}
+
+/// The room for laying a container out. An engine loads an image beside its archive, and a prune frees one of the two.
+fn layout_bytes(files: u64, image: u64, has_image: bool) -> u64 {
+    files.saturating_add(image.saturating_mul(if has_image { 1 } else { 2 }))
+}
+
+/// Checks that each directory has room for its bytes, together with the others on its file system.
+fn check_room(wanted: &[(&Path, u64)]) -> Result<(), String> {
+    let device = |path: &Path| path.metadata().map(|found| found.dev()).ok();
+    wanted.iter().try_for_each(|(path, _)| {
+        let together = wanted.iter().filter(|(other, _)| device(other) == device(path));
+        let needed = together.fold(0, |sum: u64, (_, bytes)| sum.saturating_add(*bytes));
+        let free = free_bytes(path).map_err(|cause| cause.to_string())?;
+        if free < needed {
+            let (needed, free) = (needed.div_ceil(1 << 20), free >> 20);
+            return Err(format!("it needs {needed} MiB in {}, and {free} MiB are free", path.display()));
+        }
+        Ok(())
+    })
+}
+
+impl Protector {
+    pub(super) fn held_image(&self, container: ContainerId, image: ImageId) -> HeldImage {
+        HeldImage { store: self.path(STANDBY, container), image }
+    }
+
+    fn is_owner(&self, container: &ContainerId) -> bool {
+        self.remote.ledger.borrow().container(container).is_some_and(|known| known.owner == self.remote.net.site())
+    }
+
+    /// The attributes of a standby auction for a local container; none if the engine does not answer.
+    pub(super) async fn needs_of(&self, container: ContainerId) -> Attributes {
+        match self.runtime.measure(container).await {
+            Ok(found) => Attributes::default().with(&StandbyNeeds {
+                ports: List::first(found.spec.deploy.ports),
+                image: found.image,
+                files: found.layer,
+                memory: found.memory,
+            }),
+            Err(error) => {
+                warn!(%container, %error, "cannot measure a container for its standby");
+                Attributes::default()
+            }
+        }
+    }
+
+    /// Says why this site should not bid to be a container's standby. Nothing is reserved yet.
+    pub(super) async fn vet(&self, container: ContainerId, needs: &Attributes) -> Result<(), String> {
+        let StandbyNeeds { ports, image, files, memory } = needs.get().unwrap_or_default();
+        self.runtime.check_ports(container, ports.into_inner()).await.map_err(cause)?;
+        let id = self.remote.ledger.borrow().container(&container).map(|known| known.register.image.id);
+        let id = id.ok_or("the ledger does not have the container")?;
+        let has_image = self.remote.runtime.image_present(id).await.map_err(cause)?;
+        let to_hold = if self.held_image(container, id).is_at_site() { 0 } else { image.0 };
+        let store = files.0.saturating_add(memory.0).saturating_add(to_hold);
+        self.check_disks(container, layout_bytes(files.0, image.0, has_image), store).await
+    }
+
+    /// Checks the room for a container's layout beside that of the others, and for so many more bytes in its store.
+    async fn check_disks(&self, container: ContainerId, layout: u64, store: u64) -> Result<(), String> {
+        let engine: Vec<PathBuf> = self.runtime.storage().await.map_err(cause)?;
+        let promised = self.readiness.room().clone();
+        let others = promised.iter().filter(|(other, _)| **other != container && !self.is_owner(other));
+        let needed = others.fold(layout.saturating_add(MARGIN), |sum, (_, bytes)| sum.saturating_add(*bytes));
+        engine
+            .iter()
+            .try_for_each(|disk| check_room(&[(disk.as_path(), needed), (self.config.data_dir.as_path(), store)]))
+    }
+
+    /// Copies an image into a container's store, from another store or from the engine. The caller has the store's turn.
+    pub(super) async fn hold_image(&self, held: &HeldImage) -> Result<(), String> {
+        if held.is_held() {
+            return Ok(());
+        }
+        let hold = async {
+            let (_turn, stages, commits) = (self.readiness.exporting.lock().await, held.clone(), held.clone());
+            let stage = move || stages.stage().and_then(|staged| Ok((stages.link_into(staged.path())?, staged)));
+            let (is_linked, staged) = blocking(stage).await?;
+            if !is_linked {
+                self.remote.runtime.save_image(held.image, staged.path().to_owned()).await.map_err(cause)?;
+            }
+            blocking(move || commits.commit(staged)).await
+        };
+        hold.await.map_err(|why: String| format!("cannot keep its image: {why}"))
+    }
+
+    /// Checks a store, reserves what it can, and tells the loop. Says whether it is ready. The caller has the store's turn.
+    pub(super) async fn check_store(
+        &self,
+        container: ContainerId,
+        image: Option<ImageId>,
+        footprint: Result<Option<Footprint>, String>,
+    ) -> bool {
+        let unready = match footprint {
+            _ if self.is_owner(&container) => None,
+            Ok(footprint) => self.secure(container, image, footprint).await.err(),
+            Err(why) => Some(why),
+        };
+        let is_ready = unready.is_none();
+        self.tell(move |host| host.note_unready(container, unready));
+        is_ready
+    }
+
+    /// A store without a checkpoint needs only the image.
+    async fn secure(
+        &self,
+        container: ContainerId,
+        image: Option<ImageId>,
+        footprint: Option<Footprint>,
+    ) -> Result<(), String> {
+        let Some(image) = image.or(footprint.as_ref().map(|it| it.spec.image.id)) else { return Ok(()) };
+        let held = self.held_image(container, image);
+        let Some(Footprint { spec, files_bytes, images_bytes }) = footprint else {
+            return self.hold_image(&held).await;
+        };
+        let reserved = self.runtime.reserve_ports(container, spec.deploy.ports).await.map_err(cause);
+        self.hold_image(&held).await?;
+        let has_image = self.remote.runtime.image_present(image).await.map_err(cause)?;
+        let layout = layout_bytes(files_bytes, held.bytes(), has_image);
+        let room = self.check_disks(container, layout, 0).await;
+        self.readiness.room().insert(container, if room.is_ok() { layout } else { 0 });
+        reserved.and(room).and_then(|()| check_room(&[(self.config.run_dir.as_path(), images_bytes)]))
+    }
+
+    /// Frees the ports and the room of a store that was removed.
+    pub(super) async fn release_store(&self, container: ContainerId) {
+        self.readiness.room().remove(&container);
+        self.tell(move |host| host.note_unready(container, None));
+        // Without an engine nothing was reserved.
+        drop(self.runtime.release_standby(container).await);
+    }
+
+    /// Makes sure of the image for a takeover, and lets the recovery load it and do without the ports that are taken.
+    pub(super) async fn make_ready(&self, container: ContainerId, checkpoint: &Unpacked) -> Result<(), String> {
+        let (image, images) = (&checkpoint.spec.image, &self.remote.runtime);
+        let held = self.held_image(container, image.id);
+        if !held.is_held() && !images.image_present(image.id).await.map_err(cause)? {
+            // The site was not ready. The processes have mapped the files of this very image.
+            let pulled = images.obtain_image(image.reference.to_string()).await.map_err(cause)?;
+            if pulled != image.id {
+                return Err(format!("its image is gone, and {} is another one now", image.reference));
+            }
+        }
+        self.runtime.expect_takeover(container, held.directory()).await.map_err(cause)
+    }
+
+    /// Checks the stores of the previous process, and publishes withheld ports as they become free.
+    pub(super) fn watch_readiness(self: &Arc<Self>) {
+        for container in Markers(self.config.data_dir.join(STANDBY)).all() {
+            tokio::spawn(Arc::clone(self).recheck(container));
+        }
+        let (runtime, state) = (Arc::clone(&self.runtime), self.config.data_dir.join(ENGINE));
+        tokio::spawn(async move {
+            loop {
+                if !taken_ports(&state).is_empty()
+                    && let Err(error) = runtime.publish_freed_ports().await
+                {
+                    warn!(%error, "cannot publish a port that has become free");
+                }
+                tokio::time::sleep(AGAIN).await;
+            }
+        });
+    }
+
+    /// Checks a store until it is ready or gone, or a session or a takeover uses it. The engine may start after the site.
+    async fn recheck(self: Arc<Self>, container: ContainerId) {
+        let directory = self.path(STANDBY, container);
+        let (_turn, interrupted) = self.stores.take(container).await;
+        let open = move || Head::read(&directory)?.map(|_| Store::open(&directory)).transpose();
+        let read = move || Ok(open()?.map(|store| Footprint::read(&store).map_err(|cause| cause.to_string())));
+        let Some(footprint) = blocking(read).await.unwrap_or_else(|why| Some(Err(why))) else { return };
+        let check = async {
+            while !self.check_store(container, None, footprint.clone()).await {
+                tokio::time::sleep(AGAIN).await;
+            }
+        };
+        interrupted.run_until_cancelled(check).await;
+    }
+}
+
+impl Snapshot {
+    /// The problems of local containers that were taken over without some of their published ports.
+    pub(in crate::daemon) fn judge_ports(&self, data: &Path) -> Vec<Problem> {
+        let is_ours = |id: &ContainerId| self.state.container(id).is_some_and(|known| known.owner == self.me);
+        let taken = taken_ports(&data.join(ENGINE)).into_iter().filter(|(id, _)| is_ours(id));
+        let problem = |(id, port): (ContainerId, Port)| Problem {
+            problem: format!(
+                "port {}/{} of {} is not published: something else on this site uses it",
+                port.site,
+                port.protocol,
+                self.history.container(&id)
+            ),
+            remedy: Some("free the port, and godwit publishes it; the container answers at its address".to_owned()),
+        };
+        taken.flat_map(|(id, ports)| ports.into_iter().map(move |port| (id, port))).map(problem).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::Protocol;
+
+    #[test]
+    fn directories_on_one_file_system_share_its_room() {
+        let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let most = free_bytes(one.path()).unwrap() / 4 * 3;
+        check_room(&[(one.path(), most), (other.path(), 0)]).unwrap();
+        let refused = check_room(&[(one.path(), most), (other.path(), most)]).unwrap_err();
+        assert!(refused.contains("MiB are free"), "{refused}");
+        check_room(&[(one.path(), u64::MAX), (other.path(), u64::MAX)]).unwrap_err();
+    }
+
+    #[test]
+    fn the_largest_needs_fit_an_attribute() {
+        let port = Port { site: u16::MAX, container: u16::MAX, protocol: Protocol::Udp };
+        let (ports, most) = (List::first([port; PORTS_MAX]), Bytes(u64::MAX));
+        let needs = StandbyNeeds { ports, image: most, files: most, memory: most };
+        assert_eq!(Attributes::default().with(&needs).get(), Some(needs));
+    }
+}

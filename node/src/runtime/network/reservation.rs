@@ -1,0 +1,126 @@
+//! Reserves a port of this site by binding it.
+//!
+//! Invariant: a reservation receives nothing, so clients are refused, and a [forward](super::port_forward) of the port still works.
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::{AsRawFd, OwnedFd};
+
+use nix::errno::Errno;
+use nix::sys::socket::{
+    AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, bind, connect, listen, setsockopt, socket, sockopt,
+};
+
+use crate::runtime::{ErrorKind, Port, Protocol};
+
+/// A port on which nothing else can listen until this is dropped.
+#[derive(Debug)]
+pub(in crate::runtime) struct PortReservation {
+    pub port: Port,
+    /// For IPv4 and IPv6: Docker publishes a port on both, and fails if either is taken.
+    _sockets: (OwnedFd, Option<OwnedFd>),
+}
+
+impl PortReservation {
+    /// # Errors
+    /// [`ErrorKind::PortTaken`], or [`ErrorKind::Network`] if there is no socket for it.
+    pub fn new(port: Port) -> Result<Self, ErrorKind> {
+        let failed = |errno| match errno {
+            Errno::EADDRINUSE => ErrorKind::PortTaken(port.site),
+            errno => ErrorKind::Network(format!("reserve port {}: {errno}", port.site)),
+        };
+        let four = hold((Ipv4Addr::UNSPECIFIED, port.site).into(), port.protocol).map_err(failed)?;
+        let six = match hold((Ipv6Addr::UNSPECIFIED, port.site).into(), port.protocol) {
+            Err(Errno::EADDRINUSE) => return Err(failed(Errno::EADDRINUSE)),
+            // The site may have no IPv6.
+            held => held.ok(),
+        };
+        Ok(Self { port, _sockets: (four, six) })
+    }
+}
+
+fn hold(address: SocketAddr, protocol: Protocol) -> nix::Result<OwnedFd> {
+    if protocol == Protocol::Udp {
+        let socket = bound(address, SockType::Datagram, false)?;
+        // Connected to itself, which the wildcard address stands for, it matches no client's datagram.
+        return match connect(socket.as_raw_fd(), &SockaddrStorage::from(address)) {
+            Ok(()) | Err(Errno::ENETUNREACH | Errno::EADDRNOTAVAIL) => Ok(socket),
+            Err(errno) => Err(errno),
+        };
+    }
+    match bound(address, SockType::Stream, false) {
+        // Closed connections of an earlier server may linger on the port. They keep no listener away, and all else does.
+        Err(Errno::EADDRINUSE) => {
+            listen(&bound(address, SockType::Stream, true)?, Backlog::new(0)?)?;
+            let socket = bound(address, SockType::Stream, true)?;
+            setsockopt(&socket, sockopt::ReuseAddr, &false).map(|()| socket)
+        }
+        socket => socket,
+    }
+}
+
+fn bound(address: SocketAddr, kind: SockType, reuses: bool) -> nix::Result<OwnedFd> {
+    let family = if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+    let socket = socket(family, kind, SockFlag::SOCK_CLOEXEC, None)?;
+    if address.is_ipv6() {
+        setsockopt(&socket, sockopt::Ipv6V6Only, &true)?;
+    }
+    setsockopt(&socket, sockopt::ReuseAddr, &reuses)?;
+    bind(socket.as_raw_fd(), &SockaddrStorage::from(address)).map(|()| socket)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+    use std::net::{TcpListener, TcpStream, UdpSocket};
+
+    use super::*;
+    use crate::runtime::testing::ip;
+
+    const ANY: (Ipv4Addr, u16) = (Ipv4Addr::UNSPECIFIED, 8080);
+    const LOCAL: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 8080);
+
+    /// As root: in a network namespace of its own.
+    fn apart(test: fn()) {
+        let run = move || {
+            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("root may make a network namespace");
+            ip("link set lo up");
+            test();
+        };
+        std::thread::spawn(run).join().expect("as promised");
+    }
+
+    fn reserve(protocol: Protocol) -> Result<PortReservation, ErrorKind> {
+        PortReservation::new(Port { site: 8080, container: 80, protocol })
+    }
+
+    #[test]
+    fn a_reserved_tcp_port_admits_no_server_and_no_client_also_beside_closed_connections() {
+        apart(|| {
+            for has_served in [false, true] {
+                if has_served {
+                    let server = TcpListener::bind(ANY).unwrap();
+                    assert!(matches!(reserve(Protocol::Tcp), Err(ErrorKind::PortTaken(8080))));
+                    let mut client = TcpStream::connect(LOCAL).unwrap();
+                    // The side that closes first lingers.
+                    drop(server.accept().unwrap());
+                    assert_eq!(client.read(&mut [0]).unwrap(), 0);
+                }
+                let _reserved = reserve(Protocol::Tcp).unwrap();
+                assert!(TcpListener::bind(ANY).is_err() && TcpStream::connect(LOCAL).is_err());
+                assert!(matches!(reserve(Protocol::Tcp), Err(ErrorKind::PortTaken(8080))));
+            }
+        });
+    }
+
+    #[test]
+    fn a_reserved_udp_port_admits_no_server_and_takes_no_datagram() {
+        apart(|| {
+            let _reserved = reserve(Protocol::Udp).unwrap();
+            assert!(UdpSocket::bind(ANY).is_err());
+            let client = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+            client.set_read_timeout(Some(std::time::Duration::from_secs(20))).unwrap();
+            client.connect(LOCAL).and_then(|()| client.send(&[1])).unwrap();
+            assert_eq!(client.recv(&mut [0]).unwrap_err().kind(), std::io::ErrorKind::ConnectionRefused);
+        });
+    }
+}
