@@ -8,11 +8,12 @@ mod evict;
 mod farewell;
 mod freshness;
 mod guard;
+mod held_image;
 mod protect;
+mod readiness;
 mod recover;
 mod standby;
 mod status;
-mod stub;
 mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,11 +59,12 @@ pub(super) struct FailoverHost {
     freshness: Freshness,
     /// This site's new key, between its rotation and the restart.
     pub successor: Option<SiteId>,
-    unready: BTreeMap<ContainerId, String>,
     /// The queue of each fenced container's worker.
     workers: BTreeMap<ContainerId, mpsc::Sender<FenceJob>>,
     /// Why a local container's last checkpoint or recovery has failed.
     faults: BTreeMap<ContainerId, String>,
+    /// Why this site could not start a container of which it has a store.
+    unready: BTreeMap<ContainerId, String>,
 }
 
 /// The part that tasks outside the loop share.
@@ -78,6 +80,7 @@ struct Protector {
     terms: copy::Terms,
     /// The right to open a container's store.
     stores: Turns<()>,
+    readiness: readiness::Readiness,
 }
 
 enum FenceJob {
@@ -110,9 +113,18 @@ impl FailoverHost {
         let (verdicts, freshness) = (listed(data.join(VERDICTS)), Freshness::read(data));
         let verdict = |id: &ContainerId| decode(&fs::read(data.join(VERDICTS).join(id.to_string())).ok()?).ok();
         let machine = machine.with_verdicts(verdicts.iter().filter_map(verdict));
-        let (leases, sessions, terms) = Default::default();
-        let protector =
-            Arc::new(Protector { runtime, remote, config, metrics, leases, sessions, terms, stores: Turns::default() });
+        let (leases, sessions, terms, readiness, unready) = Default::default();
+        let protector = Arc::new(Protector {
+            runtime,
+            remote,
+            config,
+            metrics,
+            leases,
+            sessions,
+            terms,
+            stores: Turns::default(),
+            readiness,
+        });
         protector.serve_owners();
         Self {
             machine,
@@ -123,7 +135,7 @@ impl FailoverHost {
             verdicts,
             freshness,
             successor: None,
-            unready: BTreeMap::new(),
+            unready,
             workers: BTreeMap::new(),
             faults: BTreeMap::new(),
         }
@@ -259,6 +271,13 @@ impl Host {
         match fault {
             Some(fault) => drop(self.failover.faults.insert(container, fault)),
             None => drop(self.failover.faults.remove(&container)),
+        }
+    }
+
+    fn note_unready(&mut self, container: ContainerId, why: Option<String>) {
+        let Some(why) = why else { return drop(self.failover.unready.remove(&container)) };
+        if self.failover.unready.insert(container, why.clone()).is_none() {
+            warn!(%container, why, "this standby could not start its container");
         }
     }
 

@@ -11,6 +11,7 @@ mod kept_volumes;
 mod lifecycle;
 mod operations;
 mod pending_start;
+mod ports;
 mod postcopy;
 mod receive_memory;
 mod recover;
@@ -18,6 +19,7 @@ mod save;
 mod source;
 mod spec_dir;
 mod stopped;
+mod takeover;
 mod target;
 #[cfg(test)]
 mod testing;
@@ -26,7 +28,8 @@ mod warm;
 use std::collections::{HashMap, HashSet};
 use std::fs;
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::Criu;
@@ -41,13 +44,14 @@ use super::migration::warm::WarmStore;
 use super::migration::work_dir::WorkDir;
 use super::network::Routes;
 use super::{Error, ErrorKind};
-use pending_start::PendingStart;
+use pending_start::PendingStarts;
 use source::Precopy;
 
 use super::blocking::{QUICK, SLOW, within};
 pub use super::config::Config;
 pub(crate) use evict::{EVICTED, set_aside_checkpoint};
 pub(crate) use freeze::SPACE as CHECKPOINT_SPACE;
+pub(crate) use ports::taken_ports;
 
 /// The containers that an engine has.
 pub struct Containers<E> {
@@ -55,8 +59,7 @@ pub struct Containers<E> {
     engine: E,
     config: Config,
     routes: Routes,
-    /// Containers that wait for their checkpoint in our OCI runtime.
-    pending_starts: Mutex<HashMap<ContainerId, Arc<PendingStart>>>,
+    pending_starts: PendingStarts,
     /// Pre-copies from this site, running or finished.
     precopies: Mutex<HashMap<ContainerId, Precopy>>,
     /// Pre-copies to this site that began before their container's start was pending.
@@ -72,6 +75,9 @@ pub struct Containers<E> {
     /// Pages and files of containers that may come here again.
     warm: WarmStore,
     fences: fence::Fences,
+    ports: ports::PortReservations,
+    /// The containers that this site is taking over, each with the directory of its image.
+    takeovers: Mutex<HashMap<ContainerId, PathBuf>>,
 }
 
 impl<E> std::fmt::Debug for Containers<E> {
@@ -93,7 +99,7 @@ impl<E: Engine> Containers<E> {
         within("connect to the engine", None, SLOW, async {
             fs::create_dir_all(&config.state).map_err(ErrorKind::io("create", &config.state))?;
             let routes = Routes::open(config.range)?.with_tunnel(&config.tunnel).await;
-            let (pending_starts, precopies, cpu_samples) = (Mutex::default(), Mutex::default(), Mutex::default());
+            let (precopies, cpu_samples) = (Mutex::default(), Mutex::default());
             let (outgoing, incoming) = (Mutex::default(), Mutex::default());
             let engine = connect.await?;
             // At startup, and not during the first migration's downtime. `doctor` says what is wrong, if anything is.
@@ -107,7 +113,7 @@ impl<E: Engine> Containers<E> {
                 engine,
                 config,
                 routes,
-                pending_starts,
+                pending_starts: PendingStarts::default(),
                 precopies,
                 early_precopies: Mutex::default(),
                 outgoing,
@@ -116,6 +122,8 @@ impl<E: Engine> Containers<E> {
                 held_addresses,
                 warm: WarmStore::default(),
                 fences,
+                ports: ports::PortReservations::default(),
+                takeovers: Mutex::default(),
             };
             containers.complete_flags().await;
             containers.unpause_all().await;
@@ -126,10 +134,6 @@ impl<E: Engine> Containers<E> {
 
     fn work_dir(&self, container: ContainerId) -> WorkDir {
         WorkDir::of(&self.config.run, container)
-    }
-
-    fn pending_starts(&self) -> MutexGuard<'_, HashMap<ContainerId, Arc<PendingStart>>> {
-        self.pending_starts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn precopies(&self) -> MutexGuard<'_, HashMap<ContainerId, Precopy>> {
@@ -159,8 +163,8 @@ impl<E: Engine> Containers<E> {
             return Ok(Some(entering));
         }
         let Some((_, id)) = self.engine.ids(Some(container)).await?.into_iter().next() else { return Ok(None) };
-        match self.engine.inspect(&id).await {
-            Ok(found) => Ok(Some(self.with_stopped_flag(container, found))),
+        match self.inspect_or_note(container, &id).await {
+            Ok(found) => Ok(Some(found)),
             Err(ErrorKind::Absent) => Ok(None),
             Err(error) => Err(error),
         }

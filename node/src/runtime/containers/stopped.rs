@@ -71,6 +71,7 @@ impl<E: Engine> Containers<E> {
         self.create(spec, Some(checkpoint.dir.path().to_owned())).await?;
         self.lay_out_unstarted(&checkpoint).await?;
         self.work_dir(container).clear();
+        self.takeovers().remove(&container);
         let (flag, code) = (self.stopped_flag(container), checkpoint.info.exit_code.unwrap_or(0));
         let written = flag.parent().map_or(Ok(()), fs::create_dir_all);
         let written = written.and_then(|()| replace(&flag, code.to_string().as_bytes()).map_err(|error| error.source));

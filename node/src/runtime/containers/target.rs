@@ -72,6 +72,8 @@ impl<E: Engine> Containers<E> {
             self.engine.can_enter().await?;
         }
         if is_new {
+            // An earlier takeover may have failed here. A handoff needs all its ports.
+            self.takeovers().remove(&spec.deploy.container);
             self.create(spec, Some(dir.to_owned())).await?;
         }
         Ok(())
@@ -244,7 +246,7 @@ impl<E: Engine> Containers<E> {
         let Err(cause) = on_thread(move || start.release(&found)).await else { return Ok(()) };
         match cause {
             // They may run. The next call finds out, as after a restart of godwit.
-            ErrorKind::Deadline(_) => drop(self.pending_starts().remove(&container)),
+            ErrorKind::Deadline(_) => drop(self.pending_starts.remove(container)),
             _ => self.cancel_start(container, pending).await,
         }
         Err(cause)

@@ -55,7 +55,7 @@ pub fn containers(directory: &Path, state: State) -> Containers<Idle> {
             tunnel: Tunnel::new().0,
         },
         routes: Routes::open(range).unwrap(),
-        pending_starts: Mutex::default(),
+        pending_starts: Default::default(),
         precopies: Mutex::default(),
         early_precopies: Mutex::default(),
         outgoing: Mutex::default(),
@@ -63,6 +63,8 @@ pub fn containers(directory: &Path, state: State) -> Containers<Idle> {
         cpu_samples: Mutex::default(),
         held_addresses: Mutex::default(),
         warm: WarmStore::default(),
+        ports: Default::default(),
+        takeovers: Mutex::default(),
         fences: super::fence::Fences::new(Path::new("/nonexistent")),
     }
 }
