@@ -214,6 +214,7 @@ pub struct World {
     witness: Witness,
     checker: Checker,
     promises: promises::Promises,
+    last_outage: Time,
     entrusted: warm::Entrusted,
     hasher: blake3::Hasher,
     trace: Option<Vec<String>>,

@@ -146,8 +146,12 @@ impl World {
         };
         let (taken, root) = (self.hosts[at].clock(self.now), root_of(container, count));
         let checkpoint = Checkpoint { container, epoch, term, sequence: 0, lease_membership, taken, content, root };
-        let (delay, arrives) =
-            (self.dice.span(20..1_500), Pending::Arrives(order, Box::new(checkpoint), count, self.now));
+        // A new standby's first copy has all of the memory.
+        let is_first = self.witness.state().protector(&container).is_some_and(|(site, _)| site != order.standby);
+        let (delay, arrives) = (
+            self.dice.span(if is_first { 1_000..5_000 } else { 20..1_500 }),
+            Pending::Arrives(order, Box::new(checkpoint), count, self.now),
+        );
         if self.witness.state().container(&container).is_some_and(|known| known.open.is_some()) {
             self.mark(Mark::CheckpointInOffer);
         }

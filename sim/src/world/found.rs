@@ -88,6 +88,7 @@ impl World {
             witness: Witness::founded(&genesis),
             checker: Checker::default(),
             promises: super::promises::Promises::default(),
+            last_outage: FOUNDED,
             entrusted: super::warm::Entrusted::default(),
             hasher: blake3::Hasher::new(),
             trace: with_trace.then(Vec::new),

@@ -25,6 +25,9 @@ const LENGTHENED: Millis = Millis(30_000);
 /// The delay of a late grant: longer than the time between two requests.
 const LATE: Millis = Millis(2_500);
 
+/// The time between two outages that are not to overlap.
+const SPACING: Millis = Millis(15_000);
+
 impl World {
     /// Once a second, beside the other faults.
     pub(super) fn outage(&mut self) -> Result<(), Violation> {
@@ -35,10 +38,16 @@ impl World {
         let Some(owner) = state.container(&id).and_then(|known| self.place(&known.owner)) else { return Ok(()) };
         let standby = state.standby(&id).and_then(|standby| self.place(&standby.site));
         let has_just_moved = state.frozen_source(&id).is_some();
-        if has_just_moved && self.dice.chance(2_000) {
-            return if self.dice.chance(5_000) { self.lose_power(owner, 10_000..40_000) } else { self.crash(owner) };
+        // With every other seed, outages come one at a time: the ledger goes on, and each runs its course.
+        let is_spaced = self.plan.seed % 2 == 1;
+        if is_spaced && self.now < self.last_outage.after(SPACING) {
+            return Ok(());
         }
-        match (self.dice.below(80), standby) {
+        let kind = self.dice.below(if is_spaced { 32 } else { 100 });
+        if !matches!(kind, 6..=15 | 24..) {
+            self.last_outage = self.now;
+        }
+        match (kind, standby) {
             (0, _) => self.lose_power(owner, 2_000..40_000)?,
             (1, Some(standby)) => {
                 self.mark(Mark::StandbyLosesPower);
@@ -90,7 +99,7 @@ impl World {
             (20, Some(standby)) => {
                 self.put(Millis(0), Happening::Wished(standby, OperatorCommand::Drain(true)));
                 self.put(Millis(20_000), Happening::Wished(standby, OperatorCommand::Drain(false)));
-                let (delay, life) = (self.dice.span(3_000..5_500), self.hosts[owner].life);
+                let (delay, life) = (self.dice.span(4_000..7_000), self.hosts[owner].life);
                 self.put(delay, Happening::Completes(owner, life, Box::new(Pending::PowerOff)));
             }
             // The standby cannot bring the container up, and the owner returns.
@@ -108,6 +117,11 @@ impl World {
             (23, _) => {
                 self.failover(owner, Input::Stopping)?;
                 self.put(Millis(1_000), Happening::Completes(owner, self.hosts[owner].life, Box::new(Pending::Stop)));
+            }
+            // The target of a handoff is lost before its `Done`.
+            (24..50, _) if has_just_moved => {
+                self.last_outage = self.now;
+                self.lose_power(owner, 10_000..40_000)?;
             }
             _ => {}
         }

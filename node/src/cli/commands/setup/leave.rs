@@ -72,7 +72,7 @@ fn stays(reason: String, remedy: &str) -> CliError {
 }
 
 async fn containers(api: &ApiClient) -> Result<Vec<ContainerView>, CliError> {
-    api.get(&["v1", "containers"], &[]).await
+    Ok(api.get(&["v1", "containers"], &[]).await?)
 }
 
 /// Waits until no container depends on a checkpoint at this site.
