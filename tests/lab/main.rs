@@ -25,6 +25,7 @@ mod options;
 mod output;
 mod partition;
 mod placement;
+mod protection;
 mod reads;
 #[path = "../local/registrar.rs"]
 mod registrar;

@@ -1,10 +1,11 @@
-//! Waits for a protected container's standby, and for its takeover.
+//! Faults for the tests of protected containers, and waits for a standby and for its takeover.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use crate::artifacts::run;
 use crate::wait::LONG;
 use crate::{Mesh, Node};
 
@@ -24,6 +25,30 @@ impl Node {
         self.start()
     }
 
+    /// Sends SIGINT to the daemon, and does not wait for it to end.
+    ///
+    /// # Errors
+    /// If it does not run.
+    pub fn interrupt(&self) -> Result<()> {
+        self.site().shell("kill -INT $(cat /run/godwit.pid)").map(drop)
+    }
+
+    /// Limits the rate at which this site alone receives. `rate` is in the syntax of `tc`.
+    ///
+    /// # Errors
+    /// If `tc` refuses.
+    pub fn throttle(&self, rate: &str) -> Result<()> {
+        let mut tc = self.site().lab().backbone("tc");
+        tc.args(["qdisc", "replace", "dev", &self.site().name, "root"]);
+        run(tc.args(["tbf", "rate", rate, "burst", "16kb", "latency", "50ms"])).map(drop)
+    }
+
+    /// The output of `godwit health`, which fails if the site has a problem.
+    #[must_use]
+    pub fn health(&self) -> String {
+        self.show(&["health"]).unwrap_or_else(|problems| format!("{problems:#}"))
+    }
+
     /// A container's line of `godwit ps --json`.
     ///
     /// # Errors
@@ -35,6 +60,18 @@ impl Node {
 }
 
 impl Mesh {
+    /// Waits until `viewer` calls a container protected, and returns its standby.
+    ///
+    /// # Errors
+    /// If it does not in time.
+    pub fn standby(&self, viewer: &Node, name: &str) -> Result<&Node> {
+        self.until("a standby has a copy", LONG, |_| {
+            let protection = viewer.line(name)?["protection"].take();
+            ensure!(protection["protected"] == true, "{protection}");
+            self.named(protection["standby_name"].as_str().unwrap_or_default())
+        })
+    }
+
     /// Waits until `viewer` sees a standby with a copy that was taken after this call, and returns that site.
     ///
     /// # Errors

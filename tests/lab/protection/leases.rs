@@ -1,0 +1,102 @@
+//! An owner keeps its container for as long as it can get a lease, and gives it up without loss when it cannot.
+
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use godwit_tests::artifacts::run;
+use godwit_tests::wait::LONG;
+use godwit_tests::{Mesh, Workload};
+
+use super::{COPIED, NAME, RARELY, Scene, UNCOPIED, runc_mesh, runc_settings, small};
+
+#[test]
+fn the_standby_takes_over_from_an_owner_that_reaches_no_other_validator() -> Result<()> {
+    let mesh = runc_mesh(4)?;
+    let scene = Scene::new(&mesh, &small(), RARELY)?;
+    for bystander in [scene.witness, scene.fourth()] {
+        scene.owner.site().lab().cut(scene.owner.site(), bystander.site())?;
+    }
+    mesh.taken_over(scene.standby, NAME)?;
+    scene.continues_from(&scene.copied)
+}
+
+#[test]
+fn an_owner_that_reconnects_last_after_a_general_outage_keeps_its_container() -> Result<()> {
+    let mesh = runc_mesh(4)?;
+    let scene = Scene::new(&mesh, &small(), RARELY)?;
+    let (written, lab) = (scene.write()?, scene.owner.site().lab());
+    let [a, b, c] = [scene.standby, scene.witness, scene.fourth()].map(|node| node.name.as_str());
+    let between_the_others = |action: &str| {
+        [[a, b], [a, c], [b, c]].into_iter().try_for_each(|pair| run(lab.command().arg(action).args(pair)).map(drop))
+    };
+
+    between_the_others("cut")?;
+    lab.cut_off(scene.owner.site())?;
+    thread::sleep(Duration::from_secs(15));
+    between_the_others("heal")?;
+    thread::sleep(Duration::from_secs(2));
+    lab.heal()?;
+    scene.continues_from(&written)?;
+    scene.belongs_to(scene.owner)
+}
+
+#[test]
+fn a_site_that_is_stopped_for_good_loses_no_acknowledged_write() -> Result<()> {
+    let mesh = runc_mesh(4)?;
+    let scene = Scene::new(&mesh, &small(), RARELY)?;
+    // The owner's routes outlive its daemon, so this client writes until the fence closes.
+    let client = Workload::at(scene.owner.site(), &scene.address)?;
+    client.acknowledge(UNCOPIED)?;
+    scene.owner.interrupt()?;
+    let mut acknowledged = vec![COPIED, UNCOPIED];
+    acknowledged.extend((UNCOPIED + 1..).take_while(|value| client.acknowledge(*value).is_ok()));
+
+    mesh.taken_over(scene.standby, NAME)?;
+    Workload::at(scene.witness.site(), &scene.address)?;
+    scene.continues_from(&scene.copied)?;
+    let kept = scene.workload.acknowledged()?;
+    ensure!(kept.starts_with(&acknowledged), "it has acknowledged {acknowledged:?}, and kept {kept:?}");
+    Ok(())
+}
+
+#[test]
+fn a_site_takes_a_checkpoint_before_a_restart() -> Result<()> {
+    let mesh = runc_mesh(4)?;
+    let scene = Scene::new(&mesh, &small(), RARELY)?;
+    let written = scene.write()?;
+    scene.owner.stop()?;
+    scene.workload.count().context("a restart has closed the fence")?;
+
+    scene.owner.site().lab().power_off(scene.owner.site())?;
+    mesh.taken_over(scene.standby, NAME)?;
+    scene.continues_from(&written)
+}
+
+#[test]
+fn the_fourth_validator_stays_while_a_container_is_protected() -> Result<()> {
+    let mesh = Mesh::joined_in_lab(&["--no-engine"], &vec![runc_settings(); 4])?;
+    let (desk, fourth) = (mesh.node(1), mesh.node(4));
+    let has_validators = |count| {
+        mesh.until("all sites count the validators", LONG, |mesh| {
+            let status = mesh.agree(&mesh.nodes)?;
+            ensure!(status.validators == count, "{status:?}");
+            Ok(())
+        })
+    };
+    desk.say(&["member", "promote", "--auto"])?;
+    has_validators(4)?;
+    Scene::new(&mesh, &small(), RARELY)?;
+
+    for (node, command) in [(desk, "member demote s4"), (desk, "member remove s4"), (fourth, "leave --timeout 1m")] {
+        let outcome = node.site().shell(&format!("godwit {command}"));
+        let refusal = format!("{:#}", outcome.err().with_context(|| format!("`godwit {command}` is not refused"))?);
+        ensure!(refusal.contains("protected"), "{refusal}");
+    }
+    has_validators(4)?;
+
+    desk.say(&["update", NAME, "--on-site-loss", "wait"])?;
+    has_validators(4)?;
+    desk.say(&["member", "demote", "s4"])?;
+    has_validators(3)
+}

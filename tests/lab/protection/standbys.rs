@@ -1,0 +1,92 @@
+//! A usable copy exists throughout offers, moves and the replacement of a standby.
+
+use anyhow::{Result, ensure};
+use godwit_tests::mesh::Load;
+use godwit_tests::wait::LONG;
+use godwit_tests::{Lab, Mesh, Node, Workload};
+
+use super::{NAME, RARELY, Scene, runc_mesh, runc_settings};
+
+/// The rate at which a throttled site receives: a MiB takes four seconds.
+const THIN: &str = "2mbit";
+
+/// A workload whose memory is all private, and so is all sent before a freeze.
+fn private(memory_mb: u64) -> Load {
+    Load { shared_mb: 0, ..Load::new(NAME, memory_mb) }
+}
+
+/// Four sites, of which `s3` and `s4` are on another network, and so win the auctions for a standby.
+fn two_networks() -> Result<Mesh> {
+    let lab = Lab::up(4, &["--no-engine"])?;
+    let nodes: Vec<Node> = (1..=4).map(|number| Node::in_lab(&lab.site(number))).collect();
+    nodes[2..].iter().for_each(|node| node.run_with(vec!["--set".into(), "network=far".into()]));
+    Mesh::found(nodes, &runc_settings().with("ready_timeout_ms", 600_000))
+}
+
+#[test]
+fn checkpoints_go_on_and_a_standby_is_replaced_while_an_offer_is_open() -> Result<()> {
+    let mesh = two_networks()?;
+    let scene = Scene::new(&mesh, &private(64), "1s")?;
+    let (owner, target) = (scene.owner, mesh.node(2));
+    let successor = mesh.bystander(&[owner, target, scene.standby]);
+    target.throttle(THIN)?;
+    let offer = mesh.offer(owner, NAME, Some(&target.name))?.offer;
+    let is_pre_copying = || {
+        let offer = owner.offer(&offer)?;
+        ensure!(!offer.is_over() && offer.winner_name.as_ref() == Some(&target.name), "{offer:?}");
+        Ok(())
+    };
+    mesh.until("the offer is awarded", LONG, |_| is_pre_copying())?;
+
+    // The first may be one that was ordered before the offer.
+    for _ in 0..2 {
+        mesh.fresh_standby(owner, NAME)?;
+    }
+    scene.standby.say(&["drain"])?;
+    mesh.until("the next standby has a copy", LONG, |_| {
+        let protection = owner.line(NAME)?["protection"].take();
+        ensure!(protection["standby_name"] == successor.name.as_str(), "{protection}");
+        ensure!(protection["protected"] == true, "{protection}");
+        Ok(())
+    })?;
+    is_pre_copying()?;
+    scene.continues_from(&scene.copied)
+}
+
+#[test]
+fn a_container_is_taken_over_after_ten_moves_between_two_checkpoints() -> Result<()> {
+    let mesh = two_networks()?;
+    // It rewrites all its memory each second, so no checkpoint crosses the thin link between two moves.
+    let scene = Scene::new(&mesh, &Load { dirty_mb_s: 8, ..private(8) }, RARELY)?;
+    scene.standby.throttle(THIN)?;
+    for _ in 0..5 {
+        mesh.moves(NAME, "s1", "s2")?;
+        mesh.moves(NAME, "s2", "s1")?;
+    }
+
+    let standby = mesh.standby(scene.owner, NAME)?;
+    scene.owner.power_off()?;
+    mesh.taken_over(standby, NAME)?;
+    scene.continues_from(&scene.copied)
+}
+
+#[test]
+fn a_drained_standby_keeps_its_copy_and_takes_over_until_the_next_has_one() -> Result<()> {
+    let mesh = runc_mesh(4)?;
+    let scene = Scene::new(&mesh, &private(32), RARELY)?;
+    // The thin links also keep the container at the drained site after the takeover.
+    let candidates = [scene.witness, scene.fourth()];
+    candidates.iter().try_for_each(|node| node.throttle(THIN))?;
+    let has_pack = |node: &Node| node.site().shell(&format!("find {} -name 'pack-*' -size +0 | grep .", node.data()));
+
+    scene.standby.say(&["drain"])?;
+    mesh.until("the next standby receives a copy", LONG, |_| {
+        has_pack(candidates[0]).or_else(|_| has_pack(candidates[1]))
+    })?;
+    scene.owner.power_off()?;
+    ensure!(has_pack(scene.standby).is_ok(), "the only complete copy was deleted\n{}", mesh.explain());
+    mesh.taken_over(scene.standby, NAME)?;
+    let workload = Workload::at(scene.standby.site(), &scene.address)?;
+    mesh.until("the workload answers", LONG, |_| workload.count())?;
+    workload.check(&scene.copied)
+}
