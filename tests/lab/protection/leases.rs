@@ -4,7 +4,6 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use godwit_tests::artifacts::run;
 use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, Workload};
 
@@ -25,18 +24,21 @@ fn the_standby_takes_over_from_an_owner_that_reaches_no_other_validator() -> Res
 fn an_owner_that_reconnects_last_after_a_general_outage_keeps_its_container() -> Result<()> {
     let mesh = runc_mesh(4)?;
     let scene = Scene::new(&mesh, &small(), RARELY)?;
-    let (written, lab) = (scene.write()?, scene.owner.site().lab());
-    let [a, b, c] = [scene.standby, scene.witness, scene.fourth()].map(|node| node.name.as_str());
-    let between_the_others = |action: &str| {
-        [[a, b], [a, c], [b, c]].into_iter().try_for_each(|pair| run(lab.command().arg(action).args(pair)).map(drop))
-    };
-
-    between_the_others("cut")?;
-    lab.cut_off(scene.owner.site())?;
+    let (written, lab, others) = (scene.write()?, scene.owner.site().lab(), mesh.others(scene.owner));
+    mesh.nodes.iter().rev().try_for_each(|node| lab.cut_off(node.site()))?;
     thread::sleep(Duration::from_secs(15));
-    between_the_others("heal")?;
-    thread::sleep(Duration::from_secs(2));
+
+    // A site redials after a random back-off, but at once when it starts: a restart sets the time of the owner's return.
+    scene.owner.kill()?;
+    let height = scene.witness.status()?.height;
     lab.heal()?;
+    mesh.until("the other sites are connected again", LONG, |_| mesh.agree(&others))?;
+    mesh.until("they commit a record", LONG, |_| {
+        let added = scene.witness.say(&["profile", "add", "any", "--cpus", "0.1", "--memory", "32m"]);
+        ensure!(scene.witness.status()?.height > height, "{added:?}");
+        Ok(())
+    })?;
+    scene.owner.start()?;
     scene.continues_from(&written)?;
     scene.belongs_to(scene.owner)
 }

@@ -88,6 +88,11 @@ fn runc_settings() -> Settings {
     Settings::for_tests().with("engine", "runc")
 }
 
+/// Bidding lasts until the preferred target has answered, also over a thin or an indirect link.
+fn patient_settings() -> Settings {
+    runc_settings().with("offer_window_ms", 8000).with("ready_timeout_ms", 600_000)
+}
+
 fn runc_mesh(sites: usize) -> Result<Mesh> {
     Mesh::in_lab(sites, &["--no-engine"], &runc_settings())
 }

@@ -4,9 +4,9 @@ use anyhow::{Context, Result, ensure};
 use godwit_tests::events::Moment;
 use godwit_tests::mesh::Load;
 use godwit_tests::wait::LONG;
-use godwit_tests::{Node, Workload};
+use godwit_tests::{Mesh, Node, Workload};
 
-use super::{COPIED, NAME, RARELY, Scene, UNCOPIED, docker_mesh, runc_mesh, small};
+use super::{COPIED, NAME, RARELY, Scene, UNCOPIED, docker_mesh, patient_settings, runc_mesh, small};
 
 #[test]
 fn a_rebooted_owner_passes_its_container_to_the_standby_and_keeps_its_newer_files_aside() -> Result<()> {
@@ -136,7 +136,7 @@ fn stopped_and_killed_containers_are_taken_over_as_stopped_with_their_last_files
 
 #[test]
 fn the_source_resumes_its_exact_copy_when_the_target_is_lost_after_its_receipt() -> Result<()> {
-    let mesh = runc_mesh(4)?;
+    let mesh = Mesh::in_lab(4, &["--no-engine"], &patient_settings())?;
     let scene = Scene::new(&mesh, &small(), RARELY)?;
     let (source, target) = (scene.owner, scene.fourth());
     let written = scene.write()?;

@@ -5,7 +5,7 @@ use godwit_tests::mesh::Load;
 use godwit_tests::wait::LONG;
 use godwit_tests::{Lab, Mesh, Node, Workload};
 
-use super::{NAME, RARELY, Scene, runc_mesh, runc_settings};
+use super::{NAME, RARELY, Scene, patient_settings, runc_mesh};
 
 /// The rate at which a throttled site receives: a MiB takes four seconds.
 const THIN: &str = "2mbit";
@@ -20,7 +20,7 @@ fn two_networks() -> Result<Mesh> {
     let lab = Lab::up(4, &["--no-engine"])?;
     let nodes: Vec<Node> = (1..=4).map(|number| Node::in_lab(&lab.site(number))).collect();
     nodes[2..].iter().for_each(|node| node.run_with(vec!["--set".into(), "network=far".into()]));
-    Mesh::found(nodes, &runc_settings().with("ready_timeout_ms", 600_000))
+    Mesh::found(nodes, &patient_settings())
 }
 
 #[test]
