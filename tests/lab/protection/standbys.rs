@@ -85,7 +85,7 @@ fn a_drained_standby_keeps_its_copy_and_takes_over_until_the_next_has_one() -> R
     })?;
     scene.owner.power_off()?;
     ensure!(has_pack(scene.standby).is_ok(), "the only complete copy was deleted\n{}", mesh.explain());
-    mesh.taken_over(scene.standby, NAME)?;
+    scene.belongs_to(scene.standby)?;
     let workload = Workload::at(scene.standby.site(), &scene.address)?;
     mesh.until("the workload answers", LONG, |_| workload.count())?;
     workload.check(&scene.copied)
