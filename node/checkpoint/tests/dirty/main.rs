@@ -227,8 +227,11 @@ fn a_stopped_process_stays_stopped_and_is_tracked_nevertheless() {
     std::thread::sleep(Duration::from_millis(20));
     assert!(process.is_stopped());
     process.go_on();
-    std::thread::sleep(Duration::from_millis(20));
-    assert!(tracker.round(Phase::Running).unwrap().written_bytes() > 0);
+    let continued = std::time::Instant::now();
+    while tracker.round(Phase::Running).unwrap().written_bytes() == 0 {
+        assert!(continued.elapsed() < Duration::from_secs(60), "no write was seen after SIGCONT");
+        std::thread::sleep(Duration::from_millis(1));
+    }
 }
 
 #[test]

@@ -73,6 +73,14 @@ fn populated(pid: i32) -> u64 {
     line.trim().strip_suffix(" kB").unwrap().parse::<u64>().unwrap() << 10
 }
 
+/// Waits until all tasks of the scenario `trio` exist and have filled their memory.
+fn await_trio(process: &Process) {
+    let filled = |pid: &i32| populated(*pid) > 32 << 20;
+    while process.members().len() < 3 || !process.members().iter().all(filled) {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
 fn left_alone(process: &Process) {
     assert_eq!(process.protected_pages(), 0);
     assert!(!process.has_userfaultfds());
@@ -81,10 +89,7 @@ fn left_alone(process: &Process) {
 #[test]
 fn no_page_of_the_store_differs_from_what_the_stopped_tasks_have() {
     let process = Process::start("trio");
-    let filled = |pid: &i32| populated(*pid) > 32 << 20;
-    while process.members().len() < 3 || !process.members().iter().all(filled) {
-        std::thread::sleep(Duration::from_millis(1));
-    }
+    await_trio(&process);
     // The tree goes on after a stop, as after a handoff that failed: each pre-copy starts from nothing.
     for turn in 0..5 {
         let (sender, receiver) = begin(&process, LIMITS);
@@ -106,7 +111,7 @@ fn no_page_of_the_store_differs_from_what_the_stopped_tasks_have() {
 #[test]
 fn it_may_end_at_any_moment() {
     let process = Process::start("trio");
-    std::thread::sleep(Duration::from_millis(200));
+    await_trio(&process);
     for turn in 0..12 {
         let (sender, receiver) = begin(&process, LIMITS);
         std::thread::sleep(Duration::from_millis(turn * 7));
@@ -361,11 +366,16 @@ fn a_tree_that_ends_ends_it() {
 #[test]
 fn the_end_does_not_wait_for_a_connection_that_stands_still() {
     let process = Process::start("trio");
-    std::thread::sleep(Duration::from_millis(100));
+    await_trio(&process);
     let (source, mut target) = connections();
     // Greets, and reads nothing more.
     target.write.write_all(b"gwcopy\0\0\x01").unwrap();
     let sender = Sender::start(process.pid(), source, options()).unwrap();
+    while sender.progress().copied == 0 {
+        assert!(!sender.progress().failed);
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    // The socket's buffer fills meanwhile.
     std::thread::sleep(Duration::from_millis(200));
     sender.pause();
     process.stop();
