@@ -7,9 +7,10 @@
 #   deploy/demo.sh --kubernetes  shows a Pod that moves from one Kubernetes cluster to another; needs micromamba
 set -euo pipefail
 cd "$(dirname "$0")/.."
+# shellcheck source=deploy/lib/cargo.sh
+. deploy/lib/cargo.sh
 # shellcheck source=deploy/lib/demo-drive.sh
 . deploy/lib/demo-drive.sh
-
 # shellcheck source=deploy/lib/demo-kubernetes.sh
 . deploy/lib/demo-kubernetes.sh
 
@@ -78,9 +79,13 @@ main() {
   tests/setup.sh
 
   step "build (the first time takes a while: RocksDB is compiled from source)"
-  # The whole workspace, as the tests build it: another selection of crates would be built again for them.
-  cargo build --workspace --bins
-  target=$(realpath "${CARGO_TARGET_DIR:-target}")
+  target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+  touch "$logs/began"
+  # The sites' root file system is mostly downloaded, so it is built beside the compiler.
+  "$lab" base >"$logs/base.log" 2>&1 &
+  local base=$!
+  build_programs
+  wait "$base" || die "$(cat "$logs/base.log")"
   godwit=$target/debug/godwit
   static=$target/$(rustc -vV | sed -n 's/^host: //p')/release
   workload=$static/workload profiler=$static/profiler image=$logs/workload.tar
@@ -110,6 +115,8 @@ main() {
     by_signal_reports
     verdict
     beside_the_usual_way
+    # The next tests/run.sh need not repeat the demo, unless a file has changed since this time.
+    touch --reference "$logs/began" "$target/demo.passed"
   fi
   [[ $keep == no ]] || open_dashboard
   finished=yes

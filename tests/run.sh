@@ -2,14 +2,14 @@
 # Runs the lints and the tests. Run it as root on Debian or Ubuntu; it installs what it needs.
 #
 #   tests/run.sh                  the default suite, which CI runs
-#   tests/run.sh --no-lab         the same without the tests that need real sites with container engines
+#   tests/run.sh --no-lab         the same without the demo and the tests that need real sites with container engines
 #   tests/run.sh --full           the default suite, then every part below
 #   tests/run.sh --full PART...   only these parts:
 #
 #     slow       the long runs of the simulator, and the other slow tests without a lab
 #     lab        the remaining tests with real sites
 #     faults     every kill at every step of a handoff, and every fault
-#     kubernetes Pods that move between real clusters, and their faults; needs micromamba
+#     kubernetes the remaining tests of Pods that move between real clusters; needs micromamba
 #     install    cargo install from a git URL, then a move in the lab
 #     package    the .debs and the tarballs; package-arm64 cross-builds them
 #     vm-GUEST   the package on stock guests under QEMU: vm-debian13, vm-debian12, vm-arm64-16k, vm-kubernetes
@@ -17,14 +17,16 @@
 # .config/nextest.toml says which tests are in the default suite.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+# shellcheck source=deploy/lib/cargo.sh
+. deploy/lib/cargo.sh
 
 PARTS=(slow lab faults kubernetes install package vm-debian13 vm-debian12 vm-kubernetes package-arm64 vm-arm64-16k)
 LAB='binary(/^lab/)'
 FAULTS='(package(godwit-tests) and test(/^(kill|faults)::/))'
 KUBERNETES='(package(godwit-tests) and test(/^kubernetes::/))'
-# One selection of crates and features for every command: another one would be compiled again. The simulator's deliberate
-# bugs stay off until a test plants one.
-SELECTION=(--workspace --features godwit-sim/planted)
+# The released commits, which tests/lab/upgrade.rs runs beside this one.
+FIRST_RELEASE=539b261
+LAST_RELEASE=bf16ee0
 target=${CARGO_TARGET_DIR:-target}
 
 # Errors say in words where they come from.
@@ -32,7 +34,30 @@ export RUST_BACKTRACE=0
 
 step() { printf '\n== %s (%d min %d s so far)\n' "$*" $((SECONDS / 60)) $((SECONDS % 60)); }
 
-lint() {
+# in_background NAME COMMAND...: runs a command with its output in a log. `await NAME` waits for it, and fails if it did.
+declare -A background=()
+in_background() {
+  mkdir -p "$target"
+  "${@:2}" </dev/null >"$target/$1.log" 2>&1 &
+  background[$1]=$!
+}
+
+await() {
+  local status=0
+  step "wait for the $1; the log is $target/$1.log"
+  wait "${background[$1]}" || status=$?
+  unset "background[$1]"
+  if ((status != 0)); then tail -n 40 "$target/$1.log"; fi
+  return "$status"
+}
+
+# A job that was killed could leave a lab or half an image behind.
+await_the_rest() {
+  ((${#background[@]} == 0)) || { echo "run.sh: waiting for the ${!background[*]} in the background" >&2; wait; }
+}
+trap await_the_rest EXIT
+
+lint_sources() {
   step "scripts"
   git ls-files -z '*.sh' .ci/run deploy/lab/{lab,kubernetes-node,site-init,test} deploy/package/{postinst,prerm,postrm} |
     xargs -0 shellcheck --external-sources
@@ -45,8 +70,14 @@ lint() {
   npm --prefix node/dashboard run --silent check
   step "format"
   cargo fmt --all --check
+}
+
+lint_crates() {
   step "lints"
   cargo clippy "${SELECTION[@]}" --all-targets --quiet -- -D warnings
+  # With the same features as clippy, it reuses the metadata of all dependencies.
+  step "documentation"
+  RUSTDOCFLAGS="-D warnings" cargo doc "${SELECTION[@]}" --no-deps --lib "${WITH_DEV_FEATURES[@]}" --keep-going --quiet
 }
 
 build() {
@@ -54,15 +85,13 @@ build() {
   cargo build "${SELECTION[@]}" --all-targets --quiet
 }
 
-# The dashboard's linters and its browser.
-prepare_dashboard() {
-  npm --prefix node/dashboard ci --silent --prefer-offline
-  [[ $lab == no || -x ${GODWIT_CHROMIUM:-/usr/bin/chromium} ]] ||
+prepare_browser() {
+  [[ -x ${GODWIT_CHROMIUM:-/usr/bin/chromium} ]] ||
     { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends chromium fonts-dejavu-core; } >/dev/null
 }
 
 prepare_applications() {
-  tests/applications/images.sh "$target/e2e/applications" postgresql nginx python web mosquitto mariadb jvm go onnx >/dev/null
+  tests/applications/images.sh "$target/e2e/applications" nginx python mariadb jvm go onnx >/dev/null
 }
 
 prepare_services() {
@@ -74,7 +103,48 @@ prepare_services() {
 prepare_lab() {
   deploy/lab/lab base
   deploy/lab/lab base --newest-docker
-  tests/applications/images.sh "$target/e2e/applications" >/dev/null
+  tests/applications/images.sh "$target/e2e/applications" redis cases postgresql web mosquitto >/dev/null
+}
+
+has_kubernetes() { [[ -n ${GODWIT_LAB_KUBERNETES:-} ]] || command -v micromamba >/dev/null; }
+
+# Downloads what `lab up --kubernetes` would, into a lab that has no sites.
+prepare_kubernetes() {
+  # shellcheck disable=SC2016 # expanded by the inner shell
+  LAB_HOME=$PWD/deploy/lab GODWIT_LAB_NAME=download bash -euo pipefail -c '
+    for part in common base packages kubernetes; do . "$LAB_HOME/lib/$part.sh"; done
+    trap "rm -rf $RUN" EXIT
+    kubernetes_install
+    packages_add "${KUBERNETES_PACKAGES[@]}"'
+}
+
+# Tests would otherwise compile these programs while other tests run.
+build_images() {
+  mkdir -p "$target/e2e"
+  tests/workload/image.sh "$target/e2e/workload.tar" >/dev/null
+  deploy/examples/profiler/image.sh "$target/e2e/profiler.tar" >/dev/null
+}
+
+prepare_and_test_lab() {
+  prepare_browser
+  prepare_lab
+  if has_kubernetes; then prepare_kubernetes; fi
+  deploy/lab/test
+}
+
+# Runs the demo, unless it has passed since the last run of the suite and no tracked file has changed since.
+demo() {
+  local stamp=$target/demo.passed file is_current=yes
+  while IFS= read -r -d '' file; do
+    [[ $stamp -nt $file ]] || is_current=no
+  done < <(git ls-files -z)
+  if [[ $is_current == yes ]]; then
+    step "the demo has just passed with these files"
+  else
+    step "the demo"
+    deploy/demo.sh
+  fi
+  rm "$stamp"
 }
 
 # tests FILTER [OPTION...]: a long log gets cut in the middle, so the causes of failures are repeated at its end.
@@ -83,7 +153,7 @@ tests() {
   if cargo nextest run "${SELECTION[@]}" --profile suite -E "$@" 2>&1 | tee "$log"; then return; fi
   step "what failed; the whole log is $log"
   awk '/^ +(Caused by:|thread .* panicked)/ { more = 5 }
-    more-- > 0 || /^ +(TRY [0-9]+ FAIL|FAIL|TIMEOUT|Error: )|FAILED: / { if (!seen[$0]++) print substr($0, 1, 600) }' "$log"
+    more-- > 0 || /^ +(FAIL|TIMEOUT|Error: )|FAILED: / { if (!seen[$0]++) print substr($0, 1, 600) }' "$log"
   return 1
 }
 
@@ -92,33 +162,44 @@ other_tests() { tests "not default() and ($1)" --ignore-default-filter; }
 
 default_suite() {
   if [[ $lab == no ]]; then
-    lint
+    lint_sources
+    lint_crates
     build
     step "tests, LEAVING OUT those with real sites"
     tests "not $LAB"
     return
   fi
-  # The lab's own test mostly waits, so it runs beside the compiler.
-  mkdir -p "$target"
-  { prepare_lab && deploy/lab/test; } >"$target/lab.log" 2>&1 &
-  local preparing=$! status=0
-  lint
+  tests/release.sh --check "$LAST_RELEASE"
+  # Downloads and the lab's own test mostly wait, so they run beside the compiler. Nothing that runs Godwit does.
+  in_background lab prepare_and_test_lab
+  lint_sources
+  step "programs"
+  CARGO_TERM_QUIET=true build_programs
+  # It needs the compiled dependencies, and uses the core that is idle while cargo compiles one large crate.
+  in_background release tests/release.sh "$LAST_RELEASE"
+  lint_crates
   build
-  step "the lab"
-  wait "$preparing" || status=$?
-  cat "$target/lab.log"
-  ((status == 0))
-  step "tests"
-  tests 'all()'
+  build_images
+  await release
+  await lab
+  demo
+  if has_kubernetes; then
+    step "tests"
+    tests 'all()'
+  else
+    step "tests, LEAVING OUT Kubernetes"
+    tests "not $KUBERNETES"
+    step "Kubernetes was NOT TESTED: install micromamba, or set GODWIT_LAB_KUBERNETES (see deploy/lab/lab help)"
+  fi
 }
 
 part() {
   step "part $1"
   case $1 in
     slow) build; other_tests "not $LAB" ;;
-    lab) build; prepare_lab; prepare_applications; prepare_services; tests/first-release.sh "$target"; other_tests "$LAB and not ($FAULTS or $KUBERNETES)" ;;
+    lab) build; prepare_lab; prepare_applications; prepare_services; tests/release.sh "$FIRST_RELEASE"; other_tests "$LAB and not ($FAULTS or $KUBERNETES)" ;;
     faults) build; prepare_lab; other_tests "$LAB and $FAULTS" ;;
-    kubernetes) build; prepare_lab; other_tests "$LAB and $KUBERNETES" ;;
+    kubernetes) build; prepare_lab; prepare_kubernetes; other_tests "$LAB and $KUBERNETES" ;;
     install) build; tests/install.sh "${SELECTION[@]}" ;;
     package) deploy/package.sh ;;
     package-arm64) deploy/package.sh --arch arm64 ;;
@@ -148,7 +229,7 @@ done
 
 step "install what is missing"
 tests/setup.sh
-prepare_dashboard
+npm --prefix node/dashboard ci --silent --prefer-offline
 if ((${#parts[@]} == 0)); then
   default_suite
   [[ $full == no ]] || parts=("${PARTS[@]}")

@@ -6,6 +6,7 @@ mod backup;
 mod cases;
 mod compose;
 mod dashboard;
+mod defaults;
 mod failover;
 mod failures;
 mod faults;

@@ -1,4 +1,4 @@
-//! The image-recognition service under deadlines, and a device that offloads to it.
+//! The HTTP ingress, the image-recognition service under deadlines, and a device that offloads to it.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use godwit_tests::artifacts::{self, run};
 use godwit_tests::genesis::Settings;
 use godwit_tests::wait::LONG;
-use godwit_tests::{Mesh, Node};
+use godwit_tests::{Mesh, Node, workload};
 use serde_json::{Value, json};
 
 const IMAGE: &str = "godwit-recognition:latest";
@@ -33,6 +33,54 @@ fn frame() -> Vec<u8> {
 /// The measurements and the services' own work must not move anything.
 fn settings() -> Settings {
     Settings::for_tests().with("overload_ms", 3_600_000).with("ingress_listen", "0.0.0.0:4181")
+}
+
+/// The value of a header in the output of `curl -i`, or an empty text.
+fn header<'a>(response: &'a str, name: &str) -> &'a str {
+    response.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")).unwrap_or_default()
+}
+
+#[test]
+fn the_ingress_starts_a_published_service_and_reaches_it_from_another_site() -> Result<()> {
+    let settings = Settings::default().with("ingress_listen", "0.0.0.0:4181");
+    let mesh = Mesh::joined_in_lab(&[], &[settings.clone(), settings])?;
+    let (first, second) = (mesh.node(1), mesh.node(2));
+    mesh.nodes.iter().try_for_each(|node| workload::load_image(node.site()))?;
+    first.put("/tmp/delays.csv", b"workload,cpu_percent,delay_s\nall,10,1\nall,20,0.5\nall,50,0.2\n")?;
+    let measure = ["profile", "measure", workload::IMAGE, "--from", "/tmp/delays.csv", "--port", "8080"];
+    for save in [&["counter", "--publish", "--max-containers", "1"][..], &["private"]] {
+        let rest = ["--deadline", "60s", "--memory", "64m", "--", "--memory-mb", "8"];
+        first.say(&[&measure[..], &["--save"], save, &rest].concat())?;
+    }
+    mesh.until("both sites know the services", LONG, |mesh| mesh.agree(&mesh.nodes))?;
+    let request = |at: &Node, service: &str, options: &str, path: &str| {
+        let url = format!("http://{}:4181{path}", at.site().address());
+        let script = format!("curl -isS --noproxy '*' -H 'godwit-service: {service}' {options} '{url}'");
+        run(at.site().lab().backbone("sh").args(["-c", &script]))
+    };
+    // A site answers 503 until it has measured its load, and while that is above its threshold.
+    let served = |at: &Node, options: &str, path: &str| {
+        let response = mesh.until("a site has room", LONG, |_| {
+            let response = request(at, "counter", options, path)?;
+            ensure!(!response.starts_with("HTTP/1.1 503"), "{response}");
+            Ok(response)
+        })?;
+        ensure!(response.starts_with("HTTP/1.1 200"), "{response}\n{}", mesh.explain());
+        Ok(response)
+    };
+
+    let written = served(first, "-X POST -H 'godwit-here: true'", "/acknowledge?n=4711")?;
+    ensure!((header(&written, "godwit-site"), header(&written, "godwit-case")) == ("s1", "edge"), "{written}");
+    let container = header(&written, "godwit-container");
+    mesh.until("the other site knows the container", LONG, |_| second.container(container))?;
+    let read = served(second, "", "/acknowledged")?;
+    ensure!(header(&read, "godwit-container") == container && read.contains("[4711]"), "{read}");
+
+    let hurried = request(second, "counter", "-H 'godwit-deadline-ms: 10'", "/")?;
+    ensure!(hurried.starts_with("HTTP/1.1 409") && hurried.contains("the fastest would take"), "{hurried}");
+    let private = request(second, "private", "", "/")?;
+    ensure!(private.starts_with("HTTP/1.1 404") && private.contains("is published"), "{private}");
+    Ok(())
 }
 
 #[test]
@@ -75,16 +123,16 @@ fn a_request_is_served_at_the_edge_or_displaces_a_tolerant_container_or_goes_to_
             .shell(&format!("curl -isS --noproxy '*' {headers} --data-binary @/tmp/frame.ppm http://127.0.0.1:4181/"))
     };
     let served = |response: &str, case: &str, site: &str, cpu_m: u32| {
-        let header = |name: &str| response.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
         ensure!(
-            response.contains("classes") && (header("godwit-case: "), header("godwit-site: ")) == (case, site),
+            response.contains("classes")
+                && (header(response, "godwit-case"), header(response, "godwit-site")) == (case, site),
             "{response}\n{}",
             mesh.explain()
         );
         let container: Value =
-            serde_json::from_str(&edge.get(&format!("/v1/containers/{}", header("godwit-container: ")))?)?;
+            serde_json::from_str(&edge.get(&format!("/v1/containers/{}", header(response, "godwit-container")))?)?;
         ensure!(container["cpu_m"] == cpu_m, "{container}");
-        Ok(header("godwit-container: ").to_owned())
+        Ok(header(response, "godwit-container").to_owned())
     };
 
     let tolerant = served(&request("first", 60_000)?, "edge", "s1", 500)?;

@@ -1,46 +1,122 @@
-//! A rolling upgrade from the first release, which `tests/first-release.sh` builds.
+//! Rolling upgrades from the released commits, which `tests/release.sh` builds.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use godwit_tests::genesis::Settings;
+use godwit_protocol::version::NEWEST_RULES;
+use godwit_tests::genesis::{self, Settings};
 use godwit_tests::mesh::Load;
 use godwit_tests::upgrade::{amend, parameter, refusal};
 use godwit_tests::wait::LONG;
 use godwit_tests::{Lab, Mesh, Node, artifacts};
 use serde_json::Value;
 
+const FIRST_RELEASE: &str = "539b261";
+const LAST_RELEASE: &str = "bf16ee0";
+
 const PROGRAMS: [&str; 2] = ["godwit", "godwit-runtime"];
 
-/// Keeps the first release in `/opt/first`, and makes it the site's.
-fn install_first_release(node: &Node, release: &Path) -> Result<()> {
+/// Keeps a release in the sites' `/opt/release`. They run it until they are upgraded or lose power.
+fn install_release(nodes: &[Node], commit: &str) -> Result<()> {
+    let mut build = Command::new(artifacts::root().join("tests/release.sh"));
+    let built = artifacts::run(build.arg(commit).env("CARGO_TARGET_DIR", artifacts::target()?))?;
     for program in PROGRAMS {
-        let bytes =
-            std::fs::read(release.join(program)).with_context(|| format!("read the first release's {program}"))?;
-        node.put(&format!("/opt/first/{program}"), &bytes)?;
+        let bytes = std::fs::read(Path::new(built.trim()).join(program));
+        let bytes = bytes.with_context(|| format!("read {program} of {commit}"))?;
+        nodes.iter().try_for_each(|node| node.put(&format!("/opt/release/{program}"), &bytes))?;
     }
-    node.site().shell("chmod 755 /opt/first/*; ln -sf /opt/first/* /usr/local/bin/").map(drop)
+    let link = "chmod 755 /opt/release/*; ln -sf /opt/release/* /usr/local/bin/";
+    nodes.iter().try_for_each(|node| node.site().shell(link).map(drop))
 }
 
 fn install_this_release(mesh: &Mesh, node: &Node) -> Result<()> {
     node.stop()?;
     node.site().shell("ln -sf /opt/godwit/godwit /opt/godwit/godwit-runtime /usr/local/bin/")?;
     node.start()?;
-    mesh.until("the upgraded site is back and heard", LONG, |mesh| {
+    await_return(mesh, node)
+}
+
+fn await_return(mesh: &Mesh, node: &Node) -> Result<()> {
+    mesh.until("the site is back and heard", LONG, |mesh| {
         mesh.agree(&mesh.nodes)?;
         ensure!(node.sites()?.iter().all(|site| site.capacity.is_some()), "it has not heard all sites");
         node.get("/v1/health").map(drop)
     })
 }
 
+fn upgrade_rules(mesh: &Mesh) -> Result<()> {
+    mesh.until("all validators know that all are ready", LONG, |mesh| {
+        mesh.nodes.iter().try_for_each(|node| node.say(&["upgrade", "--check"]).map(drop))
+    })?;
+    amend(mesh, &mesh.nodes, &["upgrade"], &["upgrade"])?;
+    follows_rules(mesh, NEWEST_RULES)
+}
+
+fn follows_rules(mesh: &Mesh, rules: u16) -> Result<()> {
+    for node in &mesh.nodes {
+        let shown: Value = node.ask(&["mesh", "show"])?;
+        ensure!(shown["rules"] == rules, "{} does not follow rules {rules}: {shown}", node.name);
+    }
+    Ok(())
+}
+
+#[test]
+fn sites_of_the_last_release_protect_and_move_a_container_with_new_ones_and_are_upgraded() -> Result<()> {
+    let lab = Lab::up(4, &[])?;
+    let mesh = Mesh { nodes: (1..=4).map(|number| Node::in_lab(&lab.site(number))).collect() };
+    let [s1, s2, s3, s4] = [1, 2, 3, 4].map(|number| mesh.node(number));
+    install_release(&mesh.nodes[1..], LAST_RELEASE)?;
+    genesis::found_with(&mesh.nodes, &[], &["--rules", "2"], &Settings::for_tests())?;
+    mesh.nodes.iter().try_for_each(Node::start)?;
+    await_return(&mesh, s1)?;
+    follows_rules(&mesh, 2)?;
+
+    // Only the owner is new, so its standby is old.
+    let (_, workload) = mesh.deploy(s1, s4, &Load::new("guest", 16).with("--on-site-loss", "resume"))?;
+    workload.acknowledge(1)?;
+    let (probe, before) = (workload.probe()?, workload.remember()?);
+    let moves = |from: &Node, to: &Node| {
+        mesh.moves("guest", &from.name, &to.name)?;
+        workload.check(&before).map_err(|why| mesh.explained(why))
+    };
+    mesh.fresh_standby(s1, "guest")?;
+    moves(s1, s2)?;
+    moves(s2, s1)?;
+    moves(s1, s2)?;
+
+    // Only the owner is old, so a new standby resumes its checkpoint.
+    install_this_release(&mesh, s3)?;
+    install_this_release(&mesh, s4)?;
+    let said = refusal(s1, &["upgrade"])?;
+    ensure!(said.contains("s2 runs godwit 0.1.0"), "{said}");
+    workload.check(&before)?;
+    probe.finish()?.is_whole()?;
+    workload.acknowledge(2)?;
+    let (before, standby) = (workload.remember()?, mesh.fresh_standby(s2, "guest")?);
+    s2.power_off()?;
+    mesh.taken_over(&standby, "guest")?;
+    mesh.until("the workload answers", LONG, |_| workload.count())?;
+    workload.check(&before).map_err(|why| mesh.explained(why))?;
+
+    // The site returns with this release.
+    s2.power_on()?;
+    await_return(&mesh, s2)?;
+    upgrade_rules(&mesh)?;
+    let probe = workload.probe()?;
+    moves(&standby, s2)?;
+    probe.finish()?.is_whole()?;
+    mesh.fresh_standby(s2, "guest")?;
+    let audit: Value = s2.ask(&["audit", "--live"])?;
+    ensure!(audit["verdict"] == "ok" && audit["records"]["upgrade"] == 1 && audit["records"]["done"] == 4, "{audit}");
+    Ok(())
+}
+
 #[test]
 fn a_mesh_of_the_first_release_is_upgraded_site_by_site_under_a_connection() -> Result<()> {
-    let release =
-        artifacts::run(Command::new(artifacts::root().join("tests/first-release.sh")).arg(artifacts::target()?))?;
     let lab = Lab::up(4, &[])?;
     let nodes: Vec<Node> = (1..=4).map(|number| Node::in_lab(&lab.site(number))).collect();
-    nodes.iter().try_for_each(|node| install_first_release(node, &PathBuf::from(release.trim())))?;
+    install_release(&nodes, FIRST_RELEASE)?;
     let mesh = Mesh::found(nodes, &Settings::for_tests())?;
     let [s1, s2, s3, s4] = [1, 2, 3, 4].map(|number| mesh.node(number));
     let (_, workload) = mesh.deploy(s1, s4, &Load::new("guest", 16))?;
@@ -64,10 +140,7 @@ fn a_mesh_of_the_first_release_is_upgraded_site_by_site_under_a_connection() -> 
         workload.check(&before)?;
     }
 
-    mesh.until("all validators know that all are ready", LONG, |mesh| {
-        mesh.nodes.iter().try_for_each(|node| node.say(&["upgrade", "--check"]).map(drop))
-    })?;
-    amend(&mesh, &mesh.nodes, &["upgrade"], &["upgrade"])?;
+    upgrade_rules(&mesh)?;
     amend(&mesh, &mesh.nodes, &["mesh", "set", "max_open_offers=8"], &["mesh", "approve"])?;
     ensure!(parameter(s4, "max_open_offers")? == "8");
     moves("s3", "s1")?;
@@ -83,7 +156,7 @@ fn a_mesh_of_the_first_release_is_upgraded_site_by_site_under_a_connection() -> 
 
     // The first release refuses the upgraded store, and does not call it damaged.
     s4.stop()?;
-    let old = s4.site().shell("! timeout 20 /opt/first/godwit run 2>&1")?;
+    let old = s4.site().shell("! timeout 20 /opt/release/godwit run 2>&1")?;
     ensure!(old.contains("another version of godwit") && !old.contains("rebuild"), "{old}");
     s4.start()?;
     mesh.until("the site is back", LONG, |mesh| mesh.agree(&mesh.nodes)).map(drop)

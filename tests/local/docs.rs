@@ -1,10 +1,15 @@
-//! Checks the manual: its links, anchors and repository paths exist, the README leads to every page, and the README is short.
+//! Checks the manual: its links, anchors and repository paths exist, the README leads to every page, the README is short,
+//! and the default suite tests every page.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::path::Path;
 
+use crate::tracked;
+
 const README: &str = "README.md";
+
+/// Its table names the default suite's tests of each page.
+const TESTING: &str = "docs/testing/README.md";
 
 /// The README is an entry point; the rest belongs in `docs/`.
 const README_LINES_MAX: usize = 120;
@@ -129,24 +134,56 @@ fn problems(texts: &Pages, exists: impl Fn(&str) -> bool) -> Vec<String> {
     problems
 }
 
-/// Reads the Markdown file at `path`, or all of them below it.
-fn read(root: &Path, path: &str, pages: &mut Pages) {
-    if root.join(path).is_dir() {
-        for entry in fs::read_dir(root.join(path)).unwrap() {
-            read(root, &format!("{path}/{}", entry.unwrap().file_name().to_string_lossy()), pages);
-        }
-    } else if path.ends_with(".md") {
-        pages.insert(path.to_owned(), fs::read_to_string(root.join(path)).unwrap());
-    }
+/// The text below a page's heading of the second level.
+fn section(page: &str, heading: &str) -> String {
+    let text = tracked::read(page);
+    let found = text.split("\n## ").find_map(|section| section.strip_prefix(heading)?.strip_prefix('\n'));
+    found.unwrap_or_else(|| panic!("{page} has no section {heading}")).to_owned()
+}
+
+/// The files that the first column of a table on `page` links to.
+fn first_column(page: &str, table: &str) -> BTreeSet<String> {
+    let cells = table.lines().filter_map(|row| row.strip_prefix('|')?.split('|').next());
+    cells.flat_map(|cell| Page::parse(cell).links).filter_map(|(_, link)| resolve(page, &link)).collect()
 }
 
 #[test]
 fn links_and_paths_exist_and_the_readme_leads_to_every_page() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let mut pages = Pages::new();
-    [README, "CHANGELOG.md", "docs"].iter().for_each(|path| read(root, path, &mut pages));
+    let paths = tracked::paths();
+    let is_page = |path: &&String| {
+        [README, "CHANGELOG.md"].contains(&path.as_str()) || path.starts_with("docs/") && path.ends_with(".md")
+    };
+    let pages: Pages = paths.iter().filter(is_page).map(|path| (path.clone(), tracked::read(path))).collect();
     assert!(pages.len() > 15, "only {} pages were found", pages.len());
-    let problems = problems(&pages, |path| root.join(path).exists());
+    let problems = problems(&pages, |named| paths.iter().any(|path| Path::new(path).starts_with(named)));
+    assert!(problems.is_empty(), "{}", problems.join("\n"));
+}
+
+#[test]
+fn every_page_has_a_row_of_tests_and_the_default_suite_selects_those_of_the_lab() {
+    let table = section(TESTING, "The tests of each page");
+    assert_eq!(first_column(TESTING, &table), first_column(README, &section(README, "Documentation")));
+
+    let (paths, config) = (tracked::paths(), tracked::read(".config/nextest.toml"));
+    let filter = config.split("'''").nth(1).expect("the default filter");
+    let selected: Vec<_> = filter.split("test(/^").filter_map(|rest| Some(rest.split_once("/)")?.0)).collect();
+    let tests: Vec<_> = table.split('`').skip(1).step_by(2).filter_map(|code| code.split_once("::")).collect();
+    assert!(tests.len() > 20, "only {} tests were found", tests.len());
+    let mut problems = Vec::new();
+    for (module, name) in tests {
+        let is_in = |directory: &&str| {
+            let files = [format!("{directory}/{module}.rs"), format!("{directory}/{module}/mod.rs")];
+            files.iter().any(|file| paths.contains(file) && tracked::read(file).contains(&format!("fn {name}")))
+        };
+        let test = format!("{module}::{name}");
+        match ["tests/lab", "tests/local", "sim/tests"].into_iter().find(is_in) {
+            None => problems.push(format!("there is no test {test}")),
+            Some("tests/lab") if !selected.iter().any(|prefix| test.starts_with(prefix)) => {
+                problems.push(format!("the default suite leaves out {test}"));
+            }
+            Some(_) => {}
+        }
+    }
     assert!(problems.is_empty(), "{}", problems.join("\n"));
 }
 

@@ -1,11 +1,9 @@
 //! The imports of `node/src` point one way, and no source file is too long to read in one sitting.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::ops::Range;
-use std::path::Path;
 
-use godwit_tests::artifacts;
+use crate::tracked;
 
 /// Modules from the top down. A module imports only from the rows below its own.
 type Layers = &'static [&'static [&'static str]];
@@ -44,7 +42,7 @@ type Files = BTreeMap<String, String>;
 
 #[test]
 fn imports_point_one_way() {
-    let files = product_files(&artifacts::root().join("node/src"));
+    let files = product_files("node/src/");
     assert!(files.len() > 100, "only {} files were found", files.len());
     let found = violations(&files);
     assert!(found.is_empty(), "{}", found.join("\n"));
@@ -52,7 +50,7 @@ fn imports_point_one_way() {
 
 #[test]
 fn no_file_is_too_long() {
-    let files = product_files(&artifacts::root());
+    let files = product_files("");
     assert!(files.len() > 300, "only {} files were found", files.len());
     let lengths = files.iter().map(|(path, text)| (path, length(text)));
     let long: Vec<_> = lengths.filter(|(_, lines)| *lines > LINES_MAX).collect();
@@ -103,21 +101,11 @@ fn comments_count_as_lines_and_tests_do_not() {
     assert_eq!(length("//! é\n\n#[cfg(test)]\nmod tests {\n    const S: &str = \"}\";\n}\nfn after() {}\n"), 3);
 }
 
-/// The Rust files below `root`, except those that hold only tests.
-fn product_files(root: &Path) -> Files {
-    let (mut files, mut directories) = (Files::new(), vec![root.to_owned()]);
-    while let Some(directory) = directories.pop() {
-        for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
-            let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
-            // Cargo puts the tag into its build directories.
-            if entry.file_type().unwrap().is_dir() && !name.starts_with('.') && !path.join("CACHEDIR.TAG").exists() {
-                directories.push(path);
-            } else if name.ends_with(".rs") {
-                let relative = path.strip_prefix(root).unwrap().to_str().unwrap().to_owned();
-                files.insert(relative, fs::read_to_string(path).unwrap());
-            }
-        }
-    }
+/// The tracked Rust files by their paths after `prefix`, except those that hold only tests.
+fn product_files(prefix: &str) -> Files {
+    let sources = tracked::paths().into_iter().filter(|path| path.ends_with(".rs"));
+    let mut files: Files =
+        sources.filter_map(|path| Some((path.strip_prefix(prefix)?.to_owned(), tracked::read(&path)))).collect();
     let test_modules: Vec<_> = files.iter().flat_map(|(path, text)| test_modules(path, text)).collect();
     files.retain(|path, _| {
         let is_integration_test = path.contains("/tests/") || path.starts_with("tests/") && !path.contains("/src/");

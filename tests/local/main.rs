@@ -16,4 +16,5 @@ mod rebuild;
 mod registrar;
 mod routers;
 mod syscalls;
+mod tracked;
 mod upgrade;

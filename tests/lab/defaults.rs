@@ -1,0 +1,33 @@
+//! A takeover as a new user meets it: sites made by `up` and `join`, with Docker and no setting changed.
+
+use anyhow::{Result, ensure};
+use godwit_tests::Mesh;
+use godwit_tests::genesis::Settings;
+use godwit_tests::mesh::Load;
+use godwit_tests::wait::LONG;
+
+#[test]
+fn a_container_that_has_never_moved_resumes_with_its_memory_after_a_loss_of_power() -> Result<()> {
+    let mesh = Mesh::joined_in_lab(&[], &[(); 4].map(|()| Settings::default()))?;
+    let (owner, gateway) = (mesh.node(1), mesh.node(4));
+    owner.say(&["member", "promote", "--auto"])?;
+    mesh.until("all four sites validate", LONG, |mesh| {
+        ensure!(mesh.agree(&mesh.nodes)?.validators == 4, "there are fewer validators");
+        Ok(())
+    })?;
+    let (_, workload) = mesh.deploy(owner, gateway, &Load::new("counter", 16).with("--on-site-loss", "resume"))?;
+    workload.acknowledge(7)?;
+    let (before, standby) = (workload.remember()?, mesh.fresh_standby(gateway, "counter")?);
+
+    owner.power_off()?;
+    mesh.taken_over(&standby, "counter")?;
+    mesh.until("the workload answers", LONG, |_| workload.count())?;
+    workload.check(&before).map_err(|why| mesh.explained(why))?;
+    mesh.fresh_standby(gateway, "counter")?;
+
+    owner.power_on()?;
+    mesh.until("the former owner is back", LONG, |mesh| mesh.agree(&mesh.nodes))?;
+    workload.check(&before).map_err(|why| mesh.explained(why))?;
+    mesh.named(&gateway.container("counter")?.owner_name)?.say(&["update", "counter", "--on-site-loss", "wait"])?;
+    mesh.one_copy("counter").map(drop)
+}
