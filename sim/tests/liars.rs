@@ -1,10 +1,13 @@
-//! One short run for each way of lying. `seeds.rs` has the long runs, which the default suite leaves out.
+//! Short runs of each way of lying. `seeds.rs` has the long runs, which the default suite leaves out.
 
 use godwit_protocol::Millis;
 use godwit_sim::byzantine::Behaviour;
 use godwit_sim::campaign::run;
 use godwit_sim::marks::Mark;
 use godwit_sim::{Faults, Plan};
+
+/// Liars lie by chance, so seeds are run until one has met the lie. Each of them must keep every promise.
+const SEEDS_MAX: u64 = 16;
 
 /// The mark that shows that honest sites have met the lie, if it leaves one.
 fn trace_of(behaviour: Behaviour) -> Option<Mark> {
@@ -19,14 +22,14 @@ fn trace_of(behaviour: Behaviour) -> Option<Mark> {
 
 #[test]
 fn honest_sites_keep_their_promises_beside_a_lying_validator_and_a_lying_member() {
-    for (seed, &behaviour) in (0..).zip(Behaviour::ALL) {
-        let liars = vec![(0, behaviour), (4, behaviour)];
-        let plan = Plan { liars, active: Millis(60_000), ..Plan::new(seed, Faults::NONE) };
-        let summary = run(&plan);
-        assert_eq!(summary.violations, Vec::<String>::new(), "replay: godwit-sim {plan}");
-        assert!(summary.received > 0, "no container has moved: godwit-sim {plan}");
-        if let Some(mark) = trace_of(behaviour) {
-            assert!(summary.marks.count(mark) > 0, "{} was never reached: godwit-sim {plan}", mark.name());
-        }
+    for &behaviour in Behaviour::ALL {
+        let was_noticed = (0..SEEDS_MAX).any(|seed| {
+            let liars = vec![(0, behaviour), (4, behaviour)];
+            let plan = Plan { liars, active: Millis(60_000), ..Plan::new(seed, Faults::NONE) };
+            let summary = run(&plan);
+            assert_eq!(summary.violations, Vec::<String>::new(), "replay: godwit-sim {plan}");
+            summary.received > 0 && trace_of(behaviour).is_none_or(|mark| summary.marks.count(mark) > 0)
+        });
+        assert!(was_noticed, "{}: no run has both moved a container and met the lie", behaviour.name());
     }
 }

@@ -77,7 +77,12 @@ fn sites_of_the_last_release_protect_and_move_a_container_with_new_ones_and_are_
     workload.acknowledge(1)?;
     let (probe, before) = (workload.probe()?, workload.remember()?);
     let moves = |from: &Node, to: &Node| {
-        mesh.moves("guest", &from.name, &to.name)?;
+        let offer = mesh.moves("guest", &from.name, &to.name)?.offer;
+        // Until then the source would decline the container's return.
+        mesh.until("the source has settled the handoff", LONG, |_| {
+            ensure!(from.logged(&format!("end offer={}", &offer[..8]))? > 0, "it has not logged the end");
+            Ok(())
+        })?;
         workload.check(&before).map_err(|why| mesh.explained(why))
     };
     mesh.fresh_standby(s1, "guest")?;
