@@ -4,7 +4,6 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use godwit_protocol::version::NEWEST_RULES;
 use godwit_tests::genesis::{self, Settings};
 use godwit_tests::mesh::Load;
 use godwit_tests::upgrade::{amend, parameter, refusal};
@@ -50,10 +49,11 @@ fn upgrade_rules(mesh: &Mesh) -> Result<()> {
         mesh.nodes.iter().try_for_each(|node| node.say(&["upgrade", "--check"]).map(drop))
     })?;
     amend(mesh, &mesh.nodes, &["upgrade"], &["upgrade"])?;
-    follows_rules(mesh, NEWEST_RULES)
+    let shown: Value = mesh.node(1).ask(&["mesh", "show"])?;
+    follows_rules(mesh, shown["newest_rules"].as_u64().context("no newest rules")?)
 }
 
-fn follows_rules(mesh: &Mesh, rules: u16) -> Result<()> {
+fn follows_rules(mesh: &Mesh, rules: u64) -> Result<()> {
     for node in &mesh.nodes {
         let shown: Value = node.ask(&["mesh", "show"])?;
         ensure!(shown["rules"] == rules, "{} does not follow rules {rules}: {shown}", node.name);
