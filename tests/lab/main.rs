@@ -4,6 +4,7 @@
 mod applications;
 mod backup;
 mod cases;
+mod chaos;
 mod compose;
 mod dashboard;
 mod failover;

@@ -11,6 +11,7 @@ use crate::load::Load;
 
 pub const USAGE: &str = "\
 workload [--memory-mb N] [--shared-mb N] [--dirty-mb-per-s N] [--threads T] [--port 8080] [--file /data/journal] [--fsync] [--layer-mb N] [--log-mb N] [--deaf]
+workload record [--port 8080] [--file /data/values] [--fsync]     appends the numbers that clients send to a list, and is idle otherwise
 workload probe ADDR:PORT [--seconds N] [--json]     keeps one connection to the line service; SIGTERM ends it early (N = 0: only that)
 workload http ADDR:PORT PATH [--method GET] [--seconds N]     prints the body; N is the longest silence borne
 workload load ADDR:PORT [--anew] [--every-ms 2] [--json]     asks for / again and again, over one connection or over a new one each, until SIGTERM
@@ -19,6 +20,11 @@ MB are MiB. So much of --memory-mb is --shared-mb, as processes share it. --laye
 #[derive(Debug, PartialEq, Eq)]
 pub enum Command {
     Serve(Serve),
+    Record {
+        file: PathBuf,
+        port: u16,
+        fsync: bool,
+    },
     Probe {
         address: SocketAddr,
         length: Option<Duration>,
@@ -81,6 +87,7 @@ impl Default for Serve {
 pub fn parse(arguments: impl IntoIterator<Item = String>) -> anyhow::Result<Command> {
     let mut arguments = arguments.into_iter().peekable();
     match arguments.peek().map(String::as_str) {
+        Some("record") => parse_record(arguments.skip(1)),
         Some("probe") => parse_probe(arguments.skip(1)),
         Some("load") => parse_load(arguments.skip(1)),
         Some("http") => parse_http(arguments.skip(1)),
@@ -116,6 +123,19 @@ fn parse_serve(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<Co
     ensure!((1..=256).contains(&serve.threads), "--threads is not within 1..=256");
     ensure!(serve.port < u16::MAX, "--port leaves no room for the port after it");
     Ok(Command::Serve(serve))
+}
+
+fn parse_record(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<Command> {
+    let (mut file, mut port, mut fsync) = (PathBuf::from("/data/values"), 8080, false);
+    while let Some(name) = arguments.next() {
+        match name.as_str() {
+            "--file" => file = value(&name, &mut arguments)?,
+            "--port" => port = value(&name, &mut arguments)?,
+            "--fsync" => fsync = true,
+            _ => bail!("unknown argument {name}"),
+        }
+    }
+    Ok(Command::Record { file, port, fsync })
 }
 
 fn parse_probe(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<Command> {
@@ -227,6 +247,7 @@ mod tests {
             "--threads 0",
             "--port 65535",
             "--colour",
+            "record --deaf",
             "probe",
             "probe localhost:1",
             "probe 10.0.0.2:1 2",

@@ -14,12 +14,14 @@ mod layer;
 mod load;
 mod memory;
 mod probe;
+mod recorder;
 mod service;
 mod stream;
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::{BufWriter, Write};
 use std::net::{Ipv4Addr, TcpListener};
+use std::path::Path;
 use std::process::{ExitCode, exit};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -33,6 +35,7 @@ use arguments::{Command, Serve};
 use gaps::wall_clock_ns;
 use journal::Journal;
 use memory::{Memory, PAGES_PER_MB};
+use recorder::Recorder;
 use service::{Service, lock};
 
 const TICK: Duration = Duration::from_millis(1);
@@ -55,6 +58,7 @@ fn main() -> ExitCode {
 fn run() -> anyhow::Result<ExitCode> {
     match arguments::parse(std::env::args().skip(1)).context(arguments::USAGE)? {
         Command::Serve(options) => serve(&options),
+        Command::Record { file, port, fsync } => record(&file, port, fsync),
         Command::Probe { address, length, json } => {
             let seen = probe::run(address, length, &*stop_by_signal()?, probe::ANSWER_MAX)?;
             println!("{}", if json { seen.json() } else { seen.text() });
@@ -119,6 +123,17 @@ fn serve(options: &Serve) -> anyhow::Result<ExitCode> {
             exit(0);
         }
     }
+}
+
+fn record(file: &Path, port: u16, fsync: bool) -> anyhow::Result<ExitCode> {
+    let signals = block_signals()?;
+    end_process_on_panic();
+    let recorder = Mutex::new(Recorder::open(file, RandomState::new().hash_one(0), fsync)?);
+    let listener =
+        TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).with_context(|| format!("listen on port {port}"))?;
+    thread::spawn(move || accept::forever(&listener, move |stream| drop(recorder::serve(&stream, &recorder))));
+    signals.wait().context("wait for a signal")?;
+    Ok(ExitCode::SUCCESS)
 }
 
 fn start_threads(service: &Arc<Service>, options: &Serve) {

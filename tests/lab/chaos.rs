@@ -1,0 +1,9 @@
+//! A short run of the chaos test; `tests/chaos.sh` runs any seed for any time.
+
+use anyhow::Result;
+use godwit_tests::chaos::{self, Plan};
+
+#[test]
+fn two_minutes_of_chaos_break_no_promise() -> Result<()> {
+    chaos::run(&Plan::new(1, 2))
+}

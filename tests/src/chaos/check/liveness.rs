@@ -1,0 +1,90 @@
+//! The rules on connections and recovery: what must still work, or work again, after the faults.
+
+use super::timeline::Timeline;
+use super::{Kind, RECOVERY_MS, Violation};
+use crate::chaos::SITES;
+use crate::chaos::history::{ClientHistory, Span};
+use crate::chaos::schedule::seconds;
+
+/// A container is down for a client that gets no answer for this long. A move on a busy machine takes less.
+const SILENCE_MS: u64 = 10_000;
+
+/// Whether it has not run since the source of its move was killed, which may have had its only copy of some pages.
+pub fn is_stranded(timeline: &Timeline) -> bool {
+    let Some(last) = timeline.writes.last() else { return false };
+    let silence = Span::new(last.span.from_ms, timeline.history.stopped_ms);
+    let is_of_source = |site: usize, began_ms: u64| {
+        let reports = timeline.reports_around(Span::at(began_ms));
+        let has_left = timeline.owners.last().is_some_and(|owner| owner.line.owner_name != format!("s{site}"));
+        has_left && reports.iter().any(|report| report.line.offer.is_some())
+    };
+    let mut kills = timeline.host_kills(silence.widened(SILENCE_MS, 0));
+    let is_lost = timeline.container.post_copy && timeline.container.list.is_none();
+    is_lost && kills.any(|kill| is_of_source(kill.step.site, kill.span.from_ms))
+}
+
+/// A connection failed or hung for good, although the container was neither restarted nor taken over.
+pub fn lost_connections(timeline: &Timeline) -> Vec<Violation> {
+    let mut found: Vec<Violation> = Vec::new();
+    for client in &timeline.container.clients {
+        let breaks = client.breaks.iter().map(|it| (it.span, it.error.as_str()));
+        let hang = silences(timeline, client).last().filter(|span| span.length_ms() > SILENCE_MS);
+        // A container that is down is reported as that.
+        let hang = hang.filter(|_| client.patient && timeline.container.list.is_some());
+        for (span, error) in breaks.chain(hang.map(|span| (span, "it hangs"))) {
+            if timeline.was_taken_over(span) || timeline.restarts.iter().any(|restart| restart.overlaps(span)) {
+                continue;
+            }
+            let detail = format!("from {}: {error}", client.side);
+            match found.iter_mut().find(|known| known.span.overlaps(span)) {
+                Some(known) => known.detail += &format!("; {detail}"),
+                None => found.push(timeline.violation(Kind::LostConnection, span, detail)),
+            }
+        }
+    }
+    found
+}
+
+/// A client that reconnects had no answer although the time for recovery was over.
+pub fn down(timeline: &Timeline) -> Option<Violation> {
+    let history = timeline.history;
+    let healed_ms = history.steps.iter().map(|it| it.span.to_ms).max().unwrap_or(history.began_ms);
+    let is_late = |span: &Span| span.to_ms > healed_ms + RECOVERY_MS && span.length_ms() > SILENCE_MS;
+    let clients = timeline.container.clients.iter().filter(|client| !client.patient);
+    let late: Vec<(&str, Span)> =
+        clients.filter_map(|client| Some((client.side.as_str(), silences(timeline, client).find(is_late)?))).collect();
+    let Some(&(_, span)) = late.iter().max_by_key(|(_, span)| span.from_ms) else {
+        let detail = "it did not send its list at the end".to_owned();
+        let violation = timeline.violation(Kind::Down, Span::at(history.stopped_ms), detail);
+        return timeline.container.list.is_none().then_some(violation);
+    };
+    let sides: Vec<&str> = late.iter().map(|(side, _)| *side).collect();
+    let until = if span.to_ms < history.stopped_ms { "until" } else { "even" };
+    let after = seconds(span.to_ms - healed_ms);
+    let detail = format!("it did not answer {} {until} {after} after the last fault", sides.join(", "));
+    Some(timeline.violation(Kind::Down, span, detail))
+}
+
+/// At the end, a site does not show it as running at the common owner, without an offer, and with its protection.
+pub fn unsettled(timeline: &Timeline) -> Option<Violation> {
+    let end = Span::at(timeline.history.stopped_ms);
+    let epoch = timeline.reports_around(end).first().map_or(0, |report| report.line.epoch);
+    let complaint = |site: usize| {
+        let recent = timeline.container.reports.iter().filter(|it| it.span.overlaps(end.widened(SILENCE_MS, 0)));
+        let lines: Vec<_> = recent.filter(|it| it.site == site).map(|it| &it.line).collect();
+        match lines.last() {
+            // The mesh may start another move at any time.
+            _ if lines.iter().any(|line| line.is_settled() && line.epoch >= epoch) => None,
+            Some(line) => Some(format!("s{site} shows {line:?}")),
+            None => Some(format!("s{site} does not list it")),
+        }
+    };
+    (1..=SITES).find_map(complaint).map(|detail| timeline.violation(Kind::Unsettled, end, detail))
+}
+
+/// The times between a client's answers, from the start of the schedule to the end of the run.
+fn silences(timeline: &Timeline, client: &ClientHistory) -> impl Iterator<Item = Span> {
+    let answers = client.writes.iter().map(|write| write.span.to_ms);
+    let starts = std::iter::once(timeline.history.began_ms).chain(answers.clone());
+    starts.zip(answers.chain([timeline.history.stopped_ms])).map(|(from_ms, to_ms)| Span::new(from_ms, to_ms))
+}

@@ -1,0 +1,124 @@
+//! The checker: compares a history with the promises of `docs/availability.md` and `docs/limits.md`.
+//!
+//! Invariant: knows nothing of clocks, sockets or files.
+
+mod liveness;
+mod safety;
+#[cfg(test)]
+mod tests;
+mod timeline;
+
+use std::fmt::Write;
+
+use super::history::{History, Span, clock};
+use super::schedule::{Action, seconds};
+use timeline::Timeline;
+
+/// Every container must run this long after the last fault.
+pub const RECOVERY_MS: u64 = 30_000;
+
+/// Linux retransmits at least every 120 s, so a connection that is silent for longer is lost.
+pub const RETRANSMIT_MS: u64 = 125_000;
+
+/// A fault still explains a takeover or an exit this long after its end: a lease, a suspicion and their records.
+const AFTERMATH_MS: u64 = 20_000;
+
+/// The promise that was broken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    TwoCopies,
+    NeedlessTakeover,
+    LostWrites,
+    LostMemory,
+    SilentMemoryLoss,
+    Corrupt,
+    LostConnection,
+    Down,
+    Unsettled,
+    Crash,
+    Leftover,
+    /// No container changed its site, so the run shows too little.
+    NothingMoved,
+}
+
+#[derive(Clone, Debug)]
+pub struct Violation {
+    pub kind: Kind,
+    /// The name of a container or a site.
+    pub subject: String,
+    pub span: Span,
+    pub detail: String,
+}
+
+impl Violation {
+    /// The violation with its times, and the steps near them.
+    pub fn describe(&self, history: &History) -> String {
+        let time = |ms: u64| format!("{} (+{})", clock(ms), seconds(ms.saturating_sub(history.began_ms)));
+        let times = |span: Span| format!("{} to {}", time(span.from_ms), time(span.to_ms));
+        let mut text = format!("{:?}: {}, {}\n  {}\n", self.kind, self.subject, times(self.span), self.detail);
+        for near in history.steps.iter().filter(|it| it.span.overlaps(self.span.widened(AFTERMATH_MS, 0))) {
+            let note = if near.note.is_empty() { String::new() } else { format!(" ({})", near.note) };
+            let _ = writeln!(text, "    {}  {}{note}", times(near.span), near.step.what());
+        }
+        text
+    }
+}
+
+/// All violations in a history, by container.
+pub fn check(history: &History) -> Vec<Violation> {
+    let timelines: Vec<Timeline> = history.containers.iter().map(|it| Timeline::new(history, it)).collect();
+    let mut found = Vec::new();
+    for timeline in &timelines {
+        found.extend(safety::two_copies(timeline));
+        found.extend(safety::needless_takeovers(timeline));
+        found.extend(safety::lost_memory(timeline));
+        found.extend(safety::lost_writes(timeline));
+        found.extend(safety::corruption(timeline));
+        if !liveness::is_stranded(timeline) {
+            found.extend(liveness::lost_connections(timeline));
+            found.extend(liveness::down(timeline));
+            found.extend(liveness::unsettled(timeline));
+        }
+    }
+    found.extend(sites(history));
+    if timelines.iter().all(|timeline| timeline.owners.len() < 2) {
+        let (span, detail) = (Span::at(history.stopped_ms), "no container has changed its site".to_owned());
+        found.push(Violation { kind: Kind::NothingMoved, subject: "the mesh".to_owned(), span, detail });
+    }
+    found
+}
+
+/// Leftovers, and exits of daemons. A daemon may exit when it cannot write.
+fn sites(history: &History) -> impl Iterator<Item = Violation> {
+    let crashes = history.exits.iter().filter(|exit| {
+        let mut full =
+            history.steps.iter().filter(|it| it.step.action == Action::FillDisk && it.step.site == exit.site);
+        !full.any(|it| it.span.widened(0, AFTERMATH_MS).overlaps(Span::at(exit.at_ms)))
+    });
+    let notes = crashes.map(|it| (Kind::Crash, it)).chain(history.leftovers.iter().map(|it| (Kind::Leftover, it)));
+    notes.map(|(kind, note)| {
+        let (subject, span) = (format!("s{}", note.site), Span::at(note.at_ms));
+        Violation { kind, subject, span, detail: note.text.clone() }
+    })
+}
+
+/// A table of what happened to each container.
+pub fn summary(history: &History) -> String {
+    let mut text = "container          writes  lost  restarts  takeovers  breaks  sites\n".to_owned();
+    for container in &history.containers {
+        let timeline = Timeline::new(history, container);
+        let owners: Vec<&str> = timeline.owners.iter().map(|report| report.line.owner_name.as_str()).collect();
+        let _ = writeln!(
+            text,
+            "{:<18}{:>7}{:>6}{:>10}{:>11}{:>8}  {}",
+            container.name,
+            timeline.writes.len(),
+            timeline.lost_writes().count(),
+            timeline.restarts.len(),
+            timeline.takeovers.len(),
+            container.clients.iter().map(|client| client.breaks.len()).sum::<usize>(),
+            owners.join(" "),
+        );
+    }
+    text
+}

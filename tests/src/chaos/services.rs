@@ -1,0 +1,92 @@
+//! The containers of a run, and their deployment.
+
+use std::time::Duration;
+
+use anyhow::Result;
+
+use super::history::OnSiteLoss::{self, Restart, Resume, Wait};
+use crate::Node;
+use crate::workload::IMAGE;
+
+/// Small enough for a site with the default thresholds to admit several containers and standby copies.
+const LIMITS: [&str; 4] = ["--cpus", "0.1", "--memory", "32m"];
+
+/// The time between two writes of one client.
+const PAUSE: Duration = Duration::from_millis(300);
+
+/// The same for a container under a load of writes.
+const BUSY_PAUSE: Duration = Duration::from_millis(100);
+
+pub struct Service {
+    pub name: &'static str,
+    pub on_site_loss: OnSiteLoss,
+    pub kind: Kind,
+    /// More options of `godwit deploy`.
+    options: &'static [&'static str],
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    Plain,
+    Stateless,
+    /// Names the vehicle as its client.
+    Follower,
+    /// Gets more writes, and syncs each to a volume before it acknowledges it.
+    Database,
+}
+
+/// They are deployed at the sites in turn. The follower is first, because the vehicle starts at `s1`.
+pub const SERVICES: [Service; 12] = [
+    Service::new("follower", Resume, Kind::Follower, &[]),
+    Service::new("resume-db", Resume, Kind::Database, &[]),
+    Service::new("resume-port", Resume, Kind::Plain, &["--publish", "18080:8080"]),
+    Service::new("resume", Resume, Kind::Plain, &[]),
+    Service::new("restart", Restart, Kind::Plain, &[]),
+    Service::new("restart-volume", Restart, Kind::Plain, &["--volume", "/data"]),
+    Service::new("hybrid", Wait, Kind::Plain, &[]),
+    Service::new("hybrid-db", Wait, Kind::Database, &[]),
+    Service::new("pre-copy", Wait, Kind::Plain, &["--mode", "pre-copy"]),
+    Service::new("stop-and-copy", Wait, Kind::Plain, &["--mode", "stop-and-copy"]),
+    Service::new("stateless", Wait, Kind::Stateless, &[]),
+    Service::new("stateless-restart", Restart, Kind::Stateless, &[]),
+];
+
+impl Service {
+    const fn new(name: &'static str, on_site_loss: OnSiteLoss, kind: Kind, options: &'static [&'static str]) -> Self {
+        Self { name, on_site_loss, kind, options }
+    }
+
+    /// Whether it has the default mode of an unprotected container, `hybrid`.
+    pub fn has_post_copy(&self) -> bool {
+        self.on_site_loss == Wait && self.kind != Kind::Stateless && !self.options.contains(&"--mode")
+    }
+
+    pub fn pause(&self) -> Duration {
+        if self.kind == Kind::Database { BUSY_PAUSE } else { PAUSE }
+    }
+
+    /// Deploys it at a site that has the workload's image. It gets an image of its own, because pruning spares an image
+    /// that any container uses.
+    pub fn deploy(&self, node: &Node, vehicle_id: &str) -> Result<()> {
+        let image = format!("chaos-{}:latest", self.name);
+        node.site().shell(&format!(
+            "made=$(docker create {IMAGE}); docker commit --change 'LABEL chaos={}' $made {image}; docker rm $made",
+            self.name
+        ))?;
+        let mut arguments = [&["deploy", "--name", self.name], &LIMITS[..], self.options].concat();
+        match self.on_site_loss {
+            Wait => {}
+            Restart => arguments.extend(["--on-site-loss", "restart"]),
+            Resume => arguments.extend(["--on-site-loss", "resume"]),
+        }
+        match self.kind {
+            Kind::Plain => {}
+            Kind::Stateless => arguments.push("--stateless"),
+            Kind::Follower => arguments.extend(["--client", vehicle_id]),
+            Kind::Database => arguments.extend(["--volume", "/data"]),
+        }
+        arguments.extend([&image, "--", "record"]);
+        arguments.extend((self.kind == Kind::Database).then_some("--fsync"));
+        node.say(&arguments).map(drop)
+    }
+}
