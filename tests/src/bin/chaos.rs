@@ -1,8 +1,8 @@
 //! The command line of the chaos test, as `tests/chaos.sh` runs it.
 
 use std::path::PathBuf;
+use std::process::ExitCode;
 
-use anyhow::Result;
 use clap::Parser;
 use godwit_tests::chaos::{self, Plan};
 
@@ -27,16 +27,19 @@ struct Arguments {
     check: Option<PathBuf>,
 }
 
-fn main() -> Result<()> {
+fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let mut plan = Plan::new(arguments.seed, arguments.minutes);
     plan.load = !arguments.no_load;
-    match arguments.check {
+    let outcome = match arguments.check {
         Some(history) => chaos::check_file(&history),
         None if arguments.schedule => {
             print!("{plan}");
             Ok(())
         }
         None => chaos::run(&plan),
-    }
+    };
+    let Err(error) = outcome else { return ExitCode::SUCCESS };
+    eprintln!("{error:#}");
+    ExitCode::FAILURE
 }

@@ -66,7 +66,9 @@ fn unneeded(site: &ChaosSite, lines: &[Line]) -> Result<()> {
         let is_standby = |line: &Line| line.protection.iter().any(|it| it.standby_name.as_ref() == Some(name));
         let is_here =
             |line: &Line| if path.contains("/standby/") { is_standby(line) } else { line.owner_name == *name };
-        *path == site.node.socket() || lines.iter().any(|line| path.contains(&line.container) && is_here(line))
+        // The kernel lists the API's socket under the temporary name that it was bound to.
+        path.starts_with(&site.node.socket())
+            || lines.iter().any(|line| path.contains(&line.container) && is_here(line))
     };
     let (named, listeners) = (host.shell(NAMED)?, host.shell(LISTENERS)?);
     let left: Vec<&str> = named.lines().chain(listeners.lines()).filter(|path| !is_needed(path)).collect();
