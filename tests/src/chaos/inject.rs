@@ -83,7 +83,7 @@ fn act(step: &Step, site: &ChaosSite) -> Result<String> {
         }
         Action::PruneImages => {
             let said = host.shell("docker image prune --all --force")?;
-            return Ok(said.lines().last().unwrap_or_default().to_owned());
+            return Ok(format!("{} deleted", said.to_lowercase().matches("deleted: ").count()));
         }
         Action::FillDisk => {
             host.shell(FILL_DISK)?;
@@ -96,11 +96,12 @@ fn act(step: &Step, site: &ChaosSite) -> Result<String> {
 
 /// Asks for the moves, and says which containers they name. A site may refuse, for example without a quorum.
 fn migrate(site: &ChaosSite, to: usize, pick: usize) -> String {
-    let local = site.lines(0).into_iter().filter(|line| line.owner_name == site.node.name);
-    let mut names: Vec<String> = local.map(|line| line.name).collect();
-    names.sort();
-    let first = pick.checked_rem(names.len()).unwrap_or(0);
-    names.rotate_left(first);
+    let mut lines = site.lines(0);
+    lines.retain(|line| line.owner_name != format!("s{to}") && line.offer.is_none());
+    lines.sort_by(|a, b| a.name.cmp(&b.name));
+    let first = pick.checked_rem(lines.len()).unwrap_or(0);
+    lines.rotate_left(first);
+    lines.sort_by_key(|line| line.owner_name != site.node.name);
     let ask = |name: &String| match site
         .node
         .post(&format!("/v1/containers/{name}/migrate"), &format!(r#"{{"prefer":"s{to}"}}"#))
@@ -108,5 +109,5 @@ fn migrate(site: &ChaosSite, to: usize, pick: usize) -> String {
         Ok(_) => name.clone(),
         Err(why) => format!("{name} refused: {}", format!("{why:#}").lines().last().unwrap_or_default()),
     };
-    names.iter().take(MOVES).map(ask).collect::<Vec<_>>().join(", ")
+    lines.iter().take(MOVES).map(|line| ask(&line.name)).collect::<Vec<_>>().join(", ")
 }

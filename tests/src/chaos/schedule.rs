@@ -26,7 +26,7 @@ const KINDS: usize = 7;
 /// An operator's command or a fault, at one site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Action {
-    /// Migrates two of the site's containers, chosen by `pick`, and prefers the site `to`.
+    /// Migrates two containers, chosen by `pick`, and prefers the site `to`. The site's own containers come first.
     Move {
         to: usize,
         pick: usize,
