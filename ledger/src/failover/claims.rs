@@ -16,8 +16,11 @@ use crate::state::{Holder, Tried};
 /// The interval of the requests for approvals.
 const ASKING: Millis = Millis(150);
 
-/// The lease times that an owner gets to come back, after a general outage or before its container loses its memory.
-const GRACE: u64 = 2;
+/// The lease times that an owner gets to reconnect after a general outage. By default they outlast the longest wait between dials.
+const OUTAGE_GRACE: u64 = 3;
+
+/// The lease times that an owner gets to come back, before a copy without memory replaces its checkpoint.
+const MEMORY_GRACE: u64 = 2;
 
 type Copies = BTreeMap<ContainerId, Signed<Checkpoint>>;
 
@@ -132,9 +135,10 @@ impl Claims {
     fn waits(&self, step: &Step<'_>, owner: &SiteId, copy: &Held<'_>) -> bool {
         let Some(Watch { heard: (heard, duration), stalled }) = self.watches.get(owner).copied() else { return true };
         let lease_end = (copy.tried > Tried::Nothing).then(|| heard.after(duration));
-        stalled
-            .max(lease_end)
-            .is_some_and(|from| step.now.uptime < from.after(Millis(GRACE * step.state.lease_time().0)))
+        let runs = |from: Option<Time>, leases: u64| {
+            from.is_some_and(|from| step.now.uptime < from.after(Millis(leases * step.state.lease_time().0)))
+        };
+        runs(stalled, OUTAGE_GRACE) || runs(lease_end, MEMORY_GRACE)
     }
 }
 

@@ -134,7 +134,7 @@ fn a_suspected_owner_refutes_once_a_quorum_answers_it_again() {
 
 #[test]
 fn after_a_general_outage_an_owner_has_time_to_reconnect_but_not_for_ever() {
-    for (late, owner) in [(2_000, 0), (14_000, 1)] {
+    for (late, owner) in [(2_000, 0), (20_000, 1)] {
         let mut bench = Bench::new();
         bench.cuts = (0..4).flat_map(|from| (from + 1..4).map(move |to| (from, to))).collect();
         bench.run(15_000);
