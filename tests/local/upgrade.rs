@@ -20,14 +20,14 @@ fn a_mesh_of_rules_1_is_upgraded_by_force_past_an_absent_validator_and_then_take
         ensure!(said.contains("n4 is not connected") && !said.contains("n2") && !said.contains("n3"), "{said}");
         Ok(())
     })?;
-    let proposal = r#"{"epoch": 0, "change": {"upgrade": {"rules": 2}}}"#;
+    let proposal = r#"{"epoch": 0, "change": {"upgrade": {"rules": 3}}}"#;
     let by_api = first.post("/v1/mesh/approvals", proposal).expect_err("n4 is not ready");
     ensure!(by_api.to_string().contains("n4 is not connected"), "{by_api}");
     let early = refusal(first, &["mesh", "set", "max_open_offers=8"])?;
     ensure!(early.contains("godwit upgrade"), "{early}");
 
     amend(&mesh, present, &["upgrade", "--force"], &["upgrade", "--force"])?;
-    ensure!(first.show(&["upgrade"])?.contains("follows rules 2"));
+    ensure!(first.show(&["upgrade"])?.contains("follows rules 3"));
     for (setting, cause) in
         [("max_open_offers=0", "from 1 to 256"), ("max_open_offer=8", "no parameter"), ("x", "KEY=VALUE")]
     {

@@ -48,6 +48,9 @@ impl Work {
         let open = self.owned(author, &pass.container)?.open;
         self.check_epoch(&pass.container, pass.epoch)?;
         self.state.protected(&pass.container).ok_or(Refusal::NotProtected(pass.container))?;
+        if !self.may_win(author) {
+            return Err(Refusal::MembershipPending);
+        }
         open.map_or(Ok(()), |offer| Err(Refusal::OfferOpen(offer)))
     }
 
@@ -61,8 +64,10 @@ impl Work {
                 holder.tried = holder.tried.max(tried);
             }
         }
-        let is_able = |holder: &Holder| holder.site == author || self.state.may_inherit(&container, holder);
-        let heir = (0..holders.len()).filter(|at| is_able(&holders[*at])).min_by_key(|at| holders[*at].tried);
+        // Once every copy has failed to start, they take turns: a failure may pass, and the last one tried may be empty.
+        let ours = holders.iter().position(|holder| (holder.site, holder.term) == (author, term));
+        let rank = |at: &usize| (holders[*at].tried, holders[*at].tried == Tried::Restart && Some(*at) <= ours);
+        let heir = (0..holders.len()).filter(|at| self.may_get(&author, &container, &holders[*at])).min_by_key(rank);
         let (heir, reason) = (heir.expect("the owner is a holder"), Some(pass.reason.clone()));
         self.pass_to(Passing { record, container, holders, heir, checkpoint: None, reason });
     }
@@ -81,7 +86,7 @@ impl Work {
         checkpoint: Option<Checkpoint>,
     ) {
         let holders = self.holders_with_owner(&container);
-        let is_able = |one: &Holder| one.site == author || self.state.may_inherit(&container, one);
+        let is_able = |one: &Holder| self.may_get(&author, &container, one);
         let is_exact = |one: &Holder| one.term.is_none() && one.tried == Tried::Nothing && is_able(one);
         let is_authors = |one: &Holder| one.site == author && one.term.is_some() == checkpoint.is_some();
         let heir = holders.iter().position(is_exact).or_else(|| holders.iter().position(is_authors));
@@ -123,6 +128,11 @@ impl Work {
     pub(super) fn check_epoch(&self, id: &ContainerId, got: Epoch) -> Result<(), Refusal> {
         let current = self.state.container(id).ok_or(Refusal::UnknownContainer(*id))?.epoch;
         if got == current { Ok(()) } else { Err(Refusal::WrongEpoch { current, got }) }
+    }
+
+    /// Whether a record may give a container to a holder. No recovery may be open at a site whose key this block rotates.
+    fn may_get(&self, author: &SiteId, id: &ContainerId, holder: &Holder) -> bool {
+        holder.site == *author || (self.state.may_inherit(id, holder) && self.may_win(&holder.site))
     }
 
     /// The copies of a recovery, which begins with the owner's if none is open.

@@ -114,6 +114,9 @@ impl Recoveries {
 
     pub fn attempted(&mut self, step: &mut Step<'_>, order: RecoveryOrder, result: RecoveryResult) {
         let RecoveryOrder { container, epoch, .. } = order;
+        // After its longest wait a site also passes the container to a copy that has failed as often as its own.
+        let has_waited = self.attempts.get(&container).is_some_and(|attempts| attempts.wait >= WAIT_MAX);
+        let has_next = has_other_copy(step.state, step.me, &container, |tried| has_waited || tried < Tried::Restart);
         let verdict = match result {
             _ if next_order(step.state, step.me, container).is_none_or(|next| next.epoch != epoch) => None,
             RecoveryResult::Up(outcome, copy_taken) => {
@@ -122,7 +125,7 @@ impl Recoveries {
             RecoveryResult::Failed(reason) if !order.may_restart => {
                 Some(FailoverChange::PassOn(PassOn { container, epoch, cause: PassCause::NoMemory, reason }))
             }
-            RecoveryResult::Failed(reason) if has_other_copy(step.state, step.me, &container, Tried::Restart) => {
+            RecoveryResult::Failed(reason) if has_next => {
                 Some(FailoverChange::PassOn(PassOn { container, epoch, cause: PassCause::NoStart, reason }))
             }
             RecoveryResult::Failed(_) | RecoveryResult::Unclear => None,
@@ -228,10 +231,13 @@ fn is_pass_on(verdict: &FailoverChange) -> bool {
     matches!(verdict, FailoverChange::PassOn(_))
 }
 
-/// Whether a container's owner passes it on after a reboot, in place of starting it.
+/// Whether a container's owner passes it on after a reboot, in place of starting it. An owner that may append no record
+/// cannot.
 #[must_use]
 pub fn yields_after_reboot(state: &State, id: &ContainerId) -> bool {
-    state.records_recoveries() && state.protected(id).is_some_and(|its| its.protection.recovery == Recovery::Resume)
+    state.records_recoveries()
+        && state.container(id).is_some_and(|known| state.is_eligible(&known.owner))
+        && state.protected(id).is_some_and(|its| its.protection.recovery == Recovery::Resume)
 }
 
 /// The order for a container's open recovery, if `me` owns it.
@@ -239,7 +245,8 @@ fn next_order(state: &State, me: SiteId, container: ContainerId) -> Option<Recov
     let (known, succession) = (state.container(&container)?, state.succession(&container)?);
     let recovery = succession.recovery.filter(|_| known.owner == me)?;
     let ours = succession.holders.iter().find(|holder| (holder.site, holder.term) == (me, recovery.term))?;
-    let is_last_resort = ours.tried > Tried::Nothing && !has_other_copy(state, me, &container, Tried::Resume);
+    let is_last_resort =
+        ours.tried > Tried::Nothing && !has_other_copy(state, me, &container, |tried| tried == Tried::Nothing);
     let has_no_memory = recovery.is_stopped || state.protected(&container)?.protection.recovery == Recovery::Restart;
     Some(RecoveryOrder {
         container,
@@ -252,9 +259,9 @@ fn next_order(state: &State, me: SiteId, container: ContainerId) -> Option<Recov
     })
 }
 
-/// Whether the container could pass to another copy than the present one, which has failed less than `tried`.
-fn has_other_copy(state: &State, me: SiteId, id: &ContainerId, tried: Tried) -> bool {
+/// Whether the container could pass to another copy than the present one, among those that `counts` accepts by their failures.
+fn has_other_copy(state: &State, me: SiteId, id: &ContainerId, counts: impl Fn(Tried) -> bool) -> bool {
     let term = state.recovery(id).and_then(|recovery| recovery.term);
     let is_able = |holder: &Holder| if holder.site == me { holder.term != term } else { state.may_inherit(id, holder) };
-    state.holders(id).iter().any(|holder| holder.tried < tried && is_able(holder))
+    state.holders(id).iter().any(|holder| counts(holder.tried) && is_able(holder))
 }

@@ -235,3 +235,22 @@ fn a_holder_keeps_its_copy_under_its_new_key() {
     mesh.say(0, mesh.membership(0, mesh.rotation(1, 9), &[0, 2, 3]));
     assert_eq!(mesh.state.check_copy(&site(9), &copy), Ok(()));
 }
+
+#[test]
+fn copies_that_have_all_failed_to_start_take_turns() {
+    let (mut mesh, _) = confirmed();
+    mesh.say(0, pass_on(&mesh, PassCause::NoMemory));
+    for (from, to) in [(1, 0), (0, 1), (1, 0), (0, 1)] {
+        mesh.say(from, pass_on(&mesh, PassCause::NoStart));
+        is_with(&mesh, to, to == 0);
+    }
+}
+
+#[test]
+fn a_holder_whose_key_is_rotated_in_the_same_block_is_no_heir() {
+    let (mut mesh, _) = confirmed();
+    let rotation = mesh.sign(2, mesh.membership(0, mesh.rotation(1, 9), &[0, 2, 3]));
+    let pass = mesh.sign(0, pass_on(&mesh, PassCause::NoMemory));
+    mesh.commit(vec![rotation, pass]);
+    is_with(&mesh, 0, true);
+}

@@ -209,12 +209,20 @@ impl Protector {
         order: CopyOrder,
         dir: PathBuf,
     ) -> io::Result<(Copied, Option<String>)> {
+        let has_files = move |host: &mut crate::daemon::Host| {
+            let copy = host.states.table().copy(&order.standby, &order.container);
+            copy.is_none_or(|copy| copy.content == Content::Stopped)
+        };
         let mut saved = None;
         if self.remote.ledger.borrow().records_recoveries() {
             match self.runtime.save_stopped(order.container, session.saver.clone(), dir).await {
                 Ok(files) => saved = Some(files),
                 Err(error) if is_stream_error(&error) => return Err(io::Error::other(chain(&error))),
                 Err(error) if matches!(error.cause, ErrorKind::StillRunning) => return Ok((Copied::Failed, None)),
+                // The standby keeps the files that it got when the container stopped.
+                Err(_) if on_loop(&self.remote.commands, has_files).await != Ok(false) => {
+                    return Ok((Copied::Failed, None));
+                }
                 // Without files, so that a takeover does not run it again.
                 Err(error) => {
                     let fault = Some(format!("the files of the stopped container cannot be read: {}", error.cause));

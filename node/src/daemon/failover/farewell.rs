@@ -24,8 +24,8 @@ const RESTART_LEASE: Millis = Millis(30_000);
 /// The time that the validators get to grant it.
 const LENGTHENING: Duration = Duration::from_secs(2);
 
-/// The time for the last checkpoints: before a restart, and before a stop for good.
-const COPYING: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(30));
+/// The time for the last checkpoints: before a restart, and before a stop for good. The unit gives a stop 30 s.
+const COPYING: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(20));
 
 /// The interval at which a process that is about to replace itself looks at its fences.
 const LOOK: Duration = Duration::from_millis(10);
