@@ -77,13 +77,7 @@ fn sites_of_the_last_release_protect_and_move_a_container_with_new_ones_and_are_
     workload.acknowledge(1)?;
     let (probe, before) = (workload.probe()?, workload.remember()?);
     let moves = |from: &Node, to: &Node| {
-        let offer = mesh.moves("guest", &from.name, &to.name)?;
-        let settled = format!("offer={} container={} outcome=Settled", &offer.offer[..8], &offer.container[..8]);
-        // Until then the source would decline the container's return.
-        mesh.until("the source has settled the handoff", LONG, |_| {
-            ensure!(from.logged(&settled)? > 0, "it has not logged the end");
-            Ok(())
-        })?;
+        mesh.moves_and_settles("guest", &from.name, &to.name)?;
         workload.check(&before).map_err(|why| mesh.explained(why))
     };
     mesh.fresh_standby(s1, "guest")?;

@@ -228,6 +228,19 @@ impl Mesh {
         Ok(offer)
     }
 
+    /// As [`Mesh::moves`], until the source has deleted its copy. Before that it would decline the container's return.
+    ///
+    /// # Errors
+    /// When it does not go there.
+    pub fn moves_and_settles(&self, container: &str, from: &str, to: &str) -> Result<()> {
+        let (offer, source) = (self.moves(container, from, to)?, self.named(from)?);
+        let settled = format!("offer={} container={} outcome=Settled", &offer.offer[..8], &offer.container[..8]);
+        self.until("the source has settled the handoff", LONG, |_| {
+            ensure!(source.logged(&settled)? > 0, "it has not logged the end");
+            Ok(())
+        })
+    }
+
     /// Waits until an offer has ended, one way or the other.
     ///
     /// # Errors

@@ -84,6 +84,8 @@ impl Owner {
             owned.last_copy = LastCopy::Unwanted;
         }
         match result {
+            // A draining standby still stores checkpoints, and the auctions for its successor keep their back-off.
+            Copied::Stored if owned.unfit.is_some() => (owned.stored, owned.failing) = (Some(term), None),
             Copied::Stored => (owned.stored, owned.failing, owned.auctions) = (Some(term), None, Attempts::default()),
             Copied::StandbyFailed | Copied::StandbyUnready => drop(owned.failing.get_or_insert(now)),
             Copied::Failed => {}

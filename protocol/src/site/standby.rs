@@ -54,8 +54,11 @@ impl Site {
         let body = Offer { needs: needs.clone(), ..self.draft(*container, OfferReason::Drain)? };
         let (id, source, bidders) = (OfferId([0; 32]), known.owner, Vec::new());
         let open = Open { id, source, body, award: None, bidders, attempt: 0, stage: Stage::Bidding };
+        // A runner-up of an open offer may bid: it has no copy that a checkpoint could be confused with.
+        let has_copy = self.sources.values().any(|source| source.container() == *container)
+            || self.targets.values().any(|target| target.container() == *container && !target.is_waiting());
         let is_able = self.takes_part()
-            && !self.is_busy(container)
+            && !has_copy
             && self.moves(&known.register.profile)
             && needs.architecture == self.config.platform.architecture
             && self.check_admission(&open).and(self.check_versions(&open)).is_ok()

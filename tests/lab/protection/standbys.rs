@@ -59,9 +59,8 @@ fn a_container_is_taken_over_after_ten_moves_between_two_checkpoints() -> Result
     // It rewrites all its memory each second, so no checkpoint crosses the thin link between two moves.
     let scene = Scene::new(&mesh, &Load { dirty_mb_s: 8, ..private(8) }, RARELY)?;
     scene.standby.throttle(THIN)?;
-    for _ in 0..5 {
-        mesh.moves(NAME, "s1", "s2")?;
-        mesh.moves(NAME, "s2", "s1")?;
+    for (from, to) in [("s1", "s2"), ("s2", "s1")].into_iter().cycle().take(10) {
+        mesh.moves_and_settles(NAME, from, to)?;
     }
 
     let standby = mesh.standby(scene.owner, NAME)?;

@@ -163,6 +163,11 @@ impl Target {
         }
     }
 
+    /// Whether it is a bidder or runner-up that has nothing of the container.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.phase == Phase::Waiting
+    }
+
     /// Whether it runs here, whatever it may still lack.
     #[must_use]
     pub fn runs(&self) -> bool {
