@@ -284,6 +284,9 @@ fn kind(event: &Event) -> &'static str {
         | Event::StandbyAppointed { .. }
         | Event::Suspicion { .. }
         | Event::TakenOver { .. }
+        | Event::PassedOn { .. }
+        | Event::Recovered { .. }
+        | Event::MemoryLost { .. }
         | Event::Scored { .. }
         | Event::OfferTagged { .. } => "of rules 2",
     }
