@@ -2,6 +2,8 @@
 //! its form.
 
 use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::Command;
 
 use anyhow::Result;
 use godwit::chunks::wire::{Answer, Place, Refused};
@@ -15,16 +17,20 @@ use godwit_ledger::sync::snapshot::chunk_hash;
 use godwit_ledger::testing::site;
 use godwit_net::metrics::{Channel, Metrics};
 use godwit_net::{Protocol, Refusal};
+use godwit_protocol::attributes::Tag;
 use godwit_protocol::manifest::Manifest;
-use godwit_protocol::{Hash, MeshId, OfferId, RecordId};
+use godwit_protocol::operator::Home;
+use godwit_protocol::parameters::{DEFINITIONS, Definition};
+use godwit_protocol::policy::{facts, reliable};
+use godwit_protocol::{Hash, OfferId, RecordId, application, availability, cluster, profile, vehicle, version};
+use godwit_tests::artifacts;
 use serde_json::{Value, from_value, json};
 use tokio_util::bytes::BytesMut;
 use tokio_util::codec::Encoder;
 
-/// The mesh for which the golden samples are signed.
-pub const MESH: MeshId = MeshId([0xee; 32]);
+use crate::sample::MESH;
 
-pub fn hex(bytes: &[u8]) -> String {
+fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
@@ -38,6 +44,14 @@ pub fn state(state: &State) -> Value {
         "validators": state.validators(),
         "members": state.members().collect::<Vec<_>>(),
         "containers": state.containers().collect::<Vec<_>>(),
+        "rules": state.rules(),
+        "parameters": state.parameters(),
+        "clients": state.clients().collect::<Vec<_>>(),
+        "profiles": state.profiles().collect::<Vec<_>>(),
+        "protected": state.all_protected().map(|(id, _, protected)| (id, protected)).collect::<Vec<_>>(),
+        "takeovers": state.takeovers().collect::<Vec<_>>(),
+        "leftovers": state.leftovers().collect::<Vec<_>>(),
+        "former_validators": state.former_validators(),
     })
 }
 
@@ -80,6 +94,47 @@ pub fn derived(sample: &dyn Fn(&str) -> Value) -> Result<BTreeSet<String>> {
     }
     let protocols =
         [Protocol::Ledger, Protocol::Word, Protocol::Report, Protocol::Pull, Protocol::Pages, Protocol::Packet];
+    lines.extend(protocols.iter().enumerate().map(|(index, one)| format!("stream {index} {}", one.name(&MESH))));
+    Ok(lines)
+}
+
+/// The attributes' tags, the mesh parameters, and the ids and stream names that came with rules 2.
+pub fn rules_2() -> Result<BTreeSet<String>> {
+    fn tag<T: Tag>(name: &str) -> String {
+        format!("attribute {name} {} critical {}", T::TAG, T::CRITICAL)
+    }
+    let mut lines = BTreeSet::from([
+        tag::<version::Software>("Software"),
+        tag::<version::Streams>("Streams"),
+        tag::<version::RestoreHost>("RestoreHost"),
+        tag::<version::SiteStatus>("SiteStatus"),
+        tag::<vehicle::Coverage>("Coverage"),
+        tag::<Home>("Home"),
+        tag::<facts::SiteTraits>("SiteTraits"),
+        tag::<facts::RoundTrips>("RoundTrips"),
+        tag::<facts::Quote>("Quote"),
+        tag::<facts::OfferFacts>("OfferFacts"),
+        tag::<facts::Omissions>("Omissions"),
+        tag::<facts::ImageVariants>("ImageVariants"),
+        tag::<profile::Urgency>("Urgency"),
+        tag::<profile::Instance>("Instance"),
+        tag::<reliable::Fallback>("Fallback"),
+        tag::<availability::Witnessed>("Witnessed"),
+        tag::<application::Naming>("Naming"),
+        tag::<application::AddedCapabilities>("AddedCapabilities"),
+        tag::<cluster::ClusterNode>("ClusterNode"),
+        tag::<cluster::PodHome>("PodHome"),
+    ]);
+    for Definition { key, default, least, most, names, .. } in DEFINITIONS {
+        lines.insert(format!("parameter {key} default {default}"));
+        lines.extend(names.is_empty().then(|| format!("parameter {key} from {least} to {most}")));
+        lines.extend(names.iter().enumerate().map(|(index, name)| format!("parameter {key} value {index} {name}")));
+    }
+    for tenant in [json!(null), json!("acme")] {
+        let home: Home = from_value(json!({ "site": site(0), "mandate": null, "tenant": tenant }))?;
+        lines.insert(format!("profile id in tenant {tenant} {}", profile::profile_id(&home, "camera")));
+    }
+    let protocols = [Protocol::Command, Protocol::States, Protocol::Proposal, Protocol::Join, Protocol::Standby];
     lines.extend(protocols.iter().enumerate().map(|(index, one)| format!("stream {index} {}", one.name(&MESH))));
     Ok(lines)
 }
@@ -150,6 +205,22 @@ pub fn commands(command: &clap::Command, parent: &str) -> BTreeSet<String> {
     }
     lines.extend(command.get_subcommands().flat_map(|inner| commands(inner, &path)));
     lines
+}
+
+/// The flags of `godwit-client`, with their variables and defaults. Its parser is private, so this reads its help.
+pub fn client_commands(program: &Path) -> Result<BTreeSet<String>> {
+    let mut lines = BTreeSet::new();
+    for command in ["init", "run", "status", "offload"] {
+        let help = artifacts::run(Command::new(program).env_clear().args([command, "-h"]))?;
+        for option in help.split("\n      --").skip(1) {
+            let text = option.split_whitespace().collect::<Vec<_>>().join(" ");
+            let flag = format!("godwit-client {command} --{}", text.split(' ').next().unwrap_or_default());
+            let fact = |start: &str| Some(format!("{flag} {start}{}", text.split_once(start)?.1.split_once(']')?.0));
+            lines.extend(["default: ", "env: "].into_iter().filter_map(fact));
+            lines.insert(flag);
+        }
+    }
+    Ok(lines)
 }
 
 /// The path and JSON type of every field in a sequence of JSON values. A null has only its path.

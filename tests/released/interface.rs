@@ -8,24 +8,36 @@ use clap::CommandFactory;
 use godwit_tests::artifacts;
 use serde_json::Value;
 
-use crate::{describe, ensure_kept};
+use crate::{Release, V2, describe, ensure_kept};
 
-#[test]
-fn every_released_command_and_flag_exists() -> Result<()> {
-    let (mut released, today) = (crate::lines("commands.txt")?, describe::commands(&godwit::cli::Cli::command(), ""));
+for_each_release! {
+    every_released_command_and_flag_exists
+    every_released_setting_is_accepted_in_the_file_and_read_from_its_variable
+}
+
+/// A new mesh begins at the newest rules, so this default rises with them.
+const NEWEST_RULES_DEFAULT: &str = "godwit genesis create --rules default ";
+
+fn every_released_command_and_flag_exists(release: Release) -> Result<()> {
+    let (mut released, today) = (release.lines("commands.txt")?, describe::commands(&godwit::cli::Cli::command(), ""));
     for line in today.difference(&released).filter(|line| line.ends_with(" required")) {
         let command: Vec<&str> = line.split(' ').take_while(|word| !word.starts_with(['-', '#'])).collect();
         ensure!(!released.contains(&command.join(" ")), "a released command has a new requirement: {line}");
     }
-    released.retain(|line| !line.ends_with(" required"));
+    released.retain(|line| !line.ends_with(" required") && !line.starts_with(NEWEST_RULES_DEFAULT));
     ensure_kept("commands", &released, &today)
 }
 
 #[test]
-fn every_released_setting_is_accepted_in_the_file_and_read_from_its_variable() -> Result<()> {
+fn every_released_flag_of_the_client_exists() -> Result<()> {
+    let today = describe::client_commands(&artifacts::godwit()?.with_file_name("godwit-client"))?;
+    ensure_kept("godwit-client", &V2.lines("client-commands.txt")?, &today)
+}
+
+fn every_released_setting_is_accepted_in_the_file_and_read_from_its_variable(release: Release) -> Result<()> {
     let config = || -> Result<Command> {
         let mut command = Command::new(artifacts::godwit()?);
-        command.arg("--config").arg(crate::path("settings.toml")).arg("config");
+        command.arg("--config").arg(release.path("settings.toml")).arg("config");
         Ok(command)
     };
     // The default address needs a default route, which the machine may lack.
@@ -35,9 +47,16 @@ fn every_released_setting_is_accepted_in_the_file_and_read_from_its_variable() -
     Ok(())
 }
 
+#[test]
+fn every_released_setting_keeps_its_default() -> Result<()> {
+    let example = artifacts::run(Command::new(artifacts::godwit()?).args(["config", "--example"]))?;
+    let today = example.lines().filter_map(|line| line.strip_prefix("# ")).map(str::to_owned).collect();
+    ensure_kept("settings", &V2.lines("settings.toml")?, &today)
+}
+
 /// Checks today's OpenAPI document against the released one.
-pub fn check_openapi(today: &str) -> Result<()> {
-    let (released, today) = (routes(&crate::json("openapi.json")?), routes(&serde_json::from_str(today)?));
+pub fn check_openapi(release: Release, today: &str) -> Result<()> {
+    let (released, today) = (routes(&release.json("openapi.json")?), routes(&serde_json::from_str(today)?));
     let is_demand = |line: &str| line.ends_with(" required") && !line.contains(" response ");
     for line in today.difference(&released).filter(|line| is_demand(line)) {
         // A required field of a new route, or inside a new optional object, does not affect old clients.
@@ -100,9 +119,9 @@ fn add_schema(document: &Value, schema: &Value, at: &str, lines: &mut BTreeSet<S
 }
 
 /// Checks the names, types and labels of the metrics that today's sites export against the released ones.
-pub fn check_metrics(exported: &str) -> Result<()> {
+pub fn check_metrics(release: Release, exported: &str) -> Result<()> {
     let text = describe::network_metrics()? + exported;
     let types = text.lines().filter(|line| line.starts_with("# TYPE "));
     let series = text.lines().filter_map(|line| Some(line.rsplit_once(' ')?.0));
-    ensure_kept("metrics", &crate::lines("metrics.txt")?, &types.chain(series).map(str::to_owned).collect())
+    ensure_kept("metrics", &release.lines("metrics.txt")?, &types.chain(series).map(str::to_owned).collect())
 }

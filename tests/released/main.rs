@@ -1,7 +1,23 @@
-//! Checks today's code against data made by the first release, commit 539b261. See `README.md` in this directory.
+//! Checks today's code against data made by the releases. See `README.md` in this directory.
 
 // The tests use the released paths on purpose.
 #![allow(deprecated)]
+
+/// Makes a test of each function for each release: `v1::NAME` and `v2::NAME`.
+macro_rules! for_each_release {
+    ($($check:ident)*) => {
+        for_each_release!(@ v1 V1 $($check)*);
+        for_each_release!(@ v2 V2 $($check)*);
+    };
+    (@ $module:ident $release:ident $($check:ident)*) => {
+        mod $module {
+            $(#[test]
+            fn $check() -> anyhow::Result<()> {
+                super::$check(crate::$release)
+            })*
+        }
+    };
+}
 
 mod describe;
 mod golden;
@@ -9,7 +25,9 @@ mod interface;
 #[rustfmt::skip]
 mod paths;
 mod running;
+mod sample;
 mod stored;
+mod types;
 
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
@@ -21,31 +39,44 @@ use godwit_tests::artifacts;
 use serde_json::Value;
 use tempfile::TempDir;
 
-fn path(name: &str) -> PathBuf {
-    artifacts::root().join("tests/released/v1").join(name)
-}
+use crate::sample::ensure_same;
 
-fn bytes(name: &str) -> Result<Vec<u8>> {
-    fs::read(path(name)).with_context(|| format!("read the released {name}"))
-}
+/// The directory with a release's data.
+#[derive(Clone, Copy)]
+struct Release(&'static str);
 
-fn text(name: &str) -> Result<String> {
-    Ok(String::from_utf8(bytes(name)?)?)
-}
+/// Commit 539b261.
+const V1: Release = Release("v1");
+/// Commit bf16ee0.
+const V2: Release = Release("v2");
 
-fn json(name: &str) -> Result<Value> {
-    Ok(serde_json::from_slice(&bytes(name)?)?)
-}
+impl Release {
+    fn path(self, name: &str) -> PathBuf {
+        artifacts::root().join("tests/released").join(self.0).join(name)
+    }
 
-fn lines(name: &str) -> Result<BTreeSet<String>> {
-    Ok(text(name)?.lines().map(str::to_owned).collect())
-}
+    fn bytes(self, name: &str) -> Result<Vec<u8>> {
+        fs::read(self.path(name)).with_context(|| format!("read {}/{name}", self.0))
+    }
 
-/// A temporary copy of a released directory: opening a ledger writes to it.
-fn copy(name: &str) -> Result<TempDir> {
-    let directory = tempfile::tempdir()?;
-    copy_tree(&path(name), directory.path()).with_context(|| format!("copy the released {name}"))?;
-    Ok(directory)
+    fn text(self, name: &str) -> Result<String> {
+        Ok(String::from_utf8(self.bytes(name)?)?)
+    }
+
+    fn json(self, name: &str) -> Result<Value> {
+        Ok(serde_json::from_slice(&self.bytes(name)?)?)
+    }
+
+    fn lines(self, name: &str) -> Result<BTreeSet<String>> {
+        Ok(self.text(name)?.lines().map(str::to_owned).collect())
+    }
+
+    /// A temporary copy of a released directory: opening a ledger writes to it.
+    fn copy(self, name: &str) -> Result<TempDir> {
+        let directory = tempfile::tempdir()?;
+        copy_tree(&self.path(name), directory.path()).with_context(|| format!("copy {}/{name}", self.0))?;
+        Ok(directory)
+    }
 }
 
 fn copy_tree(from: &Path, to: &Path) -> Result<()> {
@@ -70,20 +101,4 @@ fn ensure_kept(what: &str, released: &BTreeSet<String>, today: &BTreeSet<String>
     let lost: Vec<&str> = released.difference(today).map(String::as_str).collect();
     ensure!(lost.is_empty(), "{what}: lost or changed since the release:\n{}", lost.join("\n"));
     Ok(())
-}
-
-/// Fails unless `today` has every released value in its place. New fields of objects pass.
-fn ensure_same(at: &str, released: &Value, today: &Value) -> Result<()> {
-    match (released, today) {
-        (Value::Object(released), Value::Object(today)) => released.iter().try_for_each(|(key, value)| {
-            let at = format!("{at}.{key}");
-            ensure_same(&at, value, today.get(key).with_context(|| format!("{at} is missing"))?)
-        }),
-        (Value::Array(released), Value::Array(today)) if released.len() == today.len() => (0..today.len())
-            .try_for_each(|index| ensure_same(&format!("{at}[{index}]"), &released[index], &today[index])),
-        _ => {
-            ensure!(released == today, "{at} was {released} in the release and is {today} now");
-            Ok(())
-        }
-    }
 }

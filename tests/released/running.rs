@@ -11,23 +11,26 @@ use godwit_tests::{Node, artifacts};
 use nix::sched::{CloneFlags, unshare};
 use serde_json::{Value, json};
 
-use crate::{describe, ensure_kept, ensure_same, interface};
+use crate::{Release, describe, ensure_kept, ensure_same, interface};
 
-#[test]
-fn the_site_starts_commits_and_keeps_its_routes_metrics_and_json_fields() -> Result<()> {
+for_each_release! {
+    the_site_starts_commits_and_keeps_its_routes_metrics_and_json_fields
+}
+
+fn the_site_starts_commits_and_keeps_its_routes_metrics_and_json_fields(release: Release) -> Result<()> {
     isolate_network()?;
-    let (directory, released) = (crate::copy("site")?, crate::json("site.json")?["state"].take());
+    let (directory, released) = (release.copy("site")?, release.json("site.json")?["state"].take());
     let directory = directory.path();
     let address = format!("/ip4/127.0.0.1/tcp/{}", TcpListener::bind("127.0.0.1:0")?.local_addr()?.port());
 
     // One of two validators cannot decide the block in its write-ahead log, so it stays at the released height.
-    let site = start(directory, directory, "site.key", &["--listen", &address])?;
+    let site = start(release, directory, directory, "site.key", &["--listen", &address])?;
     until("the site to answer", LONG, || site.status()).with_context(|| site.tail())?;
     check_state(&site, &released)?;
 
     // The other validator starts with an empty disk and fetches the released blocks.
     let listen = ["--listen", "/ip4/127.0.0.1/tcp/0", "--peer", &address];
-    let peer = start(directory, &directory.join("peer"), "peer.key", &listen)?;
+    let peer = start(release, directory, &directory.join("peer"), "peer.key", &listen)?;
     let logs = || format!("{}{}", site.tail(), peer.tail());
     until("the drain marker to take effect", LONG, || {
         ensure!(site.status()?.draining, "the site is not draining");
@@ -36,13 +39,13 @@ fn the_site_starts_commits_and_keeps_its_routes_metrics_and_json_fields() -> Res
     .with_context(logs)?;
     commit_proposal(&site, &peer, directory, &released).with_context(logs)?;
 
-    interface::check_openapi(&site.get("/v1/openapi.json")?)?;
+    interface::check_openapi(release, &site.get("/v1/openapi.json")?)?;
     // Submitting the proposal again fills the metric of refused records.
-    let proposal = crate::json("site/proposal.json")?;
+    let proposal = release.json("site/proposal.json")?;
     let stale = json!({ "proposal": proposal["proposal"], "approvals": proposal["approvals"] });
     ensure!(site.post("/v1/members", &stale.to_string()).is_err(), "a stale proposal is accepted");
-    interface::check_metrics(&(site.get("/metrics")? + &peer.get("/metrics")?))?;
-    check_output(&site, directory)?;
+    interface::check_metrics(release, &(site.get("/metrics")? + &peer.get("/metrics")?))?;
+    check_output(&release.text("output.txt")?, &site, directory)?;
     peer.stop()?;
     site.stop()
 }
@@ -57,9 +60,9 @@ fn isolate_network() -> Result<()> {
 }
 
 /// Starts a site in `home` with the released configuration. Only its paths and addresses are overridden.
-fn start(released: &Path, home: &Path, key: &str, arguments: &[&str]) -> Result<Node> {
+fn start(release: Release, released: &Path, home: &Path, key: &str, arguments: &[&str]) -> Result<Node> {
     let node = Node::here(key, home)?;
-    node.put(&node.config(), &crate::bytes("site/godwit.toml")?)?;
+    node.put(&node.config(), &release.bytes("site/godwit.toml")?)?;
     let settings = [
         format!("key={}", released.join(key).display()),
         format!("genesis={}", released.join("genesis.toml").display()),
@@ -109,9 +112,9 @@ fn commit_proposal(site: &Node, peer: &Node, directory: &Path, state: &Value) ->
     })
 }
 
-/// Runs each command of `output.txt` and looks for the fields that the release printed.
-fn check_output(site: &Node, directory: &Path) -> Result<()> {
-    let (text, mut commands) = (crate::text("output.txt")?, BTreeMap::<_, BTreeSet<_>>::new());
+/// Runs each command of an `output.txt` and looks for the fields that the release printed.
+fn check_output(text: &str, site: &Node, directory: &Path) -> Result<()> {
+    let mut commands = BTreeMap::<_, BTreeSet<_>>::new();
     for (command, field) in text.lines().filter_map(|line| line.split_once('\t')) {
         commands.entry(command).or_default().insert(field.to_owned());
     }

@@ -1,4 +1,4 @@
-//! Names every public item of the release's library crates by its released path. This module stops compiling when one is
+//! Names every public item of the releases' library crates by its released path. This module stops compiling when one is
 //! lost. Nothing in it runs, and it checks names, not signatures.
 
 #![allow(deprecated, unused, unused_qualifications, irrefutable_let_patterns, clippy::all)]
@@ -12,7 +12,7 @@ fn any<T>() -> T {
 macro_rules! module {
     ($import:item $($type:ty { $($group:ident $names:tt)* })*) => {
         const _: () = {
-            use super::any;
+            use crate::paths::any;
             $import
             $(const _: () = {
                 type T = $type;
@@ -52,13 +52,36 @@ macro_rules! of_trait {
     };
 }
 
-mod checkpoint;
-mod layer;
-mod ledger;
-mod net;
-mod node;
-mod node_runtime;
-mod oci;
-mod protocol;
-mod sim;
-mod tests;
+mod v1 {
+    mod checkpoint;
+    mod layer;
+    mod ledger;
+    mod net;
+    mod node;
+    mod node_runtime;
+    mod oci;
+    mod protocol;
+    mod sim;
+    mod tests;
+}
+
+mod v2 {
+    mod access;
+    mod checkpoint;
+    mod client;
+    mod deadline;
+    mod dns;
+    mod forecast;
+    mod kube;
+    mod layer;
+    mod ledger;
+    mod net;
+    mod node;
+    mod node_runtime;
+    mod oci;
+    mod pack;
+    mod protocol;
+    mod signals;
+    mod sim;
+    mod tests;
+}
