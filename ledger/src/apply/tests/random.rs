@@ -175,7 +175,10 @@ impl Reader {
                     self.owns(container, rotation.author, epoch);
                 }
             }
-            Event::TakenOver { container, owner, epoch, .. } => self.owns(*container, *owner, *epoch),
+            Event::TakenOver { container, owner, epoch, .. } | Event::PassedOn { container, owner, epoch, .. } => {
+                self.owns(*container, *owner, *epoch)
+            }
+            Event::Recovered { .. } | Event::MemoryLost { .. } => {}
             Event::Protected { .. } | Event::StandbyAppointed { .. } | Event::Suspicion { .. } => {}
             Event::MembershipChanged { .. } | Event::Punished { .. } => {}
             Event::Amended { .. }
@@ -288,7 +291,7 @@ fn kind(event: &Event) -> &'static str {
         | Event::Recovered { .. }
         | Event::MemoryLost { .. }
         | Event::Scored { .. }
-        | Event::OfferTagged { .. } => "of rules 2",
+        | Event::OfferTagged { .. } => "of later rules",
     }
 }
 
