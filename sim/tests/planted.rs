@@ -21,9 +21,11 @@ const PATIENCE: usize = 2_000;
 /// there, and the test prints the seed to put here.
 const fn known_seed(bug: Bug) -> u64 {
     match bug {
-        Bug::DoneBeforeFilled => 1,
-        Bug::CrashThaws => 4,
-        Bug::TakeoverAfterAlive => 9,
+        Bug::DoneBeforeFilled | Bug::ResumeWithoutAbort | Bug::ApproveWithoutWaiting | Bug::ForgetGrants => 1,
+        Bug::CrashThaws | Bug::ClockOfReproposals => 4,
+        Bug::LeaseFromAnswer => 9,
+        Bug::EvictEarly => 10,
+        Bug::TakeoverAfterAlive => 21,
         Bug::StaleYield => 24,
         Bug::ActOnLostLedger => 27,
         Bug::QuorumOffByOne => 74,

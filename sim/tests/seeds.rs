@@ -1,5 +1,6 @@
 //! Fixed seeds, replayed on every run of the tests; `godwit-sim --seed N --trace FILE` shows how one went.
 
+use godwit_protocol::Millis;
 use godwit_sim::byzantine::Behaviour;
 use godwit_sim::campaign::{Total, Until, campaign};
 use godwit_sim::marks::Mark;
@@ -70,7 +71,10 @@ fn promises_hold_whatever_goes_wrong() {
 
 #[test]
 fn only_the_owner_of_a_protected_container_is_reachable_whatever_goes_wrong() {
-    let total = all(0, 24, |seed| Plan { protected: true, ..Plan::drawn(seed) });
+    let mut total = all(0, 12, |seed| Plan { protected: true, ..Plan::drawn(seed) });
+    // With few other faults the ledger goes on, and most outages end in a recovery.
+    let few = |seed| Plan::new(seed, Faults { crash: 1, ..Faults::NONE });
+    total.marks.add(&all(0, 48, |seed| Plan { protected: true, sites: 4, active: Millis(40_000), ..few(seed) }).marks);
     let faults = [
         Mark::TakenFromDeadMachine,
         Mark::TakenFromCutOff,
