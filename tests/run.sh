@@ -68,6 +68,8 @@ lint_sources() {
   "$python" -m mypy --config-file "$example/pyproject.toml" --cache-dir "$target/mypy" "$example"
   step "TypeScript"
   npm --prefix node/dashboard run --silent check
+  # The check generates types that no build reads. Their new date would make cargo compile godwit again.
+  touch -c -r node/dashboard/package.json node/dashboard/src/api{,/schema.d.ts}
   step "format"
   cargo fmt --all --check
 }
@@ -169,28 +171,27 @@ default_suite() {
     tests "not $LAB"
     return
   fi
-  tests/release.sh --check "$LAST_RELEASE"
+  local filter='all()' has_history=yes
+  tests/release.sh --check "$LAST_RELEASE" || has_history=no
   # Downloads and the lab's own test mostly wait, so they run beside the compiler. Nothing that runs Godwit does.
   in_background lab prepare_and_test_lab
   lint_sources
   step "programs"
   CARGO_TERM_QUIET=true build_programs
   # It needs the compiled dependencies, and uses the core that is idle while cargo compiles one large crate.
-  in_background release tests/release.sh "$LAST_RELEASE"
+  [[ $has_history == no ]] || in_background release tests/release.sh "$LAST_RELEASE"
   lint_crates
   build
   build_images
-  await release
+  [[ $has_history == no ]] || await release
   await lab
   demo
-  if has_kubernetes; then
-    step "tests"
-    tests 'all()'
-  else
-    step "tests, LEAVING OUT Kubernetes"
-    tests "not $KUBERNETES"
-    step "Kubernetes was NOT TESTED: install micromamba, or set GODWIT_LAB_KUBERNETES (see deploy/lab/lab help)"
-  fi
+  has_kubernetes || filter+=" and not $KUBERNETES"
+  [[ $has_history == yes ]] || filter+=" and not ($LAB and test(/^upgrade::/))"
+  step "tests"
+  tests "$filter"
+  has_kubernetes || step "Kubernetes was NOT TESTED: install micromamba, or set GODWIT_LAB_KUBERNETES (see deploy/lab/lab help)"
+  [[ $has_history == yes ]] || step "the last release was NOT TESTED: run git fetch --unshallow"
 }
 
 part() {

@@ -21,13 +21,14 @@ const PATIENCE: usize = 2_000;
 /// there, and the test prints the seed to put here.
 const fn known_seed(bug: Bug) -> u64 {
     match bug {
-        Bug::DoneBeforeFilled | Bug::ResumeWithoutAbort | Bug::ApproveWithoutWaiting | Bug::ForgetGrants => 1,
+        Bug::ResumeWithoutAbort | Bug::ApproveWithoutWaiting | Bug::ForgetGrants => 1,
         Bug::CrashThaws | Bug::ClockOfReproposals => 4,
+        Bug::DoneBeforeFilled => 5,
         Bug::LeaseFromAnswer => 9,
         Bug::EvictEarly => 10,
         Bug::TakeoverAfterAlive => 21,
         Bug::StaleYield => 24,
-        Bug::ActOnLostLedger => 27,
+        Bug::ActOnLostLedger => 33,
         Bug::QuorumOffByOne => 74,
         _ => 0,
     }
