@@ -1,7 +1,7 @@
 //! Stores committed blocks, the resulting state, and an index of the records.
 //!
 //! A block and all data derived from it are one atomic, synced write. The whole state is written periodically
-//! ([`Pace`]). Opening replays the blocks since then, and compares the result with that of the last commit.
+//! (`Pace`). Opening replays the blocks since then, and compares the result with that of the last commit.
 //!
 //! A store may begin above height 1: after adopting a snapshot ([`Disk::adopt`]), or after pruning ([`Disk::prune`]).
 //! Proofs of validator changes are never pruned, because peers need them to verify snapshots.

@@ -1,6 +1,6 @@
 //! Reads a Pod template, and refuses by name every field that cannot move.
 //!
-//! Invariant: a field that [`ALLOWED`] does not list is refused, so a new feature of Kubernetes is never passed on unseen.
+//! Invariant: a field that `ALLOWED` does not list is refused, so a new feature of Kubernetes is never passed on unseen.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,6 @@
 //! Compares the placement policies on the same events: `godwit-sim compare`.
 //!
-//! Each site is the production [`Site`](godwit_protocol::site::Site). The ledger is a [model](ledger) that commits after a
+//! Each site is the production [`Site`](godwit_protocol::site::Site). The ledger is a model that commits after a
 //! fixed delay and derives the real award.
 //!
 //! Invariant: movements, loads and failures depend on the scenario and the seed, and never on the policy.

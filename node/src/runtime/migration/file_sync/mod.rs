@@ -9,7 +9,7 @@
 //! FinalSync::collect: files-N                     Incoming::stop, apply: files-N
 //! ```
 //!
-//! The first byte on a stream selects the tree: 0 is the layer, N the Nth volume. [`LOG`] selects the container's log instead; see
+//! The first byte on a stream selects the tree: 0 is the layer, N the Nth volume. `LOG` selects the container's log instead; see
 //! [`transfer`](crate::runtime::logs::transfer).
 //!
 //! All calls block.
