@@ -87,7 +87,7 @@ const NONE: &[(&str, &str)] = &[
         "folders of handoffs",
         "find /run/godwit /var/lib/godwit/handoffs /var/lib/godwit/*/frozen -mindepth 1 \
         ! -name api.sock ! -path '/run/godwit/runc*' ! -path /run/godwit/containers ! -path /run/godwit/handoffs \
-        ! -path /run/godwit/exec ! -path /run/godwit/fences 2>/dev/null | head -n 5",
+        ! -path /run/godwit/exec ! -path /run/godwit/fences ! -path /run/godwit/recovering 2>/dev/null | head -n 5",
     ),
     (
         // Behind each way into the tunnel lies one, for when that is gone.
