@@ -30,7 +30,7 @@ impl Work {
         if let Some(open) = container.open {
             return Err(Refusal::OfferOpen(open));
         }
-        self.check_not_recovering(&offer.container)?;
+        self.state.check_not_recovering(&offer.container)?;
         self.check_named(author, offer, &attributes.get().unwrap_or_default())?;
         self.check_window(offer.window)?;
         // Before a signature is verified: such an offer waits in all mempools, to be judged again after each block.

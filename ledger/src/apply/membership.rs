@@ -119,7 +119,7 @@ impl Work {
         }
         // A lease of the old key could outlast a `TakeBack` from the new one.
         let mut owned = self.state.all_protected().filter(|(_, container, _)| container.owner == old);
-        owned.try_for_each(|(id, ..)| self.check_not_recovering(&id))?;
+        owned.try_for_each(|(id, ..)| self.state.check_not_recovering(&id))?;
         rotation.clone().verify(&self.state.mesh()).map(|_| ()).map_err(|_| Refusal::RotationForged)
     }
 

@@ -53,6 +53,10 @@ impl State {
         if let Some(offer) = open.filter(|_| !self.records_recoveries() || self.frozen_source(id).is_some()) {
             return Err(Refusal::OfferOpen(offer));
         }
+        self.check_not_recovering(id)
+    }
+
+    pub(super) fn check_not_recovering(&self, id: &ContainerId) -> Result<(), Refusal> {
         self.recovery(id).map_or(Ok(()), |_| Err(Refusal::Recovering(*id)))
     }
 }
@@ -68,7 +72,7 @@ impl Work {
         if let Some(offer) = container.open {
             return Err(Refusal::OfferOpen(offer));
         }
-        self.check_not_recovering(id)?;
+        self.state.check_not_recovering(id)?;
         // The change takes effect at the end of this block, and may leave too few validators.
         if self.state.records_recoveries() && self.turn.is_some() {
             return Err(Refusal::MembershipPending);

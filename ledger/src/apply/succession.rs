@@ -121,10 +121,6 @@ impl Work {
         }
     }
 
-    pub(super) fn check_not_recovering(&self, id: &ContainerId) -> Result<(), Refusal> {
-        self.state.recovery(id).map_or(Ok(()), |_| Err(Refusal::Recovering(*id)))
-    }
-
     pub(super) fn check_epoch(&self, id: &ContainerId, got: Epoch) -> Result<(), Refusal> {
         let current = self.state.container(id).ok_or(Refusal::UnknownContainer(*id))?.epoch;
         if got == current { Ok(()) } else { Err(Refusal::WrongEpoch { current, got }) }

@@ -30,12 +30,11 @@ pub fn main() -> ExitCode {
         && hook == fence::HOOK
     {
         return match fence::apply(Path::new(marker)) {
-            // A slow `nft` has applied the rules, and the site applies them again after the start.
-            Err(error) if error.kind() != std::io::ErrorKind::TimedOut => {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => {
                 eprintln!("godwit: cannot fence the container: {error}");
                 ExitCode::FAILURE
             }
-            _ => ExitCode::SUCCESS,
         };
     }
     let call = Call::of(&arguments);

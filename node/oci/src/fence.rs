@@ -24,7 +24,7 @@ pub(crate) const HOOK: &str = "godwit-fence";
 
 const TABLE: &str = "inet godwit-fence";
 
-/// The time that `nft` may take to apply a timeout, in milliseconds. If it takes longer, the rules are applied again.
+/// The time that `nft` may take at first to apply a timeout, in milliseconds. The timeout is that much shorter than the lease.
 const MARGIN_MS: u64 = 250;
 
 /// The end of a lease, in milliseconds. The default has always passed.
@@ -60,7 +60,29 @@ impl Deadline {
         uptime_ms() >= self.uptime_ms || wall.as_millis() >= self.wall_ms.into()
     }
 
-    fn rules(self, uptime_ms: u64) -> String {
+    /// The element's timeout, if `nft` has applied it within the margin. None closes the fence.
+    fn timeout_ms(self, uptime_ms: u64, margin_ms: u64) -> Option<u64> {
+        // A timeout of less than a tick would be none.
+        Some(self.uptime_ms.saturating_sub(uptime_ms + margin_ms)).filter(|left| *left >= 10)
+    }
+
+    /// Applies the rules until `nft` has kept their margin, which grows with the time that it takes. A margin beyond the lease
+    /// closes the fence, so this ends.
+    fn apply(self, clock: impl Fn() -> u64, mut nft: impl FnMut(&str) -> io::Result<()>) -> io::Result<()> {
+        let mut margin_ms = MARGIN_MS;
+        loop {
+            let began = clock();
+            let timeout_ms = self.timeout_ms(began, margin_ms);
+            nft(&self.rules(timeout_ms))?;
+            let took_ms = clock() - began;
+            if timeout_ms.is_none() || took_ms <= margin_ms {
+                return Ok(());
+            }
+            margin_ms = 2 * took_ms;
+        }
+    }
+
+    fn rules(self, timeout_ms: Option<u64>) -> String {
         let mut rules = format!(
             "table {TABLE} {{\n\
              set lease {{ type nf_proto; flags timeout; }}\n\
@@ -72,9 +94,7 @@ impl Deadline {
              add rule {TABLE} inbound iifname \"lo\" accept\n\
              add rule {TABLE} outbound oifname \"lo\" accept\n"
         );
-        // A timeout of less than a tick would be none.
-        let left = self.uptime_ms.saturating_sub(uptime_ms + MARGIN_MS);
-        if left >= 10 {
+        if let Some(left) = timeout_ms {
             rules += &format!("add element {TABLE} lease {{ ipv4 timeout {left}ms, ipv6 timeout {left}ms }}\n");
             for chain in ["inbound", "outbound"] {
                 rules += &format!(
@@ -90,18 +110,12 @@ impl Deadline {
 /// Makes the fence of this thread's network namespace match a marker. Without a marker it is removed.
 ///
 /// # Errors
-/// If `nft` fails, or is too slow three times.
+/// If `nft` fails.
 pub fn apply(marker: &Path) -> io::Result<()> {
-    let Some(deadline) = Deadline::read(marker) else { return nft(&format!("table {TABLE}\ndelete table {TABLE}\n")) };
-    for _ in 0..3 {
-        let began = uptime_ms();
-        nft(&deadline.rules(began))?;
-        if uptime_ms() <= began + MARGIN_MS {
-            return Ok(());
-        }
+    match Deadline::read(marker) {
+        Some(deadline) => deadline.apply(uptime_ms, nft),
+        None => nft(&format!("table {TABLE}\ndelete table {TABLE}\n")),
     }
-    // The wall clock's deadline is exact however long it took.
-    Err(io::Error::new(io::ErrorKind::TimedOut, "nft is too slow on this machine"))
 }
 
 fn nft(rules: &str) -> io::Result<()> {
@@ -135,16 +149,41 @@ pub(crate) fn add_hook(bundle: &Path, handoff: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use super::*;
+
+    const DEADLINE: Deadline = Deadline { wall_ms: 1_800_000_006_999, uptime_ms: 106_000 };
+
+    /// The last rules that are applied from this time on, if each run of `nft` takes so long.
+    fn applied(deadline: Deadline, uptime_ms: u64, takes_ms: u64) -> String {
+        let (now, mut last) = (Cell::new(uptime_ms), String::new());
+        let nft = |rules: &str| {
+            now.set(now.get() + takes_ms);
+            rules.clone_into(&mut last);
+            Ok(())
+        };
+        deadline.apply(|| now.get(), nft).unwrap();
+        last
+    }
 
     #[test]
     fn only_a_running_lease_opens_the_fence() {
-        let deadline = Deadline { wall_ms: 1_800_000_006_999, uptime_ms: 106_000 };
-        let open = deadline.rules(100_000);
+        let open = applied(DEADLINE, 100_000, 5);
         assert!(open.contains("ipv4 timeout 5750ms") && open.contains("meta time < 1800000006 accept"), "{open}");
-        for closed in [deadline.rules(105_745), deadline.rules(200_000), Deadline::default().rules(0)] {
+        for closed in [applied(DEADLINE, 105_745, 5), applied(DEADLINE, 200_000, 5), applied(Deadline::default(), 0, 5)]
+        {
             assert!(!closed.contains("@lease") && closed.contains("policy drop"), "{closed}");
         }
+    }
+
+    #[test]
+    fn a_slow_nft_shortens_the_timeout_so_that_it_ends_within_the_lease() {
+        // The second run begins at 100,600, and may commit until 101,800.
+        let open = applied(DEADLINE, 100_000, 600);
+        assert!(open.contains("ipv4 timeout 4200ms"), "{open}");
+        let closed = applied(DEADLINE, 100_000, 2_500);
+        assert!(!closed.contains("@lease"), "{closed}");
     }
 
     #[test]

@@ -1,5 +1,8 @@
 //! The site with the best copy brings the container back, and every site reports a recovery that fails or loses memory.
 
+use std::thread;
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
 use godwit_tests::events::Moment;
 use godwit_tests::mesh::Load;
@@ -132,6 +135,27 @@ fn stopped_and_killed_containers_are_taken_over_as_stopped_with_their_last_files
         ensure!(acknowledged == [COPIED, UNCOPIED], "{name} has only {acknowledged:?}");
     }
     Ok(())
+}
+
+#[test]
+fn ps_keeps_saying_why_a_stopped_container_with_unreadable_files_is_not_protected() -> Result<()> {
+    let mesh = runc_mesh(4)?;
+    let scene = Scene::new(&mesh, &small().with("--volume", "/data"), RARELY)?;
+    let owner = scene.owner;
+    owner
+        .site()
+        .shell(&format!("cd $(find {}/engine -type d -name upper -prune)/.. && mv volumes lost", owner.data()))?;
+    owner.say(&["stop", NAME])?;
+    let names_the_cause = || {
+        let protection = scene.witness.line(NAME)?["protection"].take();
+        let problem = protection["problem"].as_str().unwrap_or_default();
+        ensure!(protection["protected"] == false && problem.contains("cannot be read"), "{protection}");
+        Ok(())
+    };
+    mesh.until("another site names the cause", LONG, |_| names_the_cause())?;
+    // The owner tries again every two seconds.
+    thread::sleep(Duration::from_secs(8));
+    names_the_cause()
 }
 
 #[test]

@@ -5,7 +5,7 @@ use godwit_tests::mesh::Load;
 use godwit_tests::wait::LONG;
 use godwit_tests::{Lab, Mesh, Node, Workload};
 
-use super::{NAME, RARELY, Scene, patient_settings, runc_mesh};
+use super::{NAME, RARELY, Scene, docker_mesh, patient_settings, runc_mesh, small};
 
 /// The rate at which a throttled site receives: a MiB takes four seconds.
 const THIN: &str = "2mbit";
@@ -88,4 +88,26 @@ fn a_drained_standby_keeps_its_copy_and_takes_over_until_the_next_has_one() -> R
     let workload = Workload::at(scene.standby.site(), &scene.address)?;
     mesh.until("the workload answers", LONG, |_| workload.count())?;
     workload.check(&scene.copied)
+}
+
+#[test]
+fn a_container_is_protected_again_once_the_engine_of_its_standby_is_back() -> Result<()> {
+    let mesh = docker_mesh()?;
+    let scene = Scene::new(&mesh, &small(), RARELY)?;
+    // No other site can take the role.
+    for node in mesh.others(scene.owner) {
+        node.site().shell("kill -KILL $(cat /run/docker.pid)")?;
+    }
+    // A restart of the owner causes the last checkpoint of this hour.
+    scene.owner.stop()?;
+    scene.owner.start()?;
+    mesh.until("the standby reports its engine", LONG, |_| {
+        let protection = scene.owner.line(NAME)?["protection"].take();
+        ensure!(protection["problem"].as_str().is_some_and(|it| it.contains("could not start it")), "{protection}");
+        Ok(())
+    })?;
+
+    scene.standby.site().lab().power_on(scene.standby.site())?;
+    ensure!(mesh.standby(scene.owner, NAME)?.name == scene.standby.name);
+    Ok(())
 }

@@ -209,28 +209,32 @@ impl Protector {
         order: CopyOrder,
         dir: PathBuf,
     ) -> io::Result<(Copied, Option<String>)> {
-        let has_files = move |host: &mut crate::daemon::Host| {
-            let copy = host.states.table().copy(&order.standby, &order.container);
-            copy.is_none_or(|copy| copy.content == Content::Stopped)
-        };
-        let mut saved = None;
-        if self.remote.ledger.borrow().records_recoveries() {
-            match self.runtime.save_stopped(order.container, session.saver.clone(), dir).await {
-                Ok(files) => saved = Some(files),
-                Err(error) if is_stream_error(&error) => return Err(io::Error::other(chain(&error))),
-                Err(error) if matches!(error.cause, ErrorKind::StillRunning) => return Ok((Copied::Failed, None)),
-                // The standby keeps the files that it got when the container stopped.
-                Err(_) if on_loop(&self.remote.commands, has_files).await != Ok(false) => {
-                    return Ok((Copied::Failed, None));
-                }
-                // Without files, so that a takeover does not run it again.
-                Err(error) => {
-                    let fault = Some(format!("the files of the stopped container cannot be read: {}", error.cause));
-                    return self.commit(session, order, Content::Stopped, None).await.map(|()| (Copied::Failed, fault));
-                }
-            }
+        if !self.remote.ledger.borrow().records_recoveries() {
+            return self.commit(session, order, Content::Stopped, None).await.map(|()| (Copied::Stored, None));
         }
-        self.commit(session, order, Content::Stopped, saved).await.map(|()| (Copied::Stored, None))
+        let error = match self.runtime.save_stopped(order.container, session.saver.clone(), dir).await {
+            Ok(files) => {
+                return self
+                    .commit(session, order, Content::Stopped, Some(files))
+                    .await
+                    .map(|()| (Copied::Stored, None));
+            }
+            Err(error) if is_stream_error(&error) => return Err(io::Error::other(chain(&error))),
+            Err(error) if matches!(error.cause, ErrorKind::StillRunning) => return Ok((Copied::Failed, None)),
+            Err(error) => error,
+        };
+        let fault = Some(format!("the files of the stopped container cannot be read: {}", error.cause));
+        let reported = move |host: &mut crate::daemon::Host| {
+            host.states.table().copy(&order.standby, &order.container).map(|copy| copy.content)
+        };
+        match on_loop(&self.remote.commands, reported).await.ok().flatten() {
+            // The standby keeps the files that it got when the container stopped.
+            Some(Content::Stopped) => Ok((Copied::Failed, None)),
+            // It may have those files without having reported them yet, so nothing replaces them.
+            None => Ok((Copied::Failed, fault)),
+            // A checkpoint without files keeps a takeover from running the container again.
+            Some(_) => self.commit(session, order, Content::Stopped, None).await.map(|()| (Copied::Failed, fault)),
+        }
     }
 
     async fn open_session(

@@ -31,6 +31,7 @@ use godwit_protocol::{ContainerId, Epoch, Message, Millis, SiteId, Time, decode,
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
 
+use super::lifecycle::append;
 use super::metrics::Metrics;
 use super::remote::Remote;
 use super::{Fatal, Host, LoopCommand, Step};
@@ -51,11 +52,12 @@ use turns::Turns;
 pub(super) struct FailoverHost {
     machine: Failover,
     protector: Arc<Protector>,
-    /// The containers with a marker for a fence, a store, a note of their activation, and a verdict.
+    /// The containers with a marker for a fence, a store, a note of their activation, a verdict, and an attempt to recover them.
     fenced: BTreeSet<ContainerId>,
     stores: BTreeSet<ContainerId>,
     activated: BTreeSet<ContainerId>,
     verdicts: BTreeSet<ContainerId>,
+    attempted: BTreeSet<ContainerId>,
     freshness: Freshness,
     /// This site's new key, between its rotation and the restart.
     pub successor: Option<SiteId>,
@@ -128,6 +130,7 @@ impl FailoverHost {
         protector.serve_owners();
         Self {
             machine,
+            attempted: protector.recovering().all(),
             protector,
             fenced,
             stores,
@@ -238,8 +241,8 @@ impl Host {
         let protector = Arc::clone(&self.failover.protector);
         tokio::spawn(async move {
             let record = Message::from(seek).with_attributes(protector.needs_of(container).await);
-            let append = move |host: &mut Host| host.append(record).map(drop);
-            drop(protector.remote.commands.send(LoopCommand::Call(Box::new(append))));
+            // The state machine opens another auction if this one is not committed.
+            drop(append(&protector.remote.commands, record).await);
         });
     }
 
@@ -303,8 +306,9 @@ impl Host {
         for id in take_if(&mut host.verdicts, |id| !host.machine.has_verdict(id)) {
             let _ = fs::remove_file(host.protector.path(VERDICTS, id));
         }
-        let recovering = host.protector.recovering();
-        recovering.all().iter().filter(|id| !is_activating(id)).for_each(|id| recovering.clear(id));
+        take_if(&mut host.attempted, |id| !is_activating(id))
+            .iter()
+            .for_each(|id| host.protector.recovering().clear(id));
         for id in take_if(&mut host.activated, |id| state.takeover(id).is_none()) {
             let _ = fs::remove_file(host.protector.path(ACTIVATED, id));
         }

@@ -5,6 +5,7 @@
 //! pieces at unaligned offsets, which no file system can share with whole files, and it must stay intact until the container runs.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -30,7 +31,7 @@ use crate::runtime::{self, Port};
 use crate::storage::layout::{ENGINE, STANDBY};
 use crate::storage::markers::Markers;
 
-/// The interval at which withheld ports are tried, and a store of the previous process that is not ready is checked.
+/// The interval at which withheld ports are tried, and a store that is not ready is checked.
 const AGAIN: Duration = Duration::from_secs(2);
 
 /// The room that stays free after a recovery: a store takes no checkpoint on a fuller disk.
@@ -53,6 +54,9 @@ impl Tag for StandbyNeeds {
     const TAG: u16 = 34;
     const CRITICAL: bool = false;
 }
+
+/// The footprint of a store's last check, if that has failed. Checks take turns by this lock.
+pub(super) type FailedCheck = Arc<tokio::sync::Mutex<Option<Result<Option<Footprint>, String>>>>;
 
 /// The state of the checks, for all stores.
 #[derive(Default)]
@@ -240,8 +244,26 @@ impl Protector {
         });
     }
 
-    /// Checks a store until it is ready or gone, or a session or a takeover uses it. The engine may start after the site.
-    async fn recheck(self: Arc<Self>, container: ContainerId) {
+    /// Repeats a failed check during a session, whose next checkpoint may be hours away.
+    pub(super) async fn repeat_failed_check(
+        &self,
+        container: ContainerId,
+        image: ImageId,
+        failed: &FailedCheck,
+    ) -> Infallible {
+        loop {
+            tokio::time::sleep(AGAIN).await;
+            let mut failed = failed.lock().await;
+            if let Some(footprint) = failed.clone()
+                && self.check_store(container, Some(image), footprint).await
+            {
+                *failed = None;
+            }
+        }
+    }
+
+    /// Checks a store without a session until it is ready or gone, or a session or a takeover uses it.
+    pub(super) async fn recheck(self: Arc<Self>, container: ContainerId) {
         let directory = self.path(STANDBY, container);
         let (_turn, interrupted) = self.stores.take(container).await;
         let open = move || Head::read(&directory)?.map(|_| Store::open(&directory)).transpose();

@@ -152,6 +152,7 @@ impl Host {
             }
             Err(why) => warn!(%container, %name, why, "cannot bring up a container of a lost site"),
         }
+        self.failover.attempted.insert(container);
         self.note_fault(container, up.err());
         self.resumed(container);
         if self.ledger.state().container(&container).is_none() {

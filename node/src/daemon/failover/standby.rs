@@ -24,6 +24,7 @@ use tracing::{debug, warn};
 
 use super::Protector;
 use super::copy::{IMAGE_WANTED, READY, bridge};
+use super::readiness::FailedCheck;
 use crate::daemon::on_loop;
 use crate::runtime::migration::footprint::Footprint;
 use crate::storage::layout::STANDBY;
@@ -93,15 +94,17 @@ impl Protector {
                 .then_some(())
                 .ok_or_else(|| io::Error::other("its checkpoint is not of the present epoch"))
         };
-        let handle = Handle::current();
+        let (handle, failed) = (Handle::current(), FailedCheck::default());
+        let (this, last_failed) = (Arc::clone(&self), Arc::clone(&failed));
         let receive = move || {
             let check = |store: &Store| {
                 let footprint = Footprint::read(store).map_err(|cause| cause.to_string());
                 let has_checkpoint = matches!(footprint, Ok(Some(_)));
                 handle.block_on(session.run_until_cancelled(async {
-                    if !self.check_store(container, Some(image), footprint).await
-                        && self.lacks_image(container, image).await.unwrap_or(false)
-                    {
+                    let mut failed = last_failed.lock().await;
+                    let is_ready = this.check_store(container, Some(image), footprint.clone()).await;
+                    *failed = (!is_ready).then_some(footprint);
+                    if !is_ready && this.lacks_image(container, image).await.unwrap_or(false) {
                         // The next session asks the owner for it.
                         session.cancel();
                     }
@@ -115,7 +118,7 @@ impl Protector {
                 let was_checked = is_checked;
                 is_checked = was_checked || check(store);
                 if let Ok(checkpoint) = decode(&store.head().statement) {
-                    self.tell(|host| host.enqueue_failover(Input::Stored(checkpoint)));
+                    this.tell(|host| host.enqueue_failover(Input::Stored(checkpoint)));
                 }
                 if was_checked {
                     check(store);
@@ -123,7 +126,14 @@ impl Protector {
             };
             store.receive_and_inspect(&socket, &socket, accept, stored)
         };
-        spawn_blocking(receive).await?
+        let ended = tokio::select! {
+            ended = spawn_blocking(receive) => ended,
+            never = self.repeat_failed_check(container, image, &failed) => match never {},
+        };
+        if failed.lock().await.is_some() {
+            tokio::spawn(Arc::clone(&self).recheck(container));
+        }
+        ended?
     }
 
     /// Whether neither a store nor the engine has a container's image.

@@ -91,12 +91,13 @@ impl Snapshot {
     ) -> Option<ProtectionView> {
         let protected = self.state.protected(id)?;
         let (setting, standby) = (protected.protection, protected.standby.as_ref());
-        let holder = self.state.protector(id).or(standby.map(|standby| (standby.site, standby.term)));
+        let confirmed = self.state.protector(id);
+        let holder = confirmed.or(standby.map(|standby| (standby.site, standby.term)));
         let heard = holder.filter(|(site, _)| self.is_heard(site));
         let copy = heard.and_then(|(site, term)| states.copy(&site, id).filter(|copy| copy.term == term));
         let (age, unready) = (copy.map(|copy| now().since(copy.taken)), heard.and_then(|its| states.fault(&its.0, id)));
         let (is_recovering, copy_site) = (self.is_recovering(id, known, states), copy.and(heard).map(|(site, _)| site));
-        let is_confirmed = self.state.protector(id).is_some();
+        let is_confirmed = confirmed.is_some();
         let lack = match (holder, copy.map(|copy| copy.content), unready) {
             _ if is_recovering => Some(format!("it is being brought up at {}", self.history.site(&known.owner))),
             (None, ..) => Some("it has no standby yet".to_owned()),

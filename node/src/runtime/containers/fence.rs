@@ -5,9 +5,9 @@
 //! Invariant: the marker is written before the rules are applied, and they are applied again after each start.
 
 use std::collections::HashMap;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::{fs, io};
 
 use godwit_oci::fence::{self, Deadline, MARKERS};
 use godwit_protocol::ContainerId;
@@ -60,17 +60,13 @@ impl Fences {
             let mut processes = processes.lock().unwrap_or_else(PoisonError::into_inner);
             let known = processes.remove(&container).filter(|known| Init::of(known.pid).is_ok_and(|now| now == *known));
             let Some(init) = process.map_or(known, |pid| Init::of(pid).ok()) else { return Ok(false) };
-            let (is_fenced, late) = (marker.exists(), marker.clone());
+            let is_fenced = marker.exists();
             match in_namespace(init.pid, "net", move || fence::apply(&marker)) {
                 Ok(()) => {
                     processes.extend(is_fenced.then_some((container, init)));
                     Ok(true)
                 }
                 Err(_) if fs::metadata(format!("/proc/{}/ns/net", init.pid)).is_err() => Ok(false),
-                Err(error) if error.kind() == io::ErrorKind::TimedOut => {
-                    processes.insert(container, init);
-                    Err(ErrorKind::io("apply the fence", &late)(error))
-                }
                 Err(error) => Err(ErrorKind::Network(format!("fence the container: {error}"))),
             }
         })
@@ -155,11 +151,7 @@ impl<E: Engine> Containers<E> {
         if !self.fences.marker(container).exists() {
             return Ok(());
         }
-        match self.fences.apply(container, Some(holder)).await {
-            // As in the hook of a start: a slow `nft` has applied the rules, and the next renewal applies them again.
-            Err(ErrorKind::Io { source, .. }) if source.kind() == io::ErrorKind::TimedOut => Ok(()),
-            applied => applied.map(drop),
-        }
+        self.fences.apply(container, Some(holder)).await.map(drop)
     }
 
     /// Starts a container from its beginning. A renewal during the start may have missed its new namespace.
