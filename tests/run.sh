@@ -21,7 +21,7 @@ cd "$(dirname "$0")/.."
 . deploy/lib/cargo.sh
 
 PARTS=(slow lab faults kubernetes install package vm-debian13 vm-debian12 vm-kubernetes package-arm64 vm-arm64-16k)
-LAB='binary(/^lab/)'
+LAB='(binary(/^lab/) or (binary(released) and test(/^lab::/)))'
 FAULTS='(package(godwit-tests) and test(/^(kill|faults)::/))'
 KUBERNETES='(package(godwit-tests) and test(/^kubernetes::/))'
 # The released commits, which tests/lab/upgrade.rs runs beside this one.

@@ -22,6 +22,7 @@ macro_rules! for_each_release {
 mod describe;
 mod golden;
 mod interface;
+mod lab;
 #[rustfmt::skip]
 mod paths;
 mod running;

@@ -113,7 +113,7 @@ fn commit_proposal(site: &Node, peer: &Node, directory: &Path, state: &Value) ->
 }
 
 /// Runs each command of an `output.txt` and looks for the fields that the release printed.
-fn check_output(text: &str, site: &Node, directory: &Path) -> Result<()> {
+pub fn check_output(text: &str, site: &Node, directory: &Path) -> Result<()> {
     let mut commands = BTreeMap::<_, BTreeSet<_>>::new();
     for (command, field) in text.lines().filter_map(|line| line.split_once('\t')) {
         commands.entry(command).or_default().insert(field.to_owned());
