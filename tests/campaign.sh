@@ -14,5 +14,7 @@ case ${1:-} in
     ;;
 esac
 cd "$(dirname "$0")/.."
-cargo build --workspace --quiet
+# shellcheck source=deploy/lib/cargo.sh
+. deploy/lib/cargo.sh
+CARGO_TERM_QUIET=true build_programs
 exec "${CARGO_TARGET_DIR:-target}/debug/godwit-campaign" "$@"

@@ -34,7 +34,9 @@ pub fn two_copies(timeline: &Timeline) -> Option<Violation> {
 /// A site lost a container although no fault had hit it, and the other faults had left it a quorum.
 pub fn needless_takeovers(timeline: &Timeline) -> Vec<Violation> {
     let is_needless = |takeover: &&SeenTakeover| {
-        let recent = timeline.steps_during(Span::at(takeover.span.to_ms).widened(AFTERMATH_MS, 0));
+        // Later faults can delay a takeover, so the cause is sought from the container's last answer on.
+        let down = Span::new(timeline.last_answer_before(takeover.span.to_ms), takeover.span.to_ms);
+        let recent = timeline.steps_during(down.widened(AFTERMATH_MS, 0));
         let faults: Vec<_> = recent.filter(|it| it.step.disrupts(it.step.site)).collect();
         let overlap = |index: usize| faults[..index].iter().any(|other| other.span.overlaps(faults[index].span));
         !faults.iter().any(|it| it.step.disrupts(takeover.from)) && !(0..faults.len()).any(overlap)

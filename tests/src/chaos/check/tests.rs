@@ -191,6 +191,9 @@ fn a_takeover_needs_a_fault_of_the_owner_or_of_two_other_sites() {
     let bystander = || Run::new(OnSiteLoss::Resume).fault(4, Action::KillHost, 50..70).taken_over(48);
     bystander().finds(&[Kind::NeedlessTakeover]);
     bystander().fault(5, Action::Isolate, 45..58).finds(&[]);
+    let long_ago = || bystander().fault(2, Action::KillHost, 20..25);
+    long_ago().finds(&[Kind::NeedlessTakeover]);
+    long_ago().silent(20..60).finds(&[]);
 }
 
 #[test]

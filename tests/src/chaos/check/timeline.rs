@@ -93,6 +93,12 @@ impl<'a> Timeline<'a> {
         })
     }
 
+    /// The time of its last answer before a change that was first reported at this time.
+    pub fn last_answer_before(&self, reported_ms: u64) -> u64 {
+        let answers = self.writes.iter().map(|write| write.span.to_ms);
+        answers.filter(|ms| ms + REPORT_LAG_MS <= reported_ms).max().unwrap_or(reported_ms)
+    }
+
     pub fn was_taken_over(&self, span: Span) -> bool {
         self.takeovers.iter().any(|takeover| takeover.span.overlaps(span))
     }
