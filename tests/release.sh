@@ -37,6 +37,7 @@ build() {
   # flags and the path in HOST_CXX, and so compile every dependency again. These two crates take long to optimise.
   GODWIT_DASHBOARD=prebuilt cargo build --locked --manifest-path "$work/source/Cargo.toml" \
     --target-dir "$work/target" --config=profile.dev.package.godwit-{protocol,ledger}.opt-level=0 \
+    --config=profile.dev.codegen-units=1 --config=profile.dev.package.godwit.codegen-units=16 \
     "${SELECTION[@]}" --bin godwit --bin godwit-runtime "${WITH_DEV_FEATURES[@]}"
   install -D -s -t "$work/installing" "$work"/target/debug/{godwit,godwit-runtime}
   mv "$work/installing" "$work/bin"
