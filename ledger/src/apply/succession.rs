@@ -137,15 +137,13 @@ impl Work {
         owner.map(|known| Holder::own(known.owner, Tried::Nothing)).into_iter().chain(self.state.holders(id)).collect()
     }
 
-    fn pass_to(&mut self, Passing { record, container, mut holders, heir, checkpoint, reason }: Passing) {
+    fn pass_to(&mut self, Passing { record, container, holders, heir, checkpoint, reason }: Passing) {
         let (owner, term) = (holders[heir].site, holders[heir].term);
         let (from, open) = self.state.container(&container).map(|known| (known.owner, known.open)).expect("checked");
         let earlier = self.state.recovery(&container).copied();
         let lost = earlier.and(self.state.takeover(&container)).map_or(from, |taken| taken.from);
         let is_stopped = checkpoint.is_some_and(|checkpoint| checkpoint.content == Content::Stopped);
         let recovery = OpenRecovery { term, ..earlier.unwrap_or(OpenRecovery { term, is_stopped, since: self.at }) };
-        // A checkpoint replaces the heir's own copy, whose files it sets aside.
-        holders.retain(|holder| term.is_none() || !holder.is_own(&owner));
 
         let keepers = holders.iter().filter(|holder| holder.term.is_none()).map(|holder| holder.site);
         let tables = &mut self.state.extensions.failover;

@@ -22,6 +22,9 @@ const OUTAGE_GRACE: u64 = 3;
 /// The lease times that an owner gets to come back, before a copy without memory replaces its checkpoint.
 const MEMORY_GRACE: u64 = 2;
 
+/// The time that a former standby leaves to the present one, whose checkpoint is newer if it has one.
+const HEAD_START: Millis = Millis(2_000);
+
 type Copies = BTreeMap<ContainerId, Signed<Checkpoint>>;
 
 #[derive(Debug, Default)]
@@ -117,6 +120,10 @@ impl Claims {
                 earlier.unwrap_or(Claim { wanted, asked: None, approvals: BTreeMap::new() })
             });
             if claim.is_approved(step) {
+                let is_former = copy.checkpoint.is_some() && state.standby(&id).is_some_and(|its| its.site != step.me);
+                if is_former && claim.asked.is_some_and(|asked| now.since(asked) < HEAD_START) {
+                    continue;
+                }
                 let (epoch, approvals) = (container.epoch, List::first(claim.approvals.values().cloned()));
                 step.append(match copy.checkpoint.cloned() {
                     Some(checkpoint) => FailoverChange::Takeover(Takeover { epoch, suspicion, checkpoint, approvals }),

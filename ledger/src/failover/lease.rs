@@ -18,7 +18,7 @@ use crate::block::is_quorum;
 /// The requests whose grants are still awaited: those of one lease time.
 const PENDING_MAX: usize = 12;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Lessee {
     nonce: u64,
     /// The oldest first.
@@ -31,6 +31,8 @@ pub(super) struct Lessee {
     successor: Option<SiteId>,
     /// The site stops for good: its requests are only signs of life.
     is_stopping: bool,
+    /// The site sends no requests at all.
+    pub is_silent: bool,
     /// The time of the last request that a quorum has granted or refused.
     answered: Option<Time>,
 }
@@ -56,8 +58,7 @@ struct Pending {
 
 impl Lessee {
     pub fn new(nonce: u64) -> Self {
-        let pending = VecDeque::new();
-        Self { nonce, pending, last: None, lengthened: None, successor: None, is_stopping: false, answered: None }
+        Self { nonce, ..Self::default() }
     }
 
     pub fn lengthen(&mut self, duration: Millis, successor: Option<SiteId>) {
@@ -91,7 +92,7 @@ impl Lessee {
         self.pending.retain(|one| one.terms.membership == terms.membership);
         let wait = Millis(usual.0 / if self.pending.is_empty() { 3 } else { 12 });
         let is_recent = |(at, last): &(Now, Terms)| *last == terms && step.now.uptime.since(at.uptime) < wait;
-        if terms.containers.is_empty() && !(terms.is_suspected && state.is_eligible(&me)) {
+        if self.is_silent || (terms.containers.is_empty() && !(terms.is_suspected && state.is_eligible(&me))) {
             self.last = None;
         } else if !self.last.as_ref().is_some_and(is_recent) {
             let holders = owned().flat_map(|(id, ..)| state.holders(&id)).map(|holder| holder.site);

@@ -31,7 +31,7 @@ use grantor::Grantor;
 use lease::Lessee;
 use owner::Owner;
 use recovery::Recoveries;
-pub use recovery::{RecoveryOrder, RecoveryResult, yields_after_reboot};
+pub use recovery::{RecoveryOrder, RecoveryResult, may_pass_on, yields_after_reboot};
 use standby::Standbys;
 
 /// A record that has not had its effect is appended again after this time.
@@ -100,8 +100,16 @@ pub enum Copied {
     StandbyFailed,
     /// This site could not take the checkpoint.
     Failed,
-    /// The standby has the checkpoint, but could not start the container.
-    StandbyUnready,
+}
+
+/// The reason why a standby's copy does not count, by that site's report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StandbyDoubt {
+    /// It has reported no copy of its term.
+    Unreported,
+    /// It could not start the container.
+    Unready,
 }
 
 /// An input to the state machine.
@@ -136,7 +144,8 @@ pub enum Input {
     Vetted(ContainerId, Height),
     /// An [`Effect::Recover`] has ended.
     Attempted(RecoveryOrder, RecoveryResult),
-    /// A local container has ended with this machine, and no start of it is under way. See [`yields_after_reboot`].
+    /// A local container has ended with this machine, and no start of it is under way. Either [`yields_after_reboot`] holds, or
+    /// its start has failed.
     Rebooted {
         /// The container.
         container: ContainerId,
@@ -222,6 +231,17 @@ impl Failover {
         self
     }
 
+    /// Sets the doubts about the standbys of local containers, for the next steps. A doubted copy releases no former standby.
+    pub fn set_standby_doubts(&mut self, doubts: BTreeMap<ContainerId, StandbyDoubt>) {
+        self.owner.doubts = doubts;
+    }
+
+    /// Sets whether the machine has rebooted and its engine has yet to start. Nothing runs there, so the site asks for no lease,
+    /// and its containers are taken over.
+    pub fn set_awaits_engine(&mut self, awaits_engine: bool) {
+        self.lessee.is_silent = awaits_engine;
+    }
+
     /// The effects of an input. It also sets the room that `site` keeps as a standby.
     pub fn step(&mut self, now: Now, state: &State, site: &mut Site, input: Input) -> Vec<Effect> {
         self.appended.retain(|(at, _)| now.uptime.since(*at) < AGAIN);
@@ -256,7 +276,10 @@ impl Failover {
             Input::Activated(container, record, is_up) => {
                 self.recoveries.activated(now.uptime, container, is_up.then_some(record))
             }
-            Input::Attempted(order, result) => self.recoveries.attempted(&mut step, order, result),
+            Input::Attempted(order, result) => {
+                let checkpoint = self.standbys.copies.get(&order.container).filter(|_| !order.is_own_copy);
+                self.recoveries.attempted(&mut step, order, checkpoint.map(|its| its.body.content), result);
+            }
             Input::Rebooted { container, are_copies_stale } => {
                 self.recoveries.rebooted(&mut step, container, are_copies_stale);
             }

@@ -10,7 +10,7 @@ use godwit_protocol::{ContainerId, Epoch, Millis, Time};
 
 use super::attempts::{Attempts, FIRST_WAIT};
 use super::recovery::Recoveries;
-use super::{Copied, CopyOrder, Effect, Lease, Step};
+use super::{Copied, CopyOrder, Effect, Lease, StandbyDoubt, Step};
 use crate::block::Height;
 use crate::state::{Container, Protected};
 
@@ -20,7 +20,8 @@ const NAMED: usize = 3;
 /// The longest wait before another auction.
 const AUCTION_WAIT_MAX: Millis = Millis(120_000);
 
-/// A standby that is silent, draining or takes no checkpoint for this long is replaced.
+/// A standby that is silent or draining for the first of these times is replaced, and one that takes no checkpoint or is
+/// unready for the second.
 const REPLACE: Millis = Millis(3_000);
 const FAILING: Millis = Millis(15_000);
 
@@ -30,6 +31,7 @@ pub(super) const SOON: Millis = Millis(500);
 #[derive(Debug, Default)]
 pub(super) struct Owner {
     owned: BTreeMap<ContainerId, Owned>,
+    pub doubts: BTreeMap<ContainerId, StandbyDoubt>,
 }
 
 #[derive(Debug, Default)]
@@ -39,14 +41,15 @@ struct Owned {
     suspended: Time,
     /// The last order, and when it was given.
     order: Option<(CopyOrder, Time)>,
-    /// The term of the order that is being carried out, and of the last one whose standby could take over.
+    /// The term of the order that is being carried out, and of the last one that a standby has stored.
     copying: Option<Height>,
     stored: Option<Height>,
     /// The earliest time of the next order, and whether the last one has failed.
     next: (Time, bool),
-    /// Since when the standby has been silent or draining, and since when it has taken no checkpoint.
+    /// Since when the standby has been silent or draining, has taken no checkpoint, and has been unready.
     unfit: Option<Time>,
     failing: Option<Time>,
+    unready: Option<Time>,
     auctions: Attempts,
     last_copy: LastCopy,
 }
@@ -84,10 +87,12 @@ impl Owner {
             owned.last_copy = LastCopy::Unwanted;
         }
         match result {
-            // A draining standby still stores checkpoints, and the auctions for its successor keep their back-off.
-            Copied::Stored if owned.unfit.is_some() => (owned.stored, owned.failing) = (Some(term), None),
+            // Such a standby still stores checkpoints, and the auctions for its successor keep their back-off.
+            Copied::Stored if owned.unfit.or(owned.unready).is_some() => {
+                (owned.stored, owned.failing) = (Some(term), None)
+            }
             Copied::Stored => (owned.stored, owned.failing, owned.auctions) = (Some(term), None, Attempts::default()),
-            Copied::StandbyFailed | Copied::StandbyUnready => drop(owned.failing.get_or_insert(now)),
+            Copied::StandbyFailed => drop(owned.failing.get_or_insert(now)),
             Copied::Failed => {}
         }
     }
@@ -117,8 +122,12 @@ impl Owner {
         self.owned.retain(|id, owned| is_ours(id, owned.epoch) && state.protected(id).is_some());
         for (id, container, protected) in state.all_protected().filter(|(_, container, _)| container.owner == me) {
             let owned = self.owned.entry(id).or_insert_with(|| Owned { epoch: container.epoch, ..Owned::default() });
+            let doubt = self.doubts.get(&id).copied();
+            owned.unready = owned.unready.or(Some(step.now.uptime)).filter(|_| doubt == Some(StandbyDoubt::Unready));
             owned.keep_standby(step, container, protected);
-            owned.confirm(step, id, protected);
+            if doubt.is_none() {
+                owned.confirm(step, id, protected);
+            }
             let awaits_last_copy = owned.last_copy != LastCopy::Unwanted;
             match owned.lease.filter(|lease| step.now.uptime < lease.until.uptime || awaits_last_copy) {
                 Some(_) if recoveries.is_down(state, me, &id) => owned.last_copy = LastCopy::Unwanted,
@@ -140,7 +149,7 @@ impl Owned {
         if self.order.is_some_and(|(order, _)| Some(order.term) != standby.map(|standby| standby.term))
             && self.copying.is_none()
         {
-            (self.order, self.failing) = (None, None);
+            (self.order, self.failing, self.unready) = (None, None, None);
         }
         let is_fit = standby.is_some_and(|standby| step.site.is_accepting(wall, &standby.site));
         self.unfit = self.unfit.or(Some(now)).filter(|_| !is_fit);
@@ -151,7 +160,10 @@ impl Owned {
             return;
         }
         let has_lasted = |since: Option<Time>, span| since.is_some_and(|since| now.since(since) >= span);
-        let is_wanted = standby.is_none() || has_lasted(self.unfit, REPLACE) || has_lasted(self.failing, FAILING);
+        let is_wanted = standby.is_none()
+            || has_lasted(self.unfit, REPLACE)
+            || has_lasted(self.failing, FAILING)
+            || has_lasted(self.unready, FAILING);
         let may_seek = step.state.is_eligible(&step.me) && step.state.check_may_seek(&container).is_ok();
         if !is_wanted || !may_seek || now < self.auctions.next {
             return;

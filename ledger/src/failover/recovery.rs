@@ -8,18 +8,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use godwit_protocol::bounded::Text;
 use godwit_protocol::planted::{self, Bug};
-use godwit_protocol::protection::Recovery;
+use godwit_protocol::protection::{Content, Recovery};
 use godwit_protocol::record::failover::FailoverChange;
 use godwit_protocol::record::recovery::{Explanation, PassCause, PassOn, Recovered, RecoveryOutcome};
 use godwit_protocol::{ContainerId, Epoch, Millis, RecordId, SiteId, Time};
 
 use super::attempts::Attempts;
 use super::owner::{Owner, SOON};
-use super::{Effect, Step};
+use super::{Effect, Now, Step};
 use crate::state::{Holder, State, Tried};
 
 /// The longest wait before another attempt: the container runs nowhere meanwhile.
 const WAIT_MAX: Millis = Millis(8_000);
+
+/// The lease times for which a restart without memory waits for a suspected site with an untried checkpoint.
+const RETURN_GRACE: u64 = 3;
 
 /// A request to bring a container up from one of this site's copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,16 +115,27 @@ impl Recoveries {
         self.attempts.entry(container).or_default().back_off(now, WAIT_MAX);
     }
 
-    pub fn attempted(&mut self, step: &mut Step<'_>, order: RecoveryOrder, result: RecoveryResult) {
+    /// `content` is that of the checkpoint that was tried, if one was.
+    pub fn attempted(
+        &mut self,
+        step: &mut Step<'_>,
+        order: RecoveryOrder,
+        content: Option<Content>,
+        result: RecoveryResult,
+    ) {
         let RecoveryOrder { container, epoch, .. } = order;
         // After its longest wait a site also passes the container to a copy that has failed as often as its own.
         let has_waited = self.attempts.get(&container).is_some_and(|attempts| attempts.wait >= WAIT_MAX);
         let has_next = has_other_copy(step.state, step.me, &container, |tried| has_waited || tried < Tried::Restart);
+        let has_last_memory = content == Some(Content::Memory)
+            && !has_other_copy(step.state, step.me, &container, |tried| tried == Tried::Nothing);
         let verdict = match result {
             _ if next_order(step.state, step.me, container).is_none_or(|next| next.epoch != epoch) => None,
             RecoveryResult::Up(outcome, copy_taken) => {
                 Some(FailoverChange::Recovered(Recovered { container, epoch, outcome, copy_taken }))
             }
+            // The cause may pass, as when the engine restarts.
+            RecoveryResult::Failed(_) if !order.may_restart && has_last_memory && !has_waited => None,
             RecoveryResult::Failed(reason) if !order.may_restart => {
                 Some(FailoverChange::PassOn(PassOn { container, epoch, cause: PassCause::NoMemory, reason }))
             }
@@ -139,11 +153,11 @@ impl Recoveries {
         }
     }
 
-    /// Passes on a container that was to resume, and whose processes have ended with this machine.
+    /// Passes on a container whose processes have ended with this machine.
     pub fn rebooted(&mut self, step: &mut Step<'_>, container: ContainerId, are_copies_stale: bool) {
         let state = step.state;
         let Some(known) = state.container(&container).filter(|known| known.owner == step.me) else { return };
-        if yields_after_reboot(state, &container) && known.open.is_none() && !self.is_down(state, step.me, &container) {
+        if may_pass_on(state, &container) && known.open.is_none() && !self.is_down(state, step.me, &container) {
             let cause = if are_copies_stale { PassCause::StaleCopies } else { PassCause::NoMemory };
             let reason = Text::clipped("its site has rebooted");
             self.decide(step, FailoverChange::PassOn(PassOn { container, epoch: known.epoch, cause, reason }));
@@ -182,8 +196,9 @@ impl Recoveries {
     }
 
     fn bring_up(&mut self, step: &mut Step<'_>, owner: &Owner) {
-        let (state, me, now) = (step.state, step.me, step.now.uptime);
+        let (state, me, Now { wall, uptime: now }) = (step.state, step.me, step.now);
         let wanted = |id: &ContainerId| match next_order(state, me, *id) {
+            Some(order) if awaits_checkpoint(state, wall, &order) => None,
             Some(order) => self.current_verdict(state, id).is_none().then_some((*id, Effect::Recover(order))),
             None if state.container(id)?.owner != me => None,
             None => Some((*id, Effect::Activate(*id, self.pending_takeover(state, id)?))),
@@ -231,13 +246,34 @@ fn is_pass_on(verdict: &FailoverChange) -> bool {
     matches!(verdict, FailoverChange::PassOn(_))
 }
 
-/// Whether a container's owner passes it on after a reboot, in place of starting it. An owner that may append no record
-/// cannot.
+/// Whether a container's owner can pass it on. An owner that may append no record cannot.
 #[must_use]
-pub fn yields_after_reboot(state: &State, id: &ContainerId) -> bool {
+pub fn may_pass_on(state: &State, id: &ContainerId) -> bool {
     state.records_recoveries()
         && state.container(id).is_some_and(|known| state.is_eligible(&known.owner))
-        && state.protected(id).is_some_and(|its| its.protection.recovery == Recovery::Resume)
+        && state.protected(id).is_some()
+}
+
+/// Whether a container's owner passes it on after a reboot, in place of starting it.
+#[must_use]
+pub fn yields_after_reboot(state: &State, id: &ContainerId) -> bool {
+    may_pass_on(state, id) && is_to_resume(state, id)
+}
+
+fn is_to_resume(state: &State, id: &ContainerId) -> bool {
+    state.protected(id).is_some_and(|its| its.protection.recovery == Recovery::Resume)
+}
+
+/// Whether an order would give up memory that a suspected site may yet return with, as after a common loss of power.
+fn awaits_checkpoint(state: &State, wall: Time, order: &RecoveryOrder) -> bool {
+    let (id, grace) = (&order.container, Millis(RETURN_GRACE * state.lease_time().0));
+    let is_awaited = |holder: &Holder| {
+        holder.term.is_some() && holder.tried == Tried::Nothing && state.suspicion(&holder.site).is_some()
+    };
+    order.may_restart
+        && is_to_resume(state, id)
+        && state.recovery(id).is_some_and(|recovery| !recovery.is_stopped && wall.since(recovery.since) < grace)
+        && state.holders(id).iter().any(is_awaited)
 }
 
 /// The order for a container's open recovery, if `me` owns it.
@@ -247,7 +283,7 @@ fn next_order(state: &State, me: SiteId, container: ContainerId) -> Option<Recov
     let ours = succession.holders.iter().find(|holder| (holder.site, holder.term) == (me, recovery.term))?;
     let is_last_resort =
         ours.tried > Tried::Nothing && !has_other_copy(state, me, &container, |tried| tried == Tried::Nothing);
-    let has_no_memory = recovery.is_stopped || state.protected(&container)?.protection.recovery == Recovery::Restart;
+    let has_no_memory = recovery.is_stopped || !is_to_resume(state, &container);
     Some(RecoveryOrder {
         container,
         epoch: known.epoch,

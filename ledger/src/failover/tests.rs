@@ -4,12 +4,14 @@ use std::collections::{BTreeSet, VecDeque};
 
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::capacity::Platform;
+use godwit_protocol::record::failover::StandbyBid;
+use godwit_protocol::record::recovery::RecoveryOutcome;
 use godwit_protocol::site::Config;
-use godwit_protocol::{Address, Message};
+use godwit_protocol::{Address, Message, PerMille};
 
 use super::*;
-use crate::testing::failover::{checkpoint, protected_at};
-use crate::testing::{Mesh, container, key, site};
+use crate::testing::failover::{checkpoint, protected_at, seek, standby_bid};
+use crate::testing::{Mesh, container, key, offer, register, site};
 
 const TICK: Millis = Millis(200);
 
@@ -23,6 +25,8 @@ struct Bench {
     /// Site 0's fence, and its orders.
     fence: Option<Lease>,
     copies: Vec<Option<Lease>>,
+    /// The sites at which every recovery fails.
+    broken: BTreeSet<u8>,
 }
 
 impl Bench {
@@ -34,8 +38,8 @@ impl Bench {
             (Failover::new(key(n), now, 0, &mesh.state, Stored { copies, ..Stored::default() }), idle_site(n))
         };
         let machines = (0..4).map(machine).collect();
-        let (cuts, unsent, fence, copies) = Default::default();
-        let mut bench = Self { mesh, machines, now, cuts, unsent, fence, copies };
+        let (cuts, unsent, fence, copies, broken) = Default::default();
+        let mut bench = Self { mesh, machines, now, cuts, unsent, fence, copies, broken };
         bench.run(10_000);
         bench
     }
@@ -55,18 +59,47 @@ impl Bench {
                         queue.extend(to.map(|to| (to, Input::Message(site(at), message))));
                     }
                     Effect::Append(change) => self.unsent.push((at, change.into())),
-                    Effect::Fence(id, epoch, lease) if at == 0 => {
-                        self.fence = Some(lease);
+                    Effect::Fence(id, epoch, lease) => {
+                        self.fence = if at == 0 { Some(lease) } else { self.fence };
                         queue.push_back((at, Input::Fenced(id, epoch, lease)));
                     }
                     Effect::Copy(order) => {
                         self.copies.push(self.fence);
                         queue.push_back((at, Input::Copied(order.container, Copied::Stored)));
                     }
+                    Effect::Recover(order) => queue.push_back((at, Input::Attempted(order, self.attempt(at, order)))),
                     _ => {}
                 }
             }
         }
+    }
+
+    /// Checkpoints resume, and a site's own copy has lost its processes.
+    fn attempt(&self, at: u8, order: RecoveryOrder) -> RecoveryResult {
+        match (self.broken.contains(&at), order.is_own_copy, order.may_restart) {
+            (false, false, _) => RecoveryResult::Up(RecoveryOutcome::Resumed, None),
+            (false, true, true) => RecoveryResult::Up(RecoveryOutcome::Restarted(Text::default()), None),
+            _ => RecoveryResult::Failed(Text::default()),
+        }
+    }
+
+    fn reboot(&mut self, at: u8) {
+        self.step(at, Input::Rebooted { container: container(1), are_copies_stale: false });
+    }
+
+    /// Makes site 2 the standby, with a copy that the owner doubts.
+    fn replace_standby(&mut self, doubt: StandbyDoubt) {
+        self.mesh.say(0, seek(&[2]));
+        self.mesh.say(2, standby_bid(self.mesh.state.height(), false, 0));
+        self.machines[0].0.set_standby_doubts([(container(1), doubt)].into());
+        self.step(2, Input::Stored(checkpoint(&self.mesh, 0)));
+    }
+
+    /// The owner after a complete recovery, and whether the container has its memory.
+    fn outcome(&self) -> (SiteId, bool) {
+        let succession = self.mesh.state.succession(&container(1)).unwrap();
+        assert_eq!(succession.recovery, None);
+        (self.owner(), succession.memory_loss.is_none())
     }
 
     /// A record is committed if its author reaches a site that reaches a quorum.
@@ -167,4 +200,71 @@ fn a_site_that_stops_for_good_takes_its_last_checkpoint_behind_a_closed_fence() 
     assert_eq!(bench.copies.iter().map(|fence| fence.unwrap().until).collect::<Vec<_>>(), [bench.now]);
     bench.run(4_000);
     assert_eq!(bench.lease_left(), Millis(0));
+}
+
+#[test]
+fn a_rebooted_owner_whose_engine_does_not_start_is_taken_over() {
+    let mut bench = Bench::new();
+    bench.machines[0].0.set_awaits_engine(true);
+    bench.run(20_000);
+    assert_eq!(bench.outcome(), (site(1), true));
+}
+
+#[test]
+fn a_former_standby_keeps_its_copy_until_the_next_reports_that_it_is_ready() {
+    for doubt in [StandbyDoubt::Unreported, StandbyDoubt::Unready] {
+        let mut bench = Bench::new();
+        bench.replace_standby(doubt);
+        bench.run(6_000);
+        assert!(bench.mesh.state.keeps_checkpoint(&site(1), &container(1)), "{doubt:?}");
+        bench.machines[0].0.set_standby_doubts(BTreeMap::new());
+        bench.run(400);
+        assert!(!bench.mesh.state.keeps_checkpoint(&site(1), &container(1)), "{doubt:?}");
+    }
+}
+
+#[test]
+fn the_newer_of_two_checkpoints_is_taken() {
+    let mut bench = Bench::new();
+    bench.replace_standby(StandbyDoubt::Unready);
+    bench.cuts = BTreeSet::from([(0, 1), (0, 2), (0, 3)]);
+    bench.run(16_000);
+    assert_eq!(bench.outcome(), (site(2), true));
+}
+
+#[test]
+fn the_last_copy_with_memory_outlasts_a_short_failure_of_its_site() {
+    for (lasts, outcome) in [(10_000, (site(1), true)), (20_000, (site(0), false))] {
+        let mut bench = Bench::new();
+        bench.broken.insert(1);
+        bench.reboot(0);
+        bench.run(lasts);
+        bench.broken.clear();
+        bench.run(10_000);
+        assert_eq!(bench.outcome(), outcome, "{lasts} ms");
+    }
+}
+
+#[test]
+fn a_restart_without_memory_waits_for_a_suspected_standby_but_not_for_ever() {
+    for (away, outcome) in [(10_000, (site(1), true)), (20_000, (site(0), false))] {
+        let mut bench = Bench::new();
+        // The standby can be suspected because it owns another protected container.
+        let (mesh, other) = (&mut bench.mesh, container(2));
+        let protection = mesh.state.protected(&container(1)).map(|its| its.protection);
+        mesh.say(1, Message::Register(register(2)));
+        mesh.say(1, FailoverChange::Protect { container: other, protection }.into());
+        let (needs, named) = (offer(2, 1, &[]).needs, List::first([site(2)]));
+        mesh.say(1, FailoverChange::SeekStandby { container: other, needs, named }.into());
+        let (round, bid) = (mesh.state.height(), StandbyBid { same_network: false, load: PerMille(0) });
+        mesh.say(2, FailoverChange::StandbyBid { container: other, round, bid }.into());
+        mesh.say(2, FailoverChange::Suspect { site: site(1) }.into());
+
+        bench.cuts = BTreeSet::from([(0, 1), (1, 2), (1, 3)]);
+        bench.reboot(0);
+        bench.run(away);
+        bench.cuts.clear();
+        bench.run(5_000);
+        assert_eq!(bench.outcome(), outcome, "{away} ms");
+    }
 }

@@ -34,7 +34,13 @@ impl World {
             Some(Copy::Exited) if order.is_own_copy && order.may_restart && !fails => self.start_anew(at, container),
             Some(Copy::Exited) if order.is_own_copy => failed("its processes have ended"),
             _ => {
-                self.hosts[at].engine.copies.remove(&container);
+                // The site's own files stay unless a checkpoint can replace them.
+                let host = &mut self.hosts[at];
+                let content = host.protection.copies.get(&container).map(|(checkpoint, _)| checkpoint.body.content);
+                let is_usable = content.is_some_and(|content| content == Content::Memory || order.may_restart);
+                if is_usable || !matches!(present, Some(Copy::Exited)) {
+                    host.engine.copies.remove(&container);
+                }
                 self.restore(at, order, fails)?
             }
         };

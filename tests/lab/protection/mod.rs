@@ -1,6 +1,7 @@
 //! A container that `ps` calls protected comes back, from the newest state that any site holds.
 
 mod leases;
+mod reboots;
 mod recovery;
 mod standbys;
 

@@ -3,62 +3,13 @@
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use godwit_tests::events::Moment;
 use godwit_tests::mesh::Load;
 use godwit_tests::wait::LONG;
-use godwit_tests::{Mesh, Node, Workload};
+use godwit_tests::{Mesh, Workload};
 
 use super::{COPIED, NAME, RARELY, Scene, UNCOPIED, docker_mesh, patient_settings, runc_mesh, small};
-
-#[test]
-fn a_rebooted_owner_passes_its_container_to_the_standby_and_keeps_its_newer_files_aside() -> Result<()> {
-    let mesh = docker_mesh()?;
-    let scene = Scene::new(&mesh, &small(), RARELY)?;
-    scene.write()?;
-
-    // Without a quorum no takeover precedes the owner's return.
-    scene.fourth().power_off()?;
-    scene.owner.power_off()?;
-    scene.owner.power_on()?;
-    scene.continues_from(&scene.copied)?;
-    scene.belongs_to(scene.standby)?;
-    let search = format!("grep -r ' acknowledge {UNCOPIED} ' {}/engine/evicted", scene.owner.data());
-    mesh.until("the owner has set its files aside", LONG, |_| scene.owner.site().shell(&search)).map(drop)
-}
-
-#[test]
-fn a_rebooted_owner_without_a_standby_restarts_from_its_files_and_every_site_reports_the_lost_memory() -> Result<()> {
-    let mesh = runc_mesh(5)?;
-    let scene = Scene::new(&mesh, &small(), RARELY)?;
-    let before = scene.write()?;
-
-    scene.standby.power_off()?;
-    scene.owner.power_off()?;
-    scene.owner.power_on()?;
-    scene.answers()?;
-    ensure!(scene.workload.count()?.instance != before.count.instance, "the process has outlived its machine");
-    ensure!(scene.workload.acknowledged()? == [COPIED, UNCOPIED], "it lacks the owner's files");
-    scene.belongs_to(scene.owner)?;
-    for node in mesh.others(scene.standby) {
-        mesh.until("the site reports the lost memory", LONG, |_| reports_memory_loss(&node, scene.owner))?;
-    }
-    Ok(())
-}
-
-fn reports_memory_loss(viewer: &Node, at: &Node) -> Result<()> {
-    let line = viewer.line(NAME)?;
-    let loss = &line["memory_loss"];
-    let record = loss["record"].as_str().with_context(|| format!("{} shows no memory loss: {line}", viewer.name))?;
-    ensure!(loss["site"] == line["owner"] && loss["site_name"] == at.name.as_str(), "{line}");
-    ensure!(loss["at_ms"].is_u64() && !loss["reason"].is_null(), "{loss}");
-    let text = viewer.show(&["ps"])? + &viewer.health();
-    ensure!(text.contains("lost its memory"), "{text}");
-    let metrics = viewer.get("/metrics")?;
-    let mut samples = metrics.lines().filter(|line| line.starts_with("godwit_memory_losses_total"));
-    ensure!(samples.any(|sample| !sample.ends_with(" 0")), "{} counts no memory loss", viewer.name);
-    viewer.show(&["timeline", record]).map(drop)
-}
 
 #[test]
 fn a_third_site_reports_a_takeover_that_does_not_come_up() -> Result<()> {

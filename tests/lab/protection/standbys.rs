@@ -1,11 +1,12 @@
 //! A usable copy exists throughout offers, moves and the replacement of a standby.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use godwit_tests::mesh::Load;
 use godwit_tests::wait::LONG;
 use godwit_tests::{Lab, Mesh, Node, Workload};
+use serde_json::Value;
 
-use super::{NAME, RARELY, Scene, docker_mesh, patient_settings, runc_mesh, small};
+use super::{COPIED, NAME, RARELY, Scene, docker_mesh, patient_settings, runc_mesh, runc_settings, small};
 
 /// The rate at which a throttled site receives: a MiB takes four seconds.
 const THIN: &str = "2mbit";
@@ -110,4 +111,43 @@ fn a_container_is_protected_again_once_the_engine_of_its_standby_is_back() -> Re
     scene.standby.site().lab().power_on(scene.standby.site())?;
     ensure!(mesh.standby(scene.owner, NAME)?.name == scene.standby.name);
     Ok(())
+}
+
+#[test]
+fn a_standby_without_room_for_the_files_is_reported_and_replaced() -> Result<()> {
+    let mesh = Mesh::in_lab(4, &["--no-engine", "--tmpfs"], &runc_settings())?;
+    let scene = Scene::new(&mesh, &small(), "1s")?;
+    let used = "$(df -m --output=used /var/lib/godwit | tail -n 1)";
+    scene.standby.site().shell(&format!("mount -o remount,size=$(({used} + 128))m /var/lib/godwit"))?;
+    mesh.until("ps names the lack of room", LONG, |_| {
+        let protection = scene.witness.line(NAME)?["protection"].take();
+        let problem = protection["problem"].as_str().unwrap_or_default();
+        ensure!(protection["protected"] == false && problem.contains("MiB are free"), "{protection}");
+        Ok(())
+    })?;
+    ensure!(mesh.fresh_standby(scene.witness, NAME)?.name != scene.standby.name, "it is still the standby");
+    Ok(())
+}
+
+#[test]
+fn a_standby_that_was_down_keeps_the_files_of_a_site_that_was_given_up_and_removed() -> Result<()> {
+    let mesh = Mesh::joined_in_lab(&["--no-engine"], &vec![runc_settings(); 5])?;
+    mesh.node(1).say(&["member", "promote", "--auto"])?;
+    let sites: Vec<Value> = mesh.node(1).ask(&["sites"])?;
+    let member = sites.iter().find(|site| site["role"] == "member").and_then(|site| site["name"].as_str());
+    let owner = mesh.named(member.context("all five sites validate")?)?;
+    // The first site has the operator key, so it must not become the standby.
+    mesh.node(1).say(&["drain"])?;
+    mesh.until("all sites agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
+    let (_, workload) = mesh.deploy(owner, owner, &small().with("--on-site-loss", "resume"))?;
+    workload.acknowledge(COPIED)?;
+    let standby = mesh.fresh_standby(owner, NAME)?;
+
+    standby.kill()?;
+    owner.power_off()?;
+    mesh.until("the lost site can be given up", LONG, |mesh| mesh.node(1).say(&["abandon", &owner.name]))?;
+    mesh.node(1).say(&["member", "remove", &owner.name])?;
+    standby.start()?;
+    let search = format!("grep -r ' acknowledge {COPIED} ' {}/engine/evicted", standby.data());
+    mesh.until("the standby has set the files aside", LONG, |_| standby.site().shell(&search)).map(drop)
 }

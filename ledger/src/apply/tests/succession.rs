@@ -254,3 +254,14 @@ fn a_holder_whose_key_is_rotated_in_the_same_block_is_no_heir() {
     mesh.commit(vec![rotation, pass]);
     is_with(&mesh, 0, true);
 }
+
+#[test]
+fn an_owner_with_a_checkpoint_of_its_container_falls_back_on_the_container_itself() {
+    let mut mesh = protected_at(3);
+    let id = receive(&mut mesh, 0, 1);
+    mesh.say(1, done(id));
+    for is_own_copy in [false, true] {
+        mesh.say(1, pass_on(&mesh, PassCause::NoMemory));
+        is_with(&mesh, 1, is_own_copy);
+    }
+}

@@ -91,6 +91,11 @@ fn is_stream_error(error: &runtime::Error) -> bool {
     matches!(&error.cause, ErrorKind::Pack(cause) | ErrorKind::Session(SessionError::Lost(cause)) if cause.kind() != io::ErrorKind::Other)
 }
 
+/// A deadline does not count: CRIU may miss it at every dump.
+fn is_engine_silent(cause: &ErrorKind) -> bool {
+    cause.is_unclear() && !matches!(cause, ErrorKind::Deadline(_))
+}
+
 impl Protector {
     /// Ends a container's session. No other begins while the slot is held.
     pub(super) async fn end_session(&self, container: ContainerId) -> OwnedMutexGuard<Option<Session>> {
@@ -136,9 +141,6 @@ impl Protector {
             if result == Copied::Stored {
                 host.failover.freshness.stored(container);
             }
-            let is_unready =
-                result == Copied::Stored && host.states.table().fault(&order.standby, &container).is_some();
-            let result = if is_unready { Copied::StandbyUnready } else { result };
             host.enqueue_failover(Input::Copied(container, result));
         });
     }
@@ -188,6 +190,8 @@ impl Protector {
             }
             // A handoff or the end of the lease has come between. Neither is a reason to give up the memory.
             ErrorKind::Frozen | ErrorKind::NoLease => Ok((Copied::Failed, None)),
+            // Nor is an engine that does not answer.
+            ref cause if is_engine_silent(cause) => Ok((Copied::Failed, fault)),
             _ if with_memory && session.failures + 1 >= FAILURES_MAX => match save(false).await {
                 Ok(saved) => {
                     self.commit(session, order, Content::Files, Some(saved)).await.map(|()| (Copied::Stored, fault))
@@ -232,6 +236,7 @@ impl Protector {
             Some(Content::Stopped) => Ok((Copied::Failed, None)),
             // It may have those files without having reported them yet, so nothing replaces them.
             None => Ok((Copied::Failed, fault)),
+            Some(_) if is_engine_silent(&error.cause) => Ok((Copied::Failed, fault)),
             // A checkpoint without files keeps a takeover from running the container again.
             Some(_) => self.commit(session, order, Content::Stopped, None).await.map(|()| (Copied::Failed, fault)),
         }

@@ -48,8 +48,11 @@ impl Protector {
     pub(super) async fn retire_store(self: Arc<Self>, container: ContainerId) {
         let (store, state) = (self.path(STANDBY, container), self.config.data_dir.join(ENGINE));
         let is_abandoned = |ledger: &State| {
-            let is_taken = ledger.container(&container).is_none() || ledger.was_abandoned(&container);
-            is_taken && standby::statement(&store).is_some_and(|last| ledger.has_leftover(last.author, container))
+            standby::statement(&store).is_some_and(|last| match ledger.container(&container) {
+                Some(known) => ledger.was_abandoned(&container) && last.body.epoch < known.epoch,
+                // The removal of a member ends its leftovers.
+                None => ledger.has_leftover(last.author, container) || ledger.member(&last.author).is_none(),
+            })
         };
         let is_last = is_abandoned(&self.remote.ledger.borrow());
         if is_last {

@@ -203,6 +203,11 @@ impl Host {
         if !self.site.is_awake() {
             return Ok(());
         }
+        if !matches!(input, Input::Message(..)) {
+            let (doubts, awaits_engine) = (self.standby_doubts(), self.load.engine_absent && self.has_rebooted());
+            self.failover.machine.set_standby_doubts(doubts);
+            self.failover.machine.set_awaits_engine(awaits_engine);
+        }
         for effect in self.failover.machine.step(clocks(), self.ledger.state(), &mut self.site, input) {
             match effect {
                 Effect::KeepLongestLease(duration) => {

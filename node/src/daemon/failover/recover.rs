@@ -31,6 +31,8 @@ use crate::storage::markers::Markers;
 /// The markers of the attempts whose processes may run. One that restarts a container holds the reason.
 const RECOVERING: &str = "recovering";
 
+const ONLY_FILES: &str = "its checkpoint has only its files";
+
 /// Why an attempt has not brought a container up.
 struct Setback {
     reason: String,
@@ -234,8 +236,11 @@ impl Protector {
         self.begin_attempt(container, Some(GONE))?;
         match runtime.start(container).await {
             Ok(()) => Ok(RecoveryOutcome::Restarted(Text::clipped(GONE))),
-            Err(Error { cause: cause @ ErrorKind::StillRunning, .. }) => Err(Setback::unclear(cause)),
-            Err(error) => Err(error.into()),
+            // A start can fail after its processes have begun.
+            Err(error) => match runtime.state(container).await {
+                Ok(State::Ended { .. } | State::Absent) => Err(error.into()),
+                _ => Err(Setback::unclear(error.cause)),
+            },
         }
     }
 
@@ -248,21 +253,27 @@ impl Protector {
         let markers = self.recovering();
         let unless_begun = |reason: String| Setback { reason, may_run: markers.has(&container) };
         isolate(&known).await.map_err(|setback| unless_begun(setback.reason))?;
-        match self.remote.runtime.state(container).await.map_err(|error| unless_begun(error.cause.to_string()))? {
-            State::Running => return self.let_run(container).await,
-            // Its files are newer than the checkpoint's.
-            State::Ended { .. } => self.evict(container).await.map_err(|error| Setback::certain(error.cause))?,
-            State::Prepared | State::Absent => {}
+        let state =
+            self.remote.runtime.state(container).await.map_err(|error| unless_begun(error.cause.to_string()))?;
+        if state == State::Running {
+            return self.let_run(container).await;
         }
         let (_turn, store) = (self.stores.seize(container).await, self.path(STANDBY, container));
         let up = async {
             let unpacked = spawn_blocking(move || Unpacked::open(&store)).await.map_err(Setback::certain)?;
             let checkpoint = Arc::new(unpacked.map_err(Setback::certain)?);
             check(&known, container, &checkpoint.spec)?;
+            if !checkpoint.has_memory() && !allowed.may_restart {
+                return Err(Setback::certain(ONLY_FILES));
+            }
             self.make_ready(container, &checkpoint).await.map_err(Setback::certain)?;
             Ok(checkpoint)
         };
         let checkpoint = up.await.map_err(|setback: Setback| unless_begun(setback.reason))?;
+        if matches!(state, State::Ended { .. }) {
+            // Its files are newer than the checkpoint's.
+            self.evict(container).await.map_err(|error| Setback::certain(error.cause))?;
+        }
         let up = self.start_from(checkpoint, &known, allowed).await;
         if up.as_ref().is_err_and(|setback| !setback.may_run) {
             // A failure may follow the start of the processes.
@@ -288,7 +299,7 @@ impl Protector {
             return Ok(RecoveryOutcome::Stopped);
         }
         let recover = |with_memory| self.runtime.recover(Arc::clone(&checkpoint), known.address, with_memory);
-        let mut reason = "its checkpoint has only its files".to_owned();
+        let mut reason = ONLY_FILES.to_owned();
         if checkpoint.has_memory() {
             self.begin_attempt(container, None)?;
             match recover(true).await {

@@ -1,7 +1,9 @@
 //! Says how well containers are protected: in this site's report, in views, in health and in metrics.
 
+use std::collections::BTreeMap;
 use std::time::Instant;
 
+use godwit_ledger::failover::StandbyDoubt;
 use godwit_ledger::refusal::Refusal;
 use godwit_ledger::state::Container;
 use godwit_protocol::bounded::{List, Text};
@@ -56,6 +58,20 @@ impl Host {
             faults.insert(*id, "it is cut off and paused: its site has no lease from the validators".to_owned());
         }
         List::first(faults.iter().map(|(container, why)| Fault { container: *container, why: Text::clipped(why) }))
+    }
+
+    /// The local containers whose standbys do not report a copy that they could start.
+    pub(super) fn standby_doubts(&self) -> BTreeMap<ContainerId, StandbyDoubt> {
+        let (state, table) = (self.ledger.state(), self.states.table());
+        let doubt = |id: ContainerId| {
+            let standby = state.standby(&id)?;
+            if table.fault(&standby.site, &id).is_some() {
+                return Some((id, StandbyDoubt::Unready));
+            }
+            let is_reported = table.copy(&standby.site, &id).is_some_and(|copy| copy.term == standby.term);
+            (!is_reported).then_some((id, StandbyDoubt::Unreported))
+        };
+        state.all_protected().filter(|(_, known, _)| known.owner == self.me).filter_map(|(id, ..)| doubt(id)).collect()
     }
 
     pub(in crate::daemon) fn measure_protection(&mut self) {

@@ -11,11 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use godwit_ledger::failover::{may_pass_on, yields_after_reboot};
 use godwit_protocol::ContainerId;
 use tokio::sync::{mpsc, oneshot};
 use tracing::{info, warn};
 
-use crate::daemon::{Host, LoopCommand};
+use crate::daemon::{Host, LoopCommand, on_loop};
 use crate::runtime::traits::ContainerRuntime;
 use crate::runtime::{Error, ErrorKind, State};
 use crate::storage::layout::{BEGUN, ENDED, HANDOFFS, RESTARTED, STOPPED};
@@ -42,9 +43,9 @@ struct Revival {
 }
 
 impl Revival {
-    async fn run(self, runtime: Arc<dyn ContainerRuntime>) {
+    async fn run(self, runtime: Arc<dyn ContainerRuntime>, protected: Vec<ContainerId>) {
         if self.restarted.exists()
-            && let Err(error) = self.note(&ended(runtime.as_ref()).await)
+            && let Err(error) = self.note(&ended(runtime.as_ref(), protected).await)
         {
             warn!(%error, "cannot record the containers to start after the reboot: some may stay stopped");
         }
@@ -76,12 +77,13 @@ impl Revival {
     }
 }
 
-/// What has ended, as soon as the engine says so: it may be up later than this site.
-async fn ended(runtime: &dyn ContainerRuntime) -> Vec<ContainerId> {
+/// The containers that have exited, and those of `protected` that the engine has lost. Waits for the engine, which may start later.
+async fn ended(runtime: &dyn ContainerRuntime, mut protected: Vec<ContainerId>) -> Vec<ContainerId> {
     loop {
         if let Ok(found) = runtime.list().await {
+            protected.retain(|id| found.iter().all(|found| found.spec.deploy.container != *id));
             let ended = found.into_iter().filter(|found| matches!(found.state, State::Ended { .. }));
-            return ended.map(|found| found.spec.deploy.container).collect();
+            return ended.map(|found| found.spec.deploy.container).chain(protected).collect();
         }
         tokio::time::sleep(AGAIN).await;
     }
@@ -93,7 +95,8 @@ impl Host {
         let (restarted, ended) = (self.context.config.data_dir.join(RESTARTED), self.ended());
         if self.context.config.revive {
             let revival = Revival { restarted, ended, commands: self.context.commands.clone() };
-            tokio::spawn(revival.run(Arc::clone(&self.context.runtime)));
+            let protected = self.ledger.state().all_protected().map(|(id, ..)| id).filter(|id| self.owns(id));
+            tokio::spawn(revival.run(Arc::clone(&self.context.runtime), protected.collect()));
         } else {
             // Else it would be made up for when that changes, whenever that is.
             let _ = fs::remove_file(restarted);
@@ -108,10 +111,11 @@ impl Host {
             let _ = tell.send(is_to_run.is_some());
             return;
         }
-        if godwit_ledger::failover::yields_after_reboot(self.ledger.state(), &container) {
+        if yields_after_reboot(self.ledger.state(), &container) {
             return self.pass_on_after_reboot(container, tell);
         }
         let (starting, name) = (self.starting(container), self.history.container(&container));
+        let (passes_on, commands) = (may_pass_on(self.ledger.state(), &container), self.context.commands.clone());
         self.tasks.start_other(container, async move {
             let is_settled = match starting.await {
                 Ok(()) => {
@@ -123,6 +127,9 @@ impl Host {
                 Err(error) if error.cause.is_unclear() || matches!(error.cause, ErrorKind::NoLease) => false,
                 Err(error) => {
                     warn!(%container, %name, %error, "cannot start a container after the reboot");
+                    if passes_on {
+                        return drop(on_loop(&commands, move |host| host.pass_on_after_reboot(container, tell)).await);
+                    }
                     true
                 }
             };
@@ -172,7 +179,7 @@ impl Host {
     }
 
     /// Whether the containers that a reboot has ended are still to be marked.
-    pub(super) fn has_rebooted(&self) -> bool {
+    pub(in crate::daemon) fn has_rebooted(&self) -> bool {
         self.context.config.data_dir.join(RESTARTED).exists()
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use godwit_layer::Form;
 use godwit_protocol::ContainerId;
+use godwit_protocol::container::Kind;
 
 use super::Containers;
 use super::kept_volumes::rename;
@@ -32,7 +33,8 @@ impl<E: Engine> Containers<E> {
             let mut upper = found.upper();
             self.kill(container, &found).await?;
             if upper.is_none()
-                && let Ok(Some(pending)) = self.locate_upper(container).await
+                && found.spec()?.deploy.kind == Kind::Stateful
+                && let Some(pending) = self.locate_upper(container).await?
             {
                 upper = found.upper();
                 self.cancel_start(container, &pending).await;

@@ -1,0 +1,113 @@
+//! An owner reboots, and is back before any takeover.
+
+use anyhow::{Context, Result, ensure};
+use godwit_tests::genesis::Settings;
+use godwit_tests::mesh::Load;
+use godwit_tests::wait::LONG;
+use godwit_tests::workload::IMAGE;
+use godwit_tests::{Mesh, Node};
+
+use super::{COPIED, NAME, RARELY, Scene, UNCOPIED, docker_mesh, runc_mesh, small};
+
+/// Reboots the owner, and runs a script there before Godwit starts. Without a quorum no takeover precedes its return.
+fn reboot(scene: &Scene, bystander: &Node, script: &str) -> Result<()> {
+    let host = scene.owner.site();
+    bystander.power_off()?;
+    scene.owner.power_off()?;
+    host.lab().power_on(host)?;
+    host.shell(script)?;
+    scene.owner.start()
+}
+
+fn keeps_newer_files_aside(Scene { mesh, owner, .. }: &Scene) -> Result<()> {
+    let search = format!("grep -r ' acknowledge {UNCOPIED} ' {}/engine/evicted", owner.data());
+    mesh.until("the owner has set its files aside", LONG, |_| owner.site().shell(&search)).map(drop)
+}
+
+#[test]
+fn a_rebooted_owner_passes_its_container_to_the_standby_and_keeps_its_newer_files_aside() -> Result<()> {
+    let mesh = docker_mesh()?;
+    let scene = Scene::new(&mesh, &small(), RARELY)?;
+    scene.write()?;
+    reboot(&scene, scene.fourth(), "true")?;
+    scene.continues_from(&scene.copied)?;
+    scene.belongs_to(scene.standby)?;
+    keeps_newer_files_aside(&scene)
+}
+
+/// With containerd's image store only a start shows where the layer is, and a taken port fails that start.
+#[test]
+fn a_rebooted_owner_removes_no_container_whose_files_it_cannot_reach_yet() -> Result<()> {
+    let mesh = Mesh::in_lab(4, &["--newest-docker", "1"], &Settings::for_tests())?;
+    let scene = Scene::new(&mesh, &small().with("--publish", "8080:8080"), RARELY)?;
+    scene.write()?;
+    let rival = format!("docker run -d --name rival --network host {IMAGE} --memory-mb 1 --shared-mb 0");
+    reboot(&scene, scene.fourth(), &rival)?;
+    scene.continues_from(&scene.copied)?;
+    mesh.until("the owner has tried to end its copy", LONG, |_| {
+        ensure!(scene.owner.logged("cannot end a container's old copy")? > 0, "no attempt has failed");
+        Ok(())
+    })?;
+    scene.owner.site().shell("docker rm --force rival")?;
+    keeps_newer_files_aside(&scene)
+}
+
+#[test]
+fn a_rebooted_owner_whose_engine_does_not_start_is_taken_over() -> Result<()> {
+    let mesh = docker_mesh()?;
+    let scene = Scene::new(&mesh, &small(), RARELY)?;
+    reboot(&scene, scene.fourth(), "kill -KILL $(cat /run/docker.pid)")?;
+    scene.continues_from(&scene.copied)?;
+    scene.belongs_to(scene.standby)
+}
+
+#[test]
+fn a_rebooted_owner_passes_on_the_containers_that_a_prune_has_removed() -> Result<()> {
+    let mesh = docker_mesh()?;
+    let resumed = Scene::new(&mesh, &small(), RARELY)?;
+    let restarted = Scene::new(&mesh, &Load::new("restarted", 4), RARELY)?;
+    restarted.owner.say(&["update", restarted.name, "--on-site-loss", "restart"])?;
+    let bystander = mesh.bystander(&[resumed.owner, resumed.standby, restarted.standby]);
+    reboot(&resumed, bystander, "docker container prune --force")?;
+    mesh.taken_over(resumed.standby, resumed.name)?;
+    mesh.taken_over(restarted.standby, restarted.name)?;
+
+    bystander.power_on()?;
+    resumed.continues_from(&resumed.copied)?;
+    restarted.answers()?;
+    ensure!(restarted.workload.acknowledged()? == [COPIED], "it lacks its files");
+    Ok(())
+}
+
+#[test]
+fn a_rebooted_owner_without_a_standby_restarts_from_its_files_and_every_site_reports_the_lost_memory() -> Result<()> {
+    let mesh = runc_mesh(5)?;
+    let scene = Scene::new(&mesh, &small(), RARELY)?;
+    let before = scene.write()?;
+
+    scene.standby.power_off()?;
+    scene.owner.power_off()?;
+    scene.owner.power_on()?;
+    scene.answers()?;
+    ensure!(scene.workload.count()?.instance != before.count.instance, "the process has outlived its machine");
+    ensure!(scene.workload.acknowledged()? == [COPIED, UNCOPIED], "it lacks the owner's files");
+    scene.belongs_to(scene.owner)?;
+    for node in mesh.others(scene.standby) {
+        mesh.until("the site reports the lost memory", LONG, |_| reports_memory_loss(&node, scene.owner))?;
+    }
+    Ok(())
+}
+
+fn reports_memory_loss(viewer: &Node, at: &Node) -> Result<()> {
+    let line = viewer.line(NAME)?;
+    let loss = &line["memory_loss"];
+    let record = loss["record"].as_str().with_context(|| format!("{} shows no memory loss: {line}", viewer.name))?;
+    ensure!(loss["site"] == line["owner"] && loss["site_name"] == at.name.as_str(), "{line}");
+    ensure!(loss["at_ms"].is_u64() && !loss["reason"].is_null(), "{loss}");
+    let text = viewer.show(&["ps"])? + &viewer.health();
+    ensure!(text.contains("lost its memory"), "{text}");
+    let metrics = viewer.get("/metrics")?;
+    let mut samples = metrics.lines().filter(|line| line.starts_with("godwit_memory_losses_total"));
+    ensure!(samples.any(|sample| !sample.ends_with(" 0")), "{} counts no memory loss", viewer.name);
+    viewer.show(&["timeline", record]).map(drop)
+}
