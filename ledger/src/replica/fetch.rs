@@ -143,7 +143,8 @@ impl Replica {
                 );
             }
         } else {
-            self.distrust(from, Offence::OtherBlocks);
+            // It may be the late answer to an earlier request, so the site is avoided without being accused.
+            self.catch_up.blame(&from, self.host.now);
         }
         self.ask();
     }

@@ -348,3 +348,13 @@ fn requests_wait_for_their_turn_so_that_nobody_takes_all_the_time() {
     }
     assert_eq!(served, 5);
 }
+
+#[test]
+fn a_late_answer_about_pruned_blocks_gets_nobody_accused() {
+    let late: Habit =
+        |_, asked| matches!(asked, LedgerMessage::Fetch { .. }).then_some(LedgerMessage::Pruned { base: Height(1) });
+    let mut world = World::new(source(250, 10), &[late, archive], true, None);
+    world.run();
+    assert!(world.is_level() && world.asked.contains(&(0, "fetch")));
+    assert_eq!(world.blamed(), BTreeSet::new());
+}
