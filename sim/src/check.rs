@@ -275,7 +275,17 @@ impl Checker {
         if let Some((id, auction)) = state.offers().find(|(id, _)| !theirs(id)) {
             return refuse(format!("offer {id:?} is still open at {:?}, attempt {}", auction.phase, auction.attempt));
         }
-        for (id, known) in state.containers() {
+        // A container can pass to a standby that has no copy yet, from a site that then lies or is lost.
+        let is_lost = |id: &ContainerId| {
+            let has_copy = |host: &Host| {
+                let has_checkpoint = host.process.as_ref().is_none_or(|its| its.failover.copy(id).is_some());
+                host.is_sound() && (has_checkpoint || host.engine.copies.contains_key(id))
+            };
+            state.recovery(id).is_some()
+                && state.holders(id).iter().any(|holder| !sound(&holder.site))
+                && !hosts.iter().any(has_copy)
+        };
+        for (id, known) in state.containers().filter(|(id, _)| !is_lost(id)) {
             for (at, host) in hosts.iter().enumerate().filter(|(_, host)| host.is_sound()) {
                 match (host.engine.copies.get(id), host.id == known.owner) {
                     (Some(Copy::Running { lacks: None, .. }), true) | (None, false) => {}
@@ -300,7 +310,9 @@ impl Checker {
             if let Some(Capacity { memory, .. }) = host.capacity(now).filter(|has| has.memory.reserved != room) {
                 return refuse(format!("site {at} still reserves {}", memory.reserved));
             }
-            let stuck = state.containers().find(|(id, known)| known.owner == host.id && !host.may_offer(now, id));
+            let stuck = state
+                .containers()
+                .find(|(id, known)| known.owner == host.id && !is_lost(id) && !host.may_offer(now, id));
             if let Some((id, _)) = stuck.filter(|_| state.is_eligible(&host.id)) {
                 return refuse(format!("site {at} owns {id:?} and cannot offer it"));
             }

@@ -49,7 +49,9 @@ impl World {
 
     fn restore(&mut self, at: usize, order: RecoveryOrder, fails: bool) -> Result<RecoveryResult, Violation> {
         let (container, protection) = (order.container, &self.hosts[at].protection);
-        let copy = protection.copies.get(&container).filter(|_| !order.is_own_copy && !fails);
+        // As in the daemon, a store that is left from an earlier term does not count.
+        let counts = self.hosts[at].process.as_ref().is_some_and(|its| its.failover.copy(&container).is_some());
+        let copy = protection.copies.get(&container).filter(|_| counts && !order.is_own_copy && !fails);
         let Some((checkpoint, count)) = copy.map(|(checkpoint, count)| (checkpoint.body, *count)) else {
             return Ok(failed("its copy cannot be brought up"));
         };
