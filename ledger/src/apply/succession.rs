@@ -141,9 +141,12 @@ impl Work {
         let (owner, term) = (holders[heir].site, holders[heir].term);
         let (from, open) = self.state.container(&container).map(|known| (known.owner, known.open)).expect("checked");
         let earlier = self.state.recovery(&container).copied();
-        let lost = earlier.and(self.state.takeover(&container)).map_or(from, |taken| taken.from);
+        let lost = earlier.and(self.state.takeover(&container)).map(|taken| taken.from);
+        // A silent heir may have run the container, so its return to the first site is a takeover too.
+        let lost = lost.filter(|lost| *lost != owner || reason.is_some()).unwrap_or(from);
         let is_stopped = checkpoint.is_some_and(|checkpoint| checkpoint.content == Content::Stopped);
-        let recovery = OpenRecovery { term, ..earlier.unwrap_or(OpenRecovery { term, is_stopped, since: self.at }) };
+        let (is_stopped, since) = earlier.map_or((is_stopped, self.at), |earlier| (earlier.is_stopped, earlier.since));
+        let recovery = OpenRecovery { term, is_stopped, since, passed: self.at };
 
         let keepers = holders.iter().filter(|holder| holder.term.is_none()).map(|holder| holder.site);
         let tables = &mut self.state.extensions.failover;

@@ -272,7 +272,7 @@ fn awaits_checkpoint(state: &State, wall: Time, order: &RecoveryOrder) -> bool {
     };
     order.may_restart
         && is_to_resume(state, id)
-        && state.recovery(id).is_some_and(|recovery| !recovery.is_stopped && wall.since(recovery.since) < grace)
+        && state.recovery(id).is_some_and(|recovery| !recovery.is_stopped && wall.since(recovery.passed) < grace)
         && state.holders(id).iter().any(is_awaited)
 }
 

@@ -69,6 +69,8 @@ pub struct OpenRecovery {
     pub is_stopped: bool,
     /// The block time at which the recovery began.
     pub since: Time,
+    /// The block time at which the present owner got the container.
+    pub passed: Time,
 }
 
 /// A restart without memory.

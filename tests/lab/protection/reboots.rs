@@ -19,6 +19,12 @@ fn reboot(scene: &Scene, bystander: &Node, script: &str) -> Result<()> {
     scene.owner.start()
 }
 
+/// A script that starts another server on port 8080, and waits until it listens.
+fn rival() -> String {
+    let start = format!("docker run -d --name rival --network host {IMAGE} --memory-mb 1 --shared-mb 0");
+    format!("{start} && curl -s --retry 30 --retry-delay 1 --retry-connrefused http://127.0.0.1:8080/")
+}
+
 fn keeps_newer_files_aside(Scene { mesh, owner, .. }: &Scene) -> Result<()> {
     let search = format!("grep -r ' acknowledge {UNCOPIED} ' {}/engine/evicted", owner.data());
     mesh.until("the owner has set its files aside", LONG, |_| owner.site().shell(&search)).map(drop)
@@ -41,8 +47,7 @@ fn a_rebooted_owner_removes_no_container_whose_files_it_cannot_reach_yet() -> Re
     let mesh = Mesh::in_lab(4, &["--newest-docker", "1"], &Settings::for_tests())?;
     let scene = Scene::new(&mesh, &small().with("--publish", "8080:8080"), RARELY)?;
     scene.write()?;
-    let rival = format!("docker run -d --name rival --network host {IMAGE} --memory-mb 1 --shared-mb 0");
-    reboot(&scene, scene.fourth(), &rival)?;
+    reboot(&scene, scene.fourth(), &rival())?;
     scene.continues_from(&scene.copied)?;
     mesh.until("the owner has tried to end its copy", LONG, |_| {
         ensure!(scene.owner.logged("cannot end a container's old copy")? > 0, "no attempt has failed");
@@ -50,6 +55,23 @@ fn a_rebooted_owner_removes_no_container_whose_files_it_cannot_reach_yet() -> Re
     })?;
     scene.owner.site().shell("docker rm --force rival")?;
     keeps_newer_files_aside(&scene)
+}
+
+#[test]
+fn an_unprotected_container_starts_after_a_reboot_once_its_port_is_free() -> Result<()> {
+    let mesh = Mesh::in_lab(1, &[], &Settings::for_tests())?;
+    let (owner, host) = (mesh.node(1), mesh.node(1).site());
+    let (_, workload) = mesh.deploy(owner, owner, &small().with("--publish", "8080:8080"))?;
+    owner.power_off()?;
+    host.lab().power_on(host)?;
+    host.shell(&rival())?;
+    owner.start()?;
+    mesh.until("its start has failed", LONG, |_| {
+        ensure!(owner.logged("cannot start a container after the reboot")? > 0, "no attempt has failed");
+        Ok(())
+    })?;
+    host.shell("docker rm --force rival")?;
+    mesh.until("the workload answers", LONG, |_| workload.count()).map(drop)
 }
 
 #[test]

@@ -93,10 +93,13 @@ fn ps_keeps_saying_why_a_stopped_container_with_unreadable_files_is_not_protecte
     let mesh = runc_mesh(4)?;
     let scene = Scene::new(&mesh, &small().with("--volume", "/data"), RARELY)?;
     let owner = scene.owner;
+    // Its session with the standby has the directory open.
+    owner.kill()?;
     owner
         .site()
         .shell(&format!("cd $(find {}/engine -type d -name upper -prune)/.. && mv volumes lost", owner.data()))?;
-    owner.say(&["stop", NAME])?;
+    owner.start()?;
+    mesh.until("the container stops", LONG, |_| owner.say(&["stop", NAME]))?;
     let names_the_cause = || {
         let protection = scene.witness.line(NAME)?["protection"].take();
         let problem = protection["problem"].as_str().unwrap_or_default();

@@ -184,6 +184,8 @@ fn a_former_owner_takes_the_container_back_from_a_new_one_that_falls_silent() {
     mesh.say(0, take_back(&mesh, &copy, &[0, 2, 3]));
     is_with(&mesh, 0, true);
     assert_eq!(mesh.state.standing(&site(1)).unwrap().last_takeover, mesh.state.height());
+    assert_eq!(mesh.state.takeover(&container(1)).unwrap().from, site(1));
+    assert_eq!(mesh.state.recovery(&container(1)).unwrap().passed, mesh.state.time());
 }
 
 #[test]

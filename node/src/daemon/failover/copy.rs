@@ -87,6 +87,10 @@ async fn close(slot: &mut Option<Session>) {
     }
 }
 
+fn closed() -> io::Error {
+    io::Error::other("it has closed the stream; see its log")
+}
+
 fn is_stream_error(error: &runtime::Error) -> bool {
     matches!(&error.cause, ErrorKind::Pack(cause) | ErrorKind::Session(SessionError::Lost(cause)) if cause.kind() != io::ErrorKind::Other)
 }
@@ -125,6 +129,8 @@ impl Protector {
             Ok(outcome) => outcome,
             Err(error) => {
                 close(&mut slot).await;
+                let is_closed = matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::BrokenPipe);
+                let error = if is_closed { closed() } else { error };
                 (
                     Copied::StandbyFailed,
                     Some(format!("{} takes no checkpoint: {error}", self.remote.name_of(&order.standby))),
@@ -251,7 +257,7 @@ impl Protector {
         let (remote, nonce) = (&self.remote, Hash(rand::random()));
         let mut stream = remote.net.open(order.standby, Protocol::Standby).await.map_err(io::Error::other)?;
         stream.write_all(&[&order.container.0[..], &order.term.0.to_be_bytes(), &nonce.0].concat()).await?;
-        let refused = |_| io::Error::other("it has closed the stream; see its log");
+        let refused = |_| closed();
         let transfer = remote.images.transfer(nonce);
         if stream.read_u8().await.map_err(refused)? == IMAGE_WANTED {
             let image =

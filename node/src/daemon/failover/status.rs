@@ -156,8 +156,9 @@ impl Snapshot {
 
     pub(in crate::daemon) fn takeover(&self, id: &ContainerId) -> Option<TakeoverView> {
         let owner = self.state.container(id)?.owner;
-        let taken = self.state.takeover(id).filter(|taken| taken.from != owner)?;
         let recovered = self.state.succession(id).and_then(|succession| succession.copy_taken);
+        // A site that continues from a checkpoint of its own container has lost state too.
+        let taken = self.state.takeover(id).filter(|taken| taken.from != owner || recovered.is_some())?;
         Some(TakeoverView {
             record: taken.record,
             from: taken.from,

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{FutureExt, join_all};
 use godwit_ledger::failover::{may_pass_on, yields_after_reboot};
 use godwit_protocol::ContainerId;
 use tokio::sync::{mpsc, oneshot};
@@ -24,6 +24,9 @@ use crate::storage::markers::Markers;
 
 /// How often is asked again what is not certain yet, and an engine that is not up yet.
 const AGAIN: Duration = Duration::from_secs(3);
+
+/// The further wait after a failure that may pass, as with a full disk or a taken port.
+const AFTER_FAILURE: Duration = Duration::from_secs(7);
 
 /// Writes down that the machine was restarted since this site's last life, if it was: then what that had in memory, in
 /// `run`, is gone. To be asked before it is made anew. No boot id would tell: sites of the lab share a kernel.
@@ -44,10 +47,12 @@ struct Revival {
 
 impl Revival {
     async fn run(self, runtime: Arc<dyn ContainerRuntime>, protected: Vec<ContainerId>) {
-        if self.restarted.exists()
-            && let Err(error) = self.note(&ended(runtime.as_ref(), protected).await)
-        {
-            warn!(%error, "cannot record the containers to start after the reboot: some may stay stopped");
+        if self.restarted.exists() {
+            let ended = ended(runtime.as_ref(), protected).await;
+            while let Err(error) = self.note(&ended) {
+                warn!(%error, "cannot record the containers to start after the reboot: trying again");
+                tokio::time::sleep(AFTER_FAILURE).await;
+            }
         }
         self.settle_all().await;
     }
@@ -129,6 +134,10 @@ impl Host {
                     warn!(%container, %name, %error, "cannot start a container after the reboot");
                     if passes_on {
                         return drop(on_loop(&commands, move |host| host.pass_on_after_reboot(container, tell)).await);
+                    }
+                    if !matches!(error.cause, ErrorKind::Absent) {
+                        // Outside the container's queue, where an operator's command may wait.
+                        return drop(tokio::spawn(tokio::time::sleep(AFTER_FAILURE).map(|()| tell.send(false))));
                     }
                     true
                 }

@@ -10,7 +10,7 @@ use godwit_protocol::bounded::List;
 use godwit_protocol::{SiteId, decode, encode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
@@ -22,6 +22,9 @@ const PACE: Duration = Duration::from_millis(50);
 
 /// The longest pause before a stream is opened again.
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
+
+/// A stream without a report for this long is opened anew: its connection may be dead while another works.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
 
 /// The tasks that read other sites' reports.
 pub(in crate::daemon) struct Subscriptions {
@@ -87,9 +90,10 @@ async fn subscribe(net: Endpoint, states: States, site: SiteId) {
                     sleep(PACE).await;
                 }
             }
-            // The first release reports nothing. Its containers count as running while it is heard.
+            // The first release reports nothing. Its containers count as running while it is heard. A connection that
+            // breaks during the negotiation gives the same error, so this is not final.
             Err(OpenError::Unsupported { .. }) => {
-                return states.set(
+                states.set(
                     site,
                     Some(Arc::new(Report {
                         is_complete: true,
@@ -107,9 +111,9 @@ async fn subscribe(net: Endpoint, states: States, site: SiteId) {
     }
 }
 
-/// The next report; none if the stream has ended or is malformed.
+/// The next report; none if the stream has ended, is silent or is malformed.
 async fn read(net: &Endpoint, site: SiteId, stream: &mut PeerStream) -> Option<Report> {
-    let length = stream.read_u32().await.ok()? as usize;
+    let length = timeout(SILENCE_MAX, stream.read_u32()).await.ok()?.ok()? as usize;
     if length > REPORT_MAX {
         net.refusals().refuse(site, Refusal::BadFrame);
         return None;
@@ -117,4 +121,24 @@ async fn read(net: &Endpoint, site: SiteId, stream: &mut PeerStream) -> Option<R
     let mut bytes = vec![0; length];
     stream.read_exact(&mut bytes).await.ok()?;
     decode(&bytes).inspect_err(|_| net.refusals().refuse(site, Refusal::Malformed)).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use godwit_net::testing::{TCP, pair, soon};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_site_whose_stream_could_not_be_negotiated_is_asked_again() {
+        let ((reader, reporter), ours, theirs) = (pair(TCP).await, States::default(), States::default());
+        let (site, mut table) = (reporter.net.site(), ours.table.subscribe());
+        let mut subscriptions = Subscriptions::start(&reader.net, &ours);
+        subscriptions.connected(site);
+        let assumed = Report::clone(&soon(table.wait_for(|table| table.0.contains_key(&site))).await.unwrap().0[&site]);
+
+        theirs.set_own(site, Report { is_complete: false, ..assumed });
+        Subscriptions::start(&reporter.net, &theirs);
+        soon(table.wait_for(|table| table.0.get(&site).is_some_and(|report| !report.is_complete))).await.unwrap();
+    }
 }

@@ -23,6 +23,9 @@ pub const RETRANSMIT_MS: u64 = 125_000;
 /// A fault still explains a takeover or an exit this long after its end: a lease, a suspicion and their records.
 const AFTERMATH_MS: u64 = 20_000;
 
+/// The most steps that are printed with a violation.
+const NEAR_MAX: usize = 16;
+
 /// The promise that was broken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -56,7 +59,8 @@ impl Violation {
         let time = |ms: u64| format!("{} (+{})", clock(ms), seconds(ms.saturating_sub(history.began_ms)));
         let times = |span: Span| format!("{} to {}", time(span.from_ms), time(span.to_ms));
         let mut text = format!("{:?}: {}, {}\n  {}\n", self.kind, self.subject, times(self.span), self.detail);
-        for near in history.steps.iter().filter(|it| it.span.overlaps(self.span.widened(AFTERMATH_MS, 0))) {
+        let near = history.steps.iter().filter(|it| it.span.overlaps(self.span.widened(AFTERMATH_MS, 0)));
+        for near in near.take(NEAR_MAX) {
             let note = if near.note.is_empty() { String::new() } else { format!(" ({})", near.note) };
             let _ = writeln!(text, "    {}  {}{note}", times(near.span), near.step.what());
         }

@@ -144,7 +144,8 @@ impl Engine for DockerRuntime {
         let found = found.clone();
         on_thread(move || {
             wait::end_shim(&found.id)?;
-            found.merged.as_deref().map_or(Ok(()), wait::unmount)
+            found.merged.as_deref().map_or(Ok(()), wait::unmount)?;
+            wait::remove_cgroups(wait::CGROUPS.as_ref(), &found.id)
         })
         .await
     }

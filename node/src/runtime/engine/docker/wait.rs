@@ -1,8 +1,9 @@
 //! Works below Docker's API: finds containerd's files for a container, and repairs what an interrupted start has left.
 
 use std::collections::HashMap;
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use std::{fs, io, thread};
 
 use bollard::models::{ContainerSummaryStateEnum, ContainerUpdateBody, RestartPolicy, RestartPolicyNameEnum};
 use bollard::query_parameters::ListContainersOptionsBuilder;
@@ -24,6 +25,12 @@ const BUNDLES: [&str; 2] = [
 
 /// Where containerd has runc keep its records unless it is told otherwise.
 const RECORDS: &str = "/run/containerd/runc";
+
+/// The mount point of cgroup v2, or the directory of the hierarchies of cgroup v1.
+pub(super) const CGROUPS: &str = "/sys/fs/cgroup";
+
+/// The time that the last processes of a removed container get to exit.
+const EXITING: Duration = Duration::from_secs(3);
 
 impl DockerRuntime {
     /// An engine whose disk was full when the container began to run lists it as created, and will have forgotten it when it
@@ -80,6 +87,24 @@ pub(super) fn end_shim(engine_id: &str) -> Result<(), ErrorKind> {
     Ok(())
 }
 
+/// Removes the cgroups that a cancelled or interrupted start has left of a removed container. Under systemd's driver they are
+/// scopes, which systemd removes.
+pub(super) fn remove_cgroups(root: &Path, engine_id: &str) -> Result<(), ErrorKind> {
+    let hierarchies = fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.path());
+    let cgroups = hierarchies.chain([root.to_owned()]).map(|hierarchy| hierarchy.join("docker").join(engine_id));
+    let began = Instant::now();
+    for cgroup in cgroups {
+        while let Err(error) = fs::remove_dir(&cgroup) {
+            match error.kind() {
+                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => break,
+                io::ErrorKind::ResourceBusy if began.elapsed() < EXITING => thread::sleep(Duration::from_millis(50)),
+                _ => return Err(ErrorKind::io("remove", &cgroup)(error)),
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Unmounts the root of a container that was removed, if it is there still: an engine that died while it started the container
 /// has forgotten that it has mounted it.
 pub(super) fn unmount(root: &Path) -> Result<(), ErrorKind> {
@@ -92,4 +117,19 @@ pub(super) fn unmount(root: &Path) -> Result<(), ErrorKind> {
     // What it was mounted on is of no use to anybody, and does no harm.
     let _ = fs::remove_dir(root);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cgroups_of_one_container_are_removed_in_both_versions() {
+        let root = tempfile::tempdir().unwrap();
+        let cgroups = ["docker/a", "cpu/docker/a", "pids/docker/a", "cpu/docker/b"].map(|path| root.path().join(path));
+        cgroups.iter().for_each(|cgroup| fs::create_dir_all(cgroup).unwrap());
+        fs::write(root.path().join("cgroup.procs"), "").unwrap();
+        remove_cgroups(root.path(), "a").unwrap();
+        assert_eq!(cgroups.map(|cgroup| cgroup.exists()), [false, false, false, true]);
+    }
 }
