@@ -32,7 +32,8 @@ pub fn perform(step: &Step, site: &ChaosSite, began_ms: u64) -> Result<Performed
     let _only_fault = step.is_fault().then(|| lock(&site.fault));
     let from_ms = now_ms();
     println!("{}  {step}", clock(from_ms));
-    let note = act(step, site).with_context(|| step.what())?;
+    let note =
+        act(step, site).with_context(|| step.what()).inspect_err(|why| println!("a step has failed: {why:#}"))?;
     Ok(Performed { step: step.clone(), span: Span::new(from_ms, now_ms()), note })
 }
 
@@ -50,6 +51,11 @@ fn act(step: &Step, site: &ChaosSite) -> Result<String> {
         }
         Action::KillDaemon => {
             let _down = lock(&site.daemon);
+            // The fault before this one may have started it a moment ago.
+            until("the daemon to have its pid", LONG, || match node.is_alive() {
+                Ok(()) => host.shell("kill -0 $(cat /run/godwit.pid)").map(drop),
+                Err(_) => Ok(()),
+            })?;
             node.kill()?;
             hold();
             node.start()?;
