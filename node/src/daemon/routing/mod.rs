@@ -3,9 +3,10 @@
 
 pub(in crate::daemon) mod names;
 pub(in crate::daemon) mod overlay;
+mod queue;
 pub(in crate::daemon) mod tenants;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 use std::ops::Bound;
 use std::path::PathBuf;
@@ -21,6 +22,7 @@ use crate::runtime::NextHop;
 use crate::runtime::network::is_neighbour;
 use crate::runtime::traits::NetworkOps;
 use overlay::Packets;
+use queue::{RouteChange, RouteQueue};
 
 /// Routes that are set again at a time: each takes some tenths of a millisecond.
 const AGAIN_MAX: usize = 16;
@@ -46,32 +48,19 @@ pub struct Routes {
     /// What is there is not what holds any more.
     is_stale: bool,
     /// In order: the last word about an address is the one that holds.
-    wishes: mpsc::UnboundedSender<(Address, NextHop)>,
+    wishes: mpsc::UnboundedSender<RouteChange>,
     packets: Packets,
 }
 
 impl Routes {
-    /// Sets routes through the runtime, one after the other. The queue is unbounded: the ledger's events fill it, two a
-    /// handoff, and neighbours' gossip, a few a second. Where containers came from is `kept` there.
+    /// Sets routes through the runtime. The containers' origins are stored in the file `kept`.
     pub fn new(me: SiteId, runtime: Arc<dyn NetworkOps>, packets: Packets, kept: PathBuf) -> Self {
-        let (wishes, mut queue) = mpsc::unbounded_channel();
-        tokio::spawn(async move {
-            let mut unset = BTreeSet::new();
-            while let Some((address, way)) = queue.recv().await {
-                match runtime.route(address, way).await {
-                    Ok(()) => {
-                        unset.remove(&address);
-                    }
-                    // Once: it is tried again and again.
-                    Err(error) if unset.insert(address) => warn!(%address, %error, "cannot set a route"),
-                    Err(_) => {}
-                }
-            }
-        });
+        let (wishes, changes) = mpsc::unbounded_channel();
+        tokio::spawn(RouteQueue::new(changes).apply(runtime));
         Self::wishing(me, wishes, packets, kept)
     }
 
-    fn wishing(me: SiteId, wishes: mpsc::UnboundedSender<(Address, NextHop)>, packets: Packets, kept: PathBuf) -> Self {
+    fn wishing(me: SiteId, wishes: mpsc::UnboundedSender<RouteChange>, packets: Packets, kept: PathBuf) -> Self {
         let origin = |line: &str| -> Option<(ContainerId, SiteId)> {
             let (container, site) = line.split_once(' ')?;
             Some((container.parse().ok()?, site.parse().ok()?))
@@ -174,6 +163,8 @@ impl Routes {
         let (address, before) = (*address, std::mem::replace(place, owner));
         self.packets.container_at(address, owner);
         if owner == self.me {
+            // A route to its former site that is set after the resume would make its packets loop for good.
+            let _ = self.wishes.send((address, None));
             self.origins.insert(container, before);
             self.is_stale = true;
         } else if before == self.me && !self.sites.contains_key(&owner) {
@@ -242,7 +233,7 @@ impl Routes {
 
     fn wish(&self, address: Address, way: NextHop) {
         // The worker goes only when the site stops.
-        if self.wishes.send((address, way)).is_err() {
+        if self.wishes.send((address, Some(way))).is_err() {
             warn!(%address, "cannot set a route: the routing task has stopped");
         }
     }
@@ -261,6 +252,8 @@ fn in_turn(
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use std::path::Path;
 
     use super::*;
@@ -280,7 +273,7 @@ mod tests {
     }
 
     /// Those of a site with this data folder, and what they wish for.
-    fn routes(data: &Path) -> (Routes, mpsc::UnboundedReceiver<(Address, NextHop)>) {
+    fn routes(data: &Path) -> (Routes, mpsc::UnboundedReceiver<RouteChange>) {
         let (wishes, wished) = mpsc::unbounded_channel();
         (Routes::wishing(ME, wishes, Packets::idle(ME, RANGE), data.join(ORIGINS)), wished)
     }
@@ -291,13 +284,13 @@ mod tests {
         let (mut routes, mut wishes) = routes(data.path());
         let mut wished = || wishes.try_recv().ok();
         routes.container_at(id(2), address(2), ME);
-        assert_eq!(wished(), Some((address(2), NextHop::Here)));
+        assert_eq!(wished(), Some((address(2), Some(NextHop::Here))));
         routes.moved(id(2), NEXT);
-        assert_eq!(wished(), Some((address(2), NextHop::Tunnel)));
+        assert_eq!(wished(), Some((address(2), Some(NextHop::Tunnel))));
         // On the loopback device's network.
         let near = Address([127, 0, 0, 2].into());
         routes.site_at(NEXT, near, true);
-        assert_eq!(wished(), Some((address(2), NextHop::Via(near.0))), "it turns out to be a neighbour");
+        assert_eq!(wished(), Some((address(2), Some(NextHop::Via(near.0)))), "it turns out to be a neighbour");
     }
 
     #[test]
@@ -357,7 +350,10 @@ mod tests {
         routes.set_again(Instant::now(), |_| false);
         routes.client_unenrolled(&client);
         let wished: Vec<_> = std::iter::from_fn(|| wishes.try_recv().ok()).collect();
-        assert_eq!(wished, [NextHop::Tunnel, NextHop::Tunnel, NextHop::Here].map(|way| (address(7), way)));
+        assert_eq!(
+            wished,
+            [Some(NextHop::Tunnel), Some(NextHop::Tunnel), Some(NextHop::Here)].map(|way| (address(7), way))
+        );
     }
 
     #[test]
@@ -367,7 +363,7 @@ mod tests {
         routes.site_at(NEXT, Address([192, 0, 2, 1].into()), false);
         routes.container_at(id(2), address(2), NEXT);
         for _ in ["set", "set again"] {
-            assert_eq!(wishes.try_recv(), Ok((address(2), NextHop::Tunnel)));
+            assert_eq!(wishes.try_recv(), Ok((address(2), Some(NextHop::Tunnel))));
             routes.set_again(Instant::now(), |_| false);
         }
     }
@@ -407,5 +403,19 @@ mod tests {
         let set: BTreeSet<_> = first.iter().chain(&second).copied().collect();
         let due: BTreeSet<_> = (1..=30).map(|half| id(2 * half)).filter(|one| *one != id(4)).collect();
         assert_eq!((first.len(), set), (AGAIN_MAX, due));
+    }
+
+    #[test]
+    fn a_route_that_still_waits_is_not_set_once_its_container_has_moved() {
+        let data = tempfile::tempdir().unwrap();
+        let (mut routes, changes) = routes(data.path());
+        routes.site_at(FIRST, Address([192, 0, 2, 1].into()), false);
+        (2..5).for_each(|number| routes.container_at(id(number), address(number), FIRST));
+        routes.set_again(Instant::now(), |_| false);
+        routes.moved(id(2), ME);
+        routes.taken_over(id(3), ME);
+        let mut queue = RouteQueue::new(changes);
+        let set: Vec<_> = std::iter::from_fn(|| queue.pop()).collect();
+        assert_eq!(set, [(address(3), NextHop::Here), (address(4), NextHop::Tunnel)]);
     }
 }
