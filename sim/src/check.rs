@@ -286,9 +286,11 @@ impl Checker {
                 && !hosts.iter().any(has_copy)
         };
         for (id, known) in state.containers().filter(|(id, _)| !is_lost(id)) {
+            let is_with_liar = hosts.iter().any(|host| host.id == known.owner && host.lies);
             for (at, host) in hosts.iter().enumerate().filter(|(_, host)| host.is_sound()) {
                 match (host.engine.copies.get(id), host.id == known.owner) {
                     (Some(Copy::Running { lacks: None, .. }), true) | (None, false) => {}
+                    (Some(_), false) if is_with_liar && state.keeps_own_copy(&host.id, id) => {}
                     (copy, owns) => return refuse(format!("site {at} (owner: {owns}) has {copy:?} of {id:?}")),
                 }
             }

@@ -264,8 +264,15 @@ impl World {
                 return Err(Violation(format!("{id:?} is not reachable at its owner {:?}", known.owner)));
             }
         }
-        let left =
-            state.leftovers().find(|leftover| sound(leftover.site).is_some() && state.is_eligible(&leftover.site));
+        // A new owner that lies may never record its recovery, and the former one rightly keeps its copy until then.
+        let awaits_liar = |id: &_| {
+            let owner = state.container(id).and_then(|known| self.place(&known.owner));
+            state.recovery(id).is_some() && owner.is_some_and(|at| self.hosts[at].lies)
+        };
+        let left = state
+            .leftovers()
+            .filter(|leftover| !awaits_liar(&leftover.container))
+            .find(|leftover| sound(leftover.site).is_some() && state.is_eligible(&leftover.site));
         left.map_or(Ok(()), |leftover| Err(Violation(format!("{leftover:?} was never ended"))))
     }
 }
