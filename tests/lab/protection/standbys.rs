@@ -83,6 +83,9 @@ fn a_drained_standby_keeps_its_copy_and_takes_over_until_the_next_has_one() -> R
     mesh.until("the next standby receives a copy", LONG, |_| {
         has_pack(candidates[0]).or_else(|_| has_pack(candidates[1]))
     })?;
+    let (drain, ps) = (scene.standby.site().shell("godwit drain 2>&1")?, scene.owner.show(&["ps"])?);
+    ensure!(drain.contains(&format!("only checkpoint of {NAME}")), "{drain}");
+    ensure!(ps.contains(&format!("{} (", scene.standby.name)), "{ps}");
     scene.owner.power_off()?;
     ensure!(has_pack(scene.standby).is_ok(), "the only complete copy was deleted\n{}", mesh.explain());
     scene.belongs_to(scene.standby)?;

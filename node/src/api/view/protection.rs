@@ -73,6 +73,8 @@ pub struct ProtectionView {
     #[serde(default)]
     #[schema(value_type = Option<String>)]
     pub copy_site: Option<SiteId>,
+    /// That site's name.
+    pub copy_site_name: Option<String>,
     /// The age of that copy.
     #[schema(value_type = Option<u64>)]
     pub copy_age_ms: Option<Millis>,

@@ -101,9 +101,10 @@ pub(in crate::cli) fn containers_table(containers: &[ContainerView]) -> String {
     table(&headings, &containers.iter().map(row).collect::<Vec<_>>())
 }
 
-/// A standby with the age of its copy.
+/// The site that has the copy, with the copy's age; or else the standby.
 fn standby(protection: &ProtectionView) -> String {
-    match (&protection.standby_name, protection.copy_age_ms.filter(|_| protection.protected)) {
+    let name = protection.copy_site_name.as_ref().or(protection.standby_name.as_ref());
+    match (name, protection.copy_age_ms.filter(|_| protection.protected)) {
         (Some(name), Some(age)) => format!("{name} ({} old)", span(age)),
         (Some(name), None) => format!("{name} (not protected)"),
         (None, _) => "not protected".to_owned(),

@@ -12,7 +12,8 @@ use indicatif::ProgressBar;
 use super::containers;
 use crate::api::request::Notice;
 use crate::api::view::{
-    ContainerState, ContainerView, Drain, Draining, Migrate, OfferState, OfferView, Offered, TimelineView,
+    ContainerState, ContainerView, Drain, Draining, Migrate, OfferState, OfferView, Offered, ProtectionView,
+    StatusView, TimelineView,
 };
 use crate::cli::client::ApiClient;
 use crate::cli::error::{ApiError, CliError};
@@ -231,6 +232,12 @@ pub async fn drain(api: &ApiClient, args: &DrainArgs, out: Out) -> Result<(), Cl
         Some(site) => api.post(&["v1", "sites", site, "drain"], &Drain { on }).await?,
         None => api.post(&["v1", "drain"], &Drain { on }).await?,
     };
+    if on
+        && let Ok(names) = copies_at(api, args.site.as_deref()).await
+        && !names.is_empty()
+    {
+        out.remark(&format!("keep the site on: it still has the only checkpoint of {}", names.join(", ")));
+    }
     if draining.containers.is_empty() {
         let text = if on {
             "draining: nothing runs here any more, and the site accepts nothing\n"
@@ -245,6 +252,20 @@ pub async fn drain(api: &ApiClient, args: &DrainArgs, out: Out) -> Result<(), Cl
     out.show(&draining, |_| drain_text(&left, &offers))?;
     stayed(&offers).iter().for_each(|stayed| out.remark(stayed));
     Ok(())
+}
+
+/// The names of the containers that depend on a checkpoint at a site, which is this one by default.
+pub(in crate::cli) async fn copies_at(api: &ApiClient, site: Option<&str>) -> Result<Vec<String>, CliError> {
+    let site = match site {
+        Some(site) => site.to_owned(),
+        None => api.get::<StatusView>(&["v1", "status"], &[]).await?.site.to_string(),
+    };
+    let is_there = |its: &ProtectionView| {
+        its.copy_site_name.as_ref() == Some(&site) || its.copy_site.is_some_and(|id| id.to_string().starts_with(&site))
+    };
+    let mut containers: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await?;
+    containers.retain(|one| one.protection.as_ref().is_some_and(|its| its.protected && is_there(its)));
+    Ok(containers.into_iter().map(|one| one.name).collect())
 }
 
 /// The last offer of each of these containers, unless that offer brought it here.

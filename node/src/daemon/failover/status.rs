@@ -109,7 +109,7 @@ impl Snapshot {
         let (setting, standby) = (protected.protection, protected.standby.as_ref());
         let confirmed = self.state.protector(id);
         let holder = confirmed.or(standby.map(|standby| (standby.site, standby.term)));
-        let heard = holder.filter(|(site, _)| self.is_heard(site));
+        let heard = holder.filter(|(site, _)| self.is_heard(site) && states.has_report(site));
         let copy = heard.and_then(|(site, term)| states.copy(&site, id).filter(|copy| copy.term == term));
         let (age, unready) = (copy.map(|copy| now().since(copy.taken)), heard.and_then(|its| states.fault(&its.0, id)));
         let (is_recovering, copy_site) = (self.is_recovering(id, known, states), copy.and(heard).map(|(site, _)| site));
@@ -143,6 +143,7 @@ impl Snapshot {
             standby_name: standby.map(|standby| self.history.site(&standby.site)),
             copy: copy.map(|copy| copy.content),
             copy_site,
+            copy_site_name: copy_site.map(|site| self.history.site(&site)),
             copy_age_ms: age,
             problem,
         })

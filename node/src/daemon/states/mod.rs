@@ -73,6 +73,11 @@ impl StateTable {
         self.0.get(standby)?.copies.iter().find(|copy| copy.container == *id).copied()
     }
 
+    /// Whether a site has reported, and is still connected.
+    pub fn has_report(&self, site: &SiteId) -> bool {
+        self.0.contains_key(site)
+    }
+
     /// Why a container's protection does not work, by its owner.
     pub fn fault(&self, owner: &SiteId, id: &ContainerId) -> Option<&str> {
         self.0.get(owner)?.faults.iter().find(|fault| fault.container == *id).map(|fault| fault.why.as_str())

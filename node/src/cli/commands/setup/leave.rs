@@ -4,15 +4,16 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
+use godwit_protocol::Millis;
 use godwit_protocol::protection::VALIDATORS_MIN;
 use godwit_protocol::record::membership::{Change, Role};
-use godwit_protocol::{Millis, SiteId};
 use tokio::time::{Instant, sleep};
 
 use super::{POLL, service};
 use crate::api::view::{ContainerState, ContainerView, Drain, Draining, ProposalState, ProposedChange, StatusView};
 use crate::cli::client::ApiClient;
 use crate::cli::commands::member::proposals;
+use crate::cli::commands::migrate::copies_at;
 use crate::cli::error::CliError;
 use crate::cli::input;
 use crate::cli::output::Out;
@@ -54,7 +55,7 @@ pub async fn leave(args: &LeaveArgs, file: Option<&Path>, out: Out) -> Result<()
     }
     if status.role.is_some() {
         drain(&api, wait, out).await?;
-        hand_copies_over(&api, status.site, wait, out).await?;
+        hand_copies_over(&api, wait, out).await?;
         let removal = ProposedChange::Membership(Change::Remove(status.site));
         let proposal = proposals::settled(&api, proposals::propose(&api, removal, false).await?, wait, out).await?;
         if proposal.state != ProposalState::Committed {
@@ -76,16 +77,14 @@ async fn containers(api: &ApiClient) -> Result<Vec<ContainerView>, CliError> {
 }
 
 /// Waits until no container depends on a checkpoint at this site.
-async fn hand_copies_over(api: &ApiClient, me: SiteId, wait: Duration, out: Out) -> Result<(), CliError> {
+async fn hand_copies_over(api: &ApiClient, wait: Duration, out: Out) -> Result<(), CliError> {
     let (bar, begun) = (out.progress("copies"), Instant::now());
     loop {
-        let mut left = containers(api).await?;
-        left.retain(|one| one.protection.as_ref().is_some_and(|its| its.protected && its.copy_site == Some(me)));
-        if left.is_empty() {
+        let names = copies_at(api, None).await?.join(", ");
+        if names.is_empty() {
             bar.finish_and_clear();
             return Ok(());
         }
-        let names = left.iter().map(|one| one.name.as_str()).collect::<Vec<_>>().join(", ");
         if begun.elapsed() > wait {
             let remedy = "make room for them at another site, or run `godwit update NAME --on-site-loss wait`";
             return Err(stays(format!("it has the only checkpoints of {names}"), remedy));
