@@ -101,6 +101,22 @@ fn a_sample_of_takeovers_resumes_with_memory() -> Result<()> {
     take_over_in_a_row(4, &Settings::for_tests())
 }
 
+/// Delays each start by Docker for longer than the 2 s between two renewals of a lease. A load does that only now and then.
+const SLOW_START: &str = r#"shim=containerd-shim-runc-v2; mkdir /opt/real; mv /usr/bin/$shim /opt/real
+    printf '#!/bin/sh\nsleep 3\nexec /opt/real/%s "$@"\n' $shim >/usr/bin/$shim; chmod +x /usr/bin/$shim"#;
+
+#[test]
+fn a_container_resumes_although_its_lease_is_renewed_during_its_start() -> Result<()> {
+    let mesh = Mesh::in_lab(4, &[], &Settings::for_tests())?;
+    let owner = mesh.node(1);
+    let (container, workload) = mesh.deploy(owner, owner, &protected())?;
+    let before = workload.remember()?;
+    let standby = mesh.fresh_standby(owner, NAME)?;
+    standby.site().shell(SLOW_START)?;
+    owner.power_off()?;
+    resumes(&mesh, &standby, &container.address, &before)
+}
+
 #[test]
 fn a_container_resumes_at_a_standby_whose_images_were_pruned() -> Result<()> {
     let mesh = Mesh::in_lab(4, &[], &Settings::for_tests())?;
