@@ -14,6 +14,8 @@ export default defineConfig({
     // The site's certificate is self-signed.
     ignoreHTTPSErrors: true,
     actionTimeout: 60_000,
+    // On a busy machine a dialog can slide on between the press and the release of a click.
+    contextOptions: { reducedMotion: "reduce" },
     viewport: { width: 1280, height: 800 },
     screenshot: "only-on-failure",
     launchOptions: { executablePath: process.env.GODWIT_CHROMIUM ?? "/usr/bin/chromium", args: ["--no-proxy-server"] },

@@ -98,7 +98,7 @@ fn one_operator_changes_the_mesh_with_one_command_and_sites_join_after_the_found
             && validator.status()?.members == 4
             && !joining.is_finished()
         {
-            validator.post(&format!("/v1/proposals/{}/approve", pending(&mesh, validator)?), "{}")?;
+            validator.post(&format!("/v1/proposals/{}/approve", pending(&mesh, validator)?), "")?;
         }
     }
     joining.join().ok().context("a panic")??;
