@@ -76,6 +76,18 @@ impl MemorySaver {
         Ok(round.written_bytes())
     }
 
+    /// Adds all pages of the running tasks without tracking them. [`Self::capture`] then reads them all again, but
+    /// sends only those that have changed.
+    ///
+    /// # Errors
+    /// If the root has exited, and those of the stream.
+    pub fn untracked_round(&mut self, sender: &mut Sender) -> io::Result<()> {
+        for (pid, present) in self.tracker.present_pages().map_err(io::Error::other)? {
+            read(pid, &present, &mut self.buffer, sender, &mut Pages::new())?;
+        }
+        Ok(())
+    }
+
     /// Follows the last round before a freeze.
     pub fn prepare_freeze(&mut self, sender: &Sender) {
         self.clean_ranges.clear();

@@ -55,6 +55,23 @@ fn checkpoints_go_on_and_a_standby_is_replaced_while_an_offer_is_open() -> Resul
 }
 
 #[test]
+fn a_container_answers_while_its_first_copy_is_sent_during_an_offer() -> Result<()> {
+    let mesh = two_networks()?;
+    // More than a freeze can buffer.
+    let scene = Scene::new(&mesh, &private(160), RARELY)?;
+    let (owner, target) = (scene.owner, mesh.node(2));
+    let successor = mesh.bystander(&[owner, target, scene.standby]);
+    target.throttle(THIN)?;
+    successor.throttle(THIN)?;
+    mesh.offer(owner, NAME, Some(&target.name))?;
+    scene.standby.say(&["drain"])?;
+    mesh.until("the next standby receives memory", LONG, |_| {
+        successor.site().shell("test $(du -sm /var/lib/godwit/standby | cut -f1) -gt 3")
+    })?;
+    Workload::at(owner.site(), &scene.address)?.check(&scene.copied).map_err(|why| mesh.explained(why))
+}
+
+#[test]
 fn a_container_is_taken_over_after_ten_moves_between_two_checkpoints() -> Result<()> {
     let mesh = two_networks()?;
     // It rewrites all its memory each second, so no checkpoint crosses the thin link between two moves.

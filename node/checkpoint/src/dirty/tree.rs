@@ -89,6 +89,11 @@ impl Tree {
         Ok(tree)
     }
 
+    /// The pages that have content, by process. Tracks nothing, and omits a process that cannot be read.
+    pub(crate) fn present_pages(&self) -> Result<BTreeMap<i32, Vec<Range<u64>>>, Error> {
+        Ok(self.members()?.into_iter().filter_map(|pid| Some((pid, everything(pid).ok()?.written))).collect())
+    }
+
     /// [`Tracker::read`] of a process of the tree.
     ///
     /// # Errors

@@ -113,7 +113,10 @@ impl SaverState {
             (self.trees, self.memory, self.run) = (open_trees(roots)?, None, Some(init));
         }
         if with_memory {
-            self.memory.get_or_insert_with(|| MemorySaver::new(init.pid));
+            let memory = self.memory.get_or_insert_with(|| MemorySaver::new(init.pid));
+            if !self.is_tracking {
+                memory.untracked_round(&mut self.sender).map_err(ErrorKind::Pack)?;
+            }
         }
         for _ in 0..ROUNDS_MAX {
             let mut bytes = self.round_of_files(Moment::Running)?;
