@@ -12,7 +12,7 @@ use indicatif::ProgressBar;
 use super::containers;
 use crate::api::request::Notice;
 use crate::api::view::{
-    ContainerState, ContainerView, Drain, Draining, Migrate, OfferState, OfferView, Offered, ProtectionView,
+    ContainerState, ContainerView, Drain, Draining, Migrate, OfferState, OfferView, Offered, ProtectionView, SiteView,
     StatusView, TimelineView,
 };
 use crate::cli::client::ApiClient;
@@ -257,12 +257,14 @@ pub async fn drain(api: &ApiClient, args: &DrainArgs, out: Out) -> Result<(), Cl
 /// The names of the containers that depend on a checkpoint at a site, which is this one by default.
 pub(in crate::cli) async fn copies_at(api: &ApiClient, site: Option<&str>) -> Result<Vec<String>, CliError> {
     let site = match site {
-        Some(site) => site.to_owned(),
-        None => api.get::<StatusView>(&["v1", "status"], &[]).await?.site.to_string(),
+        Some(text) => {
+            let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
+            let by_id = || sites.iter().find(|one| one.site.to_string().starts_with(text));
+            sites.iter().find(|one| one.name == text).or_else(by_id).map(|one| one.site)
+        }
+        None => Some(api.get::<StatusView>(&["v1", "status"], &[]).await?.site),
     };
-    let is_there = |its: &ProtectionView| {
-        its.copy_site_name.as_ref() == Some(&site) || its.copy_site.is_some_and(|id| id.to_string().starts_with(&site))
-    };
+    let is_there = |its: &ProtectionView| site.is_some() && its.copy_site == site;
     let mut containers: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await?;
     containers.retain(|one| one.protection.as_ref().is_some_and(|its| its.protected && is_there(its)));
     Ok(containers.into_iter().map(|one| one.name).collect())
