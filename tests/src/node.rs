@@ -338,7 +338,8 @@ impl Node {
         let length = body.len();
         let head = format!("{method} {path} HTTP/1.1\r\nhost: site\r\nconnection: close");
         let content = format!("content-type: application/json\r\ncontent-length: {length}");
-        write!(stream, "{head}\r\n{content}\r\n\r\n{body}").context("send the request")?;
+        // One write: a route that ignores the body may answer, and close the socket, before a second.
+        stream.write_all(format!("{head}\r\n{content}\r\n\r\n{body}").as_bytes()).context("send the request")?;
         let answer = std::io::read_to_string(stream).context("read the answer")?;
         let (head, body) = answer.split_once("\r\n\r\n").with_context(|| format!("no answer: {answer}"))?;
         ensure!(head.starts_with("HTTP/1.1 2"), "{path}: {answer}");

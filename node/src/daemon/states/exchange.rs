@@ -113,7 +113,7 @@ async fn subscribe(net: Endpoint, states: States, site: SiteId) {
 
 /// The next report; none if the stream has ended, is silent or is malformed.
 async fn read(net: &Endpoint, site: SiteId, stream: &mut PeerStream) -> Option<Report> {
-    let length = timeout(SILENCE_MAX, stream.read_u32()).await.ok()?.ok()? as usize;
+    let length = timeout(godwit_deadline::scaled(SILENCE_MAX), stream.read_u32()).await.ok()?.ok()? as usize;
     if length > REPORT_MAX {
         net.refusals().refuse(site, Refusal::BadFrame);
         return None;
