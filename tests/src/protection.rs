@@ -9,6 +9,10 @@ use crate::artifacts::run;
 use crate::wait::LONG;
 use crate::{Mesh, Node};
 
+const LIVE_RESTORE: &str = r#"sed -i 's/"live-restore": false/"live-restore": true/' /etc/docker/daemon.json
+    kill -HUP $(cat /run/docker.pid)
+    for try in $(seq 100); do docker info -f '{{.LiveRestoreEnabled}}' | grep -q true && exit 0; sleep 0.1; done; exit 1"#;
+
 /// The time in milliseconds since the Unix epoch. All sites of a lab share this clock.
 #[must_use]
 pub fn now_ms() -> u64 {
@@ -23,6 +27,14 @@ impl Node {
     pub fn power_on(&self) -> Result<()> {
         self.site().lab().power_on(self.site())?;
         self.start()
+    }
+
+    /// Turns Docker's `live-restore` on. `godwit up` does so unless the engine's configuration sets it, as the lab's does.
+    ///
+    /// # Errors
+    /// If Docker does not reload its configuration.
+    pub fn enable_live_restore(&self) -> Result<()> {
+        self.site().shell(LIVE_RESTORE).map(drop)
     }
 
     /// Sends SIGINT to the daemon, and does not wait for it to end.

@@ -1,4 +1,4 @@
-//! An owner reboots, and is back before any takeover.
+//! A host or its engine restarts, and is back before any takeover.
 
 use anyhow::{Context, Result, ensure};
 use godwit_tests::genesis::Settings;
@@ -72,6 +72,47 @@ fn an_unprotected_container_starts_after_a_reboot_once_its_port_is_free() -> Res
     })?;
     host.shell("docker rm --force rival")?;
     mesh.until("the workload answers", LONG, |_| workload.count()).map(drop)
+}
+
+#[test]
+fn a_container_that_exited_while_docker_was_down_has_one_veth_after_its_next_start() -> Result<()> {
+    let mesh = Mesh::in_lab(1, &[], &Settings::for_tests())?;
+    let (owner, host) = (mesh.node(1), mesh.node(1).site());
+    owner.enable_live_restore()?;
+    let (_, workload) = mesh.deploy(owner, owner, &small())?;
+    // The mount keeps the namespace alive, as sockets do that retransmit their FIN.
+    host.shell(
+        "pid=$(docker inspect -f '{{.State.Pid}}' $(docker ps -q)) && touch /run/old &&
+        mount --bind /proc/$pid/ns/net /run/old && kill -KILL $(cat /run/docker.pid) && kill -KILL $pid",
+    )?;
+    host.lab().power_on(host)?;
+    mesh.until("the container starts", LONG, |_| owner.say(&["start", NAME]))?;
+    mesh.until("the workload answers", LONG, |_| workload.count())?;
+    let ports = host.shell("ls /sys/class/net/godwit0/brif")?;
+    ensure!(ports.lines().count() == 1, "the bridge has these ports: {ports}");
+    Ok(())
+}
+
+#[test]
+fn a_container_whose_source_has_rebooted_during_post_copy_is_stopped_and_starts_from_its_files() -> Result<()> {
+    let mesh = docker_mesh()?;
+    let (source, target) = (mesh.node(1), mesh.node(2));
+    let (_, workload) = mesh.deploy(source, target, &Load::new(NAME, 128).with("--mode", "post-copy"))?;
+    target.throttle("20mbit")?;
+    let offer = mesh.offer(source, NAME, Some(&target.name))?.offer;
+    mesh.until("the target has resumed the container", LONG, |_| {
+        ensure!(target.logged("outcome=Resumed")? > 0, "it has not");
+        Ok(())
+    })?;
+    source.power_off()?;
+    source.power_on()?;
+    ensure!(!target.offer(&offer)?.is_over(), "all pages had arrived");
+
+    target.say(&["stop", NAME])?;
+    mesh.until("the move has ended, and the container starts", LONG, |_| target.say(&["start", NAME]))?;
+    mesh.until("the workload answers", LONG, |_| workload.count())?;
+    mesh.until("the source has released its copy", LONG, |_| source.site().shell("test -z \"$(docker ps -aq)\""))
+        .map(drop)
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 
 use super::history::{Line, SiteNote};
 use super::site::{ChaosSite, POLL};
@@ -21,8 +21,9 @@ const NAMED: &str = "find /var/lib/godwit/standby /run/godwit/containers /run/go
 const LISTENERS: &str = r#"awk '$4 == "00010000" && $8 ~ "^/(run|var/lib)/godwit/" { print $8 }' /proc/net/unix"#;
 
 /// Removes all containers, and returns what stayed at the sites before and after that.
-pub fn find(sites: &[ChaosSite]) -> Vec<SiteNote> {
-    let mut found = lasting(sites, "beside the containers", beside_containers);
+pub fn find(sites: &[ChaosSite], stranded: &[String]) -> Vec<SiteNote> {
+    let mut found = lasting(sites, "after `godwit stop`", |site| end_moves(site, stranded));
+    found.extend(lasting(sites, "beside the containers", beside_containers));
     for site in sites {
         for line in site.lines(0).iter().filter(|line| line.owner_name == site.node.name) {
             if let Err(why) = site.node.say(&["rm", "--force", &line.name]) {
@@ -49,6 +50,16 @@ fn lasting(sites: &[ChaosSite], when: &str, look: impl Fn(&ChaosSite) -> Result<
         thread::sleep(POLL);
     };
     sites.iter().filter_map(complaint).collect()
+}
+
+/// Applies the remedy of `docs/troubleshooting.md` to the site's stranded containers. Fails while one has an open offer.
+fn end_moves(site: &ChaosSite, stranded: &[String]) -> Result<()> {
+    let is_waiting = |line: &Line| line.owner_name == site.node.name && line.offer.is_some();
+    if let Some(line) = site.lines(0).iter().find(|line| stranded.contains(&line.name) && is_waiting(line)) {
+        site.node.say(&["stop", &line.name])?;
+        bail!("the move of {} stays open", line.name);
+    }
+    Ok(())
 }
 
 fn beside_containers(site: &ChaosSite) -> Result<()> {

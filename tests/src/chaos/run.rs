@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::check::{RECOVERY_MS, RETRANSMIT_MS};
+use super::check::{self, RECOVERY_MS, RETRANSMIT_MS};
 use super::client::{Client, Side};
 use super::history::{ClientHistory, ContainerHistory, History, Line, Performed, clock};
 use super::schedule::Step;
@@ -24,11 +24,6 @@ use crate::{Lab, Mesh, Node, Workload, inspect, workload};
 
 /// The time in which the vehicle crosses a cell.
 const CELL: Duration = Duration::from_secs(15);
-
-/// `godwit up` turns `live-restore` on unless the engine's configuration sets it, as the lab's does.
-const LIVE_RESTORE: &str = r#"sed -i 's/"live-restore": false/"live-restore": true/' /etc/docker/daemon.json
-    kill -HUP $(cat /run/docker.pid)
-    for try in $(seq 100); do docker info -f '{{.LiveRestoreEnabled}}' | grep -q true && exit 0; sleep 0.1; done; exit 1"#;
 
 /// The mesh with its containers deployed.
 struct Stage {
@@ -58,7 +53,7 @@ pub fn record(plan: &Plan) -> Result<(History, PathBuf)> {
         let played = stage.play(plan);
         inspect::keep(&stage.mesh.nodes, &logs);
         let mut history = played?;
-        history.leftovers = leftovers::find(&stage.sites);
+        history.leftovers = leftovers::find(&stage.sites, &check::stranded(&history));
         drop(stopping);
         pollers.into_iter().try_for_each(join)?;
         history.exits = stage.sites.iter().flat_map(|site| lock(&site.exits).clone()).collect();
@@ -76,7 +71,7 @@ impl Stage {
         let vehicle = Vehicle::enroll(&mesh, "car")?;
         for node in &mesh.nodes {
             node.site().shell(inject::FREE_DISK)?;
-            node.site().shell(LIVE_RESTORE)?;
+            node.enable_live_restore()?;
             workload::load_image(node.site())?;
         }
         let mut addresses = Vec::new();

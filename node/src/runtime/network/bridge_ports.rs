@@ -14,7 +14,7 @@ use rtnetlink::packet_route::link::LinkAttribute;
 use rtnetlink::{Handle, LinkGetRequest, MulticastGroup};
 
 use super::interface::BRIDGE;
-use super::netlink::failed;
+use super::netlink::{self, failed};
 use super::range::Range;
 use crate::runtime::ErrorKind;
 
@@ -54,8 +54,7 @@ impl BridgePorts {
 
     /// The ports that are identified, and whether all are. An engine attaches a port before it configures the other end.
     pub async fn scan(&mut self) -> (&Ports, bool) {
-        let entries = fs::read_dir(format!("/sys/class/net/{BRIDGE}/brif")).into_iter().flatten().flatten();
-        let names: Vec<String> = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
+        let names = port_names();
         let known = std::mem::take(&mut self.ports);
         for name in &names {
             let address = match known.get(name) {
@@ -66,6 +65,33 @@ impl BridgePorts {
         }
         (&self.ports, self.ports.len() == names.len())
     }
+}
+
+/// Deletes the ports that earlier runs of a container have left, after the engine has started it again.
+///
+/// Docker forgets the veth of a container that exits while dockerd is down. Closing sockets keep its namespace alive for minutes.
+/// Each FIN that they retransmit points the bridge at the old port, whose namespace then resets the new run's connections.
+pub(in crate::runtime) async fn delete_stale(address: Ipv4Addr) -> Result<(), ErrorKind> {
+    netlink::session(None, async move |handle| {
+        let mut by_index = BTreeMap::new();
+        for name in port_names() {
+            if identify(&handle, &name).await == Some(address) {
+                by_index.extend(netlink::index_of(&name).ok().map(|index| (index, name)));
+            }
+        }
+        // Linux numbers new interfaces in ascending order, so the last is the new run's.
+        by_index.pop_last();
+        for name in by_index.values() {
+            netlink::delete_link(&handle, name).await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+fn port_names() -> Vec<String> {
+    let entries = fs::read_dir(format!("/sys/class/net/{BRIDGE}/brif")).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }
 
 async fn identify(handle: &Handle, port: &str) -> Option<Ipv4Addr> {

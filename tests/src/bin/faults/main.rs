@@ -176,11 +176,7 @@ fn found(plan: &Plan) -> Result<(Mesh, Workload)> {
     };
     for node in mesh.nodes.iter().filter(|_| plan.engine == Engine::Docker) {
         // An engine that comes back leaves running containers alone, as where its death must not be theirs.
-        node.site().shell(
-            r#"sed -i 's/"live-restore": false/"live-restore": true/' /etc/docker/daemon.json
-            kill -HUP $(cat /run/docker.pid)
-            for try in $(seq 100); do docker info -f '{{.LiveRestoreEnabled}}' | grep -q true && exit 0; sleep 0.1; done; exit 1"#,
-        )?;
+        node.enable_live_restore()?;
     }
     // What it acknowledges is in a volume; in its own layer it is for the tests that kill at each step.
     let load = Load { dirty_mb_s: DIRTY_MB_S, log_mb: LOG_MB, ..Load::new(NAME, MEMORY_MB) };

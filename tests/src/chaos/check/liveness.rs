@@ -3,24 +3,22 @@
 use super::timeline::Timeline;
 use super::{Kind, RECOVERY_MS, Violation};
 use crate::chaos::SITES;
-use crate::chaos::history::{ClientHistory, Span};
-use crate::chaos::schedule::seconds;
+use crate::chaos::history::{ClientHistory, Span, site_number};
+use crate::chaos::schedule::{Action, seconds};
 
 /// A container is down for a client that gets no answer for this long. A move on a busy machine takes less.
 const SILENCE_MS: u64 = 10_000;
 
-/// Whether it has not run since the source of its move was killed, which may have had its only copy of some pages.
+/// Whether the source's host was killed between the `Receipt` and the `Done` of the container's last move, with the only copy of
+/// some pages.
 pub fn is_stranded(timeline: &Timeline) -> bool {
-    let Some(last) = timeline.writes.last() else { return false };
-    let silence = Span::new(last.span.from_ms, timeline.history.stopped_ms);
-    let is_of_source = |site: usize, began_ms: u64| {
-        let reports = timeline.reports_around(Span::at(began_ms));
-        let has_left = timeline.owners.last().is_some_and(|owner| owner.line.owner_name != format!("s{site}"));
-        has_left && reports.iter().any(|report| report.line.offer.is_some())
-    };
-    let mut kills = timeline.host_kills(silence.widened(SILENCE_MS, 0));
+    let [.., source, target] = timeline.owners[..] else { return false };
+    let offer = &target.line.offer;
+    let is_open = offer.is_some() && timeline.reports.last().is_some_and(|report| report.line.offer == *offer);
+    let since_receipt = Span::new(target.span.from_ms, timeline.history.stopped_ms).widened(SILENCE_MS, 0);
+    let mut kills = timeline.steps_during(since_receipt).filter(|it| it.step.action == Action::KillHost);
     let is_lost = timeline.container.post_copy && timeline.container.list.is_none();
-    is_lost && kills.any(|kill| is_of_source(kill.step.site, kill.span.from_ms))
+    is_lost && is_open && kills.any(|kill| kill.step.site == site_number(&source.line.owner_name))
 }
 
 /// A connection failed or hung for good, although the container was neither restarted nor taken over.

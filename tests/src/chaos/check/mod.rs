@@ -92,6 +92,12 @@ pub fn check(history: &History) -> Vec<Violation> {
     found
 }
 
+/// The names of the containers that wait for pages which were lost with their source's host.
+pub fn stranded(history: &History) -> Vec<String> {
+    let containers = history.containers.iter().filter(|it| liveness::is_stranded(&Timeline::new(history, it)));
+    containers.map(|it| it.name.clone()).collect()
+}
+
 /// Leftovers, and exits of daemons. A daemon may exit when it cannot write.
 fn sites(history: &History) -> impl Iterator<Item = Violation> {
     let crashes = history.exits.iter().filter(|exit| {

@@ -215,14 +215,16 @@ fn everything_must_answer_thirty_seconds_after_the_last_fault() {
 
 #[test]
 fn only_a_post_copy_may_stay_down_after_the_loss_of_its_source() {
-    let stranded = |post_copy, killed| {
+    let stranded = |post_copy, killed, at| {
         let moving = unprotected().lines(48, |line| line.offer = Some("b".into())).moved(50, "s3");
-        let down = moving.fault(killed, Action::KillHost, 50..60).silent(50..END);
+        let down = moving.fault(killed, Action::KillHost, at..at + 5).silent(50..END);
         down.container(|it| (it.list, it.post_copy) = (None, post_copy))
     };
-    stranded(true, 2).finds(&[]);
-    stranded(true, 3).finds(&[Kind::Down, Kind::Unsettled]);
-    stranded(false, 2).finds(&[Kind::Down, Kind::Unsettled]);
+    stranded(true, 2, 50).finds(&[]);
+    stranded(true, 2, 62).finds(&[]);
+    stranded(true, 2, 50).lines(55, |line| line.offer = None).finds(&[Kind::Down]);
+    stranded(true, 3, 50).finds(&[Kind::Down, Kind::Unsettled]);
+    stranded(false, 2, 50).finds(&[Kind::Down, Kind::Unsettled]);
 }
 
 #[test]

@@ -42,6 +42,7 @@ use crate::runtime::config::Config;
 use crate::runtime::logs::flush;
 use crate::runtime::logs::output::Output;
 use crate::runtime::migration::work_dir::WorkDir;
+use crate::runtime::network::bridge_ports;
 use crate::runtime::{ErrorKind, Layered, LogLine, Logs, NamedImage, Spec};
 pub use create::RUNTIME;
 pub(in crate::runtime) use create::{GATEWAY_MODE, NETWORK, routes_directly};
@@ -123,7 +124,13 @@ impl Engine for DockerRuntime {
 
     async fn start(&self, found: &Container) -> Result<(), ErrorKind> {
         self.link_handoff(found)?;
-        Ok(self.docker.start_container(&found.id, None::<StartContainerOptions>).await?)
+        self.docker.start_container(&found.id, None::<StartContainerOptions>).await?;
+        if let Ok(spec) = found.spec()
+            && let Err(cause) = bridge_ports::delete_stale(spec.deploy.address.0).await
+        {
+            tracing::warn!(container = %spec.deploy.container, %cause, "cannot delete the veth of an earlier run");
+        }
+        Ok(())
     }
 
     async fn stop(&self, found: &Container) -> Result<(), ErrorKind> {
