@@ -101,7 +101,7 @@ pub fn stay(args: &CreateArgs, spec: &Spec, handoff: &Path, holder: i32) -> Resu
     nix::sys::prctl::set_child_subreaper(true)
         .map_err(|errno| Error::Io("become the container's subreaper", errno.into()))?;
     let decided = Arc::new(AtomicBool::new(false));
-    let mut ties = vec![tie(Tree::of(holder.pid.unsigned_abs())?.root()?, holder.pid, &decided)];
+    let mut ties = vec![tie(Tree::of(holder.pid.unsigned_abs())?.root()?, ContainerView::by(holder.pid)?, &decided)];
     let mut engine = None;
     let pod_pid_file = spec.annotations().as_ref().and_then(|all| all.get(crate::pod::PID_ANNOTATION)).map(Path::new);
     let ran = restore::watched(handoff, |site| {
@@ -109,7 +109,7 @@ pub fn stay(args: &CreateArgs, spec: &Spec, handoff: &Path, holder: i32) -> Resu
         // The call for a Pod's container has returned.
         if pod_pid_file.is_none() {
             let ear = call.ear().try_clone_to_owned().map_err(at("watch the engine's connection"))?;
-            ties.push(tie(ear, holder.pid, &decided));
+            ties.push(tie(ear, ContainerView::by(holder.pid)?, &decided));
             engine = Some(call);
         }
         // What this process uses is not the container's. It began in the cgroups of the one that now is its parent.
@@ -191,14 +191,16 @@ pub fn first_of(pid: u32) -> Option<u32> {
 
 /// Ends this process and the holder when there is something to read from another, be it the end, before it is decided that the
 /// container runs.
-fn tie(other: OwnedFd, holder: i32, decided: &Arc<AtomicBool>) -> JoinHandle<()> {
+fn tie(other: OwnedFd, container: ContainerView, decided: &Arc<AtomicBool>) -> JoinHandle<()> {
     let decided = Arc::clone(decided);
     std::thread::spawn(move || {
         let mut waits = [PollFd::new(other.as_fd(), PollFlags::POLLIN)];
         while poll(&mut waits, PollTimeout::NONE) == Err(Errno::EINTR) {}
         if !decided.swap(true, Ordering::SeqCst) {
             // An engine waits until nobody can write to the container's output any more.
-            let _ = kill(Pid::from_raw(holder), Signal::SIGKILL);
+            let _ = kill(Pid::from_raw(container.pid), Signal::SIGKILL);
+            // So do CRIU and its unfinished tasks, which may wait forever for a page. A restarted dockerd would hang on them.
+            container.kill();
             std::process::exit(1);
         }
     })

@@ -94,6 +94,22 @@ fn a_container_that_exited_while_docker_was_down_has_one_veth_after_its_next_sta
 }
 
 #[test]
+fn docker_starts_again_after_it_was_killed_while_criu_hung_in_a_restore() -> Result<()> {
+    let mesh = Mesh::in_lab(2, &[], &Settings::for_tests())?;
+    let (source, target) = (mesh.node(1), mesh.node(2));
+    target.enable_live_restore()?;
+    mesh.deploy(source, source, &Load::new(NAME, 64))?;
+    target.throttle("20mbit")?;
+    mesh.offer(source, NAME, Some(&target.name))?;
+    // A stopped CRIU stands in for one whose task waits for a page.
+    let stop_criu = "test -p /run/godwit/containers/*/work/images/inventory.img && pkill -STOP -x criu";
+    mesh.until("CRIU awaits the images", LONG, |_| target.site().shell(stop_criu))?;
+    target.site().shell("kill -KILL $(cat /run/docker.pid)")?;
+    mesh.until("CRIU has ended", LONG, |_| target.site().shell("test -z \"$(pgrep -x criu)\""))?;
+    target.site().lab().power_on(target.site())
+}
+
+#[test]
 fn a_container_whose_source_has_rebooted_during_post_copy_is_stopped_and_starts_from_its_files() -> Result<()> {
     let mesh = docker_mesh()?;
     let (source, target) = (mesh.node(1), mesh.node(2));
