@@ -1,5 +1,6 @@
 //! The options that `godwit deploy` shares with `docker run`, and the parsers that Compose files use too.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
 use std::os::unix::fs::MetadataExt;
@@ -145,7 +146,9 @@ impl RunArgs {
             restart: self.restart,
             health: health_check(command.or(self.no_healthcheck.then(Vec::new)), times, self.health_retries),
             files: self.secrets.iter().map(secret).collect::<Result<_, _>>()?,
-            ..RunOptions::default()
+            named_volumes: BTreeMap::new(),
+            volume_prefix: None,
+            pod: None,
         })
     }
 }

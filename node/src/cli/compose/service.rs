@@ -233,7 +233,12 @@ fn options(keys: &mut Keys<'_>) -> RunOptions {
             .parse("restart", |policy| if policy == "false" { "no" } else { policy }.parse())
             .unwrap_or_default(),
         health: health_check(keys.child("healthcheck")),
-        ..RunOptions::default()
+        // The service's mounts fill these in.
+        tmpfs: Default::default(),
+        files: Vec::new(),
+        named_volumes: Default::default(),
+        volume_prefix: None,
+        pod: None,
     }
 }
 

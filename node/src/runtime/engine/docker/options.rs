@@ -8,36 +8,59 @@ use crate::runtime::config::Config;
 
 /// Completes the request that creates a container from an image with this configuration.
 pub(super) fn apply(body: &mut ContainerCreateBody, deploy: &Deploy, image: &ImageConfig, config: &Config) {
-    let options = &deploy.options;
-    if options.entrypoint.is_some() || options.init {
+    // No `..`: a new option does not compile until this engine handles it.
+    let RunOptions {
+        user,
+        workdir,
+        entrypoint,
+        labels,
+        no_new_privileges,
+        ulimits,
+        tmpfs,
+        shm_size_bytes,
+        read_only,
+        init,
+        stop_signal,
+        health,
+        // `capabilities` and `bound_files` read these.
+        cap_add: _,
+        cap_drop: _,
+        files: _,
+        // The site handles these for all engines.
+        restart: _,
+        named_volumes: _,
+        volume_prefix: _,
+        pod: _,
+    } = &deploy.options;
+    if entrypoint.is_some() || *init {
         let [entrypoint, command] = [&image.entrypoint, &image.cmd].map(|words| words.as_deref().unwrap_or_default());
         let mut arguments = deploy.arguments(entrypoint, command);
         // To Docker an empty list means the image's, and one empty word means none.
         arguments.resize(arguments.len().max(1), String::new());
         (body.entrypoint, body.cmd) = (Some(arguments), None);
     }
-    (body.user, body.working_dir) = (options.user.clone(), options.workdir.clone());
-    body.stop_signal.clone_from(&options.stop_signal);
-    body.labels.get_or_insert_default().extend(options.labels.clone());
+    (body.user, body.working_dir) = (user.clone(), workdir.clone());
+    body.stop_signal.clone_from(stop_signal);
+    body.labels.get_or_insert_default().extend(labels.clone());
     // The site runs the check itself, and not during a handoff.
     body.healthcheck =
-        options.health.as_ref().map(|_| HealthConfig { test: Some(vec!["NONE".into()]), ..HealthConfig::default() });
+        health.as_ref().map(|_| HealthConfig { test: Some(vec!["NONE".into()]), ..HealthConfig::default() });
 
     let host = body.host_config.get_or_insert_default();
-    let (all, usual) = (options.capabilities(), RunOptions::default().capabilities());
+    let (all, usual) = (deploy.options.capabilities(), RunOptions::default().capabilities());
     let names = |bits| Some(capability_names(bits).into_iter().map(|name| format!("CAP_{name}")).collect());
     (host.cap_add, host.cap_drop) = (names(all & !usual), names(usual & !all));
-    host.security_opt = options.no_new_privileges.then(|| vec!["no-new-privileges".to_owned()]);
-    let limits = options.ulimits.iter();
+    host.security_opt = no_new_privileges.then(|| vec!["no-new-privileges".to_owned()]);
+    let limits = ulimits.iter();
     let limits = limits.map(|(name, limit)| ResourcesUlimits {
         name: Some(name.clone()),
         soft: Some(limit.soft),
         hard: Some(limit.hard),
     });
-    host.ulimits = (!options.ulimits.is_empty()).then(|| limits.collect());
-    host.tmpfs = Some(options.tmpfs.clone().into_iter().collect());
-    host.shm_size = options.shm_size_bytes.and_then(|size| size.try_into().ok());
-    host.readonly_rootfs = Some(options.read_only);
+    host.ulimits = (!ulimits.is_empty()).then(|| limits.collect());
+    host.tmpfs = Some(tmpfs.clone().into_iter().collect());
+    host.shm_size = shm_size_bytes.and_then(|size| size.try_into().ok());
+    host.readonly_rootfs = Some(*read_only);
     // `z` gives the file a label that containers may read under SELinux.
     host.binds =
         Some(config.bound_files(deploy).iter().map(|(from, to)| format!("{}:{to}:ro,z", from.display())).collect());

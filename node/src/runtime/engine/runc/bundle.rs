@@ -15,7 +15,7 @@ use oci_spec::runtime::{
 use serde_json::{Value, from_value, json};
 
 use super::images::Run;
-use crate::options::{Ulimit, capability_names};
+use crate::options::{RunOptions, Ulimit, capability_names};
 use crate::runtime::disk::write_json;
 use crate::runtime::engine::{host_resolv_conf, without_mptcp};
 use crate::runtime::{Deploy, ErrorKind};
@@ -84,8 +84,31 @@ impl Bundle<'_> {
     }
 
     fn set_process(&self, process: &mut Process) -> Result<(), ErrorKind> {
-        let options = &self.deploy.options;
-        let working_dir = options.workdir.as_ref().or(self.image.working_dir.as_ref());
+        // No `..`: a new option does not compile until this engine handles it.
+        let options @ RunOptions {
+            user: account,
+            workdir,
+            ulimits,
+            no_new_privileges,
+            // `arguments`, `capabilities`, `set_mounts` and the engine's `stop` read these.
+            entrypoint: _,
+            init: _,
+            cap_add: _,
+            cap_drop: _,
+            tmpfs: _,
+            shm_size_bytes: _,
+            read_only: _,
+            files: _,
+            stop_signal: _,
+            // runc has no labels, and the site handles the others for all engines.
+            labels: _,
+            restart: _,
+            health: _,
+            named_volumes: _,
+            volume_prefix: _,
+            pod: _,
+        } = &self.deploy.options;
+        let working_dir = workdir.as_ref().or(self.image.working_dir.as_ref());
         let working_dir = working_dir.map(String::as_str).filter(|dir| !dir.is_empty()).unwrap_or("/");
         let set: Vec<String> =
             capability_names(options.capabilities()).iter().map(|name| format!("CAP_{name}")).collect();
@@ -93,15 +116,15 @@ impl Bundle<'_> {
             let [soft, hard] = [limit.soft, limit.hard].map(i64::cast_unsigned);
             json!({ "type": format!("RLIMIT_{}", name.to_uppercase()), "soft": soft, "hard": hard })
         };
-        let limits: Vec<Value> = options.ulimits.iter().map(limit).collect();
+        let limits: Vec<Value> = ulimits.iter().map(limit).collect();
         let invalid = |error: serde_json::Error| ErrorKind::Unsupported(error.to_string());
         process
             .set_capabilities(
                 from_value(json!({ "bounding": set, "effective": set, "permitted": set })).map_err(invalid)?,
             )
             .set_rlimits((!limits.is_empty()).then(|| from_value(limits.into())).transpose().map_err(invalid)?)
-            .set_no_new_privileges(options.no_new_privileges.then_some(true))
-            .set_user(user(self.root, options.user.as_ref().or(self.image.user.as_ref()).map_or("", String::as_str))?)
+            .set_no_new_privileges(no_new_privileges.then_some(true))
+            .set_user(user(self.root, account.as_ref().or(self.image.user.as_ref()).map_or("", String::as_str))?)
             .set_args(Some(self.arguments()?))
             .set_env(Some(self.environment()))
             .set_cwd(working_dir.into())
