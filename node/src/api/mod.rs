@@ -1,7 +1,7 @@
 //! The site's HTTP API, used by the CLI, scripts and the dashboard.
 //!
-//! Each route sends an [`request::ApiRequest`] with a typed reply channel to the site. The API itself decides only who may
-//! do what, by the [`users`] that it keeps.
+//! Each route passes an operation or an [`ApiRequest`] to the [`SiteHandle`]. The API itself decides only who may do
+//! what, by the [`users`] that it keeps.
 //!
 //! It listens on a UNIX socket that only its owner can open and, if configured, on TCP, where callers authenticate.
 //! Invariant: on an address that another machine can reach it speaks only TLS.
@@ -24,6 +24,7 @@ pub mod view;
 pub(crate) mod body;
 mod csv;
 mod guard;
+pub(crate) mod operation;
 pub(crate) mod permissions;
 pub(crate) mod resolve;
 mod stream;

@@ -1,7 +1,7 @@
-//! The channels between the API and the site's event loop: requests, replies and notices.
+//! The routes' handle to the site: requests, replies and notices.
 //!
-//! The loop receives [`ApiRequest`]s from a bounded channel. Each variant carries its own [`Reply`], so a reply of the
-//! wrong type does not compile, and a slow operation can move its `Reply` into a task.
+//! Each [`ApiRequest`] carries its own [`Reply`], so a reply of the wrong type does not compile. The daemon answers as a [`Reader`].
+//! Another program may receive the requests from the bounded channel of a [`SiteEnd`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +12,7 @@ use godwit_protocol::record::abort::ReclaimApproval;
 use godwit_protocol::record::amendment::{Amendment, MeshProposal};
 use godwit_protocol::record::membership::Proposal;
 use godwit_protocol::{ClientId, ContainerId, Event, Message, OfferId, RecordId, Signed, SiteId, Time};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{broadcast, mpsc, oneshot};
 use utoipa::ToSchema;
@@ -19,6 +20,7 @@ use utoipa::ToSchema;
 use super::application::ApplicationRequest;
 use super::caller::Caller;
 use super::error::{ApiProblem, Kind};
+use super::operation::{Dispatcher, Operation, Target, compat, unexpected};
 use super::query::{MembershipRequest, Query, Reader, ServiceRequest};
 use super::view::{
     BlockView, ClientView, ContainerView, Deploy, Enroll, Enrolled, Exec, ExecInput, ExecOutput, HealthView, ImageView,
@@ -218,6 +220,20 @@ impl<T> Reply<T> {
         drop(self.0.send(answer));
     }
 
+    /// Replies with the result of `work`, in a task that ends if the caller disconnects.
+    pub(crate) fn with(mut self, work: impl Future<Output = Result<T, ApiProblem>> + Send + 'static)
+    where
+        T: Send + 'static,
+    {
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                answer = work => self.send(answer),
+                () = self.abandoned() => {}
+            }
+        });
+    }
+
     /// Resolves when the caller has disconnected, so that work on its request can stop.
     pub async fn abandoned(&mut self) {
         self.0.closed().await;
@@ -292,6 +308,7 @@ pub struct SiteHandle {
     asks: mpsc::Sender<ApiRequest>,
     notices: broadcast::Sender<Notice>,
     reader: Option<Arc<dyn Reader>>,
+    dispatcher: Option<Arc<dyn Dispatcher>>,
 }
 
 /// The site's ends of the channels.
@@ -308,7 +325,7 @@ pub struct SiteEnd {
 pub fn channel() -> (SiteHandle, SiteEnd) {
     let (asks, asked) = mpsc::channel(ASKS_MAX);
     let notices = broadcast::Sender::new(NOTICES_MAX);
-    (SiteHandle { asks, notices: notices.clone(), reader: None }, SiteEnd { asks: asked, notices })
+    (SiteHandle { asks, notices: notices.clone(), reader: None, dispatcher: None }, SiteEnd { asks: asked, notices })
 }
 
 impl SiteHandle {
@@ -324,7 +341,6 @@ impl SiteHandle {
     /// # Errors
     /// What the site answers; [`Kind::Unavailable`] if it cannot take the request, [`Kind::Timeout`] after `wait`.
     pub async fn ask<T>(&self, wait: Duration, ask: impl FnOnce(Reply<T>) -> ApiRequest) -> Result<T, ApiProblem> {
-        let wait = scaled(wait);
         let (reply, answered) = Reply::channel();
         let request = ask(reply);
         let for_loop = match &self.reader {
@@ -340,21 +356,46 @@ impl SiteHandle {
                 mpsc::error::TrySendError::Closed(_) => ApiProblem::new(Kind::Unavailable, "the site is stopping"),
             }
         })?;
-        match tokio::time::timeout(wait, answered).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(_)) => {
-                Err(ApiProblem::new(Kind::Unavailable, "the site dropped the request; it is probably stopping"))
+        await_answer(wait, answered).await
+    }
+
+    /// Passes operations to the daemon, in place of the requests that stand for them.
+    pub(crate) fn with_dispatcher(mut self, dispatcher: Arc<dyn Dispatcher>) -> Self {
+        self.dispatcher = Some(dispatcher);
+        self
+    }
+
+    /// Has an operation executed at its target, and waits for the answer.
+    pub(crate) async fn command<T: DeserializeOwned>(
+        &self,
+        wait: Duration,
+        target: Target,
+        operation: Operation,
+    ) -> Result<T, ApiProblem> {
+        let value = match &self.dispatcher {
+            Some(dispatcher) => {
+                let (reply, answered) = Reply::channel();
+                dispatcher.dispatch(target, operation, reply);
+                await_answer(wait, answered).await?
             }
-            Err(_) => {
-                Err(ApiProblem::new(Kind::Timeout, format!("no answer from the site within {} s", wait.as_secs()))
-                    .remedy("the request may still complete: check before you repeat it"))
-            }
-        }
+            None => compat::ask(self, wait, target, operation).await?,
+        };
+        serde_json::from_value(value).map_err(|_| unexpected())
     }
 
     /// What happens from now on.
     #[must_use]
     pub fn notices(&self) -> broadcast::Receiver<Notice> {
         self.notices.subscribe()
+    }
+}
+
+async fn await_answer<T>(wait: Duration, answered: oneshot::Receiver<Result<T, ApiProblem>>) -> Result<T, ApiProblem> {
+    let wait = scaled(wait);
+    match tokio::time::timeout(wait, answered).await {
+        Ok(Ok(answer)) => answer,
+        Ok(Err(_)) => Err(ApiProblem::new(Kind::Unavailable, "the site dropped the request; it is probably stopping")),
+        Err(_) => Err(ApiProblem::new(Kind::Timeout, format!("no answer from the site within {} s", wait.as_secs()))
+            .remedy("the request may still complete: check before you repeat it")),
     }
 }

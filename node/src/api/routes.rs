@@ -1,4 +1,4 @@
-//! The API's routes and their OpenAPI document. Each route turns an HTTP request into an [`ApiRequest`].
+//! The API's routes and their OpenAPI document. Each route turns an HTTP request into an operation or an [`ApiRequest`].
 
 #![allow(unused_qualifications)] // `utoipa::path` qualifies the parameter types that it is given
 
@@ -42,6 +42,7 @@ use super::body::{BODY_MAX, Body, LargeBody, Params, PathParam};
 use super::caller::Caller;
 use super::error::{ApiProblem, Kind};
 use super::guard::{Visit, guard};
+use super::operation::{Operation, Target};
 use super::request::{ApiRequest, Notice, SiteHandle};
 use super::users::Users;
 use super::view::{
@@ -328,7 +329,7 @@ async fn remove(
     Params(Removal { force }): Params<Removal>,
 ) -> Result<StatusCode, ApiProblem> {
     let container = api.container(&name).await?;
-    api.site.ask(STOP_WAIT, |reply| ApiRequest::Remove { container, force, reply }).await?;
+    api.site.command::<()>(STOP_WAIT, Target::Container(container), Operation::Remove { force }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -337,7 +338,7 @@ async fn remove(
     responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
 async fn start(State(api): State<Api>, PathParam(name): PathParam) -> Result<StatusCode, ApiProblem> {
     let container = api.container(&name).await?;
-    api.site.ask(STOP_WAIT, |reply| ApiRequest::Start(container, reply)).await?;
+    api.site.command::<()>(STOP_WAIT, Target::Container(container), Operation::Start).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -346,7 +347,7 @@ async fn start(State(api): State<Api>, PathParam(name): PathParam) -> Result<Sta
     responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
 async fn stop(State(api): State<Api>, PathParam(name): PathParam) -> Result<StatusCode, ApiProblem> {
     let container = api.container(&name).await?;
-    api.site.ask(STOP_WAIT, |reply| ApiRequest::Stop(container, reply)).await?;
+    api.site.command::<()>(STOP_WAIT, Target::Container(container), Operation::Stop).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -387,7 +388,7 @@ async fn migrate(
         Some(name) => Some(api.site_named(&name).await?),
         None => None,
     };
-    let offer = api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Migrate { container, prefer, reply }).await?;
+    let offer = api.site.command(ANSWER_WAIT, Target::Container(container), Operation::Migrate { prefer }).await?;
     Ok((StatusCode::ACCEPTED, Json(Offered { offer })))
 }
 
@@ -395,7 +396,7 @@ async fn migrate(
 #[utoipa::path(post, path = "/v1/drain", request_body = Drain,
     responses((status = OK, body = Draining), (status = "default", body = ApiProblem)))]
 async fn drain(State(api): State<Api>, Body(Drain { on }): Body<Drain>) -> Answer<Draining> {
-    let containers = api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Drain { on, reply }).await?;
+    let containers = api.site.command(ANSWER_WAIT, Target::ThisSite, Operation::Drain { on }).await?;
     Ok(Json(Draining { on, containers }))
 }
 

@@ -14,8 +14,8 @@ use godwit_protocol::site::Input;
 use tokio::sync::mpsc;
 use tracing::{debug, info, warn};
 
-use super::Host;
-use super::effects::send_direct;
+use super::gossip::send_direct;
+use super::loop_core::LoopCore;
 use super::metrics::Metrics;
 use crate::error::chain;
 use crate::runtime::network::tunnel::Tunnel;
@@ -50,45 +50,43 @@ impl Access {
         let gateway = Gateway::start(net.site(), state, Arc::new(Outlets { net: net.clone(), local, inputs, metrics }));
         (Self { gateway, listener: None, has_warned: false }, received)
     }
-}
 
-impl Host {
     /// Gives the gateway the ledger's state, with its proof if any client may ask for it.
-    pub(super) fn update_gateway(&mut self) {
-        let state = self.ledger.state();
+    pub(super) fn update_gateway(&mut self, core: &LoopCore) {
+        let state = core.ledger.state();
         let proof = state.clients().next().and_then(|_| {
-            self.ledger.proof().unwrap_or_else(|error| {
+            core.ledger.proof().unwrap_or_else(|error| {
                 warn!(error = chain(&error), "cannot read the proof of the state: clients get an older one");
                 None
             })
         });
-        self.access.gateway.follow(state.clone(), proof);
-        self.listen_for_vehicles();
+        self.gateway.follow(state.clone(), proof);
+        self.listen_for_vehicles(core);
     }
 
     /// Opens the access port once the mesh has a client. A port that is taken is tried again, and does not stop the site.
-    pub(super) fn listen_for_vehicles(&mut self) {
-        let Some(address) = self.access_address() else { return self.access.listener = None };
-        if self.access.listener.is_some() || self.ledger.state().clients().next().is_none() {
+    pub(super) fn listen_for_vehicles(&mut self, core: &LoopCore) {
+        let Some(address) = address(core) else { return self.listener = None };
+        if self.listener.is_some() || core.ledger.state().clients().next().is_none() {
             return;
         }
-        match self.access.gateway.listen(&self.key, address) {
+        match self.gateway.listen(&core.context.key, address) {
             Ok(listener) => {
                 info!(%address, "listening for vehicles");
-                self.access.listener = Some(listener);
+                self.listener = Some(listener);
             }
-            Err(error) if !std::mem::replace(&mut self.access.has_warned, true) => self.alert(
+            Err(error) if !std::mem::replace(&mut self.has_warned, true) => core.context.alert(
                 format!("cannot listen for vehicles on {address}: {error}"),
                 "set `access_listen` to a free UDP port, or to \"off\"".to_owned(),
             ),
             Err(_) => {}
         }
     }
+}
 
-    fn access_address(&self) -> Option<SocketAddr> {
-        let serves = self.ledger.state().member(&self.me).is_some_and(|member| member.role != Role::Observer);
-        self.context.config.access.listen.filter(|_| serves)
-    }
+fn address(core: &LoopCore) -> Option<SocketAddr> {
+    let serves = core.ledger.state().member(&core.context.me).is_some_and(|member| member.role != Role::Observer);
+    core.context.config.access.listen.filter(|_| serves)
 }
 
 struct Outlets {

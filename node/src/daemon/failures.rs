@@ -20,8 +20,8 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
-use super::Host;
 use super::history::History;
+use super::loop_core::LoopCore;
 use crate::clock::now;
 use crate::storage::json;
 use crate::storage::layout::{FAILURES, RESTARTED, RUNNING};
@@ -108,50 +108,48 @@ impl Failures {
     pub fn stop(&self) {
         drop(fs::remove_file(&self.running));
     }
-}
 
-impl Host {
     /// Passes gossip to the failure detector, and new forecasts to the site state machine.
-    pub(super) fn watch_failures(&mut self) {
-        if self.failures.forecasts.has_changed().unwrap_or(false) {
-            let forecasts = Arc::clone(&self.failures.forecasts.borrow_and_update());
+    pub fn watch(&mut self, core: &mut LoopCore) {
+        if self.forecasts.has_changed().unwrap_or(false) {
+            let forecasts = Arc::clone(&self.forecasts.borrow_and_update());
             let outlooks = forecasts.sites.iter().map(|(site, forecast)| (*site, forecast.outlook)).collect();
-            self.enqueue_site_input(Input::Observed(Observation::Outlooks(outlooks)));
+            core.enqueue_site_input(Input::Observed(Observation::Outlooks(outlooks)));
         }
         let now = now();
-        if now.since(self.failures.watched) < WATCH || !self.site.is_awake() {
+        if now.since(self.watched) < WATCH || !core.site.is_awake() {
             return;
         }
-        let peers = self.site.heard(now).map(|(site, capacity)| (*site, capacity.at)).chain([(self.me, now)]);
-        let gossip: Vec<_> = peers.map(|(site, at)| (site, (at, self.condition(now, &site)))).collect();
-        let (failures, state) = (&mut self.failures, self.ledger.state());
+        let peers = core.site.heard(now).map(|(site, capacity)| (*site, capacity.at)).chain([(core.context.me, now)]);
+        let gossip: Vec<_> = peers.map(|(site, at)| (site, (at, condition(core, now, &site)))).collect();
+        let state = core.ledger.state();
         let is_member = |site: &SiteId| state.member(site).is_some();
-        failures.watched = now;
-        failures.heard.retain(|site, _| is_member(site));
-        failures.detector.retain(is_member);
-        failures.log.send_if_modified(|log| {
+        self.watched = now;
+        self.heard.retain(|site, _| is_member(site));
+        self.detector.retain(is_member);
+        self.log.send_if_modified(|log| {
             let mut has_changed = log.retain(|failure| is_member(&failure.site));
             for (site, news) in gossip {
-                if failures.heard.insert(site, news) != Some(news) {
-                    has_changed |= failures.detector.heard(log, now, site, Some(news.1));
+                if self.heard.insert(site, news) != Some(news) {
+                    has_changed |= self.detector.heard(log, now, site, Some(news.1));
                 }
             }
-            failures.detector.tick(log, now) | has_changed
+            self.detector.tick(log, now) | has_changed
         });
-        if now.since(failures.touched) >= HEARTBEAT {
-            failures.touched = now;
-            touch(&failures.running);
+        if now.since(self.touched) >= HEARTBEAT {
+            self.touched = now;
+            touch(&self.running);
         }
     }
+}
 
-    fn condition(&self, now: Time, site: &SiteId) -> Condition {
-        let status = self.site.announced(now, site).and_then(|attributes| attributes.get::<SiteStatus>());
-        match (self.site.traits(site), status) {
-            (Some(traits), _) if traits.stopping => Condition::Stopping,
-            (Some(traits), Some(status)) if !traits.occupied && (traits.asleep || status.draining) => Condition::Idle,
-            (_, Some(status)) if status.engine_absent => Condition::EngineAbsent,
-            _ => Condition::Working,
-        }
+fn condition(core: &LoopCore, now: Time, site: &SiteId) -> Condition {
+    let status = core.site.announced(now, site).and_then(|attributes| attributes.get::<SiteStatus>());
+    match (core.site.traits(site), status) {
+        (Some(traits), _) if traits.stopping => Condition::Stopping,
+        (Some(traits), Some(status)) if !traits.occupied && (traits.asleep || status.draining) => Condition::Idle,
+        (_, Some(status)) if status.engine_absent => Condition::EngineAbsent,
+        _ => Condition::Working,
     }
 }
 

@@ -14,10 +14,9 @@ use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{debug, info, warn};
 
-use super::effects::announce;
+use super::gossip::{announce, first_sequence, software};
 use super::history::History;
 use super::replica::{Ledger, Left};
-use super::start::first_sequence;
 use crate::clock::now;
 use crate::config::Config;
 use crate::storage::genesis;
@@ -82,7 +81,7 @@ pub async fn follow(
             _ = terminated.recv() => break,
             _ = announcing.tick() => {
                 sequence += 1;
-                let attributes = Attributes::default().with(&super::software());
+                let attributes = Attributes::default().with(&software());
                 announce(&follower.net, &key, Announcement { sequence, attributes })?;
                 None
             }

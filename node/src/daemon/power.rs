@@ -12,26 +12,24 @@ use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::Host;
+use super::loop_core::LoopCore;
 use crate::error::chain;
 
 /// A hook is killed after this time. Time in which the machine is suspended does not count.
 const HOOK_WAIT: Duration = Duration::from_secs(60);
 
-/// The hook of this site that runs last.
+/// Orders this site's own hooks by the token of the last one, which is cancelled when that hook ends.
 #[derive(Default)]
-pub(super) struct RunningHook(Option<CancellationToken>);
+pub(super) struct Hooks(Option<CancellationToken>);
 
-impl RunningHook {
+impl Hooks {
     /// Is cancelled when all hooks have ended; none if they have.
     pub fn end(&self) -> Option<CancellationToken> {
         self.0.clone().filter(|end| !end.is_cancelled())
     }
-}
 
-impl Host {
-    pub(super) fn power(&mut self, power: Power) {
-        let hooks = self.context.config.hooks.clone();
+    pub fn perform(&mut self, core: &LoopCore, power: Power) {
+        let hooks = core.context.config.hooks.clone();
         match power {
             Power::Sleep => {
                 info!("this site is empty, and goes to sleep");
@@ -43,18 +41,18 @@ impl Host {
             }
             Power::WakePeer(site) => {
                 let Some(hook) = hooks.wake_peer else { return };
-                let address = self.site.last_address(&site).map(|address| address.to_string()).unwrap_or_default();
+                let address = core.site.last_address(&site).map(|address| address.to_string()).unwrap_or_default();
                 let peer =
-                    [("PEER_NAME", self.history.site(&site)), ("PEER_ID", site.to_string()), ("PEER_ADDRESS", address)];
+                    [("PEER_NAME", core.history.site(&site)), ("PEER_ID", site.to_string()), ("PEER_ADDRESS", address)];
                 tokio::spawn(async move { run(&hook, &peer).await });
             }
         }
     }
 
-    pub(super) fn run_own_hook(&mut self, hook: Option<PathBuf>) {
+    pub fn run_own_hook(&mut self, hook: Option<PathBuf>) {
         let Some(hook) = hook else { return };
         let end = CancellationToken::new();
-        let before = self.hook.0.replace(end.clone());
+        let before = self.0.replace(end.clone());
         tokio::spawn(async move {
             let _end = end.drop_guard();
             if let Some(before) = before {

@@ -1,6 +1,6 @@
 //! Starts a site: opens its files, recovers both state machines, then starts to accept connections.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::fs::{self, DirBuilder, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -8,63 +8,63 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
+use ed25519_dalek::SigningKey;
 use godwit_ledger::author::Author;
 use godwit_ledger::genesis::VersionedGenesis;
 use godwit_ledger::replica;
-use godwit_ledger::wal::replace;
-use godwit_net::{Endpoint, NetConfig, Protocol};
+use godwit_net::{Endpoint, NetConfig, NetEvent, Protocol};
 use godwit_protocol::handoff::{JournalEntry, Timeouts};
 use godwit_protocol::site::{Admission, Config as SiteConfig, Load, Site};
 use godwit_protocol::version::Capabilities;
-use godwit_protocol::{Millis, SiteId, Time};
+use godwit_protocol::{Millis, SiteId};
 use prometheus_client::registry::Registry;
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::access::Access;
-use super::desk::Desk;
+use super::commands::{Commands, ExecSessions};
+use super::context::SiteContext;
 use super::failover::FailoverHost;
 use super::failures::Failures;
-use super::handlers::HandlerContext;
+use super::gossip::{first_sequence, software};
 use super::handoff::image_store::Images;
-use super::handoff::{HandoffDirs, Tasks};
+use super::handoff::{Advance, Finished, HandoffDirs, Tasks};
 use super::history::History;
-use super::images::ImageDesk;
-use super::lifecycle::autostart;
-use super::lifecycle::supervisor::Supervisor;
-use super::membership::Governance;
+use super::host::{Calls, Host, Sources};
+use super::images::NamedImages;
+use super::lifecycle::{self, Lifecycle, LifecycleHost, autostart};
+use super::loop_core::{LoopCore, Records, Step};
+use super::membership::{Governance, Validator};
 use super::metrics::Metrics;
-use super::power::RunningHook;
-use super::reads::{self, Publisher, Reads};
-use super::remote::{ExecSessions, Remote};
+use super::power::Hooks;
+use super::reads::{self, Reads};
+use super::remote::Remote;
 use super::replica::Ledger;
+use super::requests::Requests;
 use super::routing::Routes;
 use super::routing::names::NameService;
 use super::routing::overlay::Packets;
 use super::routing::tenants::Tenants;
 use super::services::Services;
-use super::states::{Observations, States, Subscriptions};
-use super::{Host, Sources, Step, checkpoint_space, load};
+use super::snapshot::Publisher;
+use super::states::{States, Subscriptions};
+use super::{checkpoint_space, kubernetes, load};
+use crate::api::request::SiteEnd;
 use crate::api::serve::Tcp;
 use crate::api::tls::Identity;
 use crate::api::users::Users;
 use crate::clock::now;
 use crate::config::Config;
-use crate::daemon::kubernetes;
-use crate::error::chain;
 use crate::runtime::Range;
 use crate::runtime::config::{Config as RuntimeConfig, EngineKind};
 use crate::runtime::lazy::LazyRuntime;
 use crate::runtime::migration::warm::WarmStore;
 use crate::runtime::network::tunnel::Tunnel;
-use crate::runtime::traits::ContainerRuntime;
 use crate::storage::genesis;
 use crate::storage::journal::Journal;
-use crate::storage::layout::{
-    API_IDENTITY, BEGUN, ENGINE, HANDOFFS, IMAGES, JOURNAL, ORIGINS, UNSETTLED, UPLOADS, USERS,
-};
-use crate::storage::markers::Markers;
+use crate::storage::layout::{API_IDENTITY, ENGINE, HANDOFFS, IMAGES, JOURNAL, ORIGINS, UPLOADS, USERS};
 use crate::storage::operator::Credentials;
 use crate::{api, chunks, monitor};
 
@@ -74,15 +74,140 @@ const STALE_INTERVALS: u64 = 3;
 /// How often a site gossips whose operator has not said otherwise.
 const USUAL_INTERVAL: Millis = Millis(5_000);
 
-/// What a site may gossip in one life, however soon after it the next one seems to begin: months at the usual interval.
-const GOSSIP_MAX: u64 = 1 << 20;
-
-/// Everything up to the first event.
-pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
+/// Builds and recovers a site. Also returns the task that serves the API.
+pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources, JoinHandle<()>)> {
     godwit_deadline::set_scale(config.deadline_scale);
-    let config = Arc::new(config);
     let founding = genesis::load(&config.genesis)?;
-    let mesh = founding.mesh();
+    prepare_directories(&config)?;
+    let Files { mut ledger, key, operator, journal, journaled } = open_files(&config, &founding)?;
+
+    // The machine and its engine.
+    let (tunnel, leaving) = Tunnel::new();
+    let engine = engine_config(&config, &founding, tunnel.clone());
+    let (range, warm) = (engine.range, WarmStore::new(config.warm));
+    let node = kubernetes::Node::open(&config.engine).await?;
+    let runtime = Arc::new(LazyRuntime::new(config.engine.clone(), engine).with_warm(warm.clone()));
+    let measured = monitor::watch(monitor::Scope::Auto).await.context("start the load monitor")?;
+    let me = SiteId::from(key.verifying_key());
+    let site_config = site_config(&config, &founding, me).await;
+
+    // The network.
+    let (net, heard) = start_endpoint(&config, &founding, &key)?;
+    let (api_handle, SiteEnd { notices, .. }) = api::request::channel();
+    let committed_state = watch::Sender::new(ledger.state().clone());
+    let context = Arc::new(SiteContext {
+        me,
+        key,
+        operator,
+        config,
+        range,
+        started: now(),
+        net,
+        ledger: committed_state.subscribe(),
+        runtime: runtime.clone(),
+        notices,
+        metrics: Metrics::default(),
+        stopping: CancellationToken::new(),
+    });
+    let (server, states) = (chunks::Server::start(&context.net), States::default());
+    let subscriptions = Subscriptions::start(&context.net, &states);
+    let failures = Failures::start(&context.config.data_dir, me, site_config.stale);
+    let site = site_machine(&context, site_config, node.as_ref());
+    let history = admit_members(&context, &mut ledger)?;
+    let (access, vehicles) = Access::start(&context.net, ledger.state().clone(), &tunnel, context.metrics.clone());
+    let packets = Packets::start(&context.net, range, &tunnel, leaving, access.gateway.clone());
+    let routes = recover_routes(&context, packets, &history);
+
+    // The features that keep state on the loop.
+    let (tasks, finished, advances) = start_tasks(&context, server)?;
+    let tenants = Tenants::start(range, context.ledger.clone(), context.unsettled())?;
+    let (calls, (remote, executions)) = (Calls::new(), Remote::serve(Arc::clone(&context)));
+    let stays_stopped = lifecycle::stays_stopped(calls.lifecycle());
+    let (failover, machine) = FailoverHost::start(
+        Arc::clone(&context),
+        calls.failover(),
+        runtime.clone(),
+        tasks.image_transfers(),
+        stays_stopped,
+    );
+    let protector = Arc::clone(&failover.protector);
+    let lifecycle =
+        Lifecycle::new(Arc::clone(&context), calls.lifecycle(), Arc::clone(&protector), Arc::clone(&remote));
+    let publisher = Publisher::new(ledger.archive(), ledger.state().clone());
+    let core = LoopCore {
+        context: Arc::clone(&context),
+        records: Records::new(Author::new(ledger.state(), context.key.clone())),
+        queue: VecDeque::from([Step::Replica(replica::Input::Start)]),
+        failover: machine,
+        load: Load::default(),
+        site,
+        ledger,
+        journaled,
+        tasks,
+        routes,
+        tenants,
+        states,
+        history,
+    };
+
+    // The parts beside the loop, and the API.
+    let listeners = listen(&context.config).await?;
+    let reads = start_reads(&core, &publisher, &remote, &warm, listeners.url())?;
+    let (snapshots, validator) = (publisher.subscribe(), Validator(calls.core()));
+    let governance = Governance::start(Arc::clone(&context), snapshots.clone(), validator.clone())?;
+    let services =
+        Services::start(Arc::clone(&context), calls.core(), Arc::clone(&remote), lifecycle.clone(), snapshots).await?;
+    let commands = Arc::new(Commands {
+        context: Arc::clone(&context),
+        event_loop: calls.execs(),
+        remote: Arc::clone(&remote),
+        lifecycle: lifecycle.clone(),
+        protector: Arc::clone(&protector),
+        services: Arc::clone(&services),
+        reads: reads.clone(),
+        images: core.tasks.image_transfers(),
+        binding: tokio::sync::Mutex::default(),
+    });
+    tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).serve(executions)));
+    let requests = Arc::new(Requests {
+        remote,
+        commands,
+        reads,
+        governance: Arc::clone(&governance),
+        services,
+        protector,
+        validator,
+    });
+    let api_handle = api_handle.with_reader(requests.clone()).with_dispatcher(requests);
+    let requested = node.map(|node| node.serve(api_handle.clone(), &context.config.data_dir, context.stopping.clone()));
+    let api = serve_api(&context, listeners, api_handle);
+
+    let (verified, records) = mpsc::unbounded_channel();
+    let mut host = Host {
+        latest: context.started,
+        lifecycle: LifecycleHost::new(lifecycle),
+        execs: ExecSessions::default(),
+        hooks: Hooks::default(),
+        restart_requested: false,
+        context,
+        core,
+        failover,
+        access,
+        failures,
+        warm,
+        subscriptions,
+        governance,
+        journal,
+        publisher,
+        committed_state,
+        verified,
+    };
+    host.recover()?;
+    let loads = load::watch(measured, runtime, gives_gpus(&host.context.config), requested);
+    Ok((host, Sources { net: heard, vehicles, finished, advances, loads, verified: records, calls }, api))
+}
+
+fn prepare_directories(config: &Config) -> anyhow::Result<()> {
     if let Err(error) = autostart::notice(&config.data_dir, &config.run_dir) {
         warn!(%error, "cannot record the reboot: containers that it stopped stay stopped");
     }
@@ -93,43 +218,39 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
         make_private(folder, own)
             .with_context(|| format!("create {} with owner-only permissions", folder.display()))?;
     }
-    let (mut ledger, key) = Ledger::open(&config, &founding)?;
+    Ok(())
+}
+
+/// The site's durable state.
+struct Files {
+    ledger: Ledger,
+    key: SigningKey,
+    operator: Credentials,
+    journal: Journal<JournalEntry>,
+    journaled: Vec<JournalEntry>,
+}
+
+fn open_files(config: &Config, founding: &VersionedGenesis) -> anyhow::Result<Files> {
+    let (ledger, key) = Ledger::open(config, founding)?;
     let me = SiteId::from(key.verifying_key());
-    let operator = Credentials::load(&config.key, &mesh, me)?;
-    let (journal, promises) = Journal::<JournalEntry>::open(config.data_dir.join(JOURNAL))?;
+    let operator = Credentials::load(&config.key, &founding.mesh(), me)?;
+    let (journal, journaled) = Journal::<JournalEntry>::open(config.data_dir.join(JOURNAL))?;
     if ledger.state().member(&me).is_none() {
         warn!(site = %me, "this site is not a member of mesh {}: waiting to be admitted", founding.body.name);
     }
+    Ok(Files { ledger, key, operator, journal, journaled })
+}
 
-    let (tunnel, leaving) = Tunnel::new();
-    let engine = engine_config(&config, &founding, tunnel.clone());
-    let range = engine.range;
-    let gives_gpus = matches!(config.engine, EngineKind::Docker(_));
-    let node = kubernetes::Node::open(&config.engine).await?;
-    let warm = WarmStore::new(config.warm);
-    let lazy = Arc::new(LazyRuntime::new(config.engine.clone(), engine).with_warm(warm.clone()));
-    let runtime: Arc<dyn ContainerRuntime> = lazy.clone();
-    let measured = monitor::watch(monitor::Scope::Auto).await.context("start the load monitor")?;
+const fn gives_gpus(config: &Config) -> bool {
+    matches!(config.engine, EngineKind::Docker(_))
+}
+
+/// Probes the machine for the settings of the site state machine.
+async fn site_config(config: &Config, founding: &VersionedGenesis, me: SiteId) -> SiteConfig {
     let platform = monitor::platform(&config.criu).await;
-    let host = monitor::restore_host(&platform);
-    let capabilities = Capabilities { software: super::software(), streams: Protocol::versions(), host };
-    let gpu_state = gives_gpus && monitor::gpu::state(&config.criu).await.is_ok();
-
-    let (net, heard) = Endpoint::start(NetConfig {
-        key: key.clone(),
-        mesh,
-        listen: config.net.listen.clone(),
-        peers: config.net.peers.clone(),
-        mdns: config.net.mdns,
-        reach: config.net.reach,
-    })?;
-    let server = chunks::Server::start(&net);
-    let states = States::default();
-    let subscriptions = Subscriptions::start(&net, &states);
-
-    let begun = now();
+    let gpu_state = gives_gpus(config) && monitor::gpu::state(&config.criu).await.is_ok();
     let gossip = Millis(u64::try_from(config.net.gossip.as_millis()).unwrap_or(u64::MAX));
-    let site_config = SiteConfig {
+    SiteConfig {
         me,
         address: config.net.address,
         network: config.net.network.clone(),
@@ -141,156 +262,107 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources)> {
         window: config.offer_window.max(founding.body.min_window()),
         gossip,
         stale: Millis(gossip.max(USUAL_INTERVAL).0.saturating_mul(STALE_INTERVALS * u64::from(config.deadline_scale))),
-    };
-    let failures = Failures::start(&config.data_dir, me, site_config.stale);
-    let site = Site::new(site_config, first_sequence(&config.data_dir, begun))
+    }
+}
+
+fn start_endpoint(
+    config: &Config,
+    founding: &VersionedGenesis,
+    key: &SigningKey,
+) -> anyhow::Result<(Endpoint, mpsc::Receiver<NetEvent>)> {
+    Ok(Endpoint::start(NetConfig {
+        key: key.clone(),
+        mesh: founding.mesh(),
+        listen: config.net.listen.clone(),
+        peers: config.net.peers.clone(),
+        mdns: config.net.mdns,
+        reach: config.net.reach,
+    })?)
+}
+
+fn site_machine(context: &SiteContext, site_config: SiteConfig, node: Option<&kubernetes::Node>) -> Site {
+    let (config, host) = (&context.config, monitor::restore_host(&site_config.platform));
+    let capabilities = Capabilities { software: software(), streams: Protocol::versions(), host };
+    Site::new(site_config, first_sequence(&config.data_dir, context.started))
         .with_capabilities(capabilities)
         .with_placement(config.placement)
         .with_mobility(config.mobility)
         .with_admission(Admission {
             sources: config.restore_from.clone(),
             guest_capabilities: config.guest_capabilities,
-            operator: operator.mandate.as_ref().map(|mandate| mandate.author),
-            node: node.as_ref().map(|node| node.name.clone()),
-            guest_namespaces: node.as_ref().map(|node| node.guest_namespaces.clone()).unwrap_or_default(),
+            operator: context.operator.mandate.as_ref().map(|mandate| mandate.author),
+            node: node.map(|node| node.name.clone()),
+            guest_namespaces: node.map(|node| node.guest_namespaces.clone()).unwrap_or_default(),
         })
-        .with_coverage(config.access.coverage.clone());
+        .with_coverage(config.access.coverage.clone())
+}
 
+/// Replays the ledger into the history, and lets its members and clients connect.
+fn admit_members(context: &SiteContext, ledger: &mut Ledger) -> anyhow::Result<History> {
     let mut history = History::default();
     ledger.tell_past(&mut history)?;
-    ledger.admit(&net, &mut history);
-    ledger.admit_clients(&net);
-    let counted = Metrics::default();
-    let (access, vehicles) = Access::start(&net, ledger.state().clone(), &tunnel, counted.clone());
-    let packets = Packets::start(&net, range, &tunnel, leaving, access.gateway.clone());
-    let mut routes = Routes::new(me, runtime.clone(), packets, config.data_dir.join(ORIGINS));
-    for (id, known) in ledger.state().containers() {
+    ledger.admit(&context.net, &mut history);
+    ledger.admit_clients(&context.net);
+    Ok(history)
+}
+
+fn recover_routes(context: &SiteContext, packets: Packets, history: &History) -> Routes {
+    let (me, state) = (context.me, context.ledger.borrow());
+    let mut routes = Routes::new(me, context.runtime.clone(), packets, context.config.data_dir.join(ORIGINS));
+    for (id, known) in state.containers() {
         // The last one to come may not be written down yet.
         let origin = history.source_of(id).filter(|_| known.owner == me);
         routes.found(*id, known.register.address, known.owner, origin);
     }
-    for (client, enrollment) in ledger.state().clients() {
+    for (client, enrollment) in state.clients() {
         routes.client_enrolled(*client, enrollment.address);
     }
+    routes
+}
 
-    let (finished, finished_tasks) = mpsc::unbounded_channel();
-    let (advances, advancing) = mpsc::unbounded_channel();
-    let (commands, received_commands) = mpsc::unbounded_channel();
-    let (verified, records) = mpsc::unbounded_channel();
+/// Starts the workers of handoffs. Also returns the channels of their results and of their progress.
+fn start_tasks(
+    context: &SiteContext,
+    server: chunks::Server,
+) -> anyhow::Result<(Tasks, mpsc::UnboundedReceiver<Finished>, mpsc::UnboundedReceiver<Advance>)> {
+    let SiteContext { config, runtime, net, .. } = context;
+    let ((finished, results), (advances, progress)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
     let dirs = HandoffDirs { disk: config.data_dir.join(HANDOFFS), memory: config.run_dir.join(HANDOFFS) };
     let images = Images::open(runtime.clone(), config.data_dir.join(IMAGES)).context("open the image store")?;
     let tasks = Tasks::new(runtime.clone(), server, images, net.clone(), dirs, finished, advances);
-    let author = Author::new(ledger.state(), key.clone());
-    let publisher = Publisher::new(ledger.archive(), ledger.state().clone());
-    let uploads = ImageDesk::open(runtime.clone(), config.data_dir.join(UPLOADS), config.upload_limit);
-    let (handle, end) = api::request::channel();
-    let committed_state = watch::Sender::new(ledger.state().clone());
-    let unsettled = Markers(config.data_dir.join(UNSETTLED));
-    let tenants = Tenants::start(range, committed_state.subscribe(), unsettled)?;
-    let remote = Remote {
-        net: net.clone(),
-        key: key.clone(),
-        ledger: committed_state.subscribe(),
-        commands: commands.clone(),
-        runtime: Arc::clone(&runtime),
-        images: tasks.image_transfers(),
-        notices: end.notices.clone(),
-        binding: tokio::sync::Mutex::default(),
-        usage: reads::UsageLog::default(),
-    };
-    let remote = remote.serve();
-    let failover = FailoverHost::start(Arc::clone(&config), lazy, Arc::clone(&remote), counted.clone());
-    let listeners = listen(&config).await?;
-    let parts = reads::Parts {
-        started: begun,
-        config: Arc::clone(&config),
-        url: listeners.url().map(str::to_owned),
-        runtime: runtime.clone(),
-        remote: Arc::clone(&remote),
-        net: net.clone(),
-        warm: warm.clone(),
-        states: states.clone(),
-        names: NameService::start(range, committed_state.subscribe()),
-        images: uploads.context("empty the directory for uploads")?,
-    };
-    let (reads, stopping) = (Reads::start(&publisher, parts), CancellationToken::new());
-    let governance =
-        Governance::start(Arc::clone(&remote), reads.clone(), Arc::clone(&config), operator.clone(), stopping.clone())?;
-    let services = Services::start(Arc::clone(&remote), reads.clone(), config.ingress, stopping.clone()).await?;
-    let desk = Arc::new(Desk { reads, governance, services });
-    let mut registry = Registry::default();
-    net.metrics().register(&mut registry);
-    counted.register(&mut registry);
-    let site_handle = handle.with_reader(desk.clone());
-    let requests = node.map(|node| node.serve(site_handle.clone(), &config.data_dir, stopping.clone()));
-    let routes_api = api::routes::Api { site: site_handle, metrics: Arc::new(registry), stopping: stopping.clone() };
-    let api = tokio::spawn(listeners.serve(routes_api));
+    Ok((tasks, results, progress))
+}
 
-    let mut host = Host {
-        me,
-        key,
-        operator,
-        started: begun,
-        latest: begun,
+fn start_reads(
+    core: &LoopCore,
+    publisher: &Publisher,
+    remote: &Arc<Remote>,
+    warm: &WarmStore,
+    url: Option<&str>,
+) -> anyhow::Result<Reads> {
+    let (context, config) = (&core.context, &core.context.config);
+    let images = NamedImages::open(context.runtime.clone(), config.data_dir.join(UPLOADS), config.upload_limit);
+    let parts = reads::Parts {
+        context: Arc::clone(context),
+        url: url.map(str::to_owned),
+        remote: Arc::clone(remote),
+        warm: warm.clone(),
+        states: core.states.clone(),
+        names: NameService::start(context.range, context.ledger.clone()),
+        images: images.context("empty the directory for uploads")?,
+    };
+    Ok(Reads::start(publisher, parts))
+}
+
+fn serve_api(context: &SiteContext, listeners: api::Listeners, site: api::SiteHandle) -> JoinHandle<()> {
+    let mut registry = Registry::default();
+    context.net.metrics().register(&mut registry);
+    context.metrics.register(&mut registry);
+    tokio::spawn(listeners.serve(api::routes::Api {
         site,
-        ledger,
-        author,
-        journal,
-        promises,
-        net,
-        tasks,
-        warm,
-        routes,
-        tenants,
-        access,
-        remote,
-        execs: ExecSessions::default(),
-        states,
-        observed: Observations::default(),
-        supervisor: Supervisor::default(),
-        subscriptions,
-        committed_state,
-        history,
-        publisher,
-        desk,
-        failures,
-        failover,
-        hook: RunningHook::default(),
-        metrics: counted,
-        notices: end.notices,
-        stopping,
-        api,
-        load: Load::default(),
-        context: HandlerContext { runtime: Arc::clone(&runtime), commands, config, range },
-        waiting: BTreeMap::new(),
-        deferred: Vec::new(),
-        queue: VecDeque::from([Step::Replica(replica::Input::Start)]),
-        restart_requested: false,
-        verified,
-    };
-    // The last process may have ended in its sleep.
-    host.run_own_hook(host.context.config.hooks.wake.clone());
-    host.update_gateway();
-    host.wake()?;
-    host.drain()?;
-    if !host.site.is_awake() {
-        warn!("{}", super::replica::UNAWARE);
-    }
-    host.measure();
-    host.observe();
-    info!(mesh = %mesh, height = %host.ledger.state().height(), open = host.promises.len(), "recovered");
-    let loads = load::watch(measured, runtime, gives_gpus, requests);
-    let sources = Sources {
-        net: heard,
-        vehicles,
-        asks: end.asks,
-        finished: finished_tasks,
-        advances: advancing,
-        loads,
-        commands: received_commands,
-        verified: records,
-    };
-    Ok((host, sources))
+        metrics: Arc::new(registry),
+        stopping: context.stopping.clone(),
+    }))
 }
 
 /// Opens the store of users, and binds the API's listeners.
@@ -331,20 +403,6 @@ fn patience(wanted: Timeouts, clock_bound: Millis) -> Timeouts {
     Timeouts { fresh: wanted.fresh.max(clock_bound.plus(clock_bound)), ..wanted }
 }
 
-/// Where this life's gossip begins: above all that was said before, by whatever clock. Else the others would refuse it.
-pub(super) fn first_sequence(data: &Path, now: Time) -> u64 {
-    let path = data.join(BEGUN);
-    let before: Option<u64> = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok());
-    let begun = before.map_or(now.0, |before| now.0.max(before.saturating_add(1)));
-    if let Err(error) = replace(&path, format!("{begun}\n").as_bytes()) {
-        warn!(
-            error = chain(&error),
-            "cannot save the gossip sequence: a clock set back may make peers ignore this site"
-        );
-    }
-    begun.saturating_mul(GOSSIP_MAX)
-}
-
 /// Makes a folder, and the site's `own` ones in it, for the owner only: memory and files of containers are there.
 fn make_private(folder: &Path, own: &[&str]) -> io::Result<()> {
     let make = |path: &Path| DirBuilder::new().recursive(true).mode(0o700).create(path);
@@ -382,16 +440,5 @@ mod tests {
     fn a_source_takes_a_target_for_ready_whose_block_is_as_old_as_the_clocks_may_differ() {
         let fresh = |clock_bound| patience(Timeouts::default(), Millis(clock_bound)).fresh;
         assert_eq!((fresh(500), fresh(5_000)), (Millis(2_000), Millis(10_000)));
-    }
-
-    #[test]
-    fn gossip_begins_above_all_that_was_said_before_also_by_a_clock_that_was_ahead() {
-        let data = tempfile::tempdir().unwrap();
-        let begins = |now| first_sequence(data.path(), Time(now));
-        let ahead = begins(9_000_000);
-        let said = ahead + GOSSIP_MAX - 1;
-        let right = begins(1_000);
-        assert!(right > said && begins(1_000) > right);
-        assert_eq!(begins(9_500_000), 9_500_000 * GOSSIP_MAX, "the clock has caught up");
     }
 }

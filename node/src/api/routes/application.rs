@@ -15,6 +15,7 @@ use crate::api::application::ApplicationRequest;
 use crate::api::body::{LargeBody, Params, PathParam};
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
+use crate::api::operation::{Operation, Target};
 use crate::api::request::{ApiRequest, Reply};
 use crate::api::view::{CheckView, Deploy, SpecView, VolumeList};
 
@@ -65,7 +66,8 @@ async fn check_container(
     Params(with): Params<WithInventory>,
 ) -> Answer<CheckView> {
     let container = api.container(&name).await?;
-    api.application(STOP_WAIT, |reply| ApplicationRequest::Check(container, with.inventory, reply)).await.map(Json)
+    let check = Operation::Check { inventory: with.inventory };
+    api.site.command(STOP_WAIT, Target::Container(container), check).await.map(Json)
 }
 
 /// Get a container's command, environment and options.
@@ -73,7 +75,7 @@ async fn check_container(
     responses((status = OK, body = SpecView), (status = "default", body = ApiProblem)))]
 async fn inspect(State(api): State<Api>, PathParam(name): PathParam) -> Answer<SpecView> {
     let container = api.container(&name).await?;
-    api.application(STOP_WAIT, |reply| ApplicationRequest::Inspect(container, reply)).await.map(Json)
+    api.site.command(STOP_WAIT, Target::Container(container), Operation::Inspect).await.map(Json)
 }
 
 /// Check a deployment's fields and pull its image, without running it. Its name, ports and quota are not checked.

@@ -4,14 +4,15 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use godwit_protocol::ClientId;
+use godwit_protocol::bounded::List;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::{ANSWER_WAIT, Answer, Api};
-use crate::api::application::ApplicationRequest;
 use crate::api::body::{Body, PathParam};
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
+use crate::api::operation::{Operation, Target};
 use crate::api::request::ApiRequest;
 use crate::api::resolve::{Candidate, one};
 use crate::api::view::{ClientView, Enroll, Enrolled, Update, Updated};
@@ -78,11 +79,11 @@ async fn update(
     }
     let container = api.container(&name).await?;
     if update.on_site_loss.is_some() || update.checkpoint_every_ms.is_some() {
-        let protect =
-            |reply| ApplicationRequest::Protect(container, update.on_site_loss, update.checkpoint_every_ms, reply);
-        api.application(super::STOP_WAIT, protect).await?;
+        let protect = Operation::Protect { on_site_loss: update.on_site_loss, every: update.checkpoint_every_ms };
+        api.site.command::<()>(super::STOP_WAIT, Target::Container(container), protect).await?;
     }
-    api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Bind { container, add, remove, reply }).await.map(Json)
+    let bind = Operation::Bind { add: List::first(add), remove: List::first(remove) };
+    api.site.command(ANSWER_WAIT, Target::Container(container), bind).await.map(Json)
 }
 
 async fn candidates(api: &Api) -> Result<Vec<Candidate<ClientId>>, ApiProblem> {

@@ -28,6 +28,7 @@ use super::{ANSWER_WAIT, Answer, Api, STOP_WAIT};
 use crate::api::body::{BODY_MAX, Body, PathParam};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::guard::Visit;
+use crate::api::operation::{Operation, Target};
 use crate::api::request::ApiRequest;
 use crate::api::view::{Drain, Draining, Exec, ExecInput, ExecOutput, StatsView};
 
@@ -69,7 +70,7 @@ async fn drain_site(
     Body(Drain { on }): Body<Drain>,
 ) -> Answer<Draining> {
     let site = api.site_named(&name).await?;
-    let containers = api.site.ask(ANSWER_WAIT, |reply| ApiRequest::DrainSite { site, on, reply }).await?;
+    let containers = api.site.command(ANSWER_WAIT, Target::Site(site), Operation::Drain { on }).await?;
     Ok(Json(Draining { on, containers }))
 }
 

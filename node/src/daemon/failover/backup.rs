@@ -10,8 +10,6 @@ use axum::body::Body;
 use futures::TryStreamExt;
 use godwit_pack::{Sender, Store};
 use godwit_protocol::ContainerId;
-use godwit_protocol::application::Naming;
-use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::Kind as ContainerKind;
 use tokio::task::spawn_blocking;
 use tokio_util::io::{StreamReader, SyncIoBridge};
@@ -19,14 +17,12 @@ use tokio_util::io::{StreamReader, SyncIoBridge};
 use super::Protector;
 use crate::api::application::StagedBackup;
 use crate::api::error::{ApiProblem, Kind};
-use crate::api::request::Reply;
-use crate::api::view::{ContainerView, Deploy, Port, Transport};
-use crate::daemon::Host;
-use crate::daemon::handlers::{engine, unknown};
-use crate::daemon::lifecycle::Origin;
+use crate::daemon::loop_core::LoopCore;
+use crate::daemon::problem::{engine, unknown};
+use crate::daemon::spec;
 use crate::runtime::migration::saved::{Saver, Unpacked};
 use crate::runtime::traits::ProtectionOps;
-use crate::runtime::{self, Deployed, Protocol};
+use crate::runtime::{self, Deployed};
 use crate::storage::layout::{HANDOFFS, UPLOADS};
 
 /// A backup from which a new container is restored.
@@ -41,48 +37,30 @@ fn disk(error: io::Error) -> ApiProblem {
         .remedy("check the disk of the site's data directory")
 }
 
-impl Host {
+impl Protector {
     /// Takes a backup of a local container. A handoff that begins meanwhile waits for it.
-    pub(in crate::daemon) fn back_up(&mut self, container: ContainerId, files_only: bool, reply: Reply<File>) {
-        let at_rest = self.is_aware().and_then(|()| self.is_ours_and_at_rest(&container)).map_err(|problem| {
-            let is_elsewhere = self.ledger.state().container(&container).is_some() && !self.owns(&container);
-            if is_elsewhere {
-                problem.remedy("run the command at that site, or after `godwit login` to it")
-            } else {
-                problem
-            }
-        });
-        let deploy = match at_rest.and_then(|()| self.registered(&container)) {
-            Ok(deploy) => deploy,
-            Err(problem) => return reply.send(Err(problem)),
+    pub async fn back_up(self: &Arc<Self>, container: ContainerId, files_only: bool) -> Result<File, ApiProblem> {
+        let this = Arc::clone(self);
+        let begin = move |core: &mut LoopCore| {
+            core.is_aware().and_then(|()| core.is_ours_and_at_rest(&container)).map_err(|problem| {
+                let is_elsewhere = core.ledger.state().container(&container).is_some() && !core.owns(&container);
+                if is_elsewhere {
+                    problem.remedy("run the command at that site, or after `godwit login` to it")
+                } else {
+                    problem
+                }
+            })?;
+            let registered =
+                spec::Registered::of(core.ledger.state(), &container).ok_or_else(|| unknown(&container))?;
+            Ok::<_, ApiProblem>(
+                core.in_turn(container, async move { this.save(container, registered, files_only).await }),
+            )
         };
-        let protector = Arc::clone(&self.failover.protector);
-        self.tasks
-            .start_other(container, async move { reply.send(protector.back_up(container, deploy, files_only).await) });
-    }
-
-    /// The ledger's part of a container's deployment.
-    fn registered(&self, container: &ContainerId) -> Result<Deploy, ApiProblem> {
-        let state = self.ledger.state();
-        let register = &state.container(container).ok_or_else(|| unknown(container))?.register;
-        let (profile, naming) =
-            (register.profile, state.container_attributes(container).get::<Naming>().unwrap_or_default());
-        Ok(Deploy {
-            name: Some(register.name.clone()),
-            gpu: profile.gpu,
-            kind: profile.kind,
-            mode: Some(profile.mode),
-            max_downtime_ms: profile.max_downtime_ms,
-            max_dependency_ms: profile.max_dependency_ms,
-            tenant: state.home(container).and_then(|home| home.tenant),
-            project: naming.project,
-            aliases: naming.aliases,
-            ..Deploy::new(register.image.reference.clone(), profile.cpu, profile.memory, profile.max_delay_ms)
-        })
+        self.event_loop.core(begin).await??.wait().await
     }
 
     /// Receives a backup, and checks every blob of it.
-    pub(in crate::daemon) fn stage_backup(&self, body: Body, reply: Reply<StagedBackup>) {
+    pub async fn stage_backup(&self, body: Body) -> Result<StagedBackup, ApiProblem> {
         let uploads = self.context.config.data_dir.join(UPLOADS);
         let read = SyncIoBridge::new(StreamReader::new(body.into_data_stream().map_err(io::Error::other)));
         let stage = move || {
@@ -100,47 +78,26 @@ impl Host {
                 serde_json::from_slice(&store.head().statement).map_err(|_| invalid("it is incomplete".to_owned()))?;
             Ok(StagedBackup { deploy, directory })
         };
-        spawn_blocking(move || reply.send(stage()));
+        spawn_blocking(stage).await.map_err(|error| ApiProblem::failed(&error))?
     }
 
-    pub(in crate::daemon) fn restore_backup(
+    pub fn restoration(&self, staged: StagedBackup, files_only: bool) -> Restoration {
+        Restoration { runtime: Arc::clone(&self.runtime), staged, files_only }
+    }
+
+    async fn save(
         &self,
-        staged: StagedBackup,
+        container: ContainerId,
+        registered: spec::Registered,
         files_only: bool,
-        reply: Reply<ContainerView>,
-    ) {
-        let (deploy, runtime) = (staged.deploy.clone(), Arc::clone(&self.failover.protector.runtime));
-        self.deploy_with(
-            deploy,
-            Origin::Backup(Box::new(Restoration { runtime, staged, files_only })),
-            &Default::default(),
-            reply,
-        );
-    }
-}
-
-impl Protector {
-    async fn back_up(&self, container: ContainerId, registered: Deploy, files_only: bool) -> Result<File, ApiProblem> {
-        let spec = self.remote.runtime.inspect(container).await.map_err(engine)?.deploy;
-        let port = |port: &runtime::Port| Port {
-            host: port.site,
-            container: port.container,
-            protocol: if port.protocol == Protocol::Udp { Transport::Udp } else { Transport::Tcp },
-        };
-        let deploy = Deploy {
-            ports: List::first(spec.ports.iter().map(port)),
-            volumes: List::first(spec.volumes.iter().map(|volume| Text::clipped(volume))),
-            hostname: Some(spec.hostname()),
-            options: spec.options,
-            multiline_env: spec.env,
-            multiline_command: spec.command,
-            ..registered
-        };
-        let mut file = tempfile::tempfile_in(self.config.data_dir.join(UPLOADS)).map_err(disk)?;
+    ) -> Result<File, ApiProblem> {
+        let spec = self.context.runtime.inspect(container).await.map_err(engine)?.deploy;
+        let deploy = spec::request_of(spec, registered);
+        let mut file = tempfile::tempfile_in(self.context.config.data_dir.join(UPLOADS)).map_err(disk)?;
         let sender = file.try_clone().and_then(|file| Sender::new(Box::new(BufWriter::new(file)), None));
         // The standby's session tracks the same memory.
         let (saver, _slot) = (Saver::new(sender.map_err(disk)?), self.end_session(container).await);
-        let dir = self.config.run_dir.join(HANDOFFS).join(format!("saving-{container}"));
+        let dir = self.context.config.run_dir.join(HANDOFFS).join(format!("saving-{container}"));
         let saved = self.runtime.save(container, saver.clone(), dir, !files_only).await;
         let finish = move || {
             let root = saved.map_err(|error| match error.cause {

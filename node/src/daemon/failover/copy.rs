@@ -30,7 +30,7 @@ use tracing::{debug, warn};
 
 use super::Protector;
 use crate::clock::now;
-use crate::daemon::on_loop;
+use crate::daemon::loop_core::LoopCore;
 use crate::error::chain;
 use crate::runtime::migration::saved::{Saved, Saver};
 use crate::runtime::{self, ErrorKind};
@@ -133,21 +133,21 @@ impl Protector {
                 let error = if is_closed { closed() } else { error };
                 (
                     Copied::StandbyFailed,
-                    Some(format!("{} takes no checkpoint: {error}", self.remote.name_of(&order.standby))),
+                    Some(format!("{} takes no checkpoint: {error}", self.context.name_of(&order.standby))),
                 )
             }
         };
         let (result, fault) = if interrupted.is_cancelled() { (Copied::Failed, None) } else { (result, fault) };
-        self.metrics.count_checkpoint(if result == Copied::Stored { "stored" } else { "failed" });
-        self.tell(move |host| {
-            if let Some(fault) = fault.as_ref().filter(|fault| host.failover.faults.get(&container) != Some(fault)) {
+        self.context.metrics.count_checkpoint(if result == Copied::Stored { "stored" } else { "failed" });
+        self.event_loop.tell(move |failover, core| {
+            if let Some(fault) = fault.as_ref().filter(|fault| failover.faults.get(&container) != Some(fault)) {
                 warn!(%container, fault, "a checkpoint has failed");
             }
-            host.note_fault(container, fault);
+            failover.note_fault(container, fault);
             if result == Copied::Stored {
-                host.failover.freshness.stored(container);
+                failover.freshness.stored(container);
             }
-            host.enqueue_failover(Input::Copied(container, result));
+            core.enqueue_failover(Input::Copied(container, result));
         });
     }
 
@@ -159,7 +159,7 @@ impl Protector {
         interrupted: &CancellationToken,
     ) -> io::Result<(Copied, Option<String>)> {
         let key = |order: &CopyOrder| (order.epoch, order.standby, order.term, order.recovery);
-        let is_offered = self.remote.ledger.borrow().container(&order.container).is_some_and(|its| its.open.is_some());
+        let is_offered = self.context.ledger.borrow().container(&order.container).is_some_and(|its| its.open.is_some());
         if slot.as_ref().is_some_and(|session| (key(&session.order), session.is_offered) != (key(&order), is_offered)) {
             close(slot).await;
         }
@@ -171,7 +171,7 @@ impl Protector {
                 none.insert(opened.ok_or(io::ErrorKind::Interrupted)??)
             }
         };
-        let dir = self.config.run_dir.join(HANDOFFS).join(format!("saving-{}", order.container));
+        let dir = self.context.config.run_dir.join(HANDOFFS).join(format!("saving-{}", order.container));
         let save = |with_memory| self.runtime.save(order.container, session.saver.clone(), dir.clone(), with_memory);
         let with_memory = order.recovery == Recovery::Resume;
         let error = match save(with_memory).await {
@@ -186,9 +186,7 @@ impl Protector {
         let fault = Some(error.cause.to_string());
         match error.cause {
             ErrorKind::AlreadyRan { code } => {
-                let stays =
-                    on_loop(&self.remote.commands, move |host| host.stays_stopped(&order.container, code)).await;
-                if stays == Ok(true) {
+                if (self.stays_stopped)(order.container, code).await {
                     self.copy_stopped(session, order, dir).await
                 } else {
                     Ok((Copied::Failed, None))
@@ -219,7 +217,7 @@ impl Protector {
         order: CopyOrder,
         dir: PathBuf,
     ) -> io::Result<(Copied, Option<String>)> {
-        if !self.remote.ledger.borrow().records_recoveries() {
+        if !self.context.ledger.borrow().records_recoveries() {
             return self.commit(session, order, Content::Stopped, None).await.map(|()| (Copied::Stored, None));
         }
         let error = match self.runtime.save_stopped(order.container, session.saver.clone(), dir).await {
@@ -234,10 +232,10 @@ impl Protector {
             Err(error) => error,
         };
         let fault = Some(format!("the files of the stopped container cannot be read: {}", error.cause));
-        let reported = move |host: &mut crate::daemon::Host| {
-            host.states.table().copy(&order.standby, &order.container).map(|copy| copy.content)
+        let reported = move |core: &mut LoopCore| {
+            core.states.table().copy(&order.standby, &order.container).map(|copy| copy.content)
         };
-        match on_loop(&self.remote.commands, reported).await.ok().flatten() {
+        match self.event_loop.core(reported).await.ok().flatten() {
             // The standby keeps the files that it got when the container stopped.
             Some(Content::Stopped) => Ok((Copied::Failed, None)),
             // It may have those files without having reported them yet, so nothing replaces them.
@@ -254,14 +252,13 @@ impl Protector {
         is_offered: bool,
         interrupted: CancellationToken,
     ) -> io::Result<Session> {
-        let (remote, nonce) = (&self.remote, Hash(rand::random()));
-        let mut stream = remote.net.open(order.standby, Protocol::Standby).await.map_err(io::Error::other)?;
+        let nonce = Hash(rand::random());
+        let mut stream = self.context.net.open(order.standby, Protocol::Standby).await.map_err(io::Error::other)?;
         stream.write_all(&[&order.container.0[..], &order.term.0.to_be_bytes(), &nonce.0].concat()).await?;
         let refused = |_| closed();
-        let transfer = remote.images.transfer(nonce);
+        let transfer = self.images.transfer(nonce);
         if stream.read_u8().await.map_err(refused)? == IMAGE_WANTED {
-            let image =
-                on_loop(&remote.commands, move |host| host.site.image_of(&order.container)).await.ok().flatten();
+            let image = self.event_loop.core(move |core| core.site.image_of(&order.container)).await.ok().flatten();
             transfer.send(image.ok_or(io::ErrorKind::NotFound)?.id, order.standby).await.map_err(io::Error::other)?;
             stream.read_u8().await.map_err(refused)?;
         }
@@ -294,14 +291,14 @@ impl Protector {
             root: Hash(root.unwrap_or_default()),
         };
         let signed =
-            Signed::sign(&self.remote.net.mesh(), &self.remote.key, body).and_then(|it| encode(&it.into_signed()));
+            Signed::sign(&self.context.net.mesh(), &self.context.key, body).and_then(|it| encode(&it.into_signed()));
         let (saver, statement) = (session.saver.clone(), signed.map_err(io::Error::other)?);
         let sent = spawn_blocking(move || saver.commit(root, &statement)).await??;
         let (bytes, frozen) = (sent - session.sent, saved.map(|saved| saved.frozen).unwrap_or_default());
         (session.sequence, session.sent) = (sequence, sent);
         debug!(%container, sequence, ?content, bytes, frozen_us = frozen.as_micros(), "standby.stored");
-        self.metrics.checkpoint_bytes.inc_by(bytes);
-        self.metrics.checkpoint_frozen_ms.inc_by(frozen.as_millis().try_into().unwrap_or(0));
+        self.context.metrics.checkpoint_bytes.inc_by(bytes);
+        self.context.metrics.checkpoint_frozen_ms.inc_by(frozen.as_millis().try_into().unwrap_or(0));
         Ok(())
     }
 }

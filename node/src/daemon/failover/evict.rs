@@ -8,22 +8,22 @@ use godwit_protocol::ContainerId;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
-use super::{Protector, standby};
-use crate::daemon::Host;
+use super::{FailoverHost, Protector, standby};
+use crate::daemon::loop_core::LoopCore;
 use crate::runtime::Error;
 use crate::runtime::containers::set_aside_checkpoint;
 use crate::storage::layout::{ENGINE, STANDBY};
 
-impl Host {
-    pub(super) fn evict(&mut self, container: ContainerId) {
-        let protector = Arc::clone(&self.failover.protector);
-        self.tasks.start_other(container, async move {
+impl FailoverHost {
+    pub(super) fn evict(&self, core: &mut LoopCore, container: ContainerId) {
+        let protector = Arc::clone(&self.protector);
+        core.tasks.start_other(container, async move {
             let evicted = protector.evict(container).await;
             let is_gone =
                 evicted.inspect_err(|error| warn!(%container, %error, "cannot end a container's old copy")).is_ok();
-            protector.tell(move |host| {
-                host.routes.not_coming(container);
-                host.enqueue_failover(Input::Evicted(container, is_gone));
+            protector.event_loop.tell(move |_, core| {
+                core.routes.not_coming(container);
+                core.enqueue_failover(Input::Evicted(container, is_gone));
             });
         });
     }
@@ -33,9 +33,9 @@ impl Protector {
     pub(super) async fn evict(&self, container: ContainerId) -> Result<(), Error> {
         let _slot = self.end_session(container).await;
         if let Some(kept) = self.runtime.evict(container).await? {
-            self.tell(move |host| {
-                let problem = format!("{} continues from another copy", host.history.container(&container));
-                host.alert(
+            self.event_loop.tell(move |_, core| {
+                let problem = format!("{} continues from another copy", core.history.container(&container));
+                core.context.alert(
                     problem,
                     format!("its last files here are in {}: delete them when they are not needed", kept.display()),
                 );
@@ -46,7 +46,7 @@ impl Protector {
 
     /// Removes a store. If operators have given up the container's site, the store has the last copy of its files, which are kept.
     pub(super) async fn retire_store(self: Arc<Self>, container: ContainerId) {
-        let (store, state) = (self.path(STANDBY, container), self.config.data_dir.join(ENGINE));
+        let (store, state) = (self.path(STANDBY, container), self.context.config.data_dir.join(ENGINE));
         let is_abandoned = |ledger: &State| {
             standby::statement(&store).is_some_and(|last| match ledger.container(&container) {
                 Some(known) => ledger.was_abandoned(&container) && last.body.epoch < known.epoch,
@@ -54,13 +54,13 @@ impl Protector {
                 None => ledger.has_leftover(last.author, container) || ledger.member(&last.author).is_none(),
             })
         };
-        let is_last = is_abandoned(&self.remote.ledger.borrow());
+        let is_last = is_abandoned(&self.context.ledger.borrow());
         if is_last {
             let _turn = self.stores.seize(container).await;
             match spawn_blocking(move || set_aside_checkpoint(&store, &state)).await {
-                Ok(Ok(kept)) => self.tell(move |host| {
-                    let problem = format!("the site of {} was given up", host.history.container(&container));
-                    host.alert(problem, format!("its files, as last copied, are in {}", kept.display()));
+                Ok(Ok(kept)) => self.event_loop.tell(move |_, core| {
+                    let problem = format!("the site of {} was given up", core.history.container(&container));
+                    core.context.alert(problem, format!("its files, as last copied, are in {}", kept.display()));
                 }),
                 failed => return warn!(%container, ?failed, "cannot set a checkpoint's files aside: its store stays"),
             }

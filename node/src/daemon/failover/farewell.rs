@@ -15,8 +15,8 @@ use godwit_protocol::Millis;
 use godwit_protocol::handoff::direct::DirectMessage;
 use tokio::sync::mpsc;
 
-use super::clocks;
-use crate::daemon::{Fatal, Host, Step};
+use super::{FailoverHost, clocks};
+use crate::daemon::loop_core::{Fatal, LoopCore, Step};
 
 /// The lease with which a site restarts, so that its containers are not cut off meanwhile.
 const RESTART_LEASE: Millis = Millis(30_000);
@@ -37,32 +37,36 @@ pub(in crate::daemon) struct Farewell {
     is_for_good: bool,
 }
 
-impl Host {
+impl FailoverHost {
     /// None if this site has no protected container. The next event begins the work.
-    pub(in crate::daemon) fn begin_farewell(&mut self, is_for_good: bool) -> Option<Farewell> {
-        self.enqueue_failover(if is_for_good { Input::Stopping } else { Input::Restarting(RESTART_LEASE) });
-        let has_leases = !self.failover.protector.leases.borrow().is_empty();
+    pub(in crate::daemon) fn begin_farewell(&self, core: &mut LoopCore, is_for_good: bool) -> Option<Farewell> {
+        core.enqueue_failover(if is_for_good { Input::Stopping } else { Input::Restarting(RESTART_LEASE) });
+        let has_leases = !self.protector.leases.borrow().is_empty();
         has_leases.then(|| Farewell { began: Instant::now(), is_for_good })
     }
 
-    pub(in crate::daemon) fn may_exit(&self, Farewell { began, is_for_good }: Farewell) -> bool {
+    pub(in crate::daemon) fn may_exit(&self, core: &LoopCore, Farewell { began, is_for_good }: Farewell) -> bool {
         let is_over = |limit| began.elapsed() >= scaled(limit);
         let has_leases = is_for_good || self.has_long_leases() || is_over(LENGTHENING);
-        let has_copies = self.failover.machine.has_last_copies();
+        let has_copies = core.failover.has_last_copies();
         has_leases && (has_copies || is_over(if is_for_good { COPYING.1 } else { COPYING.0 }))
     }
 
     /// Lengthens the leases before this process replaces itself. Nothing else is stepped: the reason for the re-execution is that
     /// the other state machines cannot go on.
-    pub(in crate::daemon) async fn lengthen_leases(&mut self, net: &mut mpsc::Receiver<NetEvent>) -> Result<(), Fatal> {
-        let (until, successor) = (Instant::now() + scaled(LENGTHENING), self.failover.successor);
+    pub(in crate::daemon) async fn lengthen_leases(
+        &mut self,
+        core: &mut LoopCore,
+        net: &mut mpsc::Receiver<NetEvent>,
+    ) -> Result<(), Fatal> {
+        let (until, successor) = (Instant::now() + scaled(LENGTHENING), self.successor);
         let mut input = Input::Reexecuting(RESTART_LEASE, successor);
-        self.queue.clear();
+        core.queue.clear();
         while !self.has_long_leases() && Instant::now() < until {
-            self.enqueue_failover(input);
-            while let Some(step) = self.queue.pop_front() {
+            core.enqueue_failover(input);
+            while let Some(step) = core.queue.pop_front() {
                 if let Step::Failover(input) = step {
-                    self.step_failover(input)?;
+                    self.step(core, input)?;
                 }
             }
             input = match tokio::time::timeout(LOOK, net.recv()).await {
@@ -77,6 +81,6 @@ impl Host {
 
     fn has_long_leases(&self) -> bool {
         let needed = clocks().uptime.after(Millis(RESTART_LEASE.0 - 5_000));
-        self.failover.protector.leases.borrow().values().all(|(_, lease)| lease.until.uptime > needed)
+        self.protector.leases.borrow().values().all(|(_, lease)| lease.until.uptime > needed)
     }
 }

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use godwit_deadline::scaled;
 use godwit_oci::fence::Deadline;
 use godwit_protocol::handoff::{Action, Task};
 use godwit_protocol::{ContainerId, Millis};
-use tokio::sync::OwnedMutexGuard;
 
-use super::copy::Session;
-use super::{Protector, clocks};
-use crate::daemon::{Host, on_loop};
+use super::{FailoverHost, Protector, clocks};
+use crate::daemon::handoff::{self, Permit};
+use crate::daemon::loop_core::LoopCore;
 use crate::runtime::{Error, ErrorKind, State};
 
 /// A start waits this long for a lease.
@@ -21,21 +21,12 @@ const STARTING: Duration = Duration::from_secs(8);
 const LEFT_MIN: Millis = Millis(1_000);
 
 /// The ledger's view of one container when its task was requested.
-#[derive(Clone)]
-pub(in crate::daemon) struct Guard {
+struct Guard {
     protector: Arc<Protector>,
     is_protected: bool,
     was_taken: bool,
     /// Whether a recovery may still need the copy that this site has run.
     keeps_copy: bool,
-}
-
-/// The guard's answer to a task.
-pub(in crate::daemon) struct Permit {
-    /// False if the task would end a copy that a recovery may need. The failover ends that copy later.
-    pub is_granted: bool,
-    /// No checkpoint is taken while this is held.
-    _slot: Option<OwnedMutexGuard<Option<Session>>>,
 }
 
 impl std::fmt::Debug for Guard {
@@ -44,36 +35,19 @@ impl std::fmt::Debug for Guard {
     }
 }
 
-impl Host {
-    pub(in crate::daemon) fn guard_of(&mut self, task: &Task) -> Guard {
-        let (state, container) = (self.ledger.state(), task.container);
+impl FailoverHost {
+    pub(in crate::daemon) fn guard_of(&mut self, core: &LoopCore, task: &Task) -> Arc<dyn handoff::Guard> {
+        let (state, container) = (core.ledger.state(), task.container);
         let is_protected = state.protected(&container).is_some();
         if is_protected && matches!(task.action, Action::Prepare { .. }) {
-            self.failover.fenced.insert(container);
+            self.fenced.insert(container);
         }
-        Guard {
-            protector: Arc::clone(&self.failover.protector),
+        Arc::new(Guard {
+            protector: Arc::clone(&self.protector),
             is_protected,
-            was_taken: state.has_leftover(self.me, container),
-            keeps_copy: state.keeps_own_copy(&self.me, &container),
-        }
-    }
-
-    /// Resolves once a container may be started: at once unless it is protected.
-    pub(in crate::daemon) fn lease_for_start(
-        &self,
-        container: ContainerId,
-    ) -> impl Future<Output = Result<(), Error>> + use<> {
-        let protector = Arc::clone(&self.failover.protector);
-        async move {
-            let leased = tokio::time::timeout(scaled(STARTING), protector.await_lease(container, "start")).await;
-            leased.unwrap_or_else(|_| Err(no_lease(container, "start")))?;
-            // It may have been passed on since the start was requested.
-            match on_loop(&protector.remote.commands, move |host| host.is_activating(&container)).await {
-                Ok(false) => Ok(()),
-                _ => Err(no_lease(container, "start")),
-            }
-        }
+            was_taken: state.has_leftover(core.context.me, container),
+            keeps_copy: state.keeps_own_copy(&core.context.me, &container),
+        })
     }
 }
 
@@ -81,23 +55,32 @@ fn no_lease(container: ContainerId, operation: &'static str) -> Error {
     Error { operation, container: Some(container), cause: ErrorKind::NoLease }
 }
 
+impl handoff::Guard for Guard {
+    fn before<'a>(&'a self, task: &'a Task) -> BoxFuture<'a, Result<Permit, Error>> {
+        Box::pin(self.permit(task))
+    }
+}
+
 impl Guard {
-    pub async fn before(&self, task: &Task) -> Result<Permit, Error> {
+    async fn permit(&self, task: &Task) -> Result<Permit, Error> {
         let (protector, container) = (&self.protector, task.container);
-        let mut permit = Permit { is_granted: true, _slot: None };
+        let mut permit = Permit { is_granted: true, _lock: None };
         match task.action {
             Action::Prepare { .. } if self.is_protected => {
                 protector.runtime.fence(container, Deadline::default()).await?;
             }
             Action::Prepare { .. } => drop(protector.runtime.unfence(container, true).await?),
             Action::Release | Action::Discard if self.keeps_copy => {
-                let state = protector.remote.runtime.state(container).await?;
+                let state = protector.context.runtime.state(container).await?;
                 permit.is_granted = matches!(state, State::Prepared | State::Absent);
             }
             _ if self.was_taken && !self.keeps_copy => protector.evict(container).await?,
             // A pre-copy tracks the same memory.
             Action::Serve { .. } => drop(protector.end_session(container).await),
-            Action::Freeze { .. } if self.is_protected => permit._slot = Some(protector.end_session(container).await),
+            // No checkpoint is taken while the permit holds the session's slot.
+            Action::Freeze { .. } if self.is_protected => {
+                permit._lock = Some(Box::new(protector.end_session(container).await));
+            }
             Action::Resume if self.is_protected => protector.await_lease(container, "resume").await?,
             _ => {}
         }
@@ -106,13 +89,24 @@ impl Guard {
 }
 
 impl Protector {
+    /// Returns once a container may be started: at once unless it is protected.
+    pub async fn lease_for_start(&self, container: ContainerId) -> Result<(), Error> {
+        let leased = tokio::time::timeout(scaled(STARTING), self.await_lease(container, "start")).await;
+        leased.unwrap_or_else(|_| Err(no_lease(container, "start")))?;
+        // The container may have been passed on since the start was requested.
+        match self.event_loop.core(move |core| core.is_activating(&container)).await {
+            Ok(false) => Ok(()),
+            _ => Err(no_lease(container, "start")),
+        }
+    }
+
     /// Waits for as long as a container is this site's, is protected, and has no lease in its fence.
     async fn await_lease(&self, container: ContainerId, operation: &'static str) -> Result<(), Error> {
-        let (mut ledger, mut leases) = (self.remote.ledger.clone(), self.leases.subscribe());
+        let (mut ledger, mut leases) = (self.context.ledger.clone(), self.leases.subscribe());
         loop {
             let epoch = {
                 let state = ledger.borrow_and_update();
-                match state.container(&container).filter(|known| known.owner == self.remote.net.site()) {
+                match state.container(&container).filter(|known| known.owner == self.context.net.site()) {
                     Some(_) if state.protected(&container).is_none() => return Ok(()),
                     Some(known) => known.epoch,
                     None => return Err(no_lease(container, operation)),

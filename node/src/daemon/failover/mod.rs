@@ -21,6 +21,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use godwit_ledger::block::Height;
 use godwit_ledger::failover::{Effect, Failover, Input, Lease, Now, Stored};
 use godwit_ledger::wal::replace;
@@ -31,27 +32,24 @@ use godwit_protocol::{ContainerId, Epoch, Message, Millis, SiteId, Time, decode,
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
 
-use super::lifecycle::append;
-use super::metrics::Metrics;
-use super::remote::Remote;
-use super::{Fatal, Host, LoopCommand, Step};
+use super::context::SiteContext;
+use super::handoff::ImageTransfers;
+use super::loop_core::{Fatal, LoopCore, LoopHandle};
 use crate::clock::now;
-use crate::config::Config;
 use crate::error::chain;
 use crate::runtime::traits::ProtectionOps;
 use crate::storage::layout::{ACTIVATED, LONGEST_LEASE, STANDBY, VERDICTS};
 use crate::storage::markers::Markers;
 pub(super) use backup::Restoration;
 use freshness::Freshness;
-pub(super) use guard::{Guard, Permit};
+pub(super) use protect::protection_for;
 pub(super) use recover::{forget_home, remember_home};
-pub(super) use status::LOSS_REMEDY;
+pub(super) use status::ProtectionReport;
 use turns::Turns;
 
 /// The failover's part of the event loop's state.
 pub(super) struct FailoverHost {
-    machine: Failover,
-    protector: Arc<Protector>,
+    pub protector: Arc<Protector>,
     /// The containers with a marker for a fence, a store, a note of their activation, a verdict, and an attempt to recover them.
     fenced: BTreeSet<ContainerId>,
     stores: BTreeSet<ContainerId>,
@@ -69,12 +67,13 @@ pub(super) struct FailoverHost {
     unready: BTreeMap<ContainerId, String>,
 }
 
-/// The part that tasks outside the loop share.
-struct Protector {
+/// The failover's handle, which its tasks and other features use outside the loop.
+pub(super) struct Protector {
+    context: Arc<SiteContext>,
+    event_loop: LoopHandle<FailoverHost>,
     runtime: Arc<dyn ProtectionOps>,
-    remote: Arc<Remote>,
-    config: Arc<Config>,
-    metrics: Metrics,
+    images: ImageTransfers,
+    stays_stopped: StaysStopped,
     /// The leases in the fences.
     leases: watch::Sender<BTreeMap<ContainerId, (Epoch, Lease)>>,
     /// The sessions with the standbys of local containers.
@@ -84,6 +83,9 @@ struct Protector {
     stores: Turns<()>,
     readiness: readiness::Readiness,
 }
+
+/// Answers whether a container that has exited with this code is not going to be started again by this site.
+pub(super) type StaysStopped = Box<dyn Fn(ContainerId, i64) -> BoxFuture<'static, bool> + Send + Sync>;
 
 enum FenceJob {
     Renew(Epoch, Lease),
@@ -97,8 +99,15 @@ fn clocks() -> Now {
 }
 
 impl FailoverHost {
-    /// Reads what the previous process has stored, and begins to serve owners.
-    pub fn start(config: Arc<Config>, runtime: Arc<dyn ProtectionOps>, remote: Arc<Remote>, metrics: Metrics) -> Self {
+    /// Reads what the previous process has stored, and begins to serve owners. Also returns the state machine.
+    pub fn start(
+        context: Arc<SiteContext>,
+        event_loop: LoopHandle<Self>,
+        runtime: Arc<dyn ProtectionOps>,
+        images: ImageTransfers,
+        stays_stopped: StaysStopped,
+    ) -> (Self, Failover) {
+        let config = &context.config;
         let (data, listed) = (&config.data_dir, |directory: PathBuf| Markers(directory).all());
         let (fenced, stores) = (listed(config.run_dir.join(fence::MARKERS)), listed(data.join(STANDBY)));
         let activated = listed(data.join(ACTIVATED));
@@ -111,16 +120,17 @@ impl FailoverHost {
                 .collect(),
             activated: activated.iter().filter_map(record).collect(),
         };
-        let machine = Failover::new(remote.key.clone(), clocks(), rand::random(), &remote.ledger.borrow(), stored);
+        let machine = Failover::new(context.key.clone(), clocks(), rand::random(), &context.ledger.borrow(), stored);
         let (verdicts, freshness) = (listed(data.join(VERDICTS)), Freshness::read(data));
         let verdict = |id: &ContainerId| decode(&fs::read(data.join(VERDICTS).join(id.to_string())).ok()?).ok();
         let machine = machine.with_verdicts(verdicts.iter().filter_map(verdict));
         let (leases, sessions, terms, readiness, unready) = Default::default();
         let protector = Arc::new(Protector {
+            context,
+            event_loop,
             runtime,
-            remote,
-            config,
-            metrics,
+            images,
+            stays_stopped,
             leases,
             sessions,
             terms,
@@ -128,8 +138,7 @@ impl FailoverHost {
             readiness,
         });
         protector.serve_owners();
-        Self {
-            machine,
+        let host = Self {
             attempted: protector.recovering().all(),
             protector,
             fenced,
@@ -141,7 +150,8 @@ impl FailoverHost {
             unready,
             workers: BTreeMap::new(),
             faults: BTreeMap::new(),
-        }
+        };
+        (host, machine)
     }
 }
 
@@ -150,17 +160,8 @@ fn read_parsed<T: std::str::FromStr>(path: &Path) -> Option<T> {
 }
 
 impl Protector {
-    /// Runs a closure on the loop, unless the site is stopping.
-    fn tell(&self, call: impl FnOnce(&mut Host) + Send + 'static) {
-        let call = move |host: &mut Host| {
-            call(host);
-            Ok(())
-        };
-        drop(self.remote.commands.send(LoopCommand::Call(Box::new(call))));
-    }
-
     fn path(&self, directory: &str, container: ContainerId) -> PathBuf {
-        self.config.data_dir.join(directory).join(container.to_string())
+        self.context.config.data_dir.join(directory).join(container.to_string())
     }
 
     /// Changes one container's fence, in the order of the jobs.
@@ -172,20 +173,21 @@ impl Protector {
                     let until = Deadline { wall_ms: lease.until.wall.0, uptime_ms: lease.until.uptime.0 };
                     self.runtime.fence(container, until).await.map(|()| {
                         self.leases.send_modify(|leases| _ = leases.insert(container, (epoch, lease)));
-                        self.tell(move |host| host.enqueue_failover(Input::Fenced(container, epoch, lease)));
+                        self.event_loop
+                            .tell(move |_, core| core.enqueue_failover(Input::Fenced(container, epoch, lease)));
                     })
                 }
                 FenceJob::Suspend => self.runtime.suspend(container).await,
                 FenceJob::Remove(present) => self.runtime.unfence(container, present).await.map(|is_gone| {
-                    self.tell(move |host| host.failover.fenced.retain(|id| !is_gone || *id != container));
+                    self.event_loop.tell(move |failover, _| failover.fenced.retain(|id| !is_gone || *id != container));
                 }),
             };
             if let Err(error) = done {
                 warn!(%container, %error, "cannot change a fence");
-                self.tell(move |host| {
-                    host.note_fault(container, Some(chain(&error)));
+                self.event_loop.tell(move |failover, core| {
+                    failover.note_fault(container, Some(chain(&error)));
                     if is_renewal {
-                        host.enqueue_failover(Input::Unfenced(container));
+                        core.enqueue_failover(Input::Unfenced(container));
                     }
                 });
             }
@@ -193,42 +195,41 @@ impl Protector {
     }
 }
 
-impl Host {
-    pub(super) fn enqueue_failover(&mut self, input: Input) {
-        self.queue.push_back(Step::Failover(input));
-    }
-
+impl FailoverHost {
     /// Steps the state machine, once this site knows the ledger, and performs the effects in order.
-    pub(super) fn step_failover(&mut self, input: Input) -> Result<(), Fatal> {
-        if !self.site.is_awake() {
+    pub(super) fn step(&mut self, core: &mut LoopCore, input: Input) -> Result<(), Fatal> {
+        if !core.site.is_awake() {
             return Ok(());
         }
         if !matches!(input, Input::Message(..)) {
-            let (doubts, awaits_engine) = (self.standby_doubts(), self.load.engine_absent && self.has_rebooted());
-            self.failover.machine.set_standby_doubts(doubts);
-            self.failover.machine.set_awaits_engine(awaits_engine);
+            let (doubts, awaits_engine) =
+                (status::standby_doubts(core), core.load.engine_absent && core.context.has_rebooted());
+            core.failover.set_standby_doubts(doubts);
+            core.failover.set_awaits_engine(awaits_engine);
         }
-        for effect in self.failover.machine.step(clocks(), self.ledger.state(), &mut self.site, input) {
+        for effect in core.failover.step(clocks(), core.ledger.state(), &mut core.site, input) {
             match effect {
                 Effect::KeepLongestLease(duration) => {
-                    let path = self.context.config.data_dir.join(LONGEST_LEASE);
+                    let path = core.context.config.data_dir.join(LONGEST_LEASE);
                     replace(&path, duration.0.to_string().as_bytes()).map_err(|error| Fatal::Lease(error.source))?;
                 }
-                Effect::Send(to, message) if to == self.me => self.enqueue_failover(Input::Message(to, message)),
-                Effect::Send(to, message) => self.send(to, DirectMessage::Failover(message)),
+                Effect::Send(to, message) if to == core.context.me => {
+                    core.enqueue_failover(Input::Message(to, message))
+                }
+                Effect::Send(to, message) => core.context.send(to, DirectMessage::Failover(message)),
                 Effect::KeepVerdict(verdict) => self.keep_verdict(&verdict)?,
                 Effect::Append(seek @ FailoverChange::SeekStandby { container, .. }) => self.seek(container, seek),
-                Effect::Vet(container, round) => self.vet(container, round),
-                Effect::Recover(order) => self.recover(order),
-                Effect::Append(change) => drop(self.append(change.into())?),
+                Effect::Vet(container, round) => self.vet(core, container, round),
+                Effect::Recover(order) => self.recover(core, order),
+                Effect::Append(change) => drop(core.append(change.into())?),
                 Effect::Fence(container, epoch, lease) => {
-                    self.failover.fenced.insert(container);
+                    self.fenced.insert(container);
                     self.change_fence(container, FenceJob::Renew(epoch, lease));
                 }
                 Effect::Suspend(container) => self.change_fence(container, FenceJob::Suspend),
-                Effect::Copy(order) => drop(tokio::spawn(Arc::clone(&self.failover.protector).copy(order))),
-                Effect::Activate(container, record) => self.activate(container, record),
-                Effect::Evict(container) => self.evict(container),
+                Effect::Copy(order) => drop(tokio::spawn(Arc::clone(&self.protector).copy(order))),
+                Effect::Activate(container, record) => self.activate(core, container, record),
+                Effect::Evict(container) => self.evict(core, container),
             }
         }
         Ok(())
@@ -236,27 +237,29 @@ impl Host {
 
     fn keep_verdict(&mut self, verdict: &FailoverChange) -> Result<(), Fatal> {
         let Some(container) = verdict.container() else { return Ok(()) };
-        self.failover.verdicts.insert(container);
-        let path = self.failover.protector.path(VERDICTS, container);
+        self.verdicts.insert(container);
+        let path = self.protector.path(VERDICTS, container);
         recover::write_private(&path, &encode(verdict)?).map_err(Fatal::Verdict)
     }
 
     /// Opens an auction for a standby, with the ports and the disk that the container needs there.
     fn seek(&self, container: ContainerId, seek: FailoverChange) {
-        let protector = Arc::clone(&self.failover.protector);
+        let protector = Arc::clone(&self.protector);
         tokio::spawn(async move {
             let record = Message::from(seek).with_attributes(protector.needs_of(container).await);
             // The state machine opens another auction if this one is not committed.
-            drop(append(&protector.remote.commands, record).await);
+            drop(protector.event_loop.append(record).await);
         });
     }
 
-    fn vet(&self, container: ContainerId, round: Height) {
-        let needs = self.ledger.state().succession(&container).map(|succession| succession.standby_needs.clone());
-        let protector = Arc::clone(&self.failover.protector);
+    fn vet(&self, core: &LoopCore, container: ContainerId, round: Height) {
+        let needs = core.ledger.state().succession(&container).map(|succession| succession.standby_needs.clone());
+        let protector = Arc::clone(&self.protector);
         tokio::spawn(async move {
             match protector.vet(container, &needs.unwrap_or_default()).await {
-                Ok(()) => protector.tell(move |host| host.enqueue_failover(Input::Vetted(container, round))),
+                Ok(()) => {
+                    protector.event_loop.tell(move |_, core| core.enqueue_failover(Input::Vetted(container, round)))
+                }
                 Err(reason) => info!(%container, reason, "this site does not bid to be a container's standby"),
             }
         });
@@ -264,7 +267,7 @@ impl Host {
 
     /// A job that finds the queue full is dropped: each is asked for again.
     fn change_fence(&mut self, container: ContainerId, job: FenceJob) {
-        let FailoverHost { workers, protector, .. } = &mut self.failover;
+        let Self { workers, protector, .. } = self;
         let worker = workers.entry(container).or_insert_with(|| {
             let (worker, jobs) = mpsc::channel(4);
             tokio::spawn(Arc::clone(protector).keep_fence(container, jobs));
@@ -277,63 +280,58 @@ impl Host {
 
     fn note_fault(&mut self, container: ContainerId, fault: Option<String>) {
         match fault {
-            Some(fault) => drop(self.failover.faults.insert(container, fault)),
-            None => drop(self.failover.faults.remove(&container)),
+            Some(fault) => drop(self.faults.insert(container, fault)),
+            None => drop(self.faults.remove(&container)),
         }
     }
 
     fn note_unready(&mut self, container: ContainerId, why: Option<String>) {
-        let Some(why) = why else { return drop(self.failover.unready.remove(&container)) };
-        if self.failover.unready.insert(container, why.clone()).is_none() {
+        let Some(why) = why else { return drop(self.unready.remove(&container)) };
+        if self.unready.insert(container, why.clone()).is_none() {
             warn!(%container, why, "this standby could not start its container");
         }
     }
 
     /// Removes the fences, sessions, stores and notes that the ledger no longer calls for.
-    pub(super) fn tidy_failover(&mut self) {
-        if !self.site.is_awake() {
+    pub(super) fn tidy(&mut self, core: &LoopCore) {
+        if !core.site.is_awake() {
             return;
         }
-        let (state, me, host) = (self.ledger.state(), self.me, &mut self.failover);
+        let (state, me) = (core.ledger.state(), core.context.me);
         let is_ours = |id: &ContainerId| state.container(id).is_some_and(|known| known.owner == me);
         let is_protected = |id: &ContainerId| is_ours(id) && state.protected(id).is_some();
-        let is_activating = |id: &ContainerId| host.machine.is_activating(state, id);
-        host.faults.retain(|id, _| is_protected(id) || is_activating(id));
-        host.protector.leases.send_if_modified(|leases| {
+        let is_activating = |id: &ContainerId| core.failover.is_activating(state, id);
+        self.faults.retain(|id, _| is_protected(id) || is_activating(id));
+        self.protector.leases.send_if_modified(|leases| {
             leases.retain(|id, _| is_protected(id));
             false
         });
-        host.protector.end_sessions(|id| state.standby(id).filter(|_| is_ours(id)).map(|standby| standby.term));
-        host.freshness.retain(is_protected);
-        for id in take_if(&mut host.stores, |id| !state.keeps_checkpoint(&me, id) && !is_activating(id)) {
-            tokio::spawn(Arc::clone(&host.protector).retire_store(id));
+        self.protector.end_sessions(|id| state.standby(id).filter(|_| is_ours(id)).map(|standby| standby.term));
+        self.freshness.retain(is_protected);
+        for id in take_if(&mut self.stores, |id| !state.keeps_checkpoint(&me, id) && !is_activating(id)) {
+            tokio::spawn(Arc::clone(&self.protector).retire_store(id));
         }
-        for id in take_if(&mut host.verdicts, |id| !host.machine.has_verdict(id)) {
-            let _ = fs::remove_file(host.protector.path(VERDICTS, id));
+        for id in take_if(&mut self.verdicts, |id| !core.failover.has_verdict(id)) {
+            let _ = fs::remove_file(self.protector.path(VERDICTS, id));
         }
-        take_if(&mut host.attempted, |id| !is_activating(id))
+        take_if(&mut self.attempted, |id| !is_activating(id))
             .iter()
-            .for_each(|id| host.protector.recovering().clear(id));
-        for id in take_if(&mut host.activated, |id| state.takeover(id).is_none()) {
-            let _ = fs::remove_file(host.protector.path(ACTIVATED, id));
+            .for_each(|id| self.protector.recovering().clear(id));
+        for id in take_if(&mut self.activated, |id| state.takeover(id).is_none()) {
+            let _ = fs::remove_file(self.protector.path(ACTIVATED, id));
         }
         // A copy that is no longer this site's keeps its fence until it is gone.
         let is_needless =
-            |id: &&ContainerId| !is_protected(id) && !state.has_leftover(me, **id) && !self.site.is_busy(id);
-        let needless: Vec<_> = host.fenced.iter().filter(is_needless).map(|id| (*id, is_ours(id))).collect();
-        host.workers.retain(|id, _| host.fenced.contains(id) || is_protected(id));
+            |id: &&ContainerId| !is_protected(id) && !state.has_leftover(me, **id) && !core.site.is_busy(id);
+        let needless: Vec<_> = self.fenced.iter().filter(is_needless).map(|id| (*id, is_ours(id))).collect();
+        self.workers.retain(|id, _| self.fenced.contains(id) || is_protected(id));
         needless.into_iter().for_each(|(id, present)| self.change_fence(id, FenceJob::Remove(present)));
     }
 
-    /// Whether this site has yet to bring a container up, or has passed it on.
-    pub(super) fn is_activating(&self, container: &ContainerId) -> bool {
-        self.failover.machine.is_activating(self.ledger.state(), container)
-    }
-
-    /// All such containers.
-    pub(super) fn activating(&self) -> impl Iterator<Item = ContainerId> {
-        let taken = self.ledger.state().takeovers().map(|(id, _)| id);
-        taken.chain(&self.failover.verdicts).copied().filter(|id| self.is_activating(id))
+    /// The containers that this site has yet to bring up, or has passed on.
+    pub(super) fn activating(&self, core: &LoopCore) -> Vec<ContainerId> {
+        let taken = core.ledger.state().takeovers().map(|(id, _)| id);
+        taken.chain(&self.verdicts).copied().filter(|id| core.is_activating(id)).collect()
     }
 }
 

@@ -22,7 +22,7 @@ use tracing::warn;
 use super::Protector;
 use super::held_image::HeldImage;
 use crate::api::view::Problem;
-use crate::daemon::reads::Snapshot;
+use crate::daemon::snapshot::Snapshot;
 use crate::runtime::containers::taken_ports;
 use crate::runtime::disk::free_bytes;
 use crate::runtime::migration::footprint::Footprint;
@@ -107,7 +107,7 @@ impl Protector {
     }
 
     fn is_owner(&self, container: &ContainerId) -> bool {
-        self.remote.ledger.borrow().container(container).is_some_and(|known| known.owner == self.remote.net.site())
+        self.context.ledger.borrow().container(container).is_some_and(|known| known.owner == self.context.net.site())
     }
 
     /// The attributes of a standby auction for a local container; none if the engine does not answer.
@@ -130,9 +130,9 @@ impl Protector {
     pub(super) async fn vet(&self, container: ContainerId, needs: &Attributes) -> Result<(), String> {
         let StandbyNeeds { ports, image, files, memory } = needs.get().unwrap_or_default();
         self.runtime.check_ports(container, ports.into_inner()).await.map_err(cause)?;
-        let id = self.remote.ledger.borrow().container(&container).map(|known| known.register.image.id);
+        let id = self.context.ledger.borrow().container(&container).map(|known| known.register.image.id);
         let id = id.ok_or("the ledger does not have the container")?;
-        let has_image = self.remote.runtime.image_present(id).await.map_err(cause)?;
+        let has_image = self.context.runtime.image_present(id).await.map_err(cause)?;
         let to_hold = if self.held_image(container, id).is_at_site() { 0 } else { image.0 };
         let store = files.0.saturating_add(memory.0).saturating_add(to_hold);
         self.check_disks(container, layout_bytes(files.0, image.0, has_image), store).await
@@ -144,9 +144,9 @@ impl Protector {
         let promised = self.readiness.room().clone();
         let others = promised.iter().filter(|(other, _)| **other != container && !self.is_owner(other));
         let needed = others.fold(layout.saturating_add(MARGIN), |sum, (_, bytes)| sum.saturating_add(*bytes));
-        engine
-            .iter()
-            .try_for_each(|disk| check_room(&[(disk.as_path(), needed), (self.config.data_dir.as_path(), store)]))
+        engine.iter().try_for_each(|disk| {
+            check_room(&[(disk.as_path(), needed), (self.context.config.data_dir.as_path(), store)])
+        })
     }
 
     /// Copies an image into a container's store, from another store or from the engine. The caller has the store's turn.
@@ -159,7 +159,7 @@ impl Protector {
             let stage = move || stages.stage().and_then(|staged| Ok((stages.link_into(staged.path())?, staged)));
             let (is_linked, staged) = blocking(stage).await?;
             if !is_linked {
-                self.remote.runtime.save_image(held.image, staged.path().to_owned()).await.map_err(cause)?;
+                self.context.runtime.save_image(held.image, staged.path().to_owned()).await.map_err(cause)?;
             }
             blocking(move || commits.commit(staged)).await
         };
@@ -179,7 +179,7 @@ impl Protector {
             Err(why) => Some(why),
         };
         let is_ready = unready.is_none();
-        self.tell(move |host| host.note_unready(container, unready));
+        self.event_loop.tell(move |failover, _| failover.note_unready(container, unready));
         is_ready
     }
 
@@ -197,24 +197,24 @@ impl Protector {
         };
         let reserved = self.runtime.reserve_ports(container, spec.deploy.ports).await.map_err(cause);
         self.hold_image(&held).await?;
-        let has_image = self.remote.runtime.image_present(image).await.map_err(cause)?;
+        let has_image = self.context.runtime.image_present(image).await.map_err(cause)?;
         let layout = layout_bytes(files_bytes, held.bytes(), has_image);
         let room = self.check_disks(container, layout, 0).await;
         self.readiness.room().insert(container, if room.is_ok() { layout } else { 0 });
-        reserved.and(room).and_then(|()| check_room(&[(self.config.run_dir.as_path(), images_bytes)]))
+        reserved.and(room).and_then(|()| check_room(&[(self.context.config.run_dir.as_path(), images_bytes)]))
     }
 
     /// Frees the ports and the room of a store that was removed.
     pub(super) async fn release_store(&self, container: ContainerId) {
         self.readiness.room().remove(&container);
-        self.tell(move |host| host.note_unready(container, None));
+        self.event_loop.tell(move |failover, _| failover.note_unready(container, None));
         // Without an engine nothing was reserved.
         drop(self.runtime.release_standby(container).await);
     }
 
     /// Makes sure of the image for a takeover, and lets the recovery load it and do without the ports that are taken.
     pub(super) async fn make_ready(&self, container: ContainerId, checkpoint: &Unpacked) -> Result<(), String> {
-        let (image, images) = (&checkpoint.spec.image, &self.remote.runtime);
+        let (image, images) = (&checkpoint.spec.image, &self.context.runtime);
         let held = self.held_image(container, image.id);
         if !held.is_held() && !images.image_present(image.id).await.map_err(cause)? {
             // The site was not ready. The processes have mapped the files of this very image.
@@ -228,10 +228,10 @@ impl Protector {
 
     /// Checks the stores of the previous process, and publishes withheld ports as they become free.
     pub(super) fn watch_readiness(self: &Arc<Self>) {
-        for container in Markers(self.config.data_dir.join(STANDBY)).all() {
+        for container in Markers(self.context.config.data_dir.join(STANDBY)).all() {
             tokio::spawn(Arc::clone(self).recheck(container));
         }
-        let (runtime, state) = (Arc::clone(&self.runtime), self.config.data_dir.join(ENGINE));
+        let (runtime, state) = (Arc::clone(&self.runtime), self.context.config.data_dir.join(ENGINE));
         tokio::spawn(async move {
             loop {
                 if !taken_ports(&state).is_empty()

@@ -18,10 +18,10 @@ use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
-use super::Protector;
+use super::{FailoverHost, Protector};
 use crate::clock::now;
 use crate::daemon::handoff::Known;
-use crate::daemon::{Host, on_loop};
+use crate::daemon::loop_core::{LoopCore, Step};
 use crate::error::chain;
 use crate::runtime::migration::saved::Unpacked;
 use crate::runtime::{Error, ErrorKind, Spec, State};
@@ -82,13 +82,13 @@ pub(in crate::daemon) fn forget_home(data: &Path, container: ContainerId) {
     let _ = fs::remove_file(data.join(HOMES).join(container.to_string()));
 }
 
-impl Host {
-    pub(super) fn recover(&mut self, order: RecoveryOrder) {
-        let (container, protector) = (order.container, Arc::clone(&self.failover.protector));
-        let (known, stopped) = (self.known(&container, true), self.stopped());
-        let taken = self.failover.machine.copy(&container).filter(|_| !order.is_own_copy).map(|copy| copy.body.taken);
-        let fault = self.failover.faults.get(&container).cloned();
-        self.tasks.start_other(container, async move {
+impl FailoverHost {
+    pub(super) fn recover(&self, core: &mut LoopCore, order: RecoveryOrder) {
+        let (container, protector) = (order.container, Arc::clone(&self.protector));
+        let (known, stopped) = (core.known(&container, true), core.context.stopped());
+        let taken = core.failover.copy(&container).filter(|_| !order.is_own_copy).map(|copy| copy.body.taken);
+        let fault = self.faults.get(&container).cloned();
+        core.tasks.start_other(container, async move {
             let allowed = Allowed { is_stopped: order.is_stopped, may_restart: order.may_restart };
             let up = async {
                 if order.is_stopped {
@@ -105,26 +105,30 @@ impl Host {
                 }
             };
             let up = up.await;
-            protector.tell(move |host| {
-                host.note_attempt(container, up.as_ref().map(ToString::to_string).map_err(|its| its.reason.clone()));
+            protector.event_loop.tell(move |failover, core| {
+                failover.note_attempt(
+                    core,
+                    container,
+                    up.as_ref().map(ToString::to_string).map_err(|its| its.reason.clone()),
+                );
                 if up.as_ref().is_ok_and(|outcome| *outcome != RecoveryOutcome::Stopped) {
-                    host.stopped().clear(&container);
+                    core.context.stopped().clear(&container);
                 }
                 let result = match up {
                     Ok(outcome) => RecoveryResult::Up(outcome, taken),
                     Err(Setback { may_run: true, .. }) => RecoveryResult::Unclear,
                     Err(Setback { reason, .. }) => RecoveryResult::Failed(Text::clipped(&reason)),
                 };
-                host.enqueue_failover(Input::Attempted(order, result));
+                core.enqueue_failover(Input::Attempted(order, result));
             });
         });
     }
 
     /// Brings a container up after an `abandon`, or after a takeover under rules 2. Neither has a recovery in the ledger.
-    pub(super) fn activate(&mut self, container: ContainerId, record: RecordId) {
-        let (protector, known) = (Arc::clone(&self.failover.protector), self.known(&container, true));
-        let is_abandoned = self.ledger.state().was_abandoned(&container);
-        self.tasks.start_other(container, async move {
+    pub(super) fn activate(&self, core: &mut LoopCore, container: ContainerId, record: RecordId) {
+        let (protector, known) = (Arc::clone(&self.protector), core.known(&container, true));
+        let is_abandoned = core.ledger.state().was_abandoned(&container);
+        core.tasks.start_other(container, async move {
             let up = if is_abandoned {
                 protector.start_anew(container, known).await.map(|()| "started anew from its image".to_owned())
             } else {
@@ -135,58 +139,63 @@ impl Host {
                 let noted = write_private(&protector.path(ACTIVATED, container), record.to_string().as_bytes());
                 noted.map(|()| how).map_err(|error| format!("cannot note the takeover: {error}"))
             });
-            protector.tell(move |host| {
+            protector.event_loop.tell(move |failover, core| {
                 let (step, detail) = up.clone().map_or_else(|why| ("failed", why), |how| ("recovered", how));
-                host.history.takeover_step(record, step, now(), host.me, detail);
-                host.failover.activated.extend(up.is_ok().then_some(container));
-                host.enqueue_failover(Input::Activated(container, record, up.is_ok()));
-                host.note_attempt(container, up);
+                core.history.takeover_step(record, step, now(), core.context.me, detail);
+                failover.activated.extend(up.is_ok().then_some(container));
+                core.enqueue_failover(Input::Activated(container, record, up.is_ok()));
+                failover.note_attempt(core, container, up);
             });
         });
     }
 
-    fn note_attempt(&mut self, container: ContainerId, up: Result<String, String>) {
-        let name = self.history.container(&container);
+    fn note_attempt(&mut self, core: &mut LoopCore, container: ContainerId, up: Result<String, String>) {
+        let name = core.history.container(&container);
         match &up {
             Ok(how) => {
                 info!(%container, %name, how, "brought up a container of a lost site");
-                self.ended().clear(&container);
+                core.context.ended().clear(&container);
             }
             Err(why) => warn!(%container, %name, why, "cannot bring up a container of a lost site"),
         }
-        self.failover.attempted.insert(container);
+        self.attempted.insert(container);
         self.note_fault(container, up.err());
-        self.resumed(container);
-        if self.ledger.state().container(&container).is_none() {
+        core.queue.push_front(Step::Recovered(container));
+        if core.ledger.state().container(&container).is_none() {
             // It was removed meanwhile.
-            let runtime = Arc::clone(&self.context.runtime);
-            self.tasks.start_other(container, async move { drop(runtime.discard(container, true).await) });
+            let runtime = Arc::clone(&core.context.runtime);
+            core.tasks.start_other(container, async move { drop(runtime.discard(container, true).await) });
         }
-    }
-
-    /// Passes on a container that has ended with the machine. Tells true only if it runs after all: otherwise the ledger settles it.
-    pub(in crate::daemon) fn pass_on_after_reboot(&mut self, container: ContainerId, tell: oneshot::Sender<bool>) {
-        let (runtime, commands) = (Arc::clone(&self.context.runtime), self.context.commands.clone());
-        // In the container's queue, so that no start of it is under way, and every later one finds the verdict.
-        self.tasks.start_other(container, async move {
-            let state = runtime.state(container).await;
-            if matches!(state, Ok(State::Ended { .. } | State::Absent)) {
-                let decide = move |host: &mut Host| {
-                    let are_copies_stale = host.failover.freshness.is_stale(&container);
-                    if host.ended().has(&container) && !host.stopped().has(&container) {
-                        host.enqueue_failover(Input::Rebooted { container, are_copies_stale });
-                    }
-                };
-                drop(on_loop(&commands, decide).await);
-            }
-            let _ = tell.send(matches!(state, Ok(State::Running)));
-        });
     }
 }
 
 impl Protector {
+    /// Passes on a container that has ended with the machine. Tells true only if it runs after all: otherwise the ledger settles it.
+    pub(in crate::daemon) fn pass_on_after_reboot(
+        &self,
+        core: &mut LoopCore,
+        container: ContainerId,
+        tell: oneshot::Sender<bool>,
+    ) {
+        let (runtime, event_loop) = (Arc::clone(&self.context.runtime), self.event_loop.clone());
+        // In the container's queue, so that no start of it is under way, and every later one finds the verdict.
+        core.tasks.start_other(container, async move {
+            let state = runtime.state(container).await;
+            if matches!(state, Ok(State::Ended { .. } | State::Absent)) {
+                let decide = move |failover: &mut FailoverHost, core: &mut LoopCore| {
+                    let are_copies_stale = failover.freshness.is_stale(&container);
+                    if core.context.ended().has(&container) && !core.context.stopped().has(&container) {
+                        core.enqueue_failover(Input::Rebooted { container, are_copies_stale });
+                    }
+                };
+                drop(event_loop.ask(decide).await);
+            }
+            let _ = tell.send(matches!(state, Ok(State::Running)));
+        });
+    }
+
     pub(super) fn recovering(&self) -> Markers {
-        Markers(self.config.run_dir.join(RECOVERING))
+        Markers(self.context.config.run_dir.join(RECOVERING))
     }
 
     /// Notes that processes may start from now on: restored ones, or new ones for this reason.
@@ -198,7 +207,7 @@ impl Protector {
 
     /// The outcome for a container that is found running: an earlier attempt has brought it up, or it never ended.
     async fn let_run(&self, container: ContainerId) -> Result<RecoveryOutcome, Setback> {
-        self.remote.runtime.thaw(container).await.map_err(|error| Setback::unclear(error.cause))?;
+        self.context.runtime.thaw(container).await.map_err(|error| Setback::unclear(error.cause))?;
         let reason = self.recovering().note(&container).filter(|reason| !reason.is_empty());
         Ok(reason.map_or(RecoveryOutcome::Resumed, |reason| RecoveryOutcome::Restarted(Text::clipped(&reason))))
     }
@@ -211,7 +220,7 @@ impl Protector {
         allowed: Allowed,
     ) -> Result<RecoveryOutcome, Setback> {
         const GONE: &str = "its processes have ended with their site, and no checkpoint could be resumed";
-        let runtime = &self.remote.runtime;
+        let runtime = &self.context.runtime;
         isolate(&known).await.map_err(|setback| Setback::unclear(setback.reason))?;
         match runtime.state(container).await.map_err(|error| Setback::unclear(error.cause))? {
             State::Running => return self.let_run(container).await,
@@ -254,7 +263,7 @@ impl Protector {
         let unless_begun = |reason: String| Setback { reason, may_run: markers.has(&container) };
         isolate(&known).await.map_err(|setback| unless_begun(setback.reason))?;
         let state =
-            self.remote.runtime.state(container).await.map_err(|error| unless_begun(error.cause.to_string()))?;
+            self.context.runtime.state(container).await.map_err(|error| unless_begun(error.cause.to_string()))?;
         if state == State::Running {
             return self.let_run(container).await;
         }
@@ -277,7 +286,7 @@ impl Protector {
         let up = self.start_from(checkpoint, &known, allowed).await;
         if up.as_ref().is_err_and(|setback| !setback.may_run) {
             // A failure may follow the start of the processes.
-            self.remote
+            self.context
                 .runtime
                 .discard(container, true)
                 .await
@@ -320,7 +329,7 @@ impl Protector {
         isolate(&known).await?;
         let json = fs::read_to_string(self.path(HOMES, container));
         let json = json.map_err(|error| Setback::certain(format!("its home has no specification of it: {error}")))?;
-        let (runtime, spec) = (&self.remote.runtime, Spec::from_json(&json).map_err(Setback::certain)?);
+        let (runtime, spec) = (&self.context.runtime, Spec::from_json(&json).map_err(Setback::certain)?);
         check(&known, container, &spec)?;
         if runtime.state(container).await? != State::Running {
             runtime.discard(container, true).await?;

@@ -22,10 +22,10 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tracing::{debug, warn};
 
-use super::Protector;
 use super::copy::{IMAGE_WANTED, READY, bridge};
 use super::readiness::FailedCheck;
-use crate::daemon::on_loop;
+use super::{FailoverHost, Protector};
+use crate::daemon::loop_core::LoopCore;
 use crate::runtime::migration::footprint::Footprint;
 use crate::storage::layout::STANDBY;
 
@@ -47,7 +47,7 @@ impl Protector {
     pub(super) fn serve_owners(self: &Arc<Self>) {
         self.watch_readiness();
         let this = Arc::clone(self);
-        self.remote.net.serve(Protocol::Standby, move |owner, stream| {
+        self.context.net.serve(Protocol::Standby, move |owner, stream| {
             let this = Arc::clone(&this);
             async move {
                 match this.serve_owner(owner, stream).await {
@@ -60,7 +60,7 @@ impl Protector {
     }
 
     async fn serve_owner(self: Arc<Self>, owner: SiteId, mut stream: PeerStream) -> io::Result<()> {
-        let (me, mut ledger) = (self.remote.net.site(), self.remote.ledger.clone());
+        let (me, mut ledger) = (self.context.net.site(), self.context.ledger.clone());
         let opening = async {
             let (mut container, mut nonce) = (ContainerId([0; 16]), Hash::ZERO);
             greet(&mut stream).await?;
@@ -118,7 +118,7 @@ impl Protector {
                 let was_checked = is_checked;
                 is_checked = was_checked || check(store);
                 if let Ok(checkpoint) = decode(&store.head().statement) {
-                    this.tell(|host| host.enqueue_failover(Input::Stored(checkpoint)));
+                    this.event_loop.tell(|_, core| core.enqueue_failover(Input::Stored(checkpoint)));
                 }
                 if was_checked {
                     check(store);
@@ -141,7 +141,7 @@ impl Protector {
         if self.held_image(container, image).is_at_site() {
             return Ok(false);
         }
-        self.remote.runtime.image_present(image).await.map(|is_present| !is_present).map_err(io::Error::other)
+        self.context.runtime.image_present(image).await.map(|is_present| !is_present).map_err(io::Error::other)
     }
 
     /// Notes the store, and obtains and holds the container's image.
@@ -152,14 +152,14 @@ impl Protector {
         nonce: Hash,
         stream: &mut PeerStream,
     ) -> io::Result<ImageId> {
-        let note = move |host: &mut crate::daemon::Host| {
-            host.failover.stores.insert(container);
-            host.site.image_of(&container).filter(|_| host.site.is_awake())
+        let note = move |failover: &mut FailoverHost, core: &mut LoopCore| {
+            failover.stores.insert(container);
+            core.site.image_of(&container).filter(|_| core.site.is_awake())
         };
-        let image = on_loop(&self.remote.commands, note).await.ok().flatten().ok_or(io::ErrorKind::BrokenPipe)?.id;
+        let image = self.event_loop.ask(note).await.ok().flatten().ok_or(io::ErrorKind::BrokenPipe)?.id;
         if self.lacks_image(container, image).await? {
             stream.write_u8(IMAGE_WANTED).await?;
-            self.remote.images.transfer(nonce).receive(image, owner).await.map_err(io::Error::other)?;
+            self.images.transfer(nonce).receive(image, owner).await.map_err(io::Error::other)?;
         }
         // Before the owner begins to wait with a deadline. The check of the store repeats and reports a failure.
         drop(self.hold_image(&self.held_image(container, image)).await);
@@ -169,7 +169,7 @@ impl Protector {
     pub(super) async fn remove_store(self: Arc<Self>, container: ContainerId) {
         let _turn = self.stores.seize(container).await;
         // The site may have been appointed again meanwhile.
-        if self.remote.ledger.borrow().keeps_checkpoint(&self.remote.net.site(), &container) {
+        if self.context.ledger.borrow().keeps_checkpoint(&self.context.net.site(), &container) {
             return;
         }
         match tokio::fs::remove_dir_all(self.path(STANDBY, container)).await {

@@ -1,44 +1,38 @@
-//! Says how well containers are protected: in this site's report, in views, in health and in metrics.
+//! Reports this site's copies and faults to the other sites, and reads the reports of its standbys.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
 
 use godwit_ledger::failover::StandbyDoubt;
 use godwit_ledger::refusal::Refusal;
-use godwit_ledger::state::Container;
 use godwit_protocol::bounded::{List, Text};
-use godwit_protocol::protection::{Checkpoint, Content, Recovery};
-use godwit_protocol::{ContainerId, Millis, Signed};
+use godwit_protocol::protection::Checkpoint;
+use godwit_protocol::{ContainerId, Signed};
 
-use super::clocks;
-use crate::api::view::{ContainerState, MemoryLossView, OnSiteLoss, Problem, ProtectionView, TakeoverView};
-use crate::clock::now;
-use crate::daemon::Host;
-use crate::daemon::reads::Snapshot;
-use crate::daemon::states::StateTable;
+use super::{FailoverHost, clocks};
+use crate::daemon::loop_core::LoopCore;
 use crate::daemon::states::report::{COPIES_MAX, CopyEntry, FAULTS_MAX, Fault};
 
-/// A copy is overdue when it is older than three intervals and this.
-const OVERDUE: Millis = Millis(10_000);
+/// The failover's part of this site's report.
+#[derive(Clone, Default)]
+pub struct ProtectionReport {
+    pub copies: List<CopyEntry, COPIES_MAX>,
+    pub faults: List<Fault, FAULTS_MAX>,
+}
 
-/// A recovery that takes longer is a problem in every site's health.
-const SLOW: Millis = Millis(10_000);
+impl FailoverHost {
+    pub fn report(&self, core: &LoopCore) -> ProtectionReport {
+        ProtectionReport { copies: self.reported_copies(core), faults: self.reported_faults(core) }
+    }
 
-/// A loss of memory is a problem for the first of these times, and a note for the second.
-const LOSS_SHOWN: (Millis, Millis) = (Millis(600_000), Millis(86_400_000));
-
-pub(in crate::daemon) const LOSS_REMEDY: &str =
-    "it runs with its last files; check its data, and see `godwit timeline` for the copies that were tried";
-
-impl Host {
     /// The copies with which this site could take over, and those that say that a container is stopped.
-    pub(in crate::daemon) fn reported_copies(&self) -> List<CopyEntry, COPIES_MAX> {
-        let state = self.ledger.state();
-        let counts = |copy: &&Signed<Checkpoint>| match state.check_copy(&self.me, copy) {
+    fn reported_copies(&self, core: &LoopCore) -> List<CopyEntry, COPIES_MAX> {
+        let state = core.ledger.state();
+        let counts = |copy: &&Signed<Checkpoint>| match state.check_copy(&core.context.me, copy) {
             Err(Refusal::WasStopped) => !state.records_recoveries(),
             checked => checked.is_ok(),
         };
-        let copies = self.failover.stores.iter().filter_map(|id| self.failover.machine.copy(id)).filter(counts);
+        let copies = self.stores.iter().filter_map(|id| core.failover.copy(id)).filter(counts);
         List::first(copies.map(|Signed { body, .. }| CopyEntry {
             container: body.container,
             term: body.term,
@@ -48,190 +42,42 @@ impl Host {
     }
 
     /// Why local containers are cut off or get no checkpoint, and why this site could not start those of which it has copies.
-    pub(in crate::daemon) fn reported_faults(&self) -> List<Fault, FAULTS_MAX> {
-        let (mut faults, uptime) = (self.failover.faults.clone(), clocks().uptime);
-        let unready = self.failover.unready.iter().filter(|(id, _)| !self.owns(id));
+    fn reported_faults(&self, core: &LoopCore) -> List<Fault, FAULTS_MAX> {
+        let (mut faults, uptime) = (self.faults.clone(), clocks().uptime);
+        let unready = self.unready.iter().filter(|(id, _)| !core.owns(id));
         faults.extend(unready.map(|(id, why)| (*id, why.clone())));
-        for (id, _) in
-            self.failover.protector.leases.borrow().iter().filter(|(_, (_, lease))| lease.until.uptime <= uptime)
-        {
+        for (id, _) in self.protector.leases.borrow().iter().filter(|(_, (_, lease))| lease.until.uptime <= uptime) {
             faults.insert(*id, "it is cut off and paused: its site has no lease from the validators".to_owned());
         }
         List::first(faults.iter().map(|(container, why)| Fault { container: *container, why: Text::clipped(why) }))
     }
 
-    /// The local containers whose standbys do not report a copy that they could start.
-    pub(super) fn standby_doubts(&self) -> BTreeMap<ContainerId, StandbyDoubt> {
-        let (state, table) = (self.ledger.state(), self.states.table());
-        let doubt = |id: ContainerId| {
-            let standby = state.standby(&id)?;
-            if table.fault(&standby.site, &id).is_some() {
-                return Some((id, StandbyDoubt::Unready));
-            }
-            let is_reported = table.copy(&standby.site, &id).is_some_and(|copy| copy.term == standby.term);
-            (!is_reported).then_some((id, StandbyDoubt::Unreported))
-        };
-        state.all_protected().filter(|(_, known, _)| known.owner == self.me).filter_map(|(id, ..)| doubt(id)).collect()
-    }
-
-    pub(in crate::daemon) fn measure_protection(&mut self) {
-        for (id, _, protected) in self.ledger.state().all_protected() {
-            let has_lease = self.failover.machine.lease(&id).is_some_and(|lease| clocks().uptime < lease.until.uptime);
-            if has_lease && self.load.containers.contains_key(&id) {
-                self.failover.freshness.runs(id, protected.protection.every, Instant::now());
+    /// Notes which protected containers run, by the latest measurement, and updates the gauge of the stored copies.
+    pub fn measure(&mut self, core: &LoopCore) {
+        for (id, _, protected) in core.ledger.state().all_protected() {
+            let has_lease = core.failover.lease(&id).is_some_and(|lease| clocks().uptime < lease.until.uptime);
+            if has_lease && core.load.containers.contains_key(&id) {
+                self.freshness.runs(id, protected.protection.every, Instant::now());
             }
         }
-        let (state, metrics) = (self.ledger.state(), &self.metrics);
-        let (mut counts, table) = ([0, 0], self.states.table());
-        metrics.copy_age_ms.clear();
-        for (id, known, _) in state.all_protected().filter(|(_, known, _)| known.owner == self.me) {
-            let Some(view) = self.snapshot().protection(&id, known, &table) else { continue };
-            counts[usize::from(view.protected)] += 1;
-            if let Some((standby, age)) = view.standby.zip(view.copy_age_ms) {
-                metrics.set_copy_age(id, standby, age);
-            }
-        }
-        metrics.containers_unprotected.set(counts[0]);
-        metrics.containers_protected.set(counts[1]);
-        metrics.standby_copies.set(self.reported_copies().len().try_into().unwrap_or(i64::MAX));
+        core.context.metrics.standby_copies.set(self.reported_copies(core).len().try_into().unwrap_or(i64::MAX));
     }
 }
 
-impl Snapshot {
-    /// None for a container that waits for its site.
-    pub(in crate::daemon) fn protection(
-        &self,
-        id: &ContainerId,
-        known: &Container,
-        states: &StateTable,
-    ) -> Option<ProtectionView> {
-        let protected = self.state.protected(id)?;
-        let (setting, standby) = (protected.protection, protected.standby.as_ref());
-        let confirmed = self.state.protector(id);
-        let holder = confirmed.or(standby.map(|standby| (standby.site, standby.term)));
-        let heard = holder.filter(|(site, _)| self.is_heard(site) && states.has_report(site));
-        let copy = heard.and_then(|(site, term)| states.copy(&site, id).filter(|copy| copy.term == term));
-        let (age, unready) = (copy.map(|copy| now().since(copy.taken)), heard.and_then(|its| states.fault(&its.0, id)));
-        let (is_recovering, copy_site) = (self.is_recovering(id, known, states), copy.and(heard).map(|(site, _)| site));
-        let is_confirmed = confirmed.is_some();
-        let lack = match (holder, copy.map(|copy| copy.content), unready) {
-            _ if is_recovering => Some(format!("it is being brought up at {}", self.history.site(&known.owner))),
-            (None, ..) => Some("it has no standby yet".to_owned()),
-            (Some(_), None, _) if heard.is_none() => Some("its standby does not answer".to_owned()),
-            (_, _, Some(why)) => Some(format!("its standby could not start it: {why}")),
-            (_, copy, _) if copy.is_none() || !is_confirmed => Some("its standby has no copy yet".to_owned()),
-            (_, Some(Content::Files), _) if setting.recovery == Recovery::Resume => {
-                Some("its standby has only its files".to_owned())
-            }
-            (_, Some(Content::Memory | Content::Files), _) if age > Some(Millis(setting.every.0 * 3).plus(OVERDUE)) => {
-                Some("its standby's copy is overdue".to_owned())
-            }
-            _ => copy_site.filter(|site| standby.is_none_or(|standby| standby.site != *site)).map(|site| {
-                format!("its former standby {} keeps its copy until the next has one", self.history.site(&site))
-            }),
-        };
-        let problem = match (lack, states.fault(&known.owner, id)) {
-            (Some(lack), Some(fault)) => Some(format!("{lack}: {fault}")),
-            (lack, fault) => lack.or(fault.map(str::to_owned)),
-        };
-        let is_usable = copy.is_some_and(|copy| copy.content != Content::Stopped || self.state.records_recoveries());
-        Some(ProtectionView {
-            on_site_loss: OnSiteLoss::of(Some(setting)),
-            checkpoint_every_ms: setting.every,
-            protected: is_usable && is_confirmed && unready.is_none() && !is_recovering,
-            standby: standby.map(|standby| standby.site),
-            standby_name: standby.map(|standby| self.history.site(&standby.site)),
-            copy: copy.map(|copy| copy.content),
-            copy_site,
-            copy_site_name: copy_site.map(|site| self.history.site(&site)),
-            copy_age_ms: age,
-            problem,
-        })
-    }
-
-    /// Whether a container's owner has yet to bring it up. Without a recovery in the ledger, only its report says so.
-    fn is_recovering(&self, id: &ContainerId, known: &Container, states: &StateTable) -> bool {
-        let is_frozen = || states.state(id, known, true).0 == ContainerState::Frozen;
-        self.state.recovery(id).is_some() || (self.state.takeover(id).is_some() && known.open.is_none() && is_frozen())
-    }
-
-    pub(in crate::daemon) fn takeover(&self, id: &ContainerId) -> Option<TakeoverView> {
-        let owner = self.state.container(id)?.owner;
-        let recovered = self.state.succession(id).and_then(|succession| succession.copy_taken);
-        // A site that continues from a checkpoint of its own container has lost state too.
-        let taken = self.state.takeover(id).filter(|taken| taken.from != owner || recovered.is_some())?;
-        Some(TakeoverView {
-            record: taken.record,
-            from: taken.from,
-            from_name: self.history.site(&taken.from),
-            copy_taken_ms: taken.checkpoint.map(|checkpoint| checkpoint.taken).or(recovered),
-            possible_second_copy: self.state.was_abandoned(id) && self.state.has_leftover(taken.from, *id),
-        })
-    }
-
-    pub(in crate::daemon) fn memory_loss(&self, id: &ContainerId) -> Option<MemoryLossView> {
-        let loss = self.state.succession(id)?.memory_loss.as_ref()?;
-        Some(MemoryLossView {
-            record: loss.record,
-            at_ms: loss.at,
-            site: loss.site,
-            site_name: self.history.site(&loss.site),
-            reason: loss.reason.to_string(),
-        })
-    }
-
-    /// The problem of a container that does not come up, at whichever site.
-    fn judge_recovery(&self, id: &ContainerId, known: &Container, states: &StateTable) -> Option<Problem> {
-        let (name, site) = (&known.register.name, self.history.site(&known.owner));
-        let is_slow = self.state.recovery(id).is_none_or(|recovery| now().since(recovery.since) > SLOW);
-        let problem = match states.fault(&known.owner, id) {
-            Some(fault) => format!("{name} was taken over, and does not come up at {site}: {fault}"),
-            None if is_slow => format!("{name} is being brought up at {site}, and does not run yet"),
-            None => return None,
-        };
-        Some(Problem {
-            problem,
-            remedy: Some(format!("see the health and the log of {site}, or run: godwit rm {name}")),
-        })
-    }
-
-    /// The problems of the mesh's recoveries and of this site's protected containers, and notes on what was lost.
-    pub(in crate::daemon) fn judge_protection(&self, states: &StateTable) -> (Vec<Problem>, Vec<Problem>) {
-        let (mut problems, mut losses) = (Vec::new(), Vec::new());
-        for (id, known) in self.state.containers() {
-            let name = &known.register.name;
-            if let Some(loss) = self.memory_loss(id).filter(|loss| now().since(loss.at_ms) < LOSS_SHOWN.1) {
-                let problem = format!("{name} lost its memory at {}: {}", loss.site_name, loss.reason);
-                let list = if now().since(loss.at_ms) < LOSS_SHOWN.0 { &mut problems } else { &mut losses };
-                list.push(Problem { problem, remedy: Some(LOSS_REMEDY.to_owned()) });
-            }
-            if self.is_recovering(id, known, states) {
-                problems.extend(self.judge_recovery(id, known, states));
-                continue;
-            }
-            let view = (known.owner == self.me).then(|| self.protection(id, known, states)).flatten();
-            let Some(ProtectionView { problem: Some(problem), protected, standby, .. }) = view else { continue };
-            let remedy = match standby {
-                None => "a site of the same architecture must have room for it below its thresholds, its ports and \
-                         disk space: godwit sites"
-                    .to_owned(),
-                Some(_) => format!("see `godwit check {name}`, and the health of its standby and the validators"),
-            };
-            let problem = format!("{name} is {}: {problem}", if protected { "at risk" } else { "not protected" });
-            problems.push(Problem { problem, remedy: Some(remedy) });
+/// The local containers whose standbys do not report a copy that they could start.
+pub(super) fn standby_doubts(core: &LoopCore) -> BTreeMap<ContainerId, StandbyDoubt> {
+    let (state, table) = (core.ledger.state(), core.states.table());
+    let doubt = |id: ContainerId| {
+        let standby = state.standby(&id)?;
+        if table.fault(&standby.site, &id).is_some() {
+            return Some((id, StandbyDoubt::Unready));
         }
-        let notes = self.state.leftovers().map(|leftover| {
-            let (site, name) = (self.history.site(&leftover.site), self.history.container(&leftover.container));
-            let is_fenced =
-                self.state.protected(&leftover.container).is_some() && !self.state.was_abandoned(&leftover.container);
-            let copy = if is_fenced { "a fenced copy" } else { "a second copy" };
-            Problem {
-                problem: format!("{name} was taken from {site}, which may still have {copy}"),
-                remedy: Some(format!(
-                    "that site ends it when it returns; if it is gone for good: godwit member remove {site}"
-                )),
-            }
-        });
-        (problems, losses.into_iter().chain(notes).collect())
-    }
+        let is_reported = table.copy(&standby.site, &id).is_some_and(|copy| copy.term == standby.term);
+        (!is_reported).then_some((id, StandbyDoubt::Unreported))
+    };
+    state
+        .all_protected()
+        .filter(|(_, known, _)| known.owner == core.context.me)
+        .filter_map(|(id, ..)| doubt(id))
+        .collect()
 }

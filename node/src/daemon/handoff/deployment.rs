@@ -9,6 +9,7 @@ use super::context::{Context, make};
 use crate::api::error::ApiProblem;
 
 /// Starts such transfers.
+#[derive(Clone)]
 pub struct ImageTransfers(Arc<Context>);
 
 /// One side of a transfer. Dropping it withdraws the image, and removes the transfer's directories.

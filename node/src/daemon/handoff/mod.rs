@@ -34,7 +34,7 @@ use tokio::sync::mpsc;
 use tracing::{info, warn};
 
 use crate::chunks::{self, Part, Progress};
-use crate::daemon::failover::{Guard, Permit};
+
 use crate::daemon::routing::tenants::Tenants;
 use crate::error::chain;
 use crate::runtime::Spec;
@@ -90,7 +90,20 @@ pub struct Known {
     /// The rules that must be in force before a tenant's container is prepared.
     pub(in crate::daemon) isolation: Option<Tenants>,
     /// The work for its protection that precedes a task.
-    pub(in crate::daemon) guard: Option<Guard>,
+    pub(in crate::daemon) guard: Option<Arc<dyn Guard>>,
+}
+
+/// Runs before each task of a handoff, and may refuse the task.
+pub trait Guard: std::fmt::Debug + Send + Sync {
+    fn before<'a>(&'a self, task: &'a Task) -> BoxFuture<'a, Result<Permit, crate::runtime::Error>>;
+}
+
+/// A guard's answer to a task.
+pub struct Permit {
+    /// False if the task would end a copy that a recovery may need. The failover ends that copy later.
+    pub is_granted: bool,
+    /// A lock that is held until the task ends.
+    pub _lock: Option<Box<dyn Send>>,
 }
 
 impl Known {

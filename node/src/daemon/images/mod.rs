@@ -18,7 +18,7 @@ use godwit_deadline::scaled;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Semaphore;
 
-use super::handlers::engine;
+use super::problem::engine;
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::query::Upload;
@@ -51,7 +51,7 @@ const INFLATION_MAX: u64 = 4;
 
 /// The site's images, as the API's users see them.
 #[derive(Debug)]
-pub struct ImageDesk {
+pub struct NamedImages {
     runtime: Arc<dyn ImageOps>,
     spool: Spool,
     turns: Semaphore,
@@ -65,7 +65,7 @@ struct Spool {
     free: fn(&Path) -> Result<u64, ErrorKind>,
 }
 
-impl ImageDesk {
+impl NamedImages {
     /// Empties or creates the directory for uploads.
     pub fn open(runtime: Arc<dyn ImageOps>, directory: PathBuf, limit: u64) -> io::Result<Self> {
         match fs::remove_dir_all(&directory) {

@@ -50,16 +50,16 @@ impl ImageOps for Recorder {
 
 struct Site {
     root: tempfile::TempDir,
-    desk: ImageDesk,
+    images: NamedImages,
 }
 
 impl Site {
     fn new() -> Self {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir_all(root.path().join("uploads/left-by-a-crash")).unwrap();
-        let mut desk = ImageDesk::open(Arc::new(Recorder::default()), root.path().join("uploads"), LIMIT).unwrap();
-        desk.spool.free = |_| Ok(u64::MAX);
-        Self { root, desk }
+        let mut images = NamedImages::open(Arc::new(Recorder::default()), root.path().join("uploads"), LIMIT).unwrap();
+        images.spool.free = |_| Ok(u64::MAX);
+        Self { root, images }
     }
 
     fn archive(&self, layer: &[u8]) -> Vec<u8> {
@@ -69,14 +69,14 @@ impl Site {
     }
 
     async fn upload(&self, caller: Caller, length: Option<u64>, body: Body) -> Result<ImageView, ApiProblem> {
-        let answer = self.desk.upload(Upload { caller, name: None, length, body: Mutex::new(body) }).await;
-        assert_eq!(fs::read_dir(&self.desk.spool.directory).unwrap().count(), 0, "files are left");
+        let answer = self.images.upload(Upload { caller, name: None, length, body: Mutex::new(body) }).await;
+        assert_eq!(fs::read_dir(&self.images.spool.directory).unwrap().count(), 0, "files are left");
         answer
     }
 
     async fn refusal(&self, length: Option<u64>, body: Body) -> ApiProblem {
         let problem = self.upload(Caller::local(), length, body).await.unwrap_err();
-        assert!(problem.remedy.is_some() && self.desk.list(&Caller::local()).await.unwrap().images.is_empty());
+        assert!(problem.remedy.is_some() && self.images.list(&Caller::local()).await.unwrap().images.is_empty());
         problem
     }
 }
@@ -108,9 +108,9 @@ async fn tenants_that_upload_the_same_name_neither_replace_nor_see_each_others_i
     assert_eq!(shared.names, ["redis:7"]);
     assert_eq!(acme.names, ["tenants.invalid/acme/redis:7"]);
     assert!(acme.names != other.names && acme.names != shared.names);
-    let listed = site.desk.list(&tenant("acme")).await.unwrap().images;
+    let listed = site.images.list(&tenant("acme")).await.unwrap().images;
     assert_eq!(listed, [ListedImage { image: acme.image, names: acme.names, size_bytes: None }]);
-    assert_eq!(site.desk.list(&Caller::local()).await.unwrap().images.len(), 3);
+    assert_eq!(site.images.list(&Caller::local()).await.unwrap().images.len(), 3);
 }
 
 #[tokio::test]
@@ -124,7 +124,7 @@ async fn the_limit_holds_by_the_declared_length_while_streaming_and_after_decomp
 #[tokio::test]
 async fn a_disk_without_room_refuses_an_upload_at_once_or_while_it_streams() {
     let mut site = Site::new();
-    site.desk.spool = Spool { limit: 1 << 40, free: |_| Ok(RESERVE + CHECK_EVERY - 1), ..site.desk.spool.clone() };
+    site.images.spool = Spool { limit: 1 << 40, free: |_| Ok(RESERVE + CHECK_EVERY - 1), ..site.images.spool.clone() };
     for (length, body) in [(Some(CHECK_EVERY), unread()), (None, endless())] {
         let problem = site.refusal(length, body).await;
         assert!(problem.kind == Kind::Unavailable && problem.error.contains("MiB are free"), "{problem}");

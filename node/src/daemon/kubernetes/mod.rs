@@ -24,6 +24,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
+use crate::api::operation::{Operation, Target};
 use crate::api::{ApiProblem, ApiRequest, Notice, Reply, SiteHandle};
 use crate::runtime::config::EngineKind;
 use crate::storage::layout::CORDONED;
@@ -124,6 +125,10 @@ impl Controller {
         self.site.ask(ANSWER, request).await
     }
 
+    async fn command(&self, target: Target, operation: Operation) -> Result<(), ApiProblem> {
+        self.site.command::<serde::de::IgnoredAny>(ANSWER, target, operation).await.map(drop)
+    }
+
     async fn run(self: &Arc<Self>) {
         let mut memory = reconcile::Memory::default();
         loop {
@@ -175,7 +180,7 @@ impl Controller {
             if is_cordoned {
                 fs::write(marker, "").map_err(|error| ApiProblem::failed(&error))?;
             }
-            self.ask(|reply| ApiRequest::Drain { on: is_cordoned, reply }).await?;
+            self.command(Target::ThisSite, Operation::Drain { on: is_cordoned }).await?;
         }
         if !is_cordoned {
             drop(fs::remove_file(marker));

@@ -6,13 +6,14 @@ use std::time::{Duration, Instant};
 
 use godwit_kube::{MobilePod, MobilePodStatus, Template};
 use godwit_protocol::ClientId;
+use godwit_protocol::bounded::List;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
 use super::deploy::{container_name, deployment, protection};
 use super::status::Shown;
 use super::{Controller, Failure};
-use crate::api::application::ApplicationRequest;
+use crate::api::operation::{Operation, Target};
 use crate::api::query::ServiceRequest;
 use crate::api::view::{AnnouncedView, ContainerState, ContainerView, OnSiteLoss, SiteView};
 use crate::api::{ApiProblem, ApiRequest, Kind};
@@ -158,7 +159,7 @@ impl Controller {
 
     /// The object goes in a later round, when the ledger has retired the container.
     async fn remove(&self, object: &mut MobilePod, container: &ContainerView) -> Result<(), Failure> {
-        match self.ask(|reply| ApiRequest::Remove { container: container.container, force: true, reply }).await {
+        match self.command(Target::Container(container.container), Operation::Remove { force: true }).await {
             Ok(()) => Ok(()),
             Err(problem) => self.report(object, "Terminating", &Failure::from(problem).to_string()).await,
         }
@@ -198,7 +199,7 @@ impl Controller {
                 .into());
         }
         let mut deploy = deployment(object, profiles.first()).map_err(invalid)?;
-        deploy.clients = godwit_protocol::bounded::List::first(self.clients(object).await?);
+        deploy.clients = List::first(self.clients(object).await?);
         // By this the engine knows the container for this cluster's own.
         let template_digest = Some(MobilePod::digest(&object.spec.template.to_string()));
         self.cluster.set_status(object, MobilePodStatus { template_digest, ..object.status.clone() }).await?;
@@ -229,15 +230,16 @@ impl Controller {
             };
             let (add, remove): (Vec<_>, Vec<_>) = (lacking(&wanted, &view.clients), lacking(&view.clients, &wanted));
             if !(add.is_empty() && remove.is_empty()) {
-                self.ask(|reply| ApiRequest::Bind { container, add, remove, reply }).await?;
+                let bind = Operation::Bind { add: List::first(add), remove: List::first(remove) };
+                self.command(Target::Container(container), bind).await?;
             }
             let (action, every) = protection(object).map_err(invalid)?;
             let present = view.protection.as_ref().map(|it| (it.on_site_loss, it.checkpoint_every_ms));
             if present.map_or(action != OnSiteLoss::Wait, |(its, interval)| {
                 its != action || every.is_some_and(|it| it != interval)
             }) {
-                let protect = |reply| ApplicationRequest::Protect(container, Some(action), every, reply);
-                self.ask(|reply| ApiRequest::Application(Box::new(protect(reply)))).await?;
+                let protect = Operation::Protect { on_site_loss: Some(action), every };
+                self.command(Target::Container(container), protect).await?;
             }
             let move_to = object.spec.move_to.clone();
             if let Some(name) = move_to
@@ -247,7 +249,7 @@ impl Controller {
                 let site = mesh.sites.iter().find(|site| site.name == *name);
                 let prefer =
                     Some(site.ok_or_else(|| invalid(format!("spec.moveTo: the mesh has no site `{name}`")))?.site);
-                self.ask(|reply| ApiRequest::Migrate { container, prefer, reply }).await?;
+                self.command(Target::Container(container), Operation::Migrate { prefer }).await?;
             }
             let status = MobilePodStatus { observed_generation: object.generation(), move_to, ..object.status.clone() };
             self.cluster.set_status(object, status).await?;

@@ -13,13 +13,14 @@ use std::time::Duration;
 use futures::future::{FutureExt, join_all};
 use godwit_ledger::failover::{may_pass_on, yields_after_reboot};
 use godwit_protocol::ContainerId;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 use tracing::{info, warn};
 
-use crate::daemon::{Host, LoopCommand, on_loop};
+use super::{Lifecycle, LifecycleHost};
+use crate::daemon::loop_core::LoopCore;
 use crate::runtime::traits::ContainerRuntime;
-use crate::runtime::{Error, ErrorKind, State};
-use crate::storage::layout::{BEGUN, ENDED, HANDOFFS, RESTARTED, STOPPED};
+use crate::runtime::{ErrorKind, State};
+use crate::storage::layout::{BEGUN, HANDOFFS, RESTARTED};
 use crate::storage::markers::Markers;
 
 /// How often is asked again what is not certain yet, and an engine that is not up yet.
@@ -39,13 +40,14 @@ pub fn notice(data: &Path, run: &Path) -> io::Result<()> {
 }
 
 /// What it takes to start them again.
-struct Revival {
+struct Revival<F> {
     restarted: PathBuf,
     ended: Markers,
-    commands: mpsc::UnboundedSender<LoopCommand>,
+    /// Tries to start one container, and answers whether no further attempt is needed.
+    revive: F,
 }
 
-impl Revival {
+impl<F: Fn(ContainerId, oneshot::Sender<bool>)> Revival<F> {
     async fn run(self, runtime: Arc<dyn ContainerRuntime>, protected: Vec<ContainerId>) {
         if self.restarted.exists() {
             let ended = ended(runtime.as_ref(), protected).await;
@@ -72,7 +74,7 @@ impl Revival {
     async fn settle(&self, container: ContainerId) {
         loop {
             let (tell, told) = oneshot::channel();
-            drop(self.commands.send(LoopCommand::Revive(container, tell)));
+            (self.revive)(container, tell);
             // Without an answer the site is stopping, and its next life goes on.
             if told.await.unwrap_or_default() {
                 return self.ended.clear(&container);
@@ -94,14 +96,17 @@ async fn ended(runtime: &dyn ContainerRuntime, mut protected: Vec<ContainerId>) 
     }
 }
 
-impl Host {
+impl Lifecycle {
     /// Begins to start again what ended with the machine, if that was restarted.
-    pub(in crate::daemon) fn revive_all(&self) {
-        let (restarted, ended) = (self.context.config.data_dir.join(RESTARTED), self.ended());
-        if self.context.config.revive {
-            let revival = Revival { restarted, ended, commands: self.context.commands.clone() };
-            let protected = self.ledger.state().all_protected().map(|(id, ..)| id).filter(|id| self.owns(id));
-            tokio::spawn(revival.run(Arc::clone(&self.context.runtime), protected.collect()));
+    pub(super) fn revive_all(&self, core: &LoopCore) {
+        let (restarted, ended) = (core.context.config.data_dir.join(RESTARTED), core.context.ended());
+        if core.context.config.revive {
+            let event_loop = self.event_loop.clone();
+            let revive =
+                move |container, tell| event_loop.tell(move |host, core| host.handle.revive(core, container, tell));
+            let revival = Revival { restarted, ended, revive };
+            let protected = core.ledger.state().all_protected().map(|(id, ..)| id).filter(|id| core.owns(id));
+            tokio::spawn(revival.run(Arc::clone(&core.context.runtime), protected.collect()));
         } else {
             // Else it would be made up for when that changes, whenever that is.
             let _ = fs::remove_file(restarted);
@@ -110,18 +115,18 @@ impl Host {
     }
 
     /// Starts a container that ended with the machine, if it is to run here; tells whether that is settled.
-    pub(in crate::daemon) fn revive(&mut self, container: ContainerId, tell: oneshot::Sender<bool>) {
-        let is_to_run = self.is_to_run(&container);
+    fn revive(&self, core: &mut LoopCore, container: ContainerId, tell: oneshot::Sender<bool>) {
+        let is_to_run = is_to_run(core, &container);
         if is_to_run != Some(true) {
             let _ = tell.send(is_to_run.is_some());
             return;
         }
-        if yields_after_reboot(self.ledger.state(), &container) {
-            return self.pass_on_after_reboot(container, tell);
+        if yields_after_reboot(core.ledger.state(), &container) {
+            return self.protector.pass_on_after_reboot(core, container, tell);
         }
-        let (starting, name) = (self.starting(container), self.history.container(&container));
-        let (passes_on, commands) = (may_pass_on(self.ledger.state(), &container), self.context.commands.clone());
-        self.tasks.start_other(container, async move {
+        let (starting, name) = (self.starting(core, container), core.history.container(&container));
+        let (passes_on, event_loop) = (may_pass_on(core.ledger.state(), &container), self.event_loop.clone());
+        core.tasks.start_other(container, async move {
             let is_settled = match starting.await {
                 Ok(()) => {
                     info!(%container, %name, "started a container after the reboot");
@@ -133,7 +138,10 @@ impl Host {
                 Err(error) => {
                     warn!(%container, %name, %error, "cannot start a container after the reboot");
                     if passes_on {
-                        return drop(on_loop(&commands, move |host| host.pass_on_after_reboot(container, tell)).await);
+                        let pass_on = move |host: &mut LifecycleHost, core: &mut LoopCore| {
+                            host.handle.protector.pass_on_after_reboot(core, container, tell);
+                        };
+                        return drop(event_loop.ask(pass_on).await);
                     }
                     if !matches!(error.cause, ErrorKind::Absent) {
                         // Outside the container's queue, where an operator's command may wait.
@@ -145,62 +153,23 @@ impl Host {
             let _ = tell.send(is_settled);
         });
     }
+}
 
-    /// Starts a stopped container when it is polled: after its tenant is isolated, and before its state is reported.
-    pub(in crate::daemon) fn starting(
-        &self,
-        container: ContainerId,
-    ) -> impl Future<Output = Result<(), Error>> + use<> {
-        let (runtime, isolation) = (Arc::clone(&self.context.runtime), self.isolation_of(&container));
-        let (inspection, lease) = (self.inspection(container), self.lease_for_start(container));
-        async move {
-            if let Some(isolation) = isolation {
-                isolation.enforce().await?;
-            }
-            lease.await?;
-            let started = runtime.start(container).await;
-            inspection.await;
-            started
-        }
+/// Whether a container that ended with the machine is to run here; unknown while it may be another site's by now,
+/// or a handoff, deployment or removal of it is not settled.
+fn is_to_run(core: &LoopCore, container: &ContainerId) -> Option<bool> {
+    // An operator was faster, and it may have ended again since.
+    if !core.context.ended().has(container) {
+        return Some(false);
     }
-
-    /// Whether a container that ended with the machine is to run here; unknown while it may be another site's by now,
-    /// or a handoff, deployment or removal of it is not settled.
-    fn is_to_run(&self, container: &ContainerId) -> Option<bool> {
-        // An operator was faster, and it may have ended again since.
-        if !self.ended().has(container) {
-            return Some(false);
-        }
-        if self.unsettled().marks.has(container) {
-            return None;
-        }
-        if !self.is_named(container)? || !self.owns(container) {
-            return Some(false);
-        }
-        self.is_ours_and_at_rest(container).ok()?;
-        Some(!self.stopped().has(container))
+    if core.context.unsettled().has(container) {
+        return None;
     }
-
-    /// Whether a container that has exited with this code is not going to be started again by this site.
-    pub(in crate::daemon) fn stays_stopped(&self, container: &ContainerId, code: i64) -> bool {
-        let is_revived = self.ended().has(container) || self.has_rebooted();
-        self.stopped().has(container) || !is_revived && self.supervisor.gives_up(container, code)
+    if !core.is_named(container)? || !core.owns(container) {
+        return Some(false);
     }
-
-    /// Whether the containers that a reboot has ended are still to be marked.
-    pub(in crate::daemon) fn has_rebooted(&self) -> bool {
-        self.context.config.data_dir.join(RESTARTED).exists()
-    }
-
-    /// Containers that an operator has stopped, and that a restart of the machine is not to run again.
-    pub(in crate::daemon) fn stopped(&self) -> Markers {
-        Markers(self.context.config.data_dir.join(STOPPED))
-    }
-
-    /// Containers that ended with the machine and have yet to be started again.
-    pub(in crate::daemon) fn ended(&self) -> Markers {
-        Markers(self.context.config.data_dir.join(ENDED))
-    }
+    core.is_ours_and_at_rest(container).ok()?;
+    Some(!core.context.stopped().has(container))
 }
 
 #[cfg(test)]
@@ -229,8 +198,9 @@ mod tests {
     async fn what_ended_with_the_machine_is_started_again_once_and_what_ends_later_is_not() {
         let root = tempfile::tempdir().unwrap();
         let [restarted, ended] = [RESTARTED, ENDED].map(|name| root.path().join(name));
-        let (commands, mut received_commands) = mpsc::unbounded_channel();
-        let revival = Revival { restarted, ended: Markers(ended), commands };
+        let (requests, mut requested) = tokio::sync::mpsc::unbounded_channel();
+        let revive = move |container, tell: oneshot::Sender<bool>| requests.send((container, tell)).unwrap();
+        let revival = Revival { restarted, ended: Markers(ended), revive };
         File::create(&revival.restarted).unwrap();
         let with_the_machine = [1, 2].map(|n| ContainerId([n; 16]));
         revival.note(&with_the_machine).unwrap();
@@ -239,7 +209,7 @@ mod tests {
         let marks = revival.ended.clone();
         let site = async {
             let mut started = Vec::new();
-            while let Some(LoopCommand::Revive(container, tell)) = received_commands.recv().await {
+            while let Some((container, tell)) = requested.recv().await {
                 started.push(container);
                 tell.send(true).unwrap();
             }

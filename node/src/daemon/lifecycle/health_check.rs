@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use godwit_protocol::ContainerId;
 use tokio::io::{copy, sink};
-use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
+use super::LifecycleHost;
 use crate::api::view::Health;
-use crate::daemon::{LoopCommand, on_loop};
+use crate::daemon::loop_core::LoopHandle;
 use crate::options::HealthCheck;
 use crate::runtime::exec::{ExecSession, ExecSpec};
 use crate::runtime::traits::ContainerRuntime;
@@ -23,7 +23,7 @@ pub(super) struct Checker {
     pub container: ContainerId,
     pub check: HealthCheck,
     pub runtime: Arc<dyn ContainerRuntime>,
-    pub commands: mpsc::UnboundedSender<LoopCommand>,
+    pub event_loop: LoopHandle<LifecycleHost>,
 }
 
 /// The checks of one run of a container.
@@ -75,14 +75,14 @@ impl Checker {
                 checked = Some(Instant::now());
                 tally.count(&self.check, has_passed, Instant::now());
                 let health = tally.health;
-                drop(on_loop(&self.commands, move |host| host.checked(container, started, health)).await);
+                drop(self.event_loop.ask(move |host, core| host.checked(core, container, started, health)).await);
             }
         }
     }
 
     async fn running_since(&self) -> Option<Instant> {
         let container = self.container;
-        on_loop(&self.commands, move |host| host.running_since(&container)).await.ok()?
+        self.event_loop.ask(move |host, core| host.running_since(core, &container)).await.ok()?
     }
 
     /// Whether the check has passed; none if it was broken off, or the container no longer runs.

@@ -1,12 +1,83 @@
-//! A container's lifecycle at its owner, outside handoffs: deployment, removal, and the start after a reboot.
+//! A container's lifecycle at its owner, outside handoffs: deployment, start, stop, supervision and removal.
 
+pub mod address;
+pub mod admission;
+pub mod autostart;
 mod deploy;
-mod names;
-
-pub(in crate::daemon) mod address;
-pub(in crate::daemon) mod autostart;
-pub(in crate::daemon) mod reconcile;
-
-pub(in crate::daemon) use deploy::{Origin, append};
 mod health_check;
-pub(super) mod supervisor;
+mod observe;
+mod operate;
+mod reconcile;
+mod supervisor;
+mod variants;
+
+use std::sync::Arc;
+
+use super::context::SiteContext;
+use super::failover::{ProtectionReport, Protector, StaysStopped};
+use super::loop_core::{LoopCore, LoopHandle};
+use super::remote::Remote;
+pub(super) use deploy::Origin;
+use observe::Observations;
+use reconcile::Unsettled;
+use supervisor::Supervisor;
+
+/// The lifecycle's part of the event loop's state.
+pub(super) struct LifecycleHost {
+    handle: Lifecycle,
+    observed: Observations,
+    pub supervisor: Supervisor,
+    /// The failover's part of this site's report, as of the last [`Self::report`].
+    protection: ProtectionReport,
+}
+
+/// The lifecycle's handle, by which commands and other features act on local containers.
+#[derive(Clone)]
+pub(super) struct Lifecycle {
+    context: Arc<SiteContext>,
+    event_loop: LoopHandle<LifecycleHost>,
+    protector: Arc<Protector>,
+    remote: Arc<Remote>,
+}
+
+impl LifecycleHost {
+    pub fn new(handle: Lifecycle) -> Self {
+        let (observed, supervisor, protection) = Default::default();
+        Self { handle, observed, supervisor, protection }
+    }
+
+    /// Settles what the previous process and a reboot have left. Deployments and removals are refused until the site is awake, so
+    /// every marker is an old one.
+    pub fn wake(&self, core: &LoopCore) {
+        self.handle.unsettled().begin();
+        self.handle.revive_all(core);
+    }
+}
+
+impl Lifecycle {
+    pub const fn new(
+        context: Arc<SiteContext>,
+        event_loop: LoopHandle<LifecycleHost>,
+        protector: Arc<Protector>,
+        remote: Arc<Remote>,
+    ) -> Self {
+        Self { context, event_loop, protector, remote }
+    }
+
+    fn unsettled(&self) -> Unsettled {
+        let (runtime, event_loop) = (Arc::clone(&self.context.runtime), self.event_loop.clone());
+        Unsettled { marks: self.context.unsettled(), runtime, event_loop }
+    }
+}
+
+/// Tells the failover whether an operator or the restart policy keeps an exited container stopped.
+pub(super) fn stays_stopped(event_loop: LoopHandle<LifecycleHost>) -> StaysStopped {
+    Box::new(move |container, code| {
+        let event_loop = event_loop.clone();
+        let stays = move |host: &mut LifecycleHost, core: &mut LoopCore| {
+            let is_revived = core.context.ended().has(&container) || core.context.has_rebooted();
+            core.context.stopped().has(&container) || !is_revived && host.supervisor.gives_up(&container, code)
+        };
+        Box::pin(async move { event_loop.ask(stays).await == Ok(true) })
+    })
+}

@@ -7,17 +7,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use godwit_ledger::block::is_quorum;
 use godwit_protocol::ContainerId;
-use tokio::sync::{mpsc, oneshot};
 use tracing::warn;
 
+use super::LifecycleHost;
 use crate::api::error::ApiProblem;
-use crate::clock::now;
-use crate::daemon::effects::container_of;
-use crate::daemon::{Host, LoopCommand};
+use crate::daemon::loop_core::LoopHandle;
+use crate::daemon::problem::unsaved;
 use crate::runtime::traits::ContainerRuntime;
-use crate::storage::layout::UNSETTLED;
 use crate::storage::markers::Markers;
 
 /// After this the record that was said last is in a block, or never will be: it waits for half a minute (`ledger/src/author.rs`).
@@ -29,9 +26,9 @@ const SELDOM: Duration = Duration::from_secs(3600);
 /// What is written down of them, and what settling them takes.
 #[derive(Clone)]
 pub struct Unsettled {
-    pub(in crate::daemon) marks: Markers,
-    runtime: Arc<dyn ContainerRuntime>,
-    commands: mpsc::UnboundedSender<LoopCommand>,
+    pub(super) marks: Markers,
+    pub(super) runtime: Arc<dyn ContainerRuntime>,
+    pub(super) event_loop: LoopHandle<LifecycleHost>,
 }
 
 impl Unsettled {
@@ -41,9 +38,7 @@ impl Unsettled {
         container: ContainerId,
         work: impl Future<Output = Result<(), ApiProblem>>,
     ) -> Result<(), ApiProblem> {
-        self.marks.set(&container).map_err(|error| {
-            ApiProblem::failed(&error).remedy("free space on the data directory's disk or repair it, then try again")
-        })?;
+        self.marks.set(&container).map_err(unsaved)?;
         let done = work.await;
         if done.is_ok() {
             self.marks.clear(&container);
@@ -92,32 +87,7 @@ impl Unsettled {
     }
 
     async fn is_named(&self, container: ContainerId) -> Option<bool> {
-        let (tell, told) = oneshot::channel();
-        drop(self.commands.send(LoopCommand::IsNamed(container, tell)));
-        told.await.unwrap_or_default()
-    }
-}
-
-impl Host {
-    pub(in crate::daemon) fn unsettled(&self) -> Unsettled {
-        let (runtime, commands) = (Arc::clone(&self.context.runtime), self.context.commands.clone());
-        Unsettled { marks: Markers(self.context.config.data_dir.join(UNSETTLED)), runtime, commands }
-    }
-
-    /// Whether the ledger names a container; unknown while a handoff of it is not settled here, or blocks may be missing.
-    pub(in crate::daemon) fn is_named(&self, container: &ContainerId) -> Option<bool> {
-        let is_promised = self.promises.iter().filter_map(container_of).any(|promised| promised == *container);
-        let is_known = || self.ledger.state().container(container).is_some();
-        (self.has_all_blocks() && !is_promised).then(is_known)
-    }
-
-    /// Whether so many validators say that they are no further that the others cannot have decided more.
-    fn has_all_blocks(&self) -> bool {
-        let (state, now) = (self.ledger.state(), now());
-        let (validators, height) = (state.validators(), state.height());
-        let no_further = self.site.heard(now).filter(|(site, has)| validators.contains(site) && has.height <= height);
-        let own = usize::from(validators.contains(&self.me));
-        self.site.is_awake() && is_quorum(no_further.count() + own, validators.len())
+        self.event_loop.core(move |core| core.is_named(&container)).await.unwrap_or_default()
     }
 }
 
@@ -131,7 +101,7 @@ mod tests {
     use crate::runtime::config::{Config as RuntimeConfig, EngineKind};
     use crate::runtime::lazy::LazyRuntime;
     use crate::runtime::network::tunnel::Tunnel;
-    use godwit_protocol::MeshId;
+    use crate::storage::layout::UNSETTLED;
 
     #[tokio::test]
     async fn what_broke_off_is_known_to_the_next_life_and_what_was_done_is_not() {
@@ -147,7 +117,7 @@ mod tests {
         };
         let runtime = Arc::new(LazyRuntime::new(EngineKind::Docker(root.path().join("no-engine.sock")), engine));
         let marks = Markers(root.path().join(UNSETTLED));
-        let unsettled = Unsettled { marks, runtime, commands: mpsc::unbounded_channel().0 };
+        let unsettled = Unsettled { marks, runtime, event_loop: LoopHandle::new(drop) };
         let (done, broken) = (ContainerId([1; 16]), ContainerId([2; 16]));
         let work = async {
             assert!(unsettled.marks.has(&done), "it was begun before it was written down");

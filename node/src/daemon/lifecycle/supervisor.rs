@@ -13,11 +13,12 @@ use godwit_protocol::{ContainerId, Epoch, OfferId};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
+use super::LifecycleHost;
 use super::health_check::Checker;
 use crate::api::view::Health;
 use crate::clock::now;
+use crate::daemon::loop_core::LoopCore;
 use crate::daemon::states::report::{EARLY_EXITS_MAX, EarlyExit};
-use crate::daemon::{Host, on_loop};
 use crate::options::Restart;
 use crate::runtime::State;
 
@@ -95,10 +96,10 @@ fn back_off(short_runs: u32) -> Duration {
         .map_or(Duration::ZERO, |doublings| (BACK_OFF.0 * (1 << doublings.min(16))).min(BACK_OFF.1))
 }
 
-impl Host {
+impl LifecycleHost {
     /// Acts on the latest observations of the containers that this site owns.
-    pub(in crate::daemon) fn supervise(&mut self) {
-        let (state, me) = (self.ledger.state(), self.me);
+    pub(super) fn supervise(&mut self, core: &mut LoopCore) {
+        let (state, me) = (core.ledger.state(), core.context.me);
         let is_current = |id: &ContainerId, epoch| {
             state.container(id).is_some_and(|known| (known.owner, known.epoch) == (me, epoch))
         };
@@ -106,19 +107,19 @@ impl Host {
         self.supervisor.arrivals.retain(|_, (_, at)| at.elapsed() < SHORT_RUN);
         for (container, epoch, observed) in self.observed.states() {
             if let State::Ended { code } = observed {
-                self.note_early_exit(container, code);
+                self.note_early_exit(core, container, code);
             }
             if self.supervisor.watched.contains_key(&container) {
-                self.apply_policy(container, observed);
-            } else if self.is_ours_and_at_rest(&container).is_ok() && observed != State::Absent {
+                self.apply_policy(core, container, observed);
+            } else if core.is_ours_and_at_rest(&container).is_ok() && observed != State::Absent {
                 self.watch(container, epoch);
             }
         }
     }
 
-    fn note_early_exit(&mut self, container: ContainerId, code: i64) {
+    fn note_early_exit(&mut self, core: &LoopCore, container: ContainerId, code: i64) {
         let Some((offer, arrived)) = self.supervisor.arrivals.remove(&container) else { return };
-        if !self.stopped().has(&container) {
+        if !core.context.stopped().has(&container) {
             let after_s = arrived.elapsed().as_secs().saturating_add(1);
             warn!(%container, code, after_s, "a container exited right after it arrived");
             let exits = &mut self.supervisor.early_exits;
@@ -128,7 +129,7 @@ impl Host {
     }
 
     fn watch(&mut self, container: ContainerId, epoch: Epoch) {
-        let (runtime, commands) = (Arc::clone(&self.context.runtime), self.context.commands.clone());
+        let (runtime, event_loop) = (Arc::clone(&self.handle.context.runtime), self.handle.event_loop.clone());
         let task = async move {
             let options = loop {
                 match runtime.inspect(container).await {
@@ -139,15 +140,15 @@ impl Host {
             let check =
                 options.health.filter(|check| check.command.as_ref().is_some_and(|command| !command.is_empty()));
             let (policy, health) = (options.restart, check.as_ref().map(|_| Health::Starting));
-            let learn = move |host: &mut Host| {
+            let learn = move |host: &mut Self, _: &mut LoopCore| {
                 host.supervisor
                     .watched
                     .entry(container)
                     .and_modify(|watch| (watch.policy, watch.health) = (policy, health));
             };
-            drop(on_loop(&commands, learn).await);
+            drop(event_loop.ask(learn).await);
             if let Some(check) = check {
-                Checker { container, check, runtime, commands }.run().await;
+                Checker { container, check, runtime, event_loop }.run().await;
             }
         };
         let (_task, started) = (AbortOnDropHandle::new(tokio::spawn(task)), Instant::now());
@@ -164,7 +165,7 @@ impl Host {
         self.supervisor.watched.insert(container, watch);
     }
 
-    fn apply_policy(&mut self, container: ContainerId, observed: State) {
+    fn apply_policy(&mut self, core: &mut LoopCore, container: ContainerId, observed: State) {
         let Some(watch) = self.supervisor.watched.get_mut(&container) else { return };
         match (watch.phase, observed) {
             (Phase::Running, State::Ended { .. }) => watch.exited(),
@@ -174,51 +175,53 @@ impl Host {
         if let (Phase::Exited(due), State::Ended { code }) = (watch.phase, observed)
             && due <= Instant::now()
             && watch.policy.applies(code, watch.restarts)
-            && self.may_be_restarted(&container)
+            && may_be_restarted(core, &container)
         {
-            self.restart(container, code);
+            self.restart(core, container, code);
         }
     }
 
-    fn may_be_restarted(&self, container: &ContainerId) -> bool {
-        let is_marked = [self.stopped(), self.ended(), self.unsettled().marks].iter().any(|marks| marks.has(container));
-        self.site.is_awake() && self.is_ours_and_at_rest(container).is_ok() && !is_marked && !self.has_rebooted()
-    }
-
-    fn restart(&mut self, container: ContainerId, code: i64) {
+    fn restart(&mut self, core: &mut LoopCore, container: ContainerId, code: i64) {
         self.supervisor.watched.entry(container).and_modify(|watch| watch.phase = Phase::Restarting);
-        let (starting, commands, name) =
-            (self.starting(container), self.context.commands.clone(), self.history.container(&container));
-        self.tasks.start_other(container, async move {
+        let (starting, event_loop, name) =
+            (self.handle.starting(core, container), self.handle.event_loop.clone(), core.history.container(&container));
+        core.tasks.start_other(container, async move {
             let started = starting.await;
             match &started {
                 Ok(()) => info!(%container, %name, code, "restarted a container that had exited"),
                 Err(error) => warn!(%container, %name, %error, "cannot restart a container"),
             }
-            let count = move |host: &mut Host| {
+            let count = move |host: &mut Self, core: &mut LoopCore| {
                 if let Some(watch) = host.supervisor.watched.get_mut(&container) {
                     watch.restarts += u32::from(started.is_ok());
                     watch.started();
                 }
-                host.publish_states();
+                host.publish_states(core);
             };
-            drop(on_loop(&commands, count).await);
+            drop(event_loop.ask(count).await);
         });
     }
 
     /// The beginning of a container's present run, while it may be checked.
-    pub(super) fn running_since(&self, container: &ContainerId) -> Option<Instant> {
+    pub(super) fn running_since(&self, core: &LoopCore, container: &ContainerId) -> Option<Instant> {
         let watch = self.supervisor.watched.get(container).filter(|watch| watch.phase == Phase::Running)?;
-        self.is_ours_and_at_rest(container).ok().map(|()| watch.started)
+        core.is_ours_and_at_rest(container).ok().map(|()| watch.started)
     }
 
     /// Takes the result of a health check of the run that began at `started`.
-    pub(super) fn checked(&mut self, container: ContainerId, started: Instant, health: Health) {
+    pub(super) fn checked(&mut self, core: &LoopCore, container: ContainerId, started: Instant, health: Health) {
         let watch = self.supervisor.watched.get_mut(&container).filter(|watch| watch.started == started);
         if watch.is_some_and(|watch| watch.health.replace(health) != Some(health)) {
-            self.publish_states();
+            self.publish_states(core);
         }
     }
+}
+
+fn may_be_restarted(core: &LoopCore, container: &ContainerId) -> bool {
+    let is_marked = [core.context.stopped(), core.context.ended(), core.context.unsettled()]
+        .iter()
+        .any(|marks| marks.has(container));
+    core.site.is_awake() && core.is_ours_and_at_rest(container).is_ok() && !is_marked && !core.context.has_rebooted()
 }
 
 #[cfg(test)]

@@ -13,7 +13,6 @@ use super::book::Entry;
 use super::wire::{Answer, Approval, Ask, Endorsement, OperatorApproval, Request};
 use super::{Governance, conflict, lock};
 use crate::api::error::{ApiProblem, Kind};
-use crate::api::request::ApiRequest;
 use crate::api::view::{ProposalState, ProposalView, ProposedChange};
 use crate::clock::now;
 
@@ -63,7 +62,7 @@ impl Governance {
         }
         book.expire(now());
         if book.entry(&id).is_none() {
-            info!(proposal = %id.short(), from = self.remote.name_of(&from), what, "a proposal has arrived");
+            info!(proposal = %id.short(), from = self.context.name_of(&from), what, "a proposal has arrived");
             book.add(Entry::new(now(), from, ask.petition.clone(), what))?;
             self.save(&book)?;
         }
@@ -74,8 +73,9 @@ impl Governance {
 
     /// Whether a proposal needs no decision of this site's admin.
     fn is_endorsed(&self, state: &State, entry: &Entry, ask: &Ask) -> bool {
-        let obeys =
-            |operator: OperatorId| self.own_operator() == Some(operator) || self.config.operators.contains(&operator);
+        let obeys = |operator: OperatorId| {
+            self.own_operator() == Some(operator) || self.context.config.operators.contains(&operator)
+        };
         let meant = Endorsement { proposal: entry.id, epoch: ask.epoch };
         let endorses = |one: &Signed<Endorsement>| {
             one.body == meant && obeys(one.author) && one.clone().verify(&state.mesh()).is_ok()
@@ -94,16 +94,12 @@ impl Governance {
     async fn sign(&self, entry: &Entry, epoch: u64) -> Result<Approval, ApiProblem> {
         match entry.petition.action.clone() {
             ProposedChange::Membership(change) => {
-                let proposal = Box::new(Proposal { epoch, change });
-                self.remote.request(|reply| ApiRequest::Approve(proposal, reply)).await.map(Approval::Membership)
+                self.validator.clone().approve(Proposal { epoch, change }).await.map(Approval::Membership)
             }
             ProposedChange::Mesh(change) => {
-                let proposal = Box::new(MeshProposal { epoch, change, attributes: Attributes::default() });
+                let proposal = MeshProposal { epoch, change, attributes: Attributes::default() };
                 let force = entry.petition.force;
-                self.remote
-                    .request(|reply| ApiRequest::ApproveAmendment { proposal, force, reply })
-                    .await
-                    .map(Approval::Mesh)
+                self.validator.clone().approve_amendment(proposal, force).await.map(Approval::Mesh)
             }
         }
     }
@@ -111,7 +107,7 @@ impl Governance {
     /// Signs with the operator key, if this site has it and its admin has approved.
     pub(super) fn endorse(&self, entry: &Entry, epoch: u64) -> Option<OperatorApproval> {
         let (key, mesh) =
-            (self.operator.key.as_ref().filter(|_| entry.decision == Some(true))?, self.remote.net.mesh());
+            (self.context.operator.key.as_ref().filter(|_| entry.decision == Some(true))?, self.context.net.mesh());
         let endorsement = Signed::sign(&mesh, key, Endorsement { proposal: entry.id, epoch }).ok()?.into_signed();
         let mandate = match (&entry.petition.action, entry.petition.mandate) {
             (ProposedChange::Membership(Change::Put(member)), Some((operator, commands)))
@@ -127,10 +123,8 @@ impl Governance {
     /// The ledger checks the approvals.
     async fn append(&self, message: Message, force: bool) -> Result<(), ApiProblem> {
         let appended = match message {
-            Message::Membership(_) => self.remote.request(|reply| ApiRequest::Submit(Box::new(message), reply)).await,
-            Message::Amend(amendment) => {
-                self.remote.request(|reply| ApiRequest::Amend { amendment: Box::new(amendment), force, reply }).await
-            }
+            Message::Membership(_) => self.validator.clone().submit(message).await,
+            Message::Amend(amendment) => self.validator.clone().amend(amendment, force).await,
             _ => Err(ApiProblem::new(Kind::Invalid, "the record is no approved change")),
         };
         appended.map(drop)

@@ -14,10 +14,11 @@ use serde::{Deserialize, Serialize};
 use tracing::info;
 
 use super::wire::{Admission, Application, Invitation, Token, Welcome};
-use super::{Governance, conflict, lock, unsaved};
+use super::{Governance, conflict, lock};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::{InvitationState, InvitationView, Invite, Invited, ProposalState, ProposedChange};
 use crate::clock::now;
+use crate::daemon::problem::unsaved;
 use crate::storage::layout::INVITATIONS;
 use crate::storage::{genesis, json};
 
@@ -65,7 +66,7 @@ fn spent(error: &str) -> ApiProblem {
 
 impl Governance {
     pub(super) fn admit_invited(&self, all: &[Issued]) {
-        self.remote.net.admit_invited(all.iter().map(|issued| issued.key).collect());
+        self.context.net.admit_invited(all.iter().map(|issued| issued.key).collect());
     }
 
     /// Changes the invitations on disk, then in memory.
@@ -76,7 +77,7 @@ impl Governance {
         let mut all = lock(&self.invitations);
         let mut changed = all.clone();
         let result = change(&mut changed)?;
-        json::write(&self.config.data_dir.join(INVITATIONS), &changed).map_err(unsaved)?;
+        json::write(&self.context.config.data_dir.join(INVITATIONS), &changed).map_err(unsaved)?;
         self.admit_invited(&changed);
         *all = changed;
         Ok(result)
@@ -108,11 +109,11 @@ impl Governance {
             me.ok_or_else(|| conflict("only a member or validator can invite").remedy("invite at another site"))?;
         let (secret, expires) = (Hash(rand::random()), now().after(lifetime));
         let key = SiteId::from(SigningKey::from_bytes(&secret.0).verifying_key());
-        let operator = self.own_operator().or(self.config.operators.first().copied());
+        let operator = self.own_operator().or(self.context.config.operators.first().copied());
         let invitation =
             Invitation { mesh: state.mesh(), addresses: me.addresses.clone(), operator, role, expires, secret };
         let signed =
-            Signed::sign(&state.mesh(), &self.remote.key, invitation).map_err(|error| ApiProblem::failed(&error))?;
+            Signed::sign(&state.mesh(), &self.context.key, invitation).map_err(|error| ApiProblem::failed(&error))?;
         self.change_invitations(|all| {
             all.retain(|issued| now().since(issued.expires) < REMEMBERED);
             if all.len() >= ISSUED_MAX {
@@ -127,7 +128,7 @@ impl Governance {
             Ok(())
         })?;
         let token = Token(signed.into_signed()).to_string();
-        let needs_approval = self.operator.key.is_none() && state.validators() != [self.me()];
+        let needs_approval = self.context.operator.key.is_none() && state.validators() != [self.me()];
         Ok(Invited { invitation: key, command: format!("godwit join {token}"), token, expires, needs_approval })
     }
 
@@ -177,7 +178,7 @@ impl Governance {
             _ => return Err(spent("the invitation was used already")),
         }
         let is_ours = !application.independent && application.member.role != Role::Observer;
-        let operator = self.own_operator().or(self.config.operators.first().copied()).filter(|_| is_ours);
+        let operator = self.own_operator().or(self.context.config.operators.first().copied()).filter(|_| is_ours);
         let action = ProposedChange::Membership(Change::Put(application.member));
         let proposal = self.propose(action, false, operator.map(|operator| (operator, issued.commands))).await?;
         self.change_invitations(|all| {

@@ -16,6 +16,7 @@ mod book;
 mod invitations;
 pub mod preview;
 mod proposer;
+mod validator;
 pub mod wire;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,28 +26,26 @@ use godwit_ledger::state::State;
 use godwit_net::Protocol;
 use godwit_protocol::{Event, Hash, OperatorId, SiteId};
 use tokio::sync::Notify;
-use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use super::reads::Reads;
-use super::remote::Remote;
+use super::context::SiteContext;
+use super::problem::unsaved;
+use super::snapshot::{Snapshots, quorum};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::query::MembershipRequest;
 use crate::api::view::{ProposalView, ProposedChange};
 use crate::clock::now;
-use crate::config::Config;
 use crate::storage::json;
 use crate::storage::layout::{INVITATIONS, PROPOSALS};
-use crate::storage::operator::Credentials;
 use book::{Book, Entry};
 pub(super) use proposer::ENOUGH_VALIDATORS;
+pub(super) use validator::Validator;
 
 /// A site's part in changes of the mesh.
 pub(super) struct Governance {
-    remote: Arc<Remote>,
-    reads: Reads,
-    config: Arc<Config>,
-    operator: Credentials,
+    context: Arc<SiteContext>,
+    snapshots: Snapshots,
+    validator: Validator,
     book: Mutex<Book>,
     invitations: Mutex<Vec<invitations::Issued>>,
     /// Notified when this site makes or withdraws a proposal.
@@ -54,25 +53,19 @@ pub(super) struct Governance {
 }
 
 impl Governance {
-    /// Reads the site's proposals and invitations, and serves them until `stopping` is cancelled.
-    pub fn start(
-        remote: Arc<Remote>,
-        reads: Reads,
-        config: Arc<Config>,
-        operator: Credentials,
-        stopping: CancellationToken,
-    ) -> anyhow::Result<Arc<Self>> {
-        let [proposals, invitations] = [PROPOSALS, INVITATIONS].map(|name| config.data_dir.join(name));
+    /// Reads the site's proposals and invitations, and serves them until the site stops.
+    pub fn start(context: Arc<SiteContext>, snapshots: Snapshots, validator: Validator) -> anyhow::Result<Arc<Self>> {
+        let [proposals, invitations] = [PROPOSALS, INVITATIONS].map(|name| context.config.data_dir.join(name));
         let unreadable = |path: &std::path::Path| format!("read {}; remove it to start without it", path.display());
         let mut book: Book = json::read(&proposals).with_context(|| unreadable(&proposals))?.unwrap_or_default();
-        book.recover(&remote.ledger.borrow());
+        book.recover(&context.ledger.borrow());
         let issued = json::read(&invitations).with_context(|| unreadable(&invitations))?.unwrap_or_default();
         let (book, invitations, proposed) = (Mutex::new(book), Mutex::new(issued), Notify::new());
-        let this = Arc::new(Self { remote, reads, config, operator, book, invitations, proposed });
+        let this = Arc::new(Self { context, snapshots, validator, book, invitations, proposed });
         this.admit_invited(&lock(&this.invitations));
         // The endpoint owns these closures, and `this` owns the endpoint.
         let weak = Arc::downgrade(&this);
-        this.remote.net.serve(Protocol::Proposal, move |from, stream| {
+        this.context.net.serve(Protocol::Proposal, move |from, stream| {
             let this = weak.upgrade();
             async move {
                 let Some(this) = this else { return };
@@ -81,7 +74,7 @@ impl Governance {
             }
         });
         let weak = Arc::downgrade(&this);
-        this.remote.net.serve_invited(move |key, stream| {
+        this.context.net.serve_invited(move |key, stream| {
             let this = weak.upgrade();
             async move {
                 let Some(this) = this else { return };
@@ -89,7 +82,7 @@ impl Governance {
                 served.await.unwrap_or_else(|error| debug!(%error, "the stream of an invitation's holder broke"));
             }
         });
-        tokio::spawn(stopping.run_until_cancelled_owned(Arc::clone(&this).collect_approvals()));
+        tokio::spawn(this.context.stopping.clone().run_until_cancelled_owned(Arc::clone(&this).collect_approvals()));
         Ok(this)
     }
 
@@ -132,19 +125,19 @@ impl Governance {
     }
 
     fn me(&self) -> SiteId {
-        self.remote.net.site()
+        self.context.net.site()
     }
 
     fn state(&self) -> State {
-        self.remote.ledger.borrow().clone()
+        self.context.ledger.borrow().clone()
     }
 
     fn own_operator(&self) -> Option<OperatorId> {
-        self.operator.mandate.as_ref().map(|mandate| mandate.author)
+        self.context.operator.mandate.as_ref().map(|mandate| mandate.author)
     }
 
     fn save(&self, book: &Book) -> Result<(), ApiProblem> {
-        json::write(&self.config.data_dir.join(PROPOSALS), book).map_err(unsaved)
+        json::write(&self.context.config.data_dir.join(PROPOSALS), book).map_err(unsaved)
     }
 
     /// Changes one entry in memory, if the book has it.
@@ -159,7 +152,7 @@ impl Governance {
     }
 
     fn view(&self, state: &State, entry: &Entry) -> ProposalView {
-        let (validators, name) = (state.validators(), |site: &SiteId| self.remote.name_of(site));
+        let (validators, name) = (state.validators(), |site: &SiteId| self.context.name_of(site));
         let waiting = validators.iter().filter(|site| entry.is_pending() && !entry.approved_by.contains(site));
         let is_asked = validators.contains(&self.me()) && !entry.approved_by.contains(&self.me());
         ProposalView {
@@ -179,18 +172,8 @@ impl Governance {
     }
 }
 
-/// More than two thirds of so many validators.
-pub(super) const fn quorum(validators: usize) -> usize {
-    validators * 2 / 3 + 1
-}
-
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-#[allow(clippy::needless_pass_by_value)] // the shape that `map_err` wants
-fn unsaved(error: std::io::Error) -> ApiProblem {
-    ApiProblem::failed(&error).remedy("free space on the data directory's disk or repair it, then try again")
 }
 
 fn conflict(error: impl Into<String>) -> ApiProblem {

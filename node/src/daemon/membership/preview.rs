@@ -4,8 +4,8 @@ use godwit_ledger::block::is_quorum;
 use godwit_protocol::SiteId;
 use godwit_protocol::record::membership::{Change, MAX_VALIDATORS, Member, Role};
 
-use super::quorum;
 use crate::api::view::SiteView;
+use crate::daemon::snapshot::quorum;
 
 /// Blocks by which a site may lag without a warning: one fetch batch.
 const LAG_MAX: u64 = 64;

@@ -18,11 +18,12 @@ use tokio::time::timeout;
 use super::book::Entry;
 use super::preview::ChangePreview;
 use super::wire::{self, Answer, Approval, Ask, OperatorApproval, Petition, Request};
-use super::{Governance, conflict, lock, quorum};
+use super::{Governance, conflict, lock};
 use crate::api::error::ApiProblem;
 use crate::api::view::{ProposalView, ProposedChange, SiteView};
 use crate::clock::now;
 use crate::daemon::history::describe::mesh_change;
+use crate::daemon::snapshot::quorum;
 
 /// The pause between two rounds of requests: short while a command waits for the outcome, long while people decide.
 const EAGER: Duration = Duration::from_millis(200);
@@ -34,7 +35,7 @@ pub const ENOUGH_VALIDATORS: usize = 4;
 
 impl Governance {
     async fn preview(&self, change: &Change) -> Result<ChangePreview, ApiProblem> {
-        let snapshot = self.reads.snapshot().await?;
+        let snapshot = self.snapshots.latest().await?;
         Ok(ChangePreview::of(change, &snapshot.members().members, &snapshot.sites(now())))
     }
 
@@ -88,7 +89,7 @@ impl Governance {
 
     /// Proposes connected members as validators until there would be four. They are promoted one after the other.
     pub(super) async fn promote(&self) -> Result<Vec<ProposalView>, ApiProblem> {
-        let (state, sites) = (self.state(), self.reads.snapshot().await?.sites(now()));
+        let (state, sites) = (self.state(), self.snapshots.latest().await?.sites(now()));
         let lacking = ENOUGH_VALIDATORS.saturating_sub(state.validators().len());
         let chosen = candidates(&state, &sites, lacking);
         if chosen.len() < lacking {
@@ -155,8 +156,8 @@ impl Governance {
             return Ok(());
         }
         let obstacle = |(site, answer): (&SiteId, &Answer)| match answer {
-            Answer::Blocked(why) => Some(format!("{}: {why}", self.remote.name_of(site))),
-            Answer::Rejected => Some(format!("{} has rejected it", self.remote.name_of(site))),
+            Answer::Blocked(why) => Some(format!("{}: {why}", self.context.name_of(site))),
+            Answer::Rejected => Some(format!("{} has rejected it", self.context.name_of(site))),
             _ => None,
         };
         let Some(appender) = approvers
@@ -182,7 +183,7 @@ impl Governance {
         kept.approved_by = approvers.to_vec();
         let is_wanted = |mandate: &Signed<Mandate>| {
             entry.petition.mandate.is_some_and(|(operator, _)| operator == mandate.author)
-                && mandate.clone().verify(&self.remote.net.mesh()).is_ok()
+                && mandate.clone().verify(&self.context.net.mesh()).is_ok()
         };
         let mandate = operators.iter().filter_map(|operator| operator.mandate.clone()).find(is_wanted);
         if kept.mandate.is_some() || mandate.is_none() {
@@ -203,7 +204,7 @@ impl Governance {
             petition: entry.petition.clone(),
             epoch: state.membership_epoch(),
             endorsements: List::first(operators.iter().map(|operator| operator.endorsement.clone())),
-            mandate: self.operator.mandate.clone().map(Verified::into_signed),
+            mandate: self.context.operator.mandate.clone().map(Verified::into_signed),
             approved_by: List::first(entry.approved_by.iter().copied()),
         }));
         let answers = join_all(state.validators().iter().map(|site| self.ask(*site, request.clone()))).await;
@@ -214,7 +215,7 @@ impl Governance {
         if site == self.me() {
             return self.answer(site, request).await;
         }
-        let why = match self.remote.net.open(site, Protocol::Proposal).await {
+        let why = match self.context.net.open(site, Protocol::Proposal).await {
             Ok(mut stream) => match wire::ask(&mut stream, wire::PROPOSAL_MAX, &request).await {
                 Ok(answer) => return answer,
                 Err(_) => "it does not answer",

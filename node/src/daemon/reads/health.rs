@@ -11,16 +11,16 @@ use godwit_protocol::version::{NEWEST_RULES, SiteStatus};
 use godwit_protocol::{ContainerId, Millis, SiteId};
 use tokio::task::spawn_blocking;
 
-use super::snapshot::Snapshot;
 use super::{Parts, Reads};
 use crate::api::error::ApiProblem;
 use crate::api::view::{Health, HealthView, Problem, ValidatorsView};
 use crate::clock::now;
-use crate::daemon::committed::suspended_remedy;
-use crate::daemon::handlers::{UNAWARE_REMEDY, in_time};
+use crate::daemon::gossip::SETTLED;
 use crate::daemon::history::History;
-use crate::daemon::membership::{ENOUGH_VALIDATORS, quorum};
+use crate::daemon::membership::ENOUGH_VALIDATORS;
+use crate::daemon::problem::{UNAWARE_REMEDY, in_time, suspended_remedy};
 use crate::daemon::replica::{ABSTAINS, UNAWARE};
+use crate::daemon::snapshot::{Snapshot, quorum};
 use crate::daemon::states::StateTable;
 use crate::runtime::disk::free_bytes;
 use crate::runtime::{Check, State};
@@ -34,9 +34,9 @@ const EARLY_EXIT_SHOWN: Millis = Millis(3_600_000);
 impl Reads {
     /// Asks the engine, and then takes the newest snapshot: the ledger may have moved on meanwhile.
     pub(super) async fn health(self) -> Result<HealthView, ApiProblem> {
-        let (before, config) = (self.snapshot().await?, &self.parts.config);
+        let (before, config) = (self.snapshots.latest().await?, &self.parts.context.config);
         let archive = config.retain.is_none().then(|| config.data_dir.join(crate::storage::layout::LEDGER));
-        let (checked, listed) = (Arc::clone(&self.parts.runtime), Arc::clone(&self.parts.runtime));
+        let (checked, listed) = (Arc::clone(&self.parts.context.runtime), Arc::clone(&self.parts.context.runtime));
         let (checks, found, room) = tokio::join!(
             in_time(async move { checked.checks().await }),
             in_time(async move { listed.list().await }),
@@ -50,7 +50,7 @@ impl Reads {
             states.extend(found.into_iter().map(|found| (found.spec.deploy.container, found.state)));
         }
         let filling = room.and_then(Result::ok).flatten().and_then(|(ledger, free)| filling(ledger, free));
-        Ok(self.snapshot().await?.diagnose(&self.parts, checks, &states, filling))
+        Ok(self.snapshots.latest().await?.diagnose(&self.parts, checks, &states, filling))
     }
 }
 
@@ -65,8 +65,7 @@ impl Snapshot {
         filling: Option<Problem>,
     ) -> HealthView {
         let state = &self.state;
-        let is_away =
-            |site: &SiteId| now().since(parts.started) > crate::daemon::handlers::SETTLED && !self.is_heard(site);
+        let is_away = |site: &SiteId| now().since(parts.context.started) > SETTLED && !self.is_heard(site);
         let mut problems: Vec<Problem> = state
             .members()
             .filter(|member| state.is_suspended(&member.site))
@@ -98,9 +97,9 @@ impl Snapshot {
         let (exited, supervised) = self.judge_containers(&parts.states.table(), states);
         let (unprotected, leftovers) = self.judge_protection(&parts.states.table());
         problems.extend(exited.into_iter().chain(unprotected));
-        problems.extend(self.judge_ports(&parts.config.data_dir));
+        problems.extend(self.judge_ports(&parts.context.config.data_dir));
         problems.extend(parts.names.problem());
-        let validators = self.validators(|site| parts.net.is_connected(site));
+        let validators = self.validators(|site| parts.context.net.is_connected(site));
         let (problem, notes) = judge(&validators);
         problems.extend(problem);
         let stalled = now().since(self.observed.at);
@@ -109,7 +108,7 @@ impl Snapshot {
             problems
                 .push(Problem { problem: format!("the event loop has not run for {} s", stalled.0 / 1000), remedy });
         }
-        if parts.net.reach().is_alone() {
+        if parts.context.net.reach().is_alone() {
             problems.push(Problem { problem: ALONE_PROBLEM.to_owned(), remedy: Some(ALONE_REMEDY.to_owned()) });
         }
         if !self.is_awake {
@@ -132,7 +131,7 @@ impl Snapshot {
             .into_iter()
             .chain(supervised)
             .chain(leftovers)
-            .chain(evicted(&parts.config.data_dir))
+            .chain(evicted(&parts.context.config.data_dir))
             .chain(filling)
             .chain(notes)
             .collect();

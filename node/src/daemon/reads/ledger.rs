@@ -7,7 +7,6 @@ use godwit_ledger::store::{Archive, StoreError};
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::{Event, OfferId, RecordId, SiteId};
 
-use super::snapshot::Snapshot;
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::request::FOUND_MAX;
@@ -15,6 +14,7 @@ use crate::api::routes::BLOCKS_MAX;
 use crate::api::view::{BlockView, Explanation, HandoffView, ProofCheck, ProvedRecord, RecordView};
 use crate::daemon::history::History;
 use crate::daemon::history::describe::summary;
+use crate::daemon::snapshot::Snapshot;
 use crate::error::chain;
 
 /// Blocks after an old offer in which its end is looked for.

@@ -6,39 +6,33 @@
 mod health;
 mod ledger;
 mod overview;
-mod publish;
 mod search;
-mod snapshot;
 #[cfg(test)]
 mod tests;
 mod usage;
-mod views;
 
 use std::sync::{Arc, Weak};
 
 use godwit_ledger::store::Archive;
-use godwit_net::Endpoint;
-use godwit_protocol::Time;
+use godwit_protocol::ContainerId;
 use godwit_protocol::operator::Realm;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
-use super::images::ImageDesk;
+use super::context::SiteContext;
+use super::images::NamedImages;
+use super::problem::stopping;
 use super::remote::Remote;
 use super::routing::names::NameService;
+use super::snapshot::{Publisher, Snapshot, Snapshots};
 use super::states::States;
-use crate::api::error::{ApiProblem, Kind};
+use crate::api::error::ApiProblem;
 use crate::api::query::Query;
 use crate::api::request::{ApiRequest, Reply};
-use crate::api::view::HandoffView;
-use crate::api::view::StatusView;
+use crate::api::view::{ContainerState, ContainerView, HandoffView, StatusView};
 use crate::clock::now;
-use crate::config::Config;
 use crate::runtime::migration::warm::WarmStore;
-use crate::runtime::traits::LifecycleOps;
-pub(super) use publish::Publisher;
-pub(super) use snapshot::{Resources, Snapshot};
-pub(super) use usage::UsageLog;
+use usage::UsageLog;
 
 /// Views that are built at a time, from memory and from the store. A long search thus never delays the status.
 const FROM_MEMORY_MAX: usize = 4;
@@ -50,8 +44,8 @@ const WATCHERS_MAX: usize = 64;
 /// The handles from which reads are answered. Clones share them.
 #[derive(Clone)]
 pub(super) struct Reads {
-    /// None until the site has recovered.
-    snapshots: watch::Receiver<Option<Arc<Snapshot>>>,
+    snapshots: Snapshots,
+    pub usage: UsageLog,
     /// Weak, so that the store closes with the site.
     archive: Weak<Archive>,
     parts: Arc<Parts>,
@@ -62,16 +56,13 @@ pub(super) struct Reads {
 
 /// The parts of a site that any thread may ask.
 pub(super) struct Parts {
-    pub started: Time,
-    pub config: Arc<Config>,
+    pub context: Arc<SiteContext>,
     /// The dashboard's address.
     pub url: Option<String>,
-    pub runtime: Arc<dyn LifecycleOps>,
     pub remote: Arc<Remote>,
-    pub net: Endpoint,
     pub warm: WarmStore,
     pub states: States,
-    pub images: ImageDesk,
+    pub images: NamedImages,
     pub names: NameService,
 }
 
@@ -79,7 +70,7 @@ impl Reads {
     /// Starts to answer a read. Returns any other request.
     pub fn answer(&self, request: ApiRequest) -> Option<ApiRequest> {
         match request {
-            ApiRequest::Health(reply) => respond(reply, self.clone().health()),
+            ApiRequest::Health(reply) => reply.with(self.clone().health()),
             ApiRequest::Containers(reply) => {
                 self.view(reply, |snapshot, parts| Ok(snapshot.containers(&parts.states.table())))
             }
@@ -104,15 +95,23 @@ impl Reads {
     /// Starts to record usage, until the publisher is dropped.
     pub fn start(publisher: &Publisher, parts: Parts) -> Self {
         let reads = Self {
-            snapshots: publisher.snapshots.subscribe(),
+            snapshots: publisher.subscribe(),
+            usage: UsageLog::default(),
             archive: Arc::downgrade(&publisher.archive),
             parts: Arc::new(parts),
             from_memory: Arc::new(Semaphore::new(FROM_MEMORY_MAX)),
             from_store: Arc::new(Semaphore::new(FROM_STORE_MAX)),
             watchers: Arc::new(Semaphore::new(WATCHERS_MAX)),
         };
-        tokio::spawn(reads.parts.remote.usage.clone().record(reads.snapshots.clone()));
+        tokio::spawn(reads.usage.clone().record(reads.snapshots.0.clone()));
         reads
+    }
+
+    /// The view of a container that was just deployed, whose owner may not have reported it yet.
+    pub async fn deployed(&self, container: &ContainerId) -> Result<Option<ContainerView>, ApiProblem> {
+        let (snapshot, states) = (self.snapshots.latest().await?, self.parts.states.table());
+        let view = snapshot.state.container(container).map(|known| snapshot.container(container, known, &states));
+        Ok(view.map(|view| ContainerView { state: ContainerState::Running, exit_code: None, ..view }))
     }
 
     fn query(&self, query: Query) {
@@ -121,9 +120,9 @@ impl Reads {
             Query::Overview(audience, reply) => self.view(reply, move |snapshot, parts| {
                 Ok(overview::Watcher::new(audience).overview(snapshot, &parts.states.table(), now()))
             }),
-            Query::Watch(audience, reply) => respond(reply, async move { reads.watch(audience) }),
+            Query::Watch(audience, reply) => reply.with(async move { reads.watch(audience) }),
             Query::SiteUsage(site, reply) => self.view(reply, move |snapshot, _| Ok(reads.site_usage(snapshot, site))),
-            Query::ContainerUsage(id, reply) => respond(reply, async move { reads.container_usage(id).await }),
+            Query::ContainerUsage(id, reply) => reply.with(async move { reads.container_usage(id).await }),
             Query::Moves(caller, only, reply) => self.view(reply, move |snapshot, _| {
                 Ok(snapshot.history.moves(|id| only.is_none_or(|only| only == *id) && snapshot.shows(&caller, id)))
             }),
@@ -139,9 +138,9 @@ impl Reads {
             Query::CheckProof(caller, bytes, reply) => {
                 self.stored(reply, move |ledger| Ok(ledger.snapshot.check_proof(&caller, &bytes)));
             }
-            Query::Images(caller, reply) => respond(reply, async move { reads.parts.images.list(&caller).await }),
+            Query::Images(caller, reply) => reply.with(async move { reads.parts.images.list(&caller).await }),
             Query::ResolveImage(caller, image, reply) => {
-                respond(reply, async move { reads.parts.images.resolve(&caller, &image).await });
+                reply.with(async move { reads.parts.images.resolve(&caller, &image).await });
             }
             Query::Explain(offer, reply) => self.stored(reply, move |ledger| ledger.explain(&offer)),
             Query::Availability(reply) => self.view(reply, |snapshot, _| Ok(snapshot.availability())),
@@ -159,7 +158,7 @@ impl Reads {
         build: impl FnOnce(&Snapshot, &Parts) -> Result<T, ApiProblem> + Send + 'static,
     ) {
         let reads = self.clone();
-        respond(reply, async move { reads.run(&reads.from_memory, build).await? });
+        reply.with(async move { reads.run(&reads.from_memory, build).await? });
     }
 
     /// Answers with a view that needs the store.
@@ -173,7 +172,7 @@ impl Reads {
             let archive = archive.upgrade().ok_or_else(stopping)?;
             build(ledger::Stored { snapshot, archive: &archive })
         };
-        respond(reply, async move { reads.run(&reads.from_store, build).await? });
+        reply.with(async move { reads.run(&reads.from_store, build).await? });
     }
 
     /// Waits for a turn, then runs `build` with the newest snapshot on the blocking pool.
@@ -183,33 +182,26 @@ impl Reads {
         build: impl FnOnce(&Snapshot, &Parts) -> T + Send + 'static,
     ) -> Result<T, ApiProblem> {
         let turn = Arc::clone(turns).acquire_owned().await;
-        let (snapshot, parts) = (self.snapshot().await?, Arc::clone(&self.parts));
+        let (snapshot, parts) = (self.snapshots.latest().await?, Arc::clone(&self.parts));
         let built = spawn_blocking(move || {
             let _turn = turn;
             build(&snapshot, &parts)
         });
         built.await.map_err(|error| ApiProblem::failed(&error))
     }
-
-    /// The newest snapshot, once the site has recovered.
-    pub async fn snapshot(&self) -> Result<Arc<Snapshot>, ApiProblem> {
-        let mut snapshots = self.snapshots.clone();
-        let published = snapshots.wait_for(Option::is_some).await.map_err(|_| stopping())?;
-        published.clone().ok_or_else(stopping)
-    }
 }
 
 impl Parts {
     fn status(&self, snapshot: &Snapshot) -> StatusView {
         let (state, me) = (&snapshot.state, snapshot.me);
-        let (member, reach, warm) = (state.member(&me), self.net.reach(), self.warm.usage());
+        let (member, reach, warm) = (state.member(&me), self.context.net.reach(), self.warm.usage());
         let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
         StatusView {
             site: me,
             name: member.map(|member| member.name.to_string()).unwrap_or_default(),
             role: member.map(|member| member.role),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            uptime_ms: now().since(self.started),
+            uptime_ms: now().since(self.context.started),
             mesh: state.mesh(),
             mesh_name: state.founding().name.to_string(),
             rules: state.rules(),
@@ -219,7 +211,7 @@ impl Parts {
             block_time: state.time(),
             members: count(state.members().count()),
             validators: count(state.validators().len()),
-            peers: count(state.members().filter(|member| self.net.is_connected(&member.site)).count()),
+            peers: count(state.members().filter(|member| self.context.net.is_connected(&member.site)).count()),
             containers: count(state.containers().filter(|(_, known)| known.owner == me).count()),
             open_offers: count(state.offers().count()),
             warm_copies: count(warm.copies),
@@ -228,30 +220,12 @@ impl Parts {
             draining: snapshot.draining,
             abstains: snapshot.abstains,
             base: snapshot.base.0,
-            address: self.config.net.address,
+            address: self.context.config.net.address,
             operator: if let Realm::Operator(operator) = snapshot.realm { Some(operator) } else { None },
             dashboard: self.url.clone(),
-            listening: self.net.listening().borrow().iter().map(ToString::to_string).collect(),
+            listening: self.context.net.listening().borrow().iter().map(ToString::to_string).collect(),
             reachable: reach.directly,
             relays: reach.hidden_behind().iter().map(|relay| snapshot.history.site(relay)).collect(),
         }
     }
-}
-
-/// Sends an answer when it is ready, unless the caller has gone before.
-fn respond<T: Send + 'static>(
-    mut reply: Reply<T>,
-    answer: impl Future<Output = Result<T, ApiProblem>> + Send + 'static,
-) {
-    tokio::spawn(async move {
-        let answer = tokio::select! {
-            () = reply.abandoned() => return,
-            answer = answer => answer,
-        };
-        reply.send(answer);
-    });
-}
-
-fn stopping() -> ApiProblem {
-    ApiProblem::new(Kind::Unavailable, "the site is stopping")
 }

@@ -12,7 +12,6 @@ use godwit_protocol::version::SiteStatus;
 use godwit_protocol::{Bytes, ClientId, ContainerId, MilliCpu, PerMille, SiteId, Time};
 use tokio::sync::mpsc;
 
-use super::snapshot::{Peer, Snapshot};
 use super::{Reads, WATCHERS_MAX};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::query::Audience;
@@ -21,6 +20,7 @@ use crate::api::view::{
     OverviewRemoved, OverviewSite, OverviewVehicle, SiteCondition,
 };
 use crate::clock::now;
+use crate::daemon::snapshot::{Peer, Snapshot};
 use crate::daemon::states::StateTable;
 
 /// Changes are collected for this long.

@@ -19,13 +19,13 @@ use godwit_protocol::{Address, Bytes, Message, MilliCpu, Millis, OfferId, Record
 
 use super::ledger::Stored;
 use super::overview::Watcher;
-use super::snapshot::{Peer, Resources, Snapshot};
 use super::usage::hosts;
 use crate::api::caller::Caller;
 use crate::api::error::Kind;
 use crate::api::query::Audience;
 use crate::api::view::{FoundRecord, OfferState, OverviewEvent, RecordFilter, SiteCondition};
 use crate::daemon::history::History;
+use crate::daemon::snapshot::{Peer, Resources, Snapshot};
 use crate::runtime::Range;
 
 /// Site 0 of a mesh in which container 1 has moved to site 1. Containers 2 and 3 belong to the tenants `acme` and `zenith`.

@@ -12,14 +12,13 @@ use godwit_protocol::{Bytes, ContainerId, MilliCpu, Millis, SiteId, Time};
 use tokio::sync::watch;
 
 use super::Reads;
-use super::snapshot::Snapshot;
 use crate::api::caller::Caller;
 use crate::api::error::ApiProblem;
+use crate::api::operation::{Operation, Target};
 use crate::api::view::{OfferState, UsagePoint, UsageSeries};
 use crate::clock::now;
-use crate::daemon::handlers::unknown;
-use crate::daemon::remote::Target;
-use crate::daemon::remote::wire::Operation;
+use crate::daemon::problem::unknown;
+use crate::daemon::snapshot::Snapshot;
 
 /// The time that one point covers, and the points of an hour.
 const STEP: Millis = Millis(10_000);
@@ -149,8 +148,7 @@ impl UsageLog {
 
 impl Reads {
     pub(super) fn site_usage(&self, snapshot: &Snapshot, site: SiteId) -> UsageSeries {
-        let (points, load) =
-            (self.parts.remote.usage.lock().sites.points(&site), snapshot.resources(&site).map(|has| has.load()));
+        let (points, load) = (self.usage.lock().sites.points(&site), snapshot.resources(&site).map(|has| has.load()));
         let note = (!snapshot.is_heard(&site)).then(|| format!("{} is not heard", snapshot.history.site(&site)));
         UsageSeries {
             step_ms: STEP,
@@ -163,7 +161,7 @@ impl Reads {
     }
 
     pub(super) async fn container_usage(&self, id: ContainerId) -> Result<UsageSeries, ApiProblem> {
-        let snapshot = self.snapshot().await?;
+        let snapshot = self.snapshots.latest().await?;
         let known = snapshot.state.container(&id).ok_or_else(|| unknown(&id))?;
         let sites = hosts(&snapshot, &id, known.owner, now());
         let answers = join_all(sites.iter().map(|site| self.points_at(*site, id))).await;

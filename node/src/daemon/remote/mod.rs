@@ -1,55 +1,39 @@
-//! Carries out the API's commands at the site that they concern, which may be this one.
+//! Delivers an operation to the site that it concerns, which may be this one. It executes nothing itself.
 //!
 //! ```text
-//! API ─► requests ─► start ─┬─ this site ───────────────────────────────────┬─► execute ─► event loop, engine
-//!                           └─ send ══ `command` stream ══► serve, authority ┘
+//! start ─┬─ this site ──────────────────────────┬─► Execution
+//!        └─ send ══ `command` stream ══► accept ┘
 //! ```
 //!
-//! A command runs in tasks of its own, and its result is a stream of [`Frame`]s either way. A command for a container that has
-//! moved meanwhile is repeated at the new owner.
+//! The result is a stream of [`Frame`]s either way. A command for a container that has moved meanwhile is repeated at the new owner.
 //!
 //! Invariant: a command that may have had an effect is never repeated.
 
-mod application;
-mod authority;
-mod cursor;
-mod deploy;
-mod exec;
-mod execute;
-mod logs;
-mod requests;
 mod transport;
-mod variants;
 pub mod wire;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use ed25519_dalek::SigningKey;
 use godwit_deadline::scaled;
-use godwit_ledger::state::State;
-use godwit_net::{Endpoint, Protocol};
-use godwit_protocol::{ContainerId, Hash, SiteId};
+use godwit_net::Protocol;
+use godwit_protocol::version::TAGGED_RULES;
+use godwit_protocol::{ContainerId, Hash, Signed, SiteId};
 use serde::de::DeserializeOwned;
-use tokio::sync::{broadcast, mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tracing::debug;
 
-use super::LoopCommand;
-use super::handlers::unknown;
-use super::handoff::ImageTransfers;
+use super::context::SiteContext;
+use super::problem::{stopping, unknown};
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
-use crate::api::request::Notice;
+use crate::api::operation::{Operation, Target, unexpected};
 use crate::api::view::ExecInput;
-use crate::runtime::traits::ContainerRuntime;
-pub(super) use application::volumes_in_use;
-pub(super) use exec::ExecSessions;
-pub(super) use variants::VariantSearch;
-use wire::{Frame, Operation};
+use wire::Frame;
 
 /// Frames and inputs that wait between a command and its reader.
-const QUEUE_MAX: usize = 16;
+pub(super) const QUEUE_MAX: usize = 16;
 
 /// How often a command is sent while its addressee says that the container is elsewhere. One of the two ledgers lags then.
 const ATTEMPTS_MAX: usize = 25;
@@ -60,63 +44,53 @@ const BETWEEN_ATTEMPTS: Duration = Duration::from_millis(200);
 /// How long an answer waits until this site's ledger shows its effect.
 const CATCH_UP: Duration = Duration::from_secs(3);
 
-/// Sends, serves and executes commands.
+/// Sends commands to their targets, and receives those of other sites.
 pub(super) struct Remote {
-    pub net: Endpoint,
-    pub key: SigningKey,
-    pub ledger: watch::Receiver<State>,
-    pub commands: mpsc::UnboundedSender<LoopCommand>,
-    pub runtime: Arc<dyn ContainerRuntime>,
-    pub images: ImageTransfers,
-    pub notices: broadcast::Sender<Notice>,
-    /// A `Bind` record replaces a container's whole list, so two updates in flight would undo each other.
-    pub binding: tokio::sync::Mutex<()>,
-    pub usage: super::reads::UsageLog,
+    context: Arc<SiteContext>,
+    executions: mpsc::UnboundedSender<Execution>,
 }
 
-/// Where a command goes.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Target {
-    /// To the container's owner.
-    Container(ContainerId),
-    Site(SiteId),
-}
-
-/// A command that this site carries out.
-struct Order {
-    container: Option<ContainerId>,
-    operation: Operation,
-    /// The site that gave it, which may be this one.
-    sender: SiteId,
+/// A command for this site to execute, with the executor's ends of its [`Session`].
+pub(super) struct Execution {
+    pub container: Option<ContainerId>,
+    pub operation: Operation,
+    /// The site that gave the command, which may be this one.
+    pub sender: SiteId,
     /// Unique to the command, and known to both sites.
-    nonce: Hash,
+    pub nonce: Hash,
+    /// The command as another site has signed it. The executor must authorise it.
+    pub signed: Option<wire::Command>,
+    pub inputs: mpsc::Receiver<ExecInput>,
+    pub out: mpsc::Sender<Frame>,
 }
 
 /// A command in progress. Dropping it cancels the command, as far as that is possible.
-struct Session {
-    site: SiteId,
-    nonce: Hash,
+pub(super) struct Session {
+    pub site: SiteId,
+    pub nonce: Hash,
     frames: mpsc::Receiver<Frame>,
-    input: mpsc::Sender<ExecInput>,
+    pub input: mpsc::Sender<ExecInput>,
 }
 
 impl Session {
-    async fn next(&mut self) -> Result<Frame, ApiProblem> {
+    pub async fn next(&mut self) -> Result<Frame, ApiProblem> {
         match self.frames.recv().await {
             Some(Frame::Problem(problem)) => Err(problem),
             Some(frame) => Ok(frame),
-            None => Err(super::stopping()),
+            None => Err(stopping()),
         }
     }
 }
 
 impl Remote {
-    /// Begins to serve other sites' commands. To be called once for an endpoint.
-    pub fn serve(self) -> Arc<Self> {
-        let this = Arc::new(self);
+    /// Begins to accept other sites' commands, and returns the queue of all commands for this site. Open streams and API
+    /// connections bound its length. To be called once for an endpoint.
+    pub fn serve(context: Arc<SiteContext>) -> (Arc<Self>, mpsc::UnboundedReceiver<Execution>) {
+        let (executions, queue) = mpsc::unbounded_channel();
+        let this = Arc::new(Self { context, executions });
         // The endpoint owns this closure, and `this` owns the endpoint.
         let weak = Arc::downgrade(&this);
-        this.net.serve(Protocol::Command, move |sender, stream| {
+        this.context.net.serve(Protocol::Command, move |sender, stream| {
             let this = weak.upgrade();
             async move {
                 if let Some(this) = this
@@ -126,12 +100,12 @@ impl Remote {
                 }
             }
         });
-        this
+        (this, queue)
     }
 
     /// Carries out an operation that has one answer.
     pub async fn ask<T: DeserializeOwned>(
-        self: &Arc<Self>,
+        &self,
         target: Target,
         caller: &Caller,
         operation: Operation,
@@ -140,31 +114,33 @@ impl Remote {
         self.answer_in(frame).await
     }
 
-    async fn answer_in<T: DeserializeOwned>(&self, frame: Frame) -> Result<T, ApiProblem> {
+    /// Decodes an answer, once this site's ledger shows its effect.
+    pub async fn answer_in<T: DeserializeOwned>(&self, frame: Frame) -> Result<T, ApiProblem> {
         let Frame::Answer { height, value } = frame else { return Err(unexpected()) };
-        let mut ledger = self.ledger.clone();
+        let mut ledger = self.context.ledger.clone();
         drop(timeout(scaled(CATCH_UP), ledger.wait_for(|state| state.height().0 >= height)).await);
         serde_json::from_value(value).map_err(|_| unexpected())
     }
 
     /// Starts a command at its target, and returns its first frame.
-    async fn start(
-        self: &Arc<Self>,
+    pub async fn start(
+        &self,
         target: Target,
         caller: &Caller,
         operation: Operation,
     ) -> Result<(Session, Frame), ApiProblem> {
-        let mut ledger = self.ledger.clone();
+        let mut ledger = self.context.ledger.clone();
         for _ in 0..ATTEMPTS_MAX {
             let (site, container) = match target {
+                Target::ThisSite => (self.context.me, None),
                 Target::Site(site) => (site, None),
                 Target::Container(id) => {
                     let owner = ledger.borrow_and_update().container(&id).map(|known| known.owner);
                     (owner.ok_or_else(|| unknown(&id))?, Some(id))
                 }
             };
-            let mut session = if site == self.net.site() {
-                self.spawn(Order { container, operation: operation.clone(), sender: site, nonce: Hash::ZERO })
+            let mut session = if site == self.context.me || self.is_never_forwarded(&operation) {
+                self.execute_here(container, operation.clone(), None)
             } else {
                 self.send(site, container, caller, &operation).await?
             };
@@ -177,13 +153,23 @@ impl Remote {
             .remedy("one of the two sites is catching up: try again, and compare their heights in `godwit sites`"))
     }
 
-    /// A member's name, or the beginning of its id.
-    pub fn name_of(&self, site: &SiteId) -> String {
-        self.ledger.borrow().member(site).map_or_else(|| site.short(), |member| member.name.to_string())
+    /// Whether the mesh follows rules 1, under which this site answers such an operation itself, if only to name the owner.
+    pub fn is_never_forwarded(&self, operation: &Operation) -> bool {
+        use Operation::{Bind, Follow, Logs, Migrate, Remove, Start, Stop};
+        matches!(operation, Start | Stop | Remove { .. } | Migrate { .. } | Bind { .. } | Logs { .. } | Follow { .. })
+            && self.context.ledger.borrow().rules() < TAGGED_RULES
     }
-}
 
-fn unexpected() -> ApiProblem {
-    ApiProblem::new(Kind::Failed, "the other site's answer does not fit the command")
-        .remedy("compare the two sites' versions in `godwit sites`")
+    fn execute_here(
+        &self,
+        container: Option<ContainerId>,
+        operation: Operation,
+        signed: Option<Signed<wire::Command>>,
+    ) -> Session {
+        let ((out, frames), (input, inputs)) = (mpsc::channel(QUEUE_MAX), mpsc::channel(QUEUE_MAX));
+        let (sender, nonce) = signed.as_ref().map_or((self.context.me, Hash::ZERO), |it| (it.author, it.body.nonce));
+        let signed = signed.map(|signed| signed.body);
+        drop(self.executions.send(Execution { container, operation, sender, nonce, signed, inputs, out }));
+        Session { site: self.context.me, nonce, frames, input }
+    }
 }

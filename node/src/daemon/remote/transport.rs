@@ -11,21 +11,20 @@ use godwit_deadline::scaled;
 use godwit_net::{OpenError, PeerStream, Protocol, Refusal, framing, greet};
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::version::TAGGED_RULES;
-use godwit_protocol::{ContainerId, Hash, Signed, SiteId, Verified, encode};
+use godwit_protocol::{ContainerId, Hash, Signed, SiteId, encode};
 use serde::Serialize;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
-use tracing::{debug, info, warn};
+use tracing::{debug, warn};
 
-use super::authority::Authority;
-use super::wire::{self, BadCommand, Command, FRAME_MAX, Frame, Operation, REQUEST_MAX, Scope};
-use super::{Order, QUEUE_MAX, Remote, Session, unexpected};
+use super::wire::{self, BadCommand, Command, FRAME_MAX, Frame, REQUEST_MAX};
+use super::{QUEUE_MAX, Remote, Session};
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
+use crate::api::operation::{Operation, unexpected};
 use crate::api::view::{ExecInput, ExecOutput};
-use crate::daemon::on_loop;
 use crate::error::chain;
 
 /// How long the nonce and the command may each take to arrive, and the sender to close the stream after the last frame.
@@ -49,7 +48,7 @@ impl Remote {
         caller: &Caller,
         operation: &Operation,
     ) -> Result<Session, ApiProblem> {
-        let (name, rules) = (self.name_of(&site), self.ledger.borrow().rules());
+        let (name, rules) = (self.context.name_of(&site), self.context.ledger.borrow().rules());
         if rules < TAGGED_RULES {
             let error = format!("the command is for {name}, and commands between sites need rules {TAGGED_RULES}");
             return Err(ApiProblem::new(Kind::Conflict, error)
@@ -58,15 +57,17 @@ impl Remote {
         let too_large = |_| ApiProblem::new(Kind::TooLarge, "the command is too large to be sent to another site");
         let operation = List::new(json(operation).into()).map_err(too_large)?;
         let tenant = caller.tenant.as_deref().map(Text::new).transpose().map_err(too_large)?;
-        let mandate = on_loop(&self.commands, |host| host.operator.mandate.clone().map(Verified::into_signed)).await?;
+        let mandate = self.context.mandate();
 
-        let mut stream = self.net.open(site, Protocol::Command).await.map_err(|error| unopened(&name, &error))?;
+        let mut stream =
+            self.context.net.open(site, Protocol::Command).await.map_err(|error| unopened(&name, &error))?;
         let mut nonce = Hash::ZERO;
         let read = timeout(scaled(HANDSHAKE), stream.read_exact(&mut nonce.0)).await;
         read.ok().and_then(Result::ok).ok_or_else(|| unreachable(&name))?;
         let user = Text::clipped(&caller.name);
         let command = Command { addressee: site, nonce, container, user, tenant, mandate, operation };
-        let signed = Signed::sign(&self.net.mesh(), &self.key, command).and_then(|signed| encode(&signed));
+        let signed =
+            Signed::sign(&self.context.net.mesh(), &self.context.key, command).and_then(|signed| encode(&signed));
         let signed = signed.map_err(|error| ApiProblem::failed(&error))?;
 
         let (reader, writer) = split(stream, FRAME_MAX, REQUEST_MAX);
@@ -89,11 +90,8 @@ impl Remote {
         stream.flush().await?;
         let (mut reader, mut writer) = split(stream, REQUEST_MAX, FRAME_MAX);
         let Some(bytes) = timeout(scaled(HANDSHAKE), reader.next()).await?.transpose()? else { return Ok(()) };
-        let Session { frames, input, .. } = match self.admit(sender, nonce, &bytes).await {
-            Ok(Some(order)) => self.spawn(order),
-            Ok(None) => only(Frame::Moved, sender),
-            Err(problem) => only(Frame::Problem(problem), sender),
-        };
+        let Session { frames, input, .. } =
+            self.receive(sender, nonce, &bytes).unwrap_or_else(|problem| only(Frame::Problem(problem), sender));
         let mut reading = pin!(read_inputs(reader, input));
         tokio::select! {
             () = &mut reading => return Ok(()),
@@ -103,45 +101,25 @@ impl Remote {
         Ok(timeout(scaled(HANDSHAKE), reading).await?)
     }
 
-    /// Verifies, authorises and logs a command. Returns none if its container is not here.
-    async fn admit(&self, sender: SiteId, nonce: Hash, bytes: &[u8]) -> Result<Option<Order>, ApiProblem> {
-        let (from, me) = (self.name_of(&sender), self.net.site());
-        let command = wire::verify(bytes, &self.net.mesh(), sender, me, nonce).map_err(|why| {
+    /// Verifies a command's signature, and passes the command to the executor.
+    fn receive(&self, sender: SiteId, nonce: Hash, bytes: &[u8]) -> Result<Session, ApiProblem> {
+        let (from, me) = (self.context.name_of(&sender), self.context.net.site());
+        let command = wire::verify(bytes, &self.context.net.mesh(), sender, me, nonce).map_err(|why| {
             warn!(%from, %why, "refused a command");
             let refusal = match why {
                 BadCommand::Malformed => Refusal::Malformed,
                 BadCommand::Forged => Refusal::Forged,
                 BadCommand::Addressee | BadCommand::Replayed => Refusal::Replayed,
             };
-            self.net.refusals().refuse(sender, refusal);
+            self.context.net.refusals().refuse(sender, refusal);
             ApiProblem::new(Kind::Invalid, why.to_string())
         })?;
-        let command = command.into_signed().body;
-        let operation: Operation = serde_json::from_slice(&command.operation).map_err(|_| {
+        let command = command.into_signed();
+        let operation: Operation = serde_json::from_slice(&command.body.operation).map_err(|_| {
             ApiProblem::new(Kind::Conflict, "this release does not know the command, or one of its options")
                 .remedy("upgrade godwit at that site")
         })?;
-        let (realm, config) =
-            on_loop(&self.commands, |host| (host.operator.realm(host.me), Arc::clone(&host.context.config))).await?;
-        let state = self.ledger.borrow().clone();
-        let known = command.container.map(|id| state.container(&id).filter(|known| known.owner == me));
-        if matches!(known, Some(None)) {
-            return Ok(None);
-        }
-        let container = known.flatten().map_or("", |known| known.register.name.as_str());
-        let ((name, scope), user) = (operation.scope(), command.user.as_str());
-        let authority = Authority { state: &state, operators: &config.operators, realm };
-        if let Err(why) = authority.check(sender, &command, &operation) {
-            warn!(%from, user, command = name, container, %why, "refused a command");
-            return Err(why);
-        }
-        // Dashboards and `stats --follow` repeat these.
-        if scope == Scope::Member || operation == Operation::Stats {
-            debug!(%from, user, command = name, container, "a command from another site");
-        } else {
-            info!(%from, user, command = name, container, "a command from another site");
-        }
-        Ok(Some(Order { container: command.container, operation, sender, nonce }))
+        Ok(self.execute_here(command.body.container, operation, Some(command)))
     }
 }
 

@@ -14,15 +14,12 @@
 
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::operator::{Mandate, TenantName};
-use godwit_protocol::{
-    ClientId, ContainerId, Hash, ImageId, MeshId, Millis, Signable, Signed, SiteId, Verified, decode,
-};
+use godwit_protocol::{ContainerId, Hash, MeshId, Signable, Signed, SiteId, Verified, decode};
 use serde::{Deserialize, Serialize};
 
-pub use super::cursor::Cursor;
 use crate::api::error::ApiProblem;
-use crate::api::view::{Deploy, Exec, ExecOutput, LogLine, OnSiteLoss};
-pub use crate::daemon::services::{Intent, Serve};
+pub use crate::api::operation::{Cursor, Intent, Operation, Scope, Serve, VolumeScope};
+use crate::api::view::{ExecOutput, LogLine};
 
 /// The most bytes of an operation: an API body, with room.
 pub const OPERATION_MAX: usize = crate::api::body::LARGE_BODY_MAX + 64 * 1024;
@@ -55,131 +52,6 @@ pub struct Command {
 impl Signable for Command {
     const DOMAIN: &'static str = "godwit/command";
     type Author = SiteId;
-}
-
-/// What a command asks for.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Operation {
-    /// Start the container.
-    Start,
-    /// Stop the container.
-    Stop,
-    /// Remove the container.
-    Remove {
-        /// Even if it runs.
-        force: bool,
-    },
-    /// Offer the container. The answer is the offer's id.
-    Migrate {
-        /// The preferred target.
-        prefer: Option<SiteId>,
-    },
-    /// Change the container's clients.
-    Bind {
-        /// Clients to bind.
-        add: List<ClientId, 16>,
-        /// Clients to unbind.
-        remove: List<ClientId, 16>,
-    },
-    /// Measure the container.
-    Stats,
-    /// Send the container's log as it is.
-    Logs {
-        /// Only so many of the last lines.
-        tail: Option<u32>,
-    },
-    /// Send the container's log until the container exits or moves.
-    Follow {
-        /// Begin with so many of the last lines, unless `after` is given.
-        tail: Option<u32>,
-        /// How far the follower has read, and at which site.
-        after: Option<(SiteId, Cursor)>,
-    },
-    /// Run a command in the container.
-    Exec(Box<Exec>),
-    /// Deploy a container. The answer is its id.
-    Deploy {
-        /// The request.
-        deploy: Box<Deploy>,
-        /// The sender's image of that name, if it has one, and the sender's architecture.
-        image: Option<(ImageId, Text<32>)>,
-    },
-    /// Drain the site. The answer lists the containers that are left.
-    Drain {
-        /// Begin or end.
-        on: bool,
-    },
-    /// Send a container's use in the last hour.
-    Usage(ContainerId),
-    /// Find or pull an image. The answer is its id.
-    Resolve(Text<255>),
-    /// Serve a request for a service.
-    Serve(Serve),
-    /// Say whether the container can move now.
-    Check {
-        /// Also list its kernel state.
-        inventory: bool,
-    },
-    /// Send the container's specification.
-    Inspect,
-    /// List the names of the volumes that removed containers have left.
-    Volumes(VolumeScope),
-    /// Delete one of those.
-    RemoveVolume(VolumeScope, String),
-    /// Change the container's protection. An absent field stays as it is.
-    Protect {
-        /// What is to happen when its site is lost.
-        on_site_loss: Option<OnSiteLoss>,
-        /// The time between two checkpoints.
-        every: Option<Millis>,
-    },
-}
-
-/// The volumes of one tenant of the sender's realm.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VolumeScope {
-    /// The tenant.
-    pub tenant: Option<TenantName>,
-    /// The scope of its names, which the addressee checks against the sender's mandate.
-    pub scope: Hash,
-}
-
-/// The sites that may ask for an operation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scope {
-    /// The container's home, the home's operator, and the addressee's operators.
-    Container,
-    /// The addressee's operators.
-    Site,
-    /// Every member.
-    Member,
-}
-
-impl Operation {
-    /// Its name for the log, and who may ask for it.
-    #[must_use]
-    pub const fn scope(&self) -> (&'static str, Scope) {
-        match self {
-            Self::Start => ("start", Scope::Container),
-            Self::Stop => ("stop", Scope::Container),
-            Self::Remove { .. } => ("rm", Scope::Container),
-            Self::Migrate { .. } => ("migrate", Scope::Container),
-            Self::Bind { .. } | Self::Protect { .. } => ("update", Scope::Container),
-            Self::Stats => ("stats", Scope::Container),
-            Self::Logs { .. } | Self::Follow { .. } => ("logs", Scope::Container),
-            Self::Exec(_) => ("exec", Scope::Container),
-            Self::Deploy { .. } => ("deploy", Scope::Site),
-            Self::Drain { .. } => ("drain", Scope::Site),
-            Self::Usage(_) => ("usage", Scope::Member),
-            Self::Resolve(_) => ("pull", Scope::Site),
-            Self::Serve(_) => ("serve", Scope::Member),
-            Self::Check { .. } => ("check", Scope::Container),
-            Self::Inspect => ("inspect", Scope::Container),
-            Self::Volumes(_) => ("volume list", Scope::Member),
-            Self::RemoveVolume(..) => ("volume rm", Scope::Member),
-        }
-    }
 }
 
 /// A message of the addressee.

@@ -12,12 +12,11 @@ use std::time::Duration;
 
 use godwit_ledger::state::State;
 use godwit_protocol::operator::{Home, Realm};
-use godwit_protocol::{Address, ContainerId, Hash};
+use godwit_protocol::{Address, Hash};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
-use crate::daemon::Host;
 use crate::runtime::network::bridge_ports::BridgePorts;
 use crate::runtime::network::isolation::{Isolation, Tenancy};
 use crate::runtime::{self, ErrorKind, Range};
@@ -70,13 +69,6 @@ impl Tenants {
             container: None,
             cause: ErrorKind::Network(reason),
         })
-    }
-}
-
-impl Host {
-    /// The handle on which a container's start must wait; none for the default tenant.
-    pub(in crate::daemon) fn isolation_of(&self, container: &ContainerId) -> Option<Tenants> {
-        self.ledger.state().home(container)?.tenant.map(|_| self.tenants.clone())
     }
 }
 

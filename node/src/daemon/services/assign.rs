@@ -1,20 +1,20 @@
 //! Chooses the site for a request by gossip, and corrects the choice by each site's answer.
 
 use godwit_protocol::operator::Home;
-use godwit_protocol::policy::deadline::{Candidate, Decision, Refusal, decide};
+use godwit_protocol::policy::deadline::{Candidate, Decision, Plan, Refusal, decide};
 use godwit_protocol::profile::{Instance, profile_id};
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::{Address, ContainerId, Millis, SiteId};
 
+use super::Services;
 use super::candidates::{Instances, Wanted};
-use super::hosting::{Intent, Serve, Served};
-use super::{Services, unknown_profile};
+use super::hosting::Served;
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
+use crate::api::operation::{Intent, Operation, Serve, Target};
 use crate::api::view::{Assign, AssignmentCase, AssignmentView};
-use crate::daemon::reads::Snapshot;
-use crate::daemon::remote::Target;
-use crate::daemon::remote::wire::Operation;
+use crate::daemon::problem::unknown_profile;
+use crate::daemon::snapshot::Snapshot;
 
 /// The most sites that are asked for one request.
 const ATTEMPTS_MAX: usize = 8;
@@ -31,14 +31,14 @@ impl Services {
     }
 
     pub(super) async fn assign(&self, assign: &Assign) -> Result<AssignmentView, ApiProblem> {
-        let snapshot = self.reads.snapshot().await?;
+        let snapshot = self.snapshots.latest().await?;
         let wanted = Self::wanted(&snapshot, assign)?;
         let (mut sites, deadline) = (candidates(&snapshot, &wanted, assign.here), wanted.request.deadline);
         let mut failure = None;
         for _ in 0..ATTEMPTS_MAX {
             let (plan, case, intent) = match decide(&wanted.request, &sites) {
-                Decision::Edge(plan) => (plan, AssignmentCase::Edge, Intent::of(&plan)),
-                Decision::Cloud(plan) => (plan, AssignmentCase::Cloud, Intent::of(&plan)),
+                Decision::Edge(plan) => (plan, AssignmentCase::Edge, intent_of(&plan)),
+                Decision::Cloud(plan) => (plan, AssignmentCase::Cloud, intent_of(&plan)),
                 Decision::Displace { plan, victim, .. } => (plan, AssignmentCase::Displaced, Intent::Displace(victim)),
                 Decision::Refused(Refusal::TooTight(fastest)) if failure.is_none() => {
                     return Err(too_tight(deadline, fastest));
@@ -55,7 +55,7 @@ impl Services {
                         address: self.address_of(&booked.container, &wanted, &site)?,
                         port: wanted.service.port,
                         site,
-                        site_name: self.remote.name_of(&site),
+                        site_name: self.context.name_of(&site),
                         case: if booked.displaced.is_none() && case == AssignmentCase::Displaced {
                             AssignmentCase::Edge
                         } else {
@@ -74,7 +74,7 @@ impl Services {
                 }
                 Ok(Served::Declined(_)) => drop(sites.remove(index)),
                 Err(problem) => {
-                    failure = Some(format!("{} failed: {}", self.remote.name_of(&site), problem.error));
+                    failure = Some(format!("{} failed: {}", self.context.name_of(&site), problem.error));
                     sites.remove(index);
                 }
             }
@@ -88,12 +88,12 @@ impl Services {
 
     /// A container's address by the ledger, so that another site's answer cannot direct a request elsewhere.
     fn address_of(&self, container: &ContainerId, wanted: &Wanted, site: &SiteId) -> Result<Address, ApiProblem> {
-        let state = self.remote.ledger.borrow().clone();
+        let state = self.context.ledger.borrow().clone();
         let instance = state.container_attributes(container).get::<Instance>();
         let known =
             state.container(container).filter(|_| instance.is_some_and(|instance| instance.profile == wanted.id));
         known.map(|known| known.register.address).ok_or_else(|| {
-            let error = format!("this site's ledger does not show the container of {}", self.remote.name_of(site));
+            let error = format!("this site's ledger does not show the container of {}", self.context.name_of(site));
             ApiProblem::new(Kind::Unavailable, error).remedy("ask again in a moment")
         })
     }
@@ -109,6 +109,10 @@ pub(super) fn candidates(snapshot: &Snapshot, wanted: &Wanted, only_here: bool) 
         Some(instances.candidate(site, peer.resources.as_ref()?, peer.traits.as_ref()?, round_trip))
     };
     sites.filter_map(candidate).collect()
+}
+
+const fn intent_of(plan: &Plan) -> Intent {
+    if plan.reuse.is_some() { Intent::Reuse } else { Intent::Start }
 }
 
 fn too_tight(deadline: Millis, fastest: Millis) -> ApiProblem {

@@ -8,9 +8,9 @@ use godwit_protocol::policy::facts::{SiteClass, SiteTraits};
 use godwit_protocol::profile::{Instance, MAX_DEADLINE, NamedProfile, ProfileName, Service, Urgency};
 use godwit_protocol::{Millis, ProfileId, SiteId};
 
-use super::unknown_profile;
 use crate::api::error::{ApiProblem, Kind};
-use crate::daemon::reads::Resources;
+use crate::daemon::problem::unknown_profile;
+use crate::daemon::snapshot::Resources;
 
 /// A checked request for a service.
 pub(super) struct Wanted {

@@ -10,9 +10,9 @@ use godwit_ledger::state::State;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::policy::deadline::{Candidate, Decision, Plan, decide, plan};
-use godwit_protocol::profile::{Instance, MIN_IDLE, ProfileName};
+use godwit_protocol::profile::{Instance, MIN_IDLE};
 use godwit_protocol::site::Input;
-use godwit_protocol::{ContainerId, MilliCpu, Millis, ProfileId, Time};
+use godwit_protocol::{ContainerId, MilliCpu, Millis, Time};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
@@ -21,11 +21,12 @@ use tracing::{debug, info};
 use super::Services;
 use super::candidates::{Instances, Wanted};
 use crate::api::error::{ApiProblem, Kind};
-use crate::api::request::{ApiRequest, Reply};
-use crate::api::view::{ContainerView, Deploy};
+use crate::api::operation::{Intent, Serve};
+use crate::api::view::Deploy;
 use crate::clock::now;
-use crate::daemon::reads::Resources;
-use crate::daemon::{on_loop, stopping};
+use crate::daemon::lifecycle::Origin;
+use crate::daemon::problem::unknown;
+use crate::daemon::snapshot::Resources;
 
 /// How long a new container may take to listen, and a displaced one to leave.
 const READY_WAIT: Duration = Duration::from_secs(120);
@@ -37,39 +38,6 @@ const UNMEASURED: Millis = Millis(5_000);
 
 /// A container that uses more than this share of its limit has requests, which its devices may send without asking again.
 const BUSY_DIVISOR: u32 = 20;
-
-/// A request that one site passes to another.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Serve {
-    /// The service's profile.
-    pub profile: ProfileId,
-    /// The workload; the first if absent.
-    pub workload: Option<ProfileName>,
-    /// The request's deadline.
-    pub deadline: Millis,
-    /// The round trip between the two sites.
-    pub round_trip: Millis,
-    /// The most that the addressee is to do for it.
-    pub intent: Intent,
-}
-
-/// The most that a site is to do for a request. It does less if less suffices.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Intent {
-    /// Use a running container.
-    Reuse,
-    /// Start a container.
-    Start,
-    /// Move this container away, and start one.
-    Displace(ContainerId),
-}
-
-impl Intent {
-    pub(super) const fn of(plan: &Plan) -> Self {
-        if plan.reuse.is_some() { Self::Reuse } else { Self::Start }
-    }
-}
 
 /// The answer to [`Serve`].
 #[derive(Debug, Serialize, Deserialize)]
@@ -156,7 +124,7 @@ impl Services {
     }
 
     async fn host(&self, serve: Serve) -> Result<Served, ApiProblem> {
-        let state = self.remote.ledger.borrow().clone();
+        let state = self.context.ledger.borrow().clone();
         let wanted = Wanted::of(&state, serve.profile, serve.workload.as_ref(), Some(serve.deadline))?;
         let is_starting = self.bookings().starting.is_some();
         match self.reuse(&wanted, &serve).await? {
@@ -214,19 +182,19 @@ impl Services {
     }
 
     async fn figures(&self, wanted: &Wanted, round_trip: Millis) -> Result<Figures, ApiProblem> {
-        let own = on_loop(&self.remote.commands, |host| {
-            let (has, traits) = (Resources::from(&host.site.capacity(now())?), host.site.traits(&host.me)?);
-            Some((host.ledger.state().clone(), has, traits, host.load.containers.keys().copied().collect()))
+        let own = self.event_loop.core(|core| {
+            let (has, traits) = (Resources::from(&core.site.capacity(now())?), core.site.traits(&core.context.me)?);
+            Some((core.ledger.state().clone(), has, traits, core.load.containers.keys().copied().collect()))
         });
         let starting = || ApiProblem::new(Kind::Unavailable, "the site has not measured its load yet");
         let (state, has, traits, measured) = own.await?.ok_or_else(starting)?;
-        let candidate = Instances::of(&state, wanted).candidate(self.remote.net.site(), &has, &traits, round_trip);
+        let candidate = Instances::of(&state, wanted).candidate(self.context.net.site(), &has, &traits, round_trip);
         Ok(Figures { state, candidate, measured })
     }
 
     /// Whether the policy displaces this container by this site's own figures too.
     async fn may_yield(&self, wanted: &Wanted, exact: &Candidate, victim: ContainerId) -> Result<bool, ApiProblem> {
-        let mut sites = super::assign::candidates(&*self.reads.snapshot().await?, wanted, false);
+        let mut sites = super::assign::candidates(&*self.snapshots.latest().await?, wanted, false);
         sites.retain(|site| site.is_cloud);
         sites.push(exact.clone());
         Ok(matches!(decide(&wanted.request, &sites), Decision::Displace { victim: chosen, .. } if chosen == victim))
@@ -234,13 +202,12 @@ impl Services {
 
     /// Offers a container, and waits for the outcome. Returns whether it has left.
     async fn displace(&self, victim: ContainerId) -> Result<bool, ApiProblem> {
-        let commands = &self.remote.commands;
-        on_loop(commands, move |host| host.enqueue_site_input(Input::Displace(victim))).await?;
+        self.event_loop.core(move |core| core.enqueue_site_input(Input::Displace(victim))).await?;
         let outcome = async {
             loop {
-                let stage = on_loop(commands, move |host| match host.owns(&victim) {
-                    true => host.site.may_offer(now(), &victim).then_some(false),
-                    false => (!host.load.containers.contains_key(&victim)).then_some(true),
+                let stage = self.event_loop.core(move |core| match core.owns(&victim) {
+                    true => core.site.may_offer(now(), &victim).then_some(false),
+                    false => (!core.load.containers.contains_key(&victim)).then_some(true),
                 });
                 match stage.await? {
                     Some(has_left) => return Ok(has_left),
@@ -274,15 +241,11 @@ impl Services {
         };
         let instance =
             Instance { profile: wanted.id, revision: profile.revision(), delay: wanted.request.model.delay(cpu) };
-        let (reply, answer) = Reply::channel();
-        let attributes = Attributes::default().with(&instance);
-        on_loop(&self.remote.commands, move |host| {
-            host.deploy_with(deploy, crate::daemon::lifecycle::Origin::Named, &attributes, reply)
-        })
-        .await?;
-        let ContainerView { container, address, .. } = answer.await.unwrap_or_else(|_| Err(stopping()))?;
+        let container = self.lifecycle.deploy(deploy, Origin::Named, Attributes::default().with(&instance)).await?;
+        let address =
+            self.context.ledger.borrow().container(&container).ok_or_else(|| unknown(&container))?.register.address;
         let ended = async {
-            while self.remote.runtime.state(container).await.is_ok_and(|state| state == crate::runtime::State::Running)
+            while self.context.runtime.state(container).await.is_ok_and(|state| state == crate::runtime::State::Running)
             {
                 sleep(POLL * 25).await;
             }
@@ -298,14 +261,14 @@ impl Services {
     }
 
     async fn remove(&self, container: ContainerId) {
-        if let Err(problem) = self.remote.request(|reply| ApiRequest::Remove { container, force: true, reply }).await {
+        if let Err(problem) = self.lifecycle.remove(container, true).await {
             debug!(container = %container.short(), %problem, "cannot remove a service's container");
         }
     }
 
     /// Removes this site's service containers once they have been idle for their service's time.
     pub(super) async fn remove_idle(self: Arc<Self>) {
-        while let Ok(snapshot) = self.reads.snapshot().await {
+        while let Ok(snapshot) = self.snapshots.latest().await {
             let (state, now) = (&snapshot.state, now());
             let mut idle = Vec::new();
             if snapshot.is_awake {

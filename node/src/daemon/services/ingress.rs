@@ -54,7 +54,7 @@ pub(super) async fn serve(services: Arc<Services>, listener: TcpListener, stoppi
 }
 
 async fn probe(State(services): State<Arc<Services>>) -> Result<Json<SiteProbe>, ApiProblem> {
-    let snapshot = services.reads.snapshot().await?;
+    let snapshot = services.snapshots.latest().await?;
     let (me, outlook) = (snapshot.me, snapshot.outlook(&snapshot.me));
     let load = snapshot.resources(&me).map(|has| has.cpu.load_with(MilliCpu(0)).max(has.memory.load_with(Bytes(0))));
     Ok(Json(SiteProbe {
@@ -74,7 +74,7 @@ async fn probe(State(services): State<Arc<Services>>) -> Result<Json<SiteProbe>,
 
 async fn forward(State(services): State<Arc<Services>>, mut request: Request) -> Result<Response, ApiProblem> {
     let assign = assignment_of(request.headers())?;
-    let snapshot = services.reads.snapshot().await?;
+    let snapshot = services.snapshots.latest().await?;
     let unnamed = Assign { workload: None, deadline_ms: None, ..assign.clone() };
     if !Services::wanted(&snapshot, &unnamed).is_ok_and(|wanted| wanted.service.publish) {
         return Err(ApiProblem::new(Kind::NotFound, format!("no service `{}` is published", assign.service))

@@ -13,23 +13,25 @@ mod hosting;
 mod ingress;
 mod profiles;
 
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use anyhow::Context;
 use tokio::net::TcpListener;
-use tokio_util::sync::CancellationToken;
 
-use super::reads::Reads;
+use super::context::SiteContext;
+use super::lifecycle::Lifecycle;
+use super::loop_core::LoopHandle;
 use super::remote::Remote;
-use crate::api::error::{ApiProblem, Kind};
+use super::snapshot::Snapshots;
 use crate::api::query::ServiceRequest;
-pub use hosting::{Intent, Serve};
 
 /// This site's part in the mesh's services.
 pub(super) struct Services {
+    context: Arc<SiteContext>,
+    event_loop: LoopHandle,
     remote: Arc<Remote>,
-    reads: Reads,
+    lifecycle: Lifecycle,
+    snapshots: Snapshots,
     bookings: Mutex<hosting::Bookings>,
     /// Held while this site starts a container.
     starting: tokio::sync::Mutex<()>,
@@ -38,13 +40,15 @@ pub(super) struct Services {
 impl Services {
     /// Starts the HTTP ingress, if it has an address, and the removal of idle containers.
     pub async fn start(
+        context: Arc<SiteContext>,
+        event_loop: LoopHandle,
         remote: Arc<Remote>,
-        reads: Reads,
-        ingress: Option<SocketAddr>,
-        stopping: CancellationToken,
+        lifecycle: Lifecycle,
+        snapshots: Snapshots,
     ) -> anyhow::Result<Arc<Self>> {
-        let this =
-            Arc::new(Self { remote, reads, bookings: Mutex::default(), starting: tokio::sync::Mutex::default() });
+        let (ingress, stopping, (bookings, starting)) =
+            (context.config.ingress, context.stopping.clone(), Default::default());
+        let this = Arc::new(Self { context, event_loop, remote, lifecycle, snapshots, bookings, starting });
         if let Some(address) = ingress {
             let listener = TcpListener::bind(address).await;
             let listener = listener.with_context(|| format!("listen on {address}, which `ingress_listen` names"))?;
@@ -63,9 +67,4 @@ impl Services {
             ServiceRequest::Assign(assign, reply) => reply.send(self.assign(&assign).await),
         }
     }
-}
-
-pub(super) fn unknown_profile(name: &str) -> ApiProblem {
-    ApiProblem::new(Kind::NotFound, format!("there is no profile `{name}`"))
-        .remedy("`godwit profile list` lists the profiles")
 }

@@ -7,17 +7,16 @@ use godwit_protocol::operator::{Home, TenantName};
 use godwit_protocol::profile::{Instance, profile_id};
 use godwit_protocol::record::profile::{ProfileChange, ProfileRecord};
 use godwit_protocol::version::TAGGED_RULES;
-use godwit_protocol::{Message, ProfileId, Verified};
+use godwit_protocol::{Message, ProfileId};
 
-use super::{Services, unknown_profile};
+use super::Services;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::{AddProfile, ProfileView, ServiceView};
-use crate::daemon::lifecycle::append;
-use crate::daemon::on_loop;
+use crate::daemon::problem::unknown_profile;
 
 impl Services {
     pub(super) async fn profiles(&self) -> Result<Vec<ProfileView>, ApiProblem> {
-        let snapshot = self.reads.snapshot().await?;
+        let snapshot = self.snapshots.latest().await?;
         let (state, mut containers) = (&snapshot.state, BTreeMap::new());
         for instance in state.containers().filter_map(|(id, _)| state.container_attributes(id).get::<Instance>()) {
             *containers.entry(instance.profile).or_default() += 1;
@@ -46,9 +45,9 @@ impl Services {
 
     pub(super) async fn add_profile(&self, add: AddProfile) -> Result<ProfileView, ApiProblem> {
         let profile = Box::new(add.profile().map_err(|error| ApiProblem::new(Kind::Invalid, error))?);
-        let (home, name) = (self.home(add.tenant).await?, add.name.as_str());
+        let (home, name) = (self.home(add.tenant)?, add.name.as_str());
         let id = profile_id(&home, name);
-        let change = match (self.remote.ledger.borrow().profile(&id).is_some(), add.replace) {
+        let change = match (self.context.ledger.borrow().profile(&id).is_some(), add.replace) {
             (false, _) => ProfileChange::Add(profile),
             (true, true) => ProfileChange::Replace(profile),
             (true, false) => {
@@ -61,24 +60,19 @@ impl Services {
     }
 
     pub(super) async fn remove_profile(&self, id: ProfileId) -> Result<(), ApiProblem> {
-        self.change(self.home(None).await?, ProfileChange::Remove(id)).await
+        self.change(self.home(None)?, ProfileChange::Remove(id)).await
     }
 
-    async fn home(&self, tenant: Option<TenantName>) -> Result<Home, ApiProblem> {
-        if self.remote.ledger.borrow().rules() < TAGGED_RULES {
+    fn home(&self, tenant: Option<TenantName>) -> Result<Home, ApiProblem> {
+        if self.context.ledger.borrow().rules() < TAGGED_RULES {
             let problem = ApiProblem::new(Kind::Conflict, format!("profiles need rules {TAGGED_RULES}"));
             return Err(problem.remedy("run `godwit upgrade` first"));
         }
-        on_loop(&self.remote.commands, |host| Home {
-            site: host.me,
-            mandate: host.operator.mandate.clone().map(Verified::into_signed),
-            tenant,
-        })
-        .await
+        Ok(self.context.home(tenant))
     }
 
     async fn change(&self, home: Home, change: ProfileChange) -> Result<(), ApiProblem> {
         let record = ProfileRecord { home, change, attributes: Attributes::default() };
-        append(&self.remote.commands, Message::Profile(Box::new(record))).await
+        self.event_loop.append(Message::Profile(Box::new(record))).await.map(drop)
     }
 }

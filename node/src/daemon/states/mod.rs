@@ -5,7 +5,6 @@
 //! and the stream's order and authentication make sequence numbers and signatures unnecessary.
 
 mod exchange;
-mod observe;
 pub mod report;
 
 use std::collections::BTreeMap;
@@ -17,7 +16,6 @@ use tokio::sync::watch;
 
 use crate::api::view::{ContainerState, Health, StepView, TimelineView};
 pub(super) use exchange::Subscriptions;
-pub(super) use observe::Observations;
 use report::{Condition, CopyEntry, EarlyExit, Report};
 
 /// The reports of all sites. Clones share them.
@@ -48,7 +46,7 @@ impl States {
         });
     }
 
-    fn set_own(&self, me: SiteId, report: Report) {
+    pub fn set_own(&self, me: SiteId, report: Report) {
         if self.own.borrow().as_deref() != Some(&report) {
             let report = Some(Arc::new(report));
             self.set(me, report.clone());

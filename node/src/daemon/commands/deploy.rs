@@ -1,0 +1,164 @@
+//! Both sides of a deployment, which may be one site.
+//!
+//! If the sender has an image of the given name and the addressee's architecture, exactly that image runs, and the addressee
+//! pulls the layers that it lacks as in a handoff. Otherwise the addressee resolves the name itself.
+
+use std::env::consts::ARCH;
+use std::sync::Arc;
+
+use godwit_protocol::attributes::Attributes;
+use godwit_protocol::bounded::Text;
+use godwit_protocol::{ContainerId, Hash, ImageId, SiteId};
+use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::mpsc;
+
+use super::Commands;
+use crate::api::application::StagedBackup;
+use crate::api::caller::Caller;
+use crate::api::error::{ApiProblem, Kind};
+use crate::api::operation::{Operation, Target, unexpected};
+use crate::api::request::Notice;
+use crate::api::resolve::{Candidate, one};
+use crate::api::view::{ContainerView, Deploy, ImageView, LoadImage};
+use crate::daemon::failover::protection_for;
+use crate::daemon::lifecycle::Origin;
+use crate::daemon::lifecycle::admission::{admit_deploy, check_grants};
+use crate::daemon::loop_core::{Completion, LoopCore};
+use crate::daemon::problem::{engine, in_time, stopping, unknown};
+use crate::daemon::remote::wire::Frame;
+
+impl Commands {
+    /// The sender's side.
+    pub async fn deploy(self: Arc<Self>, mut deploy: Deploy, caller: Caller) -> Result<ContainerView, ApiProblem> {
+        let site = self.site_named(deploy.site.take().as_deref())?;
+        let (subject, name) = (deploy.image.to_string(), self.context.name_of(&site));
+        let own = if site == self.context.me { None } else { self.own_image(subject.clone()).await };
+        let operation = Operation::Deploy { deploy: Box::new(deploy), image: own.map(|id| (id, Text::clipped(ARCH))) };
+        let (mut session, mut frame) = self.remote.start(Target::Site(site), &caller, operation).await?;
+        let sending = own.map(|image| (image, self.images.transfer(session.nonce)));
+        let container: ContainerId = loop {
+            match frame {
+                Frame::ImageWanted => {
+                    self.progress(&subject, "export the image".to_owned(), 0, 0);
+                    let (image, transfer) = sending.as_ref().ok_or_else(unexpected)?;
+                    transfer.send(*image, site).await?;
+                }
+                Frame::Progress { done, total } => {
+                    self.progress(&subject, format!("send the image to {name}"), done, total)
+                }
+                last => break self.remote.answer_in(last).await?,
+            }
+            frame = session.next().await?;
+        };
+        // The loop may still be applying the block, and publishes its snapshot before it runs this closure.
+        self.event_loop.core(|_| ()).await?;
+        self.reads.deployed(&container).await?.ok_or_else(|| {
+            let error =
+                format!("{name} has deployed container {container}, but this site's ledger does not show it yet");
+            ApiProblem::new(Kind::Timeout, error)
+                .remedy("do not deploy it again: `godwit ps` lists it once this site has caught up")
+        })
+    }
+
+    /// Checks a deployment without running it. An image that this site has is sent along, and the deployment's site pulls any other.
+    pub async fn vet(self: Arc<Self>, deploy: Deploy, caller: Caller) -> Result<(), ApiProblem> {
+        let (site, request) = (self.site_named(deploy.site.as_deref()), deploy.clone());
+        let check = move |core: &mut LoopCore| {
+            let site = protection_for(core, &request).and(site)?;
+            check_grants(core, &request, site).map(|()| site)
+        };
+        let site = self.event_loop.core(check).await??;
+        if matches!(self.context.runtime.image_named(deploy.image.to_string()).await, Ok(Some(_))) {
+            return Ok(());
+        }
+        // The image is confined to the caller's tenant already.
+        let caller = Caller { tenant: None, ..caller };
+        self.remote
+            .ask::<serde_json::Value>(Target::Site(site), &caller, Operation::Resolve(deploy.image))
+            .await
+            .map(drop)
+    }
+
+    /// Deploys a container at this site from a backup.
+    pub async fn restore(self: Arc<Self>, staged: StagedBackup, files_only: bool) -> Result<ContainerView, ApiProblem> {
+        let deploy = staged.deploy.clone();
+        let origin = Origin::Backup(Box::new(self.protector.restoration(staged, files_only)));
+        let container = self.lifecycle.deploy(deploy, origin, Attributes::default()).await?;
+        self.reads.deployed(&container).await?.ok_or_else(|| unknown(&container))
+    }
+
+    pub async fn load_image(self: Arc<Self>, LoadImage { archive, name }: LoadImage) -> Result<ImageView, ApiProblem> {
+        let load = async move {
+            let loaded = self.context.runtime.add_image(archive, name.map(|name| name.to_string())).await;
+            loaded.map(|(image, names)| ImageView { image, names }).map_err(engine)
+        };
+        Completion::spawn(load).wait().await
+    }
+
+    /// The site that a deployment names, or else this one.
+    fn site_named(&self, name: Option<&str>) -> Result<SiteId, ApiProblem> {
+        let Some(name) = name else { return Ok(self.context.me) };
+        let state = self.context.ledger.borrow();
+        let sites: Vec<_> =
+            state.members().map(|member| Candidate { id: member.site, name: member.name.to_string() }).collect();
+        one("site", name, &sites)
+    }
+
+    /// This site's image of that name. An engine that fails counts as having none, so a site without one can deploy elsewhere.
+    async fn own_image(&self, reference: String) -> Option<ImageId> {
+        let runtime = Arc::clone(&self.context.runtime);
+        in_time(async move { runtime.image_named(reference).await }).await?.ok()?
+    }
+
+    fn progress(&self, subject: &str, task: String, done: u64, total: u64) {
+        drop(self.context.notices.send(Notice::Progress { subject: subject.to_owned(), task, done, total }));
+    }
+
+    /// The addressee's side.
+    pub(super) async fn deploy_here(
+        &self,
+        deploy: Deploy,
+        image: Option<(ImageId, Text<32>)>,
+        sender: SiteId,
+        nonce: Hash,
+        out: &mpsc::Sender<Frame>,
+    ) -> Result<ContainerId, ApiProblem> {
+        let image = image.filter(|(_, architecture)| architecture.as_str() == ARCH).map(|(id, _)| id);
+        if let Some(image) = image {
+            let request = deploy.clone();
+            self.event_loop.core(move |core| admit_deploy(core, &request)).await??;
+            self.fetch_image(image, sender, nonce, out).await?;
+        }
+        self.lifecycle.deploy(deploy, image.map_or(Origin::Named, Origin::Image), Attributes::default()).await
+    }
+
+    async fn fetch_image(
+        &self,
+        image: ImageId,
+        sender: SiteId,
+        nonce: Hash,
+        out: &mpsc::Sender<Frame>,
+    ) -> Result<(), ApiProblem> {
+        if self.context.runtime.image_present(image).await.map_err(engine)? {
+            return Ok(());
+        }
+        let (transfer, mut notices) = (self.images.transfer(nonce), self.context.notices.subscribe());
+        let own = transfer.subject();
+        drop(out.send(Frame::ImageWanted).await);
+        let report = async {
+            loop {
+                match notices.recv().await {
+                    Ok(Notice::Progress { subject, done, total, .. }) if subject == own => {
+                        drop(out.try_send(Frame::Progress { done, total }));
+                    }
+                    Err(RecvError::Closed) => return Err(stopping()),
+                    _ => {}
+                }
+            }
+        };
+        tokio::select! {
+            received = transfer.receive(image, sender) => received,
+            stopped = report => stopped,
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Executes each operation, whether this site or another has given it.
+
+use std::sync::Arc;
+
+use godwit_protocol::ContainerId;
+use serde::Serialize;
+use tokio::sync::mpsc;
+
+use super::{Commands, authority};
+use crate::api::error::{ApiProblem, Kind};
+use crate::api::operation::Operation;
+use crate::daemon::problem::engine;
+use crate::daemon::remote::Execution;
+use crate::daemon::remote::wire::Frame;
+
+impl Commands {
+    /// Runs each command of the queue in a task of its own.
+    pub async fn serve(self: Arc<Self>, mut queue: mpsc::UnboundedReceiver<Execution>) {
+        while let Some(execution) = queue.recv().await {
+            let (this, out) = (Arc::clone(&self), execution.out.clone());
+            tokio::spawn(async move {
+                tokio::select! {
+                    () = out.closed() => {}
+                    last = this.run(execution) => drop(out.send(last.unwrap_or_else(Frame::Problem)).await),
+                }
+            });
+        }
+    }
+
+    /// Authorises and executes a command, and returns its last frame.
+    async fn run(&self, execution: Execution) -> Result<Frame, ApiProblem> {
+        if let Some(command) = &execution.signed
+            && !authority::admit(&self.context, execution.sender, command, &execution.operation)?
+        {
+            return Ok(Frame::Moved);
+        }
+        let followed = execution.container.filter(|_| !self.remote.is_never_forwarded(&execution.operation));
+        match self.execute(execution).await {
+            Err(ApiProblem { kind: Kind::Conflict, .. }) if followed.is_some_and(|id| self.is_elsewhere(&id)) => {
+                Ok(Frame::Moved)
+            }
+            last => last,
+        }
+    }
+
+    async fn execute(&self, execution: Execution) -> Result<Frame, ApiProblem> {
+        let Execution { container, operation, sender, nonce, inputs, out, .. } = execution;
+        let named = container.ok_or_else(|| ApiProblem::new(Kind::Invalid, "the command names no container"));
+        let runtime = &self.context.runtime;
+        match operation {
+            Operation::Start => self.answer(self.lifecycle.start(named?).await),
+            Operation::Stop => self.answer(self.lifecycle.stop(named?).await),
+            Operation::Remove { force } => self.answer(self.lifecycle.remove(named?, force).await),
+            Operation::Migrate { prefer } => self.answer(self.lifecycle.migrate(named?, prefer).await),
+            Operation::Bind { add, remove } => self.answer(self.bind(named?, add, remove).await),
+            Operation::Protect { on_site_loss, every } => {
+                self.answer(self.protector.protect(named?, on_site_loss, every).await)
+            }
+            Operation::Stats => self.answer(self.usage_here(named?).await),
+            Operation::Check { inventory } => self.answer(self.check_here(named?, inventory).await),
+            Operation::Inspect => self.answer(self.inspect_here(named?).await),
+            Operation::Logs { tail } => self.send_log(named?, tail, &out).await,
+            Operation::Follow { tail, after } => self.send_followed_log(named?, tail, after, &out).await,
+            Operation::Exec(exec) => self.run_exec(named?, *exec, inputs, &out).await,
+            Operation::Deploy { deploy, image } => {
+                self.answer(self.deploy_here(*deploy, image, sender, nonce, &out).await)
+            }
+            Operation::Drain { on } => self.answer(self.drain(on).await),
+            Operation::Usage(container) => self.answer(Ok(self.reads.usage.container(&container))),
+            Operation::Resolve(image) => self.answer(runtime.obtain_image(image.to_string()).await.map_err(engine)),
+            Operation::Serve(serve) => self.answer(Arc::clone(&self.services).host_request(serve).await),
+            Operation::Volumes(of) => self.answer(runtime.kept_volumes(of.scope).await.map_err(engine)),
+            Operation::RemoveVolume(of, name) => {
+                self.answer(runtime.remove_volume(of.scope, name).await.map_err(engine))
+            }
+        }
+    }
+
+    fn answer(&self, result: Result<impl Serialize, ApiProblem>) -> Result<Frame, ApiProblem> {
+        let value = serde_json::to_value(result?).map_err(|error| ApiProblem::failed(&error))?;
+        Ok(Frame::Answer { height: self.context.ledger.borrow().height().0, value })
+    }
+
+    fn is_elsewhere(&self, container: &ContainerId) -> bool {
+        self.context.ledger.borrow().container(container).is_some_and(|known| known.owner != self.context.net.site())
+    }
+}

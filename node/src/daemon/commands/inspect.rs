@@ -1,0 +1,83 @@
+//! Reports a container's resource use, its specification, and whether it can move.
+
+use std::sync::Arc;
+
+use godwit_protocol::{ContainerId, Millis};
+
+use super::Commands;
+use crate::api::caller::Caller;
+use crate::api::error::ApiProblem;
+use crate::api::operation::{Operation, Target};
+use crate::api::view::{CheckView, ObstacleView, SpecView, StatsView, UsageView};
+use crate::clock::now;
+use crate::daemon::problem::{engine, unknown};
+
+/// CRIU dumps and restores one process after the other.
+const DOWNTIME_PER_PROCESS: u64 = 35;
+
+impl Commands {
+    /// A container's use by its owner, and all else by this site's ledger.
+    pub async fn stats(self: Arc<Self>, container: ContainerId, caller: Caller) -> Result<StatsView, ApiProblem> {
+        let usage = self.remote.ask(Target::Container(container), &caller, Operation::Stats).await?;
+        let known = self.context.ledger.borrow().container(&container).cloned().ok_or_else(|| unknown(&container))?;
+        Ok(StatsView {
+            container,
+            name: known.register.name.to_string(),
+            owner: known.owner,
+            owner_name: self.context.name_of(&known.owner),
+            cpu_m: known.register.profile.cpu,
+            memory_bytes: known.register.profile.memory,
+            usage,
+        })
+    }
+
+    pub(super) async fn usage_here(&self, container: ContainerId) -> Result<Option<UsageView>, ApiProblem> {
+        self.event_loop
+            .core(move |core| {
+                let used = core.load.containers.get(&container);
+                let usage = used.map(|used| UsageView { cpu_m: used.cpu, memory_bytes: used.memory });
+                core.check_owned(&container).map(|()| usage)
+            })
+            .await?
+    }
+
+    pub(super) async fn check_here(&self, container: ContainerId, inventory: bool) -> Result<CheckView, ApiProblem> {
+        self.event_loop.core(move |core| core.is_ours_and_at_rest(&container)).await??;
+        let found = self.context.runtime.movability(container, inventory).await.map_err(engine)?;
+        let register =
+            self.context.ledger.borrow().container(&container).ok_or_else(|| unknown(&container))?.register.clone();
+        let (mode, memory) = (register.profile.mode, found.memory);
+        let usual = self.event_loop.core(move |core| core.site.predict_downtime(now(), mode, memory)).await?;
+        let view = |obstacle: godwit_checkpoint::inventory::Obstacle| ObstacleView {
+            problem: format!("{} {}", obstacle.process.as_deref().unwrap_or("the container"), obstacle.object),
+            remedy: obstacle.remedy,
+        };
+        Ok(CheckView {
+            container,
+            name: register.name.to_string(),
+            movable: found.obstacles.is_empty(),
+            obstacles: found.obstacles.into_iter().map(view).collect(),
+            memory_bytes: memory,
+            processes: found.processes,
+            predicted_downtime_ms: usual.plus(Millis(found.processes.saturating_sub(1) as u64 * DOWNTIME_PER_PROCESS)),
+            inventory: found
+                .inventory
+                .map(serde_json::to_value)
+                .transpose()
+                .map_err(|error| ApiProblem::failed(&error))?,
+        })
+    }
+
+    pub(super) async fn inspect_here(&self, container: ContainerId) -> Result<SpecView, ApiProblem> {
+        self.event_loop.core(move |core| core.check_owned(&container)).await??;
+        let mut deploy = self.context.runtime.inspect(container).await.map_err(engine)?.deploy;
+        deploy.options.files.iter_mut().for_each(|file| file.content.clear());
+        Ok(SpecView {
+            hostname: deploy.hostname(),
+            command: deploy.command,
+            env: deploy.env,
+            volumes: deploy.volumes,
+            options: deploy.options,
+        })
+    }
+}

@@ -1,0 +1,44 @@
+//! Executes operations at this site, and runs the caller's side of the commands that are more than one answer.
+//!
+//! ```text
+//! route ─► Operation ─► remote ─► authority (for another site) ─► execute ─► a feature's handle ─► event loop, engine
+//! ```
+//!
+//! Each command runs in a task of its own, which ends when its caller disconnects.
+
+mod authority;
+mod clients;
+mod deploy;
+mod drain;
+mod exec;
+mod execute;
+mod inspect;
+mod lines;
+mod logs;
+mod volumes;
+
+use std::sync::Arc;
+
+use super::context::SiteContext;
+use super::failover::Protector;
+use super::handoff::ImageTransfers;
+use super::lifecycle::Lifecycle;
+use super::loop_core::LoopHandle;
+use super::reads::Reads;
+use super::remote::Remote;
+use super::services::Services;
+pub(super) use exec::ExecSessions;
+
+/// The handles with which commands are executed.
+pub(super) struct Commands {
+    pub context: Arc<SiteContext>,
+    pub event_loop: LoopHandle<ExecSessions>,
+    pub remote: Arc<Remote>,
+    pub lifecycle: Lifecycle,
+    pub protector: Arc<Protector>,
+    pub services: Arc<Services>,
+    pub reads: Reads,
+    pub images: ImageTransfers,
+    /// A `Bind` record replaces a container's whole list, so two updates in flight would undo each other.
+    pub binding: tokio::sync::Mutex<()>,
+}

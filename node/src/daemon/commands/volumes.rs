@@ -1,0 +1,68 @@
+//! Lists and deletes a tenant's named volumes at all sites.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use godwit_deadline::scaled;
+use godwit_ledger::state::State;
+use godwit_protocol::SiteId;
+use godwit_protocol::operator::TenantName;
+use tokio::time::timeout;
+
+use super::Commands;
+use crate::api::caller::Caller;
+use crate::api::error::ApiProblem;
+use crate::api::operation::{Operation, Target, VolumeScope};
+use crate::api::view::{VolumeList, VolumeView};
+use crate::daemon::lifecycle::admission::volumes_in_use;
+
+/// The time that a site gets to list its volumes.
+const LISTING: Duration = Duration::from_secs(5);
+
+impl Commands {
+    pub async fn volumes(
+        self: Arc<Self>,
+        tenant: Option<TenantName>,
+        caller: Caller,
+    ) -> Result<VolumeList, ApiProblem> {
+        let scope = self.volume_scope(tenant);
+        let (state, mut list) = (self.context.ledger.borrow().clone(), VolumeList::default());
+        let view = |name, site, container| VolumeView { name, site, site_name: self.context.name_of(&site), container };
+        for (name, container) in volumes_in_use(&state, scope.scope) {
+            list.volumes.extend(
+                state.container(&container).map(|known| view(name, known.owner, Some(known.register.name.to_string()))),
+            );
+        }
+        let ask = |site: SiteId| {
+            let asked = self.remote.ask::<Vec<String>>(Target::Site(site), &caller, Operation::Volumes(scope.clone()));
+            let is_there = site == self.context.net.site() || self.context.net.is_connected(&site);
+            async move {
+                (site, if is_there { timeout(scaled(LISTING), asked).await.ok().and_then(Result::ok) } else { None })
+            }
+        };
+        let sites = state.members().map(|member| member.site).filter(|site| state.is_eligible(site));
+        for (site, names) in join_all(sites.map(ask)).await {
+            match names {
+                Some(names) => list.volumes.extend(names.into_iter().map(|name| view(name, site, None))),
+                None => list.silent.push(self.context.name_of(&site)),
+            }
+        }
+        list.volumes.sort();
+        Ok(list)
+    }
+
+    pub async fn remove_volume(
+        self: Arc<Self>,
+        tenant: Option<TenantName>,
+        site: SiteId,
+        name: String,
+        caller: Caller,
+    ) -> Result<(), ApiProblem> {
+        self.remote.ask(Target::Site(site), &caller, Operation::RemoveVolume(self.volume_scope(tenant), name)).await
+    }
+
+    fn volume_scope(&self, tenant: Option<TenantName>) -> VolumeScope {
+        VolumeScope { scope: State::name_scope(Some(&self.context.home(tenant.clone()))), tenant }
+    }
+}

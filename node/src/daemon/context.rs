@@ -1,0 +1,90 @@
+//! The identity, settings and handles that all parts of a running site share, on any thread.
+
+use std::sync::Arc;
+
+use ed25519_dalek::SigningKey;
+use godwit_ledger::state::State;
+use godwit_net::Endpoint;
+use godwit_protocol::handoff::direct::DirectMessage;
+use godwit_protocol::operator::{Home, Mandate, TenantName};
+use godwit_protocol::{Signed, SiteId, Time, Verified};
+use tokio::sync::{broadcast, watch};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use super::gossip::send_direct;
+use super::metrics::Metrics;
+use crate::api::request::Notice;
+use crate::config::Config;
+use crate::runtime::Range;
+use crate::runtime::traits::ContainerRuntime;
+use crate::storage::layout::{ENDED, RESTARTED, STOPPED, UNSETTLED};
+use crate::storage::markers::Markers;
+use crate::storage::operator::Credentials;
+
+/// Reading it never waits for the event loop.
+pub(super) struct SiteContext {
+    pub me: SiteId,
+    pub key: SigningKey,
+    pub operator: Credentials,
+    pub config: Config,
+    /// The address range of the mesh's containers.
+    pub range: Range,
+    /// The start of this process.
+    pub started: Time,
+    pub net: Endpoint,
+    /// The ledger's state after the last committed block.
+    pub ledger: watch::Receiver<State>,
+    pub runtime: Arc<dyn ContainerRuntime>,
+    pub notices: broadcast::Sender<Notice>,
+    pub metrics: Metrics,
+    /// Cancelled when the site stops.
+    pub stopping: CancellationToken,
+}
+
+impl SiteContext {
+    /// A member's name, or the beginning of its id.
+    pub fn name_of(&self, site: &SiteId) -> String {
+        self.ledger.borrow().member(site).map_or_else(|| site.short(), |member| member.name.to_string())
+    }
+
+    /// The operator's mandate for this site, as other sites verify it.
+    pub fn mandate(&self) -> Option<Signed<Mandate>> {
+        self.operator.mandate.clone().map(Verified::into_signed)
+    }
+
+    /// This site as the home of a tenant's container or profile.
+    pub fn home(&self, tenant: Option<TenantName>) -> Home {
+        Home { site: self.me, mandate: self.mandate(), tenant }
+    }
+
+    pub fn send(&self, to: SiteId, word: DirectMessage) {
+        send_direct(&self.net, to, word);
+    }
+
+    /// Tells the operator.
+    pub fn alert(&self, problem: String, remedy: String) {
+        warn!("{problem}");
+        drop(self.notices.send(Notice::Alert { problem, remedy: Some(remedy) }));
+    }
+
+    /// Whether the containers that a reboot has ended are still to be marked.
+    pub fn has_rebooted(&self) -> bool {
+        self.config.data_dir.join(RESTARTED).exists()
+    }
+
+    /// Containers that an operator has stopped, and that a restart of the machine is not to run again.
+    pub fn stopped(&self) -> Markers {
+        Markers(self.config.data_dir.join(STOPPED))
+    }
+
+    /// Containers that ended with the machine and have yet to be started again.
+    pub fn ended(&self) -> Markers {
+        Markers(self.config.data_dir.join(ENDED))
+    }
+
+    /// Containers whose deployment or removal has begun and is not complete.
+    pub fn unsettled(&self) -> Markers {
+        Markers(self.config.data_dir.join(UNSETTLED))
+    }
+}

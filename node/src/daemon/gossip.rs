@@ -1,0 +1,78 @@
+//! Gossip and direct messages, as far as a site and an observer share them.
+
+use std::fs;
+use std::path::Path;
+
+use ed25519_dalek::SigningKey;
+use godwit_ledger::wal::replace;
+use godwit_net::Endpoint;
+use godwit_protocol::bounded::Text;
+use godwit_protocol::handoff::direct::DirectMessage;
+use godwit_protocol::version::{Announcement, NEWEST_RULES, Software};
+use godwit_protocol::{Malformed, Millis, Signed, SiteId, Time};
+use tracing::{debug, warn};
+
+use crate::error::chain;
+use crate::storage::layout::BEGUN;
+
+/// What a site may gossip in one life, however soon after it the next one seems to begin: months at the usual interval.
+const GOSSIP_MAX: u64 = 1 << 20;
+
+/// Every site gossips at least every ten seconds, so a site that has run for this long has heard all that are up.
+pub const SETTLED: Millis = Millis(15_000);
+
+/// This release, as sites announce it.
+pub fn software() -> Software {
+    Software { version: Text::clipped(env!("CARGO_PKG_VERSION")), newest_rules: NEWEST_RULES }
+}
+
+/// Where this life's gossip begins: above all that was said before, by whatever clock. Else the others would refuse it.
+pub fn first_sequence(data: &Path, now: Time) -> u64 {
+    let path = data.join(BEGUN);
+    let before: Option<u64> = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok());
+    let begun = before.map_or(now.0, |before| now.0.max(before.saturating_add(1)));
+    if let Err(error) = replace(&path, format!("{begun}\n").as_bytes()) {
+        warn!(
+            error = chain(&error),
+            "cannot save the gossip sequence: a clock set back may make peers ignore this site"
+        );
+    }
+    begun.saturating_mul(GOSSIP_MAX)
+}
+
+/// Signs an announcement and gossips it in the background.
+pub fn announce(net: &Endpoint, key: &SigningKey, announcement: Announcement) -> Result<(), Malformed> {
+    let (announcement, net) = (Signed::sign(&net.mesh(), key, announcement)?, net.clone());
+    tokio::spawn(async move {
+        if let Err(error) = net.publish_announcement(&announcement).await {
+            debug!(%error, "cannot publish the announcement");
+        }
+    });
+    Ok(())
+}
+
+/// Sends a direct message in the background. Its sender repeats it if it matters.
+pub fn send_direct(net: &Endpoint, to: SiteId, message: DirectMessage) {
+    let net = net.clone();
+    tokio::spawn(async move {
+        if let Err(error) = net.send_word(to, &message).await {
+            debug!(to = %to.short(), %error, "cannot send a direct message");
+        }
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gossip_begins_above_all_that_was_said_before_also_by_a_clock_that_was_ahead() {
+        let data = tempfile::tempdir().unwrap();
+        let begins = |now| first_sequence(data.path(), Time(now));
+        let ahead = begins(9_000_000);
+        let said = ahead + GOSSIP_MAX - 1;
+        let right = begins(1_000);
+        assert!(right > said && begins(1_000) > right);
+        assert_eq!(begins(9_500_000), 9_500_000 * GOSSIP_MAX, "the clock has caught up");
+    }
+}

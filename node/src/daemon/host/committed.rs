@@ -1,0 +1,165 @@
+//! Applies a committed block to everything beside the state machines: routes, admission, history, metrics and waiting requests.
+
+use godwit_ledger::record::{SignedRecord, record_id};
+use godwit_protocol::record::client::ClientChange;
+use godwit_protocol::record::evidence::Penalty;
+use godwit_protocol::record::membership::Change as Membership;
+use godwit_protocol::{Event as Change, RecordId, SiteId, Time, site};
+use tracing::info;
+
+use super::Host;
+use crate::api::request::Notice;
+use crate::clock::now;
+use crate::daemon::failover::forget_home;
+use crate::daemon::loop_core::Fate;
+use crate::daemon::problem::{LOSS_REMEDY, suspended_remedy};
+use crate::daemon::snapshot::quorum;
+
+impl Host {
+    /// A committed block: its records are settled, and what it changed is told to everybody in order.
+    pub(super) fn committed(&mut self, height: u64, time: Time, ids: &[RecordId], changes: Vec<Change>) {
+        self.committed_state.send_replace(self.core.ledger.state().clone());
+        for event in &changes {
+            self.core.history.committed(time, event);
+            self.context.metrics.committed(event);
+            self.failures.committed(time, event, &self.core.history);
+            self.follow(event);
+        }
+        self.measure();
+        // Before anybody hears of the block.
+        self.publish();
+        self.core.records.author.seen(self.core.ledger.state().next_sequence(&self.context.me));
+        for id in ids {
+            self.core.records.author.settle(id);
+            self.core.records.settle(id, Fate::Committed);
+        }
+        self.access.update_gateway(&self.core);
+        for event in changes {
+            drop(self.context.notices.send(Notice::Committed { height, time, event: Box::new(event.clone()) }));
+            // While this site does not know the ledger it acts on none of what was long ago.
+            if self.core.site.is_awake() {
+                self.core.enqueue_site_input(site::Input::Ledger { time, event });
+            }
+        }
+        self.core.enqueue_failover(godwit_ledger::failover::Input::Tick);
+    }
+
+    /// Brings the gauges up to date.
+    pub(super) fn measure(&self) {
+        let state = self.core.ledger.state();
+        let owned = state.containers().filter(|(_, known)| known.owner == self.context.me).count();
+        let gauge = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
+        self.context.metrics.height.set(i64::try_from(state.height().0).unwrap_or(i64::MAX));
+        self.context.metrics.open_offers.set(gauge(state.offers().count()));
+        self.context.metrics.containers.set(gauge(owned));
+    }
+
+    /// Updates the gauges that change without a block.
+    pub(super) fn measure_governance(&self) {
+        let validators = self.core.ledger.state().validators();
+        let down =
+            validators.iter().filter(|site| **site != self.context.me && !self.context.net.is_connected(site)).count();
+        let gauge = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
+        self.context.metrics.validators.set(gauge(validators.len()));
+        self.context.metrics.validators_down.set(gauge(down));
+        self.context.metrics.validator_margin.set(gauge(validators.len() - down) - gauge(quorum(validators.len())));
+        self.context.metrics.proposals_pending.set(gauge(self.governance.pending()));
+    }
+
+    /// A record of ours had no effect.
+    pub(super) fn refused(&mut self, id: &RecordId, why: String) {
+        self.core.records.settle(id, Fate::Refused(why));
+        if let Some(message) = self.core.records.author.settle(id) {
+            self.context.metrics.refuse(message.name());
+            self.core.enqueue_site_input(site::Input::Refused(message));
+        }
+    }
+
+    /// Routes, admission and names follow the ledger.
+    fn follow(&mut self, event: &Change) {
+        let ends = matches!(event, Change::Closed { .. } | Change::Ended { .. } | Change::Returned { .. });
+        if ends && self.core.ledger.dismiss_guests(now()) {
+            self.core.ledger.admit(&self.context.net, &mut self.core.history);
+        }
+        // A site that leaves stays connected for a while, to learn that it has left.
+        if let Some(departed) = self.governance.committed(event, self.core.ledger.state().membership_epoch()) {
+            self.core.ledger.give_up(now(), departed);
+        }
+        if matches!(event, Change::ContainerTagged { .. } | Change::Retired { .. } | Change::ClientChanged { .. }) {
+            self.core.tenants.changed();
+        }
+        match event {
+            Change::Registered { owner, register } => {
+                self.core.routes.container_at(register.container, register.address, *owner);
+                self.core.ledger.container_came(&self.context.net, register);
+            }
+            Change::Received { container, owner, .. } | Change::Returned { container, owner, .. } => {
+                self.core.routes.moved(*container, *owner);
+                // What is followed once more, after a rebuild, was long ago: it may have been stopped since.
+                if self.core.site.is_awake() {
+                    self.context.stopped().clear(container);
+                }
+            }
+            Change::TakenOver { container, owner, .. } | Change::PassedOn { container, owner, .. } => {
+                self.core.routes.taken_over(*container, *owner);
+                if self.core.site.is_awake() {
+                    self.context.stopped().clear(container);
+                }
+            }
+            Change::MemoryLost { container, site, reason, .. } if self.core.site.is_awake() => {
+                let (name, site) = (self.core.history.container(container), self.core.history.site(site));
+                self.context.alert(format!("{name} lost its memory at {site}: {reason}"), LOSS_REMEDY.to_owned());
+            }
+            Change::Retired { container, .. } => {
+                forget_home(&self.context.config.data_dir, *container);
+                self.core.routes.gone(*container);
+                self.context.stopped().clear(container);
+                self.core.ledger.container_went(&self.context.net, container);
+            }
+            Change::ClientChanged { change } => match change {
+                ClientChange::Enroll { client, address, .. } => self.core.routes.client_enrolled(*client, *address),
+                ClientChange::Unenroll { client } => self.core.routes.client_unenrolled(client),
+                ClientChange::Bind { container, clients } => {
+                    self.core.ledger.bind_clients(&self.context.net, *container, clients)
+                }
+            },
+            Change::MembershipChanged { change } => {
+                if let Membership::Rotate(rotation) = change {
+                    self.rotated(rotation.body.old, rotation.author);
+                }
+                self.core.ledger.admit(&self.context.net, &mut self.core.history);
+            }
+            Change::Punished { site, height, sentence } => {
+                let name = self.core.history.site(site);
+                let problem = format!("{name} equivocated at height {height}");
+                match sentence {
+                    Penalty::Removed => self.context.alert(
+                        format!("{problem}: it is removed from the mesh"),
+                        "its operator should find out why; `godwit member admit` admits it again".to_owned(),
+                    ),
+                    Penalty::Suspended => {
+                        self.context
+                            .alert(format!("{problem}: it is suspended and may only vote"), suspended_remedy(&name));
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// A member goes on under another key, with its containers.
+    fn rotated(&mut self, old: SiteId, new: SiteId) {
+        self.core.ledger.give_up(now(), old);
+        if old == self.context.me {
+            info!(site = %new, "this site's key was rotated: restarting with the new key");
+            (self.restart_requested, self.failover.successor) = (true, Some(new));
+            return;
+        }
+        self.core.routes.renamed(old, new);
+    }
+
+    /// The record's id; a record that the replica hands out has one.
+    pub(super) fn id_of(&self, record: &SignedRecord) -> Option<RecordId> {
+        record_id(&self.core.ledger.state().mesh(), record).ok()
+    }
+}

@@ -1,0 +1,206 @@
+//! Turns each event into inputs of the state machines, and steps them until no input is left.
+
+use godwit_ledger::block::may_decide;
+use godwit_ledger::replica;
+use godwit_protocol::handoff::{Action, JournalEntry};
+use godwit_protocol::policy::room::GpuUse;
+use godwit_protocol::site::{self, Observation};
+use godwit_protocol::{ContainerId, Message, Millis, RecordId};
+use tracing::{info, warn};
+
+use super::{Event, Host};
+use crate::api::request::Notice;
+use crate::clock::now;
+use crate::daemon::handoff::Finished;
+use crate::daemon::loop_core::{Fatal, Fate, Step};
+use crate::daemon::warm;
+
+/// Whatever waits for a time waits longer by as much as the clock is set back. More than this is worth a new beginning.
+const SET_BACK: Millis = Millis(5_000);
+
+impl Host {
+    /// One event, with everything that follows from it.
+    pub(super) fn handle(&mut self, event: Event) -> Result<(), Fatal> {
+        let is_tick = matches!(event, Event::Tick);
+        match event {
+            Event::Tick => {
+                self.ticked()?;
+                self.report();
+            }
+            Event::Net(event) => self.handle_net_event(event),
+            Event::Vehicle(input) => self.core.enqueue_site_input(*input),
+            Event::Finished(Finished { task, outcome }) => {
+                if task.action == Action::Discard {
+                    self.core.routes.not_coming(task.container);
+                }
+                if outcome == godwit_protocol::handoff::Outcome::Resumed {
+                    self.lifecycle.supervisor.arrived(task.container, task.offer);
+                }
+                self.core.enqueue_site_input(site::Input::Outcome { offer: task.offer, action: task.action, outcome });
+                if matches!(task.action, Action::Resume | Action::Thaw) {
+                    self.drain()?;
+                    self.resumed(task.container);
+                }
+            }
+            Event::Advance(advance) => {
+                drop(self.context.notices.send(Notice::Progress {
+                    subject: advance.offer.to_string(),
+                    task: format!("pull {:?}", advance.part).to_lowercase(),
+                    done: advance.progress.done,
+                    total: advance.progress.total,
+                }));
+            }
+            Event::Load((mut load, gpu)) => {
+                load.memory = self.warm.discount(load.memory);
+                self.context.metrics.measured(&load);
+                self.measure_governance();
+                self.measure_protection();
+                self.core.load = load.clone();
+                self.lifecycle.observe(&mut self.core);
+                self.report();
+                self.observe_for_placement(gpu);
+                self.core.enqueue_site_input(site::Input::Load(load));
+            }
+            Event::Call(call) => call(self),
+            Event::Timer(token) => self.core.queue.push_back(Step::Replica(replica::Input::Timer(token))),
+            Event::Verified(records) => self.core.queue.push_back(Step::Replica(replica::Input::Records(records))),
+        }
+        self.drain()?;
+        if is_tick {
+            self.observe();
+        }
+        Ok(())
+    }
+
+    /// Publishes a snapshot for reads.
+    pub(super) fn publish(&self) {
+        self.publisher.publish(&self.core, self.failures.forecasts(), self.failover.activating(&self.core));
+    }
+
+    /// Publishes a snapshot with fresh gossip and measurements.
+    pub(super) fn observe(&mut self) {
+        self.publisher.observe(&self.core);
+        self.publish();
+    }
+
+    /// Updates the report of container states that other sites read.
+    fn report(&mut self) {
+        self.lifecycle.report(&self.core, self.failover.report(&self.core));
+    }
+
+    fn resumed(&mut self, container: ContainerId) {
+        self.lifecycle.resumed(container);
+        self.report();
+    }
+
+    fn measure_protection(&mut self) {
+        self.failover.measure(&self.core);
+        if let Some(snapshot) = self.publisher.latest() {
+            snapshot.measure_protection(&self.core.states.table(), &self.context.metrics);
+        }
+    }
+
+    fn observe_for_placement(&mut self, gpu: GpuUse) {
+        let round_trips = self.context.net.take_round_trips().into_iter().map(|(site, span)| Observation::RoundTrip {
+            site,
+            micros: u32::try_from(span.as_micros()).unwrap_or(u32::MAX),
+        });
+        for observation in round_trips.chain([Observation::Gpu(gpu), Observation::Warm(self.warm.sizes())]) {
+            self.core.enqueue_site_input(site::Input::Observed(observation));
+        }
+    }
+
+    /// Steps until nothing follows any more.
+    pub(super) fn drain(&mut self) -> Result<(), Fatal> {
+        while let Some(step) = self.core.queue.pop_front().filter(|_| !self.restart_requested) {
+            match step {
+                Step::Failover(input) => self.failover.step(&mut self.core, input)?,
+                Step::Effects(effects) => drop(self.apply_effects(effects)?),
+                Step::Operator(command, sender) => {
+                    let effects = self.core.site.step(now(), site::Input::Operator(command));
+                    let offers = self.apply_effects(effects)?;
+                    self.observe();
+                    drop(sender.send(offers.first().map(|offer| self.core.records.watch(RecordId(offer.0)))));
+                }
+                Step::Recovered(container) => self.resumed(container),
+                Step::Site(input) => {
+                    let effects = self.core.site.step(now(), input);
+                    self.apply_effects(effects)?;
+                }
+                Step::Replica(input) => {
+                    let effects = self.core.ledger.step(now(), input);
+                    for effect in effects {
+                        self.perform(effect)?;
+                    }
+                    self.wake()?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The brain goes on from the ledger and its promises, as soon as all that these rest on is known here.
+    pub(super) fn wake(&mut self) -> Result<(), Fatal> {
+        if self.core.site.is_awake() || self.restart_requested || !self.core.ledger.is_current() {
+            return Ok(());
+        }
+        self.core.tasks.clear(&self.core.journaled.iter().map(JournalEntry::offer).collect());
+        let (state, now) = (self.core.ledger.state(), now());
+        let (roles, containers, open) = (state.roles(), state.known(now), state.open());
+        self.core.site.recover_extensions(state.site_extensions());
+        let effects = self.core.site.recover(now, roles, containers, open, &self.core.journaled);
+        self.apply_effects(effects)?;
+        if self.context.config.data_dir.join(crate::storage::layout::DRAINED).exists() {
+            info!("this site is still being drained; `godwit drain --off` ends it");
+            self.core.enqueue_site_input(site::Input::Operator(site::OperatorCommand::Drain(true)));
+        }
+        self.lifecycle.wake(&self.core);
+        Ok(())
+    }
+
+    fn ticked(&mut self) -> Result<(), Fatal> {
+        if self.is_set_back() {
+            warn!("the clock was set back: restarting so that handoff timeouts stay correct; containers keep running");
+            self.restart_requested = true;
+            return Ok(());
+        }
+        let bound = Millis(self.core.ledger.state().founding().clock_bound_ms);
+        for (id, message) in self.core.records.author.expire(now(), bound) {
+            self.core.records.settle(&id, Fate::Expired);
+            // A contradiction stays one, however long the mesh could not decide.
+            if let Message::Evidence(evidence) = &message {
+                self.accuse(evidence.clone())?;
+            }
+            self.core.enqueue_site_input(site::Input::Refused(message));
+        }
+        if self.core.ledger.has_ended(now()) {
+            self.core.ledger.admit(&self.context.net, &mut self.core.history);
+        }
+        self.access.listen_for_vehicles(&self.core);
+        warm::evict(&self.warm, &self.core);
+        self.failures.watch(&mut self.core);
+        for offer in self.core.tasks.taken() {
+            self.core.enqueue_site_input(site::Input::Taken(offer));
+        }
+        self.core.enqueue_site_input(site::Input::Tick);
+        self.failover.tidy(&self.core);
+        self.core.enqueue_failover(godwit_ledger::failover::Input::Tick);
+        Ok(())
+    }
+
+    /// Whether the clock was set back, and this site may start anew.
+    fn is_set_back(&mut self) -> bool {
+        let now = now();
+        self.latest = self.latest.max(now);
+        self.latest.since(now) > SET_BACK && self.may_restart()
+    }
+
+    /// Whether so many validators are there that the rest, with as many liars as there can be, decides nothing. Else a
+    /// site that starts does not go on with what it takes over, and a container that lacks memory for long is ended.
+    pub(super) fn may_restart(&self) -> bool {
+        let validators = self.core.ledger.state().validators();
+        let absent =
+            validators.iter().filter(|site| **site != self.context.me && !self.context.net.is_connected(site)).count();
+        !may_decide(absent, validators.len())
+    }
+}

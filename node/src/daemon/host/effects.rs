@@ -1,0 +1,186 @@
+//! Performs the effects of the site state machine and of the replica, in order.
+
+use godwit_ledger::replica::Effect as ReplicaEffect;
+use godwit_protocol::bounded::List;
+use godwit_protocol::capacity::Capacity;
+use godwit_protocol::effect::{Effect, Notice as Told, What};
+use godwit_protocol::handoff::direct::DirectMessage;
+use godwit_protocol::handoff::{Action, JournalEntry};
+use godwit_protocol::record::evidence::Evidence;
+use godwit_protocol::{Message, OfferId, Signed};
+use tracing::{debug, warn};
+
+use super::Host;
+use crate::api::request::Notice;
+use crate::clock::now;
+use crate::daemon::gossip::announce;
+use crate::daemon::handoff::image_transfer;
+use crate::daemon::history::describe::say;
+use crate::daemon::loop_core::{Fatal, container_of};
+use crate::daemon::replica::Left;
+use crate::daemon::warm::accepts_warm_pages;
+use crate::error::chain;
+
+impl Host {
+    /// Does what the replica wants, in order.
+    pub(super) fn perform(&mut self, effect: ReplicaEffect) -> Result<(), Fatal> {
+        match self.core.ledger.perform(&self.context.net, effect)? {
+            None => {}
+            Some(Left::Committed(commit)) => {
+                let header = &commit.committed.block.header;
+                debug!(height = %header.height, records = commit.records.len(), "committed");
+                self.publisher.stored = commit.state;
+                self.committed(header.height.0, header.time, &commit.records, commit.events);
+            }
+            Some(Left::Adopted) => self.restart_requested = true,
+            Some(Left::Refused { id, why }) => {
+                debug!(record = %id.short(), %why, "a record was refused");
+                self.refused(&id, chain(&why));
+            }
+            Some(Left::Gossip(record)) => {
+                // Our own signature is verified once more, which costs less than a second path for trust.
+                let mesh = self.core.ledger.state().mesh();
+                let Ok(record) = Signed::verify(*record, &mesh) else { return Ok(()) };
+                let net = self.context.net.clone();
+                tokio::spawn(async move {
+                    if let Err(error) = net.publish_record(&record).await {
+                        debug!(%error, "cannot gossip a record");
+                    }
+                });
+            }
+            Some(Left::Misbehaved(what)) => self.context.metrics.misbehave(what),
+            Some(Left::Accuse(evidence)) => self.accuse(*evidence)?,
+        }
+        Ok(())
+    }
+
+    /// Does what the brain asks, in order; the offers that were made.
+    pub(super) fn apply_effects(&mut self, effects: Vec<Effect>) -> Result<Vec<OfferId>, Fatal> {
+        let mut offers = Vec::new();
+        for effect in effects {
+            match effect {
+                Effect::Journal(promise) => self.write_journal(promise)?,
+                Effect::Append(message) => {
+                    let is_offer = matches!(message.untagged(), Message::Offer(_));
+                    let id = self.core.append(message)?;
+                    if is_offer {
+                        offers.push(id.into());
+                    }
+                }
+                Effect::Yield { to, body } => {
+                    let signed = Signed::sign(&self.core.ledger.state().mesh(), &self.context.key, body)?;
+                    self.context.send(to, DirectMessage::Yield(signed.into_signed()));
+                }
+                Effect::Say { to, word } => self.context.send(to, word),
+                Effect::Do(task) => {
+                    let mut known = self.core.known(&task.container, matches!(task.action, Action::Prepare { .. }));
+                    known.guard = Some(self.failover.guard_of(&self.core, &task));
+                    let state = self.core.ledger.state();
+                    let (auction, image) = (state.offer(&task.offer), self.core.site.image_of(&task.container));
+                    known.source = auction.map(|auction| auction.source);
+                    known.variant = image.filter(|image| auction.is_some_and(|open| open.body.needs.image != image.id));
+                    if let Action::Prepare { source } = task.action {
+                        known.members = image_transfer::members_with(known.image, source, state, &self.context.net);
+                        known.accepts_warm_pages = accepts_warm_pages(&self.core, &source);
+                    }
+                    if let Action::Serve { .. } = task.action {
+                        self.execs.end(&mut self.core, task.container);
+                    }
+                    if let Some(awake) = self.hooks.end() {
+                        self.core.tasks.start_other(task.container, awake.cancelled_owned());
+                    }
+                    self.core.tasks.start(task, known);
+                }
+                Effect::Renew => {
+                    if self.may_restart() {
+                        self.context.alert(
+                            "a receipt came late, or this machine's clock is ahead: restarting this site".to_owned(),
+                            "if every incoming container causes this, check the clock: `godwit doctor`".to_owned(),
+                        );
+                        self.restart_requested = true;
+                    }
+                }
+                Effect::Gossip(capacity) => {
+                    let relays = List::first(self.context.net.reach().hidden_behind());
+                    let capacity = Capacity { height: self.core.ledger.state().height(), relays, ..capacity };
+                    let capacity = Signed::sign(&self.core.ledger.state().mesh(), &self.context.key, capacity)?;
+                    let net = self.context.net.clone();
+                    tokio::spawn(async move {
+                        if let Err(error) = net.publish_capacity(&capacity).await {
+                            debug!(%error, "cannot gossip this site's capacity");
+                        }
+                    });
+                }
+                Effect::Announce(announcement) => {
+                    self.access.gateway.announce(Signed::sign(
+                        &self.context.net.mesh(),
+                        &self.context.key,
+                        announcement.clone(),
+                    )?);
+                    announce(&self.context.net, &self.context.key, announcement)?;
+                }
+                Effect::Power(power) => self.hooks.perform(&self.core, power),
+                Effect::Tell(told) => self.tell(&told),
+            }
+        }
+        Ok(offers)
+    }
+
+    fn write_journal(&mut self, promise: JournalEntry) -> Result<(), Fatal> {
+        let JournalEntry::Closed { offer } = promise else {
+            self.journal.append(&promise)?;
+            self.core.journaled.push(promise);
+            return Ok(());
+        };
+        let promised = self.core.journaled.iter().filter(|promise| promise.offer() == offer).find_map(container_of);
+        // Rewritten without the offer: the journal holds only what still binds.
+        self.core.journaled.retain(|promise| promise.offer() != offer);
+        self.journal.rewrite(&self.core.journaled)?;
+        if let Some(container) = promised.or_else(|| self.core.history.container_of(&offer)) {
+            self.core.tasks.clean(container, offer);
+        }
+        Ok(())
+    }
+
+    /// Says in the ledger that a validator contradicted itself, unless that is settled.
+    pub(super) fn accuse(&mut self, evidence: Evidence) -> Result<(), Fatal> {
+        if self.core.ledger.state().judge(&evidence).is_ok() {
+            self.core.append(Message::Evidence(evidence))?;
+        }
+        Ok(())
+    }
+
+    fn tell(&mut self, told: &Told) {
+        if let Some(step) = self.core.history.local(now(), self.context.me, told.offer, &told.what) {
+            self.publish();
+            drop(self.context.notices.send(Notice::Step { offer: told.offer, step }));
+        }
+        let alert = match &told.what {
+            What::Step(_) => return,
+            What::Failed(action, reason) => {
+                warn!(offer = %told.offer.short(), ?action, reason = say(reason), "a step of a handoff failed");
+                return;
+            }
+            What::Undecided => (
+                format!("handoff {}: the ledger has not committed an outcome", told.offer.short()),
+                "check that more than two thirds of the validators are up and connected: godwit sites",
+            ),
+            What::Dependent(limit) => (
+                format!(
+                    "handoff {}: the container has depended on its source for longer than {limit}",
+                    told.offer.short()
+                ),
+                "check the source and the link to it: if the source fails, the memory that is still there is lost",
+            ),
+            What::Unclear(reason) => (
+                format!(
+                    "handoff {}: cannot tell whether the container resumed here: {}",
+                    told.offer.short(),
+                    say(reason)
+                ),
+                "check the engine (docker ps -a); if the container runs here, the handoff continues once it answers",
+            ),
+        };
+        self.context.alert(alert.0, alert.1.to_owned());
+    }
+}

@@ -1,0 +1,147 @@
+//! Handles messages from the network: verifies them and passes them to the state machines.
+
+use std::time::Instant;
+
+use godwit_ledger::record::{SignedRecord, VerifiedRecord};
+use godwit_ledger::replica::{self, LedgerMessage};
+use godwit_net::{Frame, NetEvent, Refusal};
+use godwit_protocol::handoff::direct::DirectMessage;
+use godwit_protocol::signed::Keys;
+use godwit_protocol::{ContainerId, Message, SiteId, site};
+use tracing::{debug, warn};
+
+use super::Host;
+use crate::clock::now;
+use crate::daemon::loop_core::Step;
+
+impl Host {
+    pub(super) fn handle_net_event(&mut self, event: NetEvent) {
+        match event {
+            NetEvent::Connected(site) => {
+                self.subscriptions.connected(site);
+                self.core.queue.push_back(Step::Replica(replica::Input::Connected(site)));
+            }
+            NetEvent::Disconnected(site) => {
+                self.subscriptions.disconnected(site);
+                self.core.queue.push_back(Step::Replica(replica::Input::Disconnected(site)));
+            }
+            NetEvent::Ledger { from, bytes } => match LedgerMessage::decode(&bytes) {
+                Ok(LedgerMessage::Records(records)) => self.verify(from, bytes, records.into_inner()),
+                Ok(message) => self.core.queue.push_back(Step::Replica(replica::Input::Message { from, message })),
+                Err(error) => {
+                    debug!(from = %from.short(), %error, "a malformed ledger message");
+                    self.context.net.metrics().refuse(Refusal::Malformed);
+                }
+            },
+            NetEvent::Record(record) => {
+                self.answer_uncommitted_offer(&record);
+                self.core.queue.push_back(Step::Replica(replica::Input::Record(*record)));
+            }
+            NetEvent::Capacity(capacity) => {
+                let (site, address, height) = (capacity.author, capacity.body.address, capacity.body.height);
+                self.core.enqueue_site_input(site::Input::Capacity(*capacity));
+                let state = self.core.ledger.state();
+                let moves = |id: &ContainerId| state.container(id).is_some_and(|known| known.open.is_some());
+                self.core.routes.site_at(site, address, self.context.net.is_reached_at(&site, address.0));
+                self.core.routes.set_again(Instant::now(), moves);
+                self.core.queue.push_back(Step::Replica(replica::Input::Reach { site, height }));
+            }
+            NetEvent::Word { from, word } => self.handle_direct_message(from, word),
+            NetEvent::Announcement(announcement) => {
+                self.access.gateway.announce((*announcement).clone());
+                self.core.enqueue_site_input(site::Input::Announcement(*announcement));
+            }
+            NetEvent::Report(report) => self.core.enqueue_site_input(site::Input::Report(*report)),
+            NetEvent::Refused { peer, what } => debug!(peer = ?peer.map(|peer| peer.short()), %what, "refused"),
+        }
+    }
+
+    /// Verifies records that were sent directly, away from the loop. Their frame counts against the sender's share of memory
+    /// until that is done, which bounds how many wait.
+    fn verify(&self, from: SiteId, frame: Frame, mut records: Vec<SignedRecord>) {
+        records.retain(|record| !self.core.ledger.knows(record));
+        if records.is_empty() || !self.core.ledger.state().validators().contains(&self.context.me) {
+            return;
+        }
+        let (mesh, verified, metrics) =
+            (self.core.ledger.state().mesh(), self.verified.clone(), self.context.net.metrics().clone());
+        tokio::task::spawn_blocking(move || {
+            let (mut keys, mut good) = (Keys::default(), Vec::with_capacity(records.len()));
+            for record in records {
+                match record.verify_with(&mesh, &mut keys) {
+                    Ok(record) => good.push(record),
+                    Err(error) => {
+                        warn!(from = %from.short(), %error, "a record is refused");
+                        metrics.refuse(Refusal::Forged);
+                        break;
+                    }
+                }
+            }
+            if !good.is_empty() {
+                // The loop goes only when the site stops.
+                drop(verified.send(good));
+            }
+            drop(frame);
+        });
+    }
+
+    /// An offer on its way into the ledger is answered at once, if the ledger would take it.
+    fn answer_uncommitted_offer(&mut self, record: &VerifiedRecord) {
+        let Message::Offer(body) = record.body.message.untagged() else { return };
+        let state = self.core.ledger.state();
+        if let (Ok(()), Some(id)) = (state.check(record, now()), self.id_of(record)) {
+            let (source, expires) = (record.author, record.body.expires);
+            let (offer, body, attributes) = (id.into(), body.clone(), record.body.message.attributes().clone());
+            self.core.enqueue_site_input(site::Input::HeardTagged { offer, source, body, attributes, expires });
+        }
+    }
+
+    fn handle_direct_message(&mut self, from: SiteId, word: DirectMessage) {
+        let mesh = self.core.ledger.state().mesh();
+        match word {
+            DirectMessage::Yield(yielded) => match yielded.verify(&mesh) {
+                Ok(yielded) => self.core.enqueue_site_input(site::Input::Yielded(yielded)),
+                Err(error) => {
+                    warn!(from = %from.short(), %error, "a yield is refused");
+                    self.context.net.metrics().refuse(Refusal::Forged);
+                }
+            },
+            DirectMessage::Report(report) => match report.verify(&mesh) {
+                Ok(report) => self.core.enqueue_site_input(site::Input::Report(report)),
+                Err(error) => {
+                    warn!(from = %from.short(), %error, "a report is refused");
+                    self.context.net.metrics().refuse(Refusal::Forged);
+                }
+            },
+            DirectMessage::Attachment(attachment) => match attachment.verify(&mesh) {
+                Ok(attachment) if self.access.gateway.attached(&attachment) => {
+                    self.core.enqueue_site_input(site::Input::Attached(attachment));
+                }
+                // A former serving site repeats an attachment until it learns the next.
+                Ok(_) => {}
+                Err(_) => self.context.net.metrics().refuse(Refusal::Forged),
+            },
+            DirectMessage::Fix(fix) => match fix.verify(&mesh) {
+                Ok(fix) => self.core.enqueue_site_input(site::Input::Fix(fix)),
+                Err(_) => self.context.net.metrics().refuse(Refusal::Forged),
+            },
+            DirectMessage::Failover(message) => {
+                self.core.enqueue_failover(godwit_ledger::failover::Input::Message(from, message));
+            }
+            DirectMessage::Preparing { offer, attempt } => {
+                self.core.enqueue_site_input(site::Input::Preparing { from, offer, attempt })
+            }
+            DirectMessage::ImageWanted { offer } => {
+                let state = self.core.ledger.state();
+                let Some(auction) = state.offer(&offer) else { return };
+                let image = self.core.site.image_of(&auction.body.container).map(|image| image.id);
+                match image {
+                    Some(image) if auction.source == self.context.me && auction.winner() == Some(from) => {
+                        self.core.tasks.serve_image(auction.body.container, offer, image, from);
+                    }
+                    _ => debug!(from = %from.short(), offer = %offer.short(), "ignoring an unexpected image request"),
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! Decides whether this site takes a deployment, and chooses the new container's home, name and priority.
+
+use godwit_ledger::state::State;
+use godwit_protocol::application::Naming;
+use godwit_protocol::bounded::Text;
+use godwit_protocol::cluster::PodHome;
+use godwit_protocol::operator::Home;
+use godwit_protocol::profile::{Urgency, profile_id};
+use godwit_protocol::record::membership::Role;
+use godwit_protocol::version::TAGGED_RULES;
+use godwit_protocol::{ContainerId, Hash, SiteId};
+
+use crate::api::error::{ApiProblem, Kind};
+use crate::api::view::Deploy;
+use crate::daemon::failover::protection_for;
+use crate::daemon::loop_core::LoopCore;
+use crate::daemon::problem::unknown_profile;
+use crate::daemon::spec::naming;
+use crate::options::capability_names;
+
+/// The most bytes of a name.
+const NAME_MAX: usize = 63;
+
+/// Checks that this site takes a deployment, before any image is pulled. Returns the container's name and home.
+pub(in crate::daemon) fn admit_deploy(
+    core: &LoopCore,
+    deploy: &Deploy,
+) -> Result<(Text<63>, Option<Home>), ApiProblem> {
+    core.is_aware()?;
+    if core.ledger.state().member(&core.context.me).is_none_or(|member| member.role == Role::Observer) {
+        return Err(ApiProblem::new(Kind::Conflict, "this site is an observer: it runs no containers"));
+    }
+    if core.site.is_draining() {
+        let fault = ApiProblem::new(Kind::Conflict, "this site is being drained");
+        return Err(fault.remedy("`godwit drain --off`, or deploy at another site"));
+    }
+    core.site.admission().check_pod(pod_home(core, deploy).as_ref()).map_err(|why| {
+        ApiProblem::new(Kind::Conflict, format!("this site cannot run the container: {why}"))
+            .remedy("apply a MobilePod with kubectl in a cluster, and deploy other containers at other sites")
+    })?;
+    let home = home_for(core, deploy)?;
+    let name = name_for(core, deploy, home.as_ref())?;
+    check_grants(core, deploy, core.context.me)?;
+    check_volumes(core, deploy, home.as_ref())?;
+    protection_for(core, deploy)?;
+    Ok((name, home))
+}
+
+pub(super) fn pod_home(core: &LoopCore, deploy: &Deploy) -> Option<PodHome> {
+    let cluster = core.site.admission().node.as_ref().map(|node| node.cluster.clone()).unwrap_or_default();
+    Some(PodHome { cluster, namespace: Text::clipped(&deploy.options.pod.as_ref()?.namespace) })
+}
+
+/// The home of a container that this site registers; none under rules 1.
+fn home_for(core: &LoopCore, deploy: &Deploy) -> Result<Option<Home>, ApiProblem> {
+    let (rules, tenant) = (core.ledger.state().rules(), deploy.tenant.clone());
+    match &tenant {
+        None if rules < TAGGED_RULES => Ok(None),
+        Some(_) if rules < TAGGED_RULES => {
+            let error = format!("tenants need rules {TAGGED_RULES}, and the mesh follows rules {rules}");
+            Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"))
+        }
+        Some(name) if name.as_str().is_empty() => Err(ApiProblem::new(Kind::Invalid, "`tenant` is empty")),
+        _ => Ok(Some(core.context.home(tenant))),
+    }
+}
+
+/// The priority from the deployment's profile, which is the tenant's own or else the one without a tenant.
+pub(super) fn urgency(core: &LoopCore, deploy: &Deploy, home: Option<&Home>) -> Result<Option<Urgency>, ApiProblem> {
+    let Some(name) = &deploy.profile else { return Ok(None) };
+    let homes = home.into_iter().flat_map(|home| [home.clone(), Home { tenant: None, ..home.clone() }]);
+    let mut found = homes.filter_map(|home| core.ledger.state().profile(&profile_id(&home, name.as_str())));
+    let profile = &found.next().ok_or_else(|| unknown_profile(name.as_str()))?.profile;
+    if deploy.cpu_m > profile.cpu || deploy.memory_bytes > profile.memory || deploy.gpu > profile.gpu {
+        let quotas = format!("{} of CPU, {} of memory and {} GPUs", profile.cpu, profile.memory, profile.gpu);
+        return Err(ApiProblem::new(Kind::Conflict, format!("the profile `{name}` allows at most {quotas}"))
+            .remedy("lower the container's limits, or choose another profile: `godwit profile list`"));
+    }
+    Ok(Some(Urgency { profile: name.clone(), priority: profile.priority }))
+}
+
+/// Refuses capabilities that the deployment's site does not grant, if that is this one.
+pub(in crate::daemon) fn check_grants(core: &LoopCore, deploy: &Deploy, site: SiteId) -> Result<(), ApiProblem> {
+    let (home, added) = (home_for(core, deploy)?, deploy.options.added_capabilities());
+    let names = naming(deploy) != Naming::default() || deploy.options.volume_prefix.is_some();
+    if home.is_none() && (added.0 != 0 || names) {
+        let error = format!("added capabilities, named volumes and aliases need rules {TAGGED_RULES}");
+        return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
+    }
+    let refused = capability_names(core.site.admission().refused(core.context.me, home.as_ref(), added).0).join(", ");
+    if site == core.context.me && !refused.is_empty() {
+        return Err(ApiProblem::new(
+            Kind::Forbidden,
+            format!("this site does not grant a tenant's container {refused}"),
+        )
+        .remedy("its operator can add them to the setting `guest_capabilities`"));
+    }
+    Ok(())
+}
+
+/// A volume moves with its container, so only one can have it.
+fn check_volumes(core: &LoopCore, deploy: &Deploy, home: Option<&Home>) -> Result<(), ApiProblem> {
+    let (state, wanted) = (core.ledger.state(), &deploy.options.named_volumes);
+    let mut used = (!wanted.is_empty()).then(|| volumes_in_use(state, State::name_scope(home))).into_iter().flatten();
+    match used.find(|(name, _)| wanted.contains_key(name)) {
+        Some((name, user)) => {
+            let error = format!("the container {} uses the volume `{name}`", core.history.container(&user));
+            Err(ApiProblem::new(Kind::Conflict, error).remedy("a volume moves with one container: give each its own"))
+        }
+        None => Ok(()),
+    }
+}
+
+fn name_for(core: &LoopCore, deploy: &Deploy, home: Option<&Home>) -> Result<Text<NAME_MAX>, ApiProblem> {
+    let is_taken = |name: &str| home.is_some_and(|home| core.ledger.state().is_name_taken(home, name));
+    match &deploy.name {
+        Some(name) if is_taken(name.as_str()) => {
+            Err(ApiProblem::new(Kind::Conflict, format!("the name `{name}` is taken by another container"))
+                .remedy(format!("choose another `--name`, or remove that container first: `godwit rm --force {name}`")))
+        }
+        Some(name) => Ok(name.clone()),
+        None => Ok(derived(deploy.image.as_str(), is_taken)),
+    }
+}
+
+/// Each named volume that a container of the scope uses, with that container.
+pub(in crate::daemon) fn volumes_in_use(state: &State, scope: Hash) -> impl Iterator<Item = (String, ContainerId)> {
+    state.containers().flat_map(move |(id, _)| {
+        let naming = state
+            .container_attributes(id)
+            .get::<Naming>()
+            .filter(|_| State::name_scope(state.home(id).as_ref()) == scope);
+        naming.unwrap_or_default().volumes.into_inner().into_iter().map(|name| (name.to_string(), *id))
+    })
+}
+
+/// The last part of an image's reference, with the first suffix that makes it free.
+fn derived(image: &str, is_taken: impl Fn(&str) -> bool) -> Text<NAME_MAX> {
+    let base = image.rsplit('/').next().unwrap_or(image);
+    let base = Text::clipped(base.split(['@', ':']).next().unwrap_or(base));
+    let (mut name, mut number) = (base.clone(), 1_u32);
+    while is_taken(name.as_str()) {
+        number += 1;
+        name = with_suffix(&base, &number.to_string());
+    }
+    name
+}
+
+/// Appends `-suffix`, in place of the name's end if necessary.
+pub(super) fn with_suffix(name: &Text<NAME_MAX>, suffix: &str) -> Text<NAME_MAX> {
+    let mut name = name.to_string();
+    while name.len() + 1 + suffix.len() > NAME_MAX && name.pop().is_some() {}
+    Text::clipped(&format!("{name}-{suffix}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_derived_name_gets_the_first_free_suffix_and_still_fits() {
+        let derive = |image: &str, taken: &[&str]| derived(image, |name| taken.contains(&name)).to_string();
+        assert_eq!(derive("redis", &[]), "redis");
+        assert_eq!(derive("registry.example:5000/team/redis:7", &[]), "redis");
+        assert_eq!(derive("redis@sha256:00", &["redis", "redis-2", "redis-4"]), "redis-3");
+        let long = "x".repeat(NAME_MAX);
+        assert_eq!(derive(&long, &[&long]), format!("{}-2", &long[2..]));
+    }
+}

@@ -1,0 +1,177 @@
+//! Keeps this site's report current.
+//!
+//! The load monitor lists the running containers each second anyway. The engine is asked about a container only if that list
+//! contradicts the last answer, and now and then about one that does not run.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use godwit_deadline::scaled;
+use godwit_protocol::bounded::List;
+use godwit_protocol::{ContainerId, Epoch};
+
+use super::{Lifecycle, LifecycleHost};
+use crate::daemon::failover::ProtectionReport;
+use crate::daemon::loop_core::LoopCore;
+use crate::daemon::problem::in_time;
+use crate::daemon::states::report::{Condition, ENTRIES_MAX, Entry, Report};
+use crate::runtime::State;
+
+/// The interval at which a container that does not run is inspected again. It may have been removed from the engine.
+const RECHECK: Duration = Duration::from_secs(10);
+
+/// An engine that has not listed its containers for this long counts as absent.
+const SILENCE: Duration = Duration::from_secs(7);
+
+/// The engine's answers about this site's containers.
+#[derive(Default)]
+pub(in crate::daemon) struct Observations {
+    /// Each container that this site owned at the last measurement.
+    owned: BTreeMap<ContainerId, Option<Observation>>,
+    /// The containers whose periodic inspection is under way.
+    inspecting: BTreeSet<ContainerId>,
+    measured: Option<Instant>,
+    /// Whether each container has been inspected since the site started.
+    is_ready: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Observation {
+    epoch: Epoch,
+    /// None if the engine did not answer.
+    state: Option<State>,
+    /// Whether the container was certainly this site's, and had no open offer, when the engine was asked.
+    was_at_rest: bool,
+    asked: Instant,
+}
+
+impl Observations {
+    /// The containers of which the engine has answered, each with its epoch at that time.
+    pub fn states(&self) -> Vec<(ContainerId, Epoch, State)> {
+        self.owned.iter().filter_map(|(id, seen)| Some((*id, seen.as_ref()?.epoch, seen.as_ref()?.state?))).collect()
+    }
+}
+
+impl Observation {
+    fn holds(&self, epoch: Epoch, is_measured: bool) -> bool {
+        self.epoch == epoch
+            && match self.state {
+                Some(State::Running) => is_measured,
+                Some(State::Ended { .. }) => !is_measured && self.asked.elapsed() < RECHECK,
+                Some(_) => !is_measured && self.was_at_rest && self.asked.elapsed() < RECHECK,
+                None => false,
+            }
+    }
+}
+
+impl Lifecycle {
+    /// Asks the engine about a container when it is first polled, and resolves once the report has the answer.
+    pub(super) fn inspection(&self, core: &LoopCore, container: ContainerId) -> impl Future<Output = ()> + use<> {
+        let epoch = core.ledger.state().container(&container).map_or(Epoch(0), |known| known.epoch);
+        let was_at_rest = core.site.is_awake() && core.is_ours_and_at_rest(&container).is_ok();
+        let (runtime, event_loop) = (Arc::clone(&core.context.runtime), self.event_loop.clone());
+        async move {
+            let asked = Instant::now();
+            let state = in_time(async move { runtime.state(container).await }).await.and_then(Result::ok);
+            let observation = Observation { epoch, state, was_at_rest, asked };
+            drop(event_loop.ask(move |host, core| host.record(core, container, observation)).await);
+        }
+    }
+}
+
+impl LifecycleHost {
+    /// Inspects the containers whose last observation the new measurement contradicts.
+    pub fn observe(&mut self, core: &mut LoopCore) {
+        let mut before = std::mem::take(&mut self.observed.owned);
+        let mut doubtful = Vec::new();
+        for (id, known) in core.ledger.state().containers().filter(|(_, known)| known.owner == core.context.me) {
+            let observation = before.remove(id).flatten();
+            let holds = observation.is_some_and(|it| it.holds(known.epoch, core.load.containers.contains_key(id)));
+            doubtful.extend((!holds && !core.load.engine_absent && !core.site.is_frozen(id)).then_some(*id));
+            self.observed.owned.insert(*id, observation);
+        }
+        self.observed.measured = Some(Instant::now());
+        for container in doubtful {
+            if self.observed.inspecting.insert(container) {
+                let (inspection, event_loop) =
+                    (self.handle.inspection(core, container), self.handle.event_loop.clone());
+                tokio::spawn(async move {
+                    inspection.await;
+                    event_loop.tell(move |host, _| {
+                        host.observed.inspecting.remove(&container);
+                        host.observed.is_ready |= host.observed.inspecting.is_empty();
+                    });
+                });
+            }
+        }
+        self.observed.is_ready |= self.observed.inspecting.is_empty();
+        self.supervise(core);
+    }
+
+    fn record(&mut self, core: &mut LoopCore, container: ContainerId, observation: Observation) {
+        let known = self.observed.owned.entry(container).or_default();
+        if known.is_none_or(|known| known.asked <= observation.asked)
+            && known.replace(observation).is_some_and(|before| before.state != observation.state)
+        {
+            core.enqueue_failover(godwit_ledger::failover::Input::Outdated(container));
+        }
+        // At the start all containers are inspected at once, and the next tick publishes them together.
+        if observation.state != Some(State::Running) || !self.observed.inspecting.contains(&container) {
+            self.publish_states(core);
+        }
+    }
+
+    /// Forgets the observation of a container that a handoff has just resumed.
+    pub fn resumed(&mut self, container: ContainerId) {
+        self.observed.owned.insert(container, None);
+    }
+
+    /// Updates this site's report, which is sent if it has changed.
+    pub fn report(&mut self, core: &LoopCore, protection: ProtectionReport) {
+        self.protection = protection;
+        self.publish_states(core);
+    }
+
+    /// Updates the containers' part of this site's report.
+    pub(super) fn publish_states(&self, core: &LoopCore) {
+        if !self.observed.is_ready {
+            return;
+        }
+        let entries: Vec<Entry> =
+            self.observed.owned.iter().filter_map(|(id, seen)| self.entry(core, *id, *seen)).collect();
+        let answers =
+            !core.load.engine_absent && self.observed.measured.is_some_and(|at| at.elapsed() < scaled(SILENCE));
+        let is_complete = answers && entries.len() <= ENTRIES_MAX;
+        let early_exits = List::first(self.supervisor.early_exits.iter().copied());
+        let ProtectionReport { copies, faults } = self.protection.clone();
+        core.states.set_own(
+            core.context.me,
+            Report { is_complete, entries: List::first(entries), early_exits, copies, faults },
+        );
+    }
+
+    fn entry(&self, core: &LoopCore, container: ContainerId, seen: Option<Observation>) -> Option<Entry> {
+        let known = core.ledger.state().container(&container).filter(|known| known.owner == core.context.me)?;
+        let frozen = Condition::Frozen { offer: known.open };
+        let (health, restarts) = self.supervisor.status(&container);
+        let condition = match seen.filter(|seen| seen.epoch == known.epoch) {
+            _ if core.site.is_frozen(&container) || core.is_activating(&container) => frozen,
+            Some(Observation { state: Some(State::Ended { code }), .. }) => Condition::Exited { code },
+            Some(Observation { state: Some(State::Running), .. }) | None => {
+                (health.is_some() || restarts > 0).then_some(Condition::Running)?
+            }
+            // It has arrived, and is being restored.
+            Some(Observation { state: Some(State::Prepared), .. }) if known.open.is_some() => frozen,
+            Some(Observation { state: Some(_), was_at_rest: true, .. }) => Condition::Missing,
+            Some(_) => Condition::Unknown,
+        };
+        Some(Entry {
+            container,
+            epoch: known.epoch,
+            condition,
+            health: health.filter(|_| condition == Condition::Running),
+            restarts,
+        })
+    }
+}

@@ -1,0 +1,200 @@
+//! Starts, stops, removes and offers a local container at an operator's request.
+
+use std::sync::Arc;
+
+use godwit_protocol::record::register::Retire;
+use godwit_protocol::site::OperatorCommand;
+use godwit_protocol::{ContainerId, Message, Millis, OfferId, SiteId};
+use tracing::warn;
+
+use super::Lifecycle;
+use crate::api::error::{ApiProblem, Kind};
+use crate::clock::now;
+use crate::daemon::loop_core::{Completion, LoopCore, Step, TICK};
+use crate::daemon::problem::{engine, stopping};
+use crate::daemon::routing::tenants;
+use crate::runtime::{Error, State};
+
+/// The longest wait for the withdrawal of an offer ahead of time, which takes a block or two. It is below the API's deadline.
+const WITHDRAWAL_WAIT: Millis = Millis(5_000);
+
+impl Lifecycle {
+    pub async fn start(&self, container: ContainerId) -> Result<(), ApiProblem> {
+        self.event_loop.ask(move |host, core| host.handle.begin_start(core, container)).await??.wait().await
+    }
+
+    pub async fn stop(&self, container: ContainerId) -> Result<(), ApiProblem> {
+        self.after_withdrawal(container, move |this, core| this.begin_stop(core, container)).await?.wait().await
+    }
+
+    /// Retires a container and removes it from the engine. Without `force` it must be stopped.
+    pub async fn remove(&self, container: ContainerId, force: bool) -> Result<(), ApiProblem> {
+        self.after_withdrawal(container, move |this, core| this.begin_removal(core, container, force))
+            .await?
+            .wait()
+            .await
+    }
+
+    /// Offers a container, and returns the offer once it is committed.
+    pub async fn migrate(&self, container: ContainerId, prefer: Option<SiteId>) -> Result<OfferId, ApiProblem> {
+        let offered = self.after_withdrawal(container, move |_, core| {
+            check_movable(core, &container)?;
+            Ok(core.enqueue_operator(OperatorCommand::Migrate { container, prefer }))
+        });
+        let offer = offered.await?.await.map_err(|_| stopping())?.ok_or_else(|| {
+            ApiProblem::new(Kind::Conflict, "an offer for the container is already pending")
+                .remedy("watch it with `godwit offers`")
+        })?;
+        offer.committed().await.map(OfferId::from)
+    }
+
+    /// Withdraws the container's offer ahead of time, if it has one, and then runs `act` on the loop. After [`WITHDRAWAL_WAIT`]
+    /// it runs `act` anyway, which then reports the open offer.
+    async fn after_withdrawal<T: Send + 'static>(
+        &self,
+        container: ContainerId,
+        act: impl FnOnce(&Self, &mut LoopCore) -> Result<T, ApiProblem> + Copy + Send + 'static,
+    ) -> Result<T, ApiProblem> {
+        let (until, mut is_first) = (now().after(WITHDRAWAL_WAIT), true);
+        loop {
+            let attempt = self.event_loop.ask(move |host, core| {
+                if is_first {
+                    let effects = core.site.make_way(now(), &container);
+                    core.queue.push_back(Step::Effects(effects));
+                }
+                let waits = core.site.is_offered_ahead(now(), &container) && now() < until;
+                (!waits).then(|| act(&host.handle, core))
+            });
+            if let Some(result) = attempt.await? {
+                return result;
+            }
+            is_first = false;
+            tokio::time::sleep(TICK).await;
+        }
+    }
+
+    fn begin_start(&self, core: &mut LoopCore, container: ContainerId) -> Result<Completion<()>, ApiProblem> {
+        core.is_aware()?;
+        core.is_ours_and_at_rest(&container)?;
+        self.context.stopped().clear(&container);
+        self.context.ended().clear(&container);
+        let starting = self.starting(core, container);
+        Ok(core.in_turn(container, async move { starting.await.map_err(engine) }))
+    }
+
+    /// Starts a stopped container when it is polled: after its tenant is isolated, and before its state is reported.
+    pub(super) fn starting(
+        &self,
+        core: &LoopCore,
+        container: ContainerId,
+    ) -> impl Future<Output = Result<(), Error>> + use<> {
+        let (runtime, isolation) = (Arc::clone(&core.context.runtime), core.isolation_of(&container));
+        let (inspection, protector) = (self.inspection(core, container), Arc::clone(&self.protector));
+        async move {
+            if let Some(isolation) = isolation {
+                isolation.enforce().await?;
+            }
+            protector.lease_for_start(container).await?;
+            let started = runtime.start(container).await;
+            inspection.await;
+            started
+        }
+    }
+
+    /// In its turn: a handoff that began meanwhile would have it run on elsewhere. One that was taken over is stopped
+    /// at once: its turn would come when it has all of its memory, which may be never. Its handoff ends with that, and
+    /// its source forgets it. So one that has ended for want of memory is left alone while it can go on there.
+    fn begin_stop(&self, core: &mut LoopCore, container: ContainerId) -> Result<Completion<()>, ApiProblem> {
+        let state = core.ledger.state();
+        let open = state.container(&container).and_then(|known| state.offer(&known.open?));
+        let source = open.filter(|auction| auction.receiver() == Some(core.context.me)).map(|auction| auction.source);
+        let arrives = source.is_some();
+        if !arrives {
+            core.is_ours_and_at_rest(&container)?;
+        }
+        let has_source = source.is_some_and(|source| !core.is_away(&source));
+        if let Err(error) = core.context.stopped().set(&container) {
+            warn!(%container, %error, "cannot mark the container as stopped: a reboot will start it again");
+        }
+        let (runtime, marks) = (Arc::clone(&core.context.runtime), core.context.stopped());
+        let inspection = self.inspection(core, container);
+        let stop = async move {
+            if has_source && matches!(runtime.state(container).await, Ok(State::Ended { .. })) {
+                let fault = ApiProblem::new(
+                    Kind::Conflict,
+                    "the container exited here during its handoff; its source has a copy",
+                );
+                return Err(fault.remedy("`godwit health` shows how to resume it at the source"));
+            }
+            let stopped = runtime.stop(container).await;
+            if stopped.as_ref().is_err_and(|error| !error.cause.is_unclear()) {
+                // It runs on, and is to do so after a restart of the machine, too.
+                marks.clear(&container);
+            }
+            inspection.await;
+            stopped.map_err(engine)
+        };
+        Ok(if arrives { Completion::spawn(stop) } else { core.in_turn(container, stop) })
+    }
+
+    fn begin_removal(
+        &self,
+        core: &LoopCore,
+        container: ContainerId,
+        force: bool,
+    ) -> Result<Completion<()>, ApiProblem> {
+        core.is_aware()?;
+        // A container that does not come up after a takeover can be given up.
+        let is_down = core.is_activating(&container) && !core.site.is_busy(&container);
+        if !is_down {
+            core.is_ours_and_at_rest(&container)?;
+        }
+        let state = core.ledger.state();
+        let known = state.container(&container).zip(state.home(&container));
+        let note = known.and_then(|(known, home)| tenants::note(known.register.address, &home));
+        Ok(Completion::spawn(self.clone().take_down(container, note, force)))
+    }
+
+    async fn take_down(self, container: ContainerId, note: Option<String>, force: bool) -> Result<(), ApiProblem> {
+        let (runtime, unsettled) = (&self.context.runtime, self.unsettled());
+        let state = runtime.state(container).await.map_err(engine)?;
+        if state == State::Running && !force {
+            return Err(ApiProblem::new(Kind::Conflict, "the container is running")
+                .remedy("`godwit stop` it first, or `godwit rm --force`"));
+        }
+        let marks = unsettled.marks.clone();
+        let taken = async {
+            // A tenant's container stays isolated until it is gone from the engine.
+            note.map_or(Ok(()), |note| marks.annotate(&container, &note))
+                .map_err(|error| ApiProblem::failed(&error))?;
+            // First out of the mesh: a container that nobody may offer any more can be removed in peace.
+            self.event_loop.append(Message::Retire(Retire { container })).await?;
+            runtime.remove(container).await.map_err(|error| {
+                engine(error)
+                    .remedy("the container has left the mesh; this site removes it from the engine as soon as it can")
+            })
+        };
+        unsettled.carry_out(container, taken).await
+    }
+}
+
+fn check_movable(core: &LoopCore, container: &ContainerId) -> Result<(), ApiProblem> {
+    core.is_aware()?;
+    core.is_ours_and_at_rest(container)?;
+    if !core.ledger.state().is_eligible(&core.context.me) {
+        return Err(ApiProblem::new(
+            Kind::Conflict,
+            "this site may not offer containers: see its role in `godwit status`",
+        ));
+    }
+    if core.site.is_movable(container) {
+        return Ok(());
+    }
+    let why = if core.site.has_criu() {
+        "this site cannot checkpoint the container's GPU state"
+    } else {
+        "this site cannot checkpoint a stateful container: its CRIU is missing, too old, or fails on this kernel"
+    };
+    Err(ApiProblem::new(Kind::Conflict, why)
+        .remedy("`godwit doctor` says what is missing; restart godwit once that is fixed"))
+}

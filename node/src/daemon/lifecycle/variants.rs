@@ -1,0 +1,83 @@
+//! Finds a stateless container's image for the mesh's other architectures, by asking one site of each to resolve its reference.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use godwit_deadline::scaled;
+use godwit_protocol::bounded::{List, Text};
+use godwit_protocol::container::Image;
+use godwit_protocol::policy::facts::{ImageVariants, MAX_VARIANTS};
+use godwit_protocol::{ImageId, SiteId};
+use tracing::info;
+
+use crate::api::caller::Caller;
+use crate::api::operation::{Operation, Target};
+use crate::clock::now;
+use crate::daemon::context::SiteContext;
+use crate::daemon::loop_core::LoopCore;
+use crate::daemon::remote::Remote;
+
+/// The sites of one architecture that are asked, and the time that they have together.
+const ASKED_MAX: usize = 3;
+const RESOLVE_WAIT: Duration = Duration::from_secs(120);
+
+type Architecture = Text<16>;
+
+/// The search for one container's images.
+pub(super) struct VariantSearch {
+    context: Arc<SiteContext>,
+    remote: Arc<Remote>,
+    own: Architecture,
+    others: BTreeMap<Architecture, Vec<SiteId>>,
+}
+
+impl VariantSearch {
+    /// None in a mesh of one architecture.
+    pub fn new(core: &LoopCore, remote: &Arc<Remote>) -> Option<Self> {
+        let own = core.site.capacity(now())?.platform.architecture;
+        let mut others: BTreeMap<Architecture, Vec<SiteId>> = BTreeMap::new();
+        for (site, capacity) in
+            core.site.heard(now()).filter(|(_, has)| has.accepting && has.platform.architecture != own)
+        {
+            others.entry(capacity.platform.architecture.clone()).or_default().push(*site);
+        }
+        (!others.is_empty()).then(|| Self {
+            context: Arc::clone(&core.context),
+            remote: Arc::clone(remote),
+            own,
+            others,
+        })
+    }
+
+    /// The images with this reference at the other architectures.
+    pub async fn resolve(&self, reference: &Text<255>) -> Vec<(Architecture, ImageId)> {
+        let resolve = async |(architecture, sites): (&Architecture, &Vec<SiteId>)| {
+            let found = tokio::time::timeout(scaled(RESOLVE_WAIT), self.ask(sites, reference)).await.ok().flatten();
+            Some((architecture.clone(), found?))
+        };
+        join_all(self.others.iter().take(MAX_VARIANTS - 1).map(resolve)).await.into_iter().flatten().collect()
+    }
+
+    /// The attribute for a container that runs `image` here. An engine may pull a single-architecture image anywhere, so
+    /// the same id is no variant.
+    pub fn variants(&self, image: &Image, found: Vec<(Architecture, ImageId)>) -> Option<ImageVariants> {
+        let others = found.into_iter().filter(|(_, id)| *id != image.id);
+        let mut all: Vec<_> = others.map(|(architecture, id)| (architecture, Image { id, ..image.clone() })).collect();
+        all.push((self.own.clone(), image.clone()));
+        (all.len() > 1).then(|| ImageVariants(List::first(all)))
+    }
+
+    async fn ask(&self, sites: &[SiteId], reference: &Text<255>) -> Option<ImageId> {
+        for site in sites.iter().take(ASKED_MAX) {
+            match self.remote.ask(Target::Site(*site), &Caller::local(), Operation::Resolve(reference.clone())).await {
+                Ok(image) => return Some(image),
+                Err(problem) => {
+                    info!(site = self.context.name_of(site), %reference, %problem, "no image for its architecture")
+                }
+            }
+        }
+        None
+    }
+}

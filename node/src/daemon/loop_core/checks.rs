@@ -1,0 +1,90 @@
+//! The checks that precede an action on a container: who owns it, and whether this site can be certain of that.
+
+use godwit_ledger::block::is_quorum;
+use godwit_protocol::{ContainerId, SiteId};
+
+use super::{LoopCore, container_of};
+use crate::api::error::{ApiProblem, Kind};
+use crate::clock::now;
+use crate::daemon::gossip::SETTLED;
+use crate::daemon::problem::{UNAWARE_REMEDY, unknown};
+use crate::daemon::replica::UNAWARE;
+
+impl LoopCore {
+    /// Whether this site holds a container by the ledger.
+    pub fn owns(&self, container: &ContainerId) -> bool {
+        self.ledger.state().container(container).is_some_and(|known| known.owner == self.context.me)
+    }
+
+    pub fn is_ours_and_at_rest(&self, container: &ContainerId) -> Result<(), ApiProblem> {
+        if !self.owns(container) {
+            return Err(self.elsewhere(container));
+        }
+        match self.ledger.state().container(container).and_then(|known| known.open) {
+            Some(offer) => {
+                Err(ApiProblem::new(Kind::Conflict, format!("the container is migrating: offer {}", offer.short()))
+                    .remedy(format!("wait for it: `godwit timeline {}`, or see `godwit health`", offer.short())))
+            }
+            None if self.site.is_frozen(container) => {
+                Err(ApiProblem::new(Kind::Conflict, "the container is still frozen after a failed handoff")
+                    .remedy("try again when it runs: `godwit ps`"))
+            }
+            None if self.is_activating(container) => {
+                Err(ApiProblem::new(Kind::Conflict, "the container is being brought up after the loss of its site")
+                    .remedy("try again when it runs; `godwit health` says why it does not"))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Whether this site knows what was decided: whose a container is, and what is frozen.
+    pub fn is_aware(&self) -> Result<(), ApiProblem> {
+        if self.site.is_awake() {
+            return Ok(());
+        }
+        Err(ApiProblem::new(Kind::Unavailable, UNAWARE).remedy(UNAWARE_REMEDY))
+    }
+
+    /// Whether a site does not answer. A connection to one that was cut off stays open for half a minute.
+    pub fn is_away(&self, site: &SiteId) -> bool {
+        let now = now();
+        now.since(self.context.started) > SETTLED && self.site.heard(now).all(|(heard, _)| heard != site)
+    }
+
+    pub fn elsewhere(&self, container: &ContainerId) -> ApiProblem {
+        match self.ledger.state().container(container) {
+            Some(known) => {
+                let owner = self.history.site(&known.owner);
+                ApiProblem::new(Kind::Conflict, format!("the container is at {owner}"))
+                    .remedy("run the command at that site; after `godwit upgrade`, commands reach other sites")
+            }
+            None => unknown(container),
+        }
+    }
+
+    /// Whether this site has yet to bring a container up, or has passed it on.
+    pub fn is_activating(&self, container: &ContainerId) -> bool {
+        self.failover.is_activating(self.ledger.state(), container)
+    }
+
+    /// Whether the ledger names a container; unknown while a handoff of it is not settled here, or blocks may be missing.
+    pub fn is_named(&self, container: &ContainerId) -> Option<bool> {
+        let is_promised = self.journaled.iter().filter_map(container_of).any(|promised| promised == *container);
+        let is_known = || self.ledger.state().container(container).is_some();
+        (self.has_all_blocks() && !is_promised).then(is_known)
+    }
+
+    /// Whether so many validators say that they are no further that the others cannot have decided more.
+    fn has_all_blocks(&self) -> bool {
+        let (state, now) = (self.ledger.state(), now());
+        let (validators, height) = (state.validators(), state.height());
+        let no_further = self.site.heard(now).filter(|(site, has)| validators.contains(site) && has.height <= height);
+        let own = usize::from(validators.contains(&self.context.me));
+        self.site.is_awake() && is_quorum(no_further.count() + own, validators.len())
+    }
+
+    /// Fails with the owner's name unless this site owns the container.
+    pub fn check_owned(&self, container: &ContainerId) -> Result<(), ApiProblem> {
+        if self.owns(container) { Ok(()) } else { Err(self.elsewhere(container)) }
+    }
+}

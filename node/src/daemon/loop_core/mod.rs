@@ -1,0 +1,140 @@
+//! The part of the event loop's state that every feature works with: the three state machines and their queue of inputs.
+//!
+//! A feature keeps its own state, and gets the [`LoopCore`] as an argument. It reaches a feature above it only by queueing a [`Step`].
+
+mod checks;
+mod handle;
+mod records;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use godwit_ledger::{failover, replica};
+use godwit_protocol::ContainerId;
+use godwit_protocol::effect::Effect;
+use godwit_protocol::handoff::JournalEntry;
+use godwit_protocol::site::{self, Load, Site};
+use tokio::sync::oneshot;
+
+use super::context::SiteContext;
+use super::handoff::{Known, Tasks};
+use super::history::History;
+use super::replica::Ledger;
+use super::routing::Routes;
+use super::routing::tenants::Tenants;
+use super::states::States;
+use crate::api::error::ApiProblem;
+use crate::storage::journal;
+pub(super) use handle::{Completion, LoopHandle};
+pub(super) use records::{Fate, PendingRecord, Records};
+
+/// The interval of the state machines' ticks: a tenth of their shortest timeout.
+pub(super) const TICK: Duration = Duration::from_millis(200);
+
+pub(super) struct LoopCore {
+    pub context: Arc<SiteContext>,
+    pub site: Site,
+    pub ledger: Ledger,
+    pub failover: failover::Failover,
+    /// The loop empties this queue after each event.
+    pub queue: VecDeque<Step>,
+    pub records: Records,
+    /// The journal's entries of the handoffs that are still open.
+    pub journaled: Vec<JournalEntry>,
+    pub tasks: Tasks,
+    pub routes: Routes,
+    pub tenants: Tenants,
+    pub states: States,
+    pub history: History,
+    /// The latest measurement of this site.
+    pub load: Load,
+}
+
+/// Work that the loop does before it takes the next event.
+pub(super) enum Step {
+    Failover(failover::Input),
+    Site(site::Input),
+    Replica(replica::Input),
+    /// Effects that the site state machine has returned outside a step.
+    Effects(Vec<Effect>),
+    /// An operator's input. Once its effects are published, the sender gets the first offer among them.
+    Operator(site::OperatorCommand, oneshot::Sender<Option<PendingRecord>>),
+    /// A recovery has tried to bring a container up, so the last observation of that container is void.
+    Recovered(ContainerId),
+}
+
+/// An error after which the site must stop.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Fatal {
+    /// A handoff must not take a step that its journal lacks.
+    #[error("cannot write the handoff journal")]
+    Journal(#[from] journal::Error),
+    /// A vote that may be forgotten must not be cast.
+    #[error(transparent)]
+    Ledger(#[from] super::replica::Error),
+    /// A lease that may be forgotten must not be granted.
+    #[error("cannot store the duration of a lease")]
+    Lease(#[source] std::io::Error),
+    /// A container that was passed on must never be started here.
+    #[error("cannot store the outcome of a recovery")]
+    Verdict(#[source] std::io::Error),
+    /// A message of this site exceeds a limit, which is a bug.
+    #[error("cannot encode this site's own message")]
+    Malformed(#[from] godwit_protocol::Malformed),
+}
+
+impl LoopCore {
+    pub fn enqueue_site_input(&mut self, input: site::Input) {
+        self.queue.push_back(Step::Site(input));
+    }
+
+    pub fn enqueue_failover(&mut self, input: failover::Input) {
+        self.queue.push_back(Step::Failover(input));
+    }
+
+    /// Queues a [`Step::Operator`].
+    pub fn enqueue_operator(&mut self, command: site::OperatorCommand) -> oneshot::Receiver<Option<PendingRecord>> {
+        let (sender, offer) = oneshot::channel();
+        self.queue.push_back(Step::Operator(command, sender));
+        offer
+    }
+
+    /// Runs `work` in a container's queue of tasks. A handoff that begins later waits for it.
+    pub fn in_turn<T: Send + 'static>(
+        &mut self,
+        container: ContainerId,
+        work: impl Future<Output = Result<T, ApiProblem>> + Send + 'static,
+    ) -> Completion<T> {
+        let (work, completion) = Completion::of(work);
+        self.tasks.start_other(container, work);
+        completion
+    }
+
+    /// What the ledger knows of a container, with the conditions on it if it `arrives`.
+    pub fn known(&self, container: &ContainerId, arrives: bool) -> Known {
+        let state = self.ledger.state();
+        // A container that has left the mesh is only ever dropped, which needs no image.
+        let mut known = state.container(container).map_or_else(Known::gone, |known| Known::of(known, &self.context.me));
+        known.image = self.site.image_of(container).map_or(known.image, |image| image.id);
+        if arrives {
+            known.capabilities = state.container_attributes(container).get().unwrap_or_default();
+            known.scope = godwit_ledger::state::State::name_scope(state.home(container).as_ref());
+            known.isolation = self.isolation_of(container);
+        }
+        known
+    }
+
+    /// The handle on which a container's start must wait; none for the default tenant.
+    pub fn isolation_of(&self, container: &ContainerId) -> Option<Tenants> {
+        self.ledger.state().home(container)?.tenant.map(|_| self.tenants.clone())
+    }
+}
+
+/// The container that a promise is about, if it says so: the first one of each handoff does.
+pub(super) fn container_of(promise: &JournalEntry) -> Option<ContainerId> {
+    match promise {
+        JournalEntry::Bid { container, .. } | JournalEntry::Freeze { container, .. } => Some(*container),
+        _ => None,
+    }
+}

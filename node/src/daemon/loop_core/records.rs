@@ -1,0 +1,82 @@
+//! Appends this site's records to the ledger, and reports their fate to the tasks that wait for them.
+
+use std::collections::BTreeMap;
+
+use godwit_ledger::author::Author;
+use godwit_ledger::replica;
+use godwit_protocol::{Malformed, Message, RecordId};
+use tokio::sync::oneshot;
+use tracing::debug;
+
+use super::{LoopCore, Step};
+use crate::api::error::{ApiProblem, Kind};
+use crate::clock::now;
+use crate::daemon::problem::stopping;
+
+/// This site's records that are not committed yet.
+pub struct Records {
+    pub author: Author,
+    waiting: BTreeMap<RecordId, oneshot::Sender<Fate>>,
+}
+
+/// The outcome of a record.
+pub enum Fate {
+    Committed,
+    /// The ledger refused the record for this reason.
+    Refused(String),
+    /// The record was not committed in time.
+    Expired,
+}
+
+/// A record that was submitted to the replica.
+pub struct PendingRecord {
+    id: RecordId,
+    fate: oneshot::Receiver<Fate>,
+}
+
+impl Records {
+    pub const fn new(author: Author) -> Self {
+        Self { author, waiting: BTreeMap::new() }
+    }
+
+    /// To be called before the replica's next step, which may decide the record's fate.
+    pub fn watch(&mut self, id: RecordId) -> PendingRecord {
+        let (sender, fate) = oneshot::channel();
+        self.waiting.insert(id, sender);
+        PendingRecord { id, fate }
+    }
+
+    pub fn settle(&mut self, id: &RecordId, fate: Fate) {
+        if let Some(waiting) = self.waiting.remove(id) {
+            drop(waiting.send(fate));
+        }
+    }
+}
+
+impl PendingRecord {
+    /// Waits for the record's block, and returns the record's id.
+    pub async fn committed(self) -> Result<RecordId, ApiProblem> {
+        match self.fate.await.map_err(|_| stopping())? {
+            Fate::Committed => Ok(self.id),
+            Fate::Refused(why) => Err(ApiProblem::new(Kind::Conflict, format!("the ledger refused the record: {why}"))),
+            Fate::Expired => Err(ApiProblem::new(Kind::Unavailable, "the ledger did not commit the record in time")
+                .remedy("more than two thirds of the validators must be up and connected: `godwit sites`")),
+        }
+    }
+}
+
+impl LoopCore {
+    /// Signs a record, and queues it for the replica.
+    pub fn append(&mut self, message: Message) -> Result<RecordId, Malformed> {
+        debug!(message = message.name(), "append");
+        let (id, record) = self.records.author.write(now(), message)?;
+        self.queue.push_back(Step::Replica(replica::Input::Submit(record)));
+        Ok(id)
+    }
+
+    /// As [`Self::append`], for a request that waits for the record.
+    pub fn submit(&mut self, message: Message) -> Result<PendingRecord, ApiProblem> {
+        let id = self.append(message).map_err(|error| ApiProblem::failed(&error))?;
+        Ok(self.records.watch(id))
+    }
+}

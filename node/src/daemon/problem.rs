@@ -1,0 +1,92 @@
+//! The API problems that several parts of the daemon report, each with its remedy.
+
+use std::time::Duration;
+
+use godwit_deadline::scaled;
+use godwit_ledger::state::State;
+use godwit_protocol::ContainerId;
+use godwit_protocol::version::TAGGED_RULES;
+
+use crate::api::error::{ApiProblem, Kind};
+use crate::runtime::{self, ErrorKind};
+
+/// The deadline of a query to the engine. It is below the API's 10 s, so that the ledger's part of an answer still arrives.
+const ENGINE_WAIT: Duration = Duration::from_secs(7);
+
+pub const UNAWARE_REMEDY: &str = "wait a moment; if this persists, check the other sites and the network between them";
+
+pub const LOSS_REMEDY: &str =
+    "it runs with its last files; check its data, and see `godwit timeline` for the copies that were tried";
+
+/// What operators do about a member that is suspended.
+pub fn suspended_remedy(name: &str) -> String {
+    format!("decide with the other operators: `godwit member remove {name}`, or `godwit member readmit {name}`")
+}
+
+pub fn stopping() -> ApiProblem {
+    ApiProblem::new(Kind::Unavailable, "the site is stopping")
+}
+
+pub fn unknown(container: &ContainerId) -> ApiProblem {
+    ApiProblem::new(Kind::NotFound, format!("container {container} is not in the mesh"))
+        .remedy("`godwit ps` lists the containers")
+}
+
+pub fn engine(error: runtime::Error) -> ApiProblem {
+    let mut fault = ApiProblem::failed(&error);
+    if matches!(error.cause, ErrorKind::StillRunning | ErrorKind::NotRunning | ErrorKind::Frozen) {
+        fault.kind = Kind::Conflict;
+    }
+    if matches!(error.cause, ErrorKind::Spec(_)) {
+        fault.kind = Kind::Invalid;
+    }
+    let remedy = match error.cause {
+        ErrorKind::NotRunning => {
+            Some("the container may be migrating here: try again in a moment, or see `godwit health`")
+        }
+        ref cause => cause.remedy(),
+    };
+    match remedy {
+        Some(remedy) => fault.remedy(remedy),
+        None => fault,
+    }
+}
+
+/// What the engine answers, unless it takes too long. It is not broken off then: it may be connecting, for all who ask.
+pub async fn in_time<T: Send + 'static>(question: impl Future<Output = T> + Send + 'static) -> Option<T> {
+    tokio::time::timeout(scaled(ENGINE_WAIT), tokio::spawn(question)).await.ok()?.ok()
+}
+
+pub fn unknown_profile(name: &str) -> ApiProblem {
+    ApiProblem::new(Kind::NotFound, format!("there is no profile `{name}`"))
+        .remedy("`godwit profile list` lists the profiles")
+}
+
+pub fn check_client_rules(state: &State) -> Result<(), ApiProblem> {
+    match state.rules() {
+        rules if rules < TAGGED_RULES => {
+            let text =
+                format!("enrolling and binding clients needs rules {TAGGED_RULES}, and the mesh follows rules {rules}");
+            Err(ApiProblem::new(Kind::Conflict, text).remedy("run `godwit upgrade` first"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// A failed write to the data directory.
+#[allow(clippy::needless_pass_by_value)] // the shape that `map_err` wants
+pub fn unsaved(error: std::io::Error) -> ApiProblem {
+    ApiProblem::failed(&error).remedy("free space on the data directory's disk or repair it, then try again")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn whoever_stops_a_container_that_does_not_run_yet_is_told_to_ask_again() {
+        let fault = engine(runtime::Error { operation: "stop", container: None, cause: ErrorKind::NotRunning });
+        assert_eq!(fault.kind, Kind::Conflict);
+        assert!(fault.remedy.is_some_and(|remedy| remedy.contains("try again")));
+    }
+}

@@ -1,0 +1,128 @@
+//! The immutable copy of a site's knowledge from which reads are answered.
+
+mod protection;
+mod publish;
+pub mod views;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use godwit_ledger::block::Height;
+use godwit_ledger::state::State;
+use godwit_protocol::attributes::Attributes;
+use godwit_protocol::bounded::Text;
+use godwit_protocol::capacity::{Capacity, Share};
+use godwit_protocol::operator::{Home, Realm};
+use godwit_protocol::policy::Limits;
+use godwit_protocol::policy::facts::SiteTraits;
+use godwit_protocol::site::{Sighting, Use};
+use godwit_protocol::{Address, Bytes, ClientId, ContainerId, MilliCpu, SiteId, Time};
+
+use super::failures::Forecasts;
+use super::history::History;
+use crate::api::caller::Caller;
+use crate::api::view::RouteView;
+use crate::runtime::Range;
+pub(super) use publish::{Publisher, Snapshots};
+
+/// A site's knowledge at one moment. Making one copies no table.
+#[derive(Clone, Debug)]
+pub struct Snapshot {
+    pub me: SiteId,
+    pub realm: Realm,
+    pub range: Range,
+    pub limits: Limits,
+    /// The state after the last block that is in the store and in `history`.
+    pub state: State,
+    /// The oldest block in the store.
+    pub base: Height,
+    pub history: History,
+    pub draining: bool,
+    pub abstains: bool,
+    /// Whether the site knows all that it has acted on.
+    pub is_awake: bool,
+    /// Its containers that are frozen in a handoff, or still to be brought up after a takeover.
+    pub frozen: Vec<ContainerId>,
+    pub forecasts: Arc<Forecasts>,
+    pub observed: Arc<Observed>,
+}
+
+/// Gossip and measurements, as of the loop's last tick.
+#[derive(Clone, Debug, Default)]
+pub struct Observed {
+    pub at: Time,
+    /// The members, this site among them.
+    pub sites: BTreeMap<SiteId, Peer>,
+    /// The running containers of this site.
+    pub usage: BTreeMap<ContainerId, Use>,
+    pub clients: BTreeMap<ClientId, Sighting>,
+}
+
+/// This site's view of one member.
+#[derive(Clone, Debug, Default)]
+pub struct Peer {
+    pub connected: bool,
+    pub relay: Option<SiteId>,
+    pub route: Option<RouteView>,
+    /// None while the member is not heard.
+    pub resources: Option<Resources>,
+    /// Its last announcement, however old.
+    pub attributes: Option<Arc<Attributes>>,
+    /// Whether that announcement is recent.
+    pub announces: bool,
+    pub traits: Option<SiteTraits>,
+    /// The measured round trip from this site.
+    pub round_trip_us: Option<u32>,
+}
+
+/// A [`Capacity`] without its long list of CPU features.
+#[derive(Clone, Debug)]
+pub struct Resources {
+    pub at: Time,
+    pub height: Height,
+    pub address: Address,
+    pub network: Text<64>,
+    pub cpu: Share<MilliCpu>,
+    pub memory: Share<Bytes>,
+    pub gpu: Share<u16>,
+    pub accepting: bool,
+}
+
+impl From<&Capacity> for Resources {
+    fn from(capacity: &Capacity) -> Self {
+        let &Capacity { at, height, address, cpu, memory, gpu, accepting, .. } = capacity;
+        Self { at, height, address, network: capacity.network.clone(), cpu, memory, gpu, accepting }
+    }
+}
+
+impl Snapshot {
+    pub fn resources(&self, site: &SiteId) -> Option<&Resources> {
+        self.observed.sites.get(site)?.resources.as_ref()
+    }
+
+    pub fn is_heard(&self, site: &SiteId) -> bool {
+        *site == self.me || self.resources(site).is_some()
+    }
+
+    pub fn home(&self, container: &ContainerId) -> Option<Home> {
+        self.state.container_attributes(container).get()
+    }
+
+    /// Whether a home is another operator's site.
+    pub fn is_foreign(&self, home: &Home) -> bool {
+        home.site != self.me && home.realm() != self.realm
+    }
+
+    /// Whether the caller may know of a container. A tenant knows of none that has left the mesh.
+    pub fn shows(&self, caller: &Caller, container: &ContainerId) -> bool {
+        caller.tenant.is_none()
+            || self
+                .home(container)
+                .is_some_and(|home| caller.sees_tenant(home.tenant.as_ref().map(Text::as_str), self.is_foreign(&home)))
+    }
+}
+
+/// More than two thirds of so many validators.
+pub(super) const fn quorum(validators: usize) -> usize {
+    validators * 2 / 3 + 1
+}

@@ -1,0 +1,106 @@
+//! The event loop's side of reads: it publishes a snapshot after each block, each step of a handoff, and each tick.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use godwit_ledger::state::State;
+use godwit_ledger::store::Archive;
+use godwit_protocol::{ContainerId, SiteId};
+use tokio::sync::watch;
+
+use super::{Observed, Peer};
+use super::{Resources, Snapshot};
+use crate::api::error::ApiProblem;
+use crate::clock::now;
+use crate::daemon::failures::Forecasts;
+use crate::daemon::loop_core::LoopCore;
+use crate::daemon::problem::stopping;
+
+/// The loop's end of the snapshots.
+pub struct Publisher {
+    snapshots: watch::Sender<Option<Arc<Snapshot>>>,
+    pub archive: Arc<Archive>,
+    /// The state after the last stored block. The replica's may be several blocks ahead while it catches up.
+    pub stored: State,
+    /// None until the site has recovered.
+    observed: Option<Arc<Observed>>,
+}
+
+/// The readers' end of the snapshots.
+#[derive(Clone)]
+pub struct Snapshots(pub watch::Receiver<Option<Arc<Snapshot>>>);
+
+impl Snapshots {
+    /// The newest snapshot, once the site has recovered.
+    pub async fn latest(&self) -> Result<Arc<Snapshot>, ApiProblem> {
+        let mut snapshots = self.0.clone();
+        let published = snapshots.wait_for(Option::is_some).await.map_err(|_| stopping())?;
+        published.clone().ok_or_else(stopping)
+    }
+}
+
+impl Publisher {
+    pub fn new(archive: Archive, stored: State) -> Self {
+        Self { snapshots: watch::Sender::new(None), archive: Arc::new(archive), stored, observed: None }
+    }
+
+    /// The last published snapshot; none until the site has recovered.
+    pub fn latest(&self) -> Option<Arc<Snapshot>> {
+        self.snapshots.borrow().clone()
+    }
+
+    pub fn subscribe(&self) -> Snapshots {
+        Snapshots(self.snapshots.subscribe())
+    }
+
+    /// Publishes the ledger's state and the history. It costs a few microseconds in a mesh of any size.
+    pub fn publish(&self, core: &LoopCore, forecasts: Arc<Forecasts>, activating: Vec<ContainerId>) {
+        if self.observed.is_some() {
+            self.snapshots.send_replace(Some(Arc::new(self.snapshot(core, forecasts, activating))));
+        }
+    }
+
+    /// Copies gossip and measurements for the next snapshots, which takes some time for each member.
+    pub fn observe(&mut self, core: &LoopCore) {
+        let now = now();
+        let own = core.site.capacity(now);
+        let heard = core.site.heard(now).chain(own.iter().map(|own| (&core.context.me, own)));
+        let mut resources: BTreeMap<SiteId, Resources> = heard.map(|(site, has)| (*site, has.into())).collect();
+        let before = self.observed.take().unwrap_or_default();
+        let peer = |site: SiteId| {
+            let announced = core.site.announced(now, &site).map(Arc::new);
+            let peer = Peer {
+                connected: site == core.context.me || core.context.net.is_connected(&site),
+                relay: core.context.net.relay_of(&site),
+                route: core.routes.to(&site).filter(|_| site != core.context.me),
+                resources: resources.remove(&site),
+                announces: announced.is_some(),
+                traits: core.site.traits(&site),
+                round_trip_us: core.site.round_trip_us(&core.context.me, &site),
+                attributes: announced.or_else(|| before.sites.get(&site)?.attributes.clone()),
+            };
+            (site, peer)
+        };
+        let sites = core.ledger.state().members().map(|member| member.site).map(peer).collect();
+        let (usage, clients) = (core.load.containers.clone(), core.site.sightings(now).collect());
+        self.observed = Some(Arc::new(Observed { at: now, sites, usage, clients }));
+    }
+
+    fn snapshot(&self, core: &LoopCore, forecasts: Arc<Forecasts>, activating: Vec<ContainerId>) -> Snapshot {
+        Snapshot {
+            me: core.context.me,
+            realm: core.context.operator.realm(core.context.me),
+            range: core.context.range,
+            limits: core.context.config.limits.clone(),
+            state: self.stored.clone(),
+            base: core.ledger.base(),
+            history: core.history.clone(),
+            draining: core.site.is_draining(),
+            abstains: core.ledger.abstains(),
+            is_awake: core.site.is_awake(),
+            frozen: core.site.frozen().chain(activating).collect(),
+            forecasts,
+            observed: self.observed.clone().unwrap_or_default(),
+        }
+    }
+}
