@@ -3,8 +3,10 @@
 //! Compiled only for tests. With `GODWIT_BLESS=1` the tests rewrite the files instead of comparing them.
 
 mod api;
+mod attributes;
 mod commands;
 mod metrics;
+mod parameters;
 mod settings;
 
 use std::fs;
@@ -13,6 +15,9 @@ use std::path::Path;
 /// The command that rewrites all generated files.
 const BLESS: &str =
     "GODWIT_BLESS=1 cargo nextest run --workspace --features godwit-sim/planted --lib -E 'test(/^reference::/)'";
+
+/// The repository's root directory.
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 /// A Markdown page, built block by block.
 struct Page(String);
@@ -57,7 +62,7 @@ fn link(heading: &str) -> String {
 
 /// Fails unless the file, named from the repository's root, holds `expected`.
 fn assert_current(file: &str, expected: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(file);
+    let path = Path::new(ROOT).join(file);
     if std::env::var("GODWIT_BLESS").is_ok_and(|value| value == "1") {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, expected).unwrap();
@@ -75,6 +80,16 @@ fn the_command_reference_is_current() {
 #[test]
 fn the_settings_reference_is_current() {
     assert_current("docs/reference/settings.md", &settings::page().0);
+}
+
+#[test]
+fn the_parameters_reference_is_current() {
+    assert_current("docs/reference/parameters.md", &parameters::page().0);
+}
+
+#[test]
+fn the_attributes_reference_is_current() {
+    assert_current("docs/reference/attributes.md", &attributes::page().0);
 }
 
 #[test]
