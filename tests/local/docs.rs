@@ -1,5 +1,5 @@
-//! Checks the manual: its links, anchors and repository paths exist, the README leads to every page, the README is short,
-//! and the default suite tests every page.
+//! Checks the manual: its links, anchors and repository paths exist, the index lists every page, the README is short and
+//! repeats the measured figures exactly, and the default suite tests every page.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -8,7 +8,13 @@ use crate::tracked;
 
 const README: &str = "README.md";
 
-/// Its table names the default suite's tests of each page.
+/// The manual's index. Each page in the first column of its tables has a row of tests in [`TESTING`].
+const INDEX: &str = "docs/README.md";
+
+/// The page with the figures that the README repeats.
+const FIGURES: &str = "docs/performance/handoff.md";
+
+/// The page whose table names the default suite's tests of each page.
 const TESTING: &str = "docs/testing/README.md";
 
 /// The README is an entry point; the rest belongs in `docs/`.
@@ -144,7 +150,10 @@ fn section(page: &str, heading: &str) -> String {
 /// The files that the first column of a table on `page` links to.
 fn first_column(page: &str, table: &str) -> BTreeSet<String> {
     let cells = table.lines().filter_map(|row| row.strip_prefix('|')?.split('|').next());
-    cells.flat_map(|cell| Page::parse(cell).links).filter_map(|(_, link)| resolve(page, &link)).collect()
+    cells
+        .flat_map(|cell| Page::parse(cell).links)
+        .filter_map(|(_, link)| resolve(page, link.split('#').next()?))
+        .collect()
 }
 
 #[test]
@@ -160,9 +169,42 @@ fn links_and_paths_exist_and_the_readme_leads_to_every_page() {
 }
 
 #[test]
+fn the_index_lists_every_page() {
+    let links = Page::parse(&tracked::read(INDEX)).links;
+    let listed: BTreeSet<String> = links.iter().filter_map(|(_, link)| resolve(INDEX, link)).collect();
+    let pages = tracked::paths().into_iter().filter(|path| path.starts_with("docs/") && path.ends_with(".md"));
+    let missing: Vec<String> = pages.filter(|page| page != INDEX && !listed.contains(page)).collect();
+    assert!(missing.is_empty(), "{INDEX} does not list {}", missing.join(", "));
+}
+
+#[test]
+fn the_readme_repeats_the_measured_figures_exactly() {
+    let (readme, figures) = (tracked::read(README), section(FIGURES, "Figures"));
+    let line = |part: &str| {
+        let found = figures.lines().find(|line| line.contains(part));
+        found.unwrap_or_else(|| panic!("{FIGURES} has no line with `{part}`")).to_owned()
+    };
+    let downtime = |row: &str| {
+        let start = format!("| {row} | ");
+        format!("{} ms", line(&start).trim_start_matches(start.as_str()).split(' ').next().unwrap())
+    };
+    let sizes = [1, 256, 1024];
+    let headlines = [
+        line(", release build"),
+        sizes.map(|mb| downtime(&format!("{mb} MB"))).join(" | "),
+        sizes.map(|mb| downtime(&format!("docker checkpoint + tar + scp + create + start | {mb}"))).join(" | "),
+        format!("PostgreSQL under pgbench is frozen for {}", downtime("PostgreSQL under pgbench")),
+        line("An idle site: "),
+    ];
+    for headline in headlines {
+        assert!(readme.contains(&headline), "{README} must repeat from {FIGURES}: {headline}");
+    }
+}
+
+#[test]
 fn every_page_has_a_row_of_tests_and_the_default_suite_selects_those_of_the_lab() {
     let table = section(TESTING, "The tests of each page");
-    assert_eq!(first_column(TESTING, &table), first_column(README, &section(README, "Documentation")));
+    assert_eq!(first_column(TESTING, &table), first_column(INDEX, &tracked::read(INDEX)));
 
     let (paths, config) = (tracked::paths(), tracked::read(".config/nextest.toml"));
     let filter = config.split("'''").nth(1).expect("the default filter");
