@@ -15,7 +15,7 @@ fn main() {
         .args(["-C", "opt-level=2", "-C", "panic=abort", "-C", "link-arg=-lc", "-C", "link-arg=-Wl,-z,defs"])
         .arg("--target")
         .arg(given("TARGET"))
-        // Another processor's programs take another linker.
+        // Cross-compiling needs the target's linker.
         .args(var("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")))
         .arg("-o")
         .arg(Path::new(&given("OUT_DIR")).join("preload.so"))

@@ -9,15 +9,15 @@ use std::time::{Duration, Instant};
 
 use super::Tree;
 
-/// By then a disk that is never idle has done all that it was asked for before, or is broken.
+/// Longest wait for the disks. A healthy disk that is never idle has completed all earlier requests by then.
 const MOST: Duration = Duration::from_millis(100);
 
-/// Results are put into the ring a moment after the disk is done.
+/// Extra wait, because a completion reaches the ring shortly after the disk has finished.
 const AFTER: Duration = Duration::from_millis(1);
 
 const LOOK: Duration = Duration::from_micros(300);
 
-/// Whether a process of the tree makes such requests.
+/// Whether any process of the tree has an AIO completion ring.
 pub(super) fn is_used_in(root: u32) -> bool {
     let has_ring = |pid: u32| {
         let maps = fs::read(format!("/proc/{pid}/maps")).unwrap_or_default();
@@ -26,8 +26,8 @@ pub(super) fn is_used_in(root: u32) -> bool {
     Tree::of(root).is_ok_and(|tree| tree.pids().any(has_ring))
 }
 
-/// The tasks are frozen: waits until their requests are done. No request says whose it is, but a disk that was idle once has done all that
-/// it was asked for before.
+/// Waits until the frozen tasks' AIO requests have completed. The kernel counts requests per disk, not per process, so this waits
+/// until each disk has been idle once.
 pub(super) fn settle() {
     let until = Instant::now() + MOST;
     let is_busy = |disk: &PathBuf| {
@@ -51,16 +51,16 @@ mod tests {
     use super::*;
 
     #[test]
-    #[allow(unsafe_code)] // no crate wraps the calls
+    #[allow(unsafe_code)] // No dependency wraps the AIO system calls.
     fn who_has_a_ring_for_results_is_found() {
         let me = std::process::id();
         assert!(!is_used_in(me));
         let mut context = 0_u64;
-        // SAFETY: the call writes a number of this size, and the next one takes it.
+        // SAFETY: `io_setup` writes one 8-byte context id, and `context` is a live `u64`.
         unsafe { assert_eq!(libc::syscall(libc::SYS_io_setup, 8, &raw mut context), 0) };
         assert!(is_used_in(me));
         settle();
-        // SAFETY: made above, and not used since.
+        // SAFETY: `context` comes from `io_setup` above, and nothing refers to its ring.
         unsafe { assert_eq!(libc::syscall(libc::SYS_io_destroy, context), 0) };
     }
 }

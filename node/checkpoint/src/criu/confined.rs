@@ -38,19 +38,19 @@ const LSM_PROFILE: usize = 15;
 const LSM_SOCKCREATE: usize = 16;
 const NO_NEW_PRIVS: usize = 18;
 
-/// Those that keep system calls from a task: strict, and by a filter.
+/// The seccomp modes that restrict system calls: strict and filter.
 const SECCOMP_MODES: [usize; 2] = [1, 2];
 
-/// What `lsmtype` may be.
+/// Values of the inventory's `lsmtype`.
 const NO_LSM: &[u8] = &[0];
 const SELINUX: &[u8] = &[1];
 const APPARMOR: &[u8] = &[2];
 
-/// Has the images in a directory name what they must for CRIU's option, `wanted`, to take effect, and gives the inventory
-/// that goes with them. What is changed is a new file: the old one may have other names.
+/// Rewrites the core images in `dir` so that CRIU applies the LSM profile `wanted`, and returns the matching inventory. A changed
+/// image is written as a new file, because the old one may be hard-linked.
 ///
-/// Tasks that need more than these rights are refused, by an error that holds [`Error::Exceeds`].
-pub(super) fn fit(folder: &Path, inventory: Vec<u8>, wanted: Option<&str>, rights: Rights) -> io::Result<Vec<u8>> {
+/// Tasks that exceed `rights` are refused with an error that wraps [`Error::Exceeds`].
+pub(super) fn fit(dir: &Path, inventory: Vec<u8>, wanted: Option<&str>, rights: Rights) -> io::Result<Vec<u8>> {
     let (module, profile) = match wanted.and_then(|wanted| wanted.split_once(':')) {
         Some(("selinux", label)) => (SELINUX, label),
         Some((_, profile)) => (APPARMOR, profile),
@@ -60,7 +60,7 @@ pub(super) fn fit(folder: &Path, inventory: Vec<u8>, wanted: Option<&str>, right
     let about = record(&inventory, INVENTORY).ok_or_else(damaged)?;
     let mut all_fit = value(about, LSMTYPE).unwrap_or(NO_LSM) == module;
     let mut cores = Vec::new();
-    for image in fs::read_dir(folder)? {
+    for image in fs::read_dir(dir)? {
         let image = image?;
         if image.file_name().as_encoded_bytes().starts_with(b"core-") {
             let core = fs::read(image.path())?;
@@ -76,15 +76,15 @@ pub(super) fn fit(folder: &Path, inventory: Vec<u8>, wanted: Option<&str>, right
         fs::remove_file(&path)?;
         fs::write(&path, core)?;
     }
-    // Whatever images of no module name is of the one that is here.
+    // Without `lsmtype`, CRIU takes the images' profiles to belong to this host's security module.
     changed(&inventory, INVENTORY, |about| without(about, &[LSMTYPE])).ok_or_else(damaged)
 }
 
-/// An inventory by which no task can be in CRIU's own mount and process namespaces, which are this host's.
+/// Rewrites an inventory so that no task can be restored into CRIU's own mount and PID namespaces, which are the host's.
 ///
-/// CRIU numbers namespaces, and takes the numbers of its own from the inventory: a first task that names the same is
-/// restored in them, one that names others in new ones (`get_clone_mask` in `criu/pstree.c`). So these two get numbers
-/// that nobody can foresee, above all that CRIU gives, which it counts from one.
+/// CRIU reads the ids of its own namespaces from the inventory. A root task with the same ids is restored into them, and one with
+/// other ids into new ones (`get_clone_mask` in `criu/pstree.c`). So both namespaces get a random id, above all ids that CRIU
+/// assigns, which start at one.
 pub(super) fn apart(inventory: &[u8]) -> io::Result<Vec<u8>> {
     let unforeseen = usize::try_from(RandomState::new().hash_one(()) >> 33).unwrap_or(0) | 1 << 31;
     let renumber = |ids: &[u8]| {
@@ -97,17 +97,17 @@ pub(super) fn apart(inventory: &[u8]) -> io::Result<Vec<u8>> {
     changed(inventory, INVENTORY, |about| replace(about, ROOT_IDS, renumber)).ok_or_else(damaged)
 }
 
-/// Whether the image of a task or a thread can stay as it is.
+/// Whether a thread's core image needs no rewrite. Fails if its capabilities or seccomp mode exceed `rights`.
 pub(super) fn fits(core: &[u8], profile: &str, rights: Rights) -> io::Result<bool> {
     let core = record(core, CORE).ok_or_else(damaged)?;
-    // A task that has ended has no credentials.
+    // A zombie has no credentials.
     let Some(thread) = held(core, THREAD_CORE) else { return Ok(true) };
     let creds = held(&thread, CREDS).ok_or_else(damaged)?;
     let exceeds = |more| Err(io::Error::other(Error::Exceeds { more }));
     if capabilities(&creds).ok_or_else(damaged)? & !rights.capabilities != 0 {
         return exceeds("capabilities");
     }
-    // A filter that a task's threads have in common is named by the first alone (`try_use_tsync` in `criu/seccomp.c`).
+    // Only the main thread's image names a seccomp filter that all threads share (`try_use_tsync` in `criu/seccomp.c`).
     let is_first = value(core, TASK_CORE).is_some();
     let mode = value(&thread, SECCOMP_MODE).map_or(Ok(0), decode_length_delimiter).map_err(|_| damaged())?;
     if rights.filtered && is_first && !SECCOMP_MODES.contains(&mode) {
@@ -117,7 +117,7 @@ pub(super) fn fits(core: &[u8], profile: &str, rights: Rights) -> io::Result<boo
     Ok((profile.is_empty() || value(&creds, LSM_PROFILE).is_some()) && (no_new_privs || !rights.no_new_privs))
 }
 
-/// Those in the inheritable, permitted, effective and bounding sets, a bit each. The ambient ones are among them.
+/// The union of the inheritable, permitted, effective and bounding capability sets. The ambient set is a subset of it.
 fn capabilities(creds: &[u8]) -> Option<u64> {
     let mut all = 0;
     for set in CAP_INH..=CAP_BND {
@@ -131,7 +131,7 @@ fn capabilities(creds: &[u8]) -> Option<u64> {
     Some(all)
 }
 
-/// A task or a thread with this profile, or none, and without a way to new privileges if it is to have none.
+/// Rewrites a core record to have this LSM profile (none if it is empty), and sets `no_new_privs` if required.
 pub(super) fn confined(core: &[u8], profile: &str, no_new_privs: bool) -> Option<Vec<u8>> {
     let confine = |creds: &[u8]| {
         let mut creds = without(creds, &[LSM_PROFILE, LSM_SOCKCREATE])?;
@@ -154,12 +154,12 @@ mod tests {
 
     use super::*;
 
-    /// What a task has without a module, with AppArmor, and with SELinux.
+    /// The LSM fields of a task's credentials: without a security module, with AppArmor, and with SELinux.
     const NOTHING: &[(usize, &str)] = &[];
     const PROFILE: &[(usize, &str)] = &[(LSM_PROFILE, "docker-default")];
     const LABELS: &[(usize, &str)] = &[(LSM_PROFILE, "u:r:container_t:s0"), (LSM_SOCKCREATE, "u:r:socket_t:s0")];
 
-    /// Fields of number 30, which no message of CRIU's has: a number, 8 bytes, 4, and a text.
+    /// Protobuf fields with tag 30, which CRIU does not use: a varint, a fixed64, a fixed32 and a string.
     const UNKNOWN: &[u8] = b"\xf0\x01\x96\x01\xf1\x01eight by\xf5\x01four\xf2\x01\x04text";
 
     fn image(magic: usize, record: &[u8]) -> Vec<u8> {
@@ -176,7 +176,7 @@ mod tests {
         core_of(UNKNOWN, UNKNOWN, &creds)
     }
 
-    /// With these fields in each of the messages that hold one another.
+    /// Builds a core image from the encoded fields of its three nested messages.
     fn core_of(core: &[u8], thread: &[u8], creds: &[u8]) -> Vec<u8> {
         let (mut core, mut thread) = (core.to_vec(), thread.to_vec());
         push(&mut thread, CREDS, creds).unwrap();
@@ -194,14 +194,14 @@ mod tests {
             (NO_LSM, NOTHING, Some("apparmor:docker-default"), PROFILE),
             (APPARMOR, NOTHING, Some("apparmor:docker-default"), PROFILE),
         ] {
-            let folder = tempfile::tempdir().unwrap();
-            let path = |name: &str| folder.path().join(name);
-            // A process, another thread of it, and one that has ended.
+            let dir = tempfile::tempdir().unwrap();
+            let path = |name: &str| dir.path().join(name);
+            // Core images of a process, its second thread, and a zombie.
             fs::write(path("core-1.img"), core(named)).unwrap();
             fs::write(path("core-7.img"), core(named)).unwrap();
             fs::write(path("core-8.img"), image(CORE, UNKNOWN)).unwrap();
             fs::hard_link(path("core-1.img"), path("elsewhere")).unwrap();
-            let fitting = fit(folder.path(), inventory(module), wanted, Rights::ALL).unwrap();
+            let fitting = fit(dir.path(), inventory(module), wanted, Rights::ALL).unwrap();
             assert_eq!(fitting, image(INVENTORY, UNKNOWN));
             let names = ["core-1.img", "core-7.img", "core-8.img", "elsewhere"];
             let images = names.map(|name| fs::read(path(name)).unwrap());
@@ -216,11 +216,11 @@ mod tests {
             (APPARMOR, PROFILE, "none:"),
             (SELINUX, LABELS, "selinux:u:r:another_t:s0"),
         ] {
-            let folder = tempfile::tempdir().unwrap();
-            let path = folder.path().join("core-1.img");
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().join("core-1.img");
             fs::write(&path, core(named)).unwrap();
             let before = fs::metadata(&path).unwrap().ino();
-            let fitting = fit(folder.path(), inventory(module), Some(wanted), Rights::ALL).unwrap();
+            let fitting = fit(dir.path(), inventory(module), Some(wanted), Rights::ALL).unwrap();
             assert_eq!(fitting, inventory(module));
             assert_eq!(fs::metadata(&path).unwrap().ino(), before, "{wanted}");
         }
@@ -228,22 +228,22 @@ mod tests {
 
     #[test]
     fn a_task_may_do_less_than_its_container_here_and_no_more() {
-        // An empty `TASK_CORE`, and a `SECCOMP_MODE`.
+        // Encoded fields: an empty `TASK_CORE`, which marks a main thread, and a `SECCOMP_MODE` of filter.
         const FIRST: &[u8] = b"\x1a\x00";
         const FILTERED: &[u8] = b"\x58\x02";
         let rights = Rights { capabilities: 1 << 40 | 0b11, no_new_privs: false, filtered: true };
         let told = |core: Vec<u8>| fits(&core, "", rights).map_err(|refused| refused.to_string());
         for set in [0x48, 0x50, 0x58, 0x60] {
-            // The higher half of the bits follows the lower.
+            // A capability set is two 32-bit words, the low one first.
             assert_eq!(told(core_of(FIRST, FILTERED, &[set, 1, set, 0x80, 2])), Ok(true));
             let refused = told(core_of(FIRST, FILTERED, &[set, 4, set, 0])).unwrap_err();
             assert!(refused.contains("more capabilities"), "{refused}");
-            // In two parts: alone, either would pass.
+            // Credentials split across two protobuf fields: either part alone would pass.
             let mut parts = Vec::new();
             push(&mut parts, CREDS, &[set, 1]).unwrap();
             told(core_of(FIRST, &[FILTERED, &parts[..]].concat(), &[set, 2])).unwrap_err();
         }
-        // Of the last CRIU reads the lower 32 bits.
+        // CRIU reads only the low 32 bits of the mode, so the last value means "disabled" too.
         for no_filter in [&b""[..], b"\x58\x00", b"\x58\x80\x00", b"\x58\x80\x80\x80\x80\x10"] {
             let refused = told(core_of(FIRST, no_filter, b"")).unwrap_err();
             assert!(refused.contains("more system calls"), "{refused}");
@@ -254,12 +254,12 @@ mod tests {
     #[test]
     fn a_task_gets_no_new_privileges_where_its_container_gets_none() {
         const NONE: &[u8] = b"\x90\x01\x01";
-        let folder = tempfile::tempdir().unwrap();
-        let path = |name: &str| folder.path().join(name);
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name);
         fs::write(path("core-1.img"), core_of(b"", b"", NONE)).unwrap();
         fs::write(path("core-7.img"), core_of(b"", b"", b"")).unwrap();
         let rights = Rights { no_new_privs: true, ..Rights::ALL };
-        fit(folder.path(), inventory(APPARMOR), Some("none:"), rights).unwrap();
+        fit(dir.path(), inventory(APPARMOR), Some("none:"), rights).unwrap();
         assert_eq!(fs::read(path("core-7.img")).unwrap(), core_of(b"", b"", NONE));
     }
 
@@ -270,7 +270,7 @@ mod tests {
             let number = |namespace| decode_length_delimiter(value(&ids, namespace).unwrap()).unwrap();
             (number(PID_NS), number(MNT_NS), without(&ids, &[PID_NS, MNT_NS]).unwrap())
         };
-        // In the processes' namespace 1, the network's 2 and the mounts' 6.
+        // Namespace ids: 1 for PID, 2 for network, 6 for mount.
         let mut about = UNKNOWN.to_vec();
         push(&mut about, ROOT_IDS, &[5 << 3, 1, 6 << 3, 2, 9 << 3, 6]).unwrap();
         let inventory = image(INVENTORY, &about);

@@ -13,40 +13,39 @@ use super::{Criu, Error, aio, tcp, timers, watches};
 const ACTION: &str = "dump";
 const LOG: &str = "dump.log";
 
-/// What is dumped, and where to.
+/// The options of a dump.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dump {
     /// The root of the process tree.
     pub pid: u32,
-    /// An empty directory for the images; on tmpfs, for they are written while the tasks are frozen.
+    /// An empty directory for the images. It should be on tmpfs, because they are written while the tasks are frozen.
     pub images: PathBuf,
     /// A directory for the log, `dump.log`.
     pub work: PathBuf,
-    /// Memory without a file stays out of the images: whoever restores reads it from the frozen tasks.
+    /// Whether to omit anonymous memory from the images. The restoring side then fetches it from the frozen tasks.
     pub lazy: bool,
-    /// What is not dumped, for it will be there: `mnt[PATH]:KEY`, `net[INODE]:KEY`, as `criu dump --external` takes it.
+    /// Resources that the restoring side provides, in the syntax of `criu dump --external`: `mnt[PATH]:KEY`, `net[INODE]:KEY`.
     pub external: Vec<String>,
-    /// Mount points that the images do not tell of: the restored tasks lack them, and whoever restores them mounts what is to be
-    /// there. A file that is open below one fails the dump.
+    /// Mount points to omit from the images; the restoring side mounts its own there. An open file below one fails the dump.
     pub skipped: Vec<String>,
     /// Deleted files that are still open travel in the images up to this many bytes each; a larger one fails the dump.
     pub ghost_limit: u32,
 }
 
-/// A CRIU that waits for a dump. Dropping it ends it.
+/// A CRIU process that waits for a dump request. Dropping this ends the process.
 #[derive(Debug)]
 pub struct Dumper {
     worker: Worker,
     excluded: ExcludedMemory,
 }
 
-/// A CRIU that has come as far with its dump as it can while the tasks run. Dropping it ends it.
+/// A dump paused at `pre-dump`, with the tasks still running. Dropping this ends CRIU.
 #[derive(Debug)]
 pub struct Ready {
     worker: Worker,
     excluded: ExcludedMemory,
     dump: Dump,
-    /// Some task asks disks for something and goes on meanwhile.
+    /// Whether any task uses native AIO (`io_submit`).
     submits: bool,
 }
 
@@ -75,7 +74,7 @@ impl Dumper {
         Ok(Self { worker, excluded })
     }
 
-    /// CRIU's process.
+    /// CRIU's pid.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.worker.pid()
@@ -84,16 +83,16 @@ impl Dumper {
     /// [Readies](Self::ready) the dump and [holds](Ready::hold) it.
     ///
     /// # Errors
-    /// As both.
+    /// As [`Self::ready`] and [`Ready::hold`].
     pub fn dump(self, dump: &Dump, deadline: Instant) -> Result<Held, Error> {
         self.ready(dump.clone(), deadline)?.hold(deadline)
     }
 
-    /// Does what can be done while the tasks run: CRIU tries out what the kernel can, which takes 2 to 8 ms, and of the tasks' memory
-    /// is learned what takes 15 ms for a gigabyte once they are frozen. To be called right before [`Ready::hold`].
+    /// Does the part of the dump that needs no freeze: CRIU probes the kernel's features (2 to 8 ms), and a lazy dump caches the
+    /// tasks' `smaps` (15 ms per gigabyte). Call it right before [`Ready::hold`].
     ///
     /// # Errors
-    /// [`Error::Refused`] by CRIU, [`Error::Late`] at the deadline, and what else breaks.
+    /// [`Error::Refused`] if CRIU fails, [`Error::Late`] at the deadline, or an error of the directories, watches or RPC.
     pub fn ready(mut self, dump: Dump, deadline: Instant) -> Result<Ready, Error> {
         let directories = Directories::open(&dump.images, &dump.work)?;
         let mut opts = directories.options(LOG, dump.lazy, &dump.external);
@@ -105,12 +104,12 @@ impl Dumper {
         opts.timeout = Some(seconds_until(deadline));
         self.worker.explain_by(dump.work.join(LOG));
         self.worker.send(ACTION, &Request { kind: Kind::Dump.into(), opts: Some(opts), ..Request::default() })?;
-        // It reads that when it goes on from there.
+        // CRIU reads the irmap cache only after `pre-dump`, so the cache can be written after the request.
         watches::tell(dump.pid, &dump.work)?;
         self.worker.run_to(Some("pre-dump"), None, ACTION, deadline)?;
         if dump.lazy {
             self.excluded.hide(dump.pid);
-            // Of what it misses, CRIU asks the kernel.
+            // Best effort: for a task that is missed here, CRIU reads the kernel's `smaps`.
             if let Ok(tree) = Tree::of(dump.pid) {
                 tree.pids().for_each(|task| self.excluded.look_at(task));
             }
@@ -121,11 +120,11 @@ impl Dumper {
 }
 
 impl Ready {
-    /// Dumps, and holds the dump. Packets are [kept away](super) from the tasks already.
+    /// Freezes and dumps the tasks, and holds the dump. The caller must already [keep packets away](super) from them.
     ///
     /// # Errors
-    /// [`Error::Refused`] by CRIU, [`Error::Late`] at the deadline, and what else breaks. The source runs on, and so do
-    /// its connections.
+    /// [`Error::Refused`] if CRIU fails, [`Error::Late`] at the deadline, or an error of the images or RPC. The tasks keep
+    /// running, with their connections.
     pub fn hold(mut self, deadline: Instant) -> Result<Held, Error> {
         match self.go_on(deadline) {
             Ok(tree) => {
@@ -143,7 +142,7 @@ impl Ready {
 
     fn go_on(&mut self, deadline: Instant) -> Result<Tree, Error> {
         self.worker.acknowledge(ACTION, true)?;
-        // CRIU asks it when the tasks are frozen, before it looks at them.
+        // CRIU sends this notification after it has frozen the tasks, and before it dumps them.
         self.worker.run_to(Some("query-ext-files"), None, ACTION, deadline)?;
         if self.submits {
             aio::settle();
@@ -169,29 +168,29 @@ impl Held {
         &self.tree
     }
 
-    /// Keeps the tasks frozen even when CRIU dies, or when this process does and CRIU lets them go. A task that had
-    /// been stopped by a signal before the dump runs after an abort.
+    /// Sends SIGSTOP, so that the tasks stay frozen if CRIU dies, or releases them because this process has died. An abort then
+    /// also resumes a task that a signal had stopped before the dump.
     pub fn pin(&mut self) {
         self.tree.stop();
         self.pinned = true;
     }
 
-    /// Whether CRIU still lives. Without it only [pinned](Self::pin) tasks stay frozen.
+    /// Whether CRIU is still running. Without it, only [pinned](Self::pin) tasks stay frozen.
     #[must_use]
     pub fn criu_lives(&self) -> bool {
         self.worker.lives()
     }
 
-    /// The container goes on elsewhere: kills the tasks and CRIU, and waits until all are gone. Connections are in repair
-    /// mode and end without a packet.
+    /// Kills the tasks and CRIU once the container runs elsewhere, and waits until all have exited. The connections are in repair
+    /// mode, so they close without sending a packet.
     ///
     /// # Errors
-    /// [`Error::Alive`]: killed, they cannot run again, but something still holds them in the kernel.
+    /// [`Error::Alive`] if killed tasks are still blocked in the kernel. They cannot run again.
     pub fn commit(mut self, deadline: Instant) -> Result<(), Error> {
         self.kill(deadline)
     }
 
-    /// As [`commit`](Self::commit), to be asked again after [`Error::Alive`].
+    /// As [`commit`](Self::commit), but can be retried after [`Error::Alive`].
     pub(super) fn kill(&mut self, deadline: Instant) -> Result<(), Error> {
         self.outcome = Outcome::Killed;
         self.tree.kill();
@@ -199,23 +198,22 @@ impl Held {
         self.tree.wait(deadline)
     }
 
-    /// Whether it is too late to abort.
+    /// Whether the tasks were killed, which rules out an abort.
     pub(super) fn killed(&self) -> bool {
         self.outcome == Outcome::Killed
     }
 
-    /// The container goes on here: memory and connections are as they were. Images already written stay where they are and
-    /// are worth nothing.
+    /// Resumes the tasks on this host, with their memory and connections intact. The images are not deleted, but are stale.
     ///
     /// # Errors
-    /// The tasks run in any case; the error says what may be lost, such as a connection that could not be taken out of repair mode, or that
-    /// CRIU had to be killed.
+    /// The tasks run in any case; the error says what may be lost, such as a connection that could not be taken out of repair
+    /// mode, or that CRIU had to be killed.
     pub fn abort(self, deadline: Instant) -> Result<(), Error> {
         let caught_up = tcp::catch_up(&self.tree);
         self.resume(deadline).and(caught_up)
     }
 
-    /// As [`abort`](Self::abort), for a dump from which no copy was restored: the clocks of its connections stay as they are.
+    /// As [`abort`](Self::abort), for a dump from which no copy was restored: does not advance the TCP timestamp clocks.
     ///
     /// # Errors
     /// As [`abort`](Self::abort).
@@ -228,8 +226,8 @@ impl Held {
         undone.and(repair_ended)
     }
 
-    /// CRIU reports failure for what we failed: that is success here. A lazy dump opens a port for its pages all the same,
-    /// and asks by `status-ready` whether to wait for a connection.
+    /// Fails the `post-dump` notification, so that CRIU rolls the dump back; its failure response is expected. A lazy dump still
+    /// opens a page server port, so `status-ready` is failed too, or CRIU would wait for a connection.
     fn undo(&mut self, deadline: Instant) -> Result<(), Error> {
         const ACTION: &str = "undo the dump";
         self.worker.acknowledge(ACTION, false)?;
@@ -242,7 +240,7 @@ impl Held {
         }
     }
 
-    /// After CRIU's end: if that was not in order, connections are left in repair mode.
+    /// Releases the tasks after CRIU has exited. Ends repair mode on their connections if CRIU was killed before it could.
     fn let_go(&mut self) -> Result<(), Error> {
         self.outcome = Outcome::Released;
         let repair_ended = if self.worker.was_killed() { tcp::end_repair(&self.tree) } else { Ok(()) };
@@ -264,7 +262,7 @@ impl Drop for Held {
     }
 }
 
-/// The tasks run already, for nobody holds them; their connections wait for this.
+/// Ends repair mode after CRIU was killed during a dump. The tasks already run, but their connections stall until then.
 fn end_repair(pid: u32) {
     match Tree::of(pid).and_then(|tree| tcp::end_repair(&tree)) {
         Ok(()) => tracing::warn!(pid, "killed CRIU during a dump; took its connections out of repair mode"),
@@ -274,7 +272,7 @@ fn end_repair(pid: u32) {
     }
 }
 
-/// CRIU counts seconds, and takes 0 for no limit.
+/// CRIU's `timeout` option for a deadline: whole seconds, and at least 1, because 0 means no limit.
 fn seconds_until(deadline: Instant) -> u32 {
     let left = deadline.saturating_duration_since(Instant::now());
     u32::try_from(left.as_secs().saturating_add(1)).unwrap_or(u32::MAX)

@@ -6,110 +6,110 @@ use std::path::PathBuf;
 use super::version::{MIN_VERSION, Version};
 use crate::pages::image::ImageError;
 
-/// Why CRIU, or a call to it, failed. Unless a variant says otherwise, the source of a dump runs on, and of a restore nothing
-/// is left.
+/// A failure of CRIU or of a call to it. Unless a variant says otherwise, a failed dump leaves the tasks running, and a failed
+/// restore leaves no process behind.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The program could not be started.
+    /// CRIU or the holder could not be started.
     #[error("start {program}: install CRIU {MIN_VERSION} or newer, or give its path in the setting `criu`", program = program.display())]
     Start {
         /// Path of the program.
         program: PathBuf,
-        /// Why.
+        /// The error from spawning the program.
         #[source]
         source: io::Error,
     },
-    /// Another CRIU than we can work with.
+    /// CRIU is older than [`MIN_VERSION`].
     #[error(
         "CRIU {found} is too old: {MIN_VERSION} or newer is needed, because older versions fail on Linux 6.16 and later"
     )]
     TooOld {
-        /// What it says it is.
+        /// The version that CRIU reports.
         found: Version,
     },
     /// A directory for images or logs could not be opened.
     #[error("open the directory {folder}", folder = folder.display())]
     Folder {
-        /// Which.
+        /// The directory's path.
         folder: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
     /// A path or a name that CRIU's RPC cannot carry.
     #[error("CRIU's RPC accepts only UTF-8 paths: {path}", path = path.display())]
     Name {
-        /// The path.
+        /// The path that is not UTF-8.
         path: PathBuf,
     },
-    /// The conversation broke off.
+    /// CRIU exited or closed its RPC socket.
     #[error("CRIU disconnected while trying to {action}: {reason}")]
     Gone {
-        /// What it was doing.
+        /// The operation in progress.
         action: &'static str,
-        /// Lines of its log, or what little is known.
+        /// The errors in CRIU's log, or a note that there are none.
         reason: String,
     },
-    /// Whoever asked for it is gone, or wants it no more.
+    /// The requester cancelled the operation or disconnected.
     #[error("cancelled while CRIU was trying to {action}")]
     CalledOff {
-        /// What it was doing.
+        /// The operation in progress.
         action: &'static str,
     },
-    /// A system call of ours failed.
+    /// A system call in this process failed.
     #[error("{action}")]
     System {
-        /// What was being done.
+        /// The operation that failed.
         action: &'static str,
-        /// Why not.
+        /// The system call's error.
         #[source]
         source: io::Error,
     },
-    /// CRIU says something that is not part of its RPC.
+    /// CRIU sent a malformed or unexpected RPC response.
     #[error("invalid RPC response from CRIU: {what}")]
     Garbled {
-        /// What it said.
+        /// The defect in the response.
         what: String,
     },
-    /// CRIU tried and failed.
+    /// CRIU reported that the request failed.
     #[error("CRIU could not {action}: {reason}")]
     Refused {
-        /// What it was to do.
+        /// The requested operation.
         action: &'static str,
-        /// Lines of its log.
+        /// The errors in CRIU's log, or else its RPC error message.
         reason: String,
     },
-    /// The images give a task rights that its container has not here.
+    /// The images give a task privileges that its container lacks on this host.
     #[error(
         "the images give a process more {more} than the engine here gives its container: configure both engines alike, or \
          ask the source site's operator"
     )]
     Exceeds {
-        /// Which rights.
+        /// The kind of excess: "capabilities", "system calls" or "privileges".
         more: &'static str,
     },
-    /// The restored tasks reach beyond their container.
+    /// The restored tasks have access to something outside their container.
     #[error("the restored container has more than a fresh one: {reason}; ask the source site's operator")]
     Unconfined {
-        /// The process, and the object that it has.
+        /// The offending process and the object that it holds.
         reason: String,
     },
-    /// A program watches what CRIU would have to name by its path.
+    /// A process has an inotify watch on a file whose path, which CRIU needs, was not found.
     #[error(
         "process {pid} watches a file that was not found in its container: if it was deleted, restart the program; if \
          not, make it watch fewer files"
     )]
     Watch {
-        /// Which process.
+        /// The process that has the watch.
         pid: u32,
     },
     /// The deadline passed; CRIU was ended.
     #[error("CRIU timed out trying to {action} and was stopped: {reason}")]
     Late {
-        /// What it was to do.
+        /// The operation that timed out.
         action: &'static str,
-        /// Lines of its log.
+        /// The errors in CRIU's log.
         reason: String,
     },
     /// The process tree could not be read.
@@ -117,52 +117,52 @@ pub enum Error {
     Tree {
         /// The root of the tree.
         pid: i32,
-        /// Why.
+        /// The cause of the failure.
         reason: String,
     },
-    /// The page map of a dump could not be completed.
+    /// The lazy pages could not be added to a dump's pagemap image.
     #[error("add the memory of task {pid} to the page map in its images")]
     Pagemap {
-        /// The task, as the images name it.
+        /// The task's pid in the images.
         pid: u32,
-        /// Why not.
+        /// The error from reading or writing the image.
         #[source]
         source: ImageError,
     },
-    /// What was killed is not gone yet: it hangs in the kernel. Asking again is right.
+    /// Killed processes have not exited yet, because they are blocked in the kernel. The call can be retried.
     #[error("killed processes did not exit by the deadline: {}", pids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))]
     Alive {
-        /// They.
+        /// The processes that have not exited.
         pids: Vec<i32>,
     },
-    /// A holder cannot listen.
+    /// A holder cannot listen on its socket.
     #[error("listen at {socket}", socket = socket.display())]
     Listen {
-        /// Where.
+        /// The socket's path.
         socket: PathBuf,
-        /// Why not; `AddrInUse`: another holder does.
+        /// The socket error; `AddrInUse` if another holder listens there.
         #[source]
         source: io::Error,
     },
-    /// The holder does not answer. Of a held dump the tasks are frozen: see [`Tree`](super::Tree).
+    /// The holder does not answer. If it held a dump, the tasks stay frozen: see [`Tree`](super::Tree).
     #[error("the holder at {socket} does not answer", socket = socket.display())]
     HolderSilent {
-        /// Where it listens.
+        /// The path of the holder's socket.
         socket: PathBuf,
-        /// Why not.
+        /// The error from connecting, sending or receiving.
         #[source]
         source: io::Error,
     },
-    /// The holder says why it did not do what it was asked to.
+    /// The holder refused a request, or failed to carry it out.
     #[error("{reason}")]
     Holder {
-        /// The error that it met.
+        /// The holder's error message, with its causes.
         reason: String,
     },
 }
 
 impl Error {
-    /// For a system call that failed.
+    /// Returns a closure for `map_err` that wraps a system call's error in [`Error::System`].
     pub(super) fn system<E: Into<io::Error>>(action: &'static str) -> impl FnOnce(E) -> Self {
         move |source| Self::System { action, source: source.into() }
     }

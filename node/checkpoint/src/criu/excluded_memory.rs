@@ -1,8 +1,8 @@
 //! Hides private anonymous memory from CRIU during a lazy dump.
 //!
-//! CRIU asks the kernel which pages of a task are resident and moves each through a pipe, even those that its images
-//! omit: 150 ms of downtime per gigabyte. A preloaded library (`preload.rs`) forwards that query (`PAGEMAP_SCAN`, one
-//! per mapping that has private pages) to this module, which returns the kernel's result without private anonymous memory. After the dump, the
+//! CRIU asks the kernel which pages of a task are resident and moves each through a pipe, even those that its images omit: 150 ms
+//! of downtime per gigabyte. A preloaded library (`preload.rs`) forwards that query (`PAGEMAP_SCAN`, one per mapping that has
+//! private pages) to this module, which returns the kernel's result without private anonymous memory. After the dump, the
 //! excluded pages are added to CRIU's page maps as lazy pages, to be read from the frozen tasks.
 //!
 //! ```text
@@ -44,19 +44,19 @@ use crate::dirty::memory::{Memory, Region, ScanRequest};
 use crate::dirty::ranges;
 use crate::pages::image;
 
-/// Regions that CRIU takes at once (`PAGE_REGIONS_MAX_NR` in `criu/pagemap-cache.c`); it asks for fewer of small tasks.
+/// The most regions that CRIU requests in one scan (`PAGE_REGIONS_MAX_NR` in `criu/pagemap-cache.c`); fewer for small tasks.
 const REGIONS_MAX: u64 = 32768;
 
-/// The library, made of `preload.rs` by `build.rs`.
+/// The preload library, which `build.rs` compiles from `preload.rs`.
 const LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/preload.so"));
 
-/// The library is told by this variable on which descriptor to ask.
+/// The environment variable that gives the preload library the descriptor of its query socket.
 const ASK: &str = "GODWIT_UNSEEN";
 
-/// To the library: ask the kernel.
+/// The reply that makes the preload library fall back to the real system call.
 const ASK_THE_KERNEL: i64 = -1;
 
-/// A question: which, and a descriptor and an address or another descriptor of CRIU's, each of 8 bytes.
+/// Bytes of a query, which is three `u64`s: its kind, one of CRIU's descriptors, and an address or a second descriptor.
 const QUESTION: usize = 24;
 const PAGES: u64 = 0;
 const MAPPINGS: u64 = 1;
@@ -68,13 +68,13 @@ pub(super) struct ExcludedMemory {
     seen: Arc<Mutex<Exclusions>>,
 }
 
-/// What was asked about, and what was left out, by process id.
+/// The memory excluded from one dump, and the per-process state for answering CRIU's queries.
 #[derive(Debug, Default)]
 struct Exclusions {
-    /// The first task of a lazy dump; until that begins, the kernel answers.
+    /// The root pid of the lazy dump in progress. While it is `None`, all queries fall back to the kernel.
     hiding: Option<u32>,
     tasks: BTreeMap<i32, Task>,
-    /// Of the mappings that tasks had while they ran.
+    /// Each task's `VmFlags`, cached before the freeze.
     flags: BTreeMap<i32, Flags>,
     shared: ExcludedShared,
 }
@@ -85,12 +85,12 @@ struct Task {
     /// Private anonymous memory, ascending.
     area: Vec<Range<u64>>,
     left_out: Vec<Range<u64>>,
-    /// The mappings that CRIU takes for one page each.
+    /// The true ranges of the mappings that were reported to CRIU as one page long.
     shortened: Vec<Range<u64>>,
 }
 
 impl ExcludedMemory {
-    /// Serves the CRIU with this pid at our end of [`Preload`]'s socket.
+    /// Starts the thread that answers the CRIU with this pid. `questions` is our end of [`Preload`]'s socket.
     pub fn start(criu: u32, questions: OwnedFd) -> Result<Self, Error> {
         let criu = i32::try_from(criu).map_err(|_| Error::Tree { pid: 0, reason: "CRIU has no pid".into() })?;
         let seen = Arc::new(Mutex::new(Exclusions::default()));
@@ -98,7 +98,7 @@ impl ExcludedMemory {
         let serve = move || {
             while let Some(question) = next(&questions) {
                 let given = lock(&state).answer(criu, question).unwrap_or(ASK_THE_KERNEL);
-                // CRIU may be gone.
+                // The send fails if CRIU has exited, which also ends this loop.
                 let _ = send(questions.as_raw_fd(), &given.to_ne_bytes(), MsgFlags::MSG_NOSIGNAL);
             }
         };
@@ -109,19 +109,18 @@ impl ExcludedMemory {
         Ok(Self { seen })
     }
 
-    /// Learns of a task that runs still what would take long once it is frozen.
+    /// Caches a running task's `VmFlags`, so that the slow read of `smaps` does not add to the downtime.
     pub fn look_at(&self, pid: u32) {
         let known = i32::try_from(pid).ok().and_then(|pid| Some((pid, Flags::of(pid).ok()??)));
         lock(&self.seen).flags.extend(known);
     }
 
-    /// From now on memory without a file is left out, of `root` and what descends from it.
+    /// Starts excluding the anonymous memory of `root` and its descendants.
     pub fn hide(&self, root: u32) {
         lock(&self.seen).hiding = Some(root);
     }
 
-    /// Adds what was left out to the page maps under `images`. `pids` are the tasks: as the images name them, and as they
-    /// are named here.
+    /// Adds the excluded pages to the pagemap images as lazy pages. `pids` pairs each task's pid in the images with its host pid.
     pub fn complete(&self, images: &Path, pids: &[(u32, u32)]) -> Result<(), Error> {
         let mut seen = lock(&self.seen);
         seen.hiding = None;
@@ -147,7 +146,7 @@ impl ExcludedMemory {
 }
 
 impl Exclusions {
-    /// The value of the call; nothing if the kernel is to answer.
+    /// Answers one query with the intercepted call's return value, or `None` to fall back to the kernel.
     fn answer(&mut self, criu: i32, question: [u64; 3]) -> Option<i64> {
         let root = self.hiding?;
         match question {
@@ -161,7 +160,7 @@ impl Exclusions {
         }
     }
 
-    /// Writes what is mapped into a file of CRIU's.
+    /// Writes a task's `smaps` text to CRIU's descriptor `file`. `process` is CRIU's descriptor of the task's `/proc/PID`.
     fn mappings(&mut self, criu: i32, process: u64, file: u64) -> Option<i64> {
         let pid = task_of(criu, process, "")?;
         let cached = self.flags.get(&pid).and_then(|flags| flags.tell().ok()?);
@@ -180,7 +179,7 @@ impl Exclusions {
         })
     }
 
-    /// How many regions CRIU was given.
+    /// Runs CRIU's `PAGEMAP_SCAN` request at address `at`, writes the filtered regions to its memory, and returns their count.
     fn pages(&mut self, criu: i32, pagemap: u64, at: u64) -> Option<i64> {
         let request = read_request(criu, at)?;
         let task = self.task(task_of(criu, pagemap, "/pagemap")?)?;
@@ -212,7 +211,7 @@ impl Task {
         Some(())
     }
 
-    /// The regions for CRIU, how far the kernel came, and what is left out.
+    /// Runs a scan, and returns the regions to report to CRIU, the kernel's `walk_end`, and the excluded ranges.
     fn scan(&self, request: &ScanRequest) -> Option<(Vec<Region>, u64, Vec<Range<u64>>)> {
         let asked = request.range();
         let all_is_left_out = self.area.iter().any(|range| range.start <= asked.start && asked.end <= range.end);
@@ -223,8 +222,8 @@ impl Task {
     }
 }
 
-/// Cuts `area` out of the regions that hold pages. Guards that a program has put up are no pages. What only may be one
-/// is left to CRIU, which refuses the dump if it is: left out, it would be waited for without end.
+/// Splits scanned regions into the parts outside `area`, which CRIU gets, and the excluded parts inside it. A possible guard
+/// region is never excluded, because the restore would wait forever for its pages; CRIU refuses the dump if it is one.
 fn part(
     regions: &[Region],
     area: &[Range<u64>],
@@ -252,7 +251,7 @@ fn part(
     (given, left_out)
 }
 
-/// The question as CRIU has written it, if it is one that we know: which pages hold something, with no side effect.
+/// Reads a `PAGEMAP_SCAN` request from CRIU's memory. `None` unless it is a read-only scan for present and swapped pages.
 fn read_request(criu: i32, at: u64) -> Option<ScanRequest> {
     let mut bytes = [0; ScanRequest::BYTES];
     let remote = RemoteIoVec { base: usize::try_from(at).ok()?, len: bytes.len() };
@@ -261,7 +260,7 @@ fn read_request(criu: i32, at: u64) -> Option<ScanRequest> {
     (request.only_looks() && (1..=REGIONS_MAX).contains(&request.vec_len())).then_some(request)
 }
 
-/// Whose directory in `/proc` a descriptor of CRIU's is, or whose file there.
+/// The pid in the path of one of CRIU's descriptors, if that path is `/proc/PID` followed by `file`.
 fn task_of(criu: i32, descriptor: u64, file: &str) -> Option<i32> {
     let link = std::fs::read_link(format!("/proc/{criu}/fd/{descriptor}")).ok()?;
     link.to_str()?.strip_prefix("/proc/")?.strip_suffix(file)?.parse().ok()
@@ -280,7 +279,7 @@ fn bytes_of(regions: &[Region]) -> Vec<u8> {
     regions.iter().flat_map(|region| [region.start, region.end, region.categories]).flat_map(u64::to_ne_bytes).collect()
 }
 
-/// CRIU's next question; nothing once CRIU and its helpers are gone.
+/// Receives CRIU's next query; `None` once CRIU and its helpers have exited.
 fn next(questions: &OwnedFd) -> Option<[u64; 3]> {
     let mut bytes = [0; QUESTION];
     loop {
@@ -298,14 +297,14 @@ fn lock(seen: &Mutex<Exclusions>) -> MutexGuard<'_, Exclusions> {
     seen.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What a CRIU needs to ask us: the library as a file without a name, and its end of a socket.
+/// The descriptors that CRIU inherits to forward its queries: a memfd with the preload library, and one end of a socket pair.
 pub(super) struct Preload {
     library: OwnedFd,
     asks: OwnedFd,
 }
 
 impl Preload {
-    /// With the other end of the socket, for [`ExcludedMemory::start`].
+    /// Creates both descriptors. Also returns the other end of the socket pair, for [`ExcludedMemory::start`].
     pub fn new() -> io::Result<(Self, OwnedFd)> {
         let mut file = File::from(memfd_create(c"godwit-unseen", MFdFlags::MFD_CLOEXEC)?);
         file.write_all(LIBRARY)?;
@@ -313,13 +312,13 @@ impl Preload {
         Ok((Self { library: file.into(), asks }, ours))
     }
 
-    /// What CRIU is to be started with.
+    /// The environment variables that make CRIU load the library and find the socket.
     pub fn environment(&self) -> [(&'static str, String); 2] {
         let library = format!("/proc/self/fd/{}", self.library.as_raw_fd());
         [("LD_PRELOAD", library), (ASK, self.asks.as_raw_fd().to_string())]
     }
 
-    /// What CRIU is to have under the same numbers.
+    /// The descriptors that CRIU must inherit under the same numbers.
     pub fn descriptors(&self) -> [RawFd; 2] {
         [self.library.as_raw_fd(), self.asks.as_raw_fd()]
     }
@@ -347,12 +346,12 @@ mod tests {
         assert_eq!(left_out, [5..10, 20..30, 40..50, 90..95]);
     }
 
-    /// As CRIU asks before Linux 6.16.
+    /// The scan does not request the guard category, like CRIU's scans before Linux 6.16.
     #[test]
     fn a_guard_that_the_kernel_calls_a_swapped_page_is_not_left_out() {
         const HOLDS: u64 = 1 << 3 | 1 << 4;
         let (length, rights) = (3 * page_bytes(), ProtFlags::PROT_READ | ProtFlags::PROT_WRITE);
-        // SAFETY: a new mapping, used here alone; what is written and guarded lies in it.
+        // SAFETY: the mapping is new and used only here, and the write and the guard lie within it.
         let (start, has_guard) = unsafe {
             let memory = mmap_anonymous(None, length.try_into().unwrap(), rights, MapFlags::MAP_PRIVATE).unwrap();
             memory.cast::<u8>().write_bytes(1, length);
@@ -364,19 +363,19 @@ mod tests {
         let request = ScanRequest::from_bytes(question.as_flattened().try_into().unwrap()).unwrap();
         let task = Task::open(std::process::id().cast_signed()).unwrap();
         let (_, _, left_out) = task.scan(&request).unwrap();
-        // Before Linux 6.13 there are no guards.
+        // Guard regions exist only since Linux 6.13.
         let pages = if has_guard { 2 } else { 3 };
         assert_eq!(ranges::bytes(&left_out), pages * page_size(), "{left_out:x?}");
     }
 
-    /// The library's memcpy.
+    /// The signature of the preload library's `memcpy`.
     type Copy = unsafe extern "C" fn(*mut libc::c_void, *const libc::c_void, usize) -> *mut libc::c_void;
 
     fn preload() -> Copy {
         let mut file = tempfile::NamedTempFile::new().expect("a file");
         file.write_all(LIBRARY).expect("written");
         let path = std::ffi::CString::new(file.path().as_os_str().as_encoded_bytes()).expect("a path");
-        // SAFETY: the library does nothing when it is loaded, and its memcpy is of this type.
+        // SAFETY: the library has no constructors and is never unloaded, and its `memcpy` has the signature `Copy`.
         unsafe {
             let library = libc::dlopen(path.as_ptr(), libc::RTLD_NOW | libc::RTLD_LOCAL);
             assert!(!library.is_null(), "the library can be loaded");
@@ -389,15 +388,15 @@ mod tests {
     #[test]
     fn an_untouched_end_of_a_table_is_left_alone_whatever_lies_behind_it() {
         const LENGTH: usize = 4 << 20;
-        // So much comes from the kernel, untouched.
+        // Zeroed allocations of this size come straight from mmap, so their pages are untouched.
         let [mut from, mut to] = [const { LENGTH + 10_000 }; 2].map(|room| vec![0_u8; room]);
         from[1007] = 7;
         to[LENGTH + 1] = 1;
-        // SAFETY: both have room for it, and are two.
+        // SAFETY: source and destination are separate vectors, each valid for `LENGTH` bytes.
         unsafe { preload()(to.as_mut_ptr().cast(), from[1000..].as_ptr().cast(), LENGTH) };
         let middle = to.as_ptr().wrapping_add(LENGTH / 2).map_addr(|address| address & !0xffff);
         let mut pages = [0_u8; 16];
-        // SAFETY: there is room for as many pages as that are.
+        // SAFETY: `mincore` writes one byte per page, and 64 KiB are at most the 16 pages that `pages` has room for.
         let known = unsafe { libc::mincore(middle.cast_mut().cast(), 0x1_0000, pages.as_mut_ptr()) };
         assert_eq!((known, pages.iter().all(|page| page & 1 == 0)), (0, true), "{pages:?}");
         assert_eq!((to[7], to[LENGTH + 1]), (7, 1));
@@ -411,7 +410,7 @@ mod tests {
             written in prop::collection::vec((0_usize..3 << 20, 1_u8..), 0..6),
             found in prop::collection::vec((0_usize..3 << 20, 1_u8..), 0..6),
         ) {
-            // So much comes from the kernel, untouched.
+            // Zeroed allocations of this size come straight from mmap, so their pages are untouched.
             let [mut from, mut to, mut expected] = [const { (3 << 20) + 9000 }; 3].map(|room| vec![0_u8; room]);
             written.into_iter().for_each(|(at, byte)| from[at] = byte);
             for (at, byte) in found {
@@ -419,7 +418,7 @@ mod tests {
                 expected[at] = byte;
             }
             expected[offsets[1]..][..length].copy_from_slice(&from[offsets[0]..][..length]);
-            // SAFETY: both have room for it, and are two.
+            // SAFETY: source and destination are separate vectors, each valid for `length` bytes from its offset.
             unsafe { preload()(to[offsets[1]..].as_mut_ptr().cast(), from[offsets[0]..].as_ptr().cast(), length) };
             prop_assert!(to == expected);
         }

@@ -8,7 +8,7 @@
 //!  |  prepare ------------------->|  starts CRIU -------------->|
 //!  |  dump ---------------------->|  dumps, pins -------------->| frozen
 //!  |<------------------- held ----|                             |
-//!  x                              |  waits without limit        | stand
+//!  x                              |  waits without limit        | stay frozen
 //!  |  connect, status ----------->|                             |
 //!  |<------------------- held ----|                             |
 //!  |  commit, or abort ---------->|  kills, or resumes -------->| gone, or run

@@ -6,32 +6,32 @@ use std::path::Path;
 
 use procfs::process::Process;
 
-/// Only errors are logged, so that the first ones are found in this much; a log that is longer repeats itself.
+/// Bytes of the log that are read. CRIU logs only errors, so the first ones are within this limit.
 const LOG_MAX: u64 = 256 * 1024;
 
-/// As many lines as say what failed; the rest are consequences.
+/// Error lines to report. The first few give the cause, and later ones its consequences.
 const LINES: usize = 4;
 
-/// Characters of one line: paths are long, and the reason goes to terminals and other sites.
+/// Most characters kept of a log line: paths are long, and the reason is sent to terminals and other sites.
 const LINE_MAX: usize = 300;
 
-/// Errors by CRIU's own word that are not why anything fails: it lacks CAP_SYS_RESOURCE, or /dev/net/tun, which it tries once
-/// after a boot.
+/// Errors that CRIU logs without failing: it lacks `CAP_SYS_RESOURCE`, or `/dev/net/tun`, which it probes once per boot.
 const HARMLESS: [&str; 2] = ["rlimit: Can't setup", "tun: Unable to create tun"];
 
-/// The process follows that it could not take over, as one that another traces.
+/// Log text before the pid of a process that CRIU could not seize, for example because it already has a tracer.
 const NOT_SEIZED: &str = "Unable to detach from ";
 
-/// The process whose files could not be dumped follows.
+/// Log text before the pid of a process whose files could not be dumped.
 const OF_PROCESS: &str = "Dump files (pid: ";
 
-/// So CRIU begins to speak of one of its files, which it names by its number.
+/// Log texts before the number of a descriptor that could not be dumped.
 const OF_FILE: [&str; 2] = ["Can't dump file ", " fd="];
 
-/// A kind of file that nobody can take out of its process, so that CRIU does not come to say which it is.
+/// The link of an io_uring descriptor. CRIU cannot fetch one from its process, and so fails before it logs the descriptor.
 const CLOSED: &str = "anon_inode:[io_uring]";
 
-/// The reason that the log in `file` gives, or else `answer`, CRIU's own summary, or else that there is none.
+/// The reason for a failure: the errors in the log `file`, or else CRIU's RPC message `answer`, or else a note
+/// that there is none.
 pub(super) fn reason(file: &Path, answer: Option<&str>) -> String {
     let log = read(file).unwrap_or_default();
     let lines = telling(&log);
@@ -49,7 +49,7 @@ fn read(path: &Path) -> std::io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// The first errors, without time stamps and places in CRIU's source, and what they are about.
+/// Summarizes a log: its first errors without timestamps and source locations, and the process and file that caused them.
 fn telling(log: &str) -> String {
     if let Some(tracer) = tracer(log) {
         return tracer;
@@ -60,20 +60,20 @@ fn telling(log: &str) -> String {
     texts.dedup();
     texts.truncate(LINES);
     let Some(culprit) = culprit(log) else { return texts.into_iter().map(clean).collect::<Vec<_>>().join("; ") };
-    // It says more than what CRIU ends with.
+    // The culprit replaces CRIU's generic closing errors, which say less.
     let consequences = texts.iter().position(|text| text.starts_with(OF_PROCESS)).unwrap_or(texts.len());
     texts.truncate(consequences.max(1));
     format!("{}: {culprit}", texts.into_iter().map(clean).collect::<Vec<_>>().join("; "))
 }
 
-/// Who holds a process that CRIU would have to hold.
+/// Names the tracer of a process that CRIU could not seize.
 fn tracer(log: &str) -> Option<String> {
     let traced = Process::new(i32::try_from(number(log, NOT_SEIZED)?).ok()?).ok()?;
     let tracer = Process::new(traced.status().ok()?.tracerpid).ok()?;
     Some(clean(&format!("{} traces {}: stop the tracer first", named(&tracer)?, named(&traced)?)))
 }
 
-/// Whose file it is that could not be dumped, and which, while that process lives.
+/// Names the file that could not be dumped and its process, if that process still exists.
 fn culprit(log: &str) -> Option<String> {
     let pid = number(log, OF_PROCESS)?;
     let process = Process::new(i32::try_from(pid).ok()?).ok()?;
@@ -89,7 +89,7 @@ fn named(process: &Process) -> Option<String> {
     Some(format!("process {} ({})", process.pid, process.stat().ok()?.comm))
 }
 
-/// The number that follows this.
+/// Parses the number that follows the first occurrence of `after` in `text`.
 fn number(text: &str, after: &str) -> Option<u32> {
     text.split_once(after)?.1.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }

@@ -23,23 +23,23 @@ use std::path::Path;
 
 use crate::pages::frame::array;
 
-/// What this format calls a page. A larger page of the kernel's is several of them.
+/// The page size of this format. A larger kernel page is stored as several blocks.
 pub(super) const BLOCK: usize = 4096;
 
 const FILE: &str = "godwit-pages.zst";
 const VERSION: u8 = 1;
-/// The fastest.
+/// The zstd compression level, chosen for speed.
 const LEVEL: i32 = 1;
-/// Less travels in no time: 8 ms at 1 Gbit/s.
+/// Page images with fewer bytes in total are not packed: sending them takes at most 8 ms at 1 Gbit/s.
 const LITTLE: u64 = 1 << 20;
-/// Pages in all, 1 GiB, and pages that differ, 128 MiB. What has more travels as it is.
+/// Limits on all pages (1 GiB) and on distinct pages (128 MiB). Larger images are sent unpacked.
 const PAGES_MAX: usize = 1 << 18;
 const DISTINCT_MAX: usize = 1 << 15;
-/// Bytes that are read at a time, and pages that are written: as many as one call takes.
+/// Bytes per read, and pages per vectored write (`IOV_MAX`).
 const AT_ONCE: u64 = 1 << 20;
 const PAGES_AT_ONCE: usize = 1024;
 
-/// Packs the pages among the images in a directory, if that is worth it.
+/// Replaces the `pages-N.img` files in `images` with one packed file, unless they are too small or too large to pack.
 ///
 /// # Errors
 /// When a file cannot be read or written.
@@ -73,10 +73,10 @@ pub fn pack(images: &Path) -> io::Result<()> {
     files.iter().try_for_each(|(_, path)| fs::remove_file(path))
 }
 
-/// Unpacks the pages among the images in a directory; nothing to do if they are not packed.
+/// Recreates the `pages-N.img` files in `images`. Does nothing if they are not packed.
 ///
 /// # Errors
-/// When a file cannot be read or written, or holds something else.
+/// If a file cannot be read or written, or the packed file is corrupt.
 pub fn unpack(images: &Path) -> io::Result<()> {
     let packed = images.join(FILE);
     if !packed.exists() {
@@ -94,15 +94,15 @@ pub fn unpack(images: &Path) -> io::Result<()> {
             IoSlice::advance_slices(&mut rest, written);
         }
     }
-    // Last: whoever is interrupted begins again.
+    // The packed file is removed last, so that an interrupted unpack can be repeated.
     fs::remove_file(packed)
 }
 
-/// What a file holds.
+/// The decoded content of a packed file.
 pub(super) struct Unpacked {
-    /// Their numbers, and how many pages each has.
+    /// The N and the page count of each `pages-N.img`.
     files: Vec<(u32, usize)>,
-    /// Of all pages in turn, which of `pages` they are.
+    /// The index into `pages` of every page, in file order.
     numbers: Vec<usize>,
     pages: Vec<[u8; BLOCK]>,
 }
@@ -133,20 +133,20 @@ pub(super) fn read(from: &mut impl Read) -> io::Result<Unpacked> {
     if from.read(&mut [0])? > 0 { Err(malformed()) } else { Ok(Unpacked { files, numbers, pages }) }
 }
 
-/// Pages that differ, and which of them each page is.
+/// The state of deduplication: the distinct pages, and each input page's index among them.
 #[derive(Default)]
 struct Distinct {
     pages: Vec<[u8; BLOCK]>,
     numbers: Vec<u32>,
     known: HashMap<blake3::Hash, usize>,
-    /// The one after the last page's.
+    /// The predicted index of the next input page: the previous page's index plus one.
     next: usize,
 }
 
 impl Distinct {
-    /// Adds the pages of a file. False as soon as more differ than are packed: they are kept in memory.
+    /// Adds the pages of a file. Returns false once there are more than `DISTINCT_MAX` distinct pages, which bounds memory use.
     fn add_all(&mut self, from: &mut impl Read, buffer: &mut Vec<u8>) -> io::Result<bool> {
-        // Into the same memory again and again: new memory costs more than all that is done with it.
+        // Reuse one buffer: faulting in fresh memory costs more than the deduplication.
         while {
             buffer.clear();
             from.by_ref().take(AT_ONCE).read_to_end(buffer)? > 0
@@ -160,7 +160,7 @@ impl Distinct {
     }
 
     fn add(&mut self, page: &[u8; BLOCK]) {
-        // Processes that were forked have the same pages in the same order: to compare takes a tenth of hashing.
+        // Forked processes have the same pages in the same order, and comparing a page is ten times faster than hashing it.
         let number = if self.pages.get(self.next) == Some(page) {
             self.next
         } else {
@@ -180,7 +180,7 @@ fn number_of(path: &Path) -> Option<u32> {
     path.file_name()?.to_str()?.strip_prefix("pages-")?.strip_suffix(".img")?.parse().ok()
 }
 
-/// Of what is bounded far below.
+/// Converts a count or index that the format's limits keep far below `u32::MAX`.
 fn as_u32(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }
@@ -205,7 +205,7 @@ mod tests {
         fs::read_dir(images).unwrap().map(file).collect()
     }
 
-    /// A file of pages, each filled with a number.
+    /// Writes a page image with one page for each byte of `pages`, filled with that byte.
     fn write(images: &Path, number: u32, pages: &[u8]) {
         let content: Vec<u8> = pages.iter().flat_map(|fill| [*fill; BLOCK]).collect();
         fs::write(images.join(format!("pages-{number}.img")), content).unwrap();
@@ -221,7 +221,7 @@ mod tests {
         assert_eq!(files(images.path()), before);
     }
 
-    /// Pages without end, each of which holds its number.
+    /// An endless stream of distinct pages, each filled with its own index.
     struct Numbered(usize);
 
     impl Read for Numbered {

@@ -5,7 +5,7 @@
 //! library.
 
 #![no_std]
-#![no_builtins] // or the compiler might make memcpy of memmove
+#![no_builtins] // Otherwise the compiler might turn `memmove` into a recursive call of our `memcpy`.
 
 mod timestamp;
 
@@ -14,11 +14,11 @@ use core::ffi::{CStr, c_char, c_int, c_long, c_uint, c_ulong, c_void};
 /// `PAGEMAP_SCAN`: `_IOWR('f', 16, struct pm_scan_arg)`, of 96 bytes.
 const PAGEMAP_SCAN: c_ulong = 0xC060_6610;
 
-/// Which pages hold something: a descriptor of a page map, and where the question is.
+/// The query for a `PAGEMAP_SCAN`. Arguments: the pagemap's descriptor, and the address of the `pm_scan_arg`.
 const PAGES: u64 = 0;
-/// What is mapped: a descriptor of a process's directory, and one of a file for the answer.
+/// The query for `smaps`. Arguments: a descriptor of `/proc/PID`, and one of the file that receives the text.
 const MAPPINGS: u64 = 1;
-/// Whether memory without a file is left out: its descriptor.
+/// The query whether shared anonymous memory is excluded from the dump. Argument: its descriptor.
 const SHARED: u64 = 2;
 
 /// Numbers of system calls.
@@ -54,86 +54,88 @@ unsafe extern "C" {
     fn memmove(to: *mut c_void, from: *const c_void, length: usize) -> *mut c_void;
 }
 
-/// ioctl(2), as CRIU calls it.
+/// Intercepts ioctl(2), to forward `PAGEMAP_SCAN` to the parent process.
 ///
 /// # Safety
-/// As that of the C library.
+/// `argument` must be valid for `request`, as for the C library's `ioctl`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ioctl(descriptor: c_int, request: c_ulong, argument: *mut c_void) -> c_int {
     if request == PAGEMAP_SCAN {
-        // SAFETY: the argument is a `pm_scan_arg`, as the request says.
+        // SAFETY: for `PAGEMAP_SCAN`, the caller passes a valid `pm_scan_arg`.
         if unsafe { finds_nothing(descriptor, argument) } {
             return 0;
         }
-        // SAFETY: ask's is ours.
+        // SAFETY: CRIU dumps on one thread, and `argument` is a valid `pm_scan_arg`, whose results the parent
+        // writes as the kernel would.
         if let Some(answer) = unsafe { ask([PAGES, descriptor as u64, argument as u64]) } {
             return answer;
         }
     }
-    // SAFETY: this is what the caller asked for; an error is left in errno.
+    // SAFETY: the caller guarantees that `argument` is valid for `request`; both are passed on unchanged.
     (unsafe { syscall(call::IOCTL, descriptor, request, argument) }) as c_int
 }
 
-/// Runs a short, read-only scan in the kernel, and says whether its result is empty. That of most mappings is, such as a library's
-/// code, and then there is nothing for the parent process to exclude.
+/// Runs a short, read-only scan in the kernel, and returns whether it found no pages. Most mappings, such as a library's code,
+/// have none, and then the parent process has nothing to exclude.
 unsafe fn finds_nothing(page_map: c_int, scan: *mut c_void) -> bool {
-    /// Walking so many bytes of page tables costs less than asking.
+    /// Scanning a range of up to this many bytes costs less than a round trip to the parent process.
     const SHORT: u64 = 4 << 20;
-    // SAFETY: the structure begins with these fields; the kernel writes only to the results and to `walk_end`.
+    // SAFETY: `scan` is a valid `pm_scan_arg`, which begins with these fields; the kernel writes only to its
+    // `vec` and `walk_end`.
     unsafe {
         let [_size, flags, start, end] = scan.cast::<[u64; 4]>().read_unaligned();
         flags == 0 && end.wrapping_sub(start) <= SHORT && syscall(call::IOCTL, page_map, PAGEMAP_SCAN, scan) == 0
     }
 }
 
-/// openat(2), as CRIU calls it.
+/// Intercepts openat(2), to replace `smaps` with a memfd that the parent process fills.
 ///
 /// # Safety
-/// As that of the C library.
+/// `path` must be a NUL-terminated string.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn openat64(folder: c_int, path: *const c_char, flags: c_int, mode: c_uint) -> c_int {
-    // SAFETY: the path ends with a zero, as the caller says.
+pub unsafe extern "C" fn openat64(dir: c_int, path: *const c_char, flags: c_int, mode: c_uint) -> c_int {
+    // SAFETY: the caller guarantees that `path` is NUL-terminated.
     if unsafe { CStr::from_ptr(path) } == c"smaps" {
-        // SAFETY: the name ends with a zero.
+        // SAFETY: the name is a NUL-terminated literal.
         let file = unsafe { syscall(call::MEMFD_CREATE, c"smaps".as_ptr(), 1) } as c_int;
-        // SAFETY: the descriptor is ours until it is given away.
-        match unsafe { ask([MAPPINGS, folder as u64, file as u64]) } {
+        // SAFETY: CRIU dumps on one thread, and this query carries no pointer. `file` has no other owner, so it may be closed.
+        match unsafe { ask([MAPPINGS, dir as u64, file as u64]) } {
             Some(_) => return file,
             None => drop(unsafe { close(file) }),
         }
     }
-    // SAFETY: this is what the caller asked for; an error is left in errno.
-    (unsafe { syscall(call::OPENAT, folder, path, flags, mode) }) as c_int
+    // SAFETY: the caller guarantees that `path` is NUL-terminated, and the other arguments are integers.
+    (unsafe { syscall(call::OPENAT, dir, path, flags, mode) }) as c_int
 }
 
-/// lseek(2), as CRIU calls it: memory that is left out holds nothing.
+/// Intercepts lseek(2), so that `SEEK_DATA` finds no data in excluded shared memory.
 ///
 /// # Safety
-/// As that of the C library.
+/// No other thread may change the environment during the call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn lseek64(file: c_int, offset: i64, whence: c_int) -> i64 {
     const DATA: c_int = 3;
     const NOTHING_THERE: c_int = 6;
-    // SAFETY: ask's is ours.
+    // SAFETY: CRIU dumps on one thread, and this query carries no pointer.
     if (offset, whence) == (0, DATA) && unsafe { ask([SHARED, file as u64, 0]) }.is_some() {
-        // SAFETY: the C library keeps it for each thread.
+        // SAFETY: `__errno_location` returns a valid pointer to this thread's `errno`.
         unsafe { *__errno_location() = NOTHING_THERE };
         return -1;
     }
-    // SAFETY: this is what the caller asked for; an error is left in errno.
+    // SAFETY: `lseek` takes no pointers.
     unsafe { syscall(call::LSEEK, file, offset, whence) }
 }
 
-/// getsockopt(2), as CRIU calls it: the clock of a TCP connection is an hour ahead.
+/// Intercepts getsockopt(2), to report a connection's `TCP_TIMESTAMP` clock an hour ahead.
 ///
-/// While the tasks are frozen, the kernel sends again what the other side has not acknowledged, with the time of that moment. The other
-/// side then takes whatever is older for a stray of the past and drops it (RFC 7323, section 5). A restored connection whose clock
-/// goes on from the moment of the dump would not be heard for as long as its tasks stood. Not less than an hour: what the other side
-/// says of the time before the jump would count as a round trip (`tcp_rtt_tsopt_us` in Linux' `net/ipv4/tcp_input.c`). Tasks that go
-/// on where they were dumped make the same jump (`tcp.rs`).
+/// While the tasks are frozen, the kernel retransmits unacknowledged data with current timestamps, and the peer
+/// then drops segments with older ones (PAWS, RFC 7323, section 5). A restored connection whose clock continued
+/// from the dump would be ignored for as long as its tasks were frozen. With a smaller jump, the peer's echo of
+/// an earlier timestamp would count as an RTT sample (`tcp_rtt_tsopt_us` in Linux' `net/ipv4/tcp_input.c`).
+/// Tasks that resume at the source make the same jump (`tcp.rs`).
 ///
 /// # Safety
-/// As that of the C library.
+/// `length` must be valid for reads and writes, and `value` for `*length` bytes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn getsockopt(
     socket: c_int,
@@ -144,14 +146,15 @@ pub unsafe extern "C" fn getsockopt(
 ) -> c_int {
     const CLOCK: (c_int, c_int) = (6, 24);
     const INFO: c_int = 11;
-    // SAFETY: this is what the caller asked for; an error is left in errno.
+    // SAFETY: the caller guarantees that `value` and `length` are valid; both are passed on unchanged.
     let answer = unsafe { syscall(call::GETSOCKOPT, socket, level, name, value, length) } as c_int;
-    // SAFETY: the kernel has written as many bytes as it says.
+    // SAFETY: the call succeeded, so `length` is valid and the kernel has written it.
     if answer == 0 && (level, name) == CLOCK && unsafe { *length } == 4 {
         let clock = value.cast::<u32>();
         let mut info = timestamp::TcpInfo::default();
         let mut size = size_of_val(&info) as c_uint;
-        // SAFETY: the kernel writes at most `size` bytes to `info`; the caller has room for a number, wherever that is.
+        // SAFETY: the kernel writes at most `size` bytes to `info`. `clock` points to the 4 bytes that the kernel has just
+        // written, and is accessed unaligned.
         unsafe {
             syscall(call::GETSOCKOPT, socket, level, INFO, &raw mut info, &raw mut size);
             if let Some(later) = timestamp::an_hour_later(clock.read_unaligned(), info) {
@@ -162,29 +165,27 @@ pub unsafe extern "C" fn getsockopt(
     answer
 }
 
-/// memcpy(3), as CRIU calls it.
+/// Intercepts memcpy(3), to skip the untouched tail of a large copy.
 ///
-/// For a lazy dump CRIU copies a table that has room for every page of a task's address space, 4 MB for a gigabyte, and of
-/// which the first few entries are filled. Programs reserve far more than they use, Java's and Go's many gigabytes. So an end
-/// that nobody has touched yet is left alone on both sides: zeros are there already.
+/// For a lazy dump CRIU copies a table with an entry for every page of a task's address space (4 MB per gigabyte), of which only
+/// the first few are filled. Java and Go programs reserve many gigabytes that they do not use. A tail that is untouched in both
+/// source and destination already reads as zeros, and needs no copy.
 ///
 /// # Safety
-/// As that of the C library.
+/// `from` must be readable and `to` writable for `length` bytes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn memcpy(to: *mut c_void, from: *const c_void, length: usize) -> *mut c_void {
     if length <= 2 * BLOCK {
-        // SAFETY: as the caller says.
+        // SAFETY: the caller guarantees that both ranges are valid for `length` bytes.
         return unsafe { memmove(to, from, length) };
     }
-    // The last page may hold something else behind it.
+    // The destination's last partial page is always copied: other data may share that page and make it resident.
     let whole = length - ((to as usize + length) & ((1 << page_bits()) - 1));
     let mut end = whole;
-    // SAFETY: the ranges are the caller's, and what is looked at and copied lies within them.
+    // SAFETY: the caller guarantees that both ranges are valid for `length` bytes, and `end <= whole <= length`.
     unsafe {
         let page_map = open(c"/proc/self/pagemap".as_ptr(), CLOSE_ON_EXEC);
-        while end >= BLOCK
-            && is_unwritten(page_map, from.byte_add(end - BLOCK))
-            && is_absent(to.byte_add(end - BLOCK))
+        while end >= BLOCK && is_unwritten(page_map, from.byte_add(end - BLOCK)) && is_absent(to.byte_add(end - BLOCK))
         {
             end -= BLOCK;
         }
@@ -194,50 +195,51 @@ pub unsafe extern "C" fn memcpy(to: *mut c_void, from: *const c_void, length: us
     }
 }
 
-/// What is looked at at once, in bytes: of the smallest pages 64.
+/// Bytes that `memcpy` checks for untouched pages at a time: 64 pages of 4 KiB.
 const BLOCK: usize = 1 << 18;
 const PAGES_MAX: usize = BLOCK / 4096 + 1;
 const CLOSE_ON_EXEC: c_int = 0o2_000_000;
 
-/// Whether no page of a block has ever been written, or read: neither is in memory nor swapped out.
+/// Whether the block at `from` was never touched: none of its pages is present or swapped out.
 unsafe fn is_unwritten(page_map: c_int, from: *const c_void) -> bool {
     let mut pages = [0_u64; PAGES_MAX];
     let (first, length) = pages_of(from);
     let bytes = length * size_of::<u64>();
-    // SAFETY: there is room for so many.
+    // SAFETY: a block spans at most `PAGES_MAX` pages, so `pages` has room for `bytes` bytes.
     let read = unsafe { pread(page_map, pages.as_mut_ptr().cast(), bytes, (first * size_of::<u64>()) as i64) };
     read == bytes as isize && pages.iter().all(|page| page >> 62 == 0)
 }
 
-/// Whether no page of a block is in memory, in whatever process. Swapped ones would count as absent: what CRIU copies to was made
-/// an instant ago.
+/// Whether no page of the block at `to` is resident, in any process. Swapped pages would count as absent, but
+/// CRIU has only just mapped the destination.
 unsafe fn is_absent(to: *const c_void) -> bool {
     let mut pages = [0_u8; PAGES_MAX];
     let (first, length) = pages_of(to);
     let (start, bytes) = (first << page_bits(), length << page_bits());
-    // SAFETY: there is room for so many.
+    // SAFETY: `mincore` writes one byte per page, and a block spans at most `PAGES_MAX` pages.
     let known = unsafe { mincore(start as *const c_void, bytes, pages.as_mut_ptr()) };
     known == 0 && pages.iter().all(|page| page & 1 == 0)
 }
 
-/// The pages that a block is on: the number of the first, and how many.
+/// The pages that a block spans: the first page's number, and their count.
 fn pages_of(block: *const c_void) -> (usize, usize) {
     let first = block as usize >> page_bits();
     (first, ((block as usize + BLOCK - 1) >> page_bits()) + 1 - first)
 }
 
-/// Of an address within its page. Not a size to divide by: that could panic, which this library must not be able to.
+/// The log2 of the page size. Callers shift by it, because a division could panic, and this library must have no panic path.
 fn page_bits() -> u32 {
     const PAGE_SIZE: c_int = 30;
-    // SAFETY: the C library knows it.
+    // SAFETY: `sysconf` takes no pointers.
     (unsafe { sysconf(PAGE_SIZE) }).trailing_zeros() & 31
 }
 
-/// The value of the call, if who started us has done it.
+/// Sends a query to the parent process. Returns the intercepted call's result, or `None` to fall back to the kernel. No other
+/// thread may send a query or change the environment meanwhile.
 unsafe fn ask(question: [u64; 3]) -> Option<c_int> {
     const NO_SIGNAL: c_int = 0x4000;
     let mut answer = -1_i64;
-    // SAFETY: the name ends with a zero; the buffers are as long as is said, and alive during the calls.
+    // SAFETY: the name and a non-null result of `getenv` are NUL-terminated; each buffer is a local, passed with its own size.
     unsafe {
         let named = getenv(c"GODWIT_UNSEEN".as_ptr());
         if named.is_null() {

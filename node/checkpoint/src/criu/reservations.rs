@@ -13,7 +13,7 @@ use crate::dirty::mappings::addresses;
 /// A process with less private anonymous address space than this is dumped as it is.
 const TOTAL_MIN: u64 = 32 << 30;
 
-/// Smaller mappings keep their size.
+/// Mappings with fewer bytes than this are not shortened.
 const MAPPING_MIN: u64 = 64 << 20;
 
 /// Fields of `mm.proto` and `vma.proto`.

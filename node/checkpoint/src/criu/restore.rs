@@ -18,44 +18,45 @@ use super::{Error, confined, seccomp};
 const ACTION: &str = "restore";
 const LOG: &str = "restore.log";
 
-/// How often is looked whether somebody has killed the restored tasks, while CRIU says nothing. Its last steps take some 10 ms.
+/// Interval for checking whether the restored tasks were killed while CRIU is silent. Its last steps take about 10 ms.
 const LOOK: Duration = Duration::from_millis(100);
 
 /// The image that CRIU reads first.
 const FIRST: &str = "inventory.img";
 
-/// How often is looked whether CRIU has read it.
+/// Interval for polling whether CRIU has read the inventory from its FIFO.
 const READING: Duration = Duration::from_micros(50);
 
-/// The last point at which CRIU asks before the tasks run.
+/// CRIU's last notification before the tasks run.
 const LAST: &str = "pre-resume";
 
-/// What is restored, and where to.
+/// The options of a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restore {
     /// The directory with the images.
     pub images: PathBuf,
-    /// A directory for the log, `restore.log`, and for the socket on which pages are asked for, `lazy-pages.socket`.
+    /// A directory for the log, `restore.log`, and for the page service's socket, `lazy-pages.socket`.
     pub work: PathBuf,
     /// The root file system, itself a mount; `None` for tasks that were dumped in the mount namespace that CRIU is in.
     pub root: Option<PathBuf>,
-    /// Of a lazy dump: a page service listens on `lazy-pages.socket`, and serves until the tasks have all their pages.
+    /// Whether the dump was lazy. A page service must then listen on `lazy-pages.socket` until the tasks have all their pages.
     pub lazy: bool,
-    /// What the external resources of the dump are here: `mnt[KEY]:PATH`, as `criu restore --external` takes it.
+    /// The local counterparts of the dump's external resources, in the syntax of `criu restore --external`: `mnt[KEY]:PATH`.
     pub external: Vec<String>,
-    /// What confines the tasks here, as `criu restore --lsm-profile` takes it, in place of what did where they were dumped.
-    /// If that was another security module, CRIU refuses the images, unless they come by [`Awaiting::restore`].
+    /// The LSM profile that replaces the source's, in the syntax of `criu restore --lsm-profile`. If the source had another
+    /// security module, CRIU refuses the images unless [`Awaiting::restore`] adapts them.
     pub confinement: Option<String>,
 }
 
-/// A CRIU that has its request, and waits for the first of its images. Dropping it ends it.
+/// A CRIU process that has its restore request, and waits for the first image. Dropping this ends the process.
 #[derive(Debug)]
 pub struct Awaiting {
-    /// Both ends of a pipe that CRIU takes for the first image. Once nobody has it, also since this process is dead, CRIU gives up.
+    /// The FIFO that CRIU reads as `inventory.img`, open at both ends. If it is closed while empty, as when
+    /// this process dies, the restore fails.
     first: File,
     worker: Worker,
-    /// Where CRIU looks for images.
-    folder: PathBuf,
+    /// CRIU's images directory.
+    dir: PathBuf,
     confinement: Option<String>,
     rights: Rights,
     /// The seccomp filters that every task must have.
@@ -63,7 +64,7 @@ pub struct Awaiting {
     _open: Directories,
 }
 
-/// A restore that is complete but for the first instruction. Dropping it cancels.
+/// A restore held before the tasks' first instruction. Dropping this cancels the restore.
 #[derive(Debug)]
 pub struct HeldRestore {
     worker: Worker,
@@ -76,37 +77,38 @@ pub struct HeldRestore {
 impl Worker {
     /// Restores, and holds the tasks before their first instruction. Packets are [kept away](super) until the release.
     ///
-    /// The tasks will be children of whoever takes CRIU's orphans: the nearest subreaper above this process, or init. A task
-    /// that asked to die with its parent (`PR_SET_PDEATHSIG`) does so when CRIU, its parent at first, ends after the release.
+    /// When CRIU exits after the release, the tasks are reparented to the nearest subreaper, or to init. CRIU is their first
+    /// parent, so its exit triggers a task's `PR_SET_PDEATHSIG`.
     ///
     /// # Errors
-    /// [`Error::Refused`] by CRIU, [`Error::Late`] at the deadline, and what else breaks. Nothing is left, unless it is
-    /// [`Error::Gone`]: of a CRIU that somebody has killed, tasks may be left that will never run. They are in its cgroups.
+    /// [`Error::Refused`] if CRIU fails, [`Error::Late`] at the deadline, or an error of the directories or RPC. No process is
+    /// left, except after [`Error::Gone`]: a killed CRIU may leave tasks in its cgroups that will never run.
     pub fn restore(mut self, restore: &Restore, deadline: Instant) -> Result<HeldRestore, Error> {
         let _open = self.request(restore)?;
         self.hold(None, deadline)
     }
 
-    /// Has CRIU begin before there are images: meanwhile it tries out what the kernel can, which takes 2 to 8 ms. The directory that
-    /// `restore` names is made here, and filled by [`Awaiting::restore`].
+    /// Sends the restore request before the images exist, so that CRIU probes the kernel's features (2 to 8 ms) ahead of time.
+    /// Creates the images directory, which [`Awaiting::restore`] fills.
     ///
     /// # Errors
-    /// Those of the directories, and that CRIU is gone.
+    /// If a directory cannot be created or opened, or CRIU has exited.
     pub fn await_images(mut self, restore: &Restore) -> Result<Awaiting, Error> {
-        let folder = restore.images.clone();
+        let dir = restore.images.clone();
         let pipe = || {
-            fs::create_dir(&folder)?;
-            let first = folder.join(FIRST);
+            fs::create_dir(&dir)?;
+            let first = dir.join(FIRST);
             mkfifo(&first, Mode::S_IRUSR | Mode::S_IWUSR)?;
             File::options().read(true).write(true).open(first)
         };
-        let first = pipe().map_err(|source| Error::Folder { folder: folder.clone(), source })?;
+        let first = pipe().map_err(|source| Error::Folder { folder: dir.clone(), source })?;
         let _open = self.request(restore)?;
         let confinement = restore.confinement.clone();
-        Ok(Awaiting { first, worker: self, folder, confinement, rights: Rights::ALL, filters: Vec::new(), _open })
+        Ok(Awaiting { first, worker: self, dir, confinement, rights: Rights::ALL, filters: Vec::new(), _open })
     }
 
-    /// What CRIU may still have to open is open as long as the result lives.
+    /// Sends the restore request. The caller must keep the returned directories open until CRIU has reopened
+    /// them through `/proc`.
     fn request(&mut self, restore: &Restore) -> Result<Directories, Error> {
         let directories = Directories::open(&restore.images, &restore.work)?;
         let root = restore.root.as_ref().map(|path| match path.to_str() {
@@ -126,7 +128,7 @@ impl Worker {
     fn hold(mut self, other: Option<BorrowedFd<'_>>, deadline: Instant) -> Result<HeldRestore, Error> {
         let root = self.run_to(Some("post-restore"), other, ACTION, deadline).inspect_err(|error| {
             if matches!(error, Error::CalledOff { .. }) {
-                // It may wait for pages that nobody will send, and then cannot end in order.
+                // CRIU may be waiting for pages that will never arrive, and then cannot exit cleanly.
                 self.kill();
             }
         })?;
@@ -138,11 +140,11 @@ impl Worker {
 }
 
 impl Awaiting {
-    /// Refuses tasks that may do more than the process that holds their container's place: images may come from whoever
-    /// wants to reach this host. If that gets no new privileges (`no_new_privs`), nor do they.
+    /// Limits the restored tasks to the privileges of `holder`, the container's placeholder process, because the images are
+    /// untrusted. The tasks also get its seccomp filters and `no_new_privs`.
     ///
     /// # Errors
-    /// [`Error::System`] if that process is gone.
+    /// [`Error::System`] if the privileges of `holder` cannot be read, as when it has exited.
     pub fn within(mut self, holder: u32) -> Result<Self, Error> {
         self.rights = Rights::given(holder)?;
         if self.rights.filtered {
@@ -151,21 +153,21 @@ impl Awaiting {
         Ok(self)
     }
 
-    /// As [`Worker::restore`], with the images of a directory of the same file system, unless there is something to read from another
-    /// before all is restored, be it the end. Whatever they say, the tasks get mounts and processes of their own.
+    /// As [`Worker::restore`], with hard links to the files in `images`, which must be on the same file system. Cancels the
+    /// restore if `unless` becomes readable or reaches end of file first. The tasks always get new mount and PID namespaces.
     ///
     /// # Errors
-    /// As there, [`Error::Folder`] if the images cannot be read, [`Error::Exceeds`] if they give tasks too many rights, and
-    /// [`Error::CalledOff`] by the other.
+    /// As [`Worker::restore`], and [`Error::Folder`] if the images cannot be read, [`Error::Exceeds`] if they give tasks too many
+    /// privileges, and [`Error::CalledOff`] if `unless` cancels the restore.
     pub fn restore(
         self,
         images: &Path,
         unless: Option<BorrowedFd<'_>>,
         deadline: Instant,
     ) -> Result<HeldRestore, Error> {
-        let Self { first, worker, folder, confinement, rights, filters, _open } = self;
+        let Self { first, worker, dir, confinement, rights, filters, _open } = self;
         let reads = || worker.lives() && Instant::now() < deadline;
-        let given = give(first, images, &folder, confinement.as_deref(), rights, &filters, reads);
+        let given = give(first, images, &dir, confinement.as_deref(), rights, &filters, reads);
         let unreadable = |source| Error::Folder { folder: images.into(), source };
         given.map_err(|error| error.downcast().unwrap_or_else(unreadable))?;
         let mut held = worker.hold(unless, deadline)?;
@@ -174,11 +176,11 @@ impl Awaiting {
     }
 }
 
-/// Puts images where CRIU looks for them, and the first into its pipe.
+/// Links the images into CRIU's directory, adapts them to this host, and writes the inventory to its FIFO.
 fn give(
     mut first: File,
     images: &Path,
-    folder: &Path,
+    dir: &Path,
     confinement: Option<&str>,
     rights: Rights,
     filters: &[Vec<u8>],
@@ -187,14 +189,14 @@ fn give(
     for image in fs::read_dir(images)? {
         let image = image?;
         if image.file_name() != FIRST {
-            fs::hard_link(image.path(), folder.join(image.file_name()))?;
+            fs::hard_link(image.path(), dir.join(image.file_name()))?;
         }
     }
-    seccomp::require(folder, filters)?;
+    seccomp::require(dir, filters)?;
     let content = fs::read(images.join(FIRST));
     let content = content.map_err(|error| io::Error::new(error.kind(), format!("{FIRST}: {error}")))?;
-    first.write_all(&confined::apart(&confined::fit(folder, content, confinement, rights)?)?)?;
-    // CRIU may not have come so far yet, and what is in a pipe is gone when nobody has it.
+    first.write_all(&confined::apart(&confined::fit(dir, content, confinement, rights)?)?)?;
+    // Wait until CRIU has drained the FIFO: closing it before CRIU has opened it would discard the inventory.
     while rustix::io::ioctl_fionread(&first)? > 0 && reads() {
         std::thread::sleep(READING);
     }
@@ -208,13 +210,13 @@ impl HeldRestore {
         &self.tree
     }
 
-    /// Lets the tasks run, and gives the process id of their root. Whoever calls this has made sure that no other copy does.
+    /// Resumes the tasks, and returns their root's pid. The caller must ensure that no other copy of them runs.
     ///
-    /// Once they may run they are not killed, whatever becomes of CRIU: [`Tree::root`] of [`tree`](Self::tree), taken before,
-    /// tells how it ends.
+    /// Once the tasks may run, they are not killed, whatever happens to CRIU. To watch for their exit, take [`Tree::root`] of
+    /// [`tree`](Self::tree) before this call.
     ///
     /// # Errors
-    /// What CRIU met in its last steps, or [`Error::Late`] at the deadline: the tasks are killed.
+    /// If CRIU's last steps fail, or [`Error::Late`] at the deadline. The tasks are killed then.
     pub fn release(self, deadline: Instant) -> Result<u32, Error> {
         self.release_if(|_| Ok(()), deadline)
     }
@@ -231,13 +233,13 @@ impl HeldRestore {
     ) -> Result<u32, Error> {
         const ACTION: &str = "resume the restored tasks";
         let checked = self.go_on_to(Some(LAST), ACTION, deadline).and_then(|()| {
-            // CRIU's helpers are gone by now.
+            // List the tree again: CRIU's helper processes have exited at this point.
             let tasks = Tree::of(self.root)?;
             self.rights.check(&tasks)?;
             check(&tasks).map_err(|reason| Error::Unconfined { reason })
         });
         if let Err(error) = checked {
-            // Before CRIU, which holds them: they would run when it dies.
+            // Kill the tasks first: CRIU traces them, so they would run as soon as it died.
             self.tree.kill();
             self.worker.kill();
             return Err(error);
@@ -259,8 +261,8 @@ impl HeldRestore {
         Ok(self.root)
     }
 
-    /// Lets CRIU go on until it has come to a point, or to its end. Neither comes if somebody has killed the tasks: CRIU waits
-    /// for a thread of theirs that waits for CRIU.
+    /// Lets CRIU continue to the notification `point`, or to its end for `None`. Gives up early if the tasks were killed, because
+    /// CRIU then deadlocks with one of their threads.
     fn go_on_to(&mut self, point: Option<&str>, action: &'static str, deadline: Instant) -> Result<(), Error> {
         self.worker.acknowledge(action, true)?;
         loop {
@@ -271,10 +273,10 @@ impl HeldRestore {
         }
     }
 
-    /// Undoes everything: the tasks are killed before their first instruction, and are gone when this returns.
+    /// Cancels the restore: kills the tasks before their first instruction, and waits until they have exited.
     ///
     /// # Errors
-    /// [`Error::Alive`]: killed, they cannot run, but something still holds them in the kernel.
+    /// [`Error::Alive`] if killed tasks are still blocked in the kernel. They cannot run.
     pub fn cancel(mut self, deadline: Instant) -> Result<(), Error> {
         self.undo();
         self.tree.wait(deadline)

@@ -6,27 +6,27 @@ use std::io;
 use super::{Error, Tree};
 use crate::dirty::target::status_line;
 
-/// The rights of a process, and of all that it may ever start.
+/// The upper bound on the privileges of a process and its descendants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Rights {
-    /// Those that it has and those that it can get, a bit each.
+    /// Bit mask of the capabilities that the process has or can gain.
     pub capabilities: u64,
-    /// It gets none by programs that it starts (`no_new_privs`).
+    /// Whether `no_new_privs` is set, so that `execve` grants no privileges.
     pub no_new_privs: bool,
-    /// Some system calls are kept from it (seccomp(2)).
+    /// Whether seccomp restricts the process's system calls.
     pub filtered: bool,
 }
 
 impl Rights {
     pub const ALL: Self = Self { capabilities: u64::MAX, no_new_privs: false, filtered: false };
 
-    /// Those of a container: of the process that holds its place.
+    /// Reads a container's privileges from its placeholder process, `holder`.
     pub fn given(holder: u32) -> Result<Self, Error> {
         let rights = fs::read(format!("/proc/{holder}/status")).and_then(|status| Self::read(&status));
         rights.map_err(Error::system("read the privileges of the container's holder process"))
     }
 
-    /// Refuses restored tasks of which the kernel says that a thread has more rights.
+    /// Fails if `/proc` shows that any restored thread exceeds these privileges.
     pub fn check(&self, tasks: &Tree) -> Result<(), Error> {
         let threads = |pid| fs::read_dir(format!("/proc/{pid}/task"));
         let check = |status: &[u8]| {
@@ -53,7 +53,7 @@ impl Rights {
         excesses.into_iter().find_map(|(more, exceeds)| exceeds.then_some(more))
     }
 
-    /// Of a process with this `status` in `/proc`.
+    /// Parses the privileges in the text of `/proc/PID/status`.
     fn read(status: &[u8]) -> io::Result<Self> {
         let line = |name: &str| status_line(status, name);
         let set = |name: &str| u64::from_str_radix(&line(name)?, 16).ok();

@@ -4,11 +4,11 @@
 
 use prost::Message;
 
-/// `criu_req_type`.
+/// The type of a request or response: `criu_req_type`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub(super) enum Kind {
-    /// Of an answer to a request that was not understood.
+    /// The type of CRIU's response to a request that it does not understand.
     Empty = 0,
     Dump = 1,
     Restore = 2,
@@ -17,13 +17,13 @@ pub(super) enum Kind {
     Version = 10,
 }
 
-/// `criu_cg_mode`: cgroups are whoever prepares the container's business.
+/// The `criu_cg_mode` that ignores cgroups: the caller sets them up.
 pub(super) const CGROUPS_IGNORE: i32 = 0;
 
-/// `criu_network_lock_method`: packets are kept away by whoever moves the container; CRIU's tables cost 9-50 ms.
+/// The `criu_network_lock_method` that skips the lock: the caller keeps packets away, and CRIU's firewall rules cost 9-50 ms.
 pub(super) const NETWORK_LOCK_SKIP: i32 = 3;
 
-/// `criu_req`.
+/// A request to CRIU: `criu_req`.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Request {
     #[prost(enumeration = "Kind", required, tag = "1")]
@@ -36,17 +36,17 @@ pub(super) struct Request {
     pub features: Option<Features>,
 }
 
-/// `criu_features`.
+/// The features that a feature check probes: `criu_features`.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Features {
     #[prost(bool, optional, tag = "2")]
     pub lazy_pages: Option<bool>,
 }
 
-/// `criu_opts`.
+/// The options of a dump or restore: `criu_opts`.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Options {
-    /// A descriptor of the process that made the socket: CRIU opens it as `/proc/PID/fd/N`.
+    /// The images directory, as a descriptor of the process that created the RPC socket. CRIU opens it as `/proc/PID/fd/N`.
     #[prost(int32, required, tag = "1")]
     pub images_dir_fd: i32,
     #[prost(int32, optional, tag = "2")]
@@ -75,19 +75,19 @@ pub(super) struct Options {
     pub skip_mnt: Vec<String>,
     #[prost(int32, optional, tag = "34")]
     pub manage_cgroups_mode: Option<i32>,
-    /// Bytes.
+    /// Size limit in bytes for each deleted file that is dumped.
     #[prost(uint32, optional, tag = "35")]
     pub ghost_limit: Option<u32>,
     #[prost(string, repeated, tag = "37")]
     pub external: Vec<String>,
-    /// Seconds that CRIU takes for stopping the tasks, and as many again before it ends itself.
+    /// CRIU's timeout in seconds for freezing the tasks. It aborts itself after as many seconds again.
     #[prost(uint32, optional, tag = "45")]
     pub timeout: Option<u32>,
     #[prost(bool, optional, tag = "46")]
     pub tcp_skip_in_flight: Option<bool>,
     #[prost(bool, optional, tag = "48")]
     pub lazy_pages: Option<bool>,
-    /// `apparmor:PROFILE`, `selinux:LABEL` or `none:`.
+    /// The LSM profile of the restored tasks: `apparmor:PROFILE`, `selinux:LABEL` or `none:`.
     #[prost(string, optional, tag = "53")]
     pub lsm_profile: Option<String>,
     #[prost(string, optional, tag = "63")]
@@ -98,7 +98,7 @@ pub(super) struct Options {
     pub leave_stopped: Option<bool>,
 }
 
-/// `inherit_fd`.
+/// A descriptor that replaces an external resource in a restore: `inherit_fd`.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct InheritFd {
     #[prost(string, required, tag = "1")]
@@ -107,7 +107,7 @@ pub(super) struct InheritFd {
     pub fd: i32,
 }
 
-/// `criu_resp`.
+/// A response or notification from CRIU: `criu_resp`.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Response {
     #[prost(enumeration = "Kind", required, tag = "1")]
@@ -122,7 +122,7 @@ pub(super) struct Response {
     pub version: Option<Version>,
 }
 
-/// `criu_notify`.
+/// The stage that CRIU has reached, by the name of its action script: `criu_notify`.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Notify {
     #[prost(string, optional, tag = "1")]
@@ -131,7 +131,7 @@ pub(super) struct Notify {
     pub pid: Option<i32>,
 }
 
-/// `criu_version`.
+/// CRIU's version: `criu_version`.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Version {
     #[prost(int32, required, tag = "1")]

@@ -29,7 +29,7 @@ const THREAD_CORE: usize = 5;
 const MODE: usize = 11;
 const FILTER: usize = 12;
 
-/// `linux/ptrace.h`.
+/// The ptrace request that reads a tracee's seccomp filter (`linux/ptrace.h`).
 const PTRACE_SECCOMP_GET_FILTER: libc::c_uint = 0x420c;
 
 /// `SECCOMP_FILTER_FLAG_TSYNC`: the filter is for all threads of the process.
@@ -38,13 +38,13 @@ const TSYNC: usize = 1;
 /// `SECCOMP_FILTER_FLAG_TSYNC_ESRCH`. Without it a failed `TSYNC` returns a thread's id, which CRIU takes for success.
 const TSYNC_OR_FAIL: usize = TSYNC | 1 << 4;
 
-/// runc begins a filter with a block for each architecture, in random order, and all within so many bytes.
+/// Upper bound in bytes on the prologue of runc's filters, which has one block per architecture, in random order.
 const PROLOGUE_MAX: usize = 64 * 8;
 
-/// `BPF_MAXINSNS` instructions of 8 bytes.
+/// Size of the longest filter: `BPF_MAXINSNS` instructions of 8 bytes.
 const PROGRAM_MAX: usize = 4096 * 8;
 
-/// The filters of a process, which is stopped for a moment.
+/// Reads the seccomp filters of a process by ptrace, which stops it briefly.
 pub(super) fn filters_of(pid: u32) -> Result<Vec<Vec<u8>>, Errno> {
     let pid = Pid::from_raw(pid.cast_signed());
     ptrace::seize(pid, ptrace::Options::empty())?;
@@ -88,13 +88,14 @@ pub(super) fn require(images: &Path, filters: &[Vec<u8>]) -> io::Result<()> {
     rewrite(&images.join(IMAGE), |entry| with_programs(entry, &leaves, filters))
 }
 
-/// Where a thread's chain begins, unless its mode is plainly absent, disabled or strict. CRIU reads only a mode's low 32 bits.
+/// The index of the first filter in a thread's chain. `None` only if the seccomp mode is absent, or exactly disabled or strict:
+/// CRIU reads only a mode's low 32 bits.
 fn leaf_of(thread: &[u8]) -> Option<usize> {
     let has_chain = !matches!(value(thread, MODE), None | Some([0 | 1]));
     has_chain.then(|| number(thread, FILTER).unwrap_or(0))
 }
 
-/// The image's entry, with all `programs` in each chain that begins at one of the `leaves`.
+/// Rewrites the record of `seccomp.img`, so that each chain that begins at one of the `leaves` contains all `programs`.
 fn with_programs(entry: &[u8], leaves: &[usize], programs: &[Vec<u8>]) -> Option<Vec<u8>> {
     let mut filters: Vec<Vec<u8>> = repeated(entry, FILTERS).into_iter().map(<[u8]>::to_vec).collect();
     for leaf in leaves {
@@ -107,13 +108,14 @@ fn with_programs(entry: &[u8], leaves: &[usize], programs: &[Vec<u8>]) -> Option
     Some(entry)
 }
 
-/// Puts a program into a chain, in place of its equivalent or else as the first to be installed. Replaces no other `required` one.
+/// Puts a program into a chain, in place of its equivalent or else as the first to be installed. Replaces no
+/// other `required` one.
 fn put(filters: &mut Vec<Vec<u8>>, leaf: usize, program: &[u8], required: &[Vec<u8>]) -> Option<()> {
     let chain = std::iter::successors(Some(leaf), |at| number(filters.get(*at)?, PREVIOUS));
     let chain: Vec<(usize, &Vec<u8>)> =
         chain.take(filters.len()).map(|at| Some((at, filters.get(at)?))).collect::<Option<_>>()?;
     let flags = |filter: &[u8]| number(filter, FLAGS).unwrap_or(0);
-    // Threads that get any filter from this one have no chain of their own.
+    // Threads that get their filters by `TSYNC` have no chain of their own, so the new filter needs `TSYNC` too.
     let shared = if chain.iter().any(|(_, filter)| flags(filter) & TSYNC != 0) { TSYNC_OR_FAIL } else { 0 };
     let find = |is: &dyn Fn(&[u8]) -> bool| chain.iter().find(|(_, filter)| value(filter, PROGRAM).is_some_and(is));
     let is_spare = |other: &[u8]| is_equivalent(other, program) && required.iter().all(|one| one != other);
@@ -130,7 +132,7 @@ fn put(filters: &mut Vec<Vec<u8>>, leaf: usize, program: &[u8], required: &[Vec<
     Some(())
 }
 
-/// Whether runc has made two programs from one profile. A wrong yes costs the task a filter of its source, never the target's.
+/// Whether runc compiled both BPF programs from one profile. A false positive drops a filter of the source, never the target's.
 fn is_equivalent(one: &[u8], other: &[u8]) -> bool {
     one.len() == other.len() && one.len() >= 2 * PROLOGUE_MAX && one[PROLOGUE_MAX..] == other[PROLOGUE_MAX..]
 }
@@ -139,12 +141,12 @@ fn is_equivalent(one: &[u8], other: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    /// A profile's program, with one of its prologues.
+    /// A fake BPF program, whose body depends on `profile` and whose start depends on `prologue`.
     fn program(profile: u8, prologue: u8) -> Vec<u8> {
         [vec![prologue; 80], vec![profile; 4000]].concat()
     }
 
-    /// An entry with one chain, which begins at filter 0.
+    /// A record of `seccomp.img` with one chain, which begins at filter 0.
     fn entry_of(chain: &[(Vec<u8>, usize)]) -> Vec<u8> {
         let mut entry = Vec::new();
         for (at, (program, flags)) in chain.iter().enumerate() {

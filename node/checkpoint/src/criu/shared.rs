@@ -20,10 +20,10 @@ use crate::pages::page_size;
 use crate::pages::shared::{self, SharedMemory, Window};
 use crate::shared_memory::{Home, SharedMappings, content};
 
-/// What was left out of a dump.
+/// The shared anonymous memory that was excluded from a dump.
 #[derive(Debug, Default)]
 pub(super) struct ExcludedShared {
-    /// Read when CRIU asks first: all tasks are frozen by then.
+    /// The tasks' shared mappings, read at CRIU's first query, when all tasks are frozen.
     mapped: Option<SharedMappings>,
     left_out: Vec<LeftOut>,
 }
@@ -36,8 +36,8 @@ struct LeftOut {
 }
 
 impl ExcludedShared {
-    /// Leaves out what is in a file that CRIU has open; nothing if it is no such memory, or no task has mapped all of it. `root` is
-    /// the first of the tasks.
+    /// Excludes the content of a file that CRIU has open. `None` if the file is not shared anonymous memory, or no task in the
+    /// tree of `root` maps all of it.
     pub fn leave_out(&mut self, root: u32, file: &Path) -> Option<()> {
         let name = fs::read_link(file).ok()?;
         if !SharedMapping::is_named(name.as_os_str().as_encoded_bytes()) {
@@ -45,7 +45,7 @@ impl ExcludedShared {
         }
         let memory = File::open(file).ok()?;
         let about = memory.metadata().ok()?;
-        // A deleted file of that name lies on another device.
+        // Shared anonymous memory is on the same device as any memfd, unlike an ordinary deleted file with the same name.
         let other = memfd_create(c"device", MFdFlags::MFD_CLOEXEC).ok()?;
         if fstat(&other).ok()?.st_dev != about.dev() {
             return None;
@@ -67,7 +67,8 @@ impl ExcludedShared {
         Some(())
     }
 
-    /// Writes what was left out beside CRIU's images. `pids` are the tasks: as the images name them, and as they are named here.
+    /// Writes the layout of the excluded memory beside CRIU's images. `pids` pairs each task's pid in the
+    /// images with its host pid.
     pub fn complete(&mut self, images: &Path, pids: &[(u32, u32)]) -> Result<(), Error> {
         let Self { mapped, left_out } = std::mem::take(self);
         let Some(SharedMappings(mapped)) = mapped.filter(|_| !left_out.is_empty()) else { return Ok(()) };

@@ -14,12 +14,12 @@ use super::rpc::{Kind, Response};
 /// The longest message that is read. CRIU's own are below 2 KiB; the holder's carry a reason and pids.
 pub(super) const MESSAGE_MAX: usize = 256 * 1024;
 
-/// What CRIU says.
+/// A message from CRIU.
 #[derive(Debug)]
 pub(super) enum Answer {
-    /// It has come to this point and waits for an answer.
+    /// CRIU has reached the stage `script`, and waits for an acknowledgement.
     Notified { script: String, pid: Option<i32> },
-    /// The request is done, well or badly.
+    /// CRIU's final response: the request has succeeded or failed.
     Done(Response),
 }
 
@@ -37,12 +37,12 @@ impl TryFrom<Response> for Answer {
     }
 }
 
-/// Both ends of a new socket of packets.
+/// Creates a `SOCK_SEQPACKET` socket pair.
 pub(super) fn pair() -> io::Result<(OwnedFd, OwnedFd)> {
     Ok(socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)?)
 }
 
-/// Sends one message. Messages are few and small: the socket's buffer always has room, and if not, that is an error.
+/// Sends one message without blocking. Messages are few and small, so a full socket buffer is an error.
 pub(super) fn say(socket: BorrowedFd<'_>, message: &impl Message) -> io::Result<()> {
     let bytes = message.encode_to_vec();
     send(socket.as_raw_fd(), &bytes, MsgFlags::MSG_NOSIGNAL | MsgFlags::MSG_DONTWAIT)?;
@@ -52,7 +52,7 @@ pub(super) fn say(socket: BorrowedFd<'_>, message: &impl Message) -> io::Result<
 /// Waits for one message; `None` when the other side has hung up.
 ///
 /// # Errors
-/// `TimedOut` at the deadline; `InvalidData` for what is too long or no message.
+/// `TimedOut` at the deadline; `InvalidData` for an oversized or malformed message.
 pub(super) fn hear<M: Message + Default>(socket: BorrowedFd<'_>, deadline: Option<Instant>) -> io::Result<Option<M>> {
     if !readable(socket, deadline)? {
         return Err(io::ErrorKind::TimedOut.into());
@@ -69,17 +69,17 @@ pub(super) fn hear<M: Message + Default>(socket: BorrowedFd<'_>, deadline: Optio
     M::decode(&bytes[..length]).map(Some).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-/// Whether there is something to read, or an end, before the deadline; without one it waits for good.
+/// Whether `fd` becomes readable or reaches end of file before the deadline. Waits indefinitely without one.
 pub(super) fn readable(fd: impl AsFd, deadline: Option<Instant>) -> io::Result<bool> {
     any_readable(&[fd.as_fd()], deadline)
 }
 
-/// As [`readable`], for the first of several.
+/// As [`readable`], but returns as soon as any of the descriptors is readable.
 pub(super) fn any_readable(any: &[BorrowedFd<'_>], deadline: Option<Instant>) -> io::Result<bool> {
     loop {
         let timeout = match deadline.map(|deadline| deadline.saturating_duration_since(Instant::now())) {
             None => PollTimeout::NONE,
-            // Rounded up: poll counts milliseconds, and must not spin through the last one.
+            // Round the timeout up to whole milliseconds, or the loop would spin through the last one.
             Some(left) => PollTimeout::try_from(left + Duration::from_micros(999)).unwrap_or(PollTimeout::MAX),
         };
         let mut fds: Vec<_> = any.iter().map(|fd| PollFd::new(*fd, PollFlags::POLLIN)).collect();

@@ -19,12 +19,12 @@ use super::Error;
 use super::timestamp::{TcpInfo, an_hour_later};
 use super::tree::Tree;
 
-/// `TCP_REPAIR_OFF`: back to normal, with a window probe that tells the other side.
+/// `TCP_REPAIR_OFF`: leaves repair mode, and sends the peer a window probe.
 const REPAIR_OFF: u32 = 0;
 const REPAIR_ON: u32 = 1;
 
 sockopt_impl!(
-    /// The time that a connection puts on its packets. It can be set in repair mode alone.
+    /// A connection's TCP timestamp clock. It can be set only in repair mode.
     Clock,
     Both,
     libc::IPPROTO_TCP,
@@ -32,12 +32,12 @@ sockopt_impl!(
     u32
 );
 
-/// The connections of restored tasks whose peers have gone on since the checkpoint.
+/// The TCP connections of tasks restored from an old checkpoint, whose state is behind that of their peers.
 #[derive(Debug)]
 pub struct StaleConnections(Vec<OwnedFd>);
 
 impl StaleConnections {
-    /// Finds them in held tasks: all but those to loopback and to the `own` addresses.
+    /// Collects the TCP connections of held tasks, except those to loopback and to the `own` addresses.
     ///
     /// # Errors
     /// If a socket cannot be duplicated.
@@ -54,10 +54,10 @@ impl StaleConnections {
         Ok(Self(stale))
     }
 
-    /// Resets them, after CRIU has taken them out of repair mode. Their programs get `ECONNRESET`.
+    /// Resets the connections, so that their programs get `ECONNRESET`. Call it after CRIU has taken them out of repair mode.
     pub fn reset(self) {
         for socket in self.0 {
-            // Some kernels refuse the first while a thread waits on the socket.
+            // Some kernels refuse `connect(AF_UNSPEC)` while a thread waits on the socket; fall back to `shutdown`.
             let _ = rustix::net::connect_unspec(&socket)
                 .or_else(|_| rustix::net::shutdown(&socket, rustix::net::Shutdown::Both));
         }
@@ -65,13 +65,13 @@ impl StaleConnections {
 }
 
 impl Tree {
-    /// Resumes what stands stopped without a tracer, after whoever held it has died, with its connections taken out of repair mode: CRIU may
-    /// have left them in repair mode, and a copy may have spoken for them.
+    /// Resumes tasks that a dead holder left stopped. First advances their TCP timestamp clocks, because a restored copy may have
+    /// sent segments, and ends any repair mode that CRIU left on.
     ///
     /// # Errors
-    /// That a connection could not be taken out of repair mode; the tasks run even then.
+    /// If a connection could not be recovered. The tasks resume even then.
     pub fn recover(&self) -> Result<(), Error> {
-        // Tasks that were let go before would fail at a connection that is in repair mode for a moment.
+        // Setting a clock needs repair mode for a moment, which would make a running task's socket calls fail.
         let caught_up = if self.is_stopped() { catch_up(self) } else { Ok(()) };
         let repair_ended = end_repair(self);
         self.resume();
@@ -87,10 +87,10 @@ pub(super) fn end_repair(tree: &Tree) -> Result<(), Error> {
     })
 }
 
-/// Sets the clocks of the connections of the tasks, which are frozen, as far forward as their images have them.
+/// Advances the TCP timestamp clocks of the frozen tasks by the same hour as in their images.
 ///
-/// A copy that was restored and never ran has sent again what was not acknowledged, by that clock. The other side would drop all
-/// that the tasks say for an hour (RFC 7323, section 5).
+/// A restored copy, even one that never ran, retransmits unacknowledged data with the advanced clock. The peer would then drop
+/// the source's segments for an hour (PAWS, RFC 7323, section 5).
 pub(super) fn catch_up(tree: &Tree) -> Result<(), Error> {
     for_each(tree, "advance a connection's TCP timestamp clock", |socket, is_in_repair| {
         let later = an_hour_later(getsockopt(socket, Clock)?, info(socket)?);
@@ -101,7 +101,7 @@ pub(super) fn catch_up(tree: &Tree) -> Result<(), Error> {
         if is_in_repair {
             return set();
         }
-        // The end of repair mode takes it away.
+        // Leaving repair mode clears `SO_REUSEADDR`, so save it.
         let reuses = getsockopt(socket, sockopt::ReuseAddr)?;
         setsockopt(socket, sockopt::TcpRepair, &REPAIR_ON)?;
         let set = set();
@@ -120,7 +120,8 @@ fn info(socket: &OwnedFd) -> Result<TcpInfo, Errno> {
     Errno::result(answer).map(|_| info)
 }
 
-/// Does something with each TCP socket of the tasks, once, and says whether it is in repair mode. Goes on after an error.
+/// Calls `act` once with each TCP socket of the tasks and whether it is in repair mode. Continues after errors;
+/// returns the first.
 fn for_each(
     tree: &Tree,
     action: &'static str,
@@ -145,7 +146,7 @@ fn for_each(
     first
 }
 
-/// The descriptors that are sockets: their numbers, and names such as `socket:[4711]`. A task that has ended has none.
+/// A process's socket descriptors: their numbers, and links such as `socket:[4711]`. Empty if the process has exited.
 fn sockets(pid: u32) -> Vec<(i32, PathBuf)> {
     let Ok(entries) = fs::read_dir(format!("/proc/{pid}/fd")) else { return Vec::new() };
     let socket = |entry: fs::DirEntry| {

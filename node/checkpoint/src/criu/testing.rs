@@ -8,10 +8,10 @@ use crate::testing::Format;
 pub(crate) const FORMATS: [Format; 3] = [
     Format {
         read: |mut plain| packed::read(&mut plain).is_ok(),
-        // One file, number 1, with the same page twice.
+        // A packed `pages-1.img` that has the same page twice.
         sample: || [&[1], [1, 1, 2, 0, 0].map(u32::to_le_bytes).as_flattened(), &[7; packed::BLOCK]].concat(),
     },
-    // A first thread with a filter and one capability.
+    // The core record of a main thread with a seccomp filter and one capability.
     Format { read: core, sample: || b"\x1a\x00\x2a\x06\x58\x02\x52\x02\x48\x01".to_vec() },
     // An inventory with two namespaces.
     Format { read: |record| apart(&image(1, record)).is_ok(), sample: || b"\x1a\x04\x28\x01\x48\x06".to_vec() },
@@ -26,7 +26,7 @@ fn core(record: &[u8]) -> bool {
     true
 }
 
-/// An image of one record, behind so many magic numbers.
+/// Builds an image from `magic` zeroed magic numbers and one record.
 fn image(magic: usize, record: &[u8]) -> Vec<u8> {
     let length = u32::try_from(record.len()).unwrap_or(u32::MAX);
     [&vec![0; 4 * magic][..], &length.to_le_bytes(), record].concat()

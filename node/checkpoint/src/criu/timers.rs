@@ -1,7 +1,7 @@
 //! Re-arms one-shot signal timers that expired in the middle of a dump.
 //!
-//! CRIU 4.2 reads a task's pending signals before its timers (`dump_one_task` in `criu/cr-dump.c`). A timer that expires in between
-//! is in the images neither as a signal nor as a timer. Its signal is then pending in the frozen task alone.
+//! CRIU 4.2 reads a task's pending signals before its timers (`dump_one_task` in `criu/cr-dump.c`). A timer that expires in
+//! between is in the images neither as a signal nor as a timer. Its signal is then pending in the frozen task alone.
 
 use std::fs;
 use std::io;
@@ -21,11 +21,11 @@ const REAL: usize = 1;
 const POSIX: usize = 4;
 const SIGNAL: usize = 3;
 const NOTIFY: usize = 4;
-/// The seconds and the fraction of the interval, and of the remaining time.
+/// A timer's field numbers: the seconds and the fraction of its interval, then those of its remaining time.
 const ITIMER_TIMES: [usize; 4] = [1, 2, 3, 4];
 const POSIX_TIMES: [usize; 4] = [7, 8, 9, 10];
 
-/// Repairs the image of one frozen process, which the images name `image_pid`.
+/// Re-arms the timers whose signals were lost, in the core image of one frozen process. `image_pid` is its pid in the images.
 pub(super) fn rearm(images: &Path, image_pid: u32, pid: u32) -> io::Result<()> {
     let lost = lost_signals(images, image_pid, pid)?;
     if lost == 0 {
@@ -41,7 +41,7 @@ pub(super) fn rearm(images: &Path, image_pid: u32, pid: u32) -> io::Result<()> {
     rewrite(&path, |core| replace(core, TASK_CORE, |task| replace(task, TIMERS, |_| Some(rearmed.clone()))))
 }
 
-/// The signals that are pending in the process, and are not in its images; a bit each.
+/// Bit mask of the signals that are pending in the process but missing from its images.
 fn lost_signals(images: &Path, image_pid: u32, pid: u32) -> io::Result<u64> {
     let lost = |task: u32, line: &str, image: u32, (part, queue): (usize, usize)| {
         let status = fs::read(format!("/proc/{task}/status"))?;
@@ -66,7 +66,7 @@ fn lost_signals(images: &Path, image_pid: u32, pid: u32) -> io::Result<u64> {
     Ok(all)
 }
 
-/// The timers with the one that accounts for each lost signal set to expire at once.
+/// Rewrites the timers' message, so that the timer behind each lost signal expires right after the restore.
 fn rearmed(timers: &[u8], lost: u64) -> io::Result<Vec<u8>> {
     let is_spent = |timer: &[u8], times: [usize; 4]| times.iter().all(|field| number(timer, *field) == Some(0));
     let signal_of = |timer: &[u8]| match number(timer, NOTIFY) {

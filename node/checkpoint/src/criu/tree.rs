@@ -13,16 +13,16 @@ use super::Error;
 use super::socket::readable;
 use crate::dirty::target::status_line;
 
-/// More processes are no container of ours; each costs a descriptor.
+/// Limit on the processes in a tree, because each costs a pidfd.
 const TASKS_MAX: usize = 4096;
 
-/// A process tree, each process named for good by a descriptor: what is signalled is never a stranger with the same number.
+/// A process tree with a pidfd for each process, so that a signal never reaches another process that reuses a pid.
 ///
-/// The list is complete only if the processes are frozen, as those of a held dump or restore do.
+/// The list is complete only if the processes are frozen, as in a held dump or restore.
 #[derive(Debug)]
 pub struct Tree {
     root: u32,
-    /// Parents before their children; the root first.
+    /// The processes: the root first, and parents before their children.
     tasks: Vec<Task>,
 }
 
@@ -33,10 +33,10 @@ struct Task {
 }
 
 impl Tree {
-    /// The process and all its descendants.
+    /// Opens the process `root` and all its descendants.
     ///
     /// # Errors
-    /// [`Error::Tree`]: there is no such process, or more than 4096.
+    /// [`Error::Tree`] if `root` does not exist, or the tree has more than 4096 processes.
     pub fn of(root: u32) -> Result<Self, Error> {
         let process = pidfd(root).map_err(|error| problem(root, error))?;
         let mut tree = Self { root, tasks: vec![Task { pid: root, process }] };
@@ -44,27 +44,27 @@ impl Tree {
         Ok(tree)
     }
 
-    /// As [`of`](Self::of), for a process that the previous process has met: [`started`](Self::started) tells it from a
-    /// stranger that was given the same number since.
+    /// As [`of`](Self::of), for a pid that was recorded before a restart. Its [start time](Self::started)
+    /// guards against pid reuse.
     ///
     /// # Errors
-    /// [`Error::Tree`]: that process is gone.
+    /// [`Error::Tree`] if the recorded process has exited.
     pub fn again(root: u32, started: u64) -> Result<Self, Error> {
         let tree = Self::of(root)?;
-        // Asked after its descriptor was opened: if the answer is of the same process, so is the descriptor.
+        // The start time is read after the pidfd was opened, so a match proves that the pidfd refers to the recorded process.
         if tree.started()? == started { Ok(tree) } else { Err(problem(root, "the pid belongs to another process")) }
     }
 
-    /// When the root was started, in clock ticks since the machine was (`starttime` in proc_pid_stat(5)).
+    /// The root's start time, in clock ticks since boot (`starttime` in proc_pid_stat(5)).
     ///
     /// # Errors
-    /// [`Error::Tree`]: it is gone.
+    /// [`Error::Tree`] if the root has exited.
     pub fn started(&self) -> Result<u64, Error> {
         let stat = number(self.root).and_then(|pid| Process::new(pid)?.stat());
         stat.map(|stat| stat.starttime).map_err(|error| problem(self.root, error))
     }
 
-    /// The descendants alone.
+    /// Opens the descendants of `root`, without `root` itself.
     pub(super) fn below(root: u32) -> Result<Self, Error> {
         let mut tree = Self { root, tasks: Vec::new() };
         tree.children_of(root)?;
@@ -82,7 +82,7 @@ impl Tree {
     }
 
     fn children_of(&mut self, pid: u32) -> Result<(), Error> {
-        // One that has ended meanwhile has no children.
+        // A process that has exited meanwhile has no children.
         let Ok(threads) = number(pid).and_then(|pid| Process::new(pid)?.tasks()) else { return Ok(()) };
         for child in threads.flatten().filter_map(|thread| thread.children().ok()).flatten() {
             if self.tasks.len() == TASKS_MAX {
@@ -102,20 +102,19 @@ impl Tree {
         self.tasks.iter().map(|task| task.pid)
     }
 
-    /// A descriptor of the root's process, which names it for good.
+    /// Duplicates the root's pidfd.
     ///
     /// # Errors
-    /// That there is no descriptor left.
+    /// If this process has run out of descriptors.
     pub fn root(&self) -> Result<OwnedFd, Error> {
         let root = self.tasks.first().ok_or_else(|| problem(self.root, "it is empty"))?;
         root.process.try_clone().map_err(Error::system("duplicate a pidfd"))
     }
 
-    /// As [`pids`](Self::pids), each after the process id that CRIU's images have for it: the one in the pid namespace of the
-    /// tree's root.
+    /// Pairs of each process's pid in CRIU's images, which is its pid in the container, and its pid in [`pids`](Self::pids).
     ///
     /// # Errors
-    /// [`Error::Tree`]: a process is gone, which none is while it is held.
+    /// [`Error::Tree`] if a process has exited, which does not happen while the tree is held.
     pub fn image_pids(&self) -> Result<Vec<(u32, u32)>, Error> {
         let named = self.pids().map(|pid| Ok((inner_pid(pid).map_err(|reason| problem(self.root, reason))?, pid)));
         named.collect()
@@ -125,13 +124,13 @@ impl Tree {
         self.tasks.iter().map(|task| (task.pid, task.process.as_fd()))
     }
 
-    /// Sends SIGSTOP: tasks that are frozen under a tracer will not run an instruction when it lets them go or dies, for a task
-    /// looks for signals before it goes back to its program (`get_signal` in Linux' `kernel/signal.c`).
+    /// Sends SIGSTOP, so that traced tasks run no instruction when their tracer detaches or dies: a task handles pending signals
+    /// before it returns to user mode (`get_signal` in Linux' `kernel/signal.c`).
     pub fn stop(&self) {
         self.signal(Signal::STOP);
     }
 
-    /// Takes SIGSTOP back, be it pending or in effect. A program that handles SIGCONT sees one.
+    /// Sends SIGCONT, which cancels a pending or delivered SIGSTOP. A program's SIGCONT handler runs.
     pub fn resume(&self) {
         self.signal(Signal::CONT);
     }
@@ -142,20 +141,20 @@ impl Tree {
         self.pids().all(|pid| matches!(state(pid), Ok('T' | 't' | 'Z') | Err(_)))
     }
 
-    /// Sends SIGKILL, to the root first: if that is the first process of a pid namespace, the rest goes with it.
+    /// Sends SIGKILL, to the root first: if the root is the init of a PID namespace, the kernel kills the rest with it.
     pub fn kill(&self) {
         self.signal(Signal::KILL);
     }
 
-    /// Whether a signal has ended the root. Its process is there all the same, and its end is not told, for as long as a tracer
-    /// has not looked after each of its threads, and after all others of the pid namespace that ends with it.
+    /// Whether a signal has killed the root. Reads `/proc`, because the pidfd reports no exit until the tracer has reaped all
+    /// threads of the root and of the other processes in its PID namespace.
     pub(super) fn was_killed(&self) -> bool {
         let Ok(stat) = number(self.root).and_then(|pid| Process::new(pid)?.stat()) else { return true };
         let signal = stat.exit_code.unwrap_or(0) & 0x7f;
         stat.flags & StatFlags::PF_EXITING.bits() != 0 && signal != 0
     }
 
-    /// Waits until all are gone.
+    /// Waits until all processes have exited.
     ///
     /// # Errors
     /// [`Error::Alive`] at the deadline.
@@ -168,7 +167,7 @@ impl Tree {
     fn signal(&self, signal: Signal) {
         for task in &self.tasks {
             match pidfd_send_signal(&task.process, signal) {
-                // Gone already.
+                // `ESRCH` means that the process has already exited.
                 Ok(()) | Err(Errno::SRCH) => {}
                 Err(error) => tracing::error!(task.pid, ?signal, %error, "cannot send a signal"),
             }
@@ -190,7 +189,7 @@ fn problem(root: u32, reason: impl ToString) -> Error {
     Error::Tree { pid: i32::try_from(root).unwrap_or(0), reason: reason.to_string() }
 }
 
-/// A descriptor that names a process for good, whoever is given its number later.
+/// Opens a pidfd, which keeps referring to the same process if its pid is reused.
 pub(super) fn pidfd(pid: u32) -> io::Result<OwnedFd> {
     let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).ok_or(io::ErrorKind::InvalidInput)?;
     Ok(pidfd_open(pid, PidfdFlags::empty())?)
@@ -228,7 +227,7 @@ mod tests {
         assert!(matches!(Tree::of(root.id()), Err(Error::Tree { .. })));
     }
 
-    /// The kernel cuts names after 15 bytes, be it within a letter.
+    /// The kernel truncates a process name to 15 bytes, even inside a UTF-8 character.
     #[test]
     fn a_process_whose_name_is_no_text_has_its_number_in_the_images() {
         let names_itself = r"printf 'cut in a lett\303' >/proc/$$/comm; echo; read end";

@@ -10,17 +10,17 @@ use super::rpc::{Features, Kind, Request};
 use super::socket::Answer;
 use super::worker::{Inherit, Worker};
 
-/// The least version with which all of this works: older ones fail on kernels from 6.16 on.
+/// The oldest supported CRIU version. Older ones fail on Linux 6.16 and later.
 pub const MIN_VERSION: Version = Version { major: 4, minor: 2, sublevel: 0 };
 
 /// A version of CRIU.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version {
-    /// 4 of 4.2.1.
+    /// The major version: 4 in 4.2.1.
     pub major: u32,
-    /// 2 of 4.2.1.
+    /// The minor version: 2 in 4.2.1.
     pub minor: u32,
-    /// 1 of 4.2.1; 0 of 4.2.
+    /// The patch level: 1 in 4.2.1, and 0 in 4.2.
     pub sublevel: u32,
 }
 
@@ -31,7 +31,7 @@ impl fmt::Display for Version {
     }
 }
 
-/// CRIU's program.
+/// The CRIU executable, and the namespaces to run it in.
 #[derive(Clone, Debug)]
 pub struct Criu {
     program: PathBuf,
@@ -39,28 +39,27 @@ pub struct Criu {
 }
 
 impl Criu {
-    /// The program at this path, or of this name in `PATH`. Nothing is tried yet: see [`version`](Self::version).
+    /// Uses the executable at this path, or with this name in `PATH`. Does not check it: see [`version`](Self::version).
     #[must_use]
     pub fn at(program: impl Into<PathBuf>) -> Self {
         Self { program: program.into(), namespaces: Vec::new() }
     }
 
-    /// To be run in these namespaces, by paths such as `/proc/PID/ns/net`, and else in this process's. What CRIU shares with the
-    /// tasks it neither captures nor makes. Of a network namespace of their own it captures the connection tracking, even if the
-    /// rest is external, which takes 20 ms where the kernel has to look for a module for it; for each other one it starts a
-    /// process, which takes some 2.
+    /// Runs CRIU in these namespaces, given as paths such as `/proc/PID/ns/net`. CRIU neither dumps nor creates a namespace that
+    /// it shares with the tasks, which saves time. For a separate network namespace, even an external one, it dumps conntrack
+    /// (20 ms if the kernel must look for a module); for each other kind it forks a process (about 2 ms).
     #[must_use]
     pub fn in_namespaces(self, paths: impl IntoIterator<Item = impl Into<PathBuf>>) -> Self {
         Self { namespaces: paths.into_iter().map(Into::into).collect(), ..self }
     }
 
-    /// The namespaces that it is run in, where they are not this process's.
+    /// The namespaces that CRIU enters. It inherits all others from this process.
     #[must_use]
     pub fn namespaces(&self) -> &[PathBuf] {
         &self.namespaces
     }
 
-    /// Its path.
+    /// The path of CRIU's executable.
     #[must_use]
     pub fn program(&self) -> &Path {
         &self.program
@@ -73,10 +72,10 @@ impl Criu {
         Some(self.program.with_file_name("criu-plugins")).filter(|plugins| plugins.is_absolute() && plugins.is_dir())
     }
 
-    /// Asks for its version.
+    /// Queries CRIU's version.
     ///
     /// # Errors
-    /// [`Error::TooOld`] below [`MIN_VERSION`], or that it does not answer in its RPC.
+    /// [`Error::TooOld`] below [`MIN_VERSION`], or an error from starting CRIU or from its RPC.
     pub fn version(&self, deadline: Instant) -> Result<Version, Error> {
         const ACTION: &str = "report its version";
         let mut worker = self.worker(Vec::new())?;
@@ -95,11 +94,11 @@ impl Criu {
         if found < MIN_VERSION { Err(Error::TooOld { found }) } else { Ok(found) }
     }
 
-    /// Has it find out what the kernel can, which it notes in `/run/criu.kdat`. Otherwise the first dump since the machine was
-    /// started does, and takes twice as long.
+    /// Has CRIU probe the kernel's features and cache them in `/run/criu.kdat`. Otherwise the first dump after
+    /// boot does that, and takes twice as long.
     ///
     /// # Errors
-    /// That it does not answer in its RPC, or cannot.
+    /// If CRIU does not start or answer, or the probe fails.
     pub fn look_at_kernel(&self, deadline: Instant) -> Result<(), Error> {
         const ACTION: &str = "probe the kernel's features";
         let mut worker = self.worker(Vec::new())?;
@@ -112,9 +111,9 @@ impl Criu {
         }
     }
 
-    /// Starts a CRIU that waits for a restore, so that its start is no part of anyone's downtime. `inherit` names the
-    /// descriptors that stand for external resources, and the caller may move [the process](Worker::pid) into cgroups first:
-    /// the restored tasks inherit them.
+    /// Starts a CRIU process that waits for a restore request, so that its startup does not add to the downtime. `inherit` has
+    /// the descriptors that replace external resources. The caller may move [the process](Worker::pid) into cgroups first, which
+    /// the restored tasks inherit.
     ///
     /// # Errors
     /// [`Error::Start`].
@@ -122,7 +121,8 @@ impl Criu {
         Worker::start(self, inherit)
     }
 
-    /// As [`worker`](Self::worker), for a dump: what it leaves out, it does not look at either.
+    /// As [`worker`](Self::worker), for a dump. Preloads the library that keeps CRIU from walking the memory
+    /// that a lazy dump omits.
     ///
     /// # Errors
     /// [`Error::Start`].

@@ -17,13 +17,14 @@ use rustix::fs::{major, minor};
 
 use super::{Error, Tree};
 
-/// That file, in the directory that CRIU works in.
+/// The file name of the irmap cache in CRIU's work directory.
 const KNOWN: &str = "irmap-cache";
 
 /// `IMG_SERVICE_MAGIC` and `IRMAP_CACHE_MAGIC` of CRIU's `criu/include/magic.h`.
 const MAGIC: [u32; 2] = [0x5510_5940, 0x5700_4059];
 
-/// All directories of a large image are read in some 100 ms, from a slow disk in seconds. Most programs watch their own.
+/// Timeout of the search for watched inodes. Walking a large image takes about 100 ms, or seconds on a slow disk; most programs
+/// watch their working directory, which is searched first.
 const SEARCH: Duration = Duration::from_secs(5);
 
 /// `irmap_cache_entry` of CRIU's `images/fh.proto`.
@@ -37,10 +38,10 @@ struct Entry {
     path: Vec<u8>,
 }
 
-/// What a container's processes watch in its root file system, by the first of them. Inodes of others CRIU can open.
+/// The paths that the process tree of `first` watches in its root file system. CRIU can open inodes on other file systems itself.
 ///
 /// # Errors
-/// [`Error::Watch`] if something is not found: the container cannot be dumped.
+/// [`Error::Watch`] if a watched inode is not found. The container cannot be dumped then.
 pub fn watched(first: u32) -> Result<Vec<PathBuf>, Error> {
     let root = root_of(first);
     let device = fs::metadata(&root).map_err(Error::system("stat the container's root file system"))?.dev();
@@ -52,14 +53,14 @@ pub fn watched(first: u32) -> Result<Vec<PathBuf>, Error> {
     let own = fs::read_link(format!("/proc/{first}/cwd")).unwrap_or_else(|_| "/".into());
     let until = Instant::now() + scaled(SEARCH);
     let places = [own, "/".into()].into_iter();
-    let found = places.flat_map(|folder| search(&root, device, folder, &mut watchers, until)).collect();
+    let found = places.flat_map(|dir| search(&root, device, dir, &mut watchers, until)).collect();
     match watchers.into_values().next() {
         Some(pid) => Err(Error::Watch { pid }),
         None => Ok(found),
     }
 }
 
-/// Tells CRIU, which is to work in this directory.
+/// Writes the watched paths to the irmap cache in CRIU's work directory.
 pub(super) fn tell(first: u32, work: &Path) -> Result<(), Error> {
     let (root, watched) = (root_of(first), watched(first)?);
     if watched.is_empty() {
@@ -67,11 +68,11 @@ pub(super) fn tell(first: u32, work: &Path) -> Result<(), Error> {
     }
     let mut known = MAGIC.map(u32::to_le_bytes).concat();
     for path in watched {
-        // Of what is gone meanwhile CRIU says that it cannot be dumped.
+        // Skip a file that was deleted meanwhile: CRIU will report that it cannot dump the watch.
         let Ok(file) = fs::symlink_metadata(inside(&root, &path)) else { continue };
         let (device, path) = (as_in_kernel(file.dev()), path.into_os_string().into_vec());
         let entry = Entry { device, inode: file.ino(), path }.encode_to_vec();
-        // A path has at most 4096 bytes.
+        // The entry's length fits in a `u32`, because a path has at most 4096 bytes.
         known.extend(u32::try_from(entry.len()).unwrap_or(u32::MAX).to_le_bytes());
         known.extend(entry);
     }
@@ -82,17 +83,17 @@ fn root_of(pid: u32) -> PathBuf {
     format!("/proc/{pid}/root").into()
 }
 
-/// Where a path of a container is for us.
+/// Translates a path in the container to a path below `root` on the host.
 fn inside(root: &Path, path: &Path) -> PathBuf {
     root.join(path.strip_prefix("/").unwrap_or(path))
 }
 
-/// The number of a device as the kernel writes it, unlike stat(2).
+/// Converts a device number from the encoding of stat(2) to the kernel's internal one, which `fdinfo` shows.
 fn as_in_kernel(device: u64) -> u32 {
     major(device) << 20 | minor(device)
 }
 
-/// The devices and inodes that a process watches. What is gone meanwhile is not watched.
+/// The device and inode of each inotify watch of a process. Skips descriptors that are closed meanwhile.
 fn marks(pid: u32) -> Vec<(u32, u64)> {
     let process = PathBuf::from(format!("/proc/{pid}"));
     let watches = |path: PathBuf| fs::read_link(path).is_ok_and(|kind| kind == Path::new("anon_inode:inotify"));
@@ -103,7 +104,7 @@ fn marks(pid: u32) -> Vec<(u32, u64)> {
     infos.flat_map(|info| info.lines().filter_map(mark).collect::<Vec<_>>()).collect()
 }
 
-/// That of a line such as `inotify wd:1 ino:201 sdev:37 mask:3c6 ignored_mask:0`.
+/// Parses the device and inode in an `fdinfo` line such as `inotify wd:1 ino:201 sdev:37 mask:3c6 ignored_mask:0`.
 fn mark(line: &str) -> Option<(u32, u64)> {
     let fields = line.strip_prefix("inotify ")?;
     let number = |name: &str| {
@@ -113,26 +114,26 @@ fn mark(line: &str) -> Option<(u32, u64)> {
     Some((u32::try_from(number("sdev:")?).ok()?, number("ino:")?))
 }
 
-/// Looks for inodes below a directory, on one file system, and takes those that it finds out of `wanted`.
-fn search(root: &Path, device: u64, folder: PathBuf, wanted: &mut BTreeMap<u64, u32>, until: Instant) -> Vec<PathBuf> {
+/// Searches below `dir`, on one file system, for the inodes in `wanted`. Removes those that it finds, and returns their paths.
+fn search(root: &Path, device: u64, dir: PathBuf, wanted: &mut BTreeMap<u64, u32>, until: Instant) -> Vec<PathBuf> {
     let inode = |path: &Path| {
         let file = fs::symlink_metadata(inside(root, path)).ok().filter(|file| file.dev() == device);
         file.map(|file| file.ino())
     };
-    // Those that lie deep come last: few are watched alone.
-    let (mut found, mut directories) = (Vec::new(), VecDeque::from([folder]));
-    while let Some(folder) = directories.pop_front()
+    // Search breadth first: programs rarely watch only a deep directory.
+    let (mut found, mut directories) = (Vec::new(), VecDeque::from([dir]));
+    while let Some(dir) = directories.pop_front()
         && !wanted.is_empty()
         && Instant::now() < until
     {
-        // None if another file system is mounted there.
-        let Some(number) = inode(&folder) else { continue };
+        // Skip a directory on which another file system is mounted.
+        let Some(number) = inode(&dir) else { continue };
         if wanted.remove(&number).is_some() {
-            // CRIU skips the first character, and wants another.
-            found.push(if folder == Path::new("/") { "/.".into() } else { folder.clone() });
+            // CRIU strips the leading slash and needs a non-empty rest, so the root is written as `/.`.
+            found.push(if dir == Path::new("/") { "/.".into() } else { dir.clone() });
         }
-        for entry in fs::read_dir(inside(root, &folder)).into_iter().flatten().flatten() {
-            let path = folder.join(entry.file_name());
+        for entry in fs::read_dir(inside(root, &dir)).into_iter().flatten().flatten() {
+            let path = dir.join(entry.file_name());
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 directories.push_back(path);
             } else if wanted.contains_key(&entry.ino()) && inode(&path) == Some(entry.ino()) {
@@ -151,26 +152,26 @@ mod tests {
     use super::*;
 
     #[test]
-    #[allow(unsafe_code)] // no crate of ours wraps the calls
+    #[allow(unsafe_code)] // The test calls inotify through libc.
     fn what_a_process_watches_is_known_by_device_and_inode() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = std::ffi::CString::new(folder.path().as_os_str().as_bytes()).unwrap();
-        // SAFETY: the path ends with a zero, and is alive during the call.
+        let dir = tempfile::tempdir().unwrap();
+        let path = std::ffi::CString::new(dir.path().as_os_str().as_bytes()).unwrap();
+        // SAFETY: `path` is NUL-terminated and outlives the call.
         let inotify = unsafe {
             let inotify = libc::inotify_init1(libc::IN_CLOEXEC);
             assert!(libc::inotify_add_watch(inotify, path.as_ptr(), libc::IN_CREATE) > 0);
             inotify
         };
-        let known = fs::metadata(folder.path()).unwrap();
+        let known = fs::metadata(dir.path()).unwrap();
         let watched = (as_in_kernel(known.dev()), known.ino());
         assert!(marks(std::process::id()).contains(&watched), "{watched:x?}");
-        // SAFETY: made above, and not used since.
+        // SAFETY: this test owns the descriptor, and does not use it again.
         unsafe { libc::close(inotify) };
         assert!(!marks(std::process::id()).contains(&watched));
     }
 
     #[test]
-    fn files_and_folders_are_found_by_their_inodes_and_what_is_deleted_is_not() {
+    fn files_and_directories_are_found_by_their_inodes_and_what_is_deleted_is_not() {
         let root = tempfile::tempdir().unwrap();
         let at = |path: &str| root.path().join(path);
         let inode = |path: &str| fs::metadata(at(path)).unwrap().ino();
@@ -184,7 +185,7 @@ mod tests {
 
         let device = fs::metadata(root.path()).unwrap().dev();
         let found = search(root.path(), device, "/".into(), &mut wanted, Instant::now() + SEARCH);
-        // As text, for as paths the first would also be `/`.
+        // Compare strings, because `/.` and `/` are equal as `Path`s.
         let mut found: Vec<_> = found.into_iter().map(PathBuf::into_os_string).collect();
         found.sort();
         assert_eq!(found, ["/.", "/app/pages", "/app/settings.json"]);

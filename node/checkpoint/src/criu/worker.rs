@@ -17,41 +17,41 @@ use super::socket::{Answer, any_readable, hear, pair, readable, say};
 use super::tree::{Tree, pidfd};
 use super::{Criu, Error, log};
 
-/// Without its socket, CRIU notices at its next notification and then ends in order. A healthy one needs some tens of
-/// milliseconds for that; what takes longer is killed, which breaks the connections of a dumped process.
+/// Time for CRIU to exit after its socket is closed, which it notices at its next notification. A healthy CRIU needs tens of
+/// milliseconds. After this time it is killed, which breaks the connections of a dumped process.
 const GRACE: Duration = Duration::from_secs(2);
 
-/// How long a killed process may take to be gone: longer means that it hangs in the kernel.
+/// Time for CRIU to exit after SIGKILL. If it takes longer, it is blocked in the kernel.
 const KILLED: Duration = Duration::from_secs(2);
 
-/// Errors only: a log of everything costs milliseconds.
+/// CRIU's log level: errors only, because a full log costs milliseconds.
 const LOG_LEVEL: i32 = 1;
 
 /// A descriptor that stands for an external resource of the restored tasks, such as a network namespace or a pipe.
 #[derive(Debug)]
 pub struct Inherit {
-    /// Its name in the images, such as `pipe:[4711]`, or the one given to it when it was dumped.
+    /// The resource's name in the images, such as `pipe:[4711]`, or the key that the dump gave it.
     pub key: String,
-    /// What it is here.
+    /// The descriptor that replaces the resource on this host.
     pub fd: OwnedFd,
 }
 
-/// A CRIU that waits for its one request. Dropping it ends it.
+/// A `criu swrk` process, which serves one request. Dropping this ends the process.
 #[derive(Debug)]
 pub struct Worker {
     child: Child,
-    /// `None` once it was hung up.
+    /// Our end of the RPC socket; `None` once it is closed.
     socket: Option<OwnedFd>,
     process: OwnedFd,
     inherit: Vec<Inherit>,
     log: PathBuf,
-    /// Once CRIU's end was waited for.
+    /// CRIU's exit status, once it is reaped.
     over: Option<ExitStatus>,
     spared: bool,
     pub(super) mount_context: Option<String>,
 }
 
-/// What one request needs from the file system: CRIU opens both through `/proc`, before it does anything else.
+/// The open images and work directories of a request. CRIU reopens both through `/proc` before it does anything else.
 #[derive(Debug)]
 pub(super) struct Directories {
     images: File,
@@ -60,12 +60,12 @@ pub(super) struct Directories {
 
 impl Directories {
     pub(super) fn open(images: &Path, work: &Path) -> Result<Self, Error> {
-        let open = |folder: &Path| {
-            let file = File::open(folder).and_then(|file| match file.metadata()?.is_dir() {
+        let open = |dir: &Path| {
+            let file = File::open(dir).and_then(|file| match file.metadata()?.is_dir() {
                 true => Ok(file),
                 false => Err(io::ErrorKind::NotADirectory.into()),
             });
-            file.map_err(|source| Error::Folder { folder: folder.into(), source })
+            file.map_err(|source| Error::Folder { folder: dir.into(), source })
         };
         Ok(Self { images: open(images)?, work: open(work)? })
     }
@@ -96,7 +96,7 @@ impl Worker {
         Self::start_with(criu, inherit, &[], [])
     }
 
-    /// With descriptors that it is to have under the same numbers, and in this environment.
+    /// Starts CRIU with extra environment variables, and extra `descriptors` that it inherits under the same numbers.
     pub(super) fn start_with(
         criu: &Criu,
         inherit: Vec<Inherit>,
@@ -109,7 +109,7 @@ impl Worker {
         let (ours, theirs) = pair().map_err(Error::system("create a socket for CRIU"))?;
         let mut command = Command::new(program);
         command.arg("swrk").arg(theirs.as_raw_fd().to_string()).process_group(0);
-        // What an administrator has set for other uses of CRIU must not change what is dumped.
+        // Ignore the host's CRIU configuration files, which must not affect the dump.
         command.arg("--no-default-config").env_remove("CRIU_CONFIG_FILE");
         command.envs(criu.own_plugins().map(|plugins| ("CRIU_LIBS_DIR", plugins)));
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).envs(environment);
@@ -150,18 +150,18 @@ impl Worker {
         self
     }
 
-    /// CRIU's process. What is restored inherits its cgroups.
+    /// CRIU's pid. Restored tasks inherit the cgroups of this process.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// As CRIU names them: it has them under the same numbers.
+    /// The `inherit_fd` options of a restore. CRIU has inherited the descriptors under the same numbers.
     pub(super) fn inherited(&self) -> Vec<InheritFd> {
         self.inherit.iter().map(|it| InheritFd { key: it.key.clone(), fd: it.fd.as_raw_fd() }).collect()
     }
 
-    /// From now on a failure is explained by this log. An earlier one of the same name is forgotten.
+    /// Sets the log from which later errors take their reason, and deletes any stale file at that path.
     pub(super) fn explain_by(&mut self, log: PathBuf) {
         let _ = std::fs::remove_file(&log);
         self.log = log;
@@ -180,17 +180,17 @@ impl Worker {
         })
     }
 
-    /// Lets CRIU go on, or tells it to undo everything.
+    /// Replies to a notification: success lets CRIU continue, and failure makes it roll back.
     pub(super) fn acknowledge(&mut self, action: &'static str, success: bool) -> Result<(), Error> {
         self.send(action, &Request { kind: Kind::Notify.into(), notify_success: Some(success), ..Request::default() })
     }
 
-    /// What CRIU says next.
+    /// Waits for CRIU's next notification or final response.
     pub(super) fn answer(&mut self, action: &'static str, deadline: Instant) -> Result<Answer, Error> {
         self.answer_unless(None, action, deadline)
     }
 
-    /// As [`answer`](Self::answer), unless there is something to read from another before.
+    /// As [`answer`](Self::answer), but fails with [`Error::CalledOff`] if `other` becomes readable first.
     fn answer_unless(
         &mut self,
         other: Option<BorrowedFd<'_>>,
@@ -199,7 +199,7 @@ impl Worker {
     ) -> Result<Answer, Error> {
         let gone = || Error::Gone { action, reason: log::reason(&self.log, None) };
         let Some(socket) = &self.socket else { return Err(gone()) };
-        // If CRIU is killed, what it has begun to restore still has its socket, and waits for it without end.
+        // Poll the pidfd too: if CRIU is killed, half-restored tasks keep its end of the socket open indefinitely.
         let speaks: Vec<_> = [socket.as_fd(), self.process.as_fd()].into_iter().chain(other).collect();
         let spoke = any_readable(&speaks, Some(deadline));
         match spoke.and_then(|_| hear::<Response>(socket.as_fd(), Some(Instant::now()))) {
@@ -217,8 +217,8 @@ impl Worker {
         }
     }
 
-    /// Answers success until CRIU has come to `point`, or to its successful end if that is none, unless there is something to read
-    /// from another before. The pid that CRIU names there, if any.
+    /// Acknowledges notifications until CRIU reaches `point`, or finishes successfully if that is `None`. Returns the pid in that
+    /// notification, if any. Fails with [`Error::CalledOff`] if `unless` becomes readable first.
     pub(super) fn run_to(
         &mut self,
         point: Option<&str>,
@@ -236,22 +236,22 @@ impl Worker {
         }
     }
 
-    /// Why CRIU failed, by its log and its answer.
+    /// Builds the error for a failed request from CRIU's log and response.
     pub(super) fn refused(&self, action: &'static str, response: &Response) -> Error {
         Error::Refused { action, reason: log::reason(&self.log, response.cr_errmsg.as_deref()) }
     }
 
-    /// Whether CRIU still lives.
+    /// Whether CRIU is still running.
     pub(super) fn lives(&self) -> bool {
         self.over.is_none() && !readable(&self.process, Some(Instant::now())).unwrap_or(false)
     }
 
-    /// Whether CRIU was killed, by us or by anyone, or has crashed: then it has tidied up nothing.
+    /// Whether CRIU died of a signal, in which case it has cleaned up nothing.
     pub(super) fn was_killed(&self) -> bool {
         self.over.is_some_and(|status| status.signal().is_some())
     }
 
-    /// Waits until CRIU has ended by itself; false at the deadline.
+    /// Waits for CRIU to exit, and reaps it. Returns false at the deadline.
     pub(super) fn wait(&mut self, deadline: Instant) -> bool {
         if self.over.is_none() && readable(&self.process, Some(deadline)).unwrap_or(false) {
             if !self.spared {
@@ -262,12 +262,12 @@ impl Worker {
         self.over.is_some()
     }
 
-    /// From now on CRIU is not killed: the tasks that it has restored run, or are about to, and are its children still.
+    /// Keeps cleanup from killing CRIU and its process group: the restored tasks may be running, and are still its children.
     pub(super) fn spare(&mut self) {
         self.spared = true;
     }
 
-    /// Has CRIU undo what it did, by hanging up; kills it with its helpers if it does not.
+    /// Closes the RPC socket, so that CRIU rolls back and exits. Kills it and its helpers after `GRACE`, unless it is spared.
     pub(super) fn end(&mut self) {
         self.hang_up();
         match self.wait(Instant::now() + scaled(GRACE)) {
@@ -277,7 +277,7 @@ impl Worker {
         }
     }
 
-    /// Kills CRIU and what descends from it: helpers of a dump, unfinished tasks of a restore.
+    /// Kills CRIU and its descendants: the helpers of a dump, or the unfinished tasks of a restore.
     pub(super) fn kill(&mut self) {
         if self.over.is_some() {
             return;
@@ -292,18 +292,18 @@ impl Worker {
         }
     }
 
-    /// Kills the helpers of a CRIU that has ended and was not yet waited for: until then its number is no one else's. Those that
-    /// it leaves when somebody kills it stay, stopped, for good.
+    /// Kills CRIU's process group, because a killed CRIU leaves its helpers stopped forever. Must run before CRIU is reaped,
+    /// while the group's id cannot be reused.
     fn kill_group(&self) {
         if let Some(group) = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw) {
-            // That there is nobody left is the rule.
+            // Errors are ignored: usually no helper is left in the group.
             let _ = kill_process_group(group, Signal::KILL);
         }
     }
 
     fn hang_up(&mut self) {
         if let Some(socket) = self.socket.take() {
-            // Shut down, since a copy of it may live in a child that someone has just forked.
+            // Closing is not enough: a child that another thread has just forked may hold a copy of the socket.
             let _ = shutdown(socket.as_raw_fd(), Shutdown::Both);
         }
     }

@@ -15,46 +15,46 @@ use super::super::{Criu, Dump, Error};
 use super::wire::{self, Call, DumpCall, Operation, Phase, Reply};
 use crate::criu::socket::{hear, say};
 
-/// Beyond a deadline, for the holder to end a CRIU that hangs.
+/// Extra wait for a reply after the deadline, in which the holder can kill a hung CRIU.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// While a holder starts, its socket is looked for this often.
+/// Interval between attempts to connect to a holder that is starting.
 const RETRY: Duration = Duration::from_micros(200);
 
-/// What a holder holds.
+/// The state of a holder's dump.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// Nothing yet.
+    /// No dump is held yet.
     Idle,
     /// The tasks are frozen.
     Held {
-        /// They, the root of the tree first.
+        /// The frozen processes, the root of the tree first.
         pids: Vec<u32>,
-        /// False: CRIU has died, and the tasks are kept by their stop signals.
+        /// Whether CRIU is still running. If not, only SIGSTOP keeps the tasks frozen.
         criu_lives: bool,
     },
-    /// A commit has killed them, and they hang in the kernel: commit again.
+    /// A commit has killed the tasks, but some are blocked in the kernel: commit again.
     Killed {
-        /// They.
+        /// The killed processes.
         pids: Vec<u32>,
     },
-    /// They are gone.
+    /// The tasks were killed and have exited.
     Committed,
-    /// They run.
+    /// The dump was aborted, and the tasks have resumed.
     Aborted,
 }
 
-/// The connection to a holder. Dropping it changes nothing at the holder. After [`Error::HolderSilent`] it is of no use:
+/// A connection to a holder. Dropping it does not affect the holder. After [`Error::HolderSilent`] the connection is unusable:
 /// [connect](Self::connect) again.
 #[derive(Debug)]
 pub struct Holder {
     socket: OwnedFd,
     path: PathBuf,
-    /// Of a holder that this process has started: to be waited for when it ends.
+    /// The holder's process, if this process started it and so must reap it.
     child: Option<OwnedChild>,
 }
 
-/// The holder's process, if it is our child. It outlives this value, but must not stay a zombie for as long as we live.
+/// A holder that is our child. On drop it keeps running, and a background thread reaps it when it exits.
 #[derive(Debug)]
 struct OwnedChild(Option<Child>);
 
@@ -69,24 +69,24 @@ impl OwnedChild {
 impl Drop for OwnedChild {
     fn drop(&mut self) {
         if let Some(mut child) = self.0.take() {
-            // Without the thread there is a zombie more, and nothing else is wrong.
+            // If the thread cannot be spawned, the only cost is one zombie.
             let _ = std::thread::Builder::new().name("holder".into()).spawn(move || child.wait());
         }
     }
 }
 
 impl Holder {
-    /// Starts a holder by `command`, which is to call [`run`](super::run) with the same path, and has it start CRIU.
-    /// Its output goes where the command says; it lives longer than this process, so not into a pipe that ends with it.
+    /// Starts a holder, and has it start CRIU. `command` must call [`run`](super::run) with the same socket path. The holder may
+    /// outlive this process, so its output must not go to a pipe that this process reads.
     ///
     /// # Errors
-    /// That the command cannot be started or does not listen in time, that CRIU cannot be started, or that another holder
-    /// listens there.
+    /// If the command cannot be started or does not listen in time, if CRIU cannot be started, or if another
+    /// holder listens on the socket.
     pub fn start(mut command: Command, socket: &Path, criu: &Criu, deadline: Instant) -> Result<Self, Error> {
         if Self::connect(socket).is_ok() {
             return Err(Error::Listen { socket: socket.into(), source: io::ErrorKind::AddrInUse.into() });
         }
-        // A process group of its own: what a terminal sends to ours does not reach it.
+        // A separate process group shields the holder from a terminal's signals, such as SIGINT.
         command.process_group(0).stdin(Stdio::null());
         let program = PathBuf::from(command.get_program());
         let mut child = command.spawn().map_err(|source| Error::Start { program, source })?;
@@ -105,10 +105,10 @@ impl Holder {
         }
     }
 
-    /// Connects to a holder that the previous process has started.
+    /// Connects to a running holder, such as one that was started before the site restarted.
     ///
     /// # Errors
-    /// [`Error::HolderSilent`]: it is gone.
+    /// [`Error::HolderSilent`] if no holder listens at `path`.
     pub fn connect(path: &Path) -> Result<Self, Error> {
         let connected = UnixAddr::new(path).and_then(|address| {
             let socket = socket(AddressFamily::Unix, SockType::SeqPacket, SockFlag::SOCK_CLOEXEC, None)?;
@@ -135,23 +135,23 @@ impl Holder {
         }
     }
 
-    /// Comes as far with a dump as it can while the tasks run. To be called right before [`hold`](Self::hold).
+    /// Runs the part of the dump that needs no freeze. Call it right before [`hold`](Self::hold).
     ///
     /// # Errors
-    /// As [`Dumper::ready`](super::super::Dumper::ready), in words.
+    /// The errors of [`Dumper::ready`](super::super::Dumper::ready), as text in [`Error::Holder`].
     pub fn ready(&mut self, dump: &Dump, deadline: Instant) -> Result<(), Error> {
         self.call(Operation::Ready(DumpCall::try_from(dump)?), deadline).map(drop)
     }
 
-    /// Dumps, and holds the dump. The process ids, the root first.
+    /// Freezes and dumps the tasks, and holds the dump. Returns their pids, the root first.
     ///
     /// # Errors
-    /// As [`Ready::hold`](super::super::Ready::hold), in words; the source runs on.
+    /// The errors of [`Ready::hold`](super::super::Ready::hold), as text in [`Error::Holder`]. The tasks keep running.
     pub fn hold(&mut self, deadline: Instant) -> Result<Vec<u32>, Error> {
         self.call(Operation::Hold(()), deadline).map(|reply| reply.pids)
     }
 
-    /// What it holds.
+    /// Queries the state of the holder's dump.
     ///
     /// # Errors
     /// [`Error::HolderSilent`].
@@ -166,26 +166,27 @@ impl Holder {
         })
     }
 
-    /// Has the tasks killed; they are gone when this returns. Right to ask again.
+    /// Kills the tasks, and waits until they have exited. Idempotent.
     ///
     /// # Errors
-    /// As [`Held::commit`](super::super::Held::commit), in words.
+    /// The errors of [`Held::commit`](super::super::Held::commit), as text in [`Error::Holder`].
     pub fn commit(&mut self, deadline: Instant) -> Result<(), Error> {
         self.call(Operation::Commit(()), deadline).map(drop)
     }
 
-    /// Lets the tasks run. Right to ask again.
+    /// Aborts the dump, and resumes the tasks. Idempotent.
     ///
     /// # Errors
-    /// As [`Held::abort`](super::super::Held::abort), in words: the tasks run then too, unless they were killed before.
+    /// The errors of [`Held::abort`](super::super::Held::abort), as text in [`Error::Holder`]. The tasks resume even then, unless
+    /// a commit has killed them.
     pub fn abort(&mut self, deadline: Instant) -> Result<(), Error> {
         self.call(Operation::Abort(()), deadline).map(drop)
     }
 
-    /// Ends the holder, when nothing is held any more.
+    /// Makes the holder exit.
     ///
     /// # Errors
-    /// That a dump is held: it stays so.
+    /// If the holder still holds a dump. The dump stays held.
     pub fn quit(mut self, deadline: Instant) -> Result<(), Error> {
         self.call(Operation::Quit(()), deadline)?;
         if let Some(child) = self.child.take() {
@@ -204,7 +205,7 @@ impl Holder {
             Ok(reply) if reply.failure.is_empty() => Ok(reply),
             Ok(reply) => Err(Error::Holder { reason: reply.failure }),
             Err(source) => {
-                // An answer that comes too late must not be taken for the next one's.
+                // Shut the connection down, so that a late reply is not mistaken for the reply to the next request.
                 let _ = shutdown(self.socket.as_raw_fd(), Shutdown::Both);
                 Err(Error::HolderSilent { socket: self.path.clone(), source })
             }

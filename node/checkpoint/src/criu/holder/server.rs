@@ -15,30 +15,30 @@ use super::super::{Criu, Dump, Dumper, Error, Held, Ready};
 use super::wire::{Call, Operation, Phase, Reply};
 use crate::criu::socket::{hear, readable, say};
 
-/// Nothing is held: a holder that nobody talks to for so long is not needed any more.
+/// A holder that holds no dump exits after this long without a client.
 const LINGER: Duration = Duration::from_secs(600);
 
-/// Whatever its user says, one question takes no longer.
+/// Upper bound on the timeout that a client may set for one request.
 const WITHIN_MAX: Duration = Duration::from_secs(3600);
 
-/// A holder has one user; another one waits until that one has hung up.
+/// The listen backlog. The holder serves one client at a time, and the others wait until it disconnects.
 const BACKLOG: i32 = 4;
 
 enum State {
-    /// With a CRIU that waits for its request, once it was prepared.
+    /// No dump has begun. After `Prepare`, this has the CRIU process that waits for its request.
     Idle(Option<Dumper>),
-    /// With a dump that has only to be gone through with.
+    /// The dump is paused before the freeze.
     Ready(Ready),
     Held(Box<Held>),
     Committed,
     Aborted,
 }
 
-/// Listens at `socket`, serves one user after another, and returns when it is told to quit, or when nothing is held and
-/// nobody has come for 10 minutes. Its process does nothing else; call [`harden`](crate::pages::guard::harden) first in it.
+/// The holder's main loop: listens at `socket`, and serves one client at a time. Returns on a request to quit, or after 10
+/// minutes with no client and no held dump. Run it in a dedicated process, after [`harden`](crate::pages::guard::harden).
 ///
 /// # Errors
-/// That the socket cannot be made, or that another holder listens there already.
+/// If the socket cannot be created, or another holder already listens on it.
 pub fn run(socket: &Path) -> Result<(), Error> {
     let listener = listen_at(socket).map_err(|source| Error::Listen { socket: socket.into(), source })?;
     let mut state = State::Idle(None);
@@ -57,7 +57,7 @@ fn listen_at(path: &Path) -> io::Result<OwnedFd> {
     if connect(new()?.as_raw_fd(), &address).is_ok() {
         return Err(io::ErrorKind::AddrInUse.into());
     }
-    // What a dead holder has left.
+    // Remove the stale socket of a dead holder.
     let _ = std::fs::remove_file(path);
     let listener = new()?;
     bind(listener.as_raw_fd(), &address)?;
@@ -65,7 +65,7 @@ fn listen_at(path: &Path) -> io::Result<OwnedFd> {
     Ok(listener)
 }
 
-/// The next user who may command: our own, or root. `None` when nobody comes and nothing is held.
+/// Accepts the next client that runs as root or as our user. `None` if no dump is held and no client connects within `LINGER`.
 fn next_client(listener: &OwnedFd, state: &State) -> Option<OwnedFd> {
     loop {
         let limit = if let State::Held(_) = state { None } else { Some(Instant::now() + scaled(LINGER)) };
@@ -79,7 +79,7 @@ fn next_client(listener: &OwnedFd, state: &State) -> Option<OwnedFd> {
             }
         }
         let Ok(client) = accept4(listener.as_raw_fd(), SockFlag::SOCK_CLOEXEC) else { continue };
-        // SAFETY: accept4 has just made this descriptor, and nobody else knows it.
+        // SAFETY: `accept4` has just returned this descriptor, so it is open and has no other owner.
         let client = unsafe { OwnedFd::from_raw_fd(client) };
         match getsockopt(&client, sockopt::PeerCredentials) {
             Ok(peer) if peer.uid() == 0 || peer.uid() == geteuid().as_raw() => return Some(client),
@@ -88,7 +88,7 @@ fn next_client(listener: &OwnedFd, state: &State) -> Option<OwnedFd> {
     }
 }
 
-/// Serves one user until it hangs up; false when it is time to end.
+/// Serves one client until it disconnects. Returns false if the holder should exit.
 fn serve(client: &OwnedFd, state: &mut State) -> bool {
     loop {
         let call = match hear::<Call>(client.as_fd(), None) {
@@ -150,7 +150,7 @@ fn answer(operation: Operation, state: &mut State, deadline: Instant) -> Result<
     }
 }
 
-/// Whatever error there is, the tasks run afterwards.
+/// Aborts the held dump. The tasks resume even if this returns an error.
 fn abort(state: &mut State, deadline: Instant) -> Result<(), Error> {
     match std::mem::replace(state, State::Aborted) {
         State::Held(held) => held.abort(deadline),

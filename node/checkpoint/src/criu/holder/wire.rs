@@ -7,7 +7,7 @@ use super::super::{Criu, Dump, Error};
 /// A request to the holder.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Call {
-    /// Milliseconds that the holder may take.
+    /// The request's timeout, in milliseconds.
     #[prost(uint64, tag = "1")]
     pub within_ms: u64,
     #[prost(oneof = "Operation", tags = "2, 3, 4, 5, 6, 7, 8")]
@@ -16,10 +16,10 @@ pub(super) struct Call {
 
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub(super) enum Operation {
-    /// Start a CRIU.
+    /// Start a CRIU process.
     #[prost(message, tag = "2")]
     Prepare(Program),
-    /// Have it come as far with a dump as it can while the tasks run.
+    /// Run the part of the dump that needs no freeze.
     #[prost(message, tag = "3")]
     Ready(DumpCall),
     #[prost(message, tag = "4")]
@@ -28,20 +28,20 @@ pub(super) enum Operation {
     Commit(()),
     #[prost(message, tag = "6")]
     Abort(()),
-    /// Nothing is held any more: end.
+    /// Exit the holder. Refused while a dump is held.
     #[prost(message, tag = "7")]
     Quit(()),
-    /// Go through with it, and hold it.
+    /// Freeze and dump the tasks, and hold the dump.
     #[prost(message, tag = "8")]
     Hold(()),
 }
 
-/// [`Criu`].
+/// The wire form of [`Criu`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Program {
     #[prost(string, tag = "1")]
     pub path: String,
-    /// Those that are not the holder's own.
+    /// Paths of the namespaces that CRIU enters. It inherits all others from the holder.
     #[prost(string, repeated, tag = "2")]
     pub namespaces: Vec<String>,
 }
@@ -61,7 +61,7 @@ impl From<Program> for Criu {
     }
 }
 
-/// [`Dump`].
+/// The wire form of [`Dump`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct DumpCall {
     #[prost(uint32, tag = "1")]
@@ -80,31 +80,31 @@ pub(super) struct DumpCall {
     pub skipped: Vec<String>,
 }
 
-/// Where the holder is.
+/// The state of the holder's dump.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub(super) enum Phase {
     /// Nothing was dumped yet.
     Idle = 0,
     Held = 1,
-    /// The tasks are being killed, or were and hang in the kernel.
+    /// The tasks were sent SIGKILL, but some have not exited yet.
     Killed = 2,
     Committed = 3,
     Aborted = 4,
 }
 
-/// The answer.
+/// The holder's reply to any request.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Reply {
-    /// Required, hence always encoded: an empty packet would be an end.
+    /// The phase is `required`, so that no reply encodes to an empty packet, which would read as end of file.
     #[prost(enumeration = "Phase", required, tag = "1")]
     pub phase: i32,
-    /// Of what is held.
+    /// The processes of the held dump, the root first.
     #[prost(uint32, repeated, tag = "2")]
     pub pids: Vec<u32>,
     #[prost(bool, tag = "3")]
     pub criu_lives: bool,
-    /// Why the question was refused; empty if it was not.
+    /// The error message if the request failed; empty on success.
     #[prost(string, tag = "4")]
     pub failure: String,
 }

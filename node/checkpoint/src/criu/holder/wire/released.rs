@@ -33,7 +33,7 @@ fn replies() -> [Reply; 5] {
     [Phase::Idle, Phase::Held, Phase::Killed, Phase::Committed, Phase::Aborted].map(reply)
 }
 
-/// The calls, then the replies, each behind its length.
+/// Encodes the sample calls and then the sample replies, each with a length prefix.
 fn written() -> Vec<u8> {
     let calls = calls().map(|call| call.encode_length_delimited_to_vec());
     [calls.concat(), replies().map(|reply| reply.encode_length_delimited_to_vec()).concat()].concat()
