@@ -61,7 +61,7 @@ pub use tree::{Tree, TreeRound};
 #[allow(deprecated)]
 pub use crate::pages::{PAGE, page_size};
 
-/// How the written pages of a process are found; the first that works is the best.
+/// A method of finding the dirty pages of a process. The variants are in order of preference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Method {
     /// userfaultfd write protection and `PAGEMAP_SCAN`: Linux 6.7, stops one thread for 0.1 ms, once.
@@ -72,12 +72,12 @@ pub enum Method {
     Hashes,
 }
 
-/// What [`Method::choose`] found.
+/// The result of [`Method::choose`].
 #[derive(Debug)]
 pub struct Choice {
-    /// The best that works.
+    /// The best method that this kernel supports.
     pub method: Method,
-    /// Better ones, and why they do not.
+    /// The better methods, each with the reason why it is unavailable.
     pub refused: Vec<(Method, Refusal)>,
 }
 
@@ -99,30 +99,30 @@ impl Method {
 /// Whether the process runs during a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// It runs, and another round will follow.
+    /// The process runs, and another round will follow.
     Running,
-    /// All its threads are stopped, by whomever: nothing is touched, and the round is complete. If the process goes on
-    /// nevertheless, rounds may too.
+    /// The caller has stopped all threads, so the round is complete. It changes nothing in the process, and more rounds may
+    /// follow if the process resumes.
     Stopped,
 }
 
-/// What happened to a process's tracked memory since the round before. Ranges are whole pages, ascending.
+/// The changes to a process's tracked memory since the previous round. Ranges are whole pages, ascending.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Round {
-    /// Written: to be copied. In the first round all that has content.
+    /// Dirty pages, which must be copied. In the first round, all populated pages.
     pub written: Vec<Range<u64>>,
-    /// Reported before and without content now (`madvise`): read as zeros.
+    /// Pages that were reported earlier and have been discarded since (`madvise`). They read as zeros.
     pub zeroed: Vec<Range<u64>>,
-    /// Tracked from this round on; its content is in `written`.
+    /// Address ranges that are tracked from this round on. Their populated pages are in `written`.
     pub appeared: Vec<Range<u64>>,
-    /// Not tracked any more: unmapped, or now in `left`.
+    /// Address ranges whose tracking ends with this round: they were unmapped, or have moved to `left`.
     pub gone: Vec<Range<u64>>,
-    /// Mappings that are left to the final copy.
+    /// Untracked mappings, which are left to CRIU's dump.
     pub left: Vec<Mapping>,
 }
 
 impl Round {
-    /// How many bytes are to be copied.
+    /// The size of the dirty pages, in bytes.
     #[must_use]
     pub fn written_bytes(&self) -> u64 {
         ranges::bytes(&self.written)
@@ -145,22 +145,22 @@ enum Backend {
 }
 
 impl Tracker {
-    /// Begins to track a process, by the best method that works for it. `patience` bounds how long a thread of it is waited
-    /// for to stop. Needs `CAP_SYS_PTRACE` and, for a process with a seccomp filter, `CAP_SYS_ADMIN`.
+    /// Starts tracking a process by the best method that works for it. `timeout` bounds the wait for one of its threads to stop.
+    /// Needs `CAP_SYS_PTRACE` and, for a process with a seccomp filter, `CAP_SYS_ADMIN`.
     ///
     /// # Errors
-    /// [`Error::Gone`], and [`Error::Unresponsive`] if no thread could be stopped: worth another try. A [`Refusal`] is no
-    /// error here: it is in [`Tracker::refused`], and the next method is taken.
-    pub fn attach(pid: i32, patience: Duration) -> Result<Self, Error> {
-        Self::attach_relative(pid, &[], patience, Method::Hashes)
+    /// [`Error::Gone`], or [`Error::Unresponsive`] if no thread could be stopped, which is worth a retry. A [`Refusal`] is not an
+    /// error here: it is recorded in [`Tracker::refused`], and the next method is tried.
+    pub fn attach(pid: i32, timeout: Duration) -> Result<Self, Error> {
+        Self::attach_relative(pid, &[], timeout, Method::Hashes)
     }
 
-    /// Of a process that may have inherited one of the userfaultfds `others`, by a fork in the moment when its parent had it.
-    /// `worst` is the last method that is tried.
-    fn attach_relative(pid: i32, others: &[RawFd], patience: Duration, worst: Method) -> Result<Self, Error> {
+    /// As [`Tracker::attach`], for a process that may have inherited one of the userfaultfds `others`, if its parent forked
+    /// during the injection. `worst` is the last method to try.
+    fn attach_relative(pid: i32, others: &[RawFd], timeout: Duration, worst: Method) -> Result<Self, Error> {
         let mut refused = Vec::new();
         for method in [Method::WriteProtect, Method::SoftDirty, Method::Hashes] {
-            match Self::begin(method, pid, others, patience) {
+            match Self::begin(method, pid, others, timeout) {
                 Ok(tracker) => return Ok(Self { refused, ..tracker }),
                 Err(Error::Refused { refusal, .. }) if method != worst => refused.push((method, refusal)),
                 Err(error) => return Err(error),
@@ -172,22 +172,22 @@ impl Tracker {
     /// Begins to track a process by one method.
     ///
     /// # Errors
-    /// As [`Tracker::attach`], and [`Error::Refused`] with the reason why it cannot be that method.
-    pub fn attach_by(method: Method, pid: i32, patience: Duration) -> Result<Self, Error> {
-        Self::begin(method, pid, &[], patience)
+    /// As [`Tracker::attach`], and [`Error::Refused`] if the method does not work for this process.
+    pub fn attach_by(method: Method, pid: i32, timeout: Duration) -> Result<Self, Error> {
+        Self::begin(method, pid, &[], timeout)
     }
 
-    fn begin(method: Method, pid: i32, others: &[RawFd], patience: Duration) -> Result<Self, Error> {
+    fn begin(method: Method, pid: i32, others: &[RawFd], timeout: Duration) -> Result<Self, Error> {
         let target = Arc::new(Target::open(pid)?);
         let backend = match method {
-            Method::WriteProtect => Backend::WriteProtect(WriteProtect::attach(&target, others, patience)?),
-            Method::SoftDirty => Backend::SoftDirty(SoftDirty::attach(&target, patience)?),
+            Method::WriteProtect => Backend::WriteProtect(WriteProtect::attach(&target, others, timeout)?),
+            Method::SoftDirty => Backend::SoftDirty(SoftDirty::attach(&target, timeout)?),
             Method::Hashes => Backend::Hashes(Hashes::attach(&target)),
         };
         Ok(Self { target, backend, refused: Vec::new() })
     }
 
-    /// The userfaultfd, if it is tracked by one.
+    /// The userfaultfd, if the process is tracked by write protection.
     fn descriptor(&self) -> Option<RawFd> {
         match &self.backend {
             Backend::WriteProtect(tracker) => Some(tracker.descriptor()),
@@ -201,7 +201,7 @@ impl Tracker {
         self.target.pid
     }
 
-    /// How it is tracked.
+    /// The tracking method in use.
     #[must_use]
     pub fn method(&self) -> Method {
         match self.backend {
@@ -217,7 +217,7 @@ impl Tracker {
         &self.refused
     }
 
-    /// How long a thread of the process stood when tracking began.
+    /// How long attaching kept a thread of the process stopped.
     #[must_use]
     pub fn stopped(&self) -> Duration {
         match &self.backend {
@@ -226,11 +226,11 @@ impl Tracker {
         }
     }
 
-    /// What was written since the round before. Copy it before the next round, by [`Tracker::read`].
+    /// Reports the pages written since the previous round. Copy them with [`Tracker::read`] before the next round.
     ///
     /// # Errors
-    /// [`Error::Gone`] if the process has ended; [`Error::Replaced`] if it runs another program, [`Error::Refused`] if the
-    /// method is right for it no longer: attach again. After any error, the next round reports everything again.
+    /// [`Error::Gone`] if the process has exited. [`Error::Replaced`] if it called `execve`, or [`Error::Refused`] if the method
+    /// has stopped working for it: attach again. After any error, the next round reports everything again.
     pub fn round(&mut self, phase: Phase) -> Result<Round, Error> {
         match &mut self.backend {
             Backend::WriteProtect(tracker) => tracker.round(phase),
@@ -239,7 +239,8 @@ impl Tracker {
         }
     }
 
-    /// [`read_pages`] of this process. [`Method::Hashes`] compares with what was read here, and by no other way.
+    /// Reads pages of the tracked process, as [`read_pages`] does. [`Method::Hashes`] counts a page as copied
+    /// only if it was read through this method.
     ///
     /// # Errors
     /// As [`read_pages`].
@@ -254,111 +255,111 @@ impl Tracker {
     }
 }
 
-/// All tracked memory of a process that is stopped and was not tracked before.
+/// A round that reports all populated private anonymous pages of a process, without attaching a tracker.
 fn everything(pid: i32) -> Result<Round, Error> {
     let target = Target::open(pid)?;
     let mappings = mappings::read(&target)?;
     let pages = match protect::look(&target, &mappings.list, &[]) {
         Ok(pages) => pages,
-        // No `PAGEMAP_SCAN` here.
+        // Fall back to reading `pagemap` on a kernel without `PAGEMAP_SCAN`.
         Err(Error::Os { .. }) => pagemap::read(&target, mappings::tracked(&mappings.list))?.0,
         Err(error) => return Err(error),
     };
     Ok(state::TrackingState::default().settle(mappings.list, pages))
 }
 
-/// Why a process cannot be tracked by a method. Permanent: take the next one.
+/// The reason why a method cannot track a process. A retry does not help: use the next method.
 #[derive(Debug, thiserror::Error)]
 pub enum Refusal {
-    /// Registers cannot be borrowed on this processor yet.
+    /// System call injection is not implemented for this architecture.
     #[error("system call injection is not supported on {0}")]
     Architecture(&'static str),
-    /// Registers of a 32-bit program are not borrowed.
+    /// System call injection does not support 32-bit programs.
     #[error("it runs a 32-bit program")]
     Program32,
-    /// Only one tracer can hold a thread.
+    /// The process already has a tracer, with this pid, and a thread can have only one.
     #[error("process {0} already traces it (a debugger or strace)")]
     Traced(i32),
-    /// The kernel forbids to trace it.
+    /// The kernel denies ptrace access to the process.
     #[error("ptrace is denied: it needs CAP_SYS_PTRACE, and the security module must allow it")]
     Ptrace(#[source] Errno),
-    /// Its filter may forbid userfaultfd or kill it for the call, and cannot be suspended.
+    /// The process's seccomp filter cannot be suspended, and might deny `userfaultfd` or kill the process for calling it.
     #[error(
         "it has a seccomp filter that cannot be suspended: CAP_SYS_ADMIN, CONFIG_CHECKPOINT_RESTORE and a tracer without a \
          filter of its own are needed"
     )]
     Seccomp(#[source] Errno),
-    /// The thread that was borrowed has a table of descriptors of its own.
+    /// The thread used for injection does not share the process's descriptor table.
     #[error("its threads do not share their descriptors")]
     OwnDescriptors,
-    /// Not even the vdso has one.
+    /// No system call instruction was found in the process's code, including the vdso.
     #[error("its code has no system call instruction")]
     NoInstruction,
-    /// The kernel lacks the call.
+    /// The kernel lacks the `userfaultfd` system call.
     #[error("this kernel has no userfaultfd (CONFIG_USERFAULTFD)")]
     NoUserfaultfd,
-    /// The kernel or a security module refuses the call, or descriptors are used up.
+    /// The kernel or a security module denies `userfaultfd`, or the process has run out of descriptors.
     #[error("it cannot create a userfaultfd")]
     Userfaultfd(#[source] Errno),
-    /// Before Linux 6.7.
+    /// The kernel lacks `UFFD_FEATURE_WP_ASYNC`, which came with Linux 6.7.
     #[error("this kernel has no asynchronous write protection (Linux 6.7)")]
     NoAsyncProtection(#[source] Errno),
-    /// Before Linux 6.7.
+    /// The kernel lacks `PAGEMAP_SCAN`, which came with Linux 6.7.
     #[error("this kernel has no PAGEMAP_SCAN (Linux 6.7)")]
     NoPagemapScan(#[source] Errno),
-    /// Or the bit is not kept.
+    /// The kernel does not maintain soft-dirty bits, or probing for them failed.
     #[error("this kernel keeps no soft-dirty bits (CONFIG_MEM_SOFT_DIRTY)")]
     NoSoftDirty,
-    /// Writes to pinned pages are seen by no page table.
+    /// The process has pinned pages, and writes to them bypass its page tables.
     #[error("it has pinned pages (io_uring buffers or RDMA), whose writes bypass its page tables")]
     Pinned,
-    /// As above, for as long as a read takes: the page would be copied before the disk has written it.
+    /// The process uses `O_DIRECT`, whose reads bypass its page tables: a page could be copied before the disk has filled it.
     #[error("it has a file open with O_DIRECT, whose reads bypass its page tables")]
     Direct,
 }
 
-/// What stopped tracking.
+/// An error of dirty page tracking.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// It has ended, or is about to.
+    /// The process has exited or is exiting.
     #[error("process {pid} has exited")]
     Gone {
-        /// The process.
+        /// The tracked process.
         pid: i32,
     },
-    /// It called `execve`: its memory is new.
+    /// The process called `execve`, which replaced its address space.
     #[error("process {pid} called execve: attach to it again")]
     Replaced {
-        /// The process.
+        /// The tracked process.
         pid: i32,
     },
-    /// This method does not do.
+    /// The tracking method does not work for this process.
     #[error("cannot track process {pid} by this method: {refusal}")]
     Refused {
-        /// The process.
+        /// The process to track.
         pid: i32,
-        /// Why.
+        /// The reason why the method does not work.
         #[source]
         refusal: Refusal,
     },
-    /// Its threads wait for disks, or are frozen.
+    /// The process's threads did not stop in time: they may be blocked on I/O, or frozen.
     #[error("no thread of process {pid} stopped within {} ms: it may be frozen or blocked on I/O; try again", patience.as_millis())]
     Unresponsive {
-        /// The process.
+        /// The process to stop.
         pid: i32,
-        /// How long was waited.
+        /// The timeout that expired.
         patience: Duration,
     },
-    /// The thread is inside a restartable sequence (rseq) whenever it is looked at.
+    /// The thread was inside a restartable sequence (rseq) at every attempt to inject a system call.
     #[error("a thread of process {pid} is inside a restartable sequence: try again")]
     InSequence {
-        /// The process.
+        /// The thread's process.
         pid: i32,
     },
-    /// The borrowed registers caused a fault; they were given back.
+    /// An injected system call caused a fault. The thread's registers were restored.
     #[error("a system call injected into process {pid} caused signal {signal}")]
     Faulted {
-        /// The process.
+        /// The process that faulted.
         pid: i32,
         /// Number of the signal.
         signal: i32,
@@ -366,20 +367,20 @@ pub enum Error {
     /// The kernel refused an operation.
     #[error("{operation} process {pid}")]
     Os {
-        /// What was tried.
+        /// The operation that failed.
         operation: &'static str,
-        /// On which process.
+        /// The process that the operation was applied to.
         pid: i32,
-        /// Why it failed.
+        /// The kernel's error.
         #[source]
         source: io::Error,
     },
-    /// `/proc` is not as documented.
+    /// A file in `/proc` has an unexpected format or size.
     #[error("/proc of process {pid}: {what}")]
     Malformed {
-        /// The process.
+        /// The process that the file describes.
         pid: i32,
-        /// What is wrong.
+        /// The defect in the file.
         what: &'static str,
     },
 }
@@ -389,7 +390,7 @@ impl Error {
         Self::io(operation, pid, errno.into())
     }
 
-    /// A process that ended looks different from call to call.
+    /// Wraps an I/O error. The errnos by which different calls report an exited process all become [`Error::Gone`].
     fn io(operation: &'static str, pid: i32, source: io::Error) -> Self {
         match source.raw_os_error() {
             Some(libc::ESRCH | libc::ENOENT | libc::ECHILD) => Self::Gone { pid },

@@ -1,8 +1,8 @@
 //! The kernel state of a process tree, read from outside.
 //!
-//! [`Inventory`] lists the state, so that it can be compared across a move. [`Carried`] is the part that CRIU loses: the source takes
-//! it from the frozen tasks, and the target applies it before their first instruction. [`obstacles`] names the state that neither
-//! can move.
+//! [`Inventory`] lists the state, so that it can be compared across a move. [`Carried`] is the part that CRIU
+//! loses: the source takes it from the frozen tasks, and the target applies it before their first instruction.
+//! [`obstacles`] names the state that neither can move.
 //!
 //! Invariant: reading changes nothing that a task can observe, and opens no file of a task but regular ones.
 
@@ -37,7 +37,7 @@ const STATUS: [&str; 16] = [
 
 const NAMESPACES: [&str; 6] = ["ipc", "mnt", "net", "pid", "user", "uts"];
 
-/// The state of all processes, by their ids in the container. It has no number that belongs to the host, and no running time.
+/// The kernel state of all processes, by their pids in the container. Omits host-specific ids and values that change with time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inventory(pub BTreeMap<u32, ProcessState>);
 
@@ -48,15 +48,15 @@ pub struct ProcessState {
     pub limits: BTreeMap<String, String>,
     /// For each kind of namespace: `host`, `container`, or `nested`.
     pub namespaces: BTreeMap<String, String>,
-    /// Its POSIX timers.
+    /// The process's POSIX timers.
     pub timers: Vec<String>,
     /// The credentials, signal masks and scheduling of each thread, by its id in the container.
     pub threads: BTreeMap<u32, BTreeMap<String, String>>,
-    /// Its descriptors.
+    /// The process's open descriptors, by number.
     pub descriptors: BTreeMap<i32, DescriptorState>,
 }
 
-/// A part of the state cannot be repaired.
+/// A failure to apply carried kernel state to a restored process.
 #[derive(Debug, thiserror::Error)]
 #[error("{what} of process {pid}: {cause}")]
 pub struct Error {
@@ -66,7 +66,7 @@ pub struct Error {
 }
 
 impl Inventory {
-    /// Reads a tree. Processes and descriptors that end meanwhile are left out.
+    /// Reads the kernel state of a process tree. Skips processes that exit and descriptors that are closed meanwhile.
     #[must_use]
     pub fn of(tree: &Tree) -> Self {
         let (first, mut sockets) = (tree.pids().next().unwrap_or(0), sockets::Reader::default());
@@ -103,7 +103,7 @@ fn namespace(pid: u32, first: u32, kind: &str) -> &'static str {
     }
 }
 
-/// The first column of `/proc/PID/limits` has 26 characters.
+/// Parses `/proc/PID/limits`, whose first column is 26 characters wide.
 fn limits(pid: u32) -> Option<BTreeMap<String, String>> {
     let limit = |line: &str| {
         let values: Vec<&str> = line.get(26..)?.split_whitespace().take(2).collect();
@@ -114,7 +114,7 @@ fn limits(pid: u32) -> Option<BTreeMap<String, String>> {
 
 fn timers(pid: u32) -> Vec<String> {
     let text = fs::read_to_string(format!("/proc/{pid}/timers")).unwrap_or_default();
-    // The notified task has a number of this host.
+    // Cut the pid from lines such as `notify: signal/pid.42`, because it differs between hosts.
     let describe = |timer: &str| timer.lines().filter_map(|line| line.split('.').next()).collect::<Vec<_>>().join(", ");
     let mut timers: Vec<String> =
         text.split("\nID: ").map(|timer| describe(timer.trim_start_matches("ID: "))).collect();

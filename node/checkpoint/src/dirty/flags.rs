@@ -13,24 +13,24 @@ use super::Error;
 use super::mappings::{addresses, has_special};
 use super::target::Target;
 
-/// What was known of a process's mappings.
+/// The cached `VmFlags` of a process's mappings.
 #[derive(Debug)]
 pub(crate) struct Flags {
     target: Target,
-    /// Ascending.
+    /// The cached mappings, by ascending address.
     known: Vec<CachedMapping>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 struct CachedMapping {
     range: Range<u64>,
-    /// The rest of its line: permissions, offset, file.
+    /// The mapping's line in `maps` after the addresses: permissions, offset and file.
     what: Vec<u8>,
     flags: Vec<u8>,
 }
 
 impl Flags {
-    /// Of a process that runs; nothing if memory of it is locked or of huge pages.
+    /// Reads the flags of a running process. `None` if it has locked or hugetlb memory.
     pub fn of(pid: i32) -> Result<Option<Self>, Error> {
         let target = Target::open(pid)?;
         if !is_plain(&target)? {
@@ -40,8 +40,7 @@ impl Flags {
         Ok(known.map(|known| Self { target, known }))
     }
 
-    /// What `smaps` would say of its mappings now, without their pages; nothing if something is mapped of which the flags are not
-    /// known.
+    /// Builds the current `smaps` text, without page counts, from `maps` and the cache. `None` if a mapping's flags are unknown.
     pub fn tell(&self) -> Result<Option<Vec<u8>>, Error> {
         if !is_plain(&self.target)? {
             return Ok(None);
@@ -86,13 +85,13 @@ fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     text.split(|&byte| byte == b'\n').filter(|line| !line.is_empty())
 }
 
-/// `start-end`, and the rest.
+/// Splits a line of `maps` into its address range and the rest.
 fn mapping(line: &[u8]) -> Option<(Range<u64>, &[u8])> {
     let space = line.iter().position(|&byte| byte == b' ')?;
     Some((addresses(&line[..space])?, &line[space..]))
 }
 
-/// Private, and of no file: ` rw-p 00000000 00:00 0`.
+/// Whether the rest of a `maps` line describes a private anonymous mapping, such as ` rw-p 00000000 00:00 0`.
 fn is_anonymous(what: &[u8]) -> bool {
     let mut fields = what.split(|&byte| byte == b' ').skip(1);
     fields.next().is_some_and(|permissions| permissions.ends_with(b"p")) && fields.nth(2) == Some(b"0")
@@ -128,7 +127,7 @@ mod tests {
     fn the_kernel_is_asked_about_what_is_new_or_was_cut() {
         for new in [
             "e000-f000 rw-p 00000000 00:00 0 ",
-            // Part of what was there: the rest may have been given another flag.
+            // Mappings that have shrunk: a change of flags may have split them.
             "1000-3000 r-xp 00001000 fe:00 7 /bin/a b",
             "a000-a800 rw-p 00000000 00:00 0 [heap]",
             // Another permission, another file, a file mapping that has grown.
@@ -145,7 +144,7 @@ mod tests {
     #[test]
     fn what_is_told_of_a_process_is_what_the_kernel_says() {
         let mut cat = Command::new("cat").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        // It has loaded its libraries when it answers.
+        // Once `cat` echoes a byte, it has loaded its libraries and its mappings are stable.
         cat.stdin.as_mut().unwrap().write_all(b"?").unwrap();
         cat.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
         let flags = Flags::of(i32::try_from(cat.id()).unwrap()).unwrap().expect("nothing is locked");

@@ -10,15 +10,15 @@ use super::state::TrackingState;
 use super::target::Target;
 use super::{Error, Round, mappings, page_size, pagemap, ranges};
 
-/// Read and hashed at a time.
+/// Bytes that are read and hashed at a time.
 const CHUNK: u64 = 1 << 20;
 
-/// One process whose pages are compared with what was handed out of them. Invariant: a hash is kept of the very bytes that
-/// [`Hashes::read`] gave; were it kept of what a round saw, a page that changes in between and back would be missed.
+/// Tracks one process by comparing its pages with the hashes of their last copies. Invariant: each hash is of the bytes that
+/// [`Hashes::read`] returned. A hash taken in a round would miss a page that changes before the copy and then changes back.
 #[derive(Debug)]
 pub(super) struct Hashes {
     target: Arc<Target>,
-    /// By address; 1 % of the memory tracked.
+    /// The hash of each copied page, by address. Takes about 1 % of the tracked memory's size.
     handed: BTreeMap<u64, blake3::Hash>,
     state: TrackingState,
 }

@@ -6,7 +6,7 @@
 //! userfaultfd             at an existing `syscall` instruction (vdso): no byte of the process changes
 //! pidfd_getfd             duplicates the descriptor into this process
 //! close                   closes it in the tracee
-//! INTERRUPT, CONT         a second stop of the first kind: only here, not after a call, does the kernel restart the
+//! INTERRUPT, CONT         a second PTRACE_EVENT_STOP: only here, not after a call, does the kernel restart the
 //!                         interrupted call from the saved registers
 //! registers, signal mask, DETACH
 //! ```
@@ -35,32 +35,32 @@ use super::arch::{ALIGNMENT, NOT_RESTARTED, Registers, SYSCALL};
 use super::target::{Target, status_line};
 use super::{Error, Refusal};
 
-/// A thread in an uninterruptible sleep does not stop; then another one of the process may. More than a few such threads
-/// are no accident.
+/// The most threads to try. A thread in uninterruptible sleep does not stop, but another may; if several do not, the whole
+/// process is probably stuck.
 const THREADS_TRIED: usize = 8;
 
-/// A thread inside a restartable sequence is let go and tried again; sequences are a few instructions long.
+/// Retries for a thread that stopped inside a restartable sequence. Such sequences are only a few instructions long.
 const SEQUENCE_RETRIES: usize = 20;
 
-/// How much code is searched for a `syscall` instruction when the vdso has none: the C library comes early.
+/// Bytes of code to search for a `syscall` instruction if the vdso has none. The C library comes early in the search.
 const CODE_SEARCHED: u64 = 64 << 20;
 
-/// What a descriptor's link in `/proc` says.
+/// The link of a userfaultfd in `/proc/PID/fd`.
 const USERFAULTFD: &str = "anon_inode:[userfaultfd]";
 
-/// How long a thread is looked at without sleeping in between.
+/// How long the tracer busy-polls for a thread's stop before it starts to sleep between polls.
 const YIELDING: Duration = Duration::from_micros(300);
 
 pub(super) struct Injected {
     pub uffd: OwnedFd,
-    /// How long the thread stood, from asking it to stop until it was let go.
+    /// How long the thread was stopped, from `PTRACE_INTERRUPT` to the detach.
     pub stopped: Duration,
 }
 
-/// Makes a userfaultfd in the target and takes it. Blocks for `patience` at most. `others` are descriptors of this process,
-/// userfaultfds of the target's relatives: had one of them forked in the moment when it had it too, the target has inherited
-/// it; then it is closed there.
-pub(super) fn userfaultfd(target: &Arc<Target>, others: &[RawFd], patience: Duration) -> Result<Injected, Error> {
+/// Creates a userfaultfd in the target, and moves it to this process. `timeout` bounds the wait for a thread to stop. `others`
+/// are our userfaultfds for the target's relatives. If one of those forked during its own injection, the target has inherited a
+/// copy, which is closed too.
+pub(super) fn userfaultfd(target: &Arc<Target>, others: &[RawFd], timeout: Duration) -> Result<Injected, Error> {
     let pid = target.pid;
     let tracer = tracer_of(target)?;
     if tracer != 0 {
@@ -69,7 +69,7 @@ pub(super) fn userfaultfd(target: &Arc<Target>, others: &[RawFd], patience: Dura
     let instruction = find_instruction(target)?;
     let inherited = if others.is_empty() { Vec::new() } else { inherited(target, others)? };
     let threads = threads_by_readiness(target)?;
-    let slice = patience / u32::try_from(threads.len().max(1)).expect("few threads are tried");
+    let slice = timeout / u32::try_from(threads.len().max(1)).expect("few threads are tried");
     let mut retries = SEQUENCE_RETRIES;
     let mut threads = threads.into_iter().peekable();
     while let Some(&thread) = threads.peek() {
@@ -79,10 +79,10 @@ pub(super) fn userfaultfd(target: &Arc<Target>, others: &[RawFd], patience: Dura
             other => return other,
         }
     }
-    if target.is_gone() { Err(Error::Gone { pid }) } else { Err(Error::Unresponsive { pid, patience }) }
+    if target.is_gone() { Err(Error::Gone { pid }) } else { Err(Error::Unresponsive { pid, patience: timeout }) }
 }
 
-/// The target's descriptors that are `others`, with those.
+/// Finds the target's copies of the userfaultfds `others`. Returns pairs of its descriptor and ours.
 fn inherited(target: &Target, others: &[RawFd]) -> Result<Vec<(RawFd, RawFd)>, Error> {
     let mut pairs = Vec::new();
     for fd in target.descriptors(USERFAULTFD)? {
@@ -96,8 +96,8 @@ fn tracer_of(target: &Target) -> Result<i32, Error> {
     Ok(status_line(&status, "TracerPid:").and_then(|line| line.parse().ok()).unwrap_or(0))
 }
 
-/// Threads that can be stopped at once come first, then those whose call would be cut short; the main one before others, as
-/// its table of descriptors is the one that the pidfd means.
+/// The threads to try, best first: those in uninterruptible sleep come last, after those whose system call would fail with
+/// `EINTR`. Among equals the main thread comes first, because `pidfd_getfd` uses its descriptor table.
 fn threads_by_readiness(target: &Target) -> Result<Vec<i32>, Error> {
     let mut threads = Vec::new();
     for thread in target.threads()?.into_iter().take(THREADS_TRIED) {
@@ -113,41 +113,41 @@ fn threads_by_readiness(target: &Target) -> Result<Vec<i32>, Error> {
     Ok(threads.into_iter().map(|(_, _, thread)| thread).collect())
 }
 
-/// `/proc/PID/task/TID/syscall` begins with the number of the call that the thread waits in.
+/// Whether a stop would fail the thread's current system call with `EINTR`. Its `syscall` file begins with the call's number.
 fn is_cut_short(target: &Target, thread: i32) -> bool {
     let text = target.read_text(&format!("task/{thread}/syscall")).unwrap_or_default();
     let number = text.split(|&byte| byte == b' ').next().and_then(|number| str::from_utf8(number).ok()?.parse().ok());
     number.is_some_and(|number| NOT_RESTARTED.contains(&number))
 }
 
-/// One thread is tried, by a tracer thread of its own.
+/// Tries the injection on one thread, from a dedicated tracer thread.
 fn attempt(
     target: &Arc<Target>,
     thread: i32,
     instruction: u64,
     inherited: Vec<(RawFd, RawFd)>,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Injected, Error> {
     let (send, receive) = sync_channel(1);
     let tracer = {
         let target = Arc::clone(target);
         move || {
-            let result = trace(&target, thread, instruction, &inherited, patience);
-            // Nobody listens any more if the caller's patience ended: the descriptor is closed then.
+            let result = trace(&target, thread, instruction, &inherited, timeout);
+            // If the caller has timed out, the send fails and the userfaultfd is closed.
             drop(send.send(result));
         }
     };
     let spawned = std::thread::Builder::new().name("godwit-inject".into()).spawn(tracer);
     let handle = spawned.map_err(|error| Error::io("start the tracer thread for", target.pid, error))?;
-    // The tracer keeps to `patience` by itself until it borrows registers; what follows takes microseconds unless the whole
-    // process is frozen meanwhile.
-    match receive.recv_timeout(patience * 2) {
+    // The tracer enforces `timeout` itself until it changes the registers. The rest takes microseconds, unless
+    // the whole process is frozen meanwhile.
+    match receive.recv_timeout(timeout * 2) {
         Ok(result) => {
-            // A thread that did not stop is released only by the tracer's end, and must be before another one is tried.
+            // Only the tracer's exit detaches a thread that did not stop, so join it before another thread is tried.
             handle.join().expect("the tracer's thread does not panic");
             result
         }
-        Err(RecvTimeoutError::Timeout) => Err(Error::Unresponsive { pid: target.pid, patience }),
+        Err(RecvTimeoutError::Timeout) => Err(Error::Unresponsive { pid: target.pid, patience: timeout }),
         Err(RecvTimeoutError::Disconnected) => panic!("the tracer's thread sends before it ends"),
     }
 }
@@ -157,13 +157,13 @@ fn trace(
     thread: i32,
     instruction: u64,
     inherited: &[(RawFd, RawFd)],
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Injected, Error> {
-    let mut seized = Seized::stop(target, thread, Instant::now() + patience)?;
+    let mut seized = Seized::stop(target, thread, Instant::now() + timeout)?;
     let begun = seized.since;
     seized.borrow(instruction)?;
     for &(fd, other) in inherited {
-        // Looked at again now: the number may be another file's since.
+        // Check again with the thread stopped: the descriptor number may have been reused.
         if target.shares_file(fd, other) {
             let closed = seized.call(libc::SYS_close, fd.unsigned_abs().into())?;
             tracing::debug!(pid = target.pid, fd, ?closed, "closed an inherited userfaultfd");
@@ -191,17 +191,17 @@ fn trace(
 }
 
 /// Stops all threads of the target while `look` is run.
-pub(super) fn while_stopped<T, F>(target: &Arc<Target>, patience: Duration, look: F) -> Result<T, Error>
+pub(super) fn while_stopped<T, F>(target: &Arc<Target>, timeout: Duration, look: F) -> Result<T, Error>
 where
     T: Send + 'static,
     F: FnOnce() -> Result<T, Error> + Send + 'static,
 {
     let (pid, target) = (target.pid, Arc::clone(target));
     let spawned = std::thread::Builder::new().name("godwit-stop".into()).spawn(move || {
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         let mut stopped = BTreeMap::new();
         loop {
-            // Threads that run may start others: until a whole list is stopped.
+            // Running threads may spawn more, so repeat until every listed thread is stopped.
             let mut running = target.threads()?;
             running.retain(|thread| !stopped.contains_key(thread) && !has_ended(&target, *thread));
             if running.is_empty() {
@@ -210,7 +210,7 @@ where
             for thread in running {
                 match Seized::stop(&target, thread, deadline) {
                     Ok(seized) => drop(stopped.insert(thread, seized)),
-                    // It has ended, unless the process has.
+                    // Only this thread has exited, not the process.
                     Err(Error::Gone { .. }) if !target.is_gone() => {}
                     Err(error) => return Err(error),
                 }
@@ -221,13 +221,13 @@ where
     thread.join().expect("the tracer's thread does not panic")
 }
 
-/// Ended threads are listed until they are waited for.
+/// Whether a thread has exited. `/proc` lists such a thread until it is reaped.
 fn has_ended(target: &Target, thread: i32) -> bool {
     let state = target.thread_status(thread, "State:");
     !matches!(state, Ok(Some(state)) if !state.starts_with(['Z', 'X']))
 }
 
-/// A thread with a table of descriptors of its own means another file by the same number.
+/// Checks that `fd` is a userfaultfd. If the injecting thread has its own descriptor table, `pidfd_getfd` took another file.
 fn check_kind(fd: OwnedFd, pid: i32) -> Result<OwnedFd, Error> {
     let link = std::fs::read_link(format!("/proc/self/fd/{}", fd.as_raw_fd()));
     match link {
@@ -236,31 +236,31 @@ fn check_kind(fd: OwnedFd, pid: i32) -> Result<OwnedFd, Error> {
     }
 }
 
-/// `linux/userfaultfd.h`: faults of the kernel are not to be handled, which needs no privilege. Asynchronous write
-/// protection is resolved by the kernel itself, its own faults as well.
+/// The userfaultfd flag to handle only user-mode faults, which needs no privilege (`linux/userfaultfd.h`). Asynchronous write
+/// protection still sees kernel-mode writes, because the kernel resolves those faults itself.
 const UFFD_USER_MODE_ONLY: c_int = 1;
 
-/// ptrace(2): `linux/ptrace.h`.
+/// Constants of ptrace(2), from `linux/ptrace.h`.
 const PTRACE_O_SUSPEND_SECCOMP: c_int = 1 << 21;
 const PTRACE_EVENT_STOP: c_int = 128;
 const PTRACE_GET_RSEQ_CONFIGURATION: c_uint = 0x420f;
-/// A stop at a system call, by `PTRACE_O_TRACESYSGOOD`.
+/// The wait status of a system call stop under `PTRACE_O_TRACESYSGOOD`.
 const SYSCALL_STOP: c_int = libc::SIGTRAP | 0x80;
-/// The kernel's `sigset_t`.
+/// The size of the kernel's `sigset_t`.
 const SIGSET_BYTES: usize = 8;
 
 /// Why a traced thread stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stop {
-    /// As asked by `PTRACE_INTERRUPT`, or because the whole process is stopped by a signal.
+    /// A `PTRACE_EVENT_STOP`, caused by `PTRACE_INTERRUPT` or by a group stop.
     Asked,
-    /// At the entry or the exit of a system call.
+    /// A stop at the entry or the exit of a system call.
     Syscall,
     /// A signal is about to be delivered.
     Signal(c_int),
 }
 
-/// A traced thread; dropped, it goes on as it was.
+/// A traced thread. Dropping this restores its registers and signal mask, and detaches.
 struct Seized<'a> {
     target: &'a Target,
     thread: i32,
@@ -280,12 +280,12 @@ impl<'a> Seized<'a> {
         loop {
             match seized.poll(libc::WNOHANG)? {
                 Some(Stop::Asked) => return Ok(seized),
-                // It was on its way before we asked: it is delivered, and the stop follows.
+                // This signal came before the interrupt: deliver it, and the requested stop follows.
                 Some(Stop::Signal(signal)) => seized.resume(libc::PTRACE_CONT, signal)?,
                 Some(Stop::Syscall) => seized.resume(libc::PTRACE_CONT, 0)?,
                 None if Instant::now() > deadline => {
-                    let patience = deadline.saturating_duration_since(seized.since);
-                    return Err(Error::Unresponsive { pid: target.pid, patience });
+                    let timeout = deadline.saturating_duration_since(seized.since);
+                    return Err(Error::Unresponsive { pid: target.pid, patience: timeout });
                 }
                 // A running thread stops within microseconds, less than the shortest sleep takes.
                 None if seized.since.elapsed() < YIELDING => std::thread::yield_now(),
@@ -294,8 +294,8 @@ impl<'a> Seized<'a> {
         }
     }
 
-    /// A seccomp filter may forbid userfaultfd, or kill the process for it: it is suspended, as CRIU does, or the call not
-    /// made at all.
+    /// Attaches by `PTRACE_SEIZE`. A seccomp filter may deny `userfaultfd` or kill the process for it, so the filter is
+    /// suspended, as CRIU does. If that fails, the process is refused.
     fn seize(&mut self) -> Result<(), Error> {
         let pid = self.target.pid;
         let mode = self.target.thread_status(self.thread, "Seccomp:")?;
@@ -314,7 +314,7 @@ impl<'a> Seized<'a> {
         Ok(())
     }
 
-    /// Keeps what the thread has, and blocks its signals: what comes meanwhile stays pending.
+    /// Saves the thread's registers and signal mask, and blocks its signals, which stay pending during the injection.
     fn borrow(&mut self, instruction: u64) -> Result<(), Error> {
         let pid = self.target.pid;
         let regs =
@@ -323,7 +323,7 @@ impl<'a> Seized<'a> {
         if self.is_in_sequence(regs.instruction()) {
             return Err(Error::InSequence { pid });
         }
-        // The program may have been replaced since the instruction was found.
+        // The process may have called `execve` since the instruction was found.
         let mut code = [0; SYSCALL.len()];
         if read_exact(pid, instruction, &mut code).is_none() || code != SYSCALL {
             return Err(Error::Replaced { pid });
@@ -339,8 +339,8 @@ impl<'a> Seized<'a> {
         self.request(libc::PTRACE_SETSIGMASK, SIGSET_BYTES, (&raw const mask).addr(), "PTRACE_SETSIGMASK of").map(drop)
     }
 
-    /// Whether the thread is inside a restartable sequence (rseq(2)), which the kernel would forget when the thread is seen
-    /// elsewhere.
+    /// Whether the thread is inside a restartable sequence (rseq(2)). Running it at another address would make the kernel forget
+    /// the sequence without aborting it.
     fn is_in_sequence(&self, instruction: u64) -> bool {
         // `struct ptrace_rseq_configuration`: pointer, size, signature, flags, padding.
         let mut configuration = [0_u64; 3];
@@ -360,7 +360,7 @@ impl<'a> Seized<'a> {
         bounds().is_some_and(|(start, length)| instruction.wrapping_sub(start) < length)
     }
 
-    /// Has the thread make one system call. Two results: whether it could be made, and what it returned.
+    /// Injects one system call. The outer result is that of the injection, and the inner one that of the call.
     fn call(&mut self, number: c_long, argument: u64) -> Result<Result<i64, Errno>, Error> {
         let (regs, _) = self.borrowed.expect("registers are borrowed before they are used");
         let thread = Pid::from_raw(self.thread);
@@ -372,8 +372,8 @@ impl<'a> Seized<'a> {
         Ok(after.result())
     }
 
-    /// Lets the thread run until it stops as wanted. Only SIGSTOP gets through the mask: it is handed on, and takes effect
-    /// when the thread is let go.
+    /// Resumes the thread until it reaches the `wanted` stop. SIGSTOP cannot be blocked: it is forwarded, and
+    /// takes effect after the detach.
     fn run_to(&self, wanted: Stop, how: c_uint) -> Result<(), Error> {
         let mut signal = 0;
         loop {
@@ -387,11 +387,11 @@ impl<'a> Seized<'a> {
         }
     }
 
-    /// Brings the thread to a stop of the first kind and gives everything back.
+    /// Brings the thread to a `PTRACE_EVENT_STOP`, and restores its registers and signal mask.
     fn give_back(&mut self) -> Result<(), Error> {
         let Some((regs, mask)) = self.borrowed else { return Ok(()) };
         self.request(libc::PTRACE_INTERRUPT, 0, 0, "PTRACE_INTERRUPT of")?;
-        // A fault that the borrowed registers caused is ours: it is not delivered.
+        // Suppress any fault signal: the injection caused it, not the program.
         loop {
             match self.run_to(Stop::Asked, libc::PTRACE_CONT) {
                 Ok(()) => break,
@@ -406,7 +406,7 @@ impl<'a> Seized<'a> {
     }
 
     fn detach(&mut self) {
-        // A thread that did not stop cannot be detached: the end of this tracer's thread lets it go.
+        // `PTRACE_DETACH` fails for a thread that did not stop; the tracer thread's exit detaches that one.
         if std::mem::take(&mut self.attached) {
             let detached = ptrace(libc::PTRACE_DETACH, self.thread, 0, 0);
             tracing::trace!(thread = self.thread, ?detached, "detached from a thread");
@@ -417,7 +417,7 @@ impl<'a> Seized<'a> {
         self.request(how, 0, signal.unsigned_abs() as usize, "resume").map(drop)
     }
 
-    /// The thread's next stop; with `WNOHANG`, none if there is none yet.
+    /// Waits for the thread's next stop. With `WNOHANG`, returns `None` if it has not stopped yet.
     fn poll(&self, flags: c_int) -> Result<Option<Stop>, Error> {
         let wait = |flags: c_int| {
             // SAFETY: all zeros is a valid siginfo_t, and the kernel fills in no more than one.
@@ -428,7 +428,7 @@ impl<'a> Seized<'a> {
                 Errno::result(waited).map(|_| (info.si_code, info.si_pid(), info.si_status()))
             }
         };
-        // The end of the process is another's to wait for: it is looked at and left there.
+        // Peek with `WNOWAIT`, so that an exit status is left for the process's parent to reap.
         let (code, pid, status) = loop {
             match wait(flags | libc::WEXITED | libc::WNOWAIT) {
                 Err(Errno::EINTR) => {}
@@ -454,7 +454,7 @@ impl<'a> Seized<'a> {
         ptrace(what, self.thread, address, data).map_err(|errno| self.lost(operation, errno))
     }
 
-    /// A stopped thread leaves its tracer in one way only: it is killed.
+    /// Wraps the error of a ptrace or wait call. `ESRCH` becomes [`Error::Gone`]: a stopped tracee vanishes only if it is killed.
     fn lost(&self, operation: &'static str, errno: Errno) -> Error {
         Error::os(operation, self.target.pid, errno)
     }
@@ -469,7 +469,7 @@ impl Drop for Seized<'_> {
     }
 }
 
-/// One request of ptrace(2). The addresses that some requests take are ours to get right.
+/// Makes one ptrace(2) request. Where the request takes a buffer, the caller must pass the address of a valid one.
 fn ptrace(what: c_uint, thread: i32, address: usize, data: usize) -> Result<c_long, Errno> {
     // SAFETY: a request changes the memory of this process only where `address` or `data` is the address of a buffer;
     // each caller passes one of the size that the request documents, alive and exclusive during the call.
@@ -482,7 +482,7 @@ fn read_exact(pid: i32, base: u64, buffer: &mut [u8]) -> Option<()> {
     (read == remote.len).then_some(())
 }
 
-/// Where the process already has the instruction that enters the kernel: in the vdso, or in a library's code.
+/// Finds the address of a system call instruction in the process: in the vdso, or else in its other code.
 fn find_instruction(target: &Target) -> Result<u64, Error> {
     let maps = target.read_text("maps")?;
     if maps.is_empty() {
@@ -504,7 +504,7 @@ fn find_instruction(target: &Target) -> Result<u64, Error> {
     Err(Error::Refused { pid: target.pid, refusal: Refusal::NoInstruction })
 }
 
-/// A line of `maps` that is executable: whether it is the vdso, start and end.
+/// Parses the line of an executable mapping in `maps`: whether it is the vdso, its start, and its end.
 fn executable(line: &[u8]) -> Option<(bool, u64, u64)> {
     let mut fields = line.split(|&byte| byte == b' ');
     let (start, end) = str::from_utf8(fields.next()?).ok()?.split_once('-')?;

@@ -13,11 +13,11 @@ use super::arch::SYSCALL;
 use super::target::Target;
 use super::{Error, Refusal, page_size};
 
-/// Regions taken from the kernel by one call: 96 KiB of them.
+/// The most regions that one `PAGEMAP_SCAN` call returns, in a buffer of 96 KiB.
 const REGIONS: usize = 4096;
 
 pub(crate) mod abi {
-    //! `linux/userfaultfd.h` and `linux/fs.h`.
+    //! Structures and constants of `linux/userfaultfd.h` and `linux/fs.h`.
 
     #[repr(C)]
     pub struct Api {
@@ -50,7 +50,7 @@ pub(crate) mod abi {
     nix::ioctl_readwrite!(register, 0xAA, 0x00, Register);
     nix::ioctl_readwrite!(write_protect, 0xAA, 0x06, WriteProtect);
 
-    /// Pages of one kind.
+    /// `struct page_region`: a run of pages with the same categories.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     #[repr(C)]
     pub struct Region {
@@ -60,7 +60,7 @@ pub(crate) mod abi {
     }
 
     impl Region {
-        /// Whether the program has put up a guard there (`MADV_GUARD_INSTALL`, Linux 6.13) that lets nothing be touched.
+        /// Whether this is a guard region (`MADV_GUARD_INSTALL`, Linux 6.13), in which any access faults.
         pub fn is_guard(&self) -> bool {
             self.categories & GUARD != 0
         }
@@ -95,8 +95,8 @@ pub(crate) mod abi {
     nix::ioctl_readwrite!(pagemap_scan, b'f', 16, Scan);
 }
 
-/// A userfaultfd of a process, set up to protect asynchronously: a write to a protected page is let through by the kernel,
-/// which keeps that it happened. Dropped, it takes all protection away.
+/// A process's userfaultfd in asynchronous write-protect mode: the kernel allows a write to a protected page, and marks the page
+/// as written. Dropping this removes all protection.
 #[derive(Debug)]
 pub(super) struct Protector(OwnedFd);
 
@@ -104,19 +104,20 @@ impl Protector {
     pub fn new(uffd: OwnedFd) -> Result<Self, Refusal> {
         let features = abi::FEATURE_WP_ASYNC | abi::FEATURE_WP_UNPOPULATED;
         let mut api = abi::Api { api: abi::UFFD_API, features, ioctls: 0 };
-        // SAFETY: the structure is the one that this request reads and writes, alive during the call.
+        // SAFETY: `api` has the layout of `struct uffdio_api`, and outlives the call.
         unsafe { abi::api(uffd.as_raw_fd(), &raw mut api) }.map_err(Refusal::NoAsyncProtection)?;
         Ok(Self(uffd))
     }
 
-    /// Takes a mapping in. `EBUSY`: it belongs to another userfaultfd; `ESRCH`: the descriptor's memory is gone, the process
-    /// runs another program.
+    /// Registers a mapping for write protection. Fails with `EBUSY` if another userfaultfd has it, and with `ESRCH` if the
+    /// address space is gone, as after `execve`.
     pub fn register(&self, range: &Range<u64>) -> Result<(), Errno> {
         let length = range.end - range.start;
         let mut register = abi::Register { start: range.start, length, mode: abi::REGISTER_MODE_WP, ioctls: 0 };
-        // SAFETY: as above; the addresses in it are the other process's and mean nothing here.
+        // SAFETY: `register` has the layout of `struct uffdio_register`, and outlives the call; its range is in
+        // the tracked process.
         match unsafe { abi::register(self.0.as_raw_fd(), &raw mut register) } {
-            // Also what this request says, unlike others, when the memory is gone.
+            // `UFFDIO_REGISTER` also returns `ENOMEM` if the address space is gone; `unprotect` then fails with `ESRCH`.
             Err(Errno::ENOMEM) => self.unprotect(range).and(Err(Errno::ENOMEM)),
             result => result.map(drop),
         }
@@ -126,34 +127,34 @@ impl Protector {
         self.0.as_raw_fd()
     }
 
-    /// Takes the protection away. Visits each page, some 100 ns each.
+    /// Removes the write protection from a range. Costs about 100 ns per page.
     pub fn unprotect(&self, range: &Range<u64>) -> Result<(), Errno> {
         let mut request = abi::WriteProtect { start: range.start, length: range.end - range.start, mode: 0 };
-        // SAFETY: as above.
+        // SAFETY: `request` has the layout of `struct uffdio_writeprotect`, and outlives the call.
         unsafe { abi::write_protect(self.0.as_raw_fd(), &raw mut request) }.map(drop)
     }
 }
 
-/// What a scan does besides looking.
+/// The mode of a `PAGEMAP_SCAN`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scan {
-    /// Protect what was written, in the same step as it is reported: no write falls between.
+    /// Reports written pages and protects them again atomically, so that no write is missed.
     Rearm,
-    /// Only look at mappings that are registered.
+    /// A read-only scan, which fails on a mapping that is not registered with a userfaultfd.
     Look,
-    /// Only look, at any mapping; what is written is known of registered ones alone.
+    /// A read-only scan of any mapping. The written pages are meaningful only for registered mappings.
     LookAnywhere,
 }
 
-/// Pages of one mapping: those with content, and of these the ones written since they were last protected. Pages not there
-/// and those that show the kernel's page of zeros have no content. Both lists ascend.
+/// The result of a scan: the populated pages, and those of them that were written since they were last protected. Absent pages
+/// and the shared zero page do not count as populated. Both lists ascend.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Pages {
     pub populated: Vec<Range<u64>>,
     pub written: Vec<Range<u64>>,
 }
 
-/// `/proc/PID/pagemap` of the memory that the process has now.
+/// Runs `PAGEMAP_SCAN` on the address space that a process had when its `pagemap` was opened.
 pub(super) struct Scanner {
     pagemap: File,
     regions: Vec<abi::Region>,
@@ -169,8 +170,8 @@ impl Scanner {
         Self { pagemap, regions: vec![abi::Region::default(); REGIONS] }
     }
 
-    /// Appends the pages of `range`, which is to lie within one mapping. `EPERM`: it is not registered; what was appended
-    /// before is then of no use, and pages of it may be protected already.
+    /// Appends the pages of `range`, which must lie within one mapping. Fails with `EPERM` if the range is not registered;
+    /// `pages` is then incomplete, and some pages may already be protected.
     pub fn scan(&mut self, range: &Range<u64>, how: Scan, pages: &mut Pages) -> Result<(), Errno> {
         let flags = match how {
             Scan::Rearm => abi::SCAN_WP_MATCHING | abi::SCAN_CHECK_WPASYNC,
@@ -186,13 +187,13 @@ impl Scanner {
                 end: range.end,
                 vec: self.regions.as_mut_ptr().addr() as u64,
                 vec_len: self.regions.len() as u64,
-                // Only pages that are there: protecting others would leave markers, which CRIU counts as pages.
+                // Match only present or swapped pages: protecting others would leave PTE markers, which CRIU counts as pages.
                 category_anyof_mask: abi::PRESENT | abi::SWAPPED,
                 return_mask: abi::WRITTEN | abi::ZERO_PAGE,
                 ..abi::Scan::default()
             };
-            // SAFETY: the structure is the one that this request reads and writes; the kernel writes at most `vec_len`
-            // regions to `vec`, which has room for them and is borrowed exclusively.
+            // SAFETY: `scan` has the layout of `struct pm_scan_arg`. The kernel writes at most `vec_len` regions to `vec`, which
+            // has room for them and is borrowed exclusively.
             let found = unsafe { abi::pagemap_scan(self.pagemap.as_raw_fd(), &raw mut scan) }?;
             let found = &self.regions[..usize::try_from(found).expect("a count")];
             for region in found {
@@ -204,8 +205,8 @@ impl Scanner {
                     super::ranges::push(&mut pages.written, region.start..region.end);
                 }
             }
-            // `walk_end` counts only if room ran out, and even then may lie before what was told (seen in Linux 6.18, which
-            // leaves it where its own small buffer was emptied last).
+            // `walk_end` matters only if the buffer is full, and may even then lie before the last reported region: Linux 6.18
+            // leaves it where the kernel's internal buffer was last flushed.
             let told = found.last().map_or(range.start, |region| region.end);
             start = if found.len() < REGIONS { range.end } else { scan.walk_end.max(told) };
         }
@@ -213,7 +214,7 @@ impl Scanner {
     }
 }
 
-/// Whether this kernel can do both, tried on this process, and others can be had to take part.
+/// Checks that system call injection is supported, and tries asynchronous write protection and `PAGEMAP_SCAN` on this process.
 pub(super) fn probe() -> Result<(), Refusal> {
     const UFFD_USER_MODE_ONLY: i32 = 1;
     if SYSCALL.is_empty() {

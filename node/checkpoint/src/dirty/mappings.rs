@@ -5,60 +5,60 @@ use std::ops::Range;
 use super::target::{Target, status_line};
 use super::{Error, Refusal, ranges};
 
-/// One mapping that is not tracked.
+/// One memory mapping of a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mapping {
-    /// Its addresses, in whole pages.
+    /// The mapping's address range, in whole pages.
     pub range: Range<u64>,
-    /// Why it is not tracked.
+    /// The mapping's kind, which decides whether it is tracked.
     pub kind: Kind,
 }
 
-/// What a mapping is. All but [`Kind::Private`] is left to the final copy, that is to CRIU's images.
+/// The kind of a mapping. Only [`Kind::Private`] is tracked; the others are left to CRIU's dump.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
     /// Private anonymous memory: heap, stacks, arenas. Tracked.
     Private,
-    /// Shared with other processes, which may write it unseen; with or without a file.
+    /// A shared mapping, anonymous or of a file. Writes by other processes would go unnoticed.
     Shared,
-    /// A private copy of a file: the data of programs and libraries.
+    /// A private file mapping, such as the data segment of a program or library.
     File,
     /// Pages of hugetlbfs (not transparent huge pages, which are tracked).
     HugePages,
-    /// Locked by `mlock`: CRIU puts it into its images at once.
+    /// Memory locked by `mlock`, which CRIU writes to its images even in a lazy dump.
     Locked,
-    /// The kernel's own: vdso, vvar, vsyscall.
+    /// A mapping that the kernel provides: vdso, vvar or vsyscall.
     Kernel,
-    /// Private memory that the kernel does not protect: it belongs to a userfaultfd of the process itself, or the kernel may
+    /// Private memory that cannot be write-protected: the process has registered it with its own userfaultfd, or the kernel may
     /// drop it at any time (`MAP_DROPPABLE`).
     Unprotectable,
 }
 
-/// A mapping of memory that processes share without a file.
+/// A mapping of shared anonymous memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SharedMapping {
     pub range: Range<u64>,
-    /// Of what is mapped, its bytes from the memory's beginning.
+    /// The mapping's offset into the shared memory object, in bytes.
     pub offset: u64,
-    /// Which memory it is.
+    /// The inode that identifies the shared memory object.
     pub inode: u64,
 }
 
 impl SharedMapping {
-    /// Whether the kernel names such memory so: as the program made it, or as CRIU did.
+    /// Whether `name` is the path that `/proc` shows for shared anonymous memory, or for the memfd that CRIU restores it as.
     pub fn is_named(name: &[u8]) -> bool {
         [&b"/dev/zero (deleted)"[..], b"/memfd:/dev/zero (deleted)"].contains(&name)
     }
 }
 
-/// All mappings, ascending, of one moment or nearly so.
+/// All mappings of a process, ascending. The snapshot is not atomic if the process runs.
 pub(super) struct Mappings {
     pub list: Vec<Mapping>,
-    /// Devices or io_uring may write pages of this process behind its page tables.
+    /// Whether the process has pinned pages, which devices or io_uring may write without going through its page tables.
     pub pinned: bool,
 }
 
-/// Refuses a process whose pages devices may write behind its page tables.
+/// Refuses a process with pinned pages or `O_DIRECT` files, because device writes bypass its page tables.
 pub(super) fn check(target: &Target) -> Result<(), Error> {
     let refused = |refusal| Err(Error::Refused { pid: target.pid, refusal });
     if read(target)?.pinned {
@@ -79,7 +79,7 @@ pub(super) fn read(target: &Target) -> Result<Mappings, Error> {
     Ok(Mappings { list, pinned: has(&status, "VmPin:") })
 }
 
-/// Whether memory is locked or of huge pages, by a process's `status`: `maps` does not say which.
+/// Whether a process's `status` shows locked or hugetlb memory. Only `smaps` identifies such mappings, not `maps`.
 pub(super) fn has_special(status: &[u8]) -> bool {
     has(status, "VmLck:") || has(status, "HugetlbPages:")
 }
@@ -88,26 +88,26 @@ fn has(status: &[u8], key: &str) -> bool {
     status_line(status, key).is_some_and(|line| !line.starts_with('0'))
 }
 
-/// `start-end`, in hexadecimal digits.
+/// Parses an address range of the form `start-end`, in hexadecimal.
 pub(crate) fn addresses(text: &[u8]) -> Option<Range<u64>> {
     let (start, end) = str::from_utf8(text).ok()?.split_once('-')?;
     Some(u64::from_str_radix(start, 16).ok()?..u64::from_str_radix(end, 16).ok()?)
 }
 
-/// The tracked ones' addresses, one range for each mapping.
+/// The address range of each tracked mapping.
 pub(super) fn tracked(mappings: &[Mapping]) -> impl Iterator<Item = Range<u64>> {
     mappings.iter().filter(|mapping| mapping.kind == Kind::Private).map(|mapping| mapping.range.clone())
 }
 
-/// The same, mappings that touch each other taken together.
+/// The address ranges of the tracked mappings, with adjacent ones merged.
 pub(super) fn tracked_area(mappings: &[Mapping]) -> Vec<Range<u64>> {
     let mut area = Vec::new();
     tracked(mappings).for_each(|range| ranges::push(&mut area, range));
     area
 }
 
-/// Of `maps` or `smaps`. File names are any bytes, so that the whole is no text. The files of a running process are not of
-/// one moment: what moved meanwhile may be told twice, and is left as it was told first; the next round sees it as it is.
+/// Parses `maps` or `smaps`, as bytes because file names need not be UTF-8. If the process runs, a range that changes during the
+/// read may be listed twice. The first entry wins, and the next round corrects it.
 fn parse(text: &[u8]) -> Option<Vec<Mapping>> {
     let mut mappings: Vec<Mapping> = Vec::new();
     let mut told = 0;
@@ -122,7 +122,7 @@ fn parse(text: &[u8]) -> Option<Vec<Mapping>> {
                 }
             }
         } else if line.first().is_some_and(u8::is_ascii_uppercase) {
-            // Another attribute of `smaps`.
+            // Ignore the other attributes of `smaps`.
         } else {
             let mut mapping = parse_mapping(line)?;
             mapping.range.start = mapping.range.start.max(told);
@@ -134,7 +134,7 @@ fn parse(text: &[u8]) -> Option<Vec<Mapping>> {
     Some(mappings)
 }
 
-/// `start-end perms offset dev inode path`, proc_pid_maps(5).
+/// Parses a line of the form `start-end perms offset dev inode path` (proc_pid_maps(5)).
 fn parse_mapping(line: &[u8]) -> Option<Mapping> {
     let mut fields = line.splitn(6, |&byte| byte == b' ');
     let range = addresses(fields.next()?)?;
@@ -152,7 +152,7 @@ fn parse_mapping(line: &[u8]) -> Option<Mapping> {
     (range.start < range.end).then_some(Mapping { range, kind })
 }
 
-/// Those of `maps` that are shared without a file, ascending.
+/// The shared anonymous mappings in `maps`, ascending. `None` if one of their lines is malformed.
 pub(super) fn shared_anonymous(maps: &[u8]) -> Option<Vec<SharedMapping>> {
     let lines = maps.split(|&byte| byte == b'\n').filter(|line| line.ends_with(b"/dev/zero (deleted)"));
     let parsed = lines.map(|line| {

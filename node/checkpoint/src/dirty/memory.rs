@@ -17,17 +17,17 @@ pub(crate) use super::mappings::SharedMapping;
 /// `MADV_GUARD_INSTALL` (`linux/mman.h`).
 pub(crate) const GUARD_INSTALL: i32 = 102;
 
-/// What `PAGEMAP_SCAN` is asked, an ioctl of `/proc/PID/pagemap`.
+/// The argument of the `PAGEMAP_SCAN` ioctl: `struct pm_scan_arg`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ScanRequest(abi::Scan);
 
 impl ScanRequest {
-    /// Its bytes, as the kernel would read them.
+    /// The size of `struct pm_scan_arg`.
     pub const BYTES: usize = size_of::<abi::Scan>();
-    /// Where in them the kernel writes how far it came.
+    /// The offset of `walk_end`, where the kernel writes the address at which the scan stopped.
     pub const WALK_END: u64 = std::mem::offset_of!(abi::Scan, walk_end) as u64;
 
-    /// Nothing if it is of another version of the structure.
+    /// Decodes a request. `None` if its `size` field belongs to another version of the structure.
     pub fn from_bytes(bytes: &[u8; Self::BYTES]) -> Option<Self> {
         let mut words = bytes.chunks_exact(8).map(|word| u64::from_ne_bytes(word.try_into().unwrap_or_default()));
         let mut next = || words.next().unwrap_or_default();
@@ -48,45 +48,45 @@ impl ScanRequest {
         (scan.size == Self::BYTES as u64).then_some(Self(scan))
     }
 
-    /// Where the regions go, at the asker's.
+    /// The address of the result buffer in the requesting process.
     pub fn vec(&self) -> u64 {
         self.0.vec
     }
 
-    /// How many it has room for.
+    /// The capacity of the result buffer, in regions.
     pub fn vec_len(&self) -> u64 {
         self.0.vec_len
     }
 
-    /// What it asks about.
+    /// The address range to scan.
     pub fn range(&self) -> Range<u64> {
         self.0.start..self.0.end
     }
 
-    /// The same for memory without files, a fifth of the time: whether a page is a file's is written in the kernel's
-    /// record of the page, which has to be fetched for each.
+    /// The request without its `PAGE_IS_FILE` filter, for anonymous memory. It is five times faster, because that filter makes
+    /// the kernel fetch every `struct page`.
     pub fn without_files(&self) -> Self {
         let (category_inverted, category_mask) =
             (self.0.category_inverted & !abi::FILE, self.0.category_mask & !abi::FILE);
         Self(abi::Scan { category_inverted, category_mask, ..self.0 })
     }
 
-    /// Whether it asks for pages that hold something, and changes nothing.
+    /// Whether the request is a read-only scan for present and swapped pages.
     pub fn only_looks(&self) -> bool {
         self.0.flags == 0 && self.0.category_anyof_mask == abi::PRESENT | abi::SWAPPED
     }
 
-    /// Whether a region of the answer may be a guard. Whoever does not ask for guards, as nobody can before Linux 6.16,
-    /// is told that they are swapped pages.
+    /// Whether a returned region may be a guard region. The kernel reports guards as swapped pages unless the request asks for
+    /// their category, which is impossible before Linux 6.16.
     pub fn may_be_guard(&self, region: &Region) -> bool {
         let untold = self.0.return_mask & abi::GUARD == 0 && region.categories & abi::PRESENT == 0;
-        // SAFETY: for no memory at all the call only says whether it knows this advice (madvise(2)).
+        // SAFETY: with a length of zero, madvise(2) touches no memory, and only reports whether it supports the advice.
         let exist = || unsafe { libc::madvise(std::ptr::null_mut(), 0, GUARD_INSTALL) } == 0;
         region.is_guard() || untold && exist()
     }
 }
 
-/// A process's memory of this moment, whatever program its number may be given to later.
+/// A handle on a process's current address space, safe against pid reuse.
 #[derive(Debug)]
 pub(crate) struct Memory {
     pagemap: File,
@@ -101,12 +101,12 @@ impl Memory {
         Ok(Self { pagemap, target })
     }
 
-    /// Private anonymous memory, ascending: heap, stacks, arenas, as long as they are neither locked nor of huge pages.
+    /// The private anonymous memory (heap, stacks, arenas), ascending, without locked and hugetlb mappings.
     pub fn private(&self) -> Result<Vec<Range<u64>>, Error> {
         Ok(mappings::tracked_area(&mappings::read(&self.target)?.list))
     }
 
-    /// What a process shares with others without a file; nothing if memory is locked or of huge pages.
+    /// The shared anonymous mappings of a process. `None` if it has locked or hugetlb memory.
     pub fn shared_anonymous(pid: i32) -> Result<Option<Vec<SharedMapping>>, Error> {
         let target = Target::open(pid)?;
         if mappings::has_special(&target.read_text("status")?) {
@@ -131,7 +131,7 @@ impl Memory {
         let mut resident = Vec::new();
         while scan.start < scan.end {
             match self.scan(&ScanRequest(scan)) {
-                // Before Linux 6.16 guards cannot be asked for.
+                // Kernels before 6.16 reject the guard category: retry without it.
                 Err(Errno::EINVAL) if scan.return_mask & abi::GUARD != 0 => scan.return_mask &= !abi::GUARD,
                 Err(errno) => return Err(errno),
                 Ok((regions, walked)) => {
@@ -146,17 +146,17 @@ impl Memory {
         Ok(resident)
     }
 
-    /// What the kernel says, and how far it came.
+    /// Runs the request in the kernel, and returns the regions and `walk_end`.
     pub fn scan(&self, request: &ScanRequest) -> Result<(Vec<Region>, u64), Errno> {
         let room = usize::try_from(request.0.vec_len).map_err(|_| Errno::EINVAL)?;
-        // CRIU has room for far more than there are: to touch all of it for each question takes longer than the answer.
+        // The buffer stays uninitialized: CRIU asks for far more regions than exist, and zeroing them takes longer than the scan.
         let mut regions: Vec<Region> = Vec::with_capacity(room);
         let mut scan = abi::Scan { vec: regions.as_mut_ptr().addr() as u64, ..request.0 };
-        // SAFETY: the structure is the one that this request reads and writes; the kernel writes at most `vec_len` regions
-        // to `vec`, which has room for them and is borrowed exclusively.
+        // SAFETY: `scan` has the layout of `struct pm_scan_arg`. The kernel writes at most `vec_len` regions to `vec`, which has
+        // room for them and is borrowed exclusively.
         let found = unsafe { abi::pagemap_scan(self.pagemap.as_raw_fd(), &raw mut scan) }?;
         let found = usize::try_from(found).ok().filter(|found| *found <= room).ok_or(Errno::EINVAL)?;
-        // SAFETY: there is room for so many, and the kernel has written them.
+        // SAFETY: `found` is within the capacity, and the kernel has initialized that many regions.
         unsafe { regions.set_len(found) };
         Ok((regions, scan.walk_end))
     }

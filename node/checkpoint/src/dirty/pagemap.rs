@@ -11,7 +11,7 @@ use super::kernel::Pages;
 use super::target::Target;
 use super::{Error, page_size, ranges};
 
-/// Its frame in memory, or its place in swap.
+/// The bits of a pagemap entry that hold the page frame number or swap location.
 const PLACE: u64 = (1 << 55) - 1;
 const SOFT_DIRTY: u64 = 1 << 55;
 const SWAPPED: u64 = 1 << 62;
@@ -20,7 +20,8 @@ const PRESENT: u64 = 1 << 63;
 /// Entries read by one call: 128 KiB, for 64 MiB of memory.
 const ENTRIES: usize = 16_384;
 
-/// The pages of ascending ranges, those written by their soft-dirty bit; and where each of them lies.
+/// Reads the pagemap of ascending ranges. Returns the populated and soft-dirty pages, and each populated page's address with its
+/// page frame or swap location.
 pub(super) fn read(
     target: &Target,
     wanted: impl Iterator<Item = Range<u64>>,

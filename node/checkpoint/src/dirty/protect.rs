@@ -20,24 +20,24 @@ use super::{Error, Phase, Refusal, Round, ranges};
 pub(super) struct WriteProtect {
     target: Arc<Target>,
     protector: Protector,
-    /// What was taken in and is still mapped, as of the last round.
+    /// The ranges that were registered with the userfaultfd and still mapped in the last round.
     registered: Vec<Range<u64>>,
     state: TrackingState,
     pub stopped: Duration,
 }
 
-/// How one mapping fared.
+/// The result of scanning and protecting one mapping.
 enum Outcome {
     Scanned(Pages),
-    /// Not to be protected, or gone or replaced since it was listed.
+    /// The mapping cannot be protected, or was unmapped or replaced since it was listed.
     Refused,
 }
 
 impl WriteProtect {
-    pub fn attach(target: &Arc<Target>, others: &[RawFd], patience: Duration) -> Result<Self, Error> {
+    pub fn attach(target: &Arc<Target>, others: &[RawFd], timeout: Duration) -> Result<Self, Error> {
         let refused = |refusal| Error::Refused { pid: target.pid, refusal };
         mappings::check(target)?;
-        let Injected { uffd, stopped } = inject::userfaultfd(target, others, patience)?;
+        let Injected { uffd, stopped } = inject::userfaultfd(target, others, timeout)?;
         let protector = Protector::new(uffd).map_err(refused)?;
         Ok(Self {
             target: Arc::clone(target),
@@ -58,7 +58,8 @@ impl WriteProtect {
             Phase::Running if mappings.pinned => Err(Error::Refused { pid: self.target.pid, refusal: Refusal::Pinned }),
             Phase::Running => {
                 let pages = self.rearm(&mut mappings.list)?;
-                // Asked after the pages were protected and before they are copied: a read whose file is closed by now has ended.
+                // Check for `O_DIRECT` between protecting the pages and copying them: a read whose file is
+                // closed by then has completed.
                 if self.target.reads_directly()? {
                     self.registered.clear();
                     return Err(Error::Refused { pid: self.target.pid, refusal: Refusal::Direct });
@@ -76,7 +77,7 @@ impl WriteProtect {
     fn rearm(&mut self, list: &mut [Mapping]) -> Result<Pages, Error> {
         let mut scanner = Scanner::open(&self.target)?;
         let mut pages = Pages::default();
-        // Pages protected before an error are reported by nobody: then nothing is known any more.
+        // An error may leave pages protected but unreported. `registered` then stays empty, so the next round reports all pages.
         let before = std::mem::take(&mut self.registered);
         let mut registered = Vec::new();
         let (mut scanned, mut refused) = (0_usize, 0_usize);
@@ -96,12 +97,13 @@ impl WriteProtect {
             }
         }
         self.registered = registered;
-        // A process has a stack at least. If nothing it has can be protected any more, this is another program's memory,
-        // while the one we knew lives on in another process (vfork).
+        // Every process has at least a stack. If no mapping can be protected, the process has called `execve`, and the
+        // userfaultfd's address space lives on in another process (`vfork`).
         if scanned == 0 && refused > 0 { Err(self.lost()) } else { Ok(pages) }
     }
 
-    /// `known`: part of it was taken in before. It may have grown since, which the tracking state detects, or be another mapping.
+    /// Scans and protects one mapping, and registers it if necessary. `known` means that it overlaps a registered range: it may
+    /// have grown since, which the tracking state detects, or have been replaced.
     fn rearm_mapping(&self, scanner: &mut Scanner, range: &Range<u64>, known: bool) -> Result<Outcome, Error> {
         if known && let Some(pages) = self.scan(scanner, range)? {
             return Ok(Outcome::Scanned(pages));
@@ -114,8 +116,8 @@ impl WriteProtect {
         }
         let Some(mut pages) = self.scan(scanner, range)? else { return Ok(Outcome::Refused) };
         if pages.written != pages.populated {
-            // Some pages were protected already. If not by us but carried along by mremap (before Linux 6.14), they may be
-            // writable all the same: they are protected again.
+            // Some pages are already marked as protected. Before Linux 6.14, `mremap` can carry that mark to pages that are
+            // writable, so clear it and protect them again.
             match self.protector.unprotect(range) {
                 Ok(()) => {}
                 Err(Errno::ESRCH) => return Err(self.lost()),
@@ -125,11 +127,11 @@ impl WriteProtect {
             let Some(again) = self.scan(scanner, range)? else { return Ok(Outcome::Refused) };
             pages = again;
         }
-        // Nothing is known of it: all that it holds counts as written.
+        // The mapping is newly registered, so all its populated pages count as written.
         Ok(Outcome::Scanned(Pages { written: pages.populated.clone(), populated: pages.populated }))
     }
 
-    /// None: it is not, or not as a whole, a mapping that was taken in.
+    /// Scans a range, and protects its written pages again. `None` if any part of the range is not registered.
     fn scan(&self, scanner: &mut Scanner, range: &Range<u64>) -> Result<Option<Pages>, Error> {
         let mut pages = Pages::default();
         match scanner.scan(range, Scan::Rearm, &mut pages) {
@@ -143,14 +145,14 @@ impl WriteProtect {
         Error::os(operation, self.target.pid, errno)
     }
 
-    /// The descriptor's memory is not the process's.
+    /// The error for a userfaultfd that has lost the process's address space, through exit or `execve`.
     fn lost(&self) -> Error {
         let pid = self.target.pid;
         if self.target.is_gone() { Error::Gone { pid } } else { Error::Replaced { pid } }
     }
 }
 
-/// Looks without protecting, at a process that does not run. What is not `known` counts as written.
+/// Scans a stopped process without protecting pages. In mappings outside `known`, all populated pages count as written.
 pub(super) fn look(target: &Target, list: &[Mapping], known: &[Range<u64>]) -> Result<Pages, Error> {
     let failed = |errno| Error::os("PAGEMAP_SCAN of", target.pid, errno);
     let mut scanner = Scanner::open(target)?;

@@ -19,7 +19,7 @@ pub(crate) fn push(list: &mut Vec<Range<u64>>, next: Range<u64>) {
     }
 }
 
-/// What is in `from` and not in `less`.
+/// The addresses that are in `from` and not in `less`.
 pub(crate) fn subtract(from: &[Range<u64>], less: &[Range<u64>]) -> Vec<Range<u64>> {
     let mut left = Vec::new();
     let mut skip = 0;
@@ -37,12 +37,12 @@ pub(crate) fn subtract(from: &[Range<u64>], less: &[Range<u64>]) -> Vec<Range<u6
     left
 }
 
-/// What is in both.
+/// The addresses that are in both lists.
 pub(crate) fn intersect(one: &[Range<u64>], other: &[Range<u64>]) -> Vec<Range<u64>> {
     subtract(one, &subtract(one, other))
 }
 
-/// What is in either.
+/// The addresses that are in either list.
 pub(crate) fn union(one: &[Range<u64>], other: &[Range<u64>]) -> Vec<Range<u64>> {
     let mut all: Vec<_> = one.iter().chain(other).cloned().collect();
     all.sort_unstable_by_key(|range| range.start);

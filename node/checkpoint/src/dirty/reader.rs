@@ -14,14 +14,14 @@ use super::{Error, page_size, ranges};
 /// `IOV_MAX` of the kernel.
 const RANGES_PER_CALL: usize = 1024;
 
-/// Below the 2 GiB at which the kernel cuts a read short.
+/// The most bytes per `process_vm_readv` call: below the 2 GiB at which the kernel truncates a read.
 const BYTES_PER_CALL: usize = 256 << 20;
 
-/// Of pages that process_vm_readv may not read.
+/// The most bytes per read of `/proc/PID/mem`, the fallback for pages that `process_vm_readv` may not read.
 const FORCED_PER_CALL: u64 = 1 << 20;
 
-/// Reads whole pages of process `pid` to the beginning of `buffer`, one after the other, and returns which were read.
-/// Pages that are not mapped any more, or that nobody may read (guard pages), are left out.
+/// Reads whole pages of process `pid` contiguously into `buffer`, and returns the ranges that were read. Skips
+/// unmapped pages and guard pages.
 ///
 /// # Errors
 /// [`Error::Gone`] if the process has ended, [`Error::Os`] if it may not be read.
@@ -47,7 +47,7 @@ pub fn read_pages(pid: i32, wanted: &[Range<u64>], buffer: &mut [u8]) -> Result<
     Ok(pages.read)
 }
 
-/// [`read_pages`] of one range, from `address` on, that is read as a whole or not at all.
+/// Fills `into` with the pages from `address` on. Unlike [`read_pages`], fails if any page is unreadable.
 ///
 /// # Errors
 /// As [`read_pages`], and [`Error::Os`] if a page is left out.
@@ -59,7 +59,7 @@ pub(crate) fn read_whole(pid: i32, address: u64, into: &mut [u8]) -> Result<(), 
 
 struct Reading {
     pid: i32,
-    /// What is still to be read, the next last.
+    /// The ranges still to read, in reverse order.
     queue: Vec<Range<u64>>,
     read: Vec<Range<u64>>,
     /// `/proc/PID/mem`, once it is needed.
@@ -67,7 +67,7 @@ struct Reading {
 }
 
 impl Reading {
-    /// Reads what process_vm_readv reads: how many bytes, and whether nothing stopped it.
+    /// Reads one batch by `process_vm_readv`. Returns the number of bytes read, and whether the whole batch was read.
     fn plain(&mut self, buffer: &mut [u8]) -> Result<(usize, bool), Error> {
         let room = buffer.len().min(BYTES_PER_CALL);
         let batch: Vec<_> = self.queue.iter().rev().take(RANGES_PER_CALL).map(remote).collect();
@@ -83,8 +83,8 @@ impl Reading {
         Ok((got, got == wanted))
     }
 
-    /// Reads on from a page at which process_vm_readv stopped, by `/proc/PID/mem`, which minds no protection (`PROT_NONE`).
-    /// A page that cannot be read so either is left out.
+    /// Continues at the page where `process_vm_readv` stopped, through `/proc/PID/mem`, which can read `PROT_NONE` pages. Skips
+    /// that page if this fails too.
     fn forced(&mut self, buffer: &mut [u8]) -> Result<usize, Error> {
         let next = self.queue.last().expect("there is something left to read");
         let (start, length) = (next.start, (next.end - next.start).min(FORCED_PER_CALL));
@@ -123,7 +123,7 @@ impl Reading {
     }
 }
 
-/// Less than a page at the end of a partial read belongs to a page that vanished in between.
+/// Rounds a byte count down to whole pages. A trailing fragment belongs to a page that was unmapped during the read.
 fn whole_pages(bytes: usize) -> usize {
     bytes - bytes % crate::pages::page_bytes()
 }

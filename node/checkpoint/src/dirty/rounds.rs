@@ -4,48 +4,48 @@
 //! or if the last round did not shrink, whatever the rate: a process that rewrites one working set has a low dirty rate
 //! over a long round, yet dirties all of it again in a short one.
 
-/// When to stop.
+/// The limits that end pre-copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// What is left may take this long to send, in milliseconds: less is not worth a round.
+    /// Pre-copy ends once the dirty pages can be sent within this many milliseconds.
     pub budget_ms: u64,
-    /// Rounds at most, the first copy of everything included; at least one is made.
+    /// The maximum number of rounds, including the initial full copy. At least one round is made.
     pub rounds: u32,
-    /// By how many thousandths a round has to be smaller than the one before.
+    /// The minimum by which a round must be smaller than the previous one, in thousandths.
     pub gain_per_mille: u32,
 }
 
 impl Default for Limits {
-    /// 5 ms of sending, a fraction of what stopping the process costs anyway; 8 rounds, after which a process that still
-    /// gets 30 % smaller each time has less than a tenth left.
+    /// A budget of 5 ms, a fraction of the freeze's fixed cost, and 8 rounds, after which a dirty set that shrinks by 30 % per
+    /// round is below a tenth of its first size.
     fn default() -> Self {
         Self { budget_ms: 5, rounds: 8, gain_per_mille: 300 }
     }
 }
 
-/// One round, measured.
+/// The measurements of one pre-copy round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sample {
-    /// Bytes found written.
+    /// The size of the dirty pages, in bytes.
     pub written: u64,
-    /// Microseconds since the round before; in the first round without meaning.
+    /// Microseconds since the previous round; ignored in the first round.
     pub elapsed_us: u64,
-    /// What the link carries, in bytes per second.
+    /// The link's throughput, in bytes per second.
     pub link: u64,
 }
 
-/// What to do after a round.
+/// The decision after a round: continue pre-copy, or the reason to end it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Verdict {
-    /// Send what was found, then look again.
+    /// Send the dirty pages, then run another round.
     Again,
-    /// Stop the process: what is left is sent within the budget.
+    /// End pre-copy: the dirty pages can be sent within the budget.
     Fits,
-    /// Stop: the process writes about as fast as the link carries, or faster.
+    /// End pre-copy: the dirty rate is near or above the link's throughput.
     TooFast,
-    /// Stop: this round was hardly smaller than the one before.
+    /// End pre-copy: this round was hardly smaller than the previous one.
     NoGain,
-    /// Stop: enough rounds were made.
+    /// End pre-copy: the maximum number of rounds is reached.
     Enough,
 }
 
@@ -58,13 +58,13 @@ pub struct Rounds {
 }
 
 impl Rounds {
-    /// No round is made yet.
+    /// Starts a pre-copy with these limits.
     #[must_use]
     pub fn new(limits: Limits) -> Self {
         Self { limits, made: 0, before: None }
     }
 
-    /// What to do after the round that was just measured.
+    /// Records a round, and decides whether pre-copy continues.
     pub fn next(&mut self, sample: Sample) -> Verdict {
         let Limits { budget_ms, rounds, gain_per_mille } = self.limits;
         let kept = u128::from(1000_u32.saturating_sub(gain_per_mille));
@@ -79,7 +79,8 @@ impl Rounds {
         if self.made >= rounds {
             return Verdict::Enough;
         }
-        // In bytes: what the link would carry of it meanwhile, times a thousand million.
+        // The bytes that the link can send in the elapsed time, less the required gain, scaled by 10^9 (per
+        // mille and microseconds).
         let carried = (link * kept).saturating_mul(u128::from(sample.elapsed_us));
         match before {
             Some(_) if written * 1_000_000 * 1000 >= carried => Verdict::TooFast,
@@ -98,7 +99,8 @@ mod tests {
     const MB: u64 = 1_000_000;
     const GIGABIT: u64 = 119 * MB;
 
-    /// A process that writes `rate` bytes per second into a working set, over a link; what the rounds were.
+    /// Simulates the pre-copy of a process that dirties `rate` bytes per second of a working set. Returns the
+    /// rounds' sizes and the final verdict.
     fn pre_copy(memory: u64, working_set: u64, rate: u64, link: u64) -> (Vec<u64>, Verdict) {
         let mut rounds = Rounds::new(Limits::default());
         let mut sizes = Vec::new();
@@ -117,18 +119,18 @@ mod tests {
     #[test]
     fn pre_copy_ends_where_another_round_gains_nothing() {
         for (memory, working_set, rate, rounds, verdict) in [
-            // Idle: nothing is left after the first copy.
+            // An idle process: no page is dirty after the first copy.
             (256 * MB, 0, 0, 2, Verdict::Fits),
-            // A page each millisecond: 256 MB, 8.8 MB, 0.3 MB.
+            // One dirty page per millisecond: rounds of 256 MB, 8.8 MB and 0.3 MB.
             (256 * MB, 256 * MB, 4 * MB, 3, Verdict::Fits),
-            // Half the link: each round halves.
+            // A dirty rate of half the link's throughput: each round is half the previous one.
             (256 * MB, 256 * MB, GIGABIT / 2, 8, Verdict::Enough),
-            // As fast as the link: no second copy.
+            // A dirty rate equal to the link's throughput: no second copy is sent.
             (256 * MB, 256 * MB, GIGABIT, 2, Verdict::TooFast),
             // A small working set written over and over: the rate looks small in the long first round only.
             (256 * MB, 25 * MB, 1000 * MB, 3, Verdict::TooFast),
             (1000 * MB, 40 * MB, 60 * MB, 8, Verdict::Enough),
-            // So small that it fits the budget at once.
+            // A process so small that its first round fits the budget.
             (MB / 2, 0, 0, 1, Verdict::Fits),
         ] {
             let (sizes, reason) = pre_copy(memory, working_set, rate, GIGABIT);

@@ -19,17 +19,17 @@ use super::{Error, Phase, Refusal, Round, inject, mappings, page_size, pagemap, 
 #[derive(Debug)]
 pub(super) struct SoftDirty {
     target: Arc<Target>,
-    patience: Duration,
+    timeout: Duration,
     state: TrackingState,
-    /// Where each page lay in the last round.
+    /// Each page's address with its page frame or swap location, as of the last round.
     places: Vec<(u64, u64)>,
 }
 
 impl SoftDirty {
-    pub fn attach(target: &Arc<Target>, patience: Duration) -> Result<Self, Error> {
+    pub fn attach(target: &Arc<Target>, timeout: Duration) -> Result<Self, Error> {
         probe().map_err(|refusal| Error::Refused { pid: target.pid, refusal })?;
         mappings::check(target)?;
-        Ok(Self { target: Arc::clone(target), patience, state: TrackingState::default(), places: Vec::new() })
+        Ok(Self { target: Arc::clone(target), timeout, state: TrackingState::default(), places: Vec::new() })
     }
 
     pub fn round(&mut self, phase: Phase) -> Result<Round, Error> {
@@ -39,7 +39,7 @@ impl SoftDirty {
             if found.pinned {
                 return Err(Error::Refused { pid: target.pid, refusal: Refusal::Pinned });
             }
-            // Before Linux 6.5 a disk writes to pages whose bits are cleared.
+            // Before Linux 6.5, an `O_DIRECT` read can fill a page after its soft-dirty bit was cleared.
             if clear && target.reads_directly()? {
                 return Err(Error::Refused { pid: target.pid, refusal: Refusal::Direct });
             }
@@ -50,17 +50,17 @@ impl SoftDirty {
             Ok((found.list, pages, places))
         };
         let (list, mut pages, places) = match phase {
-            Phase::Running => inject::while_stopped(&self.target, self.patience, move || look(true))?,
+            Phase::Running => inject::while_stopped(&self.target, self.timeout, move || look(true))?,
             Phase::Stopped => look(false)?,
         };
-        // Memory that was moved onto other (mremap), or was given back, comes without the bit.
+        // A page that `mremap` replaced, or that was discarded, may lack the soft-dirty bit, so compare page frames too.
         pages.written = ranges::union(&pages.written, &replaced(&self.places, &places));
         self.places = places;
         Ok(self.state.settle(list, pages))
     }
 }
 
-/// The pages that lie elsewhere than before, and so may be others.
+/// The pages whose frame or swap location has changed, and whose content may therefore differ.
 fn replaced(before: &[(u64, u64)], now: &[(u64, u64)]) -> Vec<Range<u64>> {
     let (mut found, mut before) = (Vec::new(), before.iter().peekable());
     for &(address, place) in now {
@@ -78,14 +78,14 @@ fn clear_bits(target: &Target) -> Result<(), Error> {
     file.write_all(b"4").map_err(failed)
 }
 
-/// Whether this kernel keeps the bits: without them the page just written looks clean.
+/// Checks that the kernel maintains soft-dirty bits: without them, a page that was just written looks clean.
 pub(super) fn probe() -> Result<(), Refusal> {
     let none = |_| Refusal::NoSoftDirty;
     let page = crate::pages::page_bytes();
     let mut memory = vec![0_u8; 2 * page];
     let at = memory.as_ptr().addr().next_multiple_of(page);
     let within = at - memory.as_ptr().addr();
-    // Not to be optimized away: it is the write that is looked for.
+    // `black_box` keeps the compiler from removing the write that the probe looks for.
     std::hint::black_box(&mut memory)[within] = 1;
     let target = Target::open(i32::try_from(std::process::id()).expect("a process number")).map_err(none)?;
     let range = at as u64..at as u64 + page_size();

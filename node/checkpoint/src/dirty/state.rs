@@ -10,9 +10,9 @@ use super::ranges::{intersect, subtract, union};
 
 #[derive(Debug, Default)]
 pub(super) struct TrackingState {
-    /// The tracked mappings, as of the last look.
+    /// The tracked address ranges, as of the last round.
     area: Vec<Range<u64>>,
-    /// The pages of them whose content was reported, and that still had one then.
+    /// The pages that have been reported, and were still populated in the last round.
     held: Vec<Range<u64>>,
 }
 
@@ -20,7 +20,7 @@ impl TrackingState {
     pub fn settle(&mut self, mappings: Vec<Mapping>, pages: Pages) -> Round {
         let area = tracked_area(&mappings);
         let populated = pages.populated;
-        // A page with content that was not reported yet is new, whatever else is known of it.
+        // A populated page that was not reported yet counts as written, even if the scan shows it as clean.
         let written = union(&pages.written, &subtract(&populated, &self.held));
         let zeroed = intersect(&subtract(&self.held, &populated), &area);
         let round = Round {

@@ -10,11 +10,11 @@ use nix::sys::stat::Mode;
 
 use super::Error;
 
-/// More than the largest text that is read of `/proc` in one piece: `smaps` has about 700 bytes for each of the at most
-/// 65,530 mappings of a default `vm.max_map_count`.
+/// Size limit for a file read from `/proc`. The largest, `smaps`, has about 700 bytes for each of the at most 65,530 mappings of
+/// a default `vm.max_map_count`.
 const TEXT_MAX: u64 = 256 << 20;
 
-/// Threads of one process: the kernel's default limit of process numbers.
+/// Limit on the threads listed for one process: the kernel's highest `pid_max`.
 const THREADS_MAX: usize = 4 << 20;
 
 #[derive(Debug)]
@@ -36,14 +36,14 @@ impl Target {
         let dir = open(format!("/proc/{pid}").as_str(), flags, Mode::empty())
             .map_err(|errno| Error::os("open /proc/PID of", pid, errno))?;
         let target = Self { pid, dir, pidfd };
-        // The number may have been given to another process between the two calls.
+        // If the process exited between the two opens, the directory may belong to another process that reuses the pid.
         if target.is_gone() { Err(Error::Gone { pid }) } else { Ok(target) }
     }
 
     /// Whether the process has ended: then its pidfd is readable.
     pub fn is_gone(&self) -> bool {
         let mut poll = libc::pollfd { fd: self.pidfd.as_raw_fd(), events: libc::POLLIN, revents: 0 };
-        // SAFETY: one valid structure, as the count says; with a timeout of zero the call does not block.
+        // SAFETY: the pointer refers to one live `pollfd`, and the count is 1.
         unsafe { libc::poll(&raw mut poll, 1, 0) != 0 }
     }
 
@@ -64,7 +64,7 @@ impl Target {
         Ok(text)
     }
 
-    /// The threads' numbers, ascending.
+    /// The process's thread ids, ascending.
     pub fn threads(&self) -> Result<Vec<i32>, Error> {
         let failed = |error| Error::io("list /proc/PID/task of", self.pid, error);
         let path = format!("/proc/self/fd/{}/task", self.dir.as_raw_fd());
@@ -76,7 +76,7 @@ impl Target {
         Ok(threads)
     }
 
-    /// The processes that this one's threads have started and that live. A thread that ends meanwhile has none.
+    /// The child processes of all threads. Skips a thread that exits meanwhile.
     pub fn children(&self) -> Result<Vec<i32>, Error> {
         let mut children = Vec::new();
         for thread in self.threads()? {
@@ -92,7 +92,7 @@ impl Target {
         Ok(children)
     }
 
-    /// A line of the `status` of one thread, after its name: `thread_status(tid, "Seccomp:")`.
+    /// The value of a line in a thread's `status` file, as in `thread_status(tid, "Seccomp:")`.
     pub fn thread_status(&self, thread: i32, key: &str) -> Result<Option<String>, Error> {
         Ok(status_line(&self.read_text(&format!("task/{thread}/status"))?, key))
     }
@@ -119,11 +119,11 @@ impl Target {
         Ok(found)
     }
 
-    /// Whether it has a file open whose reads reach its pages behind its page tables. (Pipes in packet mode look the same.)
+    /// Whether the process has a file open with `O_DIRECT`, whose reads bypass its page tables. Packet-mode pipes match too.
     pub fn reads_directly(&self) -> Result<bool, Error> {
         let failed = |error| Error::io("list /proc/PID/fdinfo of", self.pid, error);
         for entry in std::fs::read_dir(format!("/proc/self/fd/{}/fdinfo", self.dir.as_raw_fd())).map_err(failed)? {
-            // One that was closed meanwhile is not open.
+            // A descriptor that was closed meanwhile reads as empty, and is skipped.
             let info = std::fs::read(entry.map_err(failed)?.path()).unwrap_or_default();
             let flags = status_line(&info, "flags:").and_then(|flags| i32::from_str_radix(&flags, 8).ok());
             if flags.is_some_and(|flags| flags & libc::O_DIRECT != 0) {
@@ -135,7 +135,6 @@ impl Target {
 
     /// Whether a descriptor of the process and one of ours are the same open file.
     pub fn shares_file(&self, theirs: RawFd, ours: RawFd) -> bool {
-        // `KCMP_FILE` of kcmp(2).
         const KCMP_FILE: i32 = 0;
         // SAFETY: the call takes no pointers.
         unsafe { libc::syscall(libc::SYS_kcmp, self.pid, std::process::id(), KCMP_FILE, theirs, ours) == 0 }
@@ -143,14 +142,13 @@ impl Target {
 
     /// Whether both processes use the same memory, as after `vfork`.
     pub fn shares_memory_with(&self, other: &Self) -> bool {
-        // `KCMP_VM` of kcmp(2).
         const KCMP_VM: i32 = 1;
         // SAFETY: the call takes no pointers.
         unsafe { libc::syscall(libc::SYS_kcmp, self.pid, other.pid, KCMP_VM, 0, 0) == 0 }
     }
 }
 
-/// The rest of the line that begins with `key`. The name of a process is any bytes, hence no text as a whole.
+/// The rest of the line that begins with `key`. Takes bytes, because the process name in `status` need not be UTF-8.
 pub(crate) fn status_line(status: &[u8], key: &str) -> Option<String> {
     let rest = status.split(|&byte| byte == b'\n').find_map(|line| line.strip_prefix(key.as_bytes()))?;
     Some(String::from_utf8_lossy(rest).trim().to_owned())

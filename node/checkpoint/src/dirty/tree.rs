@@ -12,28 +12,28 @@ use super::{Error, Method, Phase, Round, Tracker, everything, ranges, read_pages
 #[derive(Debug)]
 pub struct Tree {
     root: i32,
-    patience: Duration,
+    timeout: Duration,
     worst: Method,
     trackers: BTreeMap<i32, Tracker>,
 }
 
-/// What happened in a tree since the round before.
+/// The changes in a process tree and its memory since the previous round.
 #[derive(Debug, Default)]
 pub struct TreeRound {
-    /// Of each process that has memory of its own and could be looked at.
+    /// The round of each process that has its own address space and could be scanned, by pid.
     pub processes: BTreeMap<i32, Round>,
-    /// Processes whose memory is new as a whole: forked, or another program. Copies made earlier under that number are void.
+    /// Processes whose tracking starts afresh, as after `fork` or `execve`. Pages copied earlier under that pid are invalid.
     pub appeared: Vec<i32>,
     /// Processes that have ended or left the tree.
     pub gone: Vec<i32>,
-    /// Processes that use the memory of another one, which is told there (`vfork` before its `execve`).
+    /// Pairs of a process and the one whose address space it shares (between `vfork` and `execve`). Only the latter has a round.
     pub sharing: Vec<(i32, i32)>,
-    /// Processes that could not be looked at this time; the next round tries again. None in [`Phase::Stopped`].
+    /// Processes that could not be scanned in this round; the next round retries them. Empty in [`Phase::Stopped`].
     pub pending: Vec<(i32, Error)>,
 }
 
 impl TreeRound {
-    /// How many bytes are to be copied.
+    /// The size of the dirty pages of all processes, in bytes.
     #[must_use]
     pub fn written_bytes(&self) -> u64 {
         self.processes.values().map(|round| ranges::bytes(&round.written)).sum()
@@ -41,29 +41,29 @@ impl TreeRound {
 }
 
 impl Tree {
-    /// A tree of which nothing is tracked yet: the first round attaches. `patience` is that of [`Tracker::attach`], for
-    /// each process.
+    /// Prepares to track `root` and its descendants; the first round attaches to them. `timeout` is that of
+    /// [`Tracker::attach`], for each process.
     #[must_use]
-    pub fn new(root: i32, patience: Duration) -> Self {
-        Self { root, patience, worst: Method::Hashes, trackers: BTreeMap::new() }
+    pub fn new(root: i32, timeout: Duration) -> Self {
+        Self { root, timeout, worst: Method::Hashes, trackers: BTreeMap::new() }
     }
 
-    /// A tree whose last round is fast: a process that could be tracked by [`Method::Hashes`] alone, which reads all of its
-    /// memory in each round, is not tracked. It is pending in each round but the last, which reports all that it has.
+    /// Disables [`Method::Hashes`], which reads all memory in each round, to keep the last round fast. A process that needs that
+    /// method stays pending until the last round, which reports all its pages.
     #[must_use]
     pub fn without_hashes(self) -> Self {
         Self { worst: Method::SoftDirty, ..self }
     }
 
-    /// The processes tracked now.
+    /// The trackers of the attached processes.
     pub fn trackers(&self) -> impl Iterator<Item = &Tracker> {
         self.trackers.values()
     }
 
-    /// What was written since the round before.
+    /// Reports the pages that each process has written since the previous round.
     ///
     /// # Errors
-    /// [`Error::Gone`] if the root has ended. In [`Phase::Stopped`] whatever keeps a process from being looked at.
+    /// [`Error::Gone`] if the root has exited. In [`Phase::Stopped`], also any error from scanning a live process.
     pub fn round(&mut self, phase: Phase) -> Result<TreeRound, Error> {
         let mut tree = TreeRound::default();
         let members = self.members()?;
@@ -111,7 +111,7 @@ impl Tree {
     fn round_of(&mut self, pid: i32, phase: Phase, tree: &mut TreeRound) -> Result<Round, Outcome> {
         if let Some(tracker) = self.trackers.get_mut(&pid) {
             match tracker.round(phase) {
-                // Its number may be another process's by now, or its memory another program's.
+                // Attach again: the pid may have been reused, or the process has called `execve` or needs another method.
                 Err(Error::Gone { .. } | Error::Replaced { .. } | Error::Refused { .. }) => {}
                 other => return other.map_err(Outcome::Failed),
             }
@@ -135,7 +135,7 @@ impl Tree {
         match phase {
             Phase::Running => {
                 let others: Vec<_> = self.trackers.values().filter_map(Tracker::descriptor).collect();
-                let mut tracker = Tracker::attach_relative(pid, &others, self.patience, self.worst)?;
+                let mut tracker = Tracker::attach_relative(pid, &others, self.timeout, self.worst)?;
                 let round = tracker.round(phase)?;
                 self.trackers.insert(pid, tracker);
                 Ok(round)
@@ -144,7 +144,7 @@ impl Tree {
         }
     }
 
-    /// The root and its descendants that live.
+    /// The pids of the root and its live descendants.
     fn members(&self) -> Result<BTreeSet<i32>, Error> {
         let mut members = BTreeSet::new();
         let mut queue = vec![self.root];

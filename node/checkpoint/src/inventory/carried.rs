@@ -18,7 +18,7 @@ use super::timerfd::Timer;
 use super::{Error, Obstacle, sockets, threads};
 use crate::criu::{Tree, inner_pid};
 
-/// The state of each process that has any, by its id in the container.
+/// The kernel state that CRIU loses, for each process that has any, by its pid in the container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Carried(BTreeMap<u32, Process>);
 
@@ -31,7 +31,7 @@ struct Process {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 enum Repair {
-    /// CRIU creates pipes and sockets as root.
+    /// The owner and mode of a pipe or socket, which CRIU recreates as root.
     Owner {
         user: u32,
         group: u32,
@@ -43,7 +43,7 @@ enum Repair {
 }
 
 impl Carried {
-    /// Reads frozen tasks.
+    /// Reads the state that CRIU loses from the frozen tasks.
     ///
     /// # Errors
     /// If a part of the state cannot be read.
@@ -81,7 +81,7 @@ impl Carried {
             .any(|(_, repair)| matches!(repair, Repair::Database(_)))
     }
 
-    /// The state without its timers, for the test that shows what their repair does.
+    /// Drops the timerfd repairs, so that a test can show what happens without them.
     #[must_use]
     pub fn without_timers(mut self) -> Self {
         for process in self.0.values_mut() {
@@ -93,7 +93,7 @@ impl Carried {
     /// Repairs restored tasks that have not run yet. Idempotent.
     ///
     /// # Errors
-    /// If the kernel refuses a part. The tasks must not run then.
+    /// If any repair fails. The tasks must not run then.
     pub fn apply(&self, tree: &Tree) -> Result<(), Error> {
         for (pid, process) in tree.processes() {
             let Some((&inner, state)) = inner_pid(pid).ok().and_then(|inner| self.0.get_key_value(&inner)) else {

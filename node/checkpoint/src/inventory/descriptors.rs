@@ -16,7 +16,7 @@ pub(super) struct Descriptor<'a> {
     pub pid: u32,
     process: BorrowedFd<'a>,
     pub number: i32,
-    /// Its link in `/proc`, such as `pipe:[4711]`.
+    /// The descriptor's link in `/proc/PID/fd`, such as `pipe:[4711]`.
     pub target: String,
 }
 
@@ -25,7 +25,7 @@ pub(super) struct Descriptor<'a> {
 pub struct DescriptorState {
     /// A path, or the kind of an anonymous object.
     pub target: String,
-    /// `UID:GID`.
+    /// The file's owner, as `UID:GID`.
     pub owner: String,
     /// The type and permission bits, in octal.
     pub mode: String,
@@ -34,10 +34,10 @@ pub struct DescriptorState {
     /// The options, groups and names of a socket, or the settings of a timer.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, String>,
-    /// Its file locks.
+    /// The file locks held through this descriptor.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub locks: Vec<String>,
-    /// Its inotify watches and epoll interests.
+    /// The descriptor's inotify watches or epoll interests.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub watches: Vec<String>,
 }
@@ -72,7 +72,7 @@ impl<'a> Descriptor<'a> {
         fs::metadata(self.path())
     }
 
-    /// The same open file, in this process.
+    /// Duplicates the descriptor into this process, by `pidfd_getfd`.
     pub fn duplicate(&self) -> io::Result<OwnedFd> {
         Ok(pidfd_getfd(self.process, self.number, PidfdGetfdFlags::empty())?)
     }
@@ -89,7 +89,7 @@ impl<'a> Descriptor<'a> {
         self.target == "anon_inode:[timerfd]"
     }
 
-    /// Its file in `fdinfo`; empty if it was closed.
+    /// The descriptor's `fdinfo` text; empty if the descriptor was closed.
     pub fn info(&self) -> String {
         fs::read_to_string(format!("/proc/{}/fdinfo/{}", self.pid, self.number)).unwrap_or_default()
     }
@@ -102,7 +102,7 @@ impl<'a> Descriptor<'a> {
         } else if self.is_timer() {
             settings = timerfd::Timer::settled(self).ok()?.describe();
         }
-        // The words that are not process ids, inode numbers or handles of this host.
+        // Keep only the columns of `fdinfo` that survive a move: no pids, inode numbers or file handles.
         let lines = |prefix: &str, kept: &[usize]| {
             let keep = |line: &str| {
                 let words: Vec<&str> = line.split_whitespace().collect();

@@ -22,10 +22,10 @@ const COUNT: usize = 140;
 const SOURCES: usize = 144;
 const ADDRESS: usize = 128;
 
-/// Above the defaults of `igmp_max_msf` and `mld_max_msf`.
+/// The most source addresses read from a filter; above the defaults of `igmp_max_msf` and `mld_max_msf`.
 const SOURCES_MAX: u32 = 128;
 
-/// A group on an interface.
+/// A multicast group on an interface.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Group {
     interface: String,
@@ -35,12 +35,12 @@ pub(super) struct Group {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Membership {
     group: Group,
-    /// Whether `sources` are the only ones that are heard, or those that are blocked.
+    /// The filter mode: true if only `sources` are accepted (`MCAST_INCLUDE`), false if they are blocked.
     includes: bool,
     sources: Vec<IpAddr>,
 }
 
-/// The groups in the network namespace of a process.
+/// The multicast groups joined in the network namespace of a process.
 pub(super) fn groups(pid: u32) -> BTreeSet<Group> {
     let read = |file: &str| fs::read_to_string(format!("/proc/{pid}/net/{file}")).unwrap_or_default();
     let (mut groups, mut interface) = (BTreeSet::new(), String::new());
@@ -65,7 +65,7 @@ impl Group {
         if self.address.is_ipv4() { libc::IPPROTO_IP } else { libc::IPPROTO_IPV6 }
     }
 
-    /// A `struct group_filter` without mode and sources.
+    /// Encodes the group as a `struct group_req`, which is also the start of a `struct group_filter`.
     fn request(&self, socket: BorrowedFd<'_>) -> Result<Vec<u8>, Errno> {
         let mut request = index_of(socket, &self.interface)?.to_ne_bytes().to_vec();
         request.resize(GROUP, 0);
@@ -116,7 +116,7 @@ impl Membership {
     }
 }
 
-/// A `struct sockaddr_storage`.
+/// Encodes an address as a `struct sockaddr_storage`.
 fn storage(address: IpAddr) -> [u8; ADDRESS] {
     let (mut storage, family) = ([0; ADDRESS], if address.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 });
     storage[..2].copy_from_slice(&libc::sa_family_t::try_from(family).unwrap_or(0).to_ne_bytes());

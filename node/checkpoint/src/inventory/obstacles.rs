@@ -29,11 +29,11 @@ const QUEUES: &str = "unlink it first, or use System V queues or --stateless";
 pub struct Obstacle {
     /// The process, by name and id in the container; none if the container as a whole has the object.
     pub process: Option<String>,
-    /// The rest of a sentence about it, which names the object.
+    /// The obstacle, as the predicate of a sentence about the process or container, such as "uses io_uring".
     pub object: String,
-    /// What would let it move.
+    /// Advice on how to make the container movable.
     pub remedy: String,
-    /// Whether it often ends by itself within a moment.
+    /// Whether the obstacle is often transient, so that a retry may succeed.
     pub may_pass: bool,
 }
 
@@ -46,14 +46,14 @@ impl Obstacle {
         Self { process: Some(process), ..Self::of_container(object, remedy) }
     }
 
-    /// An obstacle that no one process has.
+    /// An obstacle of the container as a whole.
     #[must_use]
     pub fn of_container(object: impl Into<String>, remedy: &str) -> Self {
         let object = object.into().replace(char::is_control, "?");
         Self { process: None, object, remedy: remedy.to_owned(), may_pass: false }
     }
 
-    /// Marks it as one that often ends by itself.
+    /// Marks the obstacle as often transient.
     #[must_use]
     pub fn passing(self) -> Self {
         Self { may_pass: true, ..self }
@@ -104,13 +104,13 @@ fn in_descriptor(descriptor: &Descriptor<'_>, ghost_limit: u64) -> Option<Obstac
     let has = |object: &str, remedy: &str| Obstacle::of(descriptor.pid, object, remedy);
     if let Some(kind) = descriptor.target.strip_prefix("anon_inode:") {
         return match kind {
-            // CRIU would restore it as a counter.
+            // CRIU would restore a semaphore eventfd as a plain counter.
             "[eventfd]" if field(&descriptor.info(), "eventfd-semaphore") == Some("1") => {
                 Some(has("has an eventfd in semaphore mode", "deploy it with --stateless"))
             }
             _ if ANONYMOUS.contains(&kind) => None,
             "[io_uring]" => Some(has("uses io_uring", "have it use epoll or threads")),
-            // The tracking of written pages has one in the process for an instant.
+            // Possibly transient: dirty page tracking briefly creates a userfaultfd in the process.
             "[userfaultfd]" => Some(has("has a userfaultfd", "turn that feature off").passing()),
             _ => Some(has(&format!("has a descriptor of {kind}"), "turn that feature off")),
         };

@@ -9,14 +9,14 @@ use nix::unistd::{Pid, SysconfVar, sysconf};
 use procfs::process::Process;
 use serde::{Deserialize, Serialize};
 
-/// `linux/ioprio.h`.
+/// I/O priority constants of `linux/ioprio.h`.
 const IOPRIO_WHO_PROCESS: libc::c_int = 1;
 const IOPRIO_CLASS_SHIFT: u32 = 13;
 const IOPRIO_CLASS_RT: libc::c_long = 1;
 
 const DEFAULT_SLACK_NS: u64 = 50_000;
 
-/// The settings that differ from those of a new thread.
+/// A thread's scheduling settings. Each is `None` if it has the default value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Scheduling {
     io_priority: Option<libc::c_long>,
@@ -26,7 +26,7 @@ pub(super) struct Scheduling {
 
 impl Scheduling {
     pub fn of(thread: u32) -> Self {
-        // SAFETY: the call takes two integers.
+        // SAFETY: `ioprio_get` takes no pointers.
         let priority = unsafe { libc::syscall(libc::SYS_ioprio_get, IOPRIO_WHO_PROCESS, thread) };
         let slack = fs::read_to_string(slack_file(thread)).ok().and_then(|slack| slack.trim().parse().ok());
         let online = sysconf(SysconfVar::_NPROCESSORS_ONLN).ok().flatten().and_then(|n| usize::try_from(n).ok());
@@ -34,18 +34,18 @@ impl Scheduling {
             .map(|set| (0..CpuSet::count()).filter(|cpu| set.is_set(*cpu) == Ok(true)).collect::<Vec<_>>());
         Self {
             io_priority: (priority >> IOPRIO_CLASS_SHIFT > 0).then_some(priority),
-            // A real-time thread has none.
+            // A real-time thread reports a timer slack of 0.
             timer_slack_ns: slack.filter(|slack| ![0, DEFAULT_SLACK_NS].contains(slack)),
             cpus: cpus.ok().filter(|cpus| Some(cpus.len()) < online),
         }
     }
 
     pub fn repair(&self, thread: u32) -> io::Result<()> {
-        // The real-time class needs a capability, which the source may have made up.
+        // Never set the real-time I/O class: it needs a capability, and the source's claim is untrusted.
         if let Some(priority) =
             self.io_priority.filter(|priority| priority >> IOPRIO_CLASS_SHIFT & 7 != IOPRIO_CLASS_RT)
         {
-            // SAFETY: the call takes three integers.
+            // SAFETY: `ioprio_set` takes no pointers.
             Errno::result(unsafe { libc::syscall(libc::SYS_ioprio_set, IOPRIO_WHO_PROCESS, thread, priority) })?;
         }
         if let Some(slack) = self.timer_slack_ns {
@@ -55,7 +55,7 @@ impl Scheduling {
             let mut set = CpuSet::new();
             cpus.iter().try_for_each(|cpu| set.set(*cpu))?;
             match sched_setaffinity(Pid::from_raw(thread.cast_signed()), &set) {
-                // This host has none of these CPUs.
+                // `EINVAL` means that this host has none of these CPUs; the thread keeps its affinity.
                 Ok(()) | Err(Errno::EINVAL) => {}
                 Err(errno) => return Err(errno.into()),
             }

@@ -52,13 +52,13 @@ const OPTIONS: [(c_int, &[(&str, c_int)]); 6] = [
     ]),
 ];
 
-/// Its value is an interface's index, which travels as the interface's name.
+/// The option whose value is an interface index. It is carried as the interface's name, because indexes differ between hosts.
 const BY_INTERFACE: &str = "IPV6_MULTICAST_IF";
 
-/// A target may lack the algorithm. The connection then goes on with the target's default.
+/// The congestion control option. If the target lacks the algorithm, the connection continues with the target's default.
 const CONGESTION: &str = "TCP_CONGESTION";
 
-/// The longest value: the name of a congestion control algorithm.
+/// Bytes of the longest option value: the name of a congestion control algorithm.
 const VALUE_MAX: usize = 16;
 
 type Values = BTreeMap<String, Vec<u8>>;
@@ -153,7 +153,7 @@ impl Kind {
     fn open(self) -> Option<OwnedFd> {
         let [family, kind, protocol] = self.0;
         let protocol = if family == libc::AF_PACKET { 0 } else { protocol };
-        // SAFETY: the call takes three integers, and its result is a new descriptor.
+        // SAFETY: `socket` takes no pointers, and a descriptor that it returns is new and has no other owner.
         unsafe {
             Errno::result(libc::socket(family, kind | libc::SOCK_CLOEXEC, protocol))
                 .ok()
@@ -185,7 +185,7 @@ impl Kind {
         let settable = all.filter(|(_, name, _)| !(self.is_stream() && name.contains("MULTICAST")));
         let read = |(level, name, number): (c_int, &str, c_int)| {
             let mut buffer = [0; VALUE_MAX];
-            // Its longer form would bind a hardware clock.
+            // Read only the flags of `SO_TIMESTAMPING`: setting its longer form would bind a hardware clock.
             let room = if name == "SO_TIMESTAMPING" { size_of::<c_int>() } else { VALUE_MAX };
             let length = get(socket, level, number, &mut buffer[..room]).ok()?;
             let mut value = buffer.get(..length)?.to_vec();
@@ -201,16 +201,17 @@ impl Kind {
 /// getsockopt(2). Returns the value's length.
 pub(super) fn get(socket: BorrowedFd<'_>, level: c_int, option: c_int, value: &mut [u8]) -> Result<usize, Errno> {
     let mut length = libc::socklen_t::try_from(value.len()).map_err(|_| Errno::EINVAL)?;
-    // SAFETY: the kernel writes at most `length` bytes. For a multicast filter the value itself bounds them, and has that room.
+    // SAFETY: `value` is writable for `length` bytes, the most that the kernel writes. For `MCAST_MSFILTER` the bound is the
+    // source count in `value` instead, and the caller sizes the buffer for that count.
     let answer =
         unsafe { libc::getsockopt(socket.as_raw_fd(), level, option, value.as_mut_ptr().cast(), &raw mut length) };
     Errno::result(answer).map(|_| length as usize)
 }
 
-/// setsockopt(2).
+/// Sets a socket option from raw bytes, by setsockopt(2).
 pub(super) fn set(socket: BorrowedFd<'_>, level: c_int, option: c_int, value: &[u8]) -> Result<(), Errno> {
     let length = libc::socklen_t::try_from(value.len()).map_err(|_| Errno::EINVAL)?;
-    // SAFETY: the kernel reads at most `length` bytes.
+    // SAFETY: `value` is readable for `length` bytes, the most that the kernel reads.
     Errno::result(unsafe { libc::setsockopt(socket.as_raw_fd(), level, option, value.as_ptr().cast(), length) })
         .map(drop)
 }

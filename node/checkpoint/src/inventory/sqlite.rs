@@ -1,8 +1,8 @@
 //! Carries the identity of open SQLite databases.
 //!
 //! SQLite keys a database's locks and shared memory by device and inode (`unixInodeInfo` in its `os_unix.c`), and a move changes
-//! both. It would then refuse to write, or open the file a second time and corrupt it. So the source finds the key in the process's
-//! memory, and the target writes the new numbers there.
+//! both. It would then refuse to write, or open the file a second time and corrupt it. So the source finds the key in the
+//! process's memory, and the target writes the new numbers there.
 //!
 //! A place counts as the key only if it holds both numbers, and a `unixFile` points to it: a pointer followed by a descriptor of
 //! that file. The live part of each stack is updated too, because it may hold a `struct stat` that is about to be compared.
@@ -26,13 +26,13 @@ use crate::dirty::memory::Memory;
 
 const HEADER: &[u8; 16] = b"SQLite format 3\0";
 
-/// The bytes that are read at a time.
+/// Bytes of process memory that a search reads at a time.
 const CHUNK: u64 = 1 << 20;
 
-/// The stack from the red zone to the frames of SQLite's file layer.
+/// The part of a stack to search, relative to the stack pointer: from the red zone to the frames of SQLite's file layer.
 const STACK: Range<i64> = -128..8192;
 
-/// Without `PAGEMAP_SCAN`, a larger mapping is taken for a reservation.
+/// Without `PAGEMAP_SCAN`, a mapping larger than this is assumed to be unused address space, and is not searched.
 const MAPPING_MAX: u64 = 16 << 30;
 
 /// A file's device and inode.
@@ -42,13 +42,13 @@ type Identity = [u64; 2];
 /// the container runs, and only checked when it is frozen.
 #[derive(Debug, Default)]
 pub struct Databases {
-    /// Files with another header.
+    /// Files whose header shows that they are not SQLite databases.
     others: BTreeSet<Identity>,
     /// Each key's address, with that of one pointer to it, by process and file.
     keys: BTreeMap<(u32, Identity), BTreeMap<u64, u64>>,
 }
 
-/// The places in a process that hold the identity of the file behind a descriptor.
+/// A database's device and inode at the source, and the addresses at which a process stores them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Key {
     identity: Identity,
@@ -59,12 +59,12 @@ pub(super) struct Key {
 struct Open {
     path: String,
     numbers: Vec<i32>,
-    /// It has SQLite's header, and the process may write to it.
+    /// Whether the file has SQLite's header and is open for writing.
     is_at_risk: bool,
 }
 
 impl Databases {
-    /// Finds the keys of all open databases.
+    /// Finds the keys (device and inode) of all open SQLite databases in the processes' memory.
     ///
     /// # Errors
     /// If a process may write to a database whose key is not found.
@@ -74,13 +74,13 @@ impl Databases {
         })
     }
 
-    /// Whether no key was found.
+    /// Whether no database key was found in any process.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.keys.values().all(BTreeMap::is_empty)
     }
 
-    /// The keys in one process, each with a descriptor of its file.
+    /// The database keys in one process, each with a descriptor of its file.
     pub(super) fn keys_of(&mut self, pid: u32, all: &[Descriptor<'_>]) -> Result<Vec<(i32, Key)>, Obstacle> {
         let open = self.open_in(all);
         let is_known = |(identity, file): (&Identity, &Open)| {
@@ -110,7 +110,7 @@ impl Databases {
     fn open_in(&mut self, all: &[Descriptor<'_>]) -> BTreeMap<Identity, Open> {
         let mut open = BTreeMap::<Identity, Open>::new();
         for descriptor in all.iter().filter(|descriptor| descriptor.target.starts_with('/')) {
-            // The program may put a device there at any time, and to open one is to act on it.
+            // Open with `O_PATH`: the program may swap in a device at any time, and opening a device has side effects.
             let Ok(file) = File::options().read(true).custom_flags(libc::O_PATH).open(descriptor.path()) else {
                 continue;
             };
@@ -124,7 +124,7 @@ impl Databases {
             }
             let flags = descriptors::flags(&descriptor.info()).unwrap_or(0);
             let is_at_risk = match (found.len() > 0).then(|| header(&file)) {
-                // A new database is empty until its first write.
+                // An empty file may be a new database if it was opened with `O_NOFOLLOW`, as SQLite does.
                 None if flags & libc::O_NOFOLLOW != 0 => false,
                 None | Some(Err(_)) => continue,
                 Some(Ok(header)) if header == *HEADER => flags & libc::O_ACCMODE != libc::O_RDONLY,
@@ -150,7 +150,7 @@ impl Open {
 }
 
 impl Key {
-    /// Writes the identity of the restored file into the restored process.
+    /// Writes the restored file's device and inode over the old ones in the restored process's memory.
     pub fn repair(&self, descriptor: &Descriptor<'_>) -> io::Result<()> {
         let (file, pid) = (descriptor.metadata()?, descriptor.pid);
         let new = [file.dev(), file.ino()];
@@ -217,7 +217,7 @@ fn heap(pid: u32) -> Vec<Range<u64>> {
     own.flat_map(|map| pages(map.address.0..map.address.1)).collect()
 }
 
-/// The places on the stacks of stopped threads that hold an identity.
+/// The addresses on the stacks of stopped threads that hold this device and inode.
 fn on_stacks(pid: u32, identity: &Identity) -> Vec<u64> {
     let stack = |thread| {
         // The line ends with the stack pointer and the program counter.
@@ -255,7 +255,7 @@ fn words(pid: u32, address: u64) -> Option<[u64; 2]> {
     (read(pid, address, bytes.as_flattened_mut()) == size_of_val(&bytes)).then(|| bytes.map(u64::from_ne_bytes))
 }
 
-/// Returns how many bytes could be read.
+/// Reads a process's memory at `address`, and returns the number of bytes read.
 fn read(pid: u32, address: u64, buffer: &mut [u8]) -> usize {
     let remote = RemoteIoVec { base: usize::try_from(address).unwrap_or(0), len: buffer.len() };
     process_vm_readv(Pid::from_raw(pid.cast_signed()), &mut [IoSliceMut::new(buffer)], &[remote]).unwrap_or(0)

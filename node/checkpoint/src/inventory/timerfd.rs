@@ -20,7 +20,7 @@ const TFD_IOC_SET_TICKS: libc::Ioctl = 0x4008_5400;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Timer {
     clock: i32,
-    /// Zero if it is disarmed.
+    /// Time until the next expiration; zero if the timer is disarmed.
     remaining: Duration,
     interval: Duration,
     /// Expirations that were not read.
@@ -40,7 +40,7 @@ impl Timer {
         })
     }
 
-    /// The kernel shows no remaining time for a timer that is due this instant, so a disarmed one is looked at again.
+    /// Reads a timerfd. A periodic timer that looks disarmed is read again, because one that is due this instant looks the same.
     pub fn settled(descriptor: &Descriptor<'_>) -> io::Result<Self> {
         let timer = Self::of(descriptor)?;
         if !timer.remaining.is_zero() || timer.interval.is_zero() {
@@ -60,7 +60,7 @@ impl Timer {
         settings.map(|(name, value)| (name.to_owned(), value)).into()
     }
 
-    /// Makes a restored timer that is disarmed equal to this one.
+    /// Applies the source's settings and unread expirations to a timerfd that CRIU restored disarmed.
     pub fn repair(&self, descriptor: &Descriptor<'_>) -> io::Result<()> {
         let restored = Self::of(descriptor)?;
         if !restored.remaining.is_zero() {
@@ -79,7 +79,7 @@ impl Timer {
 
 fn set_ticks(timer: &OwnedFd, ticks: u64) -> io::Result<()> {
     if ticks > 0 {
-        // SAFETY: the request reads one u64.
+        // SAFETY: `TFD_IOC_SET_TICKS` reads one `u64`, and `ticks` outlives the call.
         Errno::result(unsafe { libc::ioctl(timer.as_raw_fd(), TFD_IOC_SET_TICKS, &raw const ticks) })?;
     }
     Ok(())

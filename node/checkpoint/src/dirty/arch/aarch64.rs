@@ -24,7 +24,7 @@ const BRANCH_TYPE: u64 = 0b11 << 10;
 #[derive(Clone, Copy)]
 pub(in crate::dirty) struct Registers {
     general: libc::user_regs_struct,
-    /// A 32-bit thread has a shorter register set.
+    /// Whether the kernel filled all of `general`. A 32-bit thread has a shorter register set.
     is_complete: bool,
 }
 
@@ -52,7 +52,7 @@ impl Registers {
         self.general.pc
     }
 
-    /// These registers, about to execute the `svc` at `instruction`.
+    /// A copy of the registers, set up to make a system call with the `svc` at `instruction`.
     pub fn calling(&self, instruction: u64, number: libc::c_long, argument: u64) -> Self {
         let mut general = self.general;
         general.pc = instruction;

@@ -29,7 +29,7 @@ impl Registers {
         ptrace::setregs(thread, self.0)
     }
 
-    /// Refuses what cannot be borrowed: a 32-bit program would read the instruction otherwise.
+    /// Refuses a 32-bit program, in which the `syscall` instruction behaves differently.
     pub fn check(&self) -> Result<(), Refusal> {
         if self.0.cs == CODE_64 { Ok(()) } else { Err(Refusal::Program32) }
     }
@@ -38,8 +38,8 @@ impl Registers {
         self.0.rip
     }
 
-    /// These, but about to execute the `syscall` at `instruction`. `orig_rax` of -1 says that no call was interrupted, so that
-    /// the kernel does not restart one here.
+    /// A copy of the registers, set up to make a system call with the `syscall` at `instruction`. An `orig_rax` of -1 keeps the
+    /// kernel from restarting an interrupted call there.
     pub fn calling(&self, instruction: u64, number: libc::c_long, argument: u64) -> Self {
         let mut regs = self.0;
         regs.rip = instruction;
