@@ -67,7 +67,7 @@ pub use crate::compat::pages::*;
 pub const PAGE: u64 = 4096;
 
 static ZERO_PAGE: LazyLock<Vec<u8>> = LazyLock::new(|| {
-    // SAFETY: takes and returns an integer.
+    // SAFETY: `sysconf` takes no pointers and has no preconditions.
     let size = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
     vec![0; usize::try_from(size).expect("Linux knows its page size")]
 });
@@ -79,7 +79,7 @@ pub fn page_size() -> u64 {
     page_bytes() as u64
 }
 
-/// [`page_size`], for sizes in memory.
+/// [`page_size`] as a `usize`.
 pub(crate) fn page_bytes() -> usize {
     ZERO_PAGE.len()
 }
@@ -89,7 +89,7 @@ pub(crate) fn zero_page() -> &'static [u8] {
     &ZERO_PAGE
 }
 
-/// Bytes of so many pages in memory. What does not fit there is more than any slice has.
+/// The size of `pages` pages in bytes. Saturates at `usize::MAX`, which is longer than any slice.
 pub(crate) fn bytes(pages: u64) -> usize {
     usize::try_from(pages).unwrap_or(usize::MAX).saturating_mul(page_bytes())
 }

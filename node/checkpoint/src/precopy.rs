@@ -58,28 +58,28 @@ pub use sender::{Options, Progress, Sender, Tail};
 pub use shared_memory::Sent;
 pub use warm::WarmPages;
 
-/// Why a pre-copy ended without use. The handoff goes on without it.
+/// Why a pre-copy failed. The handoff continues without its pages.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The connection is lost, or the other side breaks the protocol.
     #[error("transfer memory by pre-copy")]
     Wire(#[from] WireError),
-    /// The tree's memory cannot be tracked any more.
+    /// Dirty page tracking of the process tree failed.
     #[error("track the memory of the processes")]
     Track(#[from] dirty::Error),
-    /// There is no thread or no memory for it.
+    /// A thread or the compressor cannot be created.
     #[error("start the pre-copy")]
     Start(#[source] io::Error),
-    /// The source vouches for other pages than those that came.
+    /// The received frames do not match the transcript hash in the source's [`Final`].
     #[error("the pre-copied pages do not match the source's transcript")]
     Transcript,
     /// The last pages did not come in time.
     #[error("the pre-copy stream did not end within {} ms", .0.as_millis())]
     Late(Duration),
-    /// The bytes are no [`Final`].
+    /// The bytes do not decode as a [`Final`].
     #[error("the source's final pre-copy record is malformed: {0}")]
     Malformed(&'static str),
-    /// It has been dropped or has ended before.
+    /// The pre-copy was dropped or has already ended.
     #[error("the pre-copy has ended")]
     Ended,
 }

@@ -1,4 +1,4 @@
-//! Saves the memory of a process tree into a pack again and again, and serves it from there to a restore.
+//! Saves successive checkpoints of a process tree's memory into a pack, and serves a restore from there.
 //!
 //! Memory is a node with a child for each region. A region's label is its task's pid in the images (i32) and its address (u64),
 //! both little-endian, and its children are its pages.
@@ -21,14 +21,14 @@ use crate::dirty::{self, Phase, ranges};
 use crate::pages::image::{LazyRun, lazy_runs};
 use crate::pages::{self, page_bytes, page_size, shared};
 
-/// The pages of a region, which begins at a multiple of its size.
+/// The most pages in a region. Regions are split at addresses that are multiples of this size.
 const REGION: u64 = 64;
 
-/// The bytes that are read at a time.
+/// The most bytes in one read of a task's memory.
 const PORTION: usize = 1 << 20;
 
-/// The wait for a thread to stop, when tracking begins.
-const PATIENCE: Duration = Duration::from_millis(200);
+/// The timeout for a thread to stop when tracking begins.
+const STOP_TIMEOUT: Duration = Duration::from_millis(200);
 
 type Pages = BTreeMap<u64, Id>;
 
@@ -38,12 +38,12 @@ pub struct MemorySaver {
     tracker: dirty::Tree,
     /// By pid on this host: the pages that were not written since they were read.
     clean: BTreeMap<i32, Pages>,
-    /// The addresses of those pages, as of [`Self::prepare_freeze`].
+    /// The address ranges of the pages in `clean`, as of [`Self::prepare_freeze`].
     clean_ranges: BTreeMap<i32, Vec<Range<u64>>>,
     buffer: Vec<u8>,
 }
 
-/// The memory that one dump lacks.
+/// The pages that one dump's images omit, as captured during the freeze.
 #[derive(Debug)]
 pub struct FrozenMemory(Vec<FrozenTask>);
 
@@ -56,17 +56,17 @@ struct FrozenTask {
 }
 
 impl MemorySaver {
-    /// For the tree of this process. The first round begins to track it.
+    /// Creates a saver for the process tree of `root`. Tracking begins with the first round.
     #[must_use]
     pub fn new(root: u32) -> Self {
-        let tracker = dirty::Tree::new(root.cast_signed(), scaled(PATIENCE)).without_hashes();
+        let tracker = dirty::Tree::new(root.cast_signed(), scaled(STOP_TIMEOUT)).without_hashes();
         Self { tracker, clean: BTreeMap::new(), clean_ranges: BTreeMap::new(), buffer: vec![0; PORTION] }
     }
 
-    /// Adds the pages that the running tasks have written since the last round. Returns their bytes.
+    /// Adds to the pack the pages that the running tasks have written since the last round. Returns their size in bytes.
     ///
     /// # Errors
-    /// If the root has exited, and those of the stream.
+    /// If the root process has exited, or writing to `sender` fails.
     pub fn round(&mut self, sender: &mut Sender) -> io::Result<u64> {
         let round = self.look(Phase::Running)?;
         for (pid, changes) in &round.processes {
@@ -80,7 +80,7 @@ impl MemorySaver {
     /// sends only those that have changed.
     ///
     /// # Errors
-    /// If the root has exited, and those of the stream.
+    /// If the root process has exited, or writing to `sender` fails.
     pub fn untracked_round(&mut self, sender: &mut Sender) -> io::Result<()> {
         for (pid, present) in self.tracker.present_pages().map_err(io::Error::other)? {
             read(pid, &present, &mut self.buffer, sender, &mut Pages::new())?;
@@ -88,7 +88,7 @@ impl MemorySaver {
         Ok(())
     }
 
-    /// Follows the last round before a freeze.
+    /// Lists the clean pages that the pack has, ahead of the downtime. Call this between the last round and the freeze.
     pub fn prepare_freeze(&mut self, sender: &Sender) {
         self.clean_ranges.clear();
         for (pid, pages) in &mut self.clean {
@@ -98,10 +98,10 @@ impl MemorySaver {
         }
     }
 
-    /// Adds the pages that a held dump lacks, and that no round has read as they are now.
+    /// While the tasks are frozen, adds the pages that the dump's images omit and whose current content no round has read.
     ///
     /// # Errors
-    /// If the images or a page cannot be read, and those of the stream.
+    /// If the images or a page cannot be read, or writing to `sender` fails.
     pub fn capture(&mut self, sender: &mut Sender, tree: &criu::Tree, images: &Path) -> io::Result<FrozenMemory> {
         let round = self.look(Phase::Stopped)?;
         let mut clean_ranges = std::mem::take(&mut self.clean_ranges);
@@ -130,10 +130,11 @@ impl MemorySaver {
         Ok(FrozenMemory(tasks))
     }
 
-    /// Adds the nodes of captured memory, before the next round. The tasks may run again.
+    /// Adds the pack nodes that index captured memory, and returns their root. Call this before the next round; the
+    /// tasks may already run again.
     ///
     /// # Errors
-    /// Those of the stream.
+    /// If a page was not saved, or writing to `sender` fails.
     pub fn finish(&self, sender: &mut Sender, frozen: &FrozenMemory) -> io::Result<Id> {
         let (mut regions, size) = (Vec::new(), REGION * page_size());
         for FrozenTask { image_pid, pid, wanted, read } in &frozen.0 {
@@ -151,7 +152,7 @@ impl MemorySaver {
         sender.node(&page_size().to_le_bytes(), regions)
     }
 
-    /// Takes a round of the tracker, and forgets the pages that it reports.
+    /// Runs a round of the dirty tracker, and removes the changed pages from `clean`.
     fn look(&mut self, phase: Phase) -> io::Result<dirty::TreeRound> {
         let round = self.tracker.round(phase).inspect_err(|_| self.clean.clear()).map_err(io::Error::other)?;
         self.clean.retain(|pid, _| round.processes.contains_key(pid) && !round.appeared.contains(pid));
@@ -169,7 +170,7 @@ fn changed(round: &dirty::Round) -> Vec<Range<u64>> {
     ranges::union(&round.written, &[&round.zeroed[..], &round.gone].concat())
 }
 
-/// Adds those of the wanted pages that can be read.
+/// Adds the readable pages of `wanted` to the pack, and records their ids in `pages`.
 fn read(pid: i32, wanted: &[Range<u64>], buffer: &mut [u8], sender: &mut Sender, pages: &mut Pages) -> io::Result<()> {
     let mut addresses = wanted.iter().flat_map(|range| range.clone().step_by(page_bytes())).peekable();
     while addresses.peek().is_some() {
@@ -189,12 +190,12 @@ fn read(pid: i32, wanted: &[Range<u64>], buffer: &mut [u8], sender: &mut Sender,
 #[derive(Clone, Debug)]
 pub struct SavedMemory {
     store: Arc<godwit_pack::Store>,
-    /// By pid in the images and address.
+    /// The page ids of each region, by pid in the images and start address.
     regions: Arc<BTreeMap<(i32, u64), Vec<Id>>>,
 }
 
 impl SavedMemory {
-    /// Reads the list of pages, which must not hold more than `most` bytes.
+    /// Reads the index of the saved pages, which may total at most `most` bytes.
     ///
     /// # Errors
     /// If the store is corrupt, or from a kernel with another page size.

@@ -14,21 +14,21 @@ use rustix::io::Errno;
 use crate::dirty::memory::{Memory, SharedMapping};
 use crate::dirty::{self, ranges};
 
-/// What each task has mapped of such memory, by its pid.
+/// Each task's mappings of shared anonymous memory, by its pid.
 #[derive(Debug, Default)]
 pub(crate) struct SharedMappings(pub BTreeMap<i32, Vec<SharedMapping>>);
 
-/// Where a memory is at home.
+/// The home task of a shared memory object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Home {
     pub pid: i32,
-    /// The address of its beginning.
+    /// The address at which the home task maps the object's start.
     pub base: u64,
 }
 
 impl SharedMappings {
-    /// By those of these tasks that live; nothing if one of them has locked memory: the kernel fills that as it is mapped, with
-    /// zeros.
+    /// Reads the mappings of the live ones among `tasks`. Returns `None` if a task cannot be read or has locked memory,
+    /// which the kernel fills with zeros as soon as it is mapped.
     pub fn by(tasks: impl Iterator<Item = i32>) -> Option<Self> {
         let mut all = BTreeMap::new();
         for pid in tasks {
@@ -41,12 +41,12 @@ impl SharedMappings {
         Some(Self(all))
     }
 
-    /// The home of a memory of `length` bytes: the first task that has all of it in one piece.
+    /// The home of an object of `length` bytes: the first task that maps all of it contiguously.
     pub fn home(&self, inode: u64, length: u64) -> Option<Home> {
         self.0.iter().find_map(|(&pid, mapped)| Some(Home { pid, base: base(mapped, inode, length)? }))
     }
 
-    /// The memories: an inode of each, and a mapping of it.
+    /// The shared memory objects by inode, each with the pid and range of one of its mappings.
     pub fn memories(&self) -> BTreeMap<u64, (i32, Range<u64>)> {
         let all = self.0.iter().flat_map(|(&pid, mapped)| mapped.iter().map(move |mapping| (pid, mapping)));
         all.map(|(pid, mapping)| (mapping.inode, (pid, mapping.range.clone()))).collect()
@@ -58,7 +58,7 @@ fn base(mapped: &[SharedMapping], inode: u64, length: u64) -> Option<u64> {
     here().find_map(|first| {
         let base = first.range.start.checked_sub(first.offset)?;
         let mut pieces = Vec::new();
-        // Ascending, as the kernel tells them.
+        // The kernel lists mappings in ascending order, as `ranges::push` needs.
         here()
             .filter(|mapping| mapping.range.start.checked_sub(mapping.offset) == Some(base))
             .for_each(|mapping| ranges::push(&mut pieces, mapping.range.clone()));
@@ -66,18 +66,18 @@ fn base(mapped: &[SharedMapping], inode: u64, length: u64) -> Option<u64> {
     })
 }
 
-/// The memory behind a mapping of a task.
+/// Opens the shared memory object behind a task's mapping.
 ///
 /// # Errors
-/// It is not mapped any more.
+/// If the range is not mapped any more.
 pub(crate) fn open(pid: i32, mapping: &Range<u64>) -> io::Result<File> {
     File::open(format!("/proc/{pid}/map_files/{:x}-{:x}", mapping.start, mapping.end))
 }
 
-/// Which parts of a memory hold something, in whole pages. To read others would make them.
+/// The populated ranges of a shared memory object, in whole pages. Reading its holes would allocate them.
 ///
 /// # Errors
-/// What the system says.
+/// If `lseek` fails.
 pub(crate) fn content(memory: &File, length: u64) -> Result<Vec<Range<u64>>, Errno> {
     let (mut parts, mut at) = (Vec::new(), 0);
     while at < length {

@@ -12,10 +12,10 @@ use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, UnixAddr, co
 use super::error::ServiceError;
 use super::guard_protocol::{GuardMessage, VERSION, receive, send};
 
-/// A guard notices within milliseconds that its service is gone; on a machine that is busy with everything else, within seconds.
+/// How long to retry until the guard notices that its previous service is gone: that takes milliseconds, or seconds under load.
 const NOTICING: Duration = Duration::from_secs(10);
 
-/// Connects to the guard that listens there. The socket, and how many messages of the history follow.
+/// Connects to the guard at `path`. Returns the socket, and the number of event log entries that the guard will replay.
 pub(super) fn attach(path: &Path) -> Result<(OwnedFd, u64), ServiceError> {
     let started = Instant::now();
     let failed = |source| ServiceError::Attach { path: path.to_owned(), source };
@@ -33,24 +33,24 @@ pub(super) fn attach(path: &Path) -> Result<(OwnedFd, u64), ServiceError> {
 
 enum AttachFailure {
     Nobody(Errno),
-    /// It has another service, or has not noticed that it is gone.
+    /// The guard hung up: it has another service, or has not noticed yet that the previous one is gone.
     HungUp(Errno),
     Version(u64),
 }
 
-/// Ends a guard whose tasks have no service and are given up, or that never had any; nothing to do if it is gone. When this
-/// returns, another may listen at its socket.
+/// Tells a guard without a service to kill its tasks, if it has any, and exit. Does nothing if the guard is gone. When
+/// this returns, another guard may listen at the same path.
 pub fn dismiss(guard: &Path) {
     if let Ok((socket, _)) = greet_guard(guard) {
-        // It may end at this moment.
+        // The send may fail if the guard is already exiting.
         let _ = send(&socket, &[GuardMessage::Abandon], &[]);
-        // The rest of what it has to tell, and then it hangs up.
+        // Drain the guard's messages until it hangs up.
         while receive(&socket, MsgFlags::empty()).is_ok_and(|(messages, _)| !messages.is_empty()) {}
     }
 }
 
-/// The process of the guard that listens at this socket, if one does; it may have a service already. One that is being killed
-/// listens until its last moment.
+/// The pid of the guard that listens at this socket, whether or not it has a service. A guard that is being killed is
+/// still found until it has exited.
 #[must_use]
 pub fn guard_at(guard: &Path) -> Option<u32> {
     let peer = getsockopt(&dial(guard).ok()?, PeerCredentials).ok()?;

@@ -4,11 +4,11 @@ use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::os::unix::net::UnixStream;
 
-/// A connection for pages. What carries it (TCP, a unix socket to whoever speaks for us) is the caller's.
+/// A connection for pre-copy or post-copy. The caller chooses the transport, such as TCP or a Unix socket to a proxy.
 pub struct Connection {
-    /// What the other side sends.
+    /// The half that reads from the peer.
     pub read: Box<dyn Read + Send>,
-    /// What we send.
+    /// The half that writes to the peer.
     pub write: Box<dyn Write + Send>,
     /// Ends both halves at once, so that a thread that waits in one of them returns.
     pub close: Close,
@@ -21,7 +21,7 @@ pub type Close = Box<dyn Fn() + Send + Sync>;
 pub type Connect = Box<dyn FnMut() -> io::Result<Connection> + Send>;
 
 impl Connection {
-    /// Over TCP, without delay for small requests.
+    /// Wraps a TCP stream, with `TCP_NODELAY` so that small requests leave at once.
     ///
     /// # Errors
     /// When the descriptor cannot be duplicated.
@@ -32,7 +32,7 @@ impl Connection {
         Ok(Self { read: Box::new(read), write: Box::new(write), close: Box::new(close) })
     }
 
-    /// Over a unix socket.
+    /// Wraps a Unix stream socket.
     ///
     /// # Errors
     /// When the descriptor cannot be duplicated.

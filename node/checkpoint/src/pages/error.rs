@@ -14,21 +14,21 @@ pub enum ServiceError {
     /// The guard does not answer.
     #[error("attach to the guard at {path}; is it running?")]
     Attach {
-        /// Its control socket.
+        /// The guard's control socket.
         path: PathBuf,
-        /// What the system said.
+        /// The error of the socket call.
         #[source]
         source: Errno,
     },
-    /// The guard is of another version.
+    /// The guard uses another protocol version.
     #[error(
         "the guard uses protocol version {0}, this service {VERSION}: finish this handoff with the guard's version"
     )]
     Version(u64),
-    /// The guard has died and no other could take over, or it took a child's descriptor along: the tasks were killed.
+    /// The tasks were killed, because the guard died and could not be replaced, or a forked child's userfaultfd was lost with it.
     #[error("the guard died: the tasks with missing pages were killed")]
     GuardDied,
-    /// Restore ended or was too slow before it handed over all tasks.
+    /// CRIU's restore ended or timed out before it handed over all tasks.
     #[error("the restore ended before CRIU handed over all tasks: see CRIU's log")]
     RestoreBroke,
     /// The images cannot be used.
@@ -39,9 +39,9 @@ pub enum ServiceError {
     Lost {
         /// The task's pid in the images.
         pid: i32,
-        /// Where the pages begin.
+        /// The address of the first page.
         address: u64,
-        /// How many they are.
+        /// The number of pages.
         pages: u32,
     },
     /// The kernel refuses to fill a page.
@@ -49,18 +49,18 @@ pub enum ServiceError {
     Fill {
         /// The task's pid in the images.
         pid: i32,
-        /// Where the page lies now.
+        /// The page's current address.
         address: u64,
-        /// What the system said.
+        /// The error of the ioctl.
         #[source]
         source: Errno,
     },
-    /// A call that does not fail otherwise.
+    /// A system call failed unexpectedly.
     #[error("{what}")]
     System {
-        /// The operation.
+        /// The operation that failed.
         what: &'static str,
-        /// What the system said.
+        /// The error of the system call.
         #[source]
         source: Errno,
     },
@@ -75,13 +75,13 @@ pub enum WireError {
     /// The stream ended or failed: connect again.
     #[error("the page connection was lost")]
     Lost(#[from] io::Error),
-    /// The other side is none that speaks of pages, or one of another version.
+    /// The peer's greeting is that of another protocol or version.
     #[error("unsupported greeting `{}` from the peer: both sites need the same version", .0.escape_ascii())]
     Greeting([u8; 9]),
     /// The other side breaks the protocol.
     #[error("the peer violates the page protocol: {0}")]
     Broken(&'static str),
-    /// The content is not what its hash says.
+    /// A frame does not decompress, or does not match its hash.
     #[error("a batch of pages is corrupt: BLAKE3 mismatch")]
     Damaged,
 }

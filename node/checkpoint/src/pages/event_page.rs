@@ -23,47 +23,47 @@ pub(super) struct EventPage {
     at: NonNull<c_void>,
 }
 
-// SAFETY: the mapping belongs to the event page alone in this process, and has no thread of its own.
+// SAFETY: an `EventPage` is the only owner of its mapping in this process, and a mapping is not tied to a thread.
 unsafe impl Send for EventPage {}
 
 impl EventPage {
-    /// An empty one, and the descriptor by which a guard opens it.
+    /// Creates an empty event page. Also returns the memfd through which a guard maps it.
     pub fn new() -> Result<(Self, OwnedFd), Errno> {
         let memory = memfd_create("desk", MemfdFlags::CLOEXEC)?;
         ftruncate(&memory, BYTES as u64)?;
         Ok((Self::open(&memory)?, memory))
     }
 
-    /// The event page that another process has made. Of a file that is too short, nothing is read or written before it is refused.
+    /// Maps the event page in `memory`. A file of another size is refused before it is mapped.
     pub fn open(memory: impl AsFd) -> Result<Self, Errno> {
         if rustix::fs::fstat(&memory)?.st_size != i64::try_from(BYTES).unwrap_or(i64::MAX) {
             return Err(Errno::INVAL);
         }
         let (rights, flags) = (ProtFlags::READ | ProtFlags::WRITE, MapFlags::SHARED);
-        // SAFETY: a new mapping at an address of the kernel's choice: no memory of ours is replaced.
+        // SAFETY: the kernel chooses the address, so the new mapping replaces no memory in use.
         let at = unsafe { mmap(std::ptr::null_mut(), BYTES, rights, flags, memory, 0) }?;
         let event_page = Self { at: NonNull::new(at).ok_or(Errno::INVAL)? };
-        // A page that is not there when the kernel writes to it would need an allocation in a process that is being killed.
-        // SAFETY: the mapping was just made, of this size.
+        // Lock the page: otherwise the kernel's write to it could need an allocation in a process that is being killed.
+        // SAFETY: `at` points to the live mapping of `BYTES` bytes created above.
         if let Err(errno) = unsafe { mlock(event_page.at.as_ptr(), BYTES) } {
             tracing::debug!(%errno, "cannot lock the event page in memory");
         }
         Ok(event_page)
     }
 
-    /// Where events are read to.
+    /// The buffer into which userfaultfd messages are read.
     pub fn messages(&mut self) -> &mut [u8] {
-        // SAFETY: the mapping has this size and lives as long as the event page. The other process writes to it only between a
-        // question and its answer, when this one waits; were it to break that, plain bytes would be other bytes.
+        // SAFETY: the mapping is `BYTES` long and lives as long as `self`, which is borrowed exclusively. The guard
+        // uses it only between a `Read` and its reply, while the service waits. Every bit pattern is a valid `u8`.
         unsafe { std::slice::from_raw_parts_mut(self.at.as_ptr().cast(), BYTES) }
     }
 
-    /// Before a question: nothing was taken.
+    /// Zeroes the page. The service calls this before each `Read` request.
     pub fn clear(&mut self) {
         self.messages().fill(0);
     }
 
-    /// What the guard took since the last [`EventPage::clear`].
+    /// The events that the guard has read since the last [`EventPage::clear`].
     pub fn taken(&mut self) -> Vec<RawEvent> {
         let (messages, _) = self.messages().as_chunks();
         messages.iter().map_while(raw_event).collect()
@@ -72,7 +72,7 @@ impl EventPage {
 
 impl Drop for EventPage {
     fn drop(&mut self) {
-        // SAFETY: nobody has a reference into the mapping: each borrows the event page.
+        // SAFETY: `self` owns the mapping, and no reference into it remains, since each borrows `self`.
         let _ = unsafe { munmap(self.at.as_ptr(), BYTES) };
     }
 }

@@ -1,4 +1,4 @@
-//! The page service's traffic with the source: sends faults and pushes, applies the batches that answer them, and detects silence.
+//! The page service's traffic with the source: sends faults and pushes, applies the replies, and detects silence.
 
 use std::time::Instant;
 
@@ -11,20 +11,20 @@ use super::state::{Event, Origin};
 use super::wire::{Batch, Content, Request};
 use super::worker::Worker;
 
-/// Pages that could not be filled yet, at most: all that is asked for ahead, and as much again that threads wait for. A source that
-/// sends more could take all memory.
+/// The most pages in deferred fills: a full push window, and as much again for faults. Without this limit, a source
+/// that sends unrequested pages could exhaust the memory.
 const DEFERRED_MAX: u64 = 2 * WINDOW_MAX;
 
 impl Worker {
-    /// Without a connection nothing is asked: when there is one, all threads that wait are woken, and fault again.
+    /// Sends a request to the source, or drops it while disconnected: a reconnect wakes all threads, and they fault again.
     pub(super) fn ask(&mut self, request: Request) {
         if let Some(requests) = &self.state.requests {
-            // When the link has just ended, it says so next.
+            // The send fails only if the connection has just ended, and `LinkEvent::Lost` follows then.
             let _ = requests.send(request);
         }
     }
 
-    /// Takes what the link brought: one batch, so that events come first again.
+    /// Handles at most one event of the connection, so that the tasks' events keep their priority. Returns whether there was one.
     pub(super) fn hear(&mut self) -> Result<bool, ServiceError> {
         let Some(heard) = self.inbox.take() else { return Ok(false) };
         if !matches!(heard, LinkEvent::Lost(_)) {
@@ -37,7 +37,7 @@ impl Worker {
             LinkEvent::Connected(requests) => {
                 self.state.requests = Some(requests);
                 for served in self.state.spaces.values_mut() {
-                    // Faults before there was a connection were not asked for either.
+                    // Also needed on the first connection: the requests for earlier faults were dropped.
                     served.space.reconnected();
                     let woken = served.uffd.wake_all();
                     woken.map_err(|source| ServiceError::System { what: "wake waiting threads", source })?;
@@ -48,7 +48,7 @@ impl Worker {
                 }
             }
             LinkEvent::Batch(batch) if self.state.requests.is_some() => self.take_batch(&batch)?,
-            // Of a connection that was refused: it is asked for again.
+            // Drop a batch from a refused connection; its pages are requested again.
             LinkEvent::Batch(_) => {}
             LinkEvent::Lost(error) => {
                 if self.state.requests.take().is_some() || !matches!(error, WireError::Lost(_)) {
@@ -60,7 +60,7 @@ impl Worker {
         Ok(true)
     }
 
-    /// Ends the connection to a source that breaks the protocol. The link makes another.
+    /// Closes the connection to a source that violates the protocol. The link thread reconnects.
     fn refuse(&mut self, why: &'static str) {
         self.state.requests = None;
         let _ = self.tell.send(Event::ConnectionLost(WireError::Broken(why)));
@@ -74,7 +74,7 @@ impl Worker {
         }
         let progress = &mut self.state.progress;
         progress.wire_bytes += batch.wire_bytes;
-        // A service that began again was told only that they are restored.
+        // A restarted service never sees `released`; it only learns from the guard that the restore has finished.
         if self.shared.released() || progress.restored {
             progress.late_root =
                 blake3::Hasher::new().update(&progress.late_root).update(batch.hash.as_bytes()).finalize().into();
@@ -100,7 +100,7 @@ impl Worker {
         Ok(())
     }
 
-    /// A single page may be a hurried one: a thread waits for it then.
+    /// Attributes a received page to a fault or a push. A pushed page counts as a fault if a thread waits for it.
     fn origin(&self, pid: i32, image: u64, pushed: u64) -> Origin {
         let mut spaces = self.state.spaces.values().filter(|served| served.pid == pid);
         let awaited = spaces
@@ -110,8 +110,8 @@ impl Worker {
         if awaited || pushed == 0 { Origin::Fault } else { Origin::Push }
     }
 
-    /// Asks for pages that nobody waits for yet, as many as the link carries. Until all is mapped, what comes might have no place yet:
-    /// then only whether shared memory that was pre-copied holds still.
+    /// Requests pages in the background, up to the push window. Until CRIU has mapped all memory, pages could not be
+    /// filled on arrival, so only confirmations of pre-copied shared memory are requested.
     pub(super) fn ask_ahead(&mut self) {
         if self.state.requests.is_none() {
             return;

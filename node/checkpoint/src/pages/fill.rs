@@ -10,31 +10,31 @@ use super::uffd::{Filled, Uffd};
 use super::worker::Worker;
 use super::{bytes, page_size};
 
-/// Pages from the store that are filled before events are looked at again: 50 us.
+/// Pages filled from the store between two polls for events: about 50 us of work.
 const STORED_AT_ONCE: u64 = 64;
-/// While CRIU restores, longer runs wait, but for single pages that are touched: filling them takes the processor and the locks
-/// of its memory from it.
+/// The longest run, in pages, that is filled from the store while CRIU restores. Longer runs wait, except for faulted
+/// pages, because filling them competes with CRIU for the CPU and the tasks' memory locks.
 const EARLY_MAX: u64 = 512;
-/// After a run could not be filled: CRIU has not registered it yet, or an event is under way.
+/// Retry delay for a run that CRIU has not registered yet, or whose process has a pending event.
 pub(super) const AGAIN: Duration = Duration::from_micros(300);
-/// After the tasks' cgroup had no memory.
+/// Retry delay after a fill hit the memory limit of the tasks' cgroup.
 pub(super) const NO_MEMORY: Duration = Duration::from_millis(10);
 
-/// An address space that is served.
+/// An address space whose missing pages the service fills.
 pub(super) struct ServedSpace {
     pub pid: i32,
     pub uffd: Uffd,
     pub space: Space,
-    /// Since when threads wait, by the page's current address.
+    /// The time of the first fault on each awaited page, by the page's current address.
     pub waiting: BTreeMap<u64, Instant>,
 }
 
 /// The memory that a fill goes to.
 #[derive(Clone, Copy)]
 pub(super) enum FillTarget {
-    /// Those of the address space with this id.
+    /// The private memory of the address space with this id.
     Space(u64),
-    /// Those of all tasks that have this shared memory, by its index.
+    /// The shared memory object with this index, in all tasks that map it.
     Shared(usize),
 }
 
@@ -42,18 +42,18 @@ pub(super) enum FillTarget {
 pub(super) struct DeferredFill {
     pub target: FillTarget,
     pub pid: i32,
-    /// Spaces from this id on were forked after it was kept.
+    /// Address spaces with this id or a higher one were forked after the fill was deferred.
     pub born: u64,
     pub image: u64,
     pub pages: u64,
-    /// `None`: zeros.
+    /// The pages' bytes. `None` for zeros, and for pages that the retry reads from the store.
     pub content: Option<Vec<u8>>,
     pub origin: Origin,
     pub due: Instant,
 }
 
 impl DeferredFill {
-    /// Memory that it takes.
+    /// The memory that this deferred fill occupies, in bytes.
     pub fn bytes(&self) -> u64 {
         (size_of::<Self>() + self.content.as_ref().map_or(0, Vec::len)) as u64
     }
@@ -66,13 +66,13 @@ pub(super) enum FillOutcome {
 }
 
 impl Worker {
-    /// A page that the process never had.
+    /// Fills a page that has no content to restore with zeros.
     pub(super) fn fill_zero(&mut self, id: u64, address: u64) -> Result<(), ServiceError> {
         let Some(served) = self.state.spaces.get_mut(&id) else { return Ok(()) };
         match served.uffd.zero(address, page_size()) {
             Ok(Filled::Bytes(_)) => {}
             Ok(Filled::Dead) => self.close_space(id)?,
-            // The thread looks again, and faults again if it must.
+            // Wake the thread; it faults again if the page is still missing.
             Ok(_) => self.change(id, address..address + page_size(), |_| ()),
             Err(source) => return Err(ServiceError::Fill { pid: served.pid, address, source }),
         }
@@ -98,8 +98,8 @@ impl Worker {
         Ok(!due.is_empty())
     }
 
-    /// Fills pages that came from the source in all spaces of a task from the id `from` on. Children that are forked meanwhile
-    /// have the highest ids: they are filled too, since what was asked for before the fork is not asked for again.
+    /// Fills pages from the source into all address spaces of task `pid` whose id is at least `from`. Children forked
+    /// meanwhile get higher ids and are filled too, since a page requested before the fork is not requested again.
     pub(super) fn fill_all(
         &mut self,
         from: u64,
@@ -120,7 +120,7 @@ impl Worker {
         Ok(())
     }
 
-    /// What cannot be filled now is kept.
+    /// Fills pages into `target`, or defers the fill if the kernel cannot take them yet.
     pub(super) fn fill(
         &mut self,
         target: FillTarget,
@@ -136,7 +136,7 @@ impl Worker {
         };
         if let FillOutcome::After(wait) = put {
             let (content, due) = (content.map(<[u8]>::to_vec), Instant::now() + wait);
-            // Its content is kept.
+            // The retry uses the copied content, so it must not count as a pending read from the store.
             let origin = if origin == Origin::Store { Origin::Push } else { origin };
             self.keep(DeferredFill { target, pid, born: 0, image, pages, content, origin, due });
         }
@@ -157,7 +157,7 @@ impl Worker {
         if let Err(error) = self.store.read(pid, image, &mut content) {
             tracing::warn!(%error, pid, "cannot read a page from the local store; requesting it from the source");
             served.space.not_stored(image, pages);
-            // Who waits for it faults again, and the source is asked then.
+            // Woken threads fault again, and those faults go to the source.
             for run in served.space.locate(image, pages) {
                 let _ = served.uffd.wake(run.current..run.current + run.pages * page_size());
             }
@@ -171,14 +171,14 @@ impl Worker {
                 let (target, origin) = (FillTarget::Space(id), Origin::Store);
                 self.keep(DeferredFill { target, pid, born: 0, image, pages, content: None, origin, due });
             }
-            // Children that were forked before have them from here, too.
+            // Keep the pages in the store: address spaces forked from the same task need them too.
             FillOutcome::Done if self.state.spaces.values().filter(|served| served.pid == pid).count() > 1 => {}
             FillOutcome::Done => self.store.placed(pid, image, pages),
         }
         Ok(())
     }
 
-    /// Fills those of the pages that are still missing, wherever they lie now.
+    /// Fills those of the pages that are still missing, at their current addresses.
     fn put(
         &mut self,
         id: u64,
@@ -187,7 +187,7 @@ impl Worker {
         content: Option<&[u8]>,
         origin: Origin,
     ) -> Result<FillOutcome, ServiceError> {
-        // An event that is under way has usually been sent when it has been read; a second one may follow.
+        // Reading the pending event usually lets the fill succeed, but a second event may follow.
         for _ in 0..3 {
             match self.put_once(id, image, pages, content, origin)? {
                 Filled::Again => self.read_events(id)?,
@@ -232,9 +232,9 @@ impl Worker {
                         let _ = served.uffd.wake(current..current + page_size());
                         done += 1;
                     }
-                    // The process split the mapping, by mprotect for example: the kernel fills within one only.
+                    // The process split the mapping, for example by mprotect, and one ioctl fills within one mapping only.
                     Filled::NotMapped if width > 1 => width = width.div_ceil(2),
-                    // All events before this are acted on, so that the page lies in a mapping that is watched no more.
+                    // All earlier events are applied, so the page's mapping has lost its userfaultfd registration.
                     Filled::NotMapped if self.state.progress.restored => {
                         served.space.remove(current..current + page_size());
                         let _ = served.uffd.wake(current..current + page_size());
@@ -252,7 +252,7 @@ impl Worker {
     }
 
     pub(super) fn fill_from_store(&mut self) -> Result<bool, ServiceError> {
-        // What could not be filled is tried again first: it is the same pages.
+        // Wait for a deferred fill from the store: `next_stored` would return the same pages.
         if self.state.later.iter().any(|later| later.origin == Origin::Store) {
             return Ok(false);
         }
@@ -265,7 +265,7 @@ impl Worker {
         if let Some((id, run)) = next {
             return self.fill_stored(id, run.image, run.pages).map(|()| true);
         }
-        // What of it could not be filled is kept with its content: no more is added to that.
+        // A deferred fill of shared memory holds a copy of its pages, so start no other while one is pending.
         let kept = |later: &DeferredFill| matches!(later.target, FillTarget::Shared(_));
         if !self.shared_is_watched() || self.state.later.iter().any(kept) {
             return Ok(false);
@@ -279,7 +279,7 @@ impl Worker {
 }
 
 impl ServedSpace {
-    /// Pages are there now: whoever waited for them runs.
+    /// Marks pages as present, and records how long threads waited for them.
     fn arrived(&mut self, image: u64, current: u64, pages: u64, progress: &mut Progress) {
         self.space.present(image, pages);
         let mut waited: Vec<u64> =

@@ -12,16 +12,16 @@ use std::io::{self, Read};
 
 use super::error::WireError;
 
-/// Bytes before the body.
+/// The size of a frame's head in bytes.
 pub(crate) const HEAD: usize = 41;
 
-/// Bodies that are sent plain after one that did not shrink, at most: memory that does not compress is not tried often.
+/// The most bodies that skip compression after one that did not shrink. This backoff saves CPU on incompressible memory.
 const SKIPS_MAX: u32 = 64;
 
-/// Completes frames; one for each connection.
+/// Compresses the frames of one connection, and writes their heads.
 pub(crate) struct Packer {
     compressor: zstd::bulk::Compressor<'static>,
-    /// Takes turns with the frame that is given.
+    /// The compressor's output buffer, which is swapped with the caller's frame.
     spare: Vec<u8>,
     skip: u32,
     skips: u32,
@@ -29,13 +29,13 @@ pub(crate) struct Packer {
 
 impl Packer {
     /// # Errors
-    /// When there is no memory.
+    /// When the zstd context cannot be allocated.
     pub fn new() -> io::Result<Self> {
         Ok(Self { compressor: zstd::bulk::Compressor::new(1)?, spare: Vec::new(), skip: 0, skips: 0 })
     }
 
-    /// Makes a frame of a plain body that stands behind [`HEAD`] bytes of room. Says whether compression was tried, which it
-    /// is not after a body that did not shrink.
+    /// Completes `frame` in place; it holds [`HEAD`] reserved bytes and then the plain body. Returns whether
+    /// compression was tried, which is skipped for a while after a body that did not shrink.
     ///
     /// # Errors
     /// When there is no memory to compress.
@@ -52,7 +52,7 @@ impl Packer {
         Ok(tried)
     }
 
-    /// Compresses the body where it pays: where an eighth is saved.
+    /// Compresses the body if that saves at least an eighth. Returns whether it did.
     fn compress(&mut self, frame: &mut Vec<u8>) -> io::Result<bool> {
         let body = &frame[HEAD..];
         self.spare.resize(HEAD + zstd::zstd_safe::compress_bound(body.len()), 0);
@@ -69,16 +69,16 @@ impl Packer {
     }
 }
 
-/// A frame as it came, its body plain and not checked yet.
+/// A received frame, with its body decompressed but not yet verified.
 pub(crate) struct Frame {
     pub head: [u8; HEAD],
     pub body: Vec<u8>,
-    /// As it came over the wire.
+    /// The frame's size on the wire.
     pub wire_bytes: u64,
 }
 
 impl Frame {
-    /// Reads the next frame, its body at most `most` bytes long, sent or plain. `room` is used for it.
+    /// Reads the next frame, reusing the buffer `room`. The body may have at most `most` bytes, both as sent and decompressed.
     pub fn read(stream: &mut impl Read, most: usize, room: Vec<u8>) -> Result<Self, WireError> {
         let head: [u8; HEAD] = array(stream)?;
         let length = |at: usize| {
@@ -100,7 +100,7 @@ impl Frame {
         Ok(Self { head, body, wire_bytes: (HEAD + sent) as u64 })
     }
 
-    /// Whether the sender's proof is this.
+    /// Whether the hash in the frame's head equals `proof`.
     pub fn proved_by(&self, proof: &blake3::Hash) -> bool {
         *proof == <[u8; 32]>::try_from(&self.head[9..]).unwrap_or_default()
     }
@@ -112,7 +112,7 @@ pub(crate) fn array<const N: usize>(stream: &mut impl Read) -> io::Result<[u8; N
     Ok(bytes)
 }
 
-/// A number that its bounds keep far below what the wire holds; one that they did not would be refused there.
+/// Narrows a count to the wire's u32. Callers keep counts far smaller; the reader would refuse a saturated one.
 pub(crate) fn narrow(number: u64) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }

@@ -39,76 +39,76 @@ use super::event_page::EventPage;
 use super::guard_protocol::{GuardMessage, VERSION, receive, receive_raw, send};
 use super::uffd::{Event, Uffd};
 
-/// "ReSTore Finished" (CRIU, `LAZY_PAGES_RESTORE_FINISHED`).
+/// CRIU's last message, "ReSTore Finished" (`LAZY_PAGES_RESTORE_FINISHED`).
 const FINISHED: i32 = 0x5253_5446;
-/// Tasks and their forks that lack pages; each costs a descriptor in two processes.
+/// The limit on open address spaces, forks included, when CRIU hands over a task. Each costs a descriptor in two processes.
 const SPACES_MAX: usize = 4096;
-/// Events that a new service can replay, 40 bytes each. Beyond, the tasks die with the service.
+/// The most events that a new service can replay, 40 bytes each. With a longer log, the tasks are killed if the service dies.
 const LOG_MAX: usize = 1 << 20;
-/// How often the guard looks at its deadlines, and whether tasks that were killed are dead.
+/// How often the guard checks its deadlines, and whether killed tasks have exited.
 const TICK_MS: u16 = 20;
 
-/// What a guard needs to know.
+/// A guard's paths and timeouts.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Where CRIU connects: `lazy-pages.socket` in restore's work directory. None for a guard that takes over from one that
-    /// has died: its service hands it the tasks.
+    /// The socket for CRIU: `lazy-pages.socket` in the restore's work directory. `None` for a replacement guard, which
+    /// gets the tasks from the service.
     pub criu: Option<PathBuf>,
-    /// Where services connect.
+    /// The control socket, to which the page service connects.
     pub control: PathBuf,
-    /// How long restore may take until it has handed over everything, from the guard's start on.
+    /// The timeout for CRIU to hand over all tasks, counted from the guard's start.
     pub restore: Duration,
     /// How long tasks with missing pages may be without a service until they are killed.
     pub patience: Duration,
-    /// A file that is made before tasks are killed for lack of pages, so that their end is known for what it is.
+    /// The marker file that is created before tasks are killed over lost pages, to tell this from an ordinary exit.
     pub lost: PathBuf,
 }
 
 /// How the guard's work ended.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Ending {
-    /// No page is missing: the tasks run on by themselves.
+    /// No page is missing, and the tasks continue without the guard.
     Complete,
-    /// The tasks are dead, killed by the guard or by CRIU when restore failed; none of them read a zero.
+    /// The tasks are dead, killed by the guard or by CRIU after a failed restore. None read zeros from a missing page.
     Dead,
-    /// Restore's time passed without any task.
+    /// The restore timed out or was abandoned before CRIU handed over any task.
     NothingCame,
 }
 
 /// Why a guard cannot work.
 #[derive(Debug, thiserror::Error)]
 pub enum GuardError {
-    /// One of its sockets cannot be made.
+    /// A listening socket cannot be created.
     #[error("listen on {path}")]
     Listen {
-        /// The socket.
+        /// The socket's path.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
-    /// Waiting failed.
+    /// Polling the guard's sockets failed.
     #[error("wait for events")]
     Wait(#[source] Errno),
 }
 
-/// Makes the process hard to end by accident: what stops the site, a terminal or a full machine should not stop its guards.
-/// Call it first in a guard's process; not for a thread.
+/// Protects the process from termination signals, terminal hangups and the OOM killer, so that a guard outlives the
+/// daemon. Call this first in a guard's own process; the settings affect all threads.
 ///
 /// # Errors
 /// When a signal cannot be ignored.
 pub fn harden() -> Result<(), Errno> {
     for ignored in [Signal::SIGHUP, Signal::SIGINT, Signal::SIGTERM, Signal::SIGPIPE] {
-        // SAFETY: ignoring a signal runs no code of ours.
+        // SAFETY: `SigIgn` installs no handler, so no code runs in signal context.
         unsafe { signal(ignored, SigHandler::SigIgn) }?;
     }
-    // Fails in a process group's leader, which has left its terminal's session or never had one.
+    // `setsid` fails in a process group leader, which has left its terminal's session or never had one.
     let _ = nix::unistd::setsid();
     // Each task and each child that is forked meanwhile costs a descriptor.
     let mut files = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     files.current = files.maximum;
     let _ = rustix::process::setrlimit(rustix::process::Resource::Nofile, files);
-    // Needs CAP_SYS_RESOURCE: without it, the guard is as likely to be chosen as any process of its size, which is small.
+    // Exemption from the OOM killer needs CAP_SYS_RESOURCE. Without it, the guard's small size makes it an unlikely victim.
     let _ = fs::write("/proc/self/oom_score_adj", "-1000");
     Ok(())
 }
@@ -116,7 +116,7 @@ pub fn harden() -> Result<(), Errno> {
 /// Guards the tasks of one restore until no page is missing or they are dead.
 ///
 /// # Errors
-/// When its sockets cannot be made, or waiting fails before any task was handed over.
+/// When the guard's sockets cannot be created or polled.
 pub fn run(config: &Config) -> Result<Ending, GuardError> {
     let mut guard = Guard::new(config)?;
     let ending = loop {
@@ -131,7 +131,7 @@ pub fn run(config: &Config) -> Result<Ending, GuardError> {
 }
 
 impl Config {
-    /// From here on another guard may listen there.
+    /// Unlinks the guard's sockets, so that another guard may listen at their paths.
     fn hide(&self) {
         for path in self.criu.iter().chain([&self.control]) {
             let _ = fs::remove_file(path);
@@ -145,11 +145,11 @@ struct Guard<'a> {
     control: OwnedFd,
     criu: Criu,
     service: Option<OwnedFd>,
-    /// The service's.
+    /// The attached service's event page.
     event_page: Option<EventPage>,
-    /// Since when no service is attached.
+    /// When the last service detached, or the guard started.
     alone: Instant,
-    /// By id; `None` when they have ended or lack nothing any more.
+    /// The userfaultfds by address space id; `None` once the space is dead or has all its pages.
     spaces: Vec<Option<Uffd>>,
     pids: Vec<i32>,
     log: Vec<GuardMessage>,
@@ -158,7 +158,7 @@ struct Guard<'a> {
     killing: bool,
 }
 
-/// How far CRIU has come.
+/// The state of the handshake with CRIU.
 enum Criu {
     Awaited(OwnedFd),
     Connected(CriuConnection),
@@ -166,7 +166,7 @@ enum Criu {
     Broken,
 }
 
-/// CRIU's connection.
+/// The connection from CRIU, with its partly read message.
 struct CriuConnection {
     socket: OwnedFd,
     word: [u8; 4],
@@ -179,7 +179,7 @@ enum CriuMessage {
     Space(i32, OwnedFd),
     Zombie,
     Finished,
-    /// Nothing more for now.
+    /// No complete message is available yet.
     Nothing,
 }
 
@@ -196,7 +196,7 @@ impl<'a> Guard<'a> {
         Ok(Self {
             config,
             started: now,
-            // Last: who finds it may send CRIU.
+            // Bind the control socket last: a caller that sees it may start CRIU at once.
             control: at(&config.control, SockType::SeqPacket)?,
             criu,
             service: None,
@@ -211,10 +211,10 @@ impl<'a> Guard<'a> {
         })
     }
 
-    /// Waits for something to do, and does it.
+    /// Runs one iteration of the guard's loop: polls, handles the ready sockets and checks the deadlines.
     fn turn(&mut self) -> Result<Option<Ending>, GuardError> {
         let ready = self.wait()?;
-        // First, so that a service which has left is not in the next one's way.
+        // Handle the service first, so that its hangup is seen before its successor tries to attach.
         if ready.service
             && let Some(ending) = self.hear_service()
         {
@@ -251,11 +251,11 @@ impl<'a> Guard<'a> {
         })
     }
 
-    /// A service connects: it hears all that happened so far.
+    /// Accepts a service and replays the event log to it.
     fn attach(&mut self) {
         let Some(service) = accepted(&self.control, SockFlag::empty()) else { return };
         if self.service.is_some() || self.killing || self.log.len() > LOG_MAX {
-            // One at a time: two services would fill what the other one has just seen given up.
+            // Allow one service at a time: a second could fill pages that only the first knows to be freed.
             tracing::warn!("refused a second page service");
             return;
         }
@@ -381,7 +381,7 @@ impl<'a> Guard<'a> {
         None
     }
 
-    /// A message of the history, from a service whose guard has died.
+    /// Adopts one entry of the event log that the service replays after the previous guard died.
     fn take_over(&mut self, message: GuardMessage, descriptor: Option<OwnedFd>) {
         if let GuardMessage::Space { pid, .. } | GuardMessage::Ghost { pid, .. } = message {
             self.pids.push(pid);
@@ -390,13 +390,13 @@ impl<'a> Guard<'a> {
         self.log.push(message);
     }
 
-    /// Takes the events of a space and passes them on. From here on, they are in the log.
+    /// Reads the events of an address space, logs all but faults, and forwards them to the service.
     fn read(&mut self, id: u64) {
         let space = usize::try_from(id).ok().and_then(|id| self.spaces.get(id)?.as_ref());
         let (Some(space), Some(event_page)) = (space, &mut self.event_page) else { return self.detach() };
         let events = space.read(event_page.messages());
         let pid = usize::try_from(id).ok().and_then(|id| self.pids.get(id)).copied().unwrap_or_default();
-        // A space whose process has ended gives an error: nothing happens there any more.
+        // The read fails if the process has exited, which means no more events.
         let events = events.unwrap_or_default();
         let first = self.spaces.len();
         let mut messages = vec![GuardMessage::Events { id, count: events.len() as u64 }];
@@ -441,9 +441,9 @@ impl<'a> Guard<'a> {
         if late && over && !self.killing {
             self.kill();
         }
-        // Tasks that CRIU has not finished cannot run: it holds them, and ends them when its restore fails.
+        // Until the restore is over the tasks cannot run: CRIU holds them, and kills them if it fails.
         let gone = late && over || self.killing;
-        // They were given all while they were held, and then nobody served them any more.
+        // The tasks may have got all pages while CRIU held them, from a service that then left without sending `Done`.
         let whole = !self.spaces.is_empty() && self.spaces.iter().all(Option::is_none);
         if whole && self.service.is_none() && !self.killing && matches!(self.criu, Criu::Finished) {
             return Some(Ending::Complete);
@@ -454,7 +454,7 @@ impl<'a> Guard<'a> {
         Some(if self.spaces.is_empty() { Ending::NothingCame } else { Ending::Dead })
     }
 
-    /// Kills all tasks. Their descriptors stay until they are dead: a thread that waits for a page dies in its wait.
+    /// Kills all tasks. The userfaultfds stay open until they are dead, so that a blocked thread dies without reading zeros.
     fn kill(&mut self) {
         if !std::mem::replace(&mut self.killing, true) {
             self.config.hide();
@@ -524,7 +524,7 @@ fn wrong(what: &'static str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("CRIU sent {what}"))
 }
 
-/// A listening socket for root alone. A socket that an earlier guard left there is replaced.
+/// Creates a listening socket with mode 0600, replacing one that an earlier guard left at `path`.
 fn bound(path: &Path, kind: SockType) -> io::Result<OwnedFd> {
     if fs::symlink_metadata(path).is_ok_and(|meta| meta.file_type().is_socket()) {
         fs::remove_file(path)?;
@@ -536,10 +536,10 @@ fn bound(path: &Path, kind: SockType) -> io::Result<OwnedFd> {
     Ok(listener)
 }
 
-/// The next connection, unless its other side is not root's.
+/// Accepts the next connection, and drops it unless the peer is root.
 fn accepted(listener: &OwnedFd, flags: SockFlag) -> Option<OwnedFd> {
     let raw = accept4(listener.as_raw_fd(), flags | SockFlag::SOCK_CLOEXEC).ok()?;
-    // SAFETY: accept4 has just made it for us.
+    // SAFETY: `accept4` has just returned this descriptor, and nothing else owns it.
     let socket = unsafe { OwnedFd::from_raw_fd(raw) };
     match getsockopt(&socket, PeerCredentials) {
         Ok(peer) if peer.uid() == 0 => Some(socket),
@@ -550,7 +550,7 @@ fn accepted(listener: &OwnedFd, flags: SockFlag) -> Option<OwnedFd> {
     }
 }
 
-/// Kills the process of a pidfd (man 2 pidfd_send_signal). One that is dead already is no error.
+/// Kills the process of a pidfd (pidfd_send_signal(2)). Succeeds if the process is already dead.
 pub(super) fn kill_task(pidfd: BorrowedFd<'_>) -> Result<(), Errno> {
     match rustix::process::pidfd_send_signal(pidfd, rustix::process::Signal::KILL) {
         Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),

@@ -13,33 +13,32 @@ use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, s
 
 use super::uffd::MESSAGES_MAX;
 
-/// Changes with every change of the messages: after an upgrade, a new service meets the guard of the old one.
+/// The protocol version. Raise it whenever a message changes: after an upgrade, a new service attaches to an old guard.
 pub(super) const VERSION: u64 = 2;
-/// The answer to a read: its head, and all events of one read.
+/// The most messages in a packet: the reply to a `Read` has its `Events` header and all events of one read.
 pub(super) const PACKET_MAX: usize = MESSAGES_MAX + 1;
 const MESSAGE_BYTES: usize = 40;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum GuardMessage {
-    /// Guard, first: the version of these messages, and how many messages of what has happened so far follow.
+    /// The guard's first message: its protocol version, and the number of event log entries that follow.
     Hello {
         version: u64,
         history: u64,
     },
-    /// Guard, or a service to a guard that takes over: an address space, with its userfaultfd; `parent` when it was forked
-    /// from another.
+    /// A new address space, with its userfaultfd; `parent` is set for a fork. Sent by the guard, or to a replacement guard.
     Space {
         id: u64,
         pid: i32,
         parent: Option<u64>,
     },
-    /// In the history: an address space that has ended, or lacked nothing any more. Others were forked from it.
+    /// Replaces `Space` in a replayed log if the address space is closed, since others may have been forked from it.
     Ghost {
         id: u64,
         pid: i32,
         parent: Option<u64>,
     },
-    /// Guard: the answer to `Read`: this many messages follow in the packet.
+    /// The guard's reply to `Read`: `count` events follow in the same packet.
     Events {
         id: u64,
         count: u64,
@@ -62,27 +61,27 @@ pub(super) enum GuardMessage {
         id: u64,
         range: Range<u64>,
     },
-    /// Guard, and a service at the end of the history: CRIU has handed over everything; so many tasks were zombies.
+    /// CRIU has handed over all tasks, of which `zombies` were zombies. Sent by the guard, or by a service after a replay.
     Finished {
         zombies: u64,
     },
-    /// Guard: CRIU's connection ended, or its deadline passed, before it had handed over everything.
+    /// From the guard: CRIU disconnected or timed out before it had handed over all tasks.
     Broken,
-    /// Service: take the events of this space.
+    /// From the service: read and forward the events of this address space.
     Read {
         id: u64,
     },
-    /// Service: this space has ended, or lacks nothing any more.
+    /// From the service: this address space is dead or has all its pages, so close its userfaultfd.
     Gone {
         id: u64,
     },
-    /// Service: a task to kill when pages are missing for good, with its pidfd.
+    /// From the service: the pidfd of a task to kill if pages are lost.
     Protect,
-    /// Service, first: the memory into which the guard takes events, see `event_page`.
+    /// The service's first message: the memfd into which the guard reads events (see `event_page`).
     EventPage,
-    /// Service: no page is missing.
+    /// From the service: no page is missing, so the guard may exit.
     Done,
-    /// Service: kill the tasks, there will be no pages.
+    /// From the service: kill the tasks, because their pages will never arrive.
     Abandon,
 }
 
@@ -137,7 +136,7 @@ impl GuardMessage {
         })
     }
 
-    /// Whether it is told again to a service that attaches, or to a guard that takes over.
+    /// Whether the message belongs in the event log, which is replayed to a new service or a replacement guard.
     pub fn is_history(&self) -> bool {
         matches!(
             self,
@@ -145,7 +144,7 @@ impl GuardMessage {
         )
     }
 
-    /// Whether a descriptor goes along.
+    /// Whether the message carries a descriptor.
     pub fn carries(&self) -> bool {
         matches!(self, Self::Space { .. } | Self::Protect | Self::EventPage)
     }
@@ -171,7 +170,7 @@ pub(super) fn send(socket: impl AsFd, messages: &[GuardMessage], descriptors: &[
 /// Messages, and the descriptors that came with them.
 pub(super) type Packet = (Vec<GuardMessage>, Vec<OwnedFd>);
 
-/// Takes one packet, and the descriptors that came with it; no messages at all when the other side has gone.
+/// Receives one packet with its descriptors. A packet without messages means that the peer has disconnected.
 pub(super) fn receive(socket: impl AsFd, flags: MsgFlags) -> Result<Packet, Errno> {
     let mut bytes = [0; MESSAGE_BYTES * PACKET_MAX];
     let mut control = cmsg_space!([RawFd; MESSAGES_MAX]);
@@ -185,7 +184,7 @@ pub(super) fn receive(socket: impl AsFd, flags: MsgFlags) -> Result<Packet, Errn
     Ok((messages, descriptors))
 }
 
-/// Receives bytes and descriptors: how many bytes, whether nothing was cut off, the descriptors.
+/// Calls `recvmsg`. Returns the number of bytes, whether nothing was truncated, and the descriptors.
 pub(super) fn receive_raw(
     socket: impl AsFd,
     bytes: &mut [u8],
@@ -203,7 +202,7 @@ pub(super) fn receive_raw(
     let mut descriptors = Vec::new();
     for control in message.cmsgs()? {
         if let ControlMessageOwned::ScmRights(rights) = control {
-            // SAFETY: the kernel made these descriptors for us when it gave us this message; nobody else knows them.
+            // SAFETY: `recvmsg` has just installed these descriptors in this process, and nothing else owns them.
             descriptors.extend(rights.into_iter().map(|fd| unsafe { OwnedFd::from_raw_fd(fd) }));
         }
     }

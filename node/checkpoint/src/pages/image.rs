@@ -20,12 +20,12 @@ use crate::dirty::ranges;
 #[doc(hidden)]
 pub use crate::compat::image::*;
 
-/// `IMG_COMMON_MAGIC`, then each file's own (CRIU, `criu/include/magic.h`).
+/// `IMG_COMMON_MAGIC`, which precedes each image's own magic number (CRIU, `criu/include/magic.h`).
 const COMMON_MAGIC: u32 = 0x5456_4319;
 pub(super) const PAGEMAP_MAGIC: u32 = 0x5608_4025;
 pub(super) const MM_MAGIC: u32 = 0x5749_2820;
 
-/// Flags of a mapping that decide whether its pages may be lazy (mmap(2)), as CRIU does (`vma_entry_can_be_lazy` in
+/// The mmap(2) flags by which CRIU decides whether a mapping's pages may be lazy (`vma_entry_can_be_lazy` in
 /// `criu/include/vma.h`).
 const MAP_TYPE: u32 = 0x0f;
 const MAP_PRIVATE: u32 = 0x02;
@@ -34,8 +34,8 @@ const MAP_ANONYMOUS: u32 = 0x20;
 const MAP_LOCKED: u32 = 0x2000;
 const MAP_HUGETLB: u32 = 0x4_0000;
 
-/// The status of guards that a program has put up in its mappings. CRIU lists them after all of these
-/// (`VMA_AREA_GUARD` in `criu/include/image.h`).
+/// The VMA status of guard regions that a program has installed inside its mappings. CRIU lists them after all real
+/// mappings (`VMA_AREA_GUARD` in `criu/include/image.h`).
 const GUARD: u32 = 1 << 16;
 
 /// Flags of a page map entry (CRIU, `criu/include/pagemap.h`).
@@ -43,11 +43,11 @@ const IN_PARENT: u32 = 1;
 const LAZY: u32 = 2;
 const PRESENT: u32 = 4;
 
-/// An entry takes some 20 bytes, so this holds three million: far more than a process has runs of pages.
+/// Size limit of a page map. At some 20 bytes an entry it holds three million: far more than a process has runs of pages.
 const PAGEMAP_MAX_BYTES: u64 = 64 << 20;
-/// A process has at most 65,530 mappings (`vm.max_map_count`), of some 100 bytes each.
+/// Size limit of an `mm-PID.img`. A process has at most 65,530 mappings (`vm.max_map_count`), of some 100 bytes each.
 const MM_MAX_BYTES: u64 = 8 << 20;
-/// Pages of one process: 256 GiB. The service keeps a byte for each.
+/// The most pages of one process: 256 GiB. The service keeps a byte for each.
 pub(super) const PAGES_MAX: u64 = 1 << 26;
 /// User addresses end below this on every processor that CRIU knows (five-level page tables).
 const ADDRESS_END: u64 = 1 << 56;
@@ -58,111 +58,111 @@ pub enum ImageError {
     /// The file cannot be read.
     #[error("read the image {path}; is the checkpoint complete?")]
     Read {
-        /// The file.
+        /// The image's path.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
     /// The file cannot be written.
     #[error("write the image {path}; is the disk full?")]
     Write {
-        /// The file.
+        /// The image's path.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
-    /// The file holds something else than CRIU 4.2 writes.
+    /// The file is not in the format that CRIU 4.2 writes.
     #[error("the image {path} is invalid; take the checkpoint again with CRIU 4.2 or newer")]
     Refused {
-        /// The file.
+        /// The image's path.
         path: PathBuf,
-        /// What is wrong in it.
+        /// The defect in the image.
         #[source]
         source: Malformed,
     },
 }
 
-/// What is wrong in an image's bytes.
+/// A defect found while parsing an image.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
-    /// It begins like another kind of file.
+    /// The magic numbers are not those of the expected image type.
     #[error("its magic numbers are {0:#x} and {1:#x}")]
     Magic(u32, u32),
-    /// It ends in the middle of a record.
+    /// The image ends in the middle of a record.
     #[error("it ends in the middle of a record")]
     Truncated,
-    /// It is larger than such a file ever is.
+    /// The image exceeds the size limit of its type.
     #[error("it is larger than {0} bytes")]
     TooLarge(u64),
-    /// A record is no message of its kind.
+    /// A record does not decode as the expected protobuf message.
     #[error("a record does not decode")]
     Record,
-    /// A run of pages is empty, not aligned, out of order or beyond all addresses.
+    /// A run of pages is empty, unaligned, out of order or beyond the user address space.
     #[error("invalid run of {pages} pages at {address:#x}")]
     Run {
-        /// Where they would begin.
+        /// The run's start address.
         address: u64,
-        /// How many they would be.
+        /// The run's length in pages.
         pages: u64,
     },
-    /// A mapping is empty, not aligned, out of order or beyond all addresses.
+    /// A mapping is empty, unaligned or out of order.
     #[error("invalid mapping from {0:#x} to {1:#x}")]
     Mapping(u64, u64),
     /// A lazy page lies in no mapping.
     #[error("the lazy page at {0:#x} is outside every mapping")]
     Unmapped(u64),
-    /// A page that was left out would not be asked for: its mapping is not private, not anonymous, locked, or of huge pages.
+    /// A page omitted from the dump cannot be restored lazily: its mapping is shared, file-backed, locked, or uses huge pages.
     #[error("the page at {0:#x} cannot be lazy")]
     NotLazy(u64),
-    /// There are more pages than a process may have.
+    /// The image lists more pages than the limit for a process.
     #[error("it lists more than {PAGES_MAX} pages")]
     TooManyPages,
 }
 
-/// Where an entry's pages are.
+/// Where the content of a page map entry is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PageLocation {
-    /// In `pages-N.img`, from this byte on.
+    /// The pages are in `pages-N.img`.
     Here {
-        /// Offset in the file, bytes.
+        /// The byte offset of the first page in the file.
         offset: u64,
     },
-    /// Still at the source: they are to be served.
+    /// The pages are still at the source, and the page service fills them.
     Lazy,
-    /// In the parent image.
+    /// The pages are in the parent image.
     Parent,
-    /// Nowhere: the entry keeps addresses only.
+    /// The entry has addresses but no content.
     Hole,
 }
 
 /// A run of pages in a page map.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Entry {
-    /// Where it begins in the process.
+    /// The run's start address in the process.
     pub address: u64,
-    /// How many pages it has.
+    /// The run's length in pages.
     pub pages: u64,
-    /// Where they are.
+    /// Where the pages' content is stored.
     pub place: PageLocation,
 }
 
-/// What `pagemap-PID.img` says.
+/// A parsed `pagemap-PID.img`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pagemap {
     /// The N of `pages-N.img`.
     pub pages_id: u32,
-    /// Ascending, without overlap.
+    /// The runs of pages, in ascending order and without overlap.
     pub entries: Vec<Entry>,
 }
 
 /// A run of pages to serve, inside one mapping.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LazyRun {
-    /// Where it begins in the process.
+    /// The run's start address in the process.
     pub address: u64,
-    /// How many pages it has.
+    /// The run's length in pages.
     pub pages: u64,
 }
 
@@ -182,7 +182,7 @@ struct EntryRecord {
     in_parent: Option<bool>,
     #[prost(uint32, optional, tag = "4")]
     flags: Option<u32>,
-    /// Since CRIU 4.1; then the field above holds its lower bits.
+    /// The 64-bit page count of CRIU 4.1 and later; `compat_nr_pages` then holds its lower bits.
     #[prost(uint64, optional, tag = "5")]
     nr_pages: Option<u64>,
 }
@@ -211,13 +211,13 @@ impl VmaRecord {
         self.flags & ASKED == MAP_PRIVATE | MAP_ANONYMOUS
     }
 
-    /// As the C library has for its random numbers.
+    /// Whether the mapping is `MAP_DROPPABLE`, as glibc's `getrandom` state is.
     fn is_droppable(&self) -> bool {
         self.flags & MAP_TYPE == MAP_DROPPABLE
     }
 }
 
-/// The pages that the task with pid `pid` in the images under `images` lacks when it is restored, split at its mappings.
+/// Reads the lazy pages of a task from the directory `images`, split at mapping boundaries. `pid` is its pid in the images.
 ///
 /// # Errors
 /// When a file is missing or is not as CRIU writes it.
@@ -228,7 +228,7 @@ pub fn lazy_runs(images: &Path, pid: i32) -> Result<Vec<LazyRun>, ImageError> {
         .map_err(|source| ImageError::Refused { path: images.join(format!("pagemap-{pid}.img")), source })
 }
 
-/// How many tasks of the images under `images` have memory: the others were zombies.
+/// Counts the tasks that have an `mm-PID.img` in the directory `images`. The others were zombies.
 ///
 /// # Errors
 /// When the directory cannot be read.
@@ -239,12 +239,12 @@ pub(super) fn tasks_with_memory(images: &Path) -> Result<usize, ImageError> {
     Ok(entries.iter().filter(|entry| pid(&entry.file_name()).is_some()).count())
 }
 
-/// Adds runs of lazy pages, ascending and whole, to the page map of the task with pid `pid` in the images under `images`,
-/// which is to name none of them yet.
+/// Adds lazy runs to the page map of task `pid` in the directory `images`. The runs must be ascending, page-aligned and
+/// absent from the page map.
 ///
 /// # Errors
-/// When a file is missing, is not as CRIU writes it or cannot be written; when CRIU would not have taken a page for lazy.
-/// The images are of no use then.
+/// When a file is missing, malformed or cannot be written, or a page is in a mapping that CRIU does not restore lazily.
+/// The images are unusable then.
 pub(crate) fn add_lazy(images: &Path, pid: u32, runs: &[Range<u64>]) -> Result<(), ImageError> {
     let mm = images.join(format!("mm-{pid}.img"));
     let runs = read(&mm, MM_MAX_BYTES, |bytes| lazy_parts(bytes, runs))?;
@@ -253,8 +253,8 @@ pub(crate) fn add_lazy(images: &Path, pid: u32, runs: &[Range<u64>]) -> Result<(
     std::fs::write(&path, completed).map_err(|source| ImageError::Write { path, source })
 }
 
-/// Of `runs` the parts whose pages CRIU would have taken for lazy, by the mappings of an `mm-PID.img`: all but memory that the
-/// kernel may drop at any time, which CRIU captures for nobody.
+/// Checks against an `mm-PID.img` that `runs` can be lazy, and returns them without their parts in `MAP_DROPPABLE`
+/// mappings, whose content CRIU never dumps.
 fn lazy_parts(mm: &[u8], runs: &[Range<u64>]) -> Result<Vec<Range<u64>>, Malformed> {
     let mappings = parse_vmas(mm)?;
     let mut parts = Vec::new();
@@ -275,13 +275,13 @@ fn lazy_parts(mm: &[u8], runs: &[Range<u64>]) -> Result<Vec<Range<u64>>, Malform
     Ok(parts)
 }
 
-/// A `pagemap-PID.img` with more runs of lazy pages. Its own records stay byte for byte.
+/// Merges lazy runs into the bytes of a `pagemap-PID.img`. The existing records stay byte for byte.
 fn with_lazy(bytes: &[u8], runs: &[Range<u64>]) -> Result<Vec<u8>, Malformed> {
     let added = |run: &Range<u64>| {
         let pages = (run.end - run.start) / page_size();
         let record = EntryRecord {
             vaddr: run.start,
-            // As CRIU does: readers before 4.1 know this field alone.
+            // Write both page counts, as CRIU does: readers before 4.1 know only this one.
             compat_nr_pages: Some(u32::try_from(pages).unwrap_or(u32::MAX)),
             in_parent: None,
             flags: Some(LAZY),
@@ -302,7 +302,7 @@ fn with_lazy(bytes: &[u8], runs: &[Range<u64>]) -> Result<Vec<u8>, Malformed> {
     }
     completed.extend(runs.map(added));
     let completed = encode(PAGEMAP_MAGIC, completed);
-    // What overlaps is found here.
+    // Parsing the result detects overlapping runs.
     parse_pagemap(&completed)?;
     Ok(completed)
 }
@@ -323,7 +323,7 @@ pub(super) fn read<T>(
 /// Reads a `pagemap-PID.img`.
 ///
 /// # Errors
-/// Says what in the bytes cannot be.
+/// The first defect found in the image.
 pub fn parse_pagemap(bytes: &[u8]) -> Result<Pagemap, Malformed> {
     let mut records = Records::open(bytes, PAGEMAP_MAGIC)?;
     let head: HeadRecord = records.next_message()?.ok_or(Malformed::Truncated)?;
@@ -346,7 +346,8 @@ pub fn parse_pagemap(bytes: &[u8]) -> Result<Pagemap, Malformed> {
     Ok(Pagemap { pages_id: head.pages_id, entries })
 }
 
-/// CRIU looks at the flags in this order (`criu/pagemap.c`); before it had flags, a page was here unless the parent had it.
+/// Locates an entry's pages, testing the flags in CRIU's order (`criu/pagemap.c`). In old images without flags, a page
+/// is present unless the parent image has it.
 fn place(record: &EntryRecord, offset: u64) -> PageLocation {
     let old = if record.in_parent == Some(true) { IN_PARENT } else { PRESENT };
     let flags = record.flags.unwrap_or(old);
@@ -358,7 +359,7 @@ fn place(record: &EntryRecord, offset: u64) -> PageLocation {
     }
 }
 
-/// Where a run of pages ends, if there can be one.
+/// The end address of a run of pages; `None` if the run is empty, unaligned or beyond the user address space.
 pub(super) fn run_end(address: u64, pages: u64) -> Option<u64> {
     let end = pages.checked_mul(page_size()).and_then(|bytes| address.checked_add(bytes))?;
     (pages > 0 && address.is_multiple_of(page_size()) && end <= ADDRESS_END).then_some(end)
@@ -367,7 +368,7 @@ pub(super) fn run_end(address: u64, pages: u64) -> Option<u64> {
 /// Reads the mappings of an `mm-PID.img`, ascending.
 ///
 /// # Errors
-/// Says what in the bytes cannot be.
+/// The first defect found in the image.
 pub fn parse_mappings(bytes: &[u8]) -> Result<Vec<Range<u64>>, Malformed> {
     Ok(parse_vmas(bytes)?.into_iter().map(|vma| vma.start..vma.end).collect())
 }
@@ -378,7 +379,7 @@ fn parse_vmas(bytes: &[u8]) -> Result<Vec<VmaRecord>, Malformed> {
     let mut floor = 0;
     let checked = |vma: VmaRecord| {
         let aligned = vma.start.is_multiple_of(page_size()) && vma.end.is_multiple_of(page_size());
-        // The vsyscall page lies above all others, at the end of all addresses.
+        // No check against `ADDRESS_END`: the vsyscall page lies above it.
         if !aligned || vma.start < floor || vma.end <= vma.start {
             return Err(Malformed::Mapping(vma.start, vma.end));
         }
@@ -405,11 +406,11 @@ pub(super) fn split(pagemap: &Pagemap, mappings: &[Range<u64>]) -> Result<Vec<La
     Ok(runs)
 }
 
-/// An image of these records.
+/// Encodes records as an image with this magic number.
 pub(super) fn encode(magic: u32, records: impl IntoIterator<Item = Vec<u8>>) -> Vec<u8> {
     let mut bytes = [COMMON_MAGIC.to_le_bytes(), magic.to_le_bytes()].concat();
     for record in records {
-        // One that is longer than this can say is refused by whoever reads it, as larger than such a file ever is.
+        // Saturating is safe: a record whose length overflows a u32 exceeds every reader's size limit.
         bytes.extend(u32::try_from(record.len()).unwrap_or(u32::MAX).to_le_bytes());
         bytes.extend(record);
     }

@@ -14,13 +14,13 @@ use super::connection::{Close, Connect, Connection};
 use super::error::WireError;
 use super::wire::{Batch, Request, Unbatcher, greet, greeted};
 
-/// Between two attempts to connect: at first, and at most.
+/// The first and the longest delay between two attempts to connect.
 const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_secs(1);
 
 /// An event of the connection to the source.
 pub(super) enum LinkEvent {
-    /// Requests go here now.
+    /// A connection is established; this channel takes its requests.
     Connected(Sender<Request>),
     Batch(Batch),
     Lost(WireError),
@@ -32,7 +32,7 @@ pub(super) struct Inbox<T> {
     bell: Arc<EventFd>,
 }
 
-/// Puts into an inbox.
+/// The sending end of an [`Inbox`].
 pub(super) struct Outbox<T> {
     items: SyncSender<T>,
     bell: Arc<EventFd>,
@@ -44,7 +44,7 @@ impl<T> Clone for Outbox<T> {
     }
 }
 
-/// An inbox that holds `bound` items: whoever puts more waits.
+/// Creates an inbox for `bound` items. Senders block while it is full.
 pub(super) fn inbox<T>(bound: usize) -> nix::Result<(Outbox<T>, Inbox<T>)> {
     let (sender, receiver) = std::sync::mpsc::sync_channel(bound);
     let bell = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?);
@@ -52,16 +52,16 @@ pub(super) fn inbox<T>(bound: usize) -> nix::Result<(Outbox<T>, Inbox<T>)> {
 }
 
 impl<T> Outbox<T> {
-    /// False when nobody will take it.
+    /// Queues an item and wakes the service's thread. Returns false if the inbox was dropped.
     pub fn put(&self, item: T) -> bool {
         let put = self.items.send(item).is_ok();
         self.ring();
         put
     }
 
-    /// Has the service's thread look around.
+    /// Wakes the service's thread from `poll`.
     pub fn ring(&self) {
-        // Fails only when the bell has rung as often as it can count.
+        // The write fails only if the eventfd's counter is full, and then the thread wakes anyway.
         let _ = self.bell.write(1);
     }
 }
@@ -71,7 +71,7 @@ impl<T> Inbox<T> {
         self.bell.as_fd()
     }
 
-    /// Silences the bell. What is put from now on rings again, so take everything afterwards.
+    /// Resets the eventfd. Only later items signal it again, so the caller must drain the inbox afterwards.
     pub fn answer_bell(&self) {
         let _ = self.bell.read();
     }
@@ -81,7 +81,7 @@ impl<T> Inbox<T> {
     }
 }
 
-/// Ends the connection that is open now, if one is.
+/// A handle by which other threads close the current connection, or stop the link from reconnecting.
 #[derive(Clone, Default)]
 pub(super) struct Breaker {
     close: Arc<Mutex<Option<Close>>>,
@@ -93,20 +93,20 @@ impl Breaker {
         *self.close.lock().unwrap_or_else(PoisonError::into_inner) = close;
     }
 
-    /// The link connects again.
+    /// Closes the current connection. The link reconnects unless it is stopped.
     pub fn cut(&self) {
         if let Some(close) = &*self.close.lock().unwrap_or_else(PoisonError::into_inner) {
             close();
         }
     }
 
-    /// The link ends.
+    /// Closes the current connection, and stops reconnecting.
     pub fn stop(&self) {
         self.retire();
         self.cut();
     }
 
-    /// The link ends with the connection that is open now.
+    /// Stops reconnecting, but leaves the current connection open.
     pub fn retire(&self) {
         self.stopped.store(true, Ordering::Release);
     }
@@ -116,7 +116,7 @@ impl Breaker {
     }
 }
 
-/// Connects again and again until it is stopped. Runs in a thread of its own.
+/// The link thread: connects to the source, and reconnects with backoff until `breaker` stops it.
 pub(super) fn run(mut connect: Connect, outbox: &Outbox<LinkEvent>, breaker: &Breaker) {
     let mut retry = RETRY_MIN;
     while !breaker.stopped() {
@@ -133,7 +133,7 @@ pub(super) fn run(mut connect: Connect, outbox: &Outbox<LinkEvent>, breaker: &Br
     }
 }
 
-/// Carries requests and answers until the connection ends. False when nobody listens any more.
+/// Sends requests and reads replies until the connection ends. Returns false if the service has ended.
 fn carry(connection: Connection, outbox: &Outbox<LinkEvent>, breaker: &Breaker, retry: &mut Duration) -> bool {
     let (requests, to_send) = channel();
     let (mut read, mut write) = (BufReader::new(connection.read), connection.write);
@@ -143,7 +143,7 @@ fn carry(connection: Connection, outbox: &Outbox<LinkEvent>, breaker: &Breaker, 
     }
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            // When sending fails, the reader hears of it as well.
+            // Closing the connection makes the reader report a failed send.
             let _ = send(&mut write, to_send);
             breaker.cut();
         });
@@ -155,12 +155,12 @@ fn carry(connection: Connection, outbox: &Outbox<LinkEvent>, breaker: &Breaker, 
         };
         let error = receive(&mut read, requests, &mut put);
         breaker.cut();
-        // Only then does the service let go of the sender that the other thread waits for.
+        // Report the loss inside the scope: only then does the service drop the channel on which the sending thread waits.
         error.is_some_and(|error| put(LinkEvent::Lost(error)))
     })
 }
 
-/// Sends what is in the queue in one go, until its other end is dropped.
+/// Writes the greeting, then all queued requests in one write at a time, until the channel's sender is dropped.
 fn send(write: &mut impl std::io::Write, requests: Receiver<Request>) -> std::io::Result<()> {
     greet(write)?;
     let mut bytes = Vec::new();
@@ -174,7 +174,7 @@ fn send(write: &mut impl std::io::Write, requests: Receiver<Request>) -> std::io
     Ok(())
 }
 
-/// Reads until the connection ends: why it did, or `None` when nobody listens any more.
+/// Reads batches until the connection ends. Returns its error, or `None` if the service has ended.
 fn receive(
     read: &mut impl std::io::Read,
     requests: Sender<Request>,

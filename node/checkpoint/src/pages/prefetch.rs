@@ -24,21 +24,21 @@ use crate::precopy::Valid;
 const VERSION: u8 = 1;
 /// Bytes of a record before its page: pid and address.
 const RECORD_HEAD: usize = 4 + 8;
-/// 4 ms at 1 Gbit/s if they do not compress, and they do.
+/// The most pages to prefetch: 4 ms at 1 Gbit/s even without compression.
 const PAGES_MAX: usize = 128;
-/// The fastest: stacks are mostly zeros.
+/// The zstd level. A fast one suffices, since stacks are mostly zeros.
 const LEVEL: i32 = 1;
 
 /// Why prefetching failed. The handoff continues without it.
 #[derive(Debug, thiserror::Error)]
 pub enum PrefetchError {
-    /// Which pages are missing is not known.
+    /// The list of lazy pages cannot be read from the images.
     #[error("read the lazy pages from the images")]
     Image(#[from] ImageError),
-    /// A task cannot be read.
+    /// A task's memory cannot be read.
     #[error("read the memory of a frozen task")]
     Read(#[from] dirty::Error),
-    /// The bytes are not what [`pack`] makes.
+    /// The bytes are not in the format that [`pack`] writes.
     #[error("the prefetched pages are corrupt or have an unsupported version")]
     Malformed,
     /// Compression failed.
@@ -46,8 +46,8 @@ pub enum PrefetchError {
     Compress(#[source] io::Error),
 }
 
-/// Packs at most 128 of the pages that are neither in the images nor `valid`. `tasks` stand, and are named as the images name
-/// them and as they are named here.
+/// Packs at most 128 of the pages that are neither in the images nor `valid`. `tasks` has each task's pid in the images
+/// and its pid on this host. The tasks must be frozen.
 ///
 /// # Errors
 /// [`PrefetchError`].
@@ -82,7 +82,7 @@ pub fn pack(images: &Path, tasks: &[(i32, i32)], valid: &Valid) -> Result<Vec<u8
     zstd::bulk::compress(&packed, LEVEL).map_err(PrefetchError::Compress)
 }
 
-/// The pages that [`pack`] has packed, and all that `rest` has.
+/// Decodes the output of [`pack`] into a store that falls back to `rest` for other pages.
 ///
 /// # Errors
 /// [`PrefetchError::Malformed`].

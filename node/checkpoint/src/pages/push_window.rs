@@ -11,13 +11,13 @@ use std::time::{Duration, Instant};
 
 use super::page_size;
 
-/// Pages of one push.
+/// The most pages in one push request.
 pub(super) const PUSH: u64 = 64;
-/// Two pushes, so that the second is asked for while the first travels.
+/// The smallest window, in pages: two pushes, so that the second is requested while the first is in flight.
 const WINDOW_MIN: u64 = 2 * PUSH;
-/// 32 MiB: 10 Gbit/s over 25 ms.
+/// The largest window, in pages: 32 MiB, which fills 10 Gbit/s at a round trip of 25 ms.
 pub(super) const WINDOW_MAX: u64 = 8192;
-/// Time that pushes may queue. A fault waits this much longer than on an idle link.
+/// The queueing delay allowed for pushes. A fault waits this much longer than on an idle link.
 const QUEUE: Duration = Duration::from_millis(2);
 
 #[derive(Debug)]
@@ -29,7 +29,7 @@ struct Push {
     asked: Instant,
 }
 
-/// The pushes that are under way.
+/// The pushes in flight, and the window that limits their pages.
 #[derive(Debug)]
 pub(super) struct PushWindow {
     window: u64,
@@ -43,7 +43,7 @@ impl PushWindow {
         Self { window: WINDOW_MIN, under_way: 0, pushes: VecDeque::new(), fastest: None }
     }
 
-    /// Whether another push may be asked for, while so many pages that came could not be filled yet.
+    /// Whether another push may be requested, given that `kept` received pages still wait to be filled.
     pub fn allows(&self, kept: u64) -> bool {
         self.under_way + PUSH <= self.window.min(WINDOW_MAX.saturating_sub(kept))
     }
@@ -53,7 +53,7 @@ impl PushWindow {
         self.pushes.push_back(Push { pid, address, pages, missing: pages, asked: now });
     }
 
-    /// Pages arrived: how many of them had been asked for in a push.
+    /// Records the arrival of pages and adjusts the window. Returns how many of them a push had requested.
     pub fn arrived(&mut self, pid: i32, address: u64, pages: u64, now: Instant) -> u64 {
         let end = address + pages * page_size();
         let mut pushed = 0;
@@ -64,7 +64,7 @@ impl PushWindow {
                 continue;
             }
             let part = ((to - from) / page_size()).min(push.missing);
-            // One page may have been hurried; a whole portion tells how long the queue is.
+            // A single page may have skipped the queue for a fault, so only a push's first longer reply measures the delay.
             if part > 1 && push.missing == push.pages {
                 let took = now.saturating_duration_since(push.asked);
                 let fastest = self.fastest.map_or(took, |fastest| fastest.min(took));
@@ -86,7 +86,7 @@ impl PushWindow {
 mod tests {
     use super::*;
 
-    /// A link that carries a page in `page_us` after `delay_us`: how many pages end up under way.
+    /// The pages in flight once the window has settled, on a link with `page_us` for each page and a latency of `delay_us`.
     fn settled(page_us: u64, delay_us: u64) -> u64 {
         let (mut push_window, start, mut address) = (PushWindow::new(), Instant::now(), 0);
         let (mut now, mut free, mut wire) = (0, 0, VecDeque::new());
@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn what_is_under_way_fits_the_link() {
-        // At 1 Gbit/s a page takes 34 us: the delay's worth of pages, 2 ms of queue, and the push that overshoots.
+        // At 1 Gbit/s a page takes 34 us. The window covers the latency, 2 ms of queue, and the push that overshoots.
         for (page_us, delay_us) in [(34, 200), (34, 10_000), (340, 200), (4, 1000)] {
             let (pages, least) = (settled(page_us, delay_us), delay_us / page_us);
             let most = WINDOW_MIN.max((delay_us + 2 * 2000 + 2 * PUSH * page_us) / page_us + 2 * PUSH);

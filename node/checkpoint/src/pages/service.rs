@@ -23,33 +23,33 @@ use super::store::Store;
 use super::takeover::{RespawnGuard, Takeover};
 use super::worker::{State, Worker};
 
-/// Batches from the source that wait for the service: 17 MiB at most.
+/// The most batches from the source that queue for the service: 17 MiB.
 const LINK_EVENTS_MAX: usize = 64;
 
-/// How often a caller who waits looks whether the service has ended.
+/// How often a blocked caller checks whether the service has ended.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// What a service needs.
+/// The settings and resources of a page service.
 pub struct Options {
     /// The directory of the images that the tasks are restored from.
     pub images: PathBuf,
     /// The guard's control socket.
     pub guard: PathBuf,
-    /// Starts another guard at the same control socket, one that takes over, when the first has died.
+    /// Starts a replacement guard at the same control socket after the guard has died.
     pub regard: RespawnGuard,
-    /// A file that is made before tasks are killed for lack of pages, as the guard does.
+    /// The marker file that the service, like the guard, creates before it kills tasks over lost pages.
     pub lost: PathBuf,
-    /// Pages that are here already.
+    /// The pages that the target already has.
     pub store: Box<dyn Store>,
-    /// Makes a connection to the source. It must end in bounded time.
+    /// Connects to the source. The call must return in bounded time.
     pub connect: Connect,
-    /// A connection over which nothing came for so long is recreated; a living source sends something twice a second.
+    /// Reconnect after this long without data on a connection. A live source sends at least twice a second.
     pub stale: Duration,
-    /// The source counts as silent when nothing came for so long, over any connection.
+    /// Report the source as silent after this long without data on any connection.
     pub silence: Duration,
 }
 
-/// A running service.
+/// The handle of a running page service.
 pub struct Service {
     shared: Arc<Shared>,
     breaker: Breaker,
@@ -59,10 +59,10 @@ pub struct Service {
 }
 
 impl Service {
-    /// Attaches to the guard and serves until no page is missing. When another service served before, goes on where it ended.
+    /// Attaches to the guard and starts threads that serve until no page is missing, continuing the work of any earlier service.
     ///
     /// # Errors
-    /// When no guard listens, it has another service, or is of another version.
+    /// When no guard listens, or the guard has another service or another protocol version.
     pub fn start(options: Options) -> Result<Self, ServiceError> {
         let (socket, history) = attach(&options.guard)?;
         let system = |what| {
@@ -93,11 +93,11 @@ impl Service {
         Ok(Self { shared, breaker, bell, events, thread: Some(thread) })
     }
 
-    /// Names a task that is killed, with all that die with it, when pages are missing for good. Name the first process of the
-    /// restored pid namespace, as soon as it is there: without it the guard can only keep threads waiting.
+    /// Registers a task to kill if pages are lost. Pass the init process of the restored pid namespace, whose death
+    /// kills the others, as soon as it exists: without it the guard can only keep threads blocked.
     ///
     /// # Errors
-    /// When the guard cannot be told.
+    /// When the message cannot be sent to the guard.
     pub fn protect(&self, pidfd: OwnedFd) -> Result<(), ServiceError> {
         let mut guard_link = self.shared.guard_link();
         send(&*guard_link.guard, &[GuardMessage::Protect], &[pidfd.as_fd()]).map_err(|_| ServiceError::GuardDied)?;
@@ -105,14 +105,14 @@ impl Service {
         Ok(())
     }
 
-    /// Sees to it that tasks wait for missing pages of memory that they share, too: CRIU asks the kernel for that with private
-    /// memory alone. To be called when CRIU holds all tasks at `post-restore`, before they may run.
+    /// Registers the tasks' shared memory with userfaultfd, since CRIU registers only private memory. Call this while
+    /// CRIU holds all tasks at `post-restore`, before they may run.
     ///
     /// # Errors
-    /// When the service has ended or ends for it: the tasks must not run.
+    /// When the service has ended, or the registration fails. The tasks must not run then.
     pub fn watch_shared(&self) -> Result<(), ServiceError> {
         let (tell, watched) = sync_channel(1);
-        // Not through the link's queue: it may be long, and the tasks are frozen.
+        // Bypass the link's queue: it may be long, and this wait adds to the downtime.
         *self.shared.caller() = Some(tell);
         self.bell.ring();
         while watched.recv_timeout(LOOK).is_err() {
@@ -123,20 +123,21 @@ impl Service {
         Ok(())
     }
 
-    /// Tells that CRIU holds all tasks at `post-restore`: all their memory is mapped by then, and they can be given every page
-    /// before they run. [`Progress::whole`] says when they have: from then on nobody asks the source for anything, whoever is
-    /// restarted. Without this, pages that nobody waits for come when the tasks run.
+    /// Tells the service that CRIU holds all tasks at `post-restore`, with all memory mapped, so that every page can be
+    /// filled before they run. [`Progress::whole`] reports completion; after that not even a restarted service needs
+    /// the source. Without this call, background fetching starts when the tasks run.
     pub fn tasks_are_held(&self) {
         self.shared.held.store(true, Ordering::Release);
     }
 
-    /// Tells that CRIU is about to let the held tasks run. What it says of that to a guard that dies is lost: from here on the tasks
-    /// may run, and another guard takes over. If they do not, since CRIU saw its death, CRIU ends them.
+    /// Tells the service that CRIU is about to release the held tasks. CRIU's own notice is lost if the guard dies, so
+    /// after this call the service assumes that the tasks may run, and replaces a dead guard. If CRIU notices the
+    /// guard's death instead, it kills the tasks.
     pub fn tasks_may_run(&self) {
         self.shared.released.store(true, Ordering::Release);
     }
 
-    /// How far it is.
+    /// The service's current counters and status.
     pub fn progress(&self) -> Progress {
         self.shared.progress()
     }
@@ -146,7 +147,7 @@ impl Service {
         self.events.recv_timeout(wait).ok()
     }
 
-    /// Whether it has ended, well or not.
+    /// Whether the service's thread has ended, successfully or not.
     pub fn ended(&self) -> bool {
         self.thread.as_ref().is_none_or(JoinHandle::is_finished)
     }
@@ -154,15 +155,15 @@ impl Service {
     /// Waits until no page is missing. The caller bounds the wait by [`Service::ended`], or ends it by [`Service::abandon`].
     ///
     /// # Errors
-    /// Why pages are missing still.
+    /// The error that ended the service while pages were missing.
     pub fn wait(mut self) -> Result<Progress, ServiceError> {
         self.join()?;
         Ok(self.progress())
     }
 
-    /// Gives the tasks up: the guard kills them.
+    /// Stops the service, and has the guard kill the tasks.
     pub fn abandon(mut self) {
-        // First, so that the guard's hanging up is not taken for its death.
+        // Set the flag first, so that the guard's hangup is not mistaken for its death.
         self.shared.stopped.store(true, Ordering::Release);
         let _ = send(&*self.shared.guard(), &[GuardMessage::Abandon], &[]);
         self.stop();
@@ -170,7 +171,7 @@ impl Service {
 
     fn join(&mut self) -> Result<(), ServiceError> {
         let ended = self.thread.take().map(JoinHandle::join);
-        // A panic in our own code: the guard does the rest.
+        // A panic of the thread counts as a stop: the guard still protects the tasks.
         ended.unwrap_or(Ok(Ok(()))).unwrap_or(Err(ServiceError::Stopped))
     }
 
@@ -182,7 +183,7 @@ impl Service {
 }
 
 impl Drop for Service {
-    /// Stops it. The guard waits for another service then.
+    /// Stops the service. The guard then waits for another one.
     fn drop(&mut self) {
         self.stop();
     }

@@ -22,32 +22,32 @@ pub(super) use fill::SharedSpace;
 pub(super) use windows::Windows;
 
 const FILE: &str = "godwit-shared.img";
-/// "gwsh"
+/// The image's magic number: "gwsh" in little-endian.
 pub(super) const MAGIC: u32 = 0x6873_7767;
-/// Runs and windows take some 20 bytes each.
+/// The image's size limit. Runs and windows take some 20 bytes each.
 const MAX_BYTES: u64 = 64 << 20;
 
-/// Memory that several tasks share.
+/// A shared anonymous memory object, and the tasks' mappings of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SharedMemory {
-    /// The pid in the images of the task that is its home.
+    /// The home task's pid in the images.
     pub home: i32,
-    /// The pages that hold something, by their addresses there; ascending.
+    /// The populated pages, by their addresses in the home task, in ascending order.
     pub runs: Vec<LazyRun>,
-    /// Where tasks have mapped it, the home among them.
+    /// The object's mappings in all tasks, including the home task.
     pub windows: Vec<Window>,
 }
 
-/// Where a task has mapped shared memory, or a part of it.
+/// One task's mapping of all or part of a shared memory object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Window {
     /// The task's pid in the images.
     pub pid: i32,
-    /// Where it begins there.
+    /// The mapping's start address in the task.
     pub address: u64,
-    /// How many pages it has.
+    /// The mapping's length in pages.
     pub pages: u64,
-    /// What its home has at `address`, it has here.
+    /// The address in the home task that corresponds to `address`.
     pub home: u64,
 }
 
@@ -81,7 +81,7 @@ struct WindowRecord {
     home: u64,
 }
 
-/// Writes what the images under `images` leave out of shared memory.
+/// Writes `godwit-shared.img`, the list of shared memory omitted from the dump, into the directory `images`.
 ///
 /// # Errors
 /// When the file cannot be written.
@@ -97,19 +97,19 @@ pub fn write(images: &Path, shared: &[SharedMemory]) -> Result<(), ImageError> {
     std::fs::write(&path, bytes).map_err(|source| ImageError::Write { path, source })
 }
 
-/// Reads it again; nothing if no shared memory was left out.
+/// Reads `godwit-shared.img` from the directory `images`. The list is empty if the dump omitted no shared memory.
 ///
 /// # Errors
-/// When the file cannot be read, or holds something else.
+/// When the file cannot be read or is malformed.
 pub fn read(images: &Path) -> Result<Vec<SharedMemory>, ImageError> {
     let path = images.join(FILE);
     if path.exists() { image::read(&path, MAX_BYTES, parse) } else { Ok(Vec::new()) }
 }
 
-/// Reads the bytes of such an image.
+/// Parses the bytes of a `godwit-shared.img`.
 ///
 /// # Errors
-/// Says what in the bytes cannot be.
+/// The first defect found in the image.
 pub fn parse(bytes: &[u8]) -> Result<Vec<SharedMemory>, Malformed> {
     let (mut records, mut all, mut total) = (Records::open(bytes, MAGIC)?, Vec::new(), 0);
     while let Some(record) = records.next_message::<SharedRecord>()? {

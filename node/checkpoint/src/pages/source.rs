@@ -18,13 +18,13 @@ use crate::dirty;
 use crate::precopy::Sent;
 use crate::saved::SavedMemory;
 
-/// Pages of a push that are sent before faults are looked at again: 1 ms at 1 Gbit/s.
+/// Pages of a push that are sent between two checks for faults: 1 ms at 1 Gbit/s.
 const PORTION: u64 = 32;
-/// A thread waits for one page at a time, and a process has at most 32,768 threads by default.
+/// The most queued faults. A thread waits for one page at a time, and a process has at most 32,768 threads by default.
 const FAULTS_MAX: usize = 1 << 16;
-/// Pushes that wait. A target has far fewer under way, see `pace`.
+/// The most queued pushes. A target keeps far fewer in flight: see `push_window`.
 const PUSHES_MAX: usize = 4096;
-/// How often an idle source shows that it lives.
+/// The interval of an idle source's keep-alives.
 const IDLE: Duration = Duration::from_millis(500);
 
 /// How a connection ended.
@@ -36,7 +36,7 @@ pub enum Ending {
     Lost,
 }
 
-/// Why a connection cannot go on.
+/// Why the page server ended a connection.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     /// The target breaks the protocol.
@@ -45,13 +45,13 @@ pub enum ServeError {
     /// A frozen task's memory cannot be read.
     #[error("read {pages} pages at {address:#x} of the frozen task {pid}; has it been killed?")]
     Memory {
-        /// The task, as this site counts.
+        /// The task's pid on this host.
         pid: i32,
-        /// Where the pages begin.
+        /// The address of the first page.
         address: u64,
-        /// How many they are.
+        /// The number of pages.
         pages: u64,
-        /// Why.
+        /// The error of the read.
         #[source]
         source: dirty::Error,
     },
@@ -62,12 +62,12 @@ pub enum ServeError {
 pub struct Server {
     tasks: HashMap<i32, Pid>,
     sent: Arc<Sent>,
-    /// Stands in for the tasks.
+    /// A saved checkpoint's memory, which is served in place of live tasks.
     saved: Option<SavedMemory>,
 }
 
 impl Server {
-    /// `tasks` maps each task's pid in CRIU's images to its pid here.
+    /// Creates a server for frozen tasks. `tasks` maps each task's pid in CRIU's images to its pid on this host.
     pub fn new(tasks: impl IntoIterator<Item = (i32, Pid)>) -> Self {
         Self { tasks: tasks.into_iter().collect(), sent: Arc::default(), saved: None }
     }
@@ -78,7 +78,7 @@ impl Server {
         Self { saved: Some(memory), ..Self::new([]) }
     }
 
-    /// What was pre-copied, and may hold still: it does not travel again then.
+    /// Sets the hashes of the pre-copied shared pages, so that unchanged ones are confirmed and not sent again.
     #[must_use]
     pub fn after(self, sent: Arc<Sent>) -> Self {
         Self { sent, ..self }
@@ -169,11 +169,11 @@ struct Run {
     pid: i32,
     address: u64,
     pages: u64,
-    /// The target has what was pre-copied of all of it.
+    /// The target holds pre-copied versions of all pages of the run.
     had: bool,
 }
 
-/// What is asked for, and not answered yet.
+/// The target's unanswered requests.
 #[derive(Default)]
 struct Queue {
     waiting: Mutex<Waiting>,
@@ -191,7 +191,7 @@ struct Waiting {
 
 impl Queue {
     fn lock(&self) -> MutexGuard<'_, Waiting> {
-        // Every change of it is complete in itself.
+        // A poisoned lock is usable: every single update leaves the queue consistent.
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -206,7 +206,7 @@ impl Queue {
         self.filled.notify_one();
     }
 
-    /// What to send next: a run, or `Some(None)` a sign of life. `None` when the target asks no more.
+    /// Waits for the next run to send. Returns `Some(None)` if a keep-alive is due, and `None` once the requests have ended.
     fn next(&self) -> Option<Option<Run>> {
         let mut waiting = self.lock();
         loop {
@@ -286,11 +286,11 @@ mod tests {
     fn pages_that_their_task_may_not_touch_are_served() {
         let size = 2 * page_bytes();
         let (length, rights) = (size.try_into().unwrap(), ProtFlags::PROT_READ | ProtFlags::PROT_WRITE);
-        // SAFETY: a new mapping, used here alone.
+        // SAFETY: the kernel chooses the address, so the new mapping replaces no memory in use.
         let at = unsafe { mmap_anonymous(None, length, rights, MapFlags::MAP_PRIVATE) }.unwrap();
-        // SAFETY: it has so many bytes, and may be written.
+        // SAFETY: the mapping is writable and `size` bytes long.
         unsafe { at.cast::<u8>().write_bytes(7, size) };
-        // SAFETY: from here on the kernel alone reads it.
+        // SAFETY: the range is this test's own mapping, and only the kernel reads it afterwards.
         unsafe { mprotect(at, size, ProtFlags::PROT_NONE) }.unwrap();
         let run = Run { pid: 1, address: at.addr().get() as u64, pages: 2, had: false };
         let (mut content, mut batcher) = (vec![0; size], Batcher::new().unwrap());

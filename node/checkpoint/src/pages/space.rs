@@ -12,46 +12,46 @@ use super::image::LazyRun;
 use super::page_size;
 use super::shared::Windows;
 
-/// Pages around a fault: programs read on more often than back.
+/// Pages to request after and before a faulted one. Programs read forwards more often than backwards.
 const AHEAD: u64 = 64;
 const BEHIND: u64 = 16;
-/// Faults whose neighbourhood is still to be asked for. Older ones are forgotten: the walk by address finds those pages.
+/// The most queued ranges around recent faults. Older ones are dropped; the scan by address finds their pages.
 const HOT_MAX: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Page {
-    /// At the source.
+    /// The page is at the source, and has not been requested.
     Missing,
-    /// In the local store.
+    /// The page is in the local store.
     Stored,
-    /// Asked for in a push.
+    /// The page was requested in a push.
     Pushed,
-    /// Asked for by a fault.
+    /// The page was requested for a fault.
     Faulted,
-    /// In the process.
+    /// The page has been filled into the process.
     Present,
 }
 
 const STATES: usize = Page::Present as usize + 1;
 
-/// What to do about a fault.
+/// The action that a page fault needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// No page of ours lies there: the process had none either, so it reads zeros.
+    /// Fill with zeros: the address has no content to restore.
     Zero,
-    /// The page is there already.
+    /// Wake the thread: the page is already present.
     Wake,
     /// The local store has the page with this image address.
     Store(u64),
     /// Ask the source for the page with this image address.
     Ask(u64),
-    /// It is asked for in a push: have it sent before its turn.
+    /// The page with this image address is part of a pending push: ask the source to send it first.
     Hurry(u64),
-    /// It was asked for already.
+    /// Do nothing: an earlier fault has requested the page.
     Wait,
 }
 
-/// A run of pages that follow one another in both addresses.
+/// A run of pages that are contiguous in both their image and their current addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Run {
     pub current: u64,
@@ -71,25 +71,25 @@ impl Segment {
     }
 }
 
-/// The pages of one address space that were missing at first.
+/// The state of each lazy page of one address space.
 #[derive(Debug, Clone)]
 pub(super) struct Space {
-    /// By current address; they do not overlap.
+    /// The segments by current address. They do not overlap.
     segments: BTreeMap<u64, Segment>,
-    /// Image address of each segment, to its current one.
+    /// Maps each segment's image address to its current address.
     current: BTreeMap<u64, u64>,
-    /// How many pages are in each state: what there is none of is not looked for, through gigabytes and with every page.
+    /// The number of pages in each state. It avoids scanning gigabytes, after every page, for a state that no page has.
     count: [u64; STATES],
     hot: VecDeque<Range<u64>>,
-    /// Where the walk by address goes on: for what is asked for, and for what the store has.
+    /// The addresses at which the scans resume: for pages to request, and for pages in the store.
     push_from: u64,
     store_from: u64,
-    /// Memory that it shares with others, whose pages are not counted here.
+    /// The address space's shared mappings, whose pages are tracked separately.
     pub windows: Windows,
 }
 
 impl Space {
-    /// `stored` are the image addresses of the pages that the local store has.
+    /// Tracks the pages of `runs`. `stored` has the image addresses of those in the local store.
     pub fn new(runs: &[LazyRun], stored: &[Range<u64>]) -> Self {
         let mut space = Self {
             segments: BTreeMap::new(),
@@ -110,12 +110,12 @@ impl Space {
         space
     }
 
-    /// Pages that are not in the process yet.
+    /// The number of pages that are not filled yet.
     pub fn missing(&self) -> u64 {
         self.count[..Page::Present as usize].iter().sum()
     }
 
-    /// A thread waits for the page at the current address `address`.
+    /// Records a fault at the current address `address`, and returns the action that it needs.
     pub fn fault(&mut self, address: u64) -> Fault {
         let Some((image, page)) = self.page_mut(address) else { return Fault::Zero };
         let answer = match *page {
@@ -149,21 +149,21 @@ impl Space {
         Some(self.asked(run))
     }
 
-    /// A run is asked for in a push.
+    /// Marks a run as requested in a push, and returns it.
     pub fn asked(&mut self, run: Run) -> Run {
         self.mark(run.image..run.image + run.pages * page_size(), |_| Page::Pushed);
         run
     }
 
-    /// The next run that the store has, at most `most` pages, of those that missed at most `longest` at first. It is given again
-    /// until it is present.
+    /// The next run of at most `most` stored pages, skipping segments of more than `longest` pages. The same run is
+    /// returned until it is marked present.
     pub fn next_stored(&mut self, most: u64, longest: u64) -> Option<Run> {
         let run = self.walk(self.store_from, Page::Stored, most, longest)?;
         self.store_from = run.current;
         Some(run)
     }
 
-    /// Where the pages of an image range lie now that are still missing, in runs.
+    /// The runs of an image range that are still missing, with their current addresses.
     pub fn locate(&self, image: u64, pages: u64) -> Vec<Run> {
         let range = image..image + pages * page_size();
         let mut runs: Vec<Run> = Vec::new();
@@ -187,56 +187,56 @@ impl Space {
         runs
     }
 
-    /// These pages, by image address, are in the process now.
+    /// Marks pages as filled, by image address.
     pub fn present(&mut self, image: u64, pages: u64) {
         self.mark(image..image + pages * page_size(), |_| Page::Present);
     }
 
-    /// The store turned out to have these pages, which were asked for.
+    /// Marks requested pages as stored, after the source has confirmed their pre-copied versions.
     pub fn stored(&mut self, image: u64, pages: u64) {
         self.mark(image..image + pages * page_size(), |_| Page::Stored);
     }
 
-    /// The store turned out not to have these pages: the source has.
+    /// Marks pages that could not be read from the store as missing, so that they are requested from the source.
     pub fn not_stored(&mut self, image: u64, pages: u64) {
         self.mark(image..image + pages * page_size(), |page| if page == Page::Stored { Page::Missing } else { page });
         self.push_from = 0;
     }
 
-    /// There is a new connection, on which nothing was asked for yet.
+    /// Marks all requested pages as missing again, since a new connection has no pending requests.
     pub fn reconnected(&mut self) {
         let asked = |page| if matches!(page, Page::Pushed | Page::Faulted) { Page::Missing } else { page };
         self.mark(0..u64::MAX, asked);
         self.push_from = 0;
     }
 
-    /// The address space of a child that was forked now. What is asked for serves both.
+    /// The state of a newly forked child. Pending requests serve both parent and child.
     pub fn fork(&self) -> Self {
         self.clone()
     }
 
-    /// The process gave up the pages of a range: what lies there from now on is not ours. Shared memory is what it was.
+    /// Stops tracking a range that the process freed (`madvise`), so that it is never filled. Shared mappings are unaffected.
     pub fn remove(&mut self, range: Range<u64>) {
         self.take(range);
     }
 
-    /// The process unmapped a range.
+    /// Stops tracking a range that the process unmapped, including its shared mappings.
     pub fn unmap(&mut self, range: Range<u64>) {
         self.windows.unmap(&range);
         self.take(range);
     }
 
-    /// Whether the page with this image address was missing at first, and lies somewhere still.
+    /// Whether the page with this image address is tracked: it was lazy, and has not been freed or unmapped.
     pub fn has(&self, image: u64) -> bool {
         self.overlapping(image..image + page_size()).next().is_some()
     }
 
-    /// The process moved a mapping.
+    /// Applies an `mremap`: moves the tracked pages to their new addresses.
     pub fn remap(&mut self, from: u64, to: u64, bytes: u64) {
         let (Some(from_end), Some(to_end)) = (from.checked_add(bytes), to.checked_add(bytes)) else { return };
         self.windows.remap(from..from_end, to);
         let moved = self.take(from..from_end);
-        // What was mapped there before has ended, whether or not we have heard of it.
+        // The move replaces any mapping at the destination, whether or not its unmap event has arrived.
         self.take(to..to_end);
         for (current, segment) in moved {
             self.insert(current - from + to, segment);
@@ -250,7 +250,7 @@ impl Space {
         self.segments.insert(current, segment);
     }
 
-    /// Takes out what lies in `range`, cutting the segments at its ends.
+    /// Removes and returns the segments in `range`, splitting those that cross its ends.
     fn take(&mut self, range: Range<u64>) -> Vec<(u64, Segment)> {
         let first = self.segments.range(..=range.start).next_back().map_or(range.start, |(current, _)| *current);
         let touched: Vec<u64> = self
@@ -302,7 +302,7 @@ impl Space {
         for (current, part) in parts {
             let Some(segment) = self.segments.get_mut(&current) else { continue };
             for page in &mut segment.pages[index(part.start - segment.image)..index(part.end - segment.image)] {
-                // What is present stays so: a page that is missing again would be filled with what it was.
+                // A present page stays present: otherwise it could be filled again with its stale content from the freeze.
                 if *page != Page::Present {
                     self.count[*page as usize] -= 1;
                     *page = next(*page);
@@ -312,7 +312,7 @@ impl Space {
         }
     }
 
-    /// The first run of pages in state `wanted` from `start` on, going round once.
+    /// The first run of pages in state `wanted` from `start` on, wrapping around once.
     fn walk(&self, start: u64, wanted: Page, most: u64, longest: u64) -> Option<Run> {
         if self.count[wanted as usize] == 0 {
             return None;
@@ -336,7 +336,7 @@ impl Space {
     }
 }
 
-/// A page's place in a segment. Segments hold what [`super::image`] lets through, far below what `usize` counts.
+/// Converts a byte offset in a segment to a page index. The limits of [`super::image`] keep segments far below `usize::MAX`.
 fn index(offset: u64) -> usize {
     usize::try_from(offset / page_size()).unwrap_or(usize::MAX)
 }
@@ -433,7 +433,7 @@ mod tests {
     }
 
     proptest! {
-        /// The model is one entry a page: current address to image address, and whether it is present.
+        /// Compares `Space` with a model that maps each page's current address to its image address and presence.
         #[test]
         fn every_page_is_where_a_page_by_page_model_has_it(steps in steps()) {
             let mut space = space(&[(2, 20), (22, 10), (40, 24)]);

@@ -8,43 +8,43 @@ use std::time::Duration;
 
 use super::error::WireError;
 
-/// How far a service is. Pages are of 4,096 bytes; forked children count their own.
+/// The counters and status of a page service. Pages have the kernel's size; a forked child's pages count separately.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Progress {
-    /// Pages that were not there when the tasks arrived.
+    /// Pages that were missing when their tasks were handed to the service.
     pub lazy: u64,
     /// Pages still missing, in all tasks.
     pub missing: u64,
     /// Pages filled from the local store.
     pub by_store: u64,
-    /// Pages filled because a thread waited, from the source.
+    /// Pages fetched from the source because a thread faulted on them.
     pub by_fault: u64,
-    /// Pages filled ahead of need, from the source.
+    /// Pages fetched from the source in the background.
     pub by_push: u64,
-    /// Pages that were there already when they were to be filled.
+    /// Pages that the kernel reported as already present when the service tried to fill them.
     pub there: u64,
     /// Bytes received from the source, as they came over the wire.
     pub wire_bytes: u64,
-    /// Over the batches of pages that came since the tasks may run: the BLAKE3 of the one before and of the next batch's own; zeros
-    /// if none came.
+    /// A hash chain over the batches received since the tasks were released: each link is the BLAKE3 of the previous
+    /// link and the batch's hash. Zeros if there was no such batch.
     pub late_root: [u8; 32],
-    /// Threads' waits that ended: for how many pages, how long in all, and the longest.
+    /// The number of completed waits of threads for a missing page.
     pub stalls: u64,
-    /// See `stalls`.
+    /// The total duration of the waits in `stalls`.
     pub stalled: Duration,
-    /// See `stalls`.
+    /// The longest of the waits in `stalls`.
     pub longest_stall: Duration,
-    /// Times that a task forked, or moved, unmapped or gave up memory while pages were missing.
+    /// Times that a task forked, or moved, unmapped or freed memory while pages were missing.
     pub changes: u64,
-    /// Guards that took over from one that had died.
+    /// The number of times that a dead guard was replaced.
     pub guards: u64,
     /// Restored tasks that were zombies.
     pub zombies: u64,
     /// CRIU has handed over all tasks.
     pub restored: bool,
-    /// No page is missing, though the tasks are held still: see [`Service::tasks_are_held`](super::Service::tasks_are_held).
+    /// No page is missing, though CRIU may still hold the tasks: see [`Service::tasks_are_held`](super::Service::tasks_are_held).
     pub whole: bool,
-    /// No page is missing, and the tasks run on by themselves.
+    /// No page is missing, and the tasks run without the service and the guard.
     pub finished: bool,
 }
 
@@ -72,14 +72,15 @@ impl Progress {
     }
 }
 
-/// What the caller should know at once.
+/// A change in the connection to the source, which the service reports to its caller.
 #[derive(Debug)]
 pub enum Event {
-    /// Nothing came from the source for `Options::silence` while pages are missing: freeze the tasks until it is back.
+    /// The source sent nothing for `Options::silence` while pages are missing. The caller should freeze the tasks until
+    /// it is back.
     SourceSilent,
     /// The source is back after a silence.
     SourceBack,
-    /// A connection ended; another is made.
+    /// A connection to the source ended; the service reconnects.
     ConnectionLost(WireError),
 }
 
@@ -90,7 +91,7 @@ pub(super) struct Shared {
     pub held: AtomicBool,
     pub released: AtomicBool,
     pub stopped: AtomicBool,
-    /// Waits until the tasks wait for shared memory.
+    /// The reply channel of a caller that waits for shared memory to be registered with userfaultfd.
     caller: Mutex<Option<SyncSender<()>>>,
 }
 
@@ -138,7 +139,7 @@ impl Shared {
         lock(&self.caller)
     }
 
-    /// While it is borrowed, no other guard takes over.
+    /// Locks the connection to the guard. The guard cannot be replaced while the lock is held.
     pub fn guard_link(&self) -> MutexGuard<'_, GuardLink> {
         lock(&self.guard_link)
     }

@@ -7,38 +7,37 @@ use std::sync::Arc;
 
 use super::{page_bytes, page_size};
 
-/// Pages of frozen tasks that the target has already, by the task's pid in the images and the address that they had.
+/// Pages of frozen tasks that the target already has, keyed by the task's pid in the images and the address at the freeze.
 ///
-/// It must have only pages whose content is what they had when the task was frozen.
+/// A store's ranges must list only pages that have their content at the freeze.
 pub trait Store: Send {
-    /// Address ranges of the task's pages that it has: aligned to pages.
+    /// The page-aligned address ranges that the store has for this task.
     fn ranges(&self, pid: i32) -> Vec<Range<u64>>;
 
-    /// Fills `into`, a whole number of pages inside one of its ranges, with the pages from `address` on.
+    /// Reads the pages from `address` on. `into` must cover a whole number of pages inside one of the store's ranges.
     ///
     /// # Errors
-    /// When a page cannot be had after all, or is damaged: it is asked from the source then.
+    /// When a page is absent or damaged. The service then requests it from the source.
     fn read(&self, pid: i32, address: u64, into: &mut [u8]) -> io::Result<()>;
 
-    /// Whether these pages, inside one of its ranges, are known to hold zeros: they take no memory then.
+    /// Whether these stored pages are known to be all zeros, so that they can be filled without allocating memory.
     fn zeros(&self, _pid: i32, _address: u64, _pages: u64) -> bool {
         false
     }
 
-    /// Whether it has something for all of these pages that the source has sent, which may be what they hold still: it is asked.
+    /// Whether the store has a pre-copied, possibly stale version of all these pages, which the source can confirm.
     fn had(&self, _pid: i32, _address: u64, _pages: u64) -> bool {
         false
     }
 
-    /// These pages are where they belong: what they take here is of no more use. If they are wanted again after all, the source
-    /// is asked.
+    /// Tells the store that these pages were filled and may be freed. If they are needed again, they come from the source.
     fn placed(&mut self, _pid: i32, _address: u64, _pages: u64) {}
 
-    /// The tasks run: what could wait until then can be done.
+    /// Tells the store that the tasks have resumed, so that it can do work that it postponed during the downtime.
     fn tasks_run(&mut self) {}
 }
 
-/// Pages by content, in memory: equal pages take place once.
+/// An in-memory [`Store`] that keeps one copy of equal pages.
 #[derive(Debug, Default, Clone)]
 pub struct MemoryStore {
     pages: BTreeMap<(i32, u64), blake3::Hash>,
@@ -46,19 +45,19 @@ pub struct MemoryStore {
 }
 
 impl MemoryStore {
-    /// Keeps a page of a task, in place of an earlier content of it.
+    /// Stores a page of a task, replacing any earlier version.
     pub fn insert(&mut self, pid: i32, address: u64, content: &[u8]) {
         let hash = blake3::hash(content);
         self.contents.entry(hash).or_insert_with(|| content.into());
         self.pages.insert((pid, address), hash);
     }
 
-    /// Forgets a page: its task has written it since.
+    /// Removes a page that its task has written since it was stored.
     pub fn remove(&mut self, pid: i32, address: u64) {
         self.pages.remove(&(pid, address));
     }
 
-    /// Whether it has a page of this range.
+    /// Whether the store has any page of the task in `range`.
     pub(super) fn overlaps(&self, pid: i32, range: &Range<u64>) -> bool {
         self.pages.range((pid, range.start)..(pid, range.end)).next().is_some()
     }

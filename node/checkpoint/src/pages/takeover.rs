@@ -22,7 +22,7 @@ use super::shared::SharedSpace;
 use super::uffd::{Event, RawEvent};
 use super::worker::{TICK_MS, Worker};
 
-/// A guard that takes over may be killed meanwhile, as the one before was.
+/// Attempts to respawn the guard: a replacement may be killed during the takeover too.
 const TRIES: u32 = 3;
 
 /// Starts a replacement for a dead guard. The new guard listens when this returns.
@@ -30,21 +30,22 @@ pub type RespawnGuard = Box<dyn FnMut() -> io::Result<()> + Send>;
 
 /// The resources for replacing a dead guard.
 pub(super) struct Takeover {
-    /// The control socket of guards.
+    /// The guard's control socket.
     pub path: PathBuf,
     pub start: RespawnGuard,
     pub event_page: EventPage,
-    /// By which a guard opens the event page.
+    /// The memfd through which a guard maps the event page.
     pub memory: OwnedFd,
-    /// Made before tasks are killed.
+    /// The marker file that is created before tasks are killed over lost pages.
     pub lost: PathBuf,
 }
 
 impl Takeover {
-    /// What the guard took of a space's events and could not tell any more. Faults are not among it: who waits is woken.
+    /// The events of address space `id` that the dead guard read but did not forward. Faults are omitted, because their
+    /// threads are woken and fault again.
     pub fn taken(&mut self, id: u64) -> Result<Vec<GuardMessage>, ServiceError> {
         let message = |told| match told {
-            // The child's descriptor was closed with the guard: its missing pages are zeros now.
+            // The child's userfaultfd was closed when the guard died, so its missing pages read as zeros.
             RawEvent::Fork(_) | RawEvent::Event(Event::Fork(_)) => Err(ServiceError::GuardDied),
             RawEvent::Event(Event::Fault(_)) => Ok(None),
             RawEvent::Event(Event::Remap { from, to, bytes }) => Ok(Some(GuardMessage::Remap { id, from, to, bytes })),
@@ -56,10 +57,10 @@ impl Takeover {
 }
 
 impl Worker {
-    /// The guard has died: starts another, and hands it the tasks and what has happened to them.
+    /// Replaces a dead guard, and hands the new one the tasks' descriptors and the event log.
     ///
     /// # Errors
-    /// [`ServiceError::GuardDied`] when there is no other, and before the tasks may run: CRIU fails then.
+    /// [`ServiceError::GuardDied`] if no replacement starts, or if the tasks may not run yet: CRIU's restore fails then.
     pub(super) fn respawn_guard(&mut self) -> Result<(), ServiceError> {
         if !self.may_run()? || self.state.history > 0 || self.shared.stopped() {
             return Err(ServiceError::GuardDied);
@@ -74,19 +75,19 @@ impl Worker {
         }
         self.state.progress.guards += 1;
         for served in self.state.spaces.values_mut() {
-            // Faults that the dead guard took are told again.
+            // Wake all threads, so that they repeat the faults that the dead guard consumed.
             served.waiting.clear();
             let woken = served.uffd.wake_all();
             woken.map_err(|source| ServiceError::System { what: "wake waiting threads", source })?;
         }
         self.state.shared.iter_mut().for_each(SharedSpace::woken);
-        // Nobody else would say it.
+        // The new guard has no connection to CRIU, so it cannot report the end of the restore.
         self.state.progress.restored = true;
         self.all_is_mapped();
         Ok(())
     }
 
-    /// Whether the tasks run, or will unless CRIU ends them, and all of them are known.
+    /// Whether CRIU has handed over all tasks, and they run or will run unless CRIU kills them.
     fn may_run(&self) -> Result<bool, ServiceError> {
         Ok(self.state.progress.restored || self.shared.released() && self.all_are_here()?)
     }
@@ -99,7 +100,7 @@ impl Worker {
         })?;
         let (guard, _) = attach(&self.takeover.path)?;
         let told = |sent: Result<(), Errno>| sent.map_err(|_| ServiceError::GuardDied);
-        // It says that restore has finished, with nothing to go by.
+        // Discard the `Finished` that a guard without a CRIU socket sends to every service that attaches.
         told(receive(&guard, MsgFlags::empty()).map(drop))?;
         told(send(&guard, &[GuardMessage::EventPage], &[self.takeover.memory.as_fd()]))?;
         for message in &self.state.event_log {
@@ -121,7 +122,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Nobody holds the tasks' descriptors but we: ours stay open until the tasks are dead.
+    /// Kills the tasks and waits for their death. With no guard, only the service's userfaultfds keep them from reading zeros.
     pub(super) fn kill_tasks(&mut self) {
         if let Err(error) = File::create(&self.takeover.lost) {
             tracing::error!(%error, "cannot create the marker file for tasks killed over lost pages");

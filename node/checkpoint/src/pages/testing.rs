@@ -20,7 +20,7 @@ pub(crate) const FORMATS: [Format; 6] = [
     Format { read: lazy_runs, sample: lazy_pages_in_a_mapping },
     Format {
         read: |bytes| shared::parse(bytes).is_ok(),
-        // Two pages at 0x1000 in task 1, and its window on them.
+        // The sample has two shared pages at 0x1000 in task 1, and that task's mapping of them.
         sample: || {
             let record = b"\x08\x01\x12\x05\x08\x80\x20\x10\x02\x1a\x0a\x08\x01\x10\x80\x20\x18\x02\x20\x80\x20";
             image::encode(shared::MAGIC, [record.to_vec()])
@@ -62,7 +62,7 @@ fn prefetched_pages(plain: &[u8]) -> bool {
     prefetch::unpack(&packed, Box::new(MemoryStore::default())).map(|store| check(&*store)).is_ok()
 }
 
-/// The length of an `mm-PID.img` in one byte, that image, and a `pagemap-PID.img`.
+/// Parses input that consists of the length of an `mm-PID.img` in one byte, that image, and a `pagemap-PID.img`.
 fn lazy_runs(bytes: &[u8]) -> bool {
     let images = bytes.split_first().and_then(|(length, both)| both.split_at_checked(usize::from(*length)));
     let Some((mm, pagemap)) = images else { return false };
@@ -75,7 +75,7 @@ fn lazy_runs(bytes: &[u8]) -> bool {
     true
 }
 
-/// Two pages at 0x1000.
+/// A sample for `lazy_runs`: two lazy pages at 0x1000.
 fn lazy_pages_in_a_mapping() -> Vec<u8> {
     let mm = image::encode(MM_MAGIC, [b"\x72\x0a\x08\x80\x20\x10\x80\x60\x30\x22\x38\x01".to_vec()]);
     let pagemap = image::encode(PAGEMAP_MAGIC, [b"\x08\x01".to_vec(), b"\x08\x80\x20\x20\x02\x28\x02".to_vec()]);

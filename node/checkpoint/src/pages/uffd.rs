@@ -10,9 +10,9 @@ use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use super::{page_size, zero_page};
 use crate::dirty::kernel::abi;
 
-/// Bytes of one message that a userfaultfd gives.
+/// The size of `struct uffd_msg` in bytes.
 pub(super) const MESSAGE: usize = 32;
-/// Messages that one read takes: a fork carries a descriptor, and a socket passes at most 253 at once (man 7 unix).
+/// The most messages in one read: a fork event carries a descriptor, and a socket passes at most 253 at once (unix(7)).
 pub(super) const MESSAGES_MAX: usize = 64;
 
 mod ioctl {
@@ -48,39 +48,39 @@ pub struct Zeroed {
     zeropage: i64,
 }
 
-/// What happened to an address space.
+/// A userfaultfd event of one address space.
 #[derive(Debug)]
 pub(super) enum Event {
     /// A thread waits for the page at this address.
     Fault(u64),
     /// The process forked: the child's address space has this descriptor.
     Fork(OwnedFd),
-    /// A mapping moved.
+    /// The process moved a mapping (`mremap`).
     Remap { from: u64, to: u64, bytes: u64 },
-    /// Pages were given up: they read as zeros from now on.
+    /// The process freed pages (`madvise`); private ones read as zeros afterwards.
     Remove(Range<u64>),
-    /// A mapping ended.
+    /// The process unmapped a range.
     Unmap(Range<u64>),
 }
 
-/// How filling a run of pages went.
+/// The result of one `UFFDIO_COPY` or `UFFDIO_ZEROPAGE`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Filled {
-    /// This many bytes from the start are there now, and whoever waited for them runs.
+    /// This many bytes from the start of the run were filled, and their waiters woken.
     Bytes(u64),
-    /// The first page was there before; whoever waits for it was woken.
+    /// The first page was present already (`EEXIST`).
     There,
-    /// An event is under way in the process: read it, then try again.
+    /// The process has a pending event (`EAGAIN`): read the event, then retry.
     Again,
-    /// No mapping that this descriptor watches holds the whole run.
+    /// No single mapping registered with this userfaultfd contains the whole run (`ENOENT`).
     NotMapped,
-    /// The process has no more memory (its cgroup's limit): try again later.
+    /// The process is at its cgroup's memory limit (`ENOMEM`): retry later.
     NoMemory,
-    /// The address space has ended.
+    /// The address space is gone: its process has exited or called `exec`.
     Dead,
 }
 
-/// One address space whose missing pages we fill.
+/// The userfaultfd of one address space.
 #[derive(Debug)]
 pub(super) struct Uffd(OwnedFd);
 
@@ -92,11 +92,11 @@ impl Uffd {
         Ok(Self(fd))
     }
 
-    /// From now on whoever touches a missing page of `range`, which is mapped, waits for it.
+    /// Registers the mapped `range` in missing mode, so that a thread that touches a missing page blocks.
     pub fn watch(&self, range: Range<u64>) -> Result<(), Errno> {
         const MISSING: u64 = 1;
         let mut call = abi::Register { start: range.start, length: range.end - range.start, mode: MISSING, ioctls: 0 };
-        // SAFETY: the kernel writes to `call` alone in this process.
+        // SAFETY: `call` is a valid `uffdio_register` during the ioctl, and the kernel writes no other memory of this process.
         unsafe { abi::register(self.0.as_raw_fd(), &raw mut call) }.map(drop)
     }
 
@@ -105,8 +105,8 @@ impl Uffd {
         debug_assert!((content.len() as u64).is_multiple_of(page_size()) && !content.is_empty());
         let mut call =
             Copied { dst: address, src: content.as_ptr() as u64, len: content.len() as u64, mode: 0, copy: 0 };
-        // SAFETY: the kernel reads `len` bytes from `src`, which is `content`, borrowed during the call, and writes to
-        // `call` alone in this process; what it writes to the other process is that one's missing pages.
+        // SAFETY: `src` and `len` describe `content`, which is borrowed during the ioctl. In this process the kernel
+        // writes only `call`, a valid `uffdio_copy`; `dst` names missing pages of the other process.
         let done = unsafe { ioctl::copy(self.0.as_raw_fd(), &raw mut call) };
         outcome(done, call.copy)
     }
@@ -114,7 +114,7 @@ impl Uffd {
     /// Fills `bytes` from `address` on with zero pages.
     pub fn zero(&self, address: u64, bytes: u64) -> Result<Filled, Errno> {
         let mut call = Zeroed { range: Span { start: address, len: bytes }, mode: 0, zeropage: 0 };
-        // SAFETY: the kernel writes to `call` alone in this process.
+        // SAFETY: `call` is a valid `uffdio_zeropage` during the ioctl, and the kernel writes no other memory of this process.
         let done = unsafe { ioctl::zeropage(self.0.as_raw_fd(), &raw mut call) };
         outcome(done, call.zeropage)
     }
@@ -126,33 +126,33 @@ impl Uffd {
             None => self.zero(address, pages * page_size()),
         };
         match call()? {
-            // The page may have moved during the call: since Linux 6.9 the kernel looks for its mapping before it minds events.
-            // While that one is unread, the second call says `Again`.
+            // The page may have moved during the call: since Linux 6.9 the kernel looks up the mapping before it checks
+            // for pending events. If a remap event is unread, the second call returns `Again`.
             Filled::NotMapped if pages == 1 => call(),
             filled => Ok(filled),
         }
     }
 
-    /// Has all threads that wait for a page in `range` look again.
+    /// Wakes all threads that wait for a page in `range`, so that they retry the access.
     pub fn wake(&self, range: Range<u64>) -> Result<(), Errno> {
         let mut span = Span { start: range.start, len: range.end - range.start };
-        // SAFETY: the kernel only reads `span`.
+        // SAFETY: `span` is a valid `uffdio_range` during the ioctl, and the kernel only reads it.
         unsafe { ioctl::wake(self.0.as_raw_fd(), &raw mut span) }.map(drop)
     }
 
-    /// Has all threads that wait for any page look again.
+    /// Wakes all threads that wait for a page of this address space, so that they retry the access.
     pub fn wake_all(&self) -> Result<(), Errno> {
-        // From the lowest address that may be mapped.
+        // The range starts at the lowest address that may be mapped (`vm.mmap_min_addr`).
         to_the_end(|end| self.wake(0x1_0000..end))
     }
 
-    /// Whether the address space still lives.
+    /// Whether the address space still exists.
     pub fn lives(&self) -> bool {
-        // Below what any linker uses: nothing is registered there, so that a living one answers "not mapped".
+        // Probe an address below any that linkers use: nothing is registered there, so a live process gives `NotMapped`.
         !matches!(self.copy(0x1_0000, zero_page()), Ok(Filled::Dead))
     }
 
-    /// Takes what happened since the last call, as much as `messages` has room for.
+    /// Reads as many pending events as fit into `messages`, without blocking.
     pub fn read(&self, messages: &mut [u8]) -> Result<Vec<Event>, Errno> {
         match nix::unistd::read(&self.0, messages) {
             Ok(bytes) => Ok(messages[..bytes].as_chunks().0.iter().filter_map(event).collect()),
@@ -168,15 +168,15 @@ impl AsFd for Uffd {
     }
 }
 
-/// Calls with the end of all addresses, beyond which the kernel refuses any range: that of arm64, of x86-64, and of
-/// arm64 with page tables of three levels.
+/// Tries `call` with each possible end of the user address space, since the kernel refuses a range beyond it: that of
+/// arm64, of x86-64, and of arm64 with three-level page tables.
 fn to_the_end(call: impl Fn(u64) -> Result<(), Errno>) -> Result<(), Errno> {
     let ends = [1 << 48, 0x7fff_ffff_f000, 1 << 39];
     ends.into_iter().map(call).find(|done| *done != Err(Errno::EINVAL)).unwrap_or(Err(Errno::EINVAL))
 }
 
 fn outcome(done: Result<i32, Errno>, filled: i64) -> Result<Filled, Errno> {
-    // A call that stops half-way fails, but says how far it came.
+    // An ioctl that fills only part of the range fails, but reports the bytes that it filled.
     if let Ok(bytes @ 1..) = u64::try_from(filled) {
         return Ok(Filled::Bytes(bytes));
     }
@@ -186,17 +186,17 @@ fn outcome(done: Result<i32, Errno>, filled: i64) -> Result<Filled, Errno> {
         Err(Errno::EAGAIN | Errno::EINTR) => Ok(Filled::Again),
         Err(Errno::ENOENT) => Ok(Filled::NotMapped),
         Err(Errno::ENOMEM) => Ok(Filled::NoMemory),
-        // ENOSPC until Linux 4.13.
+        // Before Linux 4.13, a dead process gives ENOSPC in place of ESRCH.
         Err(Errno::ESRCH | Errno::ENOSPC) => Ok(Filled::Dead),
         Err(errno) => Err(errno),
     }
 }
 
-/// `struct uffd_msg`: an event number, seven reserved bytes, up to three words.
+/// Decodes a `struct uffd_msg` that this process has read: an event number, seven reserved bytes, up to three words.
 fn event(message: &[u8; MESSAGE]) -> Option<Event> {
     match raw_event(message)? {
         RawEvent::Fork(raw) => {
-            // SAFETY: the kernel made this descriptor in this process when the message was read, for its reader alone.
+            // SAFETY: the kernel installed this descriptor when this process read the message, and nothing else owns it.
             Some(Event::Fork(unsafe { OwnedFd::from_raw_fd(raw) }))
         }
         RawEvent::Event(event) => Some(event),
@@ -206,7 +206,7 @@ fn event(message: &[u8; MESSAGE]) -> Option<Event> {
 /// A decoded userfaultfd message, which another process may have read.
 pub(super) enum RawEvent {
     Event(Event),
-    /// A fork; the descriptor is one of the reader's.
+    /// A fork. The child's descriptor is valid only in the process that read the message.
     Fork(RawFd),
 }
 

@@ -46,39 +46,39 @@ use super::{page_bytes, page_size, zero_page};
 
 const GREETING: [u8; 9] = *b"gwpages\0\x02";
 
-/// Raw pages in one batch. At 1 Gbit/s this is 2 ms.
+/// The most raw pages in one batch: 2 ms at 1 Gbit/s.
 pub(crate) const BATCH_PAGES_MAX: usize = 64;
-/// Pages that one push asks for, or one entry of zeros stands for.
+/// The most pages that one push requests, or one entry covers.
 pub(crate) const RUN_MAX: u32 = 4096;
-/// Raw pages that may be referred to; the target keeps 4 MiB of them.
+/// The number of recent raw pages that a repeat may refer to; the target keeps these 4 MiB.
 const REPEATS_MAX: usize = 1024;
 const ENTRY_HEAD: usize = 17;
-/// In the kind of a request.
+/// The flag in a request's kind byte that says that the target holds pre-copied versions of the pages.
 const HAD: u8 = 16;
-/// What a batch's body may hold besides raw pages.
+/// The bytes that a batch's body may hold besides raw pages.
 const ENTRIES_BYTES_MAX: usize = 8192;
-/// User addresses end below.
+/// The upper bound of user addresses.
 pub(crate) const ADDRESS_END: u64 = 1 << 56;
 
-/// What the target asks for.
+/// A request from the target to the source's page server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Request {
     Fault {
         pid: i32,
         address: u64,
-        /// The target has what was pre-copied of it.
+        /// The target holds a pre-copied version of the page.
         had: bool,
     },
     Hurry {
         pid: i32,
         address: u64,
     },
-    /// At most [`RUN_MAX`] pages.
+    /// A background request for at most [`RUN_MAX`] pages.
     Push {
         pid: i32,
         address: u64,
         pages: u64,
-        /// As above, of all pages.
+        /// The target holds pre-copied versions of all these pages.
         had: bool,
     },
     Done,
@@ -95,7 +95,7 @@ pub(super) fn greeted(stream: &mut impl Read) -> Result<(), WireError> {
     expect(stream, GREETING)
 }
 
-/// Reads a greeting, which must be this one.
+/// Reads the peer's greeting, and fails unless it equals `greeting`.
 pub(crate) fn expect(stream: &mut impl Read, greeting: [u8; 9]) -> Result<(), WireError> {
     let got = array(stream)?;
     if got == greeting { Ok(()) } else { Err(WireError::Greeting(got)) }
@@ -137,7 +137,7 @@ impl Request {
     }
 }
 
-/// Whether these are pages that a task could have, and no more than one entry may tell.
+/// Checks that a run is page-aligned, lies in the user address space and has 1 to `RUN_MAX` pages.
 pub(crate) fn checked(address: u64, pages: u32) -> Result<(), WireError> {
     let end = address.saturating_add(u64::from(pages) * page_size());
     if !address.is_multiple_of(page_size()) || pages == 0 || pages > RUN_MAX || end > ADDRESS_END {
@@ -146,12 +146,12 @@ pub(crate) fn checked(address: u64, pages: u32) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Puts pages into batches; one for each connection.
+/// Encodes pages into the batches of one connection.
 pub(super) struct Batcher {
-    /// Behind room for the frame's head.
+    /// The batch's body, preceded by space for the frame's head.
     body: Vec<u8>,
     raw_pages: usize,
-    /// The raw entry that the last page was put into: where its count of pages stands, and where it would go on.
+    /// The last entry, if it can be extended: its offset in `body`, its pid, and the address after its last page.
     open: Option<(usize, i32, u64)>,
     sent: u64,
     seen: HashMap<[u8; 32], u64>,
@@ -161,7 +161,7 @@ pub(super) struct Batcher {
 
 impl Batcher {
     /// # Errors
-    /// When there is no memory.
+    /// When the zstd context cannot be allocated.
     pub fn new() -> io::Result<Self> {
         Ok(Self {
             body: vec![0; FRAME_HEAD],
@@ -206,7 +206,7 @@ impl Batcher {
         self.body.extend(page);
     }
 
-    /// As [`Batcher::pages`], for a target that has had all of them: what is still `the_same` does not travel.
+    /// As [`Batcher::pages`], for pre-copied pages: those for which `the_same` holds are confirmed without their content.
     pub fn changes(&mut self, pid: i32, address: u64, content: &[u8], the_same: impl Fn(u64, &blake3::Hash) -> bool) {
         for (index, page) in content.chunks_exact(page_bytes()).enumerate() {
             let address = address + index as u64 * page_size();
@@ -218,13 +218,13 @@ impl Batcher {
         }
     }
 
-    /// Pages that the source's task does not have.
+    /// Adds an entry for pages that cannot be read from the source's task.
     pub fn unreadable(&mut self, pid: i32, address: u64, pages: u64) {
         self.open = None;
         self.head(4, pid, address, narrow(pages));
     }
 
-    /// Adds to the entry that is open if it goes on there, else opens another.
+    /// Extends the last entry if the pages are of its kind and adjacent to it; otherwise starts a new entry.
     fn entry(&mut self, kind: u8, pid: i32, address: u64, pages: u32) {
         if let Some((at, open, next)) = self.open
             && (self.body[at], open, next) == (kind, pid, address)
@@ -258,14 +258,14 @@ impl Batcher {
     }
 }
 
-/// What a batch says about a run of pages.
+/// The content of a run of pages in a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Content {
-    /// Their bytes, in [`Batch::bytes`].
+    /// The pages' bytes, as a range of [`Batch::bytes`].
     Bytes(Range<usize>),
     Zero,
     Unreadable,
-    /// What was pre-copied.
+    /// The pages equal their pre-copied versions.
     Same,
 }
 
@@ -277,20 +277,20 @@ pub(super) struct Entry {
     pub content: Content,
 }
 
-/// What the source answered, checked.
+/// A verified and parsed reply of the source.
 #[derive(Debug)]
 pub(super) struct Batch {
     pub bytes: Vec<u8>,
     pub entries: Vec<Entry>,
-    /// As it came over the wire.
+    /// The frame's size on the wire.
     pub wire_bytes: u64,
-    /// Of the plain body.
+    /// The BLAKE3 of the uncompressed body.
     pub hash: blake3::Hash,
 }
 
-/// Takes batches apart; one for each connection.
+/// Decodes the batches of one connection.
 pub(super) struct Unbatcher {
-    /// The latest raw pages; each takes the place of the one [`REPEATS_MAX`] before it.
+    /// A ring buffer of the latest [`REPEATS_MAX`] raw pages, for repeats.
     kept: Vec<Vec<u8>>,
     received: usize,
 }
@@ -487,7 +487,7 @@ mod tests {
         fn any_bytes_are_read_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
             let _ = Request::read(&mut &bytes[..]);
             let _ = Unbatcher::new().read(&mut &bytes[..]);
-            // As a source that lies might: a right hash over any body.
+            // A malicious source can send any body with a correct hash.
             let hash = blake3::hash(&bytes);
             let _ = Unbatcher::new().parse(bytes, 0, hash);
         }

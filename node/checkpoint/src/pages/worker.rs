@@ -31,14 +31,14 @@ use super::takeover::Takeover;
 use super::uffd::Uffd;
 use super::wire::Request;
 
-/// Longest wait: deadlines are checked this often.
+/// The longest `poll` timeout, so that deadlines are checked at least this often.
 pub(super) const TICK_MS: u16 = 50;
 
 /// The service thread's resources and state.
 pub(super) struct Worker {
     pub images: PathBuf,
     pub store: Box<dyn Store>,
-    /// What was read from it last.
+    /// A reusable buffer for pages read from `store`.
     pub stored: Vec<u8>,
     pub stale: Duration,
     pub silence: Duration,
@@ -50,28 +50,28 @@ pub(super) struct Worker {
     pub state: State,
 }
 
-/// What changes while it works.
+/// The service thread's record of the tasks' memory, the guard and the connection to the source.
 pub(super) struct State {
     pub spaces: BTreeMap<u64, ServedSpace>,
-    /// Memory that they share.
+    /// The tasks' shared memory objects.
     pub shared: Vec<SharedSpace>,
-    /// While the history is heard: spaces that are no more, from which others were forked.
+    /// Closed address spaces, kept while the guard's event log is replayed, since others may have been forked from them.
     ghosts: BTreeMap<u64, Space>,
-    /// Messages of the history that are still to come.
+    /// The number of messages of the guard's event log that remain to be replayed.
     pub history: u64,
-    /// What has happened to the tasks, for a guard that takes over.
+    /// The log of address spaces and their changes, for replay to a replacement guard.
     pub event_log: Vec<GuardMessage>,
     /// Tasks that CRIU has handed over so far.
     handed: usize,
     /// CRIU has mapped all memory of all tasks.
     pub mapped: bool,
-    /// Tasks wait for missing pages of shared memory.
+    /// Shared memory is registered with userfaultfd.
     watched: bool,
     pub later: Vec<DeferredFill>,
     pub progress: Progress,
-    /// Packets of the guard that came while the answer to a read was awaited.
+    /// The guard's packets that arrived while the service waited for the reply to a `Read`.
     early: VecDeque<Packet>,
-    /// Requests go here while there is a connection.
+    /// The queue of requests to the source; `None` while there is no connection.
     pub requests: Option<Sender<Request>>,
     pub push_window: PushWindow,
     pub heard: Instant,
@@ -99,7 +99,7 @@ impl State {
         }
     }
 
-    /// Bytes that could not be filled yet.
+    /// The bytes that deferred fills occupy.
     pub fn kept(&self) -> u64 {
         self.later.iter().map(DeferredFill::bytes).sum()
     }
@@ -125,7 +125,7 @@ impl Worker {
         let shared = shared::read(&self.images)?.into_iter();
         self.state.shared = shared.map(|shared| SharedSpace::new(shared, &*self.store)).collect();
         self.state.progress.lazy = self.state.shared.iter().map(|shared| shared.space.missing()).sum();
-        // Nothing is filled before all is known that has happened.
+        // Replay the guard's whole event log before filling any page.
         while self.state.history > 0 {
             if let Some((messages, descriptors)) = self.packet(MsgFlags::empty())? {
                 self.state.history = self.state.history.saturating_sub(messages.len() as u64);
@@ -155,7 +155,7 @@ impl Worker {
         }
     }
 
-    /// Looks for events, waiting for them when there was nothing else to do.
+    /// Polls the guard, the inbox and the userfaultfds, and applies the tasks' events. Blocks only if `idle`.
     fn await_work(&mut self, idle: bool) -> Result<(), ServiceError> {
         let soon = self.state.later.iter().map(|later| later.due).min();
         let timeout = match soon {
@@ -205,7 +205,7 @@ impl Worker {
         }
     }
 
-    /// Has the guard take the events of a space, and acts on them.
+    /// Asks the guard to read the events of an address space, and applies them.
     pub(super) fn read_events(&mut self, id: u64) -> Result<(), ServiceError> {
         loop {
             self.takeover.event_page.clear();
@@ -220,7 +220,7 @@ impl Worker {
         Ok(())
     }
 
-    /// The answer to a read. False if the guard died without one, and another is there.
+    /// Waits for the reply to a `Read` and applies it. Returns false if the guard died before replying and was replaced.
     fn hear_events(&mut self, id: u64) -> Result<bool, ServiceError> {
         loop {
             let packet = match self.packet(MsgFlags::empty()) {
@@ -241,7 +241,7 @@ impl Worker {
         }
     }
 
-    /// Tells the guard something, or the one that takes over from it.
+    /// Sends a message to the guard, respawning the guard if it has died.
     pub(super) fn tell_guard(&mut self, message: &GuardMessage) -> Result<(), ServiceError> {
         while send(&*self.shared.guard(), std::slice::from_ref(message), &[]).is_err() {
             self.respawn_guard()?;
@@ -291,7 +291,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Tasks that are held are as good as restored, once they were all handed over.
+    /// Marks all memory as mapped once CRIU holds the tasks at `post-restore` and has handed all of them over.
     fn look_whether_held(&mut self) -> Result<(), ServiceError> {
         if !self.state.mapped && self.shared.held() && self.all_are_here()? {
             self.all_is_mapped();
@@ -299,13 +299,14 @@ impl Worker {
         Ok(())
     }
 
-    /// CRIU may hold the tasks before we have heard of all of them.
+    /// Registers shared memory for a waiting caller, but only once all tasks' userfaultfds have arrived: CRIU may reach
+    /// `post-restore` before that.
     fn watch_if_all_are_held(&mut self) -> Result<(), ServiceError> {
         if self.shared.caller().is_some() && self.all_are_here()? {
             self.watch_shared()?;
             self.state.watched = true;
             self.state.later.iter_mut().for_each(|later| later.due = Instant::now());
-            // One that does not wait any more needs no answer.
+            // The send fails only if the caller has stopped waiting.
             let _ = self.shared.caller().take().map(|caller| caller.send(()));
         }
         Ok(())
@@ -316,7 +317,7 @@ impl Worker {
         Ok(self.state.handed >= tasks_with_memory(&self.images)?)
     }
 
-    /// What CRIU had not registered yet is now.
+    /// Records that CRIU has mapped and registered all memory, and makes the deferred fills due.
     pub(super) fn all_is_mapped(&mut self) {
         self.state.mapped = true;
         self.state.later.iter_mut().for_each(|later| later.due = Instant::now());
@@ -329,13 +330,13 @@ impl Worker {
         self.state.progress.changes += u64::from(parent.is_some());
         let system = |what| move |source| ServiceError::System { what, source };
         let uffd = Uffd::new(fd).map_err(system("prepare a userfaultfd"))?;
-        // Threads that waited under a service before us fault again.
+        // Wake the threads that blocked under an earlier service, so that they fault again.
         uffd.wake_all().map_err(system("wake waiting threads"))?;
         self.state.spaces.insert(id, ServedSpace { pid, uffd, space, waiting: BTreeMap::new() });
         Ok(())
     }
 
-    /// What a space lacks at first: what its parent lacks, or what the images say.
+    /// The initial missing pages of an address space: its parent's if it was forked, otherwise the lazy pages in the images.
     fn first(&self, pid: i32, parent: Option<u64>) -> Result<Space, ServiceError> {
         let Some(parent) = parent else {
             let mut space = Space::new(&lazy_runs(&self.images, pid)?, &self.store.ranges(pid));
@@ -344,18 +345,19 @@ impl Worker {
         };
         let lives = self.state.spaces.get(&parent).map(|served| &served.space);
         let space = lives.or_else(|| self.state.ghosts.get(&parent)).map(Space::fork);
-        // A parent that is no more, and no ghost, would be one that forked after its end.
+        // An unknown parent would have forked after it was closed, which a working guard never reports.
         space.ok_or(ServiceError::GuardDied)
     }
 
-    /// A space has ended, or lacks nothing any more: both descriptors of it are closed.
+    /// Closes the service's and the guard's userfaultfd of an address space that is dead or has all its pages.
     pub(super) fn close_space(&mut self, id: u64) -> Result<(), ServiceError> {
         self.state.spaces.remove(&id);
         self.tell_guard(&GuardMessage::Gone { id })
     }
 
-    /// Closing descriptors early keeps a process that forks often from using them all up. That a task has ended is seen when a
-    /// page of it is filled, or here while none can come.
+    /// Closes the address spaces that need no more pages, so that a process that forks often does not exhaust
+    /// descriptors. A fill normally detects a dead task; while the source is disconnected, this probes for dead tasks
+    /// too.
     fn close_complete_spaces(&mut self) -> Result<(), ServiceError> {
         if !self.state.mapped {
             return Ok(());
@@ -373,7 +375,7 @@ impl Worker {
         complete.into_iter().try_for_each(|id| self.close_space(id))
     }
 
-    /// Changes a space; who waits for a page of `range` looks again.
+    /// Applies `change` to an address space, and wakes the threads that wait for a page in `range`.
     pub(super) fn change(&mut self, id: u64, range: Range<u64>, change: impl FnOnce(&mut Space)) {
         if let Some(ghost) = self.state.ghosts.get_mut(&id) {
             return change(ghost);
@@ -382,7 +384,7 @@ impl Worker {
         change(&mut served.space);
         if !range.is_empty() {
             served.waiting.retain(|address, _| !range.contains(address));
-            // A range that cannot be woken has nobody who waits.
+            // Waking fails only for a range in which no thread waits.
             let _ = served.uffd.wake(range);
         }
     }
@@ -416,7 +418,7 @@ impl Worker {
         }
     }
 
-    /// Whether tasks wait for missing pages of shared memory. Those that run were not let go before.
+    /// Whether shared memory is registered with userfaultfd. A finished restore implies that: tasks are released only afterwards.
     pub(super) fn shared_is_watched(&self) -> bool {
         self.state.watched || self.state.progress.restored
     }
@@ -425,7 +427,7 @@ impl Worker {
         let own = self.state.spaces.values().map(|served| served.space.missing());
         let shared = self.state.shared.iter().map(|shared| shared.space.missing());
         self.state.progress.missing = own.chain(shared).sum();
-        // A space that lacks nothing was let go: nobody who is restarted takes it for one that does.
+        // Wait until all address spaces are closed, so that a restarted service cannot take a complete one for incomplete.
         self.state.progress.whole = self.state.mapped && self.state.spaces.is_empty();
         self.shared.publish(&self.state.progress);
     }
@@ -434,7 +436,7 @@ impl Worker {
         self.state.progress.restored && self.state.progress.missing == 0 && self.state.early.is_empty()
     }
 
-    /// No page is missing, and none will be: children that are forked from now on have them all.
+    /// Tells the source and the guard that no page is missing. Children forked later inherit all pages.
     fn finish(&mut self) -> Result<(), ServiceError> {
         self.ask(Request::Done);
         self.breaker.retire();

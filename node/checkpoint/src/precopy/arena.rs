@@ -13,59 +13,59 @@ use crate::dirty::ranges::{intersect, push, subtract, union};
 use crate::pages::shared::SharedMemory;
 use crate::pages::{Store, page_bytes, page_size, zero_page};
 
-/// Slots of one piece of memory: 32 MiB, which the kernel gives page by page as it is written. What is smaller, glibc may keep when
-/// it is freed (`M_MMAP_THRESHOLD` in mallopt(3)).
+/// Slots in one allocation (a piece): 32 MiB, which the kernel commits page by page. glibc may not return a smaller
+/// allocation to the kernel when it is freed (`M_MMAP_THRESHOLD` in mallopt(3)).
 const PIECE: usize = 8192;
-/// Pages of one block of the table.
+/// Pages in one block of the table that maps addresses to slots.
 const BLOCK: usize = 64;
-/// What a block costs, with its share of the tree it is in.
+/// The memory cost of one table block, including its share of the B-tree.
 const BLOCK_BYTES: u64 = 512;
 
-/// What a page is.
+/// A page's table entry: `ABSENT`, `ZERO`, or the number of the slot that has its content.
 type Slot = u32;
 const ABSENT: Slot = 0;
 const ZERO: Slot = 1;
-/// Slots are counted from here.
+/// The lowest number of a slot with content.
 const FIRST: Slot = 2;
 
-/// The pages of a container's tasks. After [`super::Receiver::finish`] it is a [`Store`] of those that are what the frozen
-/// tasks have.
+/// The pre-copied pages of a container's tasks. After [`super::Receiver::finish`] it is a [`Store`] of those that were
+/// still valid at the freeze.
 #[derive(Debug, Default)]
 pub struct Arena {
     most: u64,
     tasks: BTreeMap<i32, BTreeMap<u64, Box<[Slot; BLOCK]>>>,
     blocks: u64,
     pieces: Vec<Piece>,
-    /// How many pages have each slot.
+    /// The reference count of each slot.
     users: Vec<u32>,
     free: Vec<Slot>,
-    /// Pages that may have been written since.
+    /// Shared pages, which may be stale until the source confirms them.
     unsure: Valid,
-    /// Pieces of what was not valid. The kernel takes milliseconds to take one back, and their container is frozen.
+    /// Allocations that held only stale pages. Freeing one takes milliseconds, so that waits until the container has resumed.
     idle: Vec<Vec<u8>>,
 }
 
-/// Memory for slots.
+/// One allocation of `PIECE` slots.
 #[derive(Debug, Default)]
 struct Piece {
-    /// Empty while no slot is used.
+    /// The slots' bytes; unallocated while no slot is used.
     content: Vec<u8>,
     used: usize,
 }
 
 impl Arena {
-    /// An arena that takes at most so many bytes.
+    /// Creates an arena that holds at most `most` bytes.
     pub(super) fn new(most: u64) -> Self {
         Self { most, ..Self::default() }
     }
 
-    /// Bytes of memory that it takes.
+    /// The bytes of the arena's used slots and of its table.
     #[must_use]
     pub fn held(&self) -> u64 {
         (self.users.len() - self.free.len()) as u64 * page_size() + self.blocks * BLOCK_BYTES
     }
 
-    /// Bytes of memory that it takes from the system: a freed slot stays resident until its whole piece is free.
+    /// The arena's resident bytes: a freed slot stays resident until its whole piece is free.
     pub(super) fn resident(&self) -> u64 {
         let pieces = self.pieces.iter().enumerate().filter(|(_, piece)| piece.used > 0);
         let slots: usize = pieces.map(|(number, _)| (self.users.len() - number * PIECE).min(PIECE)).sum();
@@ -91,7 +91,7 @@ impl Arena {
         hashes
     }
 
-    /// Frees the warm pages that no task has, and limits the arena to `most` bytes.
+    /// Frees the warm pages that no task's page refers to, and limits the arena to `most` bytes.
     pub(super) fn release_warm(&mut self, most: u64) {
         let blocks = self.tasks.remove(&WARM_PID).unwrap_or_default();
         self.blocks -= blocks.len() as u64;
@@ -101,7 +101,7 @@ impl Arena {
         self.most = most;
     }
 
-    /// Keeps a page. Without room for it, it is not there.
+    /// Stores a page. If the arena is full, the page becomes absent.
     pub(super) fn put(&mut self, place: PageId, content: &[u8]) {
         self.set(place, ABSENT);
         if let Some(slot) = self.take_slot() {
@@ -116,7 +116,7 @@ impl Arena {
         self.set(place, ZERO);
     }
 
-    /// The page has what another one has, or neither is there.
+    /// Makes `place` share the content of `other`. If `other` is absent, so is `place`.
     pub(super) fn repeat(&mut self, place: PageId, other: PageId) {
         self.set(place, self.slot(other));
     }
@@ -125,7 +125,7 @@ impl Arena {
         self.set(place, ABSENT);
     }
 
-    /// Keeps only what is valid, and of what is not the pages of shared memory.
+    /// Drops all pages except the valid ones and those of shared memory, which await confirmation.
     pub(super) fn keep(&mut self, valid: &Valid, shared: &[SharedMemory]) {
         let all: Vec<i32> = self.tasks.keys().copied().collect();
         for pid in all {
@@ -143,8 +143,8 @@ impl Arena {
         }
     }
 
-    /// Removes a task's pages, block by block: there may be hundreds of thousands while their container is frozen. Returns the pieces that
-    /// hold nothing any more.
+    /// Removes a range of a task's pages, and returns the allocations that became empty. Works block by block, because
+    /// hundreds of thousands of pages may be removed during the downtime.
     fn remove_all(&mut self, pid: i32, range: &Range<u64>) -> Vec<Vec<u8>> {
         let Some(mut blocks) = self.tasks.remove(&pid) else { return Vec::new() };
         let mut idle = Vec::new();
@@ -158,7 +158,7 @@ impl Arena {
         idle
     }
 
-    /// The pages of a task that are here, valid or not.
+    /// The ranges of a task's stored pages, valid or not.
     fn held_of(&self, pid: i32) -> Vec<Range<u64>> {
         let mut ranges = Vec::new();
         for (number, block) in self.tasks.get(&pid).into_iter().flatten() {
@@ -195,13 +195,13 @@ impl Arena {
         drop(self.leave(before));
     }
 
-    /// A page has this slot no more: its piece, if nothing is in there now.
+    /// Drops one reference to a slot. Returns the slot's allocation if that became empty.
     fn leave(&mut self, slot: Slot) -> Option<Vec<u8>> {
         *used(slot).and_then(|slot| self.users.get_mut(slot))? -= 1;
         self.release_unused(slot)
     }
 
-    /// A slot that nothing has; it is to be used at once.
+    /// Allocates a slot, unless the arena is full. The caller must reference or release it at once.
     fn take_slot(&mut self) -> Option<Slot> {
         if self.held() + page_size() > self.most {
             return None;
@@ -280,18 +280,18 @@ impl Store for Arena {
         if idle.is_empty() {
             return;
         }
-        // Threads may wait for pages that the caller is to bring. Without another one it is done here.
+        // Free on another thread, since tasks may be waiting for the caller to fill pages. A failed spawn frees the memory here.
         let _ = std::thread::Builder::new().name("precopy-free".into()).spawn(move || drop(idle));
     }
 }
 
-/// A page's block, and its place in there.
+/// The table block of a page's address, and the page's index in that block.
 fn entry(address: u64) -> (u64, usize) {
     let page = address / page_size();
     (page / BLOCK as u64, usize::try_from(page % BLOCK as u64).unwrap_or_default())
 }
 
-/// The page with this place in a block.
+/// The address of the page at `index` in table block `number`.
 fn address(number: u64, index: usize) -> u64 {
     (number * BLOCK as u64 + index as u64) * page_size()
 }

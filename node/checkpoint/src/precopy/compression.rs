@@ -5,17 +5,17 @@
 
 use std::time::Duration;
 
-/// Of plain frames while compressing does not pay, one in so many is tried: the memory's content changes.
+/// While compression does not pay, one frame in this many is still compressed, because the memory's content varies.
 const PROBE: u32 = 64;
-/// Weight of the past, in eighths.
+/// The weight of the previous value in the moving averages, in eighths.
 const KEEP: u64 = 7;
 
 #[derive(Debug, Default)]
 pub(super) struct CompressionPolicy {
-    /// Picoseconds for each byte: to write it to the link, and to compress it.
+    /// Picoseconds per byte to write to the link (`write`) and to compress (`pack`).
     write: Option<u64>,
     pack: Option<u64>,
-    /// Of each thousand bytes.
+    /// The bytes that compression saves per thousand.
     saved: Option<u64>,
     plain: u32,
 }
@@ -31,12 +31,12 @@ impl CompressionPolicy {
         pays || self.plain == 0
     }
 
-    /// A frame was written; waiting for the link counts.
+    /// Records the time that writing a frame took, including the wait for the link.
     pub fn wrote(&mut self, bytes: u64, took: Duration) {
         settle(&mut self.write, per_byte(bytes, took));
     }
 
-    /// A frame was compressed, or it was tried.
+    /// Records the time and the saving of an attempt to compress a frame.
     pub fn packed(&mut self, plain: u64, sent: u64, took: Duration) {
         settle(&mut self.pack, per_byte(plain, took));
         settle(&mut self.saved, plain.saturating_sub(sent).saturating_mul(1000) / plain.max(1));
@@ -57,7 +57,7 @@ mod tests {
 
     const FRAME: u64 = 256 << 10;
 
-    /// Of 1000 frames that shrink to `per_mille`, compressed at 500 MB/s, how many were over a link of so many MB/s.
+    /// How many of 1,000 frames the policy compresses on a link of `link` MB/s, if they shrink to `per_mille` at 500 MB/s.
     fn compressed(per_mille: u64, link: u64) -> u32 {
         let (mut compression, mut compressed) = (CompressionPolicy::default(), 0);
         for _ in 0..1000 {

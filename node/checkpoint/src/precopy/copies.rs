@@ -7,32 +7,32 @@ use super::outcome::Valid;
 use crate::dirty::ranges::{bytes, intersect, push, subtract, union};
 use crate::dirty::{Round, TreeRound};
 
-/// Pages to be sent, by this site's pid, or that are gone, by the pid in the images. In the order in which they are.
+/// An ordered queue of page ranges. Ranges to send have their task's pid on this host, void ranges its pid in the images.
 pub(super) type Queue = VecDeque<(i32, Range<u64>)>;
 
 #[derive(Debug, Default)]
 pub(super) struct Copies {
-    /// By the pid that this site has for them.
+    /// The tasks, by their pid on this host.
     tasks: BTreeMap<i32, Task>,
 }
 
 #[derive(Debug, Default)]
 struct Task {
-    /// Its pid in the images.
+    /// The task's pid in the images.
     image: i32,
-    /// Sent, and not written since as far as is known.
+    /// Pages that were sent, and that no round has found dirty since.
     sent: Vec<Range<u64>>,
-    /// Sent since the last round; ascending.
+    /// Pages sent since the last round, in ascending order.
     fresh: Vec<Range<u64>>,
-    /// Written before the last round, not sent, and left alone since.
+    /// Unsent pages that were dirty in an earlier round, but not in the last one.
     cold: Vec<Range<u64>>,
-    /// Found written by the last round: likely to be written again.
+    /// Pages that the last round found dirty, and that are likely to be written again.
     hot: Vec<Range<u64>>,
 }
 
 impl Copies {
-    /// Follows a round and returns what the target has in vain. `image` tells the pid in the images. A task without one, or
-    /// with another's, is left out.
+    /// Applies a tracking round, and returns the sent ranges that the target should discard. `image` maps a pid to the
+    /// pid in the images. A task without one, or with that of another task, is not pre-copied.
     pub fn follow(&mut self, round: &TreeRound, image: impl Fn(i32) -> Option<i32>) -> Queue {
         let mut void = Queue::new();
         for pid in round.gone.iter().chain(&round.appeared) {
@@ -55,7 +55,7 @@ impl Copies {
         void
     }
 
-    /// Takes out what is to be sent: all, or what was left alone since it was written, at most so many bytes of it.
+    /// Takes at most `most` bytes of pages to send: the cold ones, and with `all` the hot ones too.
     pub fn take(&mut self, all: bool, most: u64) -> Queue {
         let (mut queue, mut left) = (Queue::new(), most);
         for (pid, task) in &mut self.tasks {
@@ -76,7 +76,7 @@ impl Copies {
         queue
     }
 
-    /// Puts back what was not sent after all.
+    /// Returns the unsent rest of `queue` to the cold pages.
     pub fn put_back(&mut self, queue: &mut Queue) {
         for (pid, range) in queue.drain(..) {
             if let Some(task) = self.tasks.get_mut(&pid) {
@@ -85,7 +85,7 @@ impl Copies {
         }
     }
 
-    /// Pages of a task were sent; in ascending order between two rounds.
+    /// Records that pages of a task were sent. Between two rounds, the ranges must come in ascending order.
     pub fn sent(&mut self, pid: i32, ranges: Vec<Range<u64>>) {
         if let Some(task) = self.tasks.get_mut(&pid) {
             ranges.into_iter().for_each(|range| push(&mut task.fresh, range));
@@ -97,12 +97,12 @@ impl Copies {
         self.tasks.get(&pid).map(|task| task.image)
     }
 
-    /// Bytes that the target lacks, those apart that are being sent.
+    /// The bytes of dirty pages that the target lacks, excluding those already queued for sending.
     pub fn lacking(&self) -> u64 {
         self.tasks.values().map(|task| bytes(&task.cold) + bytes(&task.hot)).sum()
     }
 
-    /// After the last round, which was followed: what the target has, by the pid in the images.
+    /// The pages that are valid at the target, by pid in the images. `follow` must have applied the final `round`.
     pub fn valid(self, round: &TreeRound) -> Valid {
         let told = self.tasks.into_iter().filter(|(pid, _)| round.processes.contains_key(pid));
         told.map(|(_, task)| (task.image, task.all_sent())).filter(|(_, ranges)| !ranges.is_empty()).collect()
@@ -114,7 +114,7 @@ impl Task {
         union(&self.sent, &self.fresh)
     }
 
-    /// Returns what was sent and is no more.
+    /// Applies a round to the task. Returns the sent pages that were unmapped or zeroed since.
     fn follow(&mut self, round: &Round) -> Vec<Range<u64>> {
         let lost = union(&round.zeroed, &round.gone);
         let changed = union(&lost, &round.written);
@@ -124,7 +124,7 @@ impl Task {
         self.cold = subtract(&waiting, &changed);
         self.hot.clone_from(&round.written);
         self.sent = subtract(&sent, &changed);
-        // What is written again is sent again: that it is gone is said of the rest.
+        // Pages that were also rewritten will be sent again, so only the others are reported as void.
         intersect(&sent, &subtract(&lost, &round.written))
     }
 }
@@ -171,7 +171,7 @@ mod tests {
         send(&mut copies, true, u64::MAX);
         let void = copies.follow(&told(50, &[12..13], &[11..15, 40..50]), |_| None);
         assert_eq!(void, [(5, 11..12), (5, 13..15)]);
-        // Another program: nothing of the old one's is left.
+        // The task has called `exec`, so none of its sent pages is valid.
         let replaced = appeared(50, &[10..12]);
         let void = copies.follow(&replaced, |_| Some(5));
         assert_eq!(void, [(5, 10..11), (5, 15..30)]);

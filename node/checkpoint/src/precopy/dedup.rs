@@ -4,40 +4,40 @@ use std::collections::HashMap;
 
 use crate::pages::page_size;
 
-/// Contents that are remembered: 2 GiB of pages, for which this table takes some 60 MB. When there are more, it begins again.
+/// The most hashes in the index: 2 GiB of pages, for which it takes some 60 MB. A full index is cleared.
 const PLACES_MAX: usize = 1 << 19;
 
-/// A page of a task, by the task's pid in the images.
+/// Identifies a page by its task's pid in the images and its address.
 pub type PageId = (i32, u64);
 
 /// The pid under which a target holds its warm pages. No task has it.
 pub(super) const WARM_PID: i32 = -1;
 
-/// Warm pages that a target may list: 4 GiB, whose hashes take 32 MiB.
+/// The most warm pages that a target may list: 4 GiB, whose hashes take 32 MiB.
 pub(super) const WARM_MAX: usize = 1 << 20;
 
-/// The place of a warm page, by its index in the target's list.
+/// The id of a warm page, by its index in the target's list.
 pub(super) fn warm_page(index: usize) -> PageId {
     (WARM_PID, index as u64 * page_size())
 }
 
 #[derive(Debug, Default)]
 pub(super) struct DedupIndex {
-    /// Where a content was sent to, and as which of all.
+    /// For each hash, the page that was sent with this content, and the sequence number of that send.
     places: HashMap<blake3::Hash, (PageId, u64)>,
-    /// The number of the content that a place has now.
+    /// For each page, the sequence number of its current content at the target.
     latest: HashMap<PageId, u64>,
     number: u64,
 }
 
 impl DedupIndex {
-    /// A place where the target has this content now.
+    /// Finds a page that currently has this content at the target.
     pub fn find(&self, hash: &blake3::Hash) -> Option<PageId> {
         let (place, number) = self.places.get(hash)?;
         (self.latest.get(place) == Some(number)).then_some(*place)
     }
 
-    /// The content was sent to a place.
+    /// Records that a page was sent with this content.
     pub fn put(&mut self, place: PageId, hash: blake3::Hash) {
         if self.places.len() >= PLACES_MAX {
             (self.places, self.latest) = Default::default();
@@ -47,7 +47,7 @@ impl DedupIndex {
         self.latest.insert(place, self.number);
     }
 
-    /// The place has another content, or none.
+    /// Records that the target's page was overwritten or removed.
     pub fn forget(&mut self, place: PageId) {
         self.latest.remove(&place);
     }

@@ -18,20 +18,21 @@ use crate::pages::page_size;
 use crate::pages::wire::ADDRESS_END;
 
 const VERSION: u8 = 1;
-/// More processes are no container of ours.
+/// The most tasks in a record; no supported container has more.
 const TASKS_MAX: u64 = 4096;
-/// Ranges of all tasks: 8 GiB of which every other page was written. What lies beyond is left out, and fetched.
+/// The most ranges of all tasks: 8 GiB in which every other page is dirty. Further ranges are omitted, and fetched again.
 const RANGES_MAX: usize = 1 << 20;
-/// Bytes of the encoding: ranges that are far apart take up to 11.
+/// The size limit of an encoded record. A range far from its predecessor takes up to 11 bytes.
 const BYTES_MAX: usize = 16 << 20;
 
-/// Address ranges of each task, by its pid in the images: whole pages, ascending, apart from each other.
+/// Address ranges of each task, by its pid in the images: page-aligned, ascending and not adjacent.
 pub type Valid = BTreeMap<i32, Vec<Range<u64>>>;
 
-/// Which pages that were pre-copied are what the frozen tasks have. Whoever vouches for its bytes vouches for the pages.
+/// The list of pre-copied pages that are still valid at the freeze. It includes the transcript hash, so a signature on
+/// its encoding covers the pages' content.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Final {
-    /// BLAKE3 of all that was sent.
+    /// The transcript hash, which covers every frame sent.
     pub(super) transcript: [u8; 32],
     pub(super) valid: Valid,
 }
@@ -50,19 +51,19 @@ impl Final {
         Self { transcript: *transcript.as_bytes(), valid }
     }
 
-    /// Which pages need not be fetched.
+    /// The valid pages, which the target need not fetch again.
     #[must_use]
     pub fn valid(&self) -> &Valid {
         &self.valid
     }
 
-    /// Bytes of memory that need not be fetched.
+    /// The total size of the valid pages in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.valid.values().map(|ranges| crate::dirty::ranges::bytes(ranges)).sum()
     }
 
-    /// As bytes for a file: some 3 for each range.
+    /// Encodes the record, in some 3 bytes for each range.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut into = vec![VERSION];
@@ -81,10 +82,10 @@ impl Final {
         into
     }
 
-    /// From the bytes of [`Final::encode`].
+    /// Decodes the output of [`Final::encode`].
     ///
     /// # Errors
-    /// [`Error::Malformed`]: they are others.
+    /// [`Error::Malformed`] if the bytes are not the canonical encoding of a record.
     pub fn decode(bytes: &[u8]) -> Result<Self, Error> {
         let malformed = Error::Malformed;
         if bytes.len() > BYTES_MAX {
@@ -140,7 +141,7 @@ fn put(into: &mut Vec<u8>, mut number: u64) {
 
 fn take(from: &mut &[u8], most: u64) -> Result<u64, Error> {
     let mut number = 0;
-    // Eight bytes hold 56 bits, which is more than any number here has.
+    // Eight LEB128 bytes hold 56 bits, more than any number in the record needs.
     for shift in (0..56).step_by(7) {
         let (byte, rest) = from.split_first().ok_or(Error::Malformed("it is truncated"))?;
         *from = rest;

@@ -16,26 +16,26 @@ use super::wire::{Entry, Reader, WarmList, greeted};
 use crate::pages::shared::SharedMemory;
 use crate::pages::{Close, Connection, WireError, page_bytes, page_size};
 
-/// Some four of the kernel's reads for a frame of pages.
+/// The read buffer's size: a full frame takes about four reads.
 const BUFFER: usize = 64 << 10;
 
-/// What a source may take here.
+/// The target's limits on the memory and time that a pre-copy may take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Bytes of memory. Pages that do not fit are not kept: they are fetched from the source later.
+    /// The most bytes of memory for pages. Pages that do not fit are dropped, and fetched from the source later.
     pub bytes: u64,
-    /// How long [`Receiver::finish`] waits for what is still on its way.
+    /// How long [`Receiver::finish`] waits for frames that are still in flight.
     pub patience: Duration,
 }
 
-/// Receives the memory of a process tree that runs elsewhere. Dropped, it closes the connection.
+/// Receives the memory of a process tree that runs at the source. Dropping it closes the connection.
 pub struct Receiver {
     close: Arc<Close>,
     counts: Arc<Counts>,
     settled: mpsc::Receiver<()>,
     ended: mpsc::Receiver<Received>,
     thread: Option<JoinHandle<()>>,
-    patience: Duration,
+    timeout: Duration,
 }
 
 #[derive(Default)]
@@ -44,18 +44,18 @@ struct Counts {
     held: AtomicU64,
 }
 
-/// What came until the end.
+/// The result of the receiving thread.
 struct Received {
     pages: Arena,
-    /// Or why the stream broke.
+    /// The transcript hash, or the error that broke the stream.
     transcript: Result<blake3::Hash, WireError>,
 }
 
 impl Receiver {
-    /// Begins to receive.
+    /// Starts the thread that receives pages.
     ///
     /// # Errors
-    /// [`Error::Start`]. All else is told by [`Receiver::finish`].
+    /// [`Error::Start`]. [`Receiver::finish`] returns later failures.
     pub fn start(connection: Connection, limits: Limits) -> Result<Self, Error> {
         Self::start_warm(connection, limits, None)
     }
@@ -75,7 +75,7 @@ impl Receiver {
             let mut pages = warm.map_or_else(Arena::default, |warm| warm.0);
             let read = BufReader::with_capacity(BUFFER, read);
             let transcript = receive(read, &mut write, &mut pages, limits.bytes, &count, settle);
-            // The source hears of a failure by the connection's end; when all has come, it ends by itself.
+            // Closing the connection tells the source of a failure. After a success, the source closes it.
             if transcript.is_err() {
                 shut();
             }
@@ -83,19 +83,19 @@ impl Receiver {
         };
         let thread = std::thread::Builder::new().name("precopy-receive".to_owned()).spawn(work);
         let thread = Some(thread.map_err(Error::Start)?);
-        Ok(Self { close, counts, settled, ended, thread, patience: limits.patience })
+        Ok(Self { close, counts, settled, ended, thread, timeout: limits.patience })
     }
 
-    /// Bytes of frames received and of warm pages' hashes sent, and bytes of memory taken for the pages in them.
+    /// The bytes transferred (frames received and warm page hashes sent), and the bytes of memory that the pages occupy.
     #[must_use]
     pub fn progress(&self) -> (u64, u64) {
         (self.counts.wire_bytes.load(Ordering::Relaxed), self.counts.held.load(Ordering::Relaxed))
     }
 
-    /// Waits until the source has said that waiting longer would gain nothing, at most so long. Whether it has.
+    /// Waits for at most `limit` until the source reports that its rounds have converged. Returns whether it has.
     ///
     /// # Errors
-    /// [`Error::Ended`] if it ends without having said so: [`finish`](Self::finish) tells why.
+    /// [`Error::Ended`] if the stream ends before that report; [`finish`](Self::finish) returns the cause.
     pub fn wait(&self, limit: Duration) -> Result<bool, Error> {
         match self.settled.recv_timeout(limit) {
             Ok(()) => Ok(true),
@@ -104,15 +104,14 @@ impl Receiver {
         }
     }
 
-    /// Waits for what is still on its way and keeps the pages that are valid, and those of `shared` memory: the source has to say
-    /// of each whether it holds still.
+    /// Waits for the frames in flight. Returns the valid pages and those of `shared` memory, which the source has yet to confirm.
     ///
     /// # Errors
-    /// [`Error::Wire`] if the connection broke, [`Error::Late`], and [`Error::Transcript`] if these are not the pages that the
-    /// source vouches for. There are no pages then.
+    /// [`Error::Wire`] if the connection broke, [`Error::Late`] on a timeout, and [`Error::Transcript`] if the frames
+    /// do not match the source's transcript. All pages are dropped then.
     pub fn finish(self, told: &Final, shared: &[SharedMemory]) -> Result<Arena, Error> {
-        let received = self.ended.recv_timeout(self.patience).map_err(|error| match error {
-            RecvTimeoutError::Timeout => Error::Late(self.patience),
+        let received = self.ended.recv_timeout(self.timeout).map_err(|error| match error {
+            RecvTimeoutError::Timeout => Error::Late(self.timeout),
             RecvTimeoutError::Disconnected => Error::Ended,
         })?;
         let Received { mut pages, transcript } = received;
@@ -135,7 +134,7 @@ impl Drop for Receiver {
     fn drop(&mut self) {
         (self.close)();
         if let Some(thread) = self.thread.take() {
-            // One that panicked has told so.
+            // The panic hook has already reported any panic of the thread.
             let _ = thread.join();
         }
     }

@@ -25,21 +25,21 @@ use crate::pages::{Connection, bytes};
 /// The settings of a pre-copy.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// When rounds end.
+    /// The limits that end the pre-copy rounds.
     pub limits: dirty::Limits,
-    /// How long a thread of a process is waited for to stop, once, when the process is first looked at.
+    /// The timeout for a thread to stop, which is needed once for each process, when its tracking begins.
     pub patience: Duration,
-    /// Between two looks, once rounds have ended. Longer for a tree that takes long to look at.
+    /// The interval between scans for dirty pages once the rounds have ended. It grows for a tree that is slow to scan.
     pub interval: Duration,
-    /// Bytes of memory that are sent once rounds have ended, at most; one pass over shared memory may exceed it.
+    /// The most bytes of memory to send after the rounds have ended; one pass over shared memory may exceed it.
     pub extra_bytes: u64,
-    /// Whether processes that can be tracked by [`dirty::Method::Hashes`] alone are copied, too: all of their memory is read in
-    /// each look, also in [`Sender::finish`], while they are frozen.
+    /// Whether to also copy processes that only [`dirty::Method::Hashes`] can track. Each scan reads all their memory,
+    /// including the scan in [`Sender::finish`] while they are frozen.
     pub compares: bool,
 }
 
 impl Default for Options {
-    /// Looks ten times a second when rounds have ended, and sends 1 GiB at most then.
+    /// After the rounds have ended, the defaults scan ten times a second and send at most 1 GiB.
     fn default() -> Self {
         Self {
             limits: dirty::Limits::default(),
@@ -51,24 +51,24 @@ impl Default for Options {
     }
 }
 
-/// How far a pre-copy is, at its source.
+/// The source's counters and status of a pre-copy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// Looks at the tree so far.
+    /// The number of scans for dirty pages so far.
     pub rounds: u32,
-    /// Bytes of memory that were sent, those sent again included.
+    /// Bytes of memory sent, including pages that were sent again.
     pub copied: u64,
-    /// Bytes of frames that were sent, and that the target has received.
+    /// Bytes of frames sent.
     pub wire_bytes: u64,
-    /// See `wire_bytes`.
+    /// Bytes of frames that the target has acknowledged.
     pub received: u64,
-    /// Bytes of memory that the target lacks as far as is known, that is as of the last look.
+    /// Bytes of memory that the target lacks, as of the last scan.
     pub remaining: u64,
-    /// Bytes for each second that the tree wrote between the last two looks; a page that is written often counts once.
+    /// Bytes per second that the tree dirtied between the last two scans; a page written repeatedly counts once.
     pub dirty_rate: u64,
-    /// Bytes of memory for each second that arrived at the target; 0 before that is known.
+    /// The measured throughput to the target, in bytes of memory per second; 0 until it is measured.
     pub link: u64,
-    /// What the last look took.
+    /// The duration of the last scan for dirty pages.
     pub look: Duration,
     /// Why rounds ended. From then on the target is only kept up to date.
     pub verdict: Option<Verdict>,
@@ -77,28 +77,29 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Whether waiting longer would gain nothing: time to freeze.
+    /// Whether the rounds have ended, so that delaying the freeze would gain nothing.
     #[must_use]
     pub fn is_converged(&self) -> bool {
         self.verdict.is_some()
     }
 }
 
-/// Copies the memory of a running process tree. Dropped, it ends at once, the connection is closed, and the processes are as
-/// they were.
+/// Pre-copies the memory of a running process tree. Dropping it stops at once, closes the connection and leaves the
+/// processes unchanged.
 pub struct Sender(Running);
 
-/// What is still on its way after [`Sender::finish`]. Dropped, it closes the connection: what did not arrive is lost then.
+/// Keeps the connection open for the frames still in flight after [`Sender::finish`]. Dropping it closes the
+/// connection, and those frames are lost.
 pub struct Tail {
     running: Running,
     sent: Arc<Sent>,
 }
 
 impl Sender {
-    /// Begins to copy the tree of `root`. Needs what [`dirty::Tracker::attach`] needs.
+    /// Starts to pre-copy the process tree of `root`. Has the same requirements as [`dirty::Tracker::attach`].
     ///
     /// # Errors
-    /// [`Error::Start`]. All else shows in [`Sender::progress`] and is told by [`Sender::finish`].
+    /// [`Error::Start`]. Later failures show in [`Sender::progress`], and [`Sender::finish`] returns them.
     pub fn start(root: i32, connection: Connection, options: Options) -> Result<Self, Error> {
         let tree = Tree::new(root, options.patience);
         let state = State {
@@ -134,20 +135,20 @@ impl Sender {
         Ok(Self(running))
     }
 
-    /// How far it is.
+    /// The pre-copy's current counters and status.
     #[must_use]
     pub fn progress(&self) -> Progress {
         self.0.shared.lock().progress.clone()
     }
 
-    /// Waits until it has converged or failed, at most so long.
+    /// Waits until the pre-copy has converged or failed, for at most `limit`.
     pub fn wait(&self, limit: Duration) -> Progress {
         let settled = |state: &State| state.progress.is_converged() || state.progress.failed;
         self.0.shared.wait(limit, settled).progress.clone()
     }
 
-    /// To be called right before the tree is frozen: from then on no process of it is touched, since only one tracer can hold
-    /// a thread and CRIU would find it taken. Returns when a look that is under way has ended. Nothing more is sent.
+    /// Stops scanning and sending, and waits for a scan in progress. Call this right before the freeze: a thread can
+    /// have only one tracer, so CRIU could not seize one that the dirty tracker holds.
     pub fn pause(&self) {
         let mut state = self.0.shared.lock();
         if state.stage == Stage::Running {
@@ -156,11 +157,11 @@ impl Sender {
         }
     }
 
-    /// Tells which pages that were sent are what the tasks have. To be called while all threads of the tree are stopped, by
-    /// whomever. Takes a last look; does not wait for the connection.
+    /// Scans a last time, and lists the sent pages that are still valid. All threads of the tree must be stopped. Does
+    /// not wait for the connection.
     ///
     /// # Errors
-    /// Why the pre-copy has failed before or fails now; the target has no pages then.
+    /// The error of an earlier failure or of the last scan. The target cannot use any pre-copied page then.
     pub fn finish(self) -> Result<(Final, Tail), Error> {
         self.pause();
         let (told, sent) = {
@@ -173,16 +174,16 @@ impl Sender {
 }
 
 impl Tail {
-    /// What was sent of memory that tasks share. Nobody vouches for it: [`pages::Server`](crate::pages::Server) looks again.
+    /// The hashes of the sent shared pages. These may be stale, so [`pages::Server`](crate::pages::Server) compares them again.
     #[must_use]
     pub fn sent(&self) -> Arc<Sent> {
         Arc::clone(&self.sent)
     }
 
-    /// Waits until the target has received everything, at most so long. Says whether it has.
+    /// Waits for at most `limit` until the target has acknowledged all frames. Returns whether it has.
     ///
     /// # Errors
-    /// Why it never will.
+    /// The failure that keeps the remaining frames from arriving.
     pub fn wait(&self, limit: Duration) -> Result<bool, Error> {
         let mut state = self.running.shared.wait(limit, |state| state.has_arrived() || state.progress.failed);
         match state.failure.take() {
@@ -211,7 +212,7 @@ impl Drop for Running {
         self.shared.changed.notify_all();
         (self.shared.close)();
         for thread in self.threads.drain(..) {
-            // One that panicked has told so.
+            // The panic hook has already reported any panic of the thread.
             let _ = thread.join();
         }
     }

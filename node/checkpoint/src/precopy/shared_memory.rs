@@ -12,10 +12,10 @@ use super::dedup::PageId;
 use crate::pages::page_bytes;
 use crate::shared_memory::{SharedMappings, content, open};
 
-/// Pages that are remembered, and pre-copied at all: 8 GiB, for which this takes some 100 MB.
+/// The most shared pages that are pre-copied: 8 GiB, whose hashes take some 100 MB.
 const PAGES_MAX: usize = 1 << 21;
 
-/// What the target had last of pages that may have been written since.
+/// The hash of the last sent version of each shared page. The page may have been written since.
 #[derive(Debug, Default, Clone)]
 pub struct Sent(HashMap<PageId, blake3::Hash>);
 
@@ -32,14 +32,14 @@ impl Sent {
         self.0.get(&(pid, address)) == Some(content)
     }
 
-    /// Remembers what is to be sent; false if the target has it, or there is no room.
+    /// Records a page's hash. Returns whether to send the page: false if the target has this content or the table is full.
     pub(super) fn put(&mut self, place: PageId, content: &[u8]) -> bool {
         let hash = blake3::hash(content);
         let room = self.0.len() < PAGES_MAX || self.0.contains_key(&place);
         room && self.0.insert(place, hash) != Some(hash)
     }
 
-    /// The target has something else of these pages of a task now.
+    /// Forgets the hashes of pages that the target has replaced with other content.
     pub(super) fn forget(&mut self, pid: i32, pages: &Range<u64>) {
         for address in pages.clone().step_by(page_bytes()) {
             self.0.remove(&(pid, address));
@@ -47,7 +47,7 @@ impl Sent {
     }
 }
 
-/// What these tasks share and have written to at all, by the pid of its home; ascending for each.
+/// Lists the populated ranges of these tasks' shared memory, sorted by the home task's pid and then by address.
 pub(super) fn look(tasks: impl Iterator<Item = i32>) -> Queue {
     let Some(mapped) = SharedMappings::by(tasks) else { return Queue::new() };
     let memories = mapped.memories();
@@ -59,7 +59,7 @@ pub(super) fn look(tasks: impl Iterator<Item = i32>) -> Queue {
         Some(content(&memory, length).ok()?.into_iter().map(place))
     });
     let mut pages: Vec<_> = pages.flatten().collect();
-    // The memories come by their inodes.
+    // `memories` is ordered by inode, but the queue needs ascending addresses.
     pages.sort_unstable_by_key(|(pid, range)| (*pid, range.start));
     pages.into()
 }

@@ -12,7 +12,7 @@ pub(crate) const FORMATS: [Format; 2] = [
     Format { read: outcome, sample: || Final::new(blake3::hash(b""), valid()).encode() },
 ];
 
-/// Bytes that a source may take here: so few that a fuzzer's input reaches them.
+/// The arena's limit in pages: so low that a fuzzer's input reaches it.
 const ROOM_PAGES: u64 = 3;
 
 fn valid() -> Valid {

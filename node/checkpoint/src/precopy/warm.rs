@@ -12,7 +12,7 @@ use crate::dirty::ranges::bytes as bytes_of;
 use crate::dirty::{Phase, Tree, read_pages};
 use crate::pages::{bytes, page_bytes, page_size, zero_page};
 
-/// Pages read at a time.
+/// The most pages in one read of a task's memory.
 const READ_PAGES: u64 = 64;
 
 /// Pages for [`Receiver::start_warm`](super::Receiver::start_warm), in this process's memory.
@@ -52,7 +52,7 @@ impl WarmPages {
         Ok(Self(arena))
     }
 
-    /// The memory that the pages take.
+    /// The resident size of the pages in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.0.resident()

@@ -47,9 +47,9 @@ fn body_max() -> usize {
     BATCH_PAGES_MAX * page_bytes() + (64 << 10)
 }
 
-/// Bytes of entries after which a frame is sent; one more fits in any case.
+/// A frame is full at this many bytes of entries. The body's limit leaves space for the entries that cross it.
 const ENTRIES_FULL: usize = 32 << 10;
-/// Pages that the entries of a frame may speak of.
+/// The most pages that the entries of one frame may cover.
 const FRAME_PAGES_MAX: u64 = 4 * RUN_MAX as u64;
 const TRAILER: usize = 4;
 
@@ -80,7 +80,7 @@ impl WarmList {
         Self(hashes.iter().flat_map(|hash| *hash.as_bytes()).collect())
     }
 
-    /// Its size on the wire.
+    /// The size of the hashes on the wire, in bytes.
     pub fn bytes(&self) -> u64 {
         self.0.len() as u64
     }
@@ -119,12 +119,12 @@ pub(super) fn target_greeted(stream: &mut impl Read) -> Result<WarmList, WireErr
     Ok(WarmList(hashes))
 }
 
-/// Reads how many bytes have been received.
+/// Reads an acknowledgement: the total bytes of frames that the target has received.
 pub(super) fn received(stream: &mut impl Read) -> io::Result<u64> {
     array(stream).map(u64::from_le_bytes)
 }
 
-/// What follows the kind of an entry.
+/// The pages that an entry covers, encoded after its kind byte.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Run {
     place: PageId,
@@ -135,19 +135,19 @@ struct Run {
 enum Open {
     Raw,
     Zero,
-    /// Where it would go on.
+    /// A repeat entry, with the page that it must copy next in order to be extended.
     Repeat(PageId),
 }
 
-/// Writes frames.
+/// Encodes the source's pre-copy frames.
 pub(super) struct Encoder {
-    /// Behind room for the head.
+    /// The frame's raw pages, preceded by space for its head.
     body: Vec<u8>,
     entries: Vec<u8>,
     hashes: Vec<u8>,
     raw: usize,
     pages: u64,
-    /// The last entry, whose run may go on: what it is, its place in `entries`, and its run.
+    /// The last entry, if it can be extended: its kind, its offset in `entries`, and its run.
     open: Option<(Open, usize, Run)>,
     dedup: DedupIndex,
     /// The index of each of the target's warm pages.
@@ -172,7 +172,7 @@ impl Encoder {
         })
     }
 
-    /// Refers to the target's warm pages until [`Encoder::settled`]. Precedes the first frame.
+    /// Lets frames refer to the target's warm pages until [`Encoder::settled`]. Call this before the first frame.
     pub fn reuse(&mut self, warm: WarmIndex) {
         (self.warm, self.transcript) = (warm.pages, warm.transcript);
     }
@@ -199,7 +199,7 @@ impl Encoder {
         }
         let hash = blake3::hash(page);
         match self.dedup.find(&hash) {
-            // The target has it where it belongs: it was written with what it held before.
+            // The page was rewritten with the content that the target already has for it.
             Some(same) if same == place => {}
             Some(other) => {
                 self.dedup.forget(place);
@@ -218,7 +218,7 @@ impl Encoder {
         }
     }
 
-    /// Adds pages that are gone: how many, as there is room.
+    /// Adds a void entry for as many pages of `range` as fit into the frame. Returns their number.
     pub fn void(&mut self, pid: i32, range: &Range<u64>) -> u64 {
         let room = if self.room() == 0 { 0 } else { FRAME_PAGES_MAX - self.pages };
         let pages = ((range.end - range.start) / page_size()).min(u64::from(RUN_MAX)).min(room);
@@ -232,14 +232,14 @@ impl Encoder {
         pages
     }
 
-    /// Waiting longer would gain nothing. The target frees its unused warm pages.
+    /// Adds the marker that the rounds have converged, on which the target frees its unused warm pages.
     pub fn settled(&mut self) {
         self.warm = HashMap::new();
         self.open = None;
         self.entries.push(6);
     }
 
-    /// Nothing follows.
+    /// Adds the marker that ends the stream.
     pub fn end(&mut self) {
         self.entries.push(5);
     }
@@ -284,7 +284,7 @@ impl Encoder {
         self.entries.is_empty()
     }
 
-    /// Ends the frame and puts it into `frame`: how many bytes its plain body has, if compression was tried.
+    /// Completes the frame and moves it into `frame`. Returns the uncompressed body's size if compression was tried.
     pub fn finish(&mut self, frame: &mut Vec<u8>, compress: bool) -> io::Result<Option<u64>> {
         self.entries.extend(narrow(self.raw as u64).to_le_bytes());
         self.body.extend(&self.entries);
@@ -300,7 +300,7 @@ impl Encoder {
         Ok(tried.then_some(plain))
     }
 
-    /// Of all frames that were finished.
+    /// The transcript hash over all finished frames.
     pub fn transcript(&self) -> blake3::Hash {
         self.transcript.finalize()
     }
@@ -314,23 +314,23 @@ fn proof(entries: &[u8], hashes: &[u8]) -> blake3::Hash {
     blake3::Hasher::new().update(entries).update(hashes).finalize()
 }
 
-/// What the source says of a run of pages.
+/// A decoded entry of a frame, which sets or removes a run of pages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Entry {
-    /// Their bytes, in [`Reader::body`].
+    /// Raw pages, with their bytes as a range of [`Reader::body`].
     Raw(PageId, Range<usize>),
     Zero(PageId, u32),
     Repeat(PageId, u32, PageId),
     Void(PageId, u32),
 }
 
-/// Reads frames.
+/// Verifies and decodes pre-copy frames at the target.
 pub(super) struct Reader {
     body: Vec<u8>,
     pub entries: Vec<Entry>,
     pub ended: bool,
     pub settled: bool,
-    /// Of all frames so far, as they came over the wire.
+    /// The total size on the wire of all frames read so far.
     pub wire_bytes: u64,
     transcript: blake3::Hasher,
 }
@@ -363,12 +363,12 @@ impl Reader {
         Ok(())
     }
 
-    /// Of the latest frame.
+    /// The uncompressed body of the latest frame.
     pub fn body(&self) -> &[u8] {
         &self.body
     }
 
-    /// Of all frames so far.
+    /// The transcript hash over all frames read so far.
     pub fn transcript(&self) -> blake3::Hash {
         self.transcript.finalize()
     }
@@ -381,7 +381,7 @@ pub(super) fn proof_of(raw: &[u8], entries: &[u8]) -> blake3::Hash {
     proof(entries, &hashes)
 }
 
-/// The raw pages, and the rest.
+/// Splits a body into its raw pages, and its entries with the trailer.
 pub(super) fn halves(body: &[u8]) -> Result<(&[u8], &[u8]), WireError> {
     let (_, number) = body.split_last_chunk::<TRAILER>().ok_or(WireError::Broken("body without a trailer"))?;
     let pages = u32::from_le_bytes(*number);

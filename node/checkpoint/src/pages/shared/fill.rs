@@ -20,24 +20,24 @@ use crate::pages::push_window::PUSH;
 use crate::pages::state::Origin;
 use crate::pages::worker::Worker;
 
-/// While CRIU restores.
+/// Retry delay for a fill while CRIU restores and shared memory is not registered with userfaultfd yet.
 const UNWATCHED: Duration = Duration::from_millis(50);
 
-/// Shared memory whose pages are missing.
+/// A shared memory object with missing pages.
 pub(in super::super) struct SharedSpace {
-    /// Where tasks had it mapped at first.
+    /// The object's pages and mappings at the freeze.
     pub mapped: SharedMemory,
-    /// Its pages, by the addresses that they had there; nothing moves them.
+    /// The state of each page, by its address in the home task at the freeze. Remaps do not change these addresses.
     pub space: Space,
-    /// By the same addresses.
+    /// The blocked threads, by the page's address in the home task.
     waiting: BTreeMap<u64, Vec<Waiter>>,
-    /// Runs that were pre-copied, and that the source was not asked about yet.
+    /// Pre-copied runs that the source has not been asked to confirm yet.
     unsure: Vec<Run>,
 }
 
 /// A thread that waits for a page.
 struct Waiter {
-    /// In which address space, and where it has the page.
+    /// The id of the thread's address space, in which the page is at `address`.
     id: u64,
     address: u64,
     since: Instant,
@@ -56,7 +56,8 @@ impl SharedSpace {
         Self { mapped, space, waiting: BTreeMap::new(), unsure }
     }
 
-    /// The next run to ask for. Until tasks wait for what they miss, only what was pre-copied: the rest would have no place.
+    /// The next run to request. Until the memory is registered with userfaultfd (`watched`), only pre-copied runs are
+    /// requested, because other pages could not be filled on arrival.
     pub fn next_push(&mut self, watched: bool) -> Option<Run> {
         match self.unsure.pop() {
             Some(run) => Some(self.space.asked(run)),
@@ -70,14 +71,14 @@ impl SharedSpace {
         self.waiting.contains_key(&image)
     }
 
-    /// All threads that wait are woken, and will ask again.
+    /// Forgets all waiters after they were woken; they will fault again.
     pub fn woken(&mut self) {
         self.waiting.clear();
     }
 }
 
 impl Worker {
-    /// Has the kernel stop whoever touches a missing page of shared memory. CRIU has mapped it by now.
+    /// Registers all shared mappings with userfaultfd, so that touching a missing page blocks. CRIU must have mapped them.
     pub(in super::super) fn watch_shared(&mut self) -> Result<(), ServiceError> {
         for served in self.state.spaces.values() {
             for range in served.space.windows.ranges() {
@@ -91,7 +92,7 @@ impl Worker {
         Ok(())
     }
 
-    /// A thread waits for a page of shared memory that is `image` at its home.
+    /// Handles a fault on a shared page, whose address in the home task is `image`.
     pub(in super::super) fn fault_shared(
         &mut self,
         (id, address): (u64, u64),
@@ -100,11 +101,11 @@ impl Worker {
         let shared = &mut self.state.shared[index];
         let (pid, fault) = (shared.mapped.home, shared.space.fault(image));
         if !matches!(fault, Fault::Zero | Fault::Wake) {
-            // Before it is filled: the kernel wakes only those of the task through which it is.
+            // Record the waiter before the fill: the kernel wakes only the threads of the task through which a page is filled.
             shared.waiting.entry(image).or_default().push(Waiter { id, address, since: Instant::now() });
         }
         match fault {
-            // Nobody had it, or somebody has given it up since (`MADV_REMOVE`). One that is there after all stays.
+            // The page was a hole at the freeze, or was freed since (`MADV_REMOVE`). Zero-filling leaves a present page intact.
             Fault::Zero | Fault::Wake => self.fill_zero(id, address)?,
             Fault::Store(image) => self.fill_stored_shared(index, image, 1)?,
             Fault::Ask(address) => self.ask(Request::Fault { pid, address, had: self.store.had(pid, address, 1) }),
@@ -114,19 +115,19 @@ impl Worker {
         Ok(())
     }
 
-    /// Which shared memory has this page of a task.
+    /// The index of the shared memory object that contains the page at `image` in its home task `pid`.
     pub(in super::super) fn shared_at(&self, pid: i32, image: u64) -> Option<usize> {
         self.state.shared.iter().position(|shared| shared.mapped.home == pid && shared.space.has(image))
     }
 
-    /// Pages hold what was pre-copied.
+    /// Handles the source's confirmation that shared pages still equal their pre-copied versions.
     pub(in super::super) fn is_the_same(&mut self, pid: i32, image: u64, pages: u64) -> Result<(), ServiceError> {
         let Some(index) = self.shared_at(pid, image) else { return Ok(()) };
         self.state.shared[index].space.stored(image, pages);
         if self.shared_is_watched() { self.fill_stored_shared(index, image, pages) } else { Ok(()) }
     }
 
-    /// Fills pages that were pre-copied and hold still.
+    /// Fills shared pages from the store, after the source has confirmed them.
     pub(in super::super) fn fill_stored_shared(
         &mut self,
         index: usize,
@@ -142,7 +143,7 @@ impl Worker {
                 self.store.placed(pid, image, pages);
                 filled
             }
-            // Some of them have been placed already: the others are asked for once more.
+            // The store has dropped the pages of this run that are filled already: request the others again.
             Err(_) => {
                 self.state.shared[index].space.not_stored(image, pages);
                 Ok(())
@@ -162,7 +163,7 @@ impl Worker {
         origin: Origin,
     ) -> Result<FillOutcome, ServiceError> {
         if !self.shared_is_watched() {
-            // It is tried at once when they are.
+            // Registering the memory triggers a retry at once, without this delay.
             return Ok(FillOutcome::After(UNWATCHED));
         }
         let (mut at, end) = (image, image + pages * page_size());
@@ -172,7 +173,7 @@ impl Worker {
             let window =
                 |(id, served): (&u64, &ServedSpace)| served.space.windows.locate(index, at).map(|here| (*id, here));
             let Some((id, here)) = self.state.spaces.iter().find_map(window) else {
-                // No task can see it any more.
+                // No task maps this page any more.
                 self.state.shared[index].space.remove(at..at + page_size());
                 continue;
             };
@@ -195,9 +196,9 @@ impl Worker {
                     events += 1;
                     self.read_events(id)?;
                 }
-                // The kernel fills within one mapping, and the task has split it.
+                // One ioctl fills within one mapping only, and the task has split this mapping.
                 Filled::NotMapped if width > 1 => width = width.div_ceil(2),
-                // All events before this are acted on: it lies in a mapping that is watched no more.
+                // All earlier events are applied, so the page's mapping has lost its userfaultfd registration.
                 Filled::NotMapped => served.space.windows.unmap(&(here.start..here.start + page_size())),
                 Filled::NoMemory => return Ok(FillOutcome::After(NO_MEMORY)),
                 Filled::Dead => self.close_space(id)?,
@@ -206,7 +207,7 @@ impl Worker {
         Ok(FillOutcome::Done)
     }
 
-    /// Pages are there now: whoever waited for them runs.
+    /// Marks shared pages as present, and wakes their waiters in every task.
     fn shared_arrived(&mut self, index: usize, image: u64, pages: u64) {
         let shared = &mut self.state.shared[index];
         shared.space.present(image, pages);
@@ -214,14 +215,14 @@ impl Worker {
             shared.waiting.range(image..image + pages * page_size()).map(|(image, _)| *image).collect();
         for Waiter { id, address, since } in awaited.iter().filter_map(|image| shared.waiting.remove(image)).flatten() {
             if let Some(served) = self.state.spaces.get(&id) {
-                // A range that cannot be woken has nobody who waits.
+                // Waking fails only for a range in which no thread waits.
                 let _ = served.uffd.wake(address..address + page_size());
             }
             self.state.progress.waited(since.elapsed());
         }
     }
 
-    /// What no task has mapped any more is missed by nobody.
+    /// Drops the missing pages of shared memory objects that no task maps any more.
     pub(in super::super) fn forget_unseen(&mut self) {
         for (index, shared) in self.state.shared.iter_mut().enumerate() {
             let is_seen = || self.state.spaces.values().any(|served| served.space.windows.shows(index));

@@ -5,21 +5,21 @@ use std::ops::Range;
 use super::super::page_size;
 use super::{SharedMemory, Window};
 
-/// What a task has mapped of shared memories.
+/// One task's mappings of shared memory objects.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(in super::super) struct Windows(Vec<View>);
 
-/// A piece of it.
+/// One contiguous mapping of a shared memory object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct View {
     current: Range<u64>,
-    /// Which of the shared memories, and its home's address of what is at `current.start`.
+    /// The object's index. `home` is the address in its home task that corresponds to `current.start`.
     memory: usize,
     home: u64,
 }
 
 impl View {
-    /// The part of it that lies in `range`.
+    /// The part of this view that lies in `range`.
     fn part(&self, range: &Range<u64>) -> Option<Self> {
         let current = range.start.max(self.current.start)..range.end.min(self.current.end);
         let home = self.home + (current.start.max(self.current.start) - self.current.start);
@@ -28,7 +28,7 @@ impl View {
 }
 
 impl Windows {
-    /// Of the task with this pid in the images.
+    /// The mappings at the freeze of the task that has this pid in the images.
     pub fn of<'a>(pid: i32, shared: impl Iterator<Item = &'a SharedMemory>) -> Self {
         let views = shared.enumerate().flat_map(|(memory, shared)| {
             let here = shared.windows.iter().filter(move |window| window.pid == pid);
@@ -41,29 +41,29 @@ impl Windows {
         Self(views.collect())
     }
 
-    /// Which memory lies at an address, and its home's address of that.
+    /// The index of the object that is mapped at `address`, and the corresponding address in its home task.
     pub fn find(&self, address: u64) -> Option<(usize, u64)> {
         let view = self.0.iter().find(|view| view.current.contains(&address))?;
         Some((view.memory, view.home + (address - view.current.start)))
     }
 
-    /// Where this task has what a memory's home has at `home`, up to where that ends here.
+    /// Translates an address in an object's home task to this task. The range extends to the end of the mapping.
     pub fn locate(&self, memory: usize, home: u64) -> Option<Range<u64>> {
         let has = |view: &&View| view.memory == memory && home >= view.home && home - view.home < view.bytes();
         self.0.iter().find(has).map(|view| view.current.start + (home - view.home)..view.current.end)
     }
 
-    /// Whether the task has mapped anything of a memory.
+    /// Whether the task maps any part of this shared memory object.
     pub fn shows(&self, memory: usize) -> bool {
         self.0.iter().any(|view| view.memory == memory)
     }
 
-    /// All that is mapped.
+    /// The current address ranges of the task's shared mappings.
     pub fn ranges(&self) -> Vec<Range<u64>> {
         self.0.iter().map(|view| view.current.clone()).collect()
     }
 
-    /// The task has unmapped a range.
+    /// Applies the task's `munmap` of a range.
     pub fn unmap(&mut self, range: &Range<u64>) {
         let cut = |view: View| {
             let rest = [0..range.start, range.end..u64::MAX];
@@ -72,7 +72,7 @@ impl Windows {
         self.0 = std::mem::take(&mut self.0).into_iter().flat_map(cut).collect();
     }
 
-    /// The task has moved a mapping.
+    /// Applies the task's `mremap` of a range.
     pub fn remap(&mut self, from: Range<u64>, to: u64) {
         let bytes = from.end - from.start;
         let moved: Vec<View> = self.0.iter().filter_map(|view| view.part(&from)).collect();
@@ -107,7 +107,7 @@ mod tests {
     }
 
     proptest! {
-        /// The model is an entry for each page.
+        /// Compares `Windows` with a model that has one map entry for each page.
         #[test]
         fn a_window_is_where_a_page_by_page_model_has_it(
             steps in prop::collection::vec((any::<bool>(), 0..64_u64, 0..128_u64, 1..12_u64), 0..20),

@@ -15,13 +15,13 @@ use crate::precopy::outcome::Final;
 use crate::precopy::shared_memory::Sent;
 use crate::precopy::wire::{Encoder, received, target_greeted};
 
-/// Pages that are read for one frame, at most: those that are zero or known already take hardly any room in it.
+/// The most pages read for one frame. Zero and duplicate pages take hardly any space, so the frame's size is no limit for them.
 const FRAME_READS: u64 = 1024;
 
-/// Pages read at a time.
+/// The most pages in one read of a task's memory.
 pub(super) const READ_PAGES: u64 = 64;
 
-/// Ascending: there is no way back.
+/// The sender's stages, in order. The stage never goes back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
     Running,
@@ -38,18 +38,18 @@ pub(super) struct Shared {
 }
 
 pub(super) struct State {
-    /// None once it is not looked at any more.
+    /// The dirty page tracker; `None` once tracking has ended.
     pub tree: Option<Tree>,
     pub copies: Copies,
     pub queue: Queue,
     pub void: Queue,
-    /// Of memory that tasks share.
+    /// The ranges of shared memory that remain to be compared and sent.
     pub shared_queue: Queue,
     pub sent: Sent,
     pub encoder: Encoder,
     pub stage: Stage,
     pub greeted: bool,
-    /// The frame that ends it, until it is sent.
+    /// The stream's last frame, until the worker sends it.
     pub last: Option<Vec<u8>>,
     pub failure: Option<Error>,
     pub progress: Progress,
@@ -60,13 +60,13 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until something holds, at most so long.
+    /// Waits until the state satisfies `holds`, for at most `limit`.
     pub fn wait(&self, limit: Duration, holds: impl Fn(&State) -> bool) -> MutexGuard<'_, State> {
         let waited = self.changed.wait_timeout_while(self.lock(), limit, |state| !holds(state));
         waited.unwrap_or_else(PoisonError::into_inner).0
     }
 
-    /// Waits until something holds, or the stage is no longer `Running`, or it has failed.
+    /// Waits until the state satisfies `holds`, or the pre-copy has left `Running` or failed.
     pub fn wait_running(&self, holds: impl Fn(&State) -> bool) -> MutexGuard<'_, State> {
         let waits = |state: &mut State| state.runs() && !holds(state);
         self.changed.wait_while(self.lock(), waits).unwrap_or_else(PoisonError::into_inner)
@@ -84,7 +84,7 @@ impl Shared {
         (self.close)();
     }
 
-    /// Hears what the target received, until the connection ends.
+    /// Reads the target's greeting and acknowledgements until the connection ends.
     pub fn hear(&self, read: &mut impl Read) {
         if let Err(error) = self.listen(read) {
             self.fail(Error::Wire(error));
@@ -151,7 +151,7 @@ impl State {
         Ok(Final::new(self.encoder.transcript(), valid))
     }
 
-    /// Adds what waits to the frame, until it is full.
+    /// Fills the frame from the queues: void ranges first, then private pages, then shared ones.
     pub fn fill(&mut self, buffer: &mut [u8]) {
         while let Some((pid, range)) = self.void.front_mut() {
             let pages = self.encoder.void(*pid, range);
@@ -178,10 +178,10 @@ impl State {
         }
     }
 
-    /// Of memory that tasks share, adds what the target does not have.
+    /// Reads shared pages, and adds to the frame those whose current content the target lacks.
     fn add_shared(&mut self, pid: i32, wanted: &[std::ops::Range<u64>], buffer: &mut [u8]) {
         let Some(image) = self.copies.image(pid) else { return };
-        // What is not mapped any more is not sent.
+        // Pages that were unmapped meanwhile are skipped.
         let read = dirty::read_pages(pid, wanted, buffer).unwrap_or_default();
         let addresses = read.into_iter().flat_map(|range| range.step_by(page_bytes()));
         for (address, content) in addresses.zip(buffer.chunks_exact(page_bytes())) {
@@ -206,7 +206,7 @@ impl State {
         for range in &read {
             let (content, after) = rest.split_at(bytes((range.end - range.start) / page_size()));
             self.encoder.pages(image, range.start, content);
-            // Memory that tasks share may have been there, and may be there again.
+            // These private pages replace any shared ones that the target had at this address, which may become shared again.
             self.sent.forget(image, range);
             rest = after;
         }
@@ -215,7 +215,7 @@ impl State {
     }
 }
 
-/// Takes the next pages of one task.
+/// Takes at most `most` pages of one task from the front of the queue.
 fn next(queue: &mut Queue, most: u64) -> Option<(i32, Vec<std::ops::Range<u64>>)> {
     let (pid, mut room, mut taken) = (queue.front()?.0, most * page_size(), Vec::new());
     while let Some((_, range)) = queue.front_mut().filter(|(next, _)| *next == pid && room > 0) {

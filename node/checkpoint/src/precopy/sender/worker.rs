@@ -13,22 +13,22 @@ use crate::precopy::compression::CompressionPolicy;
 use crate::precopy::wire::greet;
 use crate::precopy::{Error, shared_memory};
 
-/// Bytes that are sent and not received yet, at most: 10 Gbit/s over 7 ms, and what lies in sockets counts.
+/// The most unacknowledged bytes, including those in socket buffers: 7 ms at 10 Gbit/s.
 const WINDOW: u64 = 8 << 20;
 
 /// [`WINDOW`] once the rounds have ended. The freeze may come at any moment then, and the restore waits only briefly for frames
 /// that are in flight: 17 ms at 1 Gbit/s.
 const SETTLED_WINDOW: u64 = 2 << 20;
 
-/// A shorter copy says more of the delay than of the link.
+/// The fewest bytes from which throughput is estimated: a shorter transfer measures mostly latency.
 const MEASURABLE: u64 = 1 << 20;
 
-/// While it keeps up: of the time, one part in so many goes to looking, and of what the link carries to sending.
+/// After the rounds, scans take at most 1/`LOOKING` of the time, and sending takes at most 1/`SENDING` of the link.
 const LOOKING: u32 = 50;
 
 const SENDING: u64 = 4;
 
-/// Shared memory is compared in full: at most once in this interval, and for one part in so many of the time.
+/// The shortest interval between full comparisons of shared memory. They also take at most 1/`COMPARING` of the time.
 const SHARED_INTERVAL: Duration = Duration::from_secs(1);
 
 const COMPARING: u32 = 20;
@@ -46,14 +46,14 @@ pub(super) struct Worker {
 
 impl Worker {
     pub fn run(mut self) {
-        // The target would wait for one that panicked. What it left half done is not used: a pre-copy that has failed vouches for
-        // nothing.
+        // Turn a panic into a failure, or the target would keep waiting. Inconsistent state is harmless, because a
+        // failed pre-copy declares no page valid.
         let ended = catch_unwind(AssertUnwindSafe(|| self.copy().and_then(|()| self.end())));
         if let Err(error) = ended.unwrap_or(Err(Error::Ended)) {
             self.shared.fail(error);
         }
-        // Takes the protection away, which takes a while: not under the lock, nor while the tasks are frozen and others read their
-        // memory, which waits for it.
+        // Dropping the tracker removes the write protection, which is slow and blocks readers of the tasks' memory. So
+        // drop it outside the lock, and not while the frozen tasks are being read.
         let told = |state: &mut State| state.stage == Stage::Finished;
         let state = self.shared.changed.wait_while(self.shared.lock(), told);
         let tree = state.unwrap_or_else(PoisonError::into_inner).tree.take();
@@ -67,7 +67,7 @@ impl Worker {
         self.keep_up()
     }
 
-    /// Copies everything, then what was written meanwhile, as long as that gets less.
+    /// Copies all memory, then the dirty pages in rounds, as long as their number shrinks.
     fn rounds(&mut self) -> Result<(), Error> {
         let mut rounds = Rounds::new(self.options.limits);
         let mut first = true;
@@ -80,7 +80,7 @@ impl Worker {
                     }
                 }
                 verdict => {
-                    // What has changed since. None of it is vouched for.
+                    // Resend the shared pages that changed during the rounds. They still need confirmation after the freeze.
                     self.send_shared()?;
                     let mut state = self.shared.lock();
                     state.progress.verdict = Some(verdict);
@@ -89,7 +89,7 @@ impl Worker {
                     }
                     drop(state);
                     self.shared.changed.notify_all();
-                    // Nothing is queued now: it goes alone.
+                    // No pages are queued, so send the settled marker in a frame of its own.
                     return self.send_frame().map(drop);
                 }
             }
@@ -97,8 +97,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Sends what was written and has been left alone for a whole interval. What is written in every interval is as good as not
-    /// sent, so that it waits for the end, however the rate is. Shared memory is refreshed less often.
+    /// Until the freeze, sends the dirty pages that have not been written for a whole interval. Pages written in every
+    /// interval would be stale at once, so they are not sent at any link rate. Shared memory is refreshed less often.
     fn keep_up(&mut self) -> Result<(), Error> {
         let (mut extra, mut pause) = (self.options.extra_bytes, self.options.interval);
         let mut shared_due = Instant::now() + SHARED_INTERVAL;
@@ -128,7 +128,7 @@ impl Worker {
         self.shared.lock().progress.copied
     }
 
-    /// A round of the running tree; none any more when it is about to be frozen.
+    /// Scans the running tree for dirty pages. Returns `None` once the pre-copy is paused or has failed.
     fn look(&mut self) -> Result<Option<Sample>, Error> {
         let mut state = self.shared.lock();
         if !state.runs() {
@@ -144,7 +144,7 @@ impl Worker {
         Ok(Some(Sample { written, elapsed_us, link: state.progress.link }))
     }
 
-    /// Sends what the target lacks of memory that tasks share.
+    /// Sends the shared pages whose current content the target lacks.
     fn send_shared(&mut self) -> Result<(), Error> {
         let mut state = self.shared.lock();
         let tasks: Vec<i32> = state.tree.iter().flat_map(Tree::trackers).map(Tracker::pid).collect();
@@ -154,7 +154,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Sends what is to be sent, and waits until it is received.
+    /// Sends at most `most` bytes of dirty pages, only cold ones unless `all`, and waits for their acknowledgement.
     fn send(&mut self, all: bool, most: u64) -> Result<(), Error> {
         let begun = Instant::now();
         let mut state = self.shared.lock();
@@ -203,7 +203,7 @@ impl Worker {
         Ok(true)
     }
 
-    /// Waits for the end, and sends it.
+    /// Waits for `Sender::finish`, and sends the last frame.
     fn end(&mut self) -> Result<(), Error> {
         let over = |state: &State| state.stage >= Stage::Finished || state.progress.failed;
         let state = self.shared.lock();

@@ -14,7 +14,7 @@ fn frame(encoder: &mut Encoder) -> Vec<u8> {
     frame
 }
 
-/// A frame with a right proof over any body.
+/// Builds a frame with a correct hash over an arbitrary body.
 fn forged(raw: &[u8], entries: &[u8], number: u32) -> Vec<u8> {
     let entries = [entries, &number.to_le_bytes()].concat();
     let mut frame = [&[0; HEAD], raw, &entries].concat();
