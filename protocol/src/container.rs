@@ -6,7 +6,7 @@ use crate::bounded::{List, Text};
 use crate::id::ImageId;
 use crate::units::{Bytes, MilliCpu, Millis};
 
-/// Layers of an image: engines stack no more, as overlayfs takes 128 folders.
+/// Layers of an image: engines stack no more, as overlayfs takes 128 directories.
 pub const MAX_LAYERS: usize = 128;
 
 /// A container's kind: stateful, if its state must migrate with it, or stateless.

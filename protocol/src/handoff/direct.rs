@@ -12,16 +12,16 @@ use crate::vehicle::{Attachment, Fix};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DirectMessage {
-    /// Source to target: frozen, and yours once your receipt is committed. Repeated until the ledger shows the receipt.
+    /// Source to target: the container is frozen, and the target owns it once its `Receipt` is committed. Repeated until then.
     Yield(Signed<Yield>),
     /// A client's report that reached a site which does not own its containers.
     Report(Signed<Report>),
-    /// Target to source: I won, and lack the container's image.
+    /// Target to source: the winner requests the container's image, which it lacks.
     ImageWanted {
         /// The offer.
         offer: OfferId,
     },
-    /// Target to source: preparing; the source need not give up on it yet.
+    /// Target to source: a keepalive during preparation, which resets the source's timeout for `Ready`.
     Preparing {
         /// The offer.
         offer: OfferId,

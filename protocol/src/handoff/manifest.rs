@@ -13,46 +13,46 @@ use crate::units::Bytes;
 /// corrupt or lost chunk is cheap to fetch again.
 pub const CHUNK: u32 = 256 * 1024;
 
-/// At this many files of [`MAX_CHUNKS`] chunks a manifest still fits the codec's limit.
+/// The most files in a manifest. The codec's size limit also bounds the manifest as a whole.
 pub const MAX_FILES: usize = 4096;
 
-/// 24 GiB in chunks of 256 KiB.
+/// The most chunks of a file: 24 GiB in chunks of 256 KiB.
 pub const MAX_CHUNKS: usize = 98_304;
 
-/// Files and their chunks, named by BLAKE3.
+/// A list of files, with the BLAKE3 hashes of their chunks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// In the order in which they should travel.
+    /// The files, in transfer order.
     pub files: List<File, MAX_FILES>,
 }
 
 /// One file of a [`Manifest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct File {
-    /// Relative, `/`-separated, without `.`, `..` or empty parts: see [`Manifest::check`].
+    /// The file's path: relative, `/`-separated, without `.`, `..` or empty parts. See [`Manifest::check`].
     pub path: Text<255>,
-    /// Its length.
+    /// The file's length.
     pub size: Bytes,
-    /// The hashes of its chunks of [`CHUNK`] bytes, the last one shorter.
+    /// The hashes of the file's chunks. Each chunk has [`CHUNK`] bytes, but the last may be shorter.
     pub chunks: List<Hash, MAX_CHUNKS>,
 }
 
 /// The reason why a manifest is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadManifest {
-    /// A path that would leave the folder, or is no path.
+    /// A path is malformed or would leave the destination directory.
     #[error("file {0}: the path is not relative or leaves the directory")]
     Path(usize),
-    /// Two files of one name.
+    /// Two files have the same path.
     #[error("file {0}: its path occurs twice")]
     Twice(usize),
-    /// Chunks that do not add up to the size.
+    /// A file's number of chunks does not match its size.
     #[error("file {0}: {1} chunks do not match its size")]
     Chunks(usize, usize),
 }
 
 impl Manifest {
-    /// What a `Yield` names: the BLAKE3 hash of the canonical bytes.
+    /// The BLAKE3 hash of the manifest's canonical encoding, by which a `Yield` names a checkpoint.
     ///
     /// # Errors
     /// [`Malformed`] if the manifest is too large.
@@ -66,7 +66,7 @@ impl Manifest {
         self.files.iter().fold(Bytes(0), |sum, file| sum.plus(file.size))
     }
 
-    /// Whether it can be laid out in a folder without touching anything outside.
+    /// Checks that all paths are unique and stay inside the destination directory, and that chunk counts match sizes.
     ///
     /// # Errors
     /// [`BadManifest`] names the first file that is wrong.

@@ -57,14 +57,14 @@ pub use crate::compat::handoff::*;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum JournalEntry {
-    /// Target: resources are reserved.
+    /// Target: resources are reserved for the bid.
     Bid {
         /// The offer.
         offer: OfferId,
         /// The container: after a restart the ledger may have forgotten the offer.
         container: ContainerId,
     },
-    /// Source: the container may stand still from here on.
+    /// Source: the container may be frozen from this entry on.
     Freeze {
         /// The offer.
         offer: OfferId,
@@ -73,17 +73,17 @@ pub enum JournalEntry {
         /// The attempt.
         attempt: u32,
     },
-    /// Source: the container may be the target's. Persisted counts as sent.
+    /// Source: the target may own the container. A journaled `Yield` counts as sent.
     Yield(Yield),
-    /// Target: all is here, and the ledger is asked to make it the owner.
+    /// Target: the checkpoint is fetched and verified, and the `Receipt` may have been submitted.
     Receipt {
         /// The attempt.
         attempt: u32,
-        /// Needed to say it again after a restart.
+        /// The source's `Yield`, kept to resubmit the `Receipt` after a restart.
         yielded: Signed<Yield>,
     },
-    /// Target: the container may run here from now on; no `Abort` of ours can follow, unless the engine proves that the
-    /// copy never ran.
+    /// Target: the container may run here from this entry on. The target must not abort afterwards, unless the engine
+    /// proves that the copy never ran.
     Resume {
         /// The offer.
         offer: OfferId,
@@ -93,7 +93,7 @@ pub enum JournalEntry {
         /// The offer.
         offer: OfferId,
     },
-    /// Nothing of the offer binds any more.
+    /// The handoff is finished at this site, and its earlier entries are void.
     Closed {
         /// The offer.
         offer: OfferId,
@@ -101,7 +101,7 @@ pub enum JournalEntry {
 }
 
 impl JournalEntry {
-    /// The offer it is about.
+    /// The offer that this entry belongs to.
     #[must_use]
     pub fn offer(&self) -> OfferId {
         match self {
@@ -120,11 +120,11 @@ impl JournalEntry {
 /// sequentially, in the order of their requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
-    /// In which handoff.
+    /// The offer that identifies the handoff.
     pub offer: OfferId,
-    /// Of which container.
+    /// The container to act on.
     pub container: ContainerId,
-    /// What.
+    /// The operation to perform.
     pub action: Action,
 }
 
@@ -133,42 +133,42 @@ pub struct Task {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
-    /// Source: let the target pull what the container is made from, while it runs.
+    /// Source: serve the container's specification, image, files and pre-copy memory while it runs.
     Serve {
-        /// Who may pull.
+        /// The site that is allowed to pull.
         target: SiteId,
     },
-    /// Target: pull that and make everything ready that can be.
+    /// Target: pull the data that the source serves, and create the container ahead of the freeze.
     Prepare {
-        /// From whom.
+        /// The site to pull from.
         source: SiteId,
     },
-    /// Source: stop the container with its state on disk, and let the target pull it.
+    /// Source: freeze and dump the container, and serve the checkpoint to the target.
     Freeze {
-        /// Who may pull.
+        /// The site that is allowed to pull.
         target: SiteId,
     },
-    /// Target: pull the frozen state and verify it against the root.
+    /// Target: pull the checkpoint and verify it against the manifest's root.
     Fetch {
-        /// From whom.
+        /// The site to pull from.
         source: SiteId,
-        /// Of the manifest.
+        /// The root hash of the checkpoint's manifest.
         root: Hash,
     },
-    /// Target: restore the fetched state and hold it before its first instruction, while the receipt is before the ledger, or
-    /// before it is.
+    /// Target: restore the checkpoint and hold the container before its first instruction. Does not wait for the
+    /// `Receipt` to be committed.
     Restore,
-    /// Target: let it run where it stood. Restores it first, if nothing is held.
+    /// Target: resume the restored container. Restores it first if no restored copy is held.
     Resume,
-    /// Target: pull, verified, what the container still lacks that runs here already, or is held here; for one that is held a
-    /// source that falls silent is a failure. Nothing is lacking either if it ran and has ended by itself meanwhile.
+    /// Target: pull and verify the missing pages of a container that runs here or is held after its restore. For a held
+    /// container, a silent source fails the action. The action succeeds if the container has run and exited meanwhile.
     Fill {
-        /// From whom.
+        /// The site to pull from.
         source: SiteId,
     },
     /// Target: drop a copy that never ran.
     Discard,
-    /// Source: make sure that the container runs here, from the frozen state if it was frozen.
+    /// Source: make sure that the container runs here, resuming it if it is frozen.
     Thaw,
     /// Source: drop the copy that was handed over.
     Release,
@@ -184,29 +184,30 @@ pub enum Outcome {
     Prepared,
     /// [`Action::Freeze`] is complete.
     Frozen {
-        /// Root of the manifest of the frozen state.
+        /// The root hash of the checkpoint's manifest.
         root: Hash,
-        /// Its size.
+        /// The size of the checkpoint.
         bytes: Bytes,
-        /// From stopping it until its memory was captured; zero if this host no longer knows, after a restart.
+        /// The time from the freeze until memory was captured; zero if a restart lost the measurement.
         freeze: Millis,
-        /// From then until layer, volumes and logs were there too and the root was known; zero likewise.
+        /// The time from the capture of memory until layer, volumes and logs were collected and the root was computed;
+        /// zero if a restart lost the measurement.
         collect: Millis,
     },
     /// [`Action::Fetch`] is complete and verified.
     Fetched {
-        /// What travelled.
+        /// The bytes transferred.
         bytes: Bytes,
     },
-    /// [`Action::Restore`] is complete: one step before its first instruction.
+    /// [`Action::Restore`] is complete: the container is held before its first instruction.
     Restored,
     /// The container runs here.
     Resumed,
     /// [`Action::Fill`] is complete and verified.
     Filled {
-        /// What travelled after the switch; zero if nothing was late.
+        /// The bytes of missing pages that were transferred; zero if none was missing.
         bytes: Bytes,
-        /// Root of the pages that came late; [`Hash::ZERO`] if none did.
+        /// The root hash of the post-copy pages; [`Hash::ZERO`] if there were none.
         late_root: Hash,
     },
     /// [`Action::Discard`], [`Action::Thaw`] or [`Action::Release`] is complete.
@@ -214,26 +215,26 @@ pub enum Outcome {
     /// The action failed. After [`Action::Freeze`] the container runs on or can be thawed; after [`Action::Restore`] and
     /// [`Action::Resume`] the engine has shown that the copy never ran.
     Failed(Reason),
-    /// [`Action::Resume`] failed and nobody can tell whether the copy ran: it must not run anywhere else.
+    /// [`Action::Resume`] failed, and the copy may have run. The container must not resume anywhere else.
     Unclear(Reason),
 }
 
 /// An input to the source's or the target's state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
-    /// Time passed.
+    /// A periodic tick, which drives timeouts and retries.
     Tick,
-    /// A block with this time was committed and caused this.
+    /// The time of a committed block, and one of its events.
     Ledger(Time, Event),
     /// A task ended.
     Outcome(Action, Outcome),
-    /// The source yielded; the signature is checked.
+    /// The source's `Yield` arrived. The caller has verified its signature.
     Yielded(Signed<Yield>),
-    /// The target says that it is still preparing.
+    /// The target's keepalive while it prepares, with the attempt's number.
     Preparing(u32),
-    /// The target has taken something of what was frozen.
+    /// The target pulled part of the checkpoint, which resets the source's receipt timeout.
     Taken,
-    /// The winner may neither offer nor bid any more.
+    /// The winner has left the mesh or become an observer, so it may neither offer nor bid.
     Parted,
     /// Whether the client of an offer ahead of time is at the winner.
     Arrived(bool),
@@ -248,17 +249,17 @@ pub enum Input {
 pub struct Open {
     /// The offer.
     pub id: OfferId,
-    /// Who offers.
+    /// The site that made the offer.
     pub source: SiteId,
-    /// What is offered.
+    /// The offer's record.
     pub body: Offer,
     /// Winner and runners-up, once bidding has ended.
     pub award: Option<Award>,
-    /// Of the sites that answered, those that bid.
+    /// The sites whose bids are committed.
     pub bidders: Vec<SiteId>,
-    /// From 1; 0 while bidding.
+    /// The number of the current attempt, from 1; 0 while bidding.
     pub attempt: u32,
-    /// How far the attempt has come.
+    /// The progress of the current attempt.
     pub stage: Stage,
 }
 
@@ -277,22 +278,22 @@ pub enum Stage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Timeouts {
-    /// Source: without a `Ready` or a word that it is being prepared.
+    /// Source: the longest wait for a `Ready` without a `Preparing` keepalive from the target.
     pub ready: Millis,
-    /// Source: from the attempt's beginning to its `Ready`, whatever the winner says meanwhile: none keeps a container on
-    /// offer for ever.
+    /// Source: the longest time from the start of an attempt to its `Ready`. Keepalives do not extend it, so that a
+    /// winner cannot keep an offer open for ever.
     pub prepare: Millis,
-    /// Source: a `Ready` committed longer ago than this is stale, and does not lead to a freeze. Target: nor does a
-    /// receipt lead to a resume, before others have said how far the ledger is.
+    /// The age above which a committed record is stale. The source does not freeze on a stale `Ready`. The target does
+    /// not resume on a stale `Receipt` until its peers have confirmed the ledger's height.
     pub fresh: Millis,
-    /// Source: from `Yield`, or from when the target last took something of what was frozen, to the committed `Receipt`.
+    /// Source: the longest wait for the committed `Receipt`, from the `Yield` or the target's last pull of checkpoint data.
     pub receipt: Millis,
-    /// The slowest link, in bytes per ms: a target that takes longer for the checkpoint, and `receipt`, is given up, whatever
-    /// it still takes.
+    /// The slowest supported link, in bytes per ms. The source aborts after `receipt` plus the checkpoint's transfer
+    /// time at this rate, even if the target is still pulling.
     pub bytes_per_ms: u64,
-    /// Target: from its `Ready` to the `Yield`.
+    /// Target: the longest wait from its `Ready` to the `Yield`.
     pub yield_: Millis,
-    /// Either: until what was said to the ledger is said again.
+    /// Both sides: the interval at which an uncommitted record is resubmitted.
     pub again: Millis,
 }
 

@@ -15,10 +15,10 @@ use crate::record::abort::{Abort, Then};
 use crate::record::bid::Reason;
 use crate::units::{Bytes, Epoch, Millis, Time};
 
-/// How often a `Yield` is repeated until the ledger shows that it arrived.
+/// The interval at which a `Yield` is resent until its `Receipt` is committed.
 const REPEAT: Millis = Millis(500);
 
-/// After what an action that must succeed is tried again: the container stands still, or lacks pages, meanwhile.
+/// The delay before retrying an action that must succeed. The container may be frozen or lack pages meanwhile.
 const AFTER_FAILURE: Millis = Millis(2_000);
 
 /// The source's state machine for one offer, from its opening to its end.
@@ -27,68 +27,69 @@ pub struct Source {
     offer: OfferId,
     container: ContainerId,
     epoch: Epoch,
-    /// What the winner must have before its receipt, beside the frozen state: memory that does not follow later.
+    /// The memory that the winner must pull before its `Receipt`, in addition to the checkpoint; zero with post-copy.
     memory: Bytes,
-    patience: Timeouts,
+    timeouts: Timeouts,
     award: Option<Award>,
     attempt: u32,
     target: Option<SiteId>,
     phase: Phase,
-    /// When the phase began or its counterpart last gave a sign of life.
+    /// When the phase began, or the target last showed progress.
     since: Time,
     /// When the attempt began.
     began: Time,
-    /// When something was last said, to be said again.
+    /// When the `Yield` or `Abort` was last sent, to time its repetition.
     said: Time,
-    /// When an action that must succeed, and failed, is to be tried again.
+    /// When to retry a failed action that must succeed.
     retry: Option<Time>,
     /// The offer was made ahead of time: the freeze waits for the client.
     ahead: bool,
-    /// The client is at the winner.
+    /// The container's client has reached the winning site.
     arrived: bool,
     /// Why the offer was withdrawn, for repeating its `Abort`.
     withdrawn: Option<Reason>,
 }
 
-/// Where the source stands. Each frozen phase leads out only by the ledger or by a promise that was never made.
+/// The source's phase. A frozen container resumes only if the ledger has ended the attempt, or no `Yield` was journaled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// H1: until the award.
+    /// H1: waiting for the award.
     Bidding,
-    /// H4: until `Ready`.
+    /// H4: serving the running container's data until `Ready` is committed.
     Serving,
-    /// H4, ahead of time: until the client is at the winner and the last `Ready`, of this block time, is fresh.
+    /// H4, ahead of time: waiting until the client is at the winner and the last `Ready` is fresh. `ready` is that
+    /// record's block time.
     Waiting { ready: Time },
-    /// H5: until all is on disk.
+    /// H5: freezing and dumping the container.
     Freezing,
-    /// H6: `Yield` is out, the copy is kept, until then at the latest.
+    /// H6: the `Yield` is sent and the frozen copy is kept. `until` is the deadline for the `Receipt`.
     Yielded { body: Yield, until: Time },
-    /// An `Abort` of ours is before the ledger.
+    /// The source's `Abort` awaits its commit.
     Aborting { copy: Standing, then: Then },
-    /// Making the container run again, then the next attempt or the end. The next target may be ready by then: since this
-    /// block time.
+    /// Resuming the container, before the next attempt or, if `over`, the end. `ready` is the block time of the next
+    /// target's `Ready`, if that is committed meanwhile.
     Thawing { over: bool, ready: Option<Time> },
-    /// H7: the target owns it, and may still lack pages.
+    /// H7: the target owns the container, and may still pull pages.
     Handed,
-    /// H8: deleting.
+    /// H8: deleting the local copy.
     Releasing,
-    /// Nothing is left to do.
+    /// The handoff is finished at the source.
     Over,
 }
 
-/// What the container does while an `Abort` is before the ledger.
+/// The container's state while the source's `Abort` awaits its commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Standing {
-    /// It was not stopped.
+    /// The container is running.
     Runs,
-    /// It may have been stopped, but was never yielded: it is being made to run again.
+    /// The container may be frozen, but was not yielded, so it is being resumed.
     Thaws,
-    /// It was yielded: only the ledger can let it run again.
+    /// The container was yielded, and stays frozen until the ledger ends the attempt.
     Kept,
 }
 
 impl Source {
-    /// An offer of ours was committed.
+    /// Creates the state machine for a newly committed offer of this site.
     #[must_use]
     pub fn open(
         now: Time,
@@ -96,14 +97,14 @@ impl Source {
         container: ContainerId,
         epoch: Epoch,
         memory: Bytes,
-        patience: Timeouts,
+        timeouts: Timeouts,
     ) -> Self {
         Self {
             offer,
             container,
             epoch,
             memory,
-            patience,
+            timeouts,
             award: None,
             attempt: 0,
             target: None,
@@ -137,16 +138,16 @@ impl Source {
         self.is_ahead() && !self.arrived
     }
 
-    /// Goes on after a restart, from what the ledger says and what was promised.
+    /// Rebuilds the state machine after a restart, from the ledger's open offer and the journal.
     #[must_use]
     pub fn recover(
         now: Time,
         open: &Open,
         promises: &[JournalEntry],
         memory: Bytes,
-        patience: Timeouts,
+        timeouts: Timeouts,
     ) -> (Self, Vec<Effect>) {
-        let mut this = Self::open(now, open.id, open.body.container, open.body.epoch, memory, patience);
+        let mut this = Self::open(now, open.id, open.body.container, open.body.epoch, memory, timeouts);
         this.ahead = open.body.approached().is_some();
         this.award.clone_from(&open.award);
         this.attempt = open.attempt;
@@ -167,7 +168,7 @@ impl Source {
                 this.serve_frozen()
             }
             (Stage::Bidding, None) => vec![],
-            // A freeze that was cut short, or a `Ready` that is no longer fresh: make it run, then the next in line.
+            // The restart interrupted a freeze, or left a stale `Ready`: resume the container and pass to the runner-up.
             (Stage::Awarded | Stage::Ready, None) if froze || open.stage == Stage::Ready => {
                 let mut effects = vec![this.act(Action::Thaw)];
                 let reason = Reason::Failed(Text::clipped("the source was restarted"));
@@ -179,17 +180,17 @@ impl Source {
         (this, effects)
     }
 
-    /// Settles an offer that ended while this site was away and had frozen the container: makes it run if it is ours,
-    /// drops it if it is not.
+    /// Cleans up after an offer that ended while this site was down with the container frozen. Resumes the container if
+    /// this site owns it, and deletes the copy otherwise.
     #[must_use]
     pub fn settle(
         now: Time,
         offer: OfferId,
         container: ContainerId,
         ours: bool,
-        patience: Timeouts,
+        timeouts: Timeouts,
     ) -> (Self, Vec<Effect>) {
-        let mut this = Self::open(now, offer, container, Epoch(0), Bytes(0), patience);
+        let mut this = Self::open(now, offer, container, Epoch(0), Bytes(0), timeouts);
         let effects = if ours {
             this.thaw(now, true)
         } else {
@@ -205,30 +206,30 @@ impl Source {
         self.container
     }
 
-    /// Who is to take the container, once there is an award.
+    /// The winner of the current attempt; none before the award.
     #[must_use]
     pub fn winner(&self) -> Option<SiteId> {
         self.target
     }
 
-    /// Whether nothing is left to do.
+    /// Whether the handoff is finished at this site.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.phase == Phase::Over
     }
 
-    /// Whether the container stands still here.
+    /// Whether the container may be frozen while this site still owns it.
     #[must_use]
     pub fn is_frozen(&self) -> bool {
         Self::stopped(self.phase)
     }
 
-    /// What follows from an input.
+    /// Handles one input, and returns the effects to perform in order.
     pub fn step(&mut self, now: Time, input: Input) -> Vec<Effect> {
         match (self.phase, input) {
             (_, Input::Ledger(at, event)) => self.committed(now, at, event),
 
-            // H4
+            // H4: the target prepares while the container runs.
             (Phase::Serving, Input::Preparing(attempt)) if attempt == self.attempt => {
                 self.since = now;
                 vec![]
@@ -239,12 +240,12 @@ impl Source {
                 effects
             }
             (Phase::Serving, Input::Tick)
-                if now.since(self.since) > self.patience.ready || now.since(self.began) > self.patience.prepare =>
+                if now.since(self.since) > self.timeouts.ready || now.since(self.began) > self.timeouts.prepare =>
             {
                 self.abort(now, Standing::Runs, Then::Next, Reason::Silent)
             }
 
-            // H4, ahead of time
+            // H4, ahead of time: the freeze waits for the client.
             (Phase::Waiting { ready }, Input::Arrived(true)) if !self.arrived => {
                 (self.arrived, self.since) = (true, now);
                 self.readied(now, ready)
@@ -253,7 +254,7 @@ impl Source {
                 self.arrived = arrived;
                 vec![]
             }
-            (Phase::Waiting { .. }, Input::Tick) if self.arrived && now.since(self.since) > self.patience.ready => {
+            (Phase::Waiting { .. }, Input::Tick) if self.arrived && now.since(self.since) > self.timeouts.ready => {
                 self.abort(now, Standing::Runs, Then::End, Reason::Silent)
             }
             (Phase::Bidding | Phase::Serving | Phase::Waiting { .. }, Input::Withdraw(reason)) if self.ahead => {
@@ -261,20 +262,20 @@ impl Source {
                 self.abort(now, Standing::Runs, Then::End, reason)
             }
 
-            // H5
+            // H5: yield once the dump is complete.
             (
                 Phase::Freezing,
                 Input::Outcome(Action::Freeze { .. }, Outcome::Frozen { root, bytes, freeze, collect }),
             ) => self.yield_(now, bytes, self.body(root, freeze, collect)),
             (Phase::Freezing, Input::Outcome(action @ Action::Freeze { .. }, Outcome::Failed(reason))) => {
-                // What cannot be frozen for one target cannot for the next. The engine says that it runs on: made sure of
-                // at once, as no `Yield` forbids it.
+                // The freeze would fail for the runner-up too, so the offer ends. The engine should have left the
+                // container running; thaw at once to be sure, which is safe without a `Yield`.
                 let mut effects = vec![self.failed(action, reason.clone()), self.act(Action::Thaw)];
                 effects.extend(self.abort(now, Standing::Thaws, Then::End, reason));
                 effects
             }
 
-            // After a restart: the frozen state is served again, or what was promised can no longer be had.
+            // After a restart, the checkpoint that is served again must match the journaled `Yield`, or the attempt is aborted.
             (Phase::Yielded { body, .. }, Input::Outcome(action @ Action::Freeze { .. }, outcome)) => match outcome {
                 Outcome::Frozen { root, bytes, .. } if root == body.root => {
                     self.phase = Phase::Yielded { body, until: self.latest(now, bytes) };
@@ -289,7 +290,7 @@ impl Source {
                 }
             },
 
-            // H6
+            // H6: wait for the `Receipt`, resending the `Yield`.
             (Phase::Yielded { .. }, Input::Taken) => {
                 self.since = now;
                 vec![]
@@ -309,7 +310,7 @@ impl Source {
                 vec![Effect::Yield { to: self.peer(), body }]
             }
 
-            // Whoever has left could neither offer nor retire what it takes over.
+            // Abort if the winner has lost its membership: it could neither offer nor retire the container.
             (Phase::Serving | Phase::Waiting { .. }, Input::Parted) => {
                 self.abort(now, Standing::Runs, Then::Next, Reason::Operator)
             }
@@ -320,7 +321,7 @@ impl Source {
             }
             (Phase::Yielded { .. }, Input::Parted) => self.abort(now, Standing::Kept, Then::Next, Reason::Operator),
 
-            // H7: after a restart. Whoever runs it lacks what is not served.
+            // H7, after a restart: retry serving the frozen copy, because the target may still need its pages.
             (Phase::Handed, Input::Outcome(action @ Action::Freeze { .. }, Outcome::Failed(reason))) => {
                 self.try_later(now, action, reason)
             }
@@ -329,7 +330,8 @@ impl Source {
                 self.serve_frozen()
             }
 
-            // What was never yielded runs again before the ledger has decided; if that fails, it is tried until it does.
+            // A container that was not yielded resumes before the `Abort` is committed. A failed thaw is retried until
+            // it succeeds.
             (
                 Phase::Aborting { copy: Standing::Thaws, then },
                 Input::Outcome(Action::Thaw, Outcome::Settled | Outcome::Resumed),
@@ -347,7 +349,7 @@ impl Source {
                 self.retry = None;
                 vec![self.act(Action::Thaw)]
             }
-            (Phase::Aborting { copy, then }, Input::Tick) if now.since(self.said) > self.patience.again => {
+            (Phase::Aborting { copy, then }, Input::Tick) if now.since(self.said) > self.timeouts.again => {
                 let mut effects = self.abort(now, copy, then, self.withdrawn.clone().unwrap_or(Reason::Silent));
                 effects.push(self.tell(What::Undecided));
                 effects
@@ -360,7 +362,7 @@ impl Source {
                 effects
             }
 
-            // H8
+            // H8: finish once the local copy is deleted.
             (Phase::Releasing, Input::Outcome(Action::Release, Outcome::Settled)) => {
                 let mut effects = vec![self.tell(What::Step(Step::Released))];
                 effects.extend(self.close());
@@ -379,7 +381,7 @@ impl Source {
 
     fn committed(&mut self, now: Time, at: Time, event: Event) -> Vec<Effect> {
         match (self.phase, event) {
-            // H3
+            // H3: the award starts the first attempt.
             (Phase::Bidding | Phase::Aborting { .. }, Event::Awarded { award, .. }) => {
                 self.attempt = 1;
                 self.target = award.winner(1);
@@ -391,7 +393,7 @@ impl Source {
                 }
             }
 
-            // H5
+            // H5: a committed `Ready` allows the freeze.
             (Phase::Serving | Phase::Waiting { .. }, Event::Readied { attempt, .. }) if attempt == self.attempt => {
                 self.readied(now, at)
             }
@@ -400,7 +402,8 @@ impl Source {
                 vec![]
             }
 
-            // H7: it is the target's, whatever we were about to say. What made us say it may be that it cannot be served.
+            // H7: the `Receipt` was committed before the `Abort`, so the target owns the container. Serve the frozen
+            // copy again, because a failure to serve it may have caused the abort.
             (Phase::Aborting { copy: Standing::Kept, .. }, Event::Received { .. }) => {
                 self.enter(now, Phase::Handed);
                 self.serve_frozen()
@@ -410,13 +413,13 @@ impl Source {
                 vec![]
             }
 
-            // H8
+            // H8: delete the local copy.
             (_, Event::Closed { .. } | Event::Ended { reason: EndReason::OwnerLost, .. }) => {
                 self.enter(now, Phase::Releasing);
                 vec![self.act(Action::Release)]
             }
 
-            // The attempt ended in the ledger: what was yielded in it is void, and the container ours.
+            // The ledger ended the attempt: its `Yield` is void, and this site still owns the container.
             (phase, Event::Passed { attempt, winner, .. }) => {
                 self.attempt = attempt;
                 self.target = Some(winner);
@@ -443,14 +446,14 @@ impl Source {
         vec![self.act(Action::Serve { target: self.peer() })]
     }
 
-    /// Frozen it is already: the host serves it again.
+    /// Has the host serve the checkpoint again, by repeating `Freeze` for the frozen container.
     fn serve_frozen(&self) -> Vec<Effect> {
         self.target.map(|target| self.act(Action::Freeze { target })).into_iter().collect()
     }
 
-    /// The target is ready, by a block of this time.
+    /// Handles a `Ready` that was committed at block time `at`: freezes, waits for the client, or aborts if it is stale.
     fn readied(&mut self, now: Time, at: Time) -> Vec<Effect> {
-        let is_stale = now.since(at) > self.patience.fresh;
+        let is_stale = now.since(at) > self.timeouts.fresh;
         if self.ahead && (is_stale || !self.arrived) {
             // Only the first `Ready` starts the timeout: stale renewals must not extend it.
             if self.phase == Phase::Serving {
@@ -499,8 +502,8 @@ impl Source {
         vec![Effect::Journal(JournalEntry::Closed { offer: self.offer })]
     }
 
-    /// An action that must succeed did not. It is asked for again only after the host has answered, so that it never
-    /// lies in the host's queue twice.
+    /// Schedules the retry of a failed action that must succeed. A retry is scheduled only after the host's answer, so
+    /// the action is never queued twice.
     fn try_later(&mut self, now: Time, action: Action, reason: Reason) -> Vec<Effect> {
         self.retry = Some(now.after(AFTER_FAILURE));
         vec![self.failed(action, reason)]
@@ -522,15 +525,15 @@ impl Source {
         Yield { offer, attempt, target: self.peer(), epoch, freeze_ms, collect_ms, root }
     }
 
-    /// By when the receipt of a checkpoint must be committed, however busily the winner pulls it.
+    /// The deadline for the committed `Receipt`, which the winner's progress does not extend.
     fn latest(&self, now: Time, bytes: Bytes) -> Time {
         let all = bytes.0.saturating_add(self.memory.0);
-        now.after(self.patience.receipt.plus(Millis(all / self.patience.bytes_per_ms.max(1))))
+        now.after(self.timeouts.receipt.plus(Millis(all / self.timeouts.bytes_per_ms.max(1))))
     }
 
-    /// A winner that takes nothing is not waited for as long as one that does: the container stands still.
+    /// Whether the wait for the `Receipt` has timed out. A winner that pulls nothing times out sooner, to limit downtime.
     fn is_given_up(&self, now: Time, until: Time) -> bool {
-        now > until || now.since(self.since) > self.patience.receipt
+        now > until || now.since(self.since) > self.timeouts.receipt
     }
 
     /// The winner of the attempt. There is one in every phase after bidding.

@@ -25,7 +25,7 @@ const CONTAINER: ContainerId = ContainerId([6; 16]);
 const ROOT: Hash = Hash([7; 32]);
 const LATE: Hash = Hash([8; 32]);
 const START: Time = Time(1_000_000);
-/// The slowest link takes a minute for it.
+/// An amount of memory that takes a minute over the slowest link.
 const MEMORY: Bytes = Bytes(60_000 * 2_000);
 
 fn key(n: u8) -> SigningKey {
@@ -149,7 +149,7 @@ fn prepared(outcome: Outcome) -> Input {
     Input::Outcome(Action::Prepare { source: site(SOURCE) }, outcome)
 }
 
-/// Committed just now, whenever that is.
+/// A ledger event in short form, committed at the test's current time.
 enum Fact {
     Awarded,
     Readied(u32),
@@ -180,7 +180,7 @@ fn event(fact: Fact) -> Event {
     }
 }
 
-/// The effects in short, without what an operator is told: `journal freeze`, `append abort next 1`, `do thaw`.
+/// The effects in short form, without operator notices: `journal freeze`, `append abort next 1`, `do thaw`.
 fn brief(effects: &[Effect]) -> Vec<String> {
     effects.iter().filter_map(short).collect()
 }
@@ -226,7 +226,7 @@ fn short(effect: &Effect) -> Option<String> {
     Some(text)
 }
 
-/// A side under test and its clock.
+/// The source's or target's state machine under test, and its clock.
 struct Side<M> {
     machine: M,
     now: Time,
@@ -270,12 +270,12 @@ impl Side<Source> {
         self.on(Input::Ledger(at, event(fact)), expected)
     }
 
-    /// H5: the container stands still, nothing is yielded.
+    /// A source at H5: it is freezing the container, and has not yielded.
     fn freezing() -> Self {
         Self::opened().sees(Fact::Awarded, &["do serve"]).sees(Fact::Readied(1), &["journal freeze", "do freeze"])
     }
 
-    /// H6.
+    /// A source at H6: it has sent its `Yield`.
     fn yielded() -> Self {
         Self::freezing().on(frozen(), &["journal yield", "send yield 1"])
     }
@@ -332,7 +332,7 @@ impl Side<Target> {
             .sees(Fact::Readied(1), &[])
     }
 
-    /// All is here but memory, of which nothing is to be left behind.
+    /// A target without post-copy that has fetched the checkpoint, and must pull all memory before its `Receipt`.
     fn completing(mode: Mode) -> Self {
         Self::bidding_for(FIRST, &profile(mode))
             .prepared()
@@ -348,12 +348,12 @@ impl Side<Target> {
         Self::claiming().sees(Fact::Received(FIRST), RESUME)
     }
 
-    /// It runs here, and may lack pages.
+    /// A target during post-copy: the container runs, and may lack pages.
     fn filling() -> Self {
         Self::resuming().on(resumed(Outcome::Resumed), &["do fill"])
     }
 
-    /// What it says that it measured.
+    /// The `Done` record that the target submits on this input.
     fn done(mut self, input: Input) -> Done {
         let effects = self.machine.step(self.now, input, || Ok(()));
         let done = effects.iter().find_map(|effect| match effect {
@@ -430,7 +430,7 @@ fn source_thaws_for_the_next_when_the_target_gives_up_during_the_freeze() {
         .on(frozen(), &["journal yield", "send yield 2"]);
 }
 
-/// Nobody says that again: the ledger has it.
+/// The source must remember a `Ready` that is committed during the thaw, because the event is not repeated.
 #[test]
 fn a_target_that_is_ready_before_the_container_runs_again_is_not_kept_waiting() {
     let thawing = || {
@@ -459,7 +459,7 @@ fn source_does_not_freeze_for_a_stale_or_foreign_ready() {
         .on(stale, &["append abort next 1"]);
 }
 
-// "target dies after `Yield`, before `Receipt`": Abort by its own clock, resumes once that is committed, never before.
+// "target dies after `Yield`, before `Receipt`": the source times out, and resumes only once its `Abort` is committed.
 
 #[test]
 fn source_that_yielded_thaws_only_when_the_ledger_has_ended_the_attempt() {
@@ -487,8 +487,6 @@ fn source_waits_for_its_target_while_it_pulls_and_no_longer_than_the_slowest_lin
     pulls(Side::yielded(), 75_000).later(1).on(Input::Tick, &["append abort next 1"]);
 }
 
-// "`Receipt` and `Abort` race": the ledger's order decides.
-
 #[test]
 fn source_gives_nothing_to_a_winner_that_has_left() {
     Side::<Source>::opened().sees(Fact::Awarded, &["do serve"]).on(Input::Parted, &["append abort next 1"]);
@@ -496,6 +494,8 @@ fn source_gives_nothing_to_a_winner_that_has_left() {
     let aborted = Side::<Source>::yielded().on(Input::Parted, &["append abort next 1"]);
     aborted.on(Input::Parted, &[]).sees(Fact::Passed(2, SECOND), &["do thaw"]);
 }
+
+// "`Receipt` and `Abort` race": the ledger's order decides.
 
 #[test]
 fn source_that_aborted_keeps_its_copy_when_the_receipt_was_first() {
@@ -557,7 +557,7 @@ fn a_restore_of_which_nobody_knows_whether_it_ran_is_never_given_back() {
     target.later(60_000).on(Input::Tick, &["do resume"]).on(resumed(Outcome::Resumed), &["do fill"]);
 }
 
-// Restored while the receipt is before the ledger: the resume decides, whatever came of it.
+// The restore overlaps the commit of the `Receipt`. Only the outcome of the resume decides the handoff.
 
 #[test]
 fn a_restore_that_fails_while_the_receipt_is_decided_leaves_it_to_the_resume() {
@@ -566,10 +566,10 @@ fn a_restore_that_fails_while_the_receipt_is_decided_leaves_it_to_the_resume() {
         assert!(matches!(&told[..], [Effect::Tell(Notice { what: What::Failed(Action::Restore, _), .. })]), "{told:?}");
         side
     };
-    // Before the commit and after it.
+    // The restore may fail before or after the commit.
     told(Side::claiming()).sees(Fact::Received(FIRST), RESUME).on(resumed(Outcome::Resumed), &["do fill"]);
     told(Side::resuming()).on(resumed(failed()), &["journal abort", "append abort end 1"]);
-    // Nothing is asked for twice while it lasts.
+    // The restore is not retried while the `Receipt` awaits its commit.
     told(Side::claiming()).later(5_001).on(Input::Tick, &["append receipt"]);
 }
 
@@ -579,14 +579,14 @@ fn what_was_restored_is_discarded_when_the_attempt_ends() {
         .on(restored(Outcome::Restored), &[])
         .sees(Fact::Passed(2, SECOND), &["do discard"])
         .on(discarded(), &[]);
-    // So is what is being restored: tasks of a container are done one after the other.
+    // A copy whose restore is in progress is discarded too: a container's tasks run sequentially.
     Side::<Target>::claiming()
         .sees(Fact::Passed(2, SECOND), &["do discard"])
         .on(restored(Outcome::Restored), &[])
         .on(discarded(), &[]);
 }
 
-// Pages that follow after the switch: `Done` only when nothing is lacking, and until then the source keeps its copy.
+// Post-copy: the target submits `Done` only when it has all pages, and the source keeps its copy until then.
 
 #[test]
 fn target_is_done_only_when_nothing_is_lacking() {
@@ -660,7 +660,7 @@ fn done_tells_where_the_time_went_and_what_came_late() {
         target = if early { target.later(5).on(restored(Outcome::Restored), &[]).later(35) } else { target.later(40) };
         target = target.sees(Fact::Received(FIRST), RESUME);
         target = if early { target } else { target.later(7).on(restored(Outcome::Restored), &[]) };
-        // A fill that fails is a part of the whole.
+        // The time of a failed fill counts towards the spans.
         target
             .later(8)
             .on(resumed(Outcome::Resumed), &["do fill"])
@@ -687,7 +687,7 @@ fn done_tells_where_the_time_went_and_what_came_late() {
     assert_eq!(told(true).spans.standstill(), Millis(11 + 12 + 30 + 40 + 8));
 }
 
-// Modes: where nothing may depend on the source after the switch, the receipt is said last.
+// In modes without post-copy, the `Receipt` follows the last page.
 
 const WHOLE_FIRST: [Mode; 2] = [Mode::StopAndCopy, Mode::PreCopy];
 
@@ -738,7 +738,7 @@ fn a_whole_copy_is_claimed_again_and_resumed_after_a_restart() {
         let claim = &["journal receipt", "append receipt"];
         Side::<Target>::recovered_in(mode, Stage::Ready, 1, &promises, claim).sees(Fact::Received(FIRST), RESUME);
         Side::<Target>::recovered_in(mode, Stage::Received, 1, &promises, RESUME);
-        // Without a receipt nothing was promised.
+        // Without a journaled `Receipt`, the target prepares again.
         Side::<Target>::recovered_in(mode, Stage::Ready, 1, &[bid_promise()], &["do prepare"]);
     }
 }
@@ -773,18 +773,18 @@ fn target_that_died_after_its_receipt_resumes_from_disk() {
     let promises = [bid_promise(), receipt_promise()];
     let again = || Side::<Target>::recovered(Stage::Received, 1, &promises, RESUME);
     again().on(resumed(Outcome::Resumed), &["do fill"]).on(filled(), &["append done"]);
-    // What the source measured it still knows.
+    // The source's measurements survive the restart in the journaled `Yield`.
     let done = again().on(resumed(Outcome::Resumed), &["do fill"]).done(filled());
     assert_eq!((done.spans.freeze_ms, done.spans.collect_ms), (Millis(11), Millis(12)));
 }
 
-/// The block by which others have given it back since may still be to come.
+/// A later block, which the target has not seen, may have returned the container to the source.
 #[test]
 fn target_that_hears_late_of_its_receipt_does_not_resume_before_it_begins_anew() {
     let received = || Input::Ledger(START, event(Fact::Received(FIRST)));
     Side::<Target>::claiming().later(2_000).on(received(), RESUME);
     let late = || Side::<Target>::claiming().later(2_001).on(received(), &[]);
-    // Its host may have to wait for the others.
+    // `Renew` is repeated, because the host may have to wait for peers before it restarts.
     late().on(restored(Outcome::Restored), &[]).on(Input::Tick, &["renew"]).on(Input::Tick, &["renew"]);
     late().sees(Fact::Returned, &["do discard"]).on(discarded(), &["journal closed"]);
 }
@@ -799,7 +799,7 @@ fn target_that_promised_to_abort_does_not_resume_after_a_restart() {
 fn target_that_promised_a_receipt_goes_on_asking_for_it_after_a_restart() {
     let promises = [bid_promise(), receipt_promise()];
     Side::<Target>::recovered(Stage::Ready, 1, &promises, CLAIM).sees(Fact::Received(FIRST), RESUME);
-    // One of an earlier attempt is void, and what it left is dropped.
+    // A `Receipt` of an earlier attempt is void, and that attempt's copy is discarded.
     Side::<Target>::recovered(Stage::Awarded, 2, &promises, &["do discard"])
         .on(Input::Outcome(Action::Discard, Outcome::Settled), &[]);
 }
@@ -812,8 +812,6 @@ fn target_that_died_before_its_yield_prepares_again() {
         .on(Input::Yielded(yielded(1, FIRST)), &["do fetch"])
         .on(prepared(failed()), &["append decline 1", "do discard"]);
 }
-
-// "no quorum after `Yield`": both wait frozen, the operator is told.
 
 #[test]
 fn target_that_has_another_key_since_its_attempt_leaves_nothing() {
@@ -828,6 +826,8 @@ fn target_that_has_another_key_since_its_attempt_leaves_nothing() {
     Side { machine, now: START }.on(discarded, &[]).sees(Fact::Closed, &["journal closed"]);
     assert_eq!(again(Stage::Bidding, 0).1, []);
 }
+
+// "no quorum after `Yield`": both wait frozen, the operator is told.
 
 #[test]
 fn without_a_quorum_both_wait_and_say_so() {
@@ -869,7 +869,7 @@ fn source_tries_to_thaw_until_it_runs_with_or_without_a_decision() {
         .on(thawed(), &["journal closed"]);
 }
 
-// "source dies after `Yield`": nothing but the ledger lets it run again.
+// "source dies after `Yield`": the container stays frozen until the ledger ends the attempt.
 
 #[test]
 fn source_that_died_after_its_yield_stays_frozen() {
@@ -892,7 +892,7 @@ fn source_whose_frozen_state_is_not_what_it_yielded_aborts_and_stays_frozen() {
     assert!(source.machine.is_frozen());
 }
 
-// "corrupt or wrong bytes": a `Yield` that is not for us is refused.
+// "corrupt or wrong bytes": the target ignores a `Yield` whose author or fields do not match its attempt.
 
 #[test]
 fn target_fetches_for_no_yield_but_its_own() {
@@ -996,7 +996,7 @@ fn source_that_cannot_serve_ends_the_offer() {
         .sees(Fact::Ended, &["journal closed"]);
 }
 
-// "process restart at any point": what ended meanwhile is settled.
+// "process restart at any point": each side cleans up the offers that ended while it was down.
 
 #[test]
 fn what_ended_while_a_side_was_away_is_settled() {

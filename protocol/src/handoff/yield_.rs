@@ -13,17 +13,17 @@ use crate::units::{Epoch, Millis};
 pub struct Yield {
     /// The offer.
     pub offer: OfferId,
-    /// The attempt it is for: a `Yield` of an earlier one is worth nothing.
+    /// The attempt. A `Yield` of an earlier attempt is void.
     pub attempt: u32,
-    /// Who may take it.
+    /// The site that may take over the container.
     pub target: SiteId,
-    /// The epoch that ends.
+    /// The container's epoch before the handoff.
     pub epoch: Epoch,
-    /// From stopping the container until its memory was captured, as the source measured it.
+    /// The time from the freeze until memory was captured, as measured by the source.
     pub freeze_ms: Millis,
-    /// From then until all that is below the root was there, as the source measured it.
+    /// The time from the capture of memory until all files of the manifest were collected, as measured by the source.
     pub collect_ms: Millis,
-    /// Root of the manifest of all that must arrive before the container may run.
+    /// The root hash of the manifest, whose files must all arrive before the container may run.
     pub root: Hash,
 }
 

@@ -16,7 +16,7 @@ pub struct Gauge {
     memory: Level,
 }
 
-/// Whether use of one resource is over its limit, with hysteresis and patience.
+/// Whether use of one resource is over its limit, with hysteresis and a minimum duration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Level {
     /// Since when use has been over its limit; of one that is red, not yet relieved.

@@ -12,7 +12,7 @@ use crate::id::{OperatorId, SiteId};
 use crate::operator::{Home, Realm};
 use crate::record::bid::Reason;
 
-/// The limits. The default restores every member's checkpoints, and grants guests no added capability.
+/// The operator's admission limits. The default restores every member's checkpoints, and grants guests no added capability.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Admission {
     /// The sites whose checkpoints this site restores; all if absent.
@@ -21,17 +21,17 @@ pub struct Admission {
     pub guest_capabilities: AddedCapabilities,
     /// This site's operator.
     pub operator: Option<OperatorId>,
-    /// This site's node, if it is one of a Kubernetes cluster. It then takes only Pods, and other sites take none.
+    /// This site's Kubernetes node, if any. A site on such a node takes only Pods, and other sites take none.
     pub node: Option<ClusterNode>,
     /// The namespaces in which the Pods of other clusters may run.
     pub guest_namespaces: BTreeSet<String>,
 }
 
 impl Admission {
-    /// Checks that this site runs containers of a kind: those of a Pod, or others.
+    /// Checks that this site may run a Pod's container or, if `pod` is none, a plain container.
     ///
     /// # Errors
-    /// With the reason.
+    /// The reason why the site refuses the container.
     pub fn check_pod(&self, pod: Option<&PodHome>) -> Result<(), String> {
         match (&self.node, pod) {
             (None, Some(_)) => Err("it is no node of a Kubernetes cluster, and the container is a MobilePod".into()),

@@ -28,24 +28,24 @@ const CONTRADICTED: Millis = Millis(1_500);
 /// The winner keeps its `Ready` fresh from this long before the predicted arrival.
 const NEAR: Millis = Millis(1_500);
 
-/// After making way, no offer is made ahead of time for this long. Stopping a container takes up to 10 s.
+/// [`Site::make_way`] pauses offers ahead of time for this long. Stopping a container takes up to 10 s.
 const MAKE_WAY: Millis = Millis(15_000);
 
-/// The backoff after a futile offer to a site doubles between these bounds. Offers to other sites are not delayed.
+/// The backoff after a failed offer to a site doubles between these bounds. Offers to other sites are not delayed.
 const FIRST_BACKOFF: Millis = Millis(1_000);
 const LONGEST_BACKOFF: Millis = Millis(120_000);
 
 /// The state of following clients for one local container.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Following {
-    /// Until then no offer is made ahead of time, and an open one is withdrawn.
+    /// The end of a pause during which no offer is made ahead of time, and an open one is withdrawn.
     paused: Time,
     /// The last offer was made ahead of time.
     pub(super) asked_ahead: bool,
     /// When the waiting offer was first seen, and when a prediction or the client's arrival last confirmed it.
     waiting: Option<(Time, Time)>,
     backoff: BTreeMap<SiteId, Backoff>,
-    /// An operator's migration that follows the waiting offer, with its preferred site.
+    /// An operator's migration, with its preferred site, that is queued until the waiting offer has ended.
     pub(super) migration: Option<OfferReason>,
 }
 
@@ -104,7 +104,7 @@ impl Site {
         all.iter().any(|one| one.client == *client && one.serving == site && (!one.is_attached || is_refused))
     }
 
-    /// Steers every container that has a waiting offer, or a tracked client and is local or predicted to come here.
+    /// Calls [`Site::steer`] for each container with a waiting offer, and each local or incoming one with a tracked client.
     pub(super) fn steer_all(&mut self, now: Time) -> Vec<Effect> {
         self.prune_tracks(now);
         let coming = self.offers.values().filter(|open| open.body.approached() == Some(self.config.me));
@@ -147,7 +147,7 @@ impl Site {
         }
     }
 
-    /// Offers a local container for an operator who waited, or to the site that its clients have attached to or approach.
+    /// Offers a local container for an operator's queued migration, or to the site that its clients have attached to or approach.
     fn offer_next(&mut self, now: Time, container: &ContainerId) -> Option<Effect> {
         if !self.may_offer(now, container) {
             return None;
@@ -188,8 +188,8 @@ impl Site {
         if arrived || expected == Some(site) {
             *confirmed = now;
         }
-        let patience = if expected.is_some() { CONTRADICTED } else { UNCONFIRMED };
-        let has_lapsed = now.since(*confirmed) > patience || now.since(*opened) > LONGEST_WAIT;
+        let timeout = if expected.is_some() { CONTRADICTED } else { UNCONFIRMED };
+        let has_lapsed = now.since(*confirmed) > timeout || now.since(*opened) > LONGEST_WAIT;
         let withdraw = |reason| Input::Withdraw(Reason::Failed(Text::clipped(reason)));
         if is_paused || (self.draining && !arrived) {
             withdraw(DISPLACED)
@@ -202,7 +202,7 @@ impl Site {
         }
     }
 
-    /// Follows the ledger. Runs before the event changes containers and offers.
+    /// Updates the [`Following`] state from a ledger event. Runs before the event changes containers and offers.
     pub(super) fn note_following(&mut self, now: Time, event: &Event) {
         let open = event.offer().and_then(|offer| self.offers.get(&offer));
         match (event, open) {
@@ -226,7 +226,7 @@ impl Site {
         }
     }
 
-    /// Notes a futile offer to a site.
+    /// Starts or doubles the backoff after a failed offer to a site.
     pub(super) fn back_off(&mut self, now: Time, container: ContainerId, site: SiteId, failed: bool) {
         let following = self.following.entry(container).or_default();
         following.waiting = None;
@@ -243,12 +243,13 @@ impl Site {
         self.following.get(container).is_some_and(|following| now < following.paused)
     }
 
-    /// The site that will serve a client next. One that is away from this site is expected to stay where it is.
+    /// The site that will serve a client next. A client that another site serves is expected to stay there.
     fn destination(&self, one: &Whereabouts) -> SiteId {
         one.next.filter(|_| one.serving == self.config.me).map_or(one.serving, |next| next.site)
     }
 
-    /// The site with the most votes, if it has more than this one. A tie goes to the predicted site of the open offer.
+    /// The site that the most clients are at or heading for, if it has more of them than this site. A tie goes to the
+    /// predicted site of the open offer.
     fn majority(&self, container: &ContainerId, votes: impl Iterator<Item = SiteId>) -> Option<SiteId> {
         let mut counts: BTreeMap<SiteId, usize> = BTreeMap::new();
         votes.for_each(|site| *counts.entry(site).or_default() += 1);

@@ -18,22 +18,22 @@ use crate::units::{Bytes, Epoch, MilliCpu, Millis, Time};
 /// The history of a container at this site. It outlives a return to the edge by [`LONGEST_STAY`].
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Stay {
-    /// The site that it had to leave, and near which its users presumably are.
+    /// The site that the container had to leave, and near which its users presumably are.
     origin: Option<SiteId>,
     was_preferred: bool,
-    /// No elective offer is made before this time.
+    /// The policy makes no elective offer of the container before this time.
     held_until: Time,
-    /// The stay that was imposed on arrival.
+    /// The container's minimum stay, set on its arrival.
     span: Millis,
-    /// The wait after the last futile elective offer.
+    /// The backoff after the last failed elective offer.
     backoff: Millis,
     returned: Option<Time>,
-    /// Its last offer was one of a batch.
+    /// The container's last offer was part of a batch.
     pub(super) in_batch: bool,
 }
 
 impl Site {
-    /// Updates the GPU gauge and the time of light use after a measurement.
+    /// Updates the GPU overload gauge, and the time since which the site is lightly loaded, after a measurement.
     pub(super) fn gauge_placement(&mut self, now: Time) {
         if self.is_classic() {
             return;
@@ -93,7 +93,7 @@ impl Site {
         leaving.into_iter().map(|container| Departure { container, why: why.clone() }).collect()
     }
 
-    /// Follows the ledger. Runs before the event changes containers and offers.
+    /// Updates a container's [`Stay`] from a ledger event. Runs before the event changes containers and offers.
     pub(super) fn note_stay(&mut self, now: Time, event: &Event) {
         let origin = if let Event::Received { offer, .. } = event { self.origin_after(offer) } else { None };
         let (me, dwell, stays) = (self.config.me, self.config.limits.dwell, &mut self.placement.stays);
@@ -115,7 +115,7 @@ impl Site {
         }
     }
 
-    /// Delays the next elective offer of a local container after a futile one. Offers for other reasons are not delayed.
+    /// Delays the next elective offer of a local container after a failed one. Offers for other reasons are not delayed.
     pub(super) fn hold(&mut self, now: Time, container: ContainerId) {
         if self.owns(&container) {
             let stay = self.placement.stays.entry(container).or_default();
@@ -147,7 +147,7 @@ impl Site {
         audience.and_then(|audience| audience.first().copied()).or(source)
     }
 
-    /// The site near which a local container without clients should stay. A restart of this site forgets other sites.
+    /// The site near which a local container without clients should stay. After a restart it is always this site.
     pub(super) fn origin(&self, container: &ContainerId) -> SiteId {
         let origin = self.placement.stays.get(container).and_then(|stay| stay.origin);
         origin.filter(|site| self.is_eligible(site)).unwrap_or(self.config.me)

@@ -1,6 +1,6 @@
 //! Answers offers before they are committed, so that an offer and its bids can share one block.
 //!
-//! Such an offer may never be committed. Its answer is then void, and its reservation is released when the offer
+//! A gossiped offer may never be committed. Its answer is then void, and its reservation is released when the offer
 //! expires at the latest. If the offer is committed, the early answer counts and no second one is sent.
 
 use alloc::vec;
@@ -14,21 +14,22 @@ use crate::id::{OfferId, SiteId};
 use crate::record::offer::Offer;
 use crate::units::Time;
 
-/// Offers that are answered early at a time, more than sites make at once; others are answered when they are committed.
+/// The most uncommitted offers that are answered at a time; more than sites make at once. Further offers are answered
+/// when they are committed.
 const MAX_EARLY: usize = 128;
 
 /// An offer that was answered before it was committed.
 #[derive(Clone, Debug)]
 pub(super) struct Early {
     pub(super) open: Open,
-    /// By this site's clock; after it the offer will not be committed any more.
+    /// The offer's expiry, by this site's clock.
     until: Time,
-    /// Otherwise it was declined.
+    /// Whether the answer was a bid rather than a decline.
     bid: bool,
 }
 
 impl Site {
-    /// H2, ahead of H1: answers an offer that the ledger would accept.
+    /// H2, before H1 is committed: answers a gossiped offer that the ledger would accept.
     pub(super) fn heard_offer(
         &mut self,
         now: Time,
@@ -42,7 +43,7 @@ impl Site {
             .containers
             .get(&body.container)
             .is_some_and(|known| known.owner == source && known.epoch == body.epoch && known.open.is_none());
-        // What is busy now may be settled by the time of the commit: then is early enough to decline.
+        // A busy container is not declined early: its previous handoff may be cleaned up before the offer is committed.
         if known
             || !theirs
             || source == self.config.me
@@ -64,12 +65,12 @@ impl Site {
         effects
     }
 
-    /// Whether the answer that was given to an offer still stands.
+    /// Whether the early answer to an offer is still valid: a decline, or a bid that was not abandoned.
     pub(super) fn has_answered(&self, early: &Early, offer: &OfferId) -> bool {
         !early.bid || self.targets.contains_key(offer)
     }
 
-    /// Drops what was reserved for offers that were not committed in time.
+    /// Releases the reservations for offers that expired uncommitted.
     pub(super) fn lapse(&mut self, now: Time) -> Vec<Effect> {
         let over: Vec<OfferId> = self.early.iter().filter(|(_, early)| early.until < now).map(|(id, _)| *id).collect();
         over.iter().flat_map(|offer| self.give_up(offer)).collect()
@@ -82,7 +83,7 @@ impl Site {
         }
     }
 
-    /// Of two offers for one container only one can be committed.
+    /// Abandons early answers to other offers of the same container, because only one of its offers can be open.
     pub(super) fn give_up_rivals(&mut self, open: &Open) -> Vec<Effect> {
         let is_rival =
             |(id, early): &(&OfferId, &Early)| **id != open.id && early.open.body.container == open.body.container;
@@ -90,7 +91,7 @@ impl Site {
         rivals.iter().flat_map(|offer| self.give_up(offer)).collect()
     }
 
-    /// A bid of ours will not be committed: the reservation goes.
+    /// Abandons a bid that is not expected to be committed, and releases its reservation.
     pub(super) fn give_up(&mut self, offer: &OfferId) -> Vec<Effect> {
         self.early.remove(offer);
         self.forget_unused_attributes(offer);

@@ -23,30 +23,30 @@ use crate::signed::Verified;
 use crate::units::{Epoch, Millis, Time};
 use crate::vote::Height;
 
-/// The longest rest of a container that nobody takes. A full mesh would fill its ledger with offers otherwise.
+/// The longest backoff of a container that no site takes. Without a backoff, a full mesh would flood its ledger with offers.
 const LONGEST_REST: Millis = Millis(900_000);
 
 /// A site's view of one container in the ledger.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Known {
-    /// What it is.
+    /// The container's registration.
     pub register: Register,
-    /// Whose it is.
+    /// The site that owns the container.
     pub owner: SiteId,
-    /// At which epoch.
+    /// The container's ownership epoch.
     pub epoch: Epoch,
-    /// The offer that is open for it.
+    /// The container's open offer.
     pub open: Option<OfferId>,
-    /// Since when its owner has it, by this site's clock.
+    /// When the owner got the container, by this site's clock.
     pub since: Time,
-    /// When this site said an offer of it that is not yet committed.
+    /// When this site submitted an offer of the container that is not yet committed.
     pub asked: Option<Time>,
-    /// The last offer of it, if that was in vain.
+    /// The container's last offer, if it failed.
     pub tried: Option<Tried>,
 }
 
 impl Known {
-    /// Its entries in the index by client.
+    /// The container's entries in the index by client.
     pub(super) fn clients(&self) -> impl Iterator<Item = (ClientId, ContainerId)> {
         self.register.clients.iter().map(move |client| (*client, self.register.container))
     }
@@ -55,11 +55,11 @@ impl Known {
 /// A container's last failed offer, and the backoff before the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tried {
-    /// When it ended.
+    /// When the offer ended.
     pub at: Time,
-    /// For how long the container is not offered again to relieve or to empty its site: longer after each in a row.
+    /// The backoff before the container is offered again for an overload or a drain. It grows with each consecutive failure.
     pub rest: Millis,
-    /// Nobody bid: it may be wanted as soon as there is room again.
+    /// The offer got no bids, so the backoff is cut short when a site gains room.
     pub no_bids: bool,
 }
 
@@ -67,12 +67,12 @@ pub struct Tried {
 #[derive(Clone, Debug)]
 pub(super) struct Peer {
     pub(super) capacity: Capacity,
-    /// By this site's clock: a peer's own clock must not make it look fresh.
+    /// When the gossip arrived, by this site's clock, so that a peer's clock cannot make it look fresh.
     pub(super) seen: Time,
 }
 
 impl Site {
-    /// A peer's gossip, unless it is no member's or older than what is known.
+    /// Stores a peer's gossiped capacity, unless the peer is no member or newer gossip is known.
     pub(super) fn learn(&mut self, now: Time, capacity: &Verified<Capacity>) {
         let (site, body) = (capacity.author, &capacity.body);
         let newer = self.peers.get(&site).is_none_or(|peer| body.sequence > peer.capacity.sequence);
@@ -82,8 +82,8 @@ impl Site {
         }
     }
 
-    /// What nobody bid on need not rest for long once a peer gains room for it. One that had the room before has other
-    /// reasons not to bid.
+    /// Shortens the backoff of containers that got no bids, if a peer has gained room for them. A peer that already had
+    /// the room has other reasons not to bid.
     fn reconsider(&mut self, before: Option<&Peer>, has: &Capacity) {
         let limits = &self.config.limits;
         for id in self.load.iter().flat_map(|load| load.containers.keys()) {
@@ -99,7 +99,7 @@ impl Site {
         }
     }
 
-    /// What this site has, without what it has reserved for one offer.
+    /// This site's capacity, leaving out its reservation for `offer`.
     pub(super) fn capacity_without(&self, now: Time, offer: Option<&OfferId>) -> Option<Capacity> {
         let load = self.load.as_ref()?;
         let mut capacity = Capacity {
@@ -128,7 +128,7 @@ impl Site {
             capacity.gpu.reserved = capacity.gpu.reserved.saturating_add(body.gpu);
         }
         self.reserve_for_standbys(&mut capacity, offer);
-        // A container keeps its GPUs, whether or not it computes on them just now. For one that arrives they are reserved.
+        // A container's GPUs count as used even while idle. Those of an incoming container count as reserved.
         let arrives = |id: &ContainerId| self.targets.values().any(|target| target.container() == *id);
         let ours = self.own_containers().filter(|(id, known)| known.register.profile.gpu > 0 && !arrives(id));
         let given = ours.fold(0, |sum: u16, (_, known)| sum.saturating_add(known.register.profile.gpu));
@@ -143,9 +143,9 @@ impl Site {
         Some(capacity)
     }
 
-    /// Whether this site can take what is offered.
+    /// Checks that this site can take the offered container.
     pub(super) fn judge(&self, now: Time, open: &Open) -> Result<(), Reason> {
-        // Before the first measurement it cannot vouch for itself.
+        // Decline before the first load measurement, because the capacity is unknown.
         let capacity = self.capacity_without(now, Some(&open.id)).ok_or(Reason::Memory)?;
         if self.load.as_ref().is_some_and(|load| load.engine_absent) {
             return Err(Reason::Failed(Text::clipped("it has no container engine, or the engine does not answer")));
@@ -153,7 +153,7 @@ impl Site {
         self.check_versions(open)?;
         self.fits(&open.body, &capacity)?;
         self.admit(now, open, &capacity)?;
-        // Without the margin it would go back and forth between two that hardly differ, while the best one is full.
+        // Without the signal margin, the container would bounce between two similar sites while the best one is full.
         if let OfferReason::Mobility { report } = &open.body.why
             && !mobility::gains(&report.body, &open.source, &self.config.me, &self.config.limits)
         {
@@ -185,13 +185,13 @@ impl Site {
         self.owned = ours.map(|(id, _)| *id).collect();
     }
 
-    /// An offer with what its container was registered with: by that a site judges and reserves, whatever the offer claims.
+    /// Replaces an offer's resource claims with the container's registered profile, by which a site checks capacity and reserves.
     pub(super) fn as_registered(&self, offer: Offer) -> Offer {
         let Some(Profile { cpu, memory, gpu, .. }) = self.profile(&offer.container) else { return offer };
         Offer { cpu, memory, gpu, ..offer }
     }
 
-    /// Whether this machine can freeze and restore such a container.
+    /// Whether this machine can migrate a container with this profile.
     pub(super) fn moves(&self, profile: &Profile) -> bool {
         profile.kind == Kind::Stateless || (self.has_criu() && (profile.gpu == 0 || self.config.gpu_state))
     }
@@ -202,13 +202,13 @@ impl Site {
         self.config.platform.criu > 0
     }
 
-    /// Whether a container of ours could go elsewhere at all.
+    /// Whether this machine can migrate the container at all.
     #[must_use]
     pub fn is_movable(&self, container: &ContainerId) -> bool {
         self.profile(container).is_some_and(|profile| self.moves(&profile))
     }
 
-    /// Capacity goes out at intervals and when it changed by enough to matter to a bidder.
+    /// Gossips the capacity at the gossip interval, and when it has changed enough to affect an auction.
     pub(super) fn gossip(&mut self, now: Time) -> Vec<Effect> {
         let Some(capacity) = self.capacity(now) else { return vec![] };
         let due = match &self.gossip.last {
@@ -227,7 +227,7 @@ impl Site {
         self.load = Some(load);
     }
 
-    /// Follows the ledger.
+    /// Applies a ledger event to this site's view of members, containers and offers.
     pub(super) fn note(&mut self, now: Time, event: &Event) {
         match event {
             Event::Registered { owner, register } => {
@@ -295,13 +295,13 @@ impl Site {
             Event::MembershipChanged { change: Change::Rotate(rotation) } => {
                 self.rotated(&rotation.body.old, rotation.author);
             }
-            // It neither offers nor takes anything, until it is put back.
+            // A suspended site neither offers nor takes containers until it is reinstated.
             Event::Punished { site, sentence: Penalty::Suspended, .. } => {
                 if let Some(role) = self.members.get_mut(site) {
                     *role = Role::Observer;
                 }
             }
-            // That it leaves is told by itself.
+            // A removal arrives as a separate `MembershipChanged` event.
             Event::Punished { sentence: Penalty::Removed, .. } | Event::Declined { .. } => {}
             Event::ClientChanged { change: ClientChange::Bind { container, clients } } => {
                 let Some(known) = self.containers.get_mut(container) else { return };
@@ -312,7 +312,7 @@ impl Site {
                 self.clients.extend(known.clients());
             }
             Event::ClientChanged { .. } => {}
-            // `Versions::note` follows these.
+            // `Versions::note` handles these events.
             Event::Amended { .. } | Event::ContainerTagged { .. } | Event::OfferTagged { .. } => {}
             Event::Protected { container, protection: Some(_) } => {
                 self.known(*container, |known| known.register.profile = known.register.profile.protected());
@@ -331,7 +331,7 @@ impl Site {
         }
     }
 
-    /// A member goes on under another key, with its containers. If it is this site, its host starts it anew with that key.
+    /// Moves a member's role and containers to its new key. If the member is this site, the host restarts it with that key.
     fn rotated(&mut self, old: &SiteId, new: SiteId) {
         if let Some(role) = self.members.remove(old) {
             self.members.insert(new, role);
@@ -357,26 +357,27 @@ impl Site {
         let (container, was_ours) = (open.body.container, open.source == self.config.me);
         self.known(container, |known| (known.open, known.tried) = (None, None));
         if was_ours {
-            // Its new site keeps nothing free for it any more: there may be room for others.
+            // The target has released its reservation, so there may be room for the containers that got no bids.
             for known in self.containers.values_mut() {
                 known.tried = known.tried.filter(|tried| !tried.no_bids);
             }
         }
     }
 
-    /// An offer was in vain.
+    /// Records that an offer ended without a migration, and sets the container's backoff.
     fn stays(&mut self, now: Time, offer: &OfferId, no_bids: bool) {
         let Some(open) = self.offers.get(offer) else { return };
         let (container, retry) = (open.body.container, self.config.limits.retry);
         if open.body.approached().is_some() {
-            // It has a backoff of its own, and delays no other offer.
+            // An offer ahead of time has its own backoff, and delays no other offer.
             return self.known(container, |known| known.open = None);
         }
         if open.body.why.is_elective() {
             self.hold(now, container);
             return self.known(container, |known| known.open = None);
         }
-        // The others are for a client or an operator, who asked just then.
+        // The backoff grows only for offers that repeat automatically. The others answer a client's report or an
+        // operator's command.
         let repeats = matches!(open.body.why, OfferReason::Overload { .. } | OfferReason::Drain);
         if no_bids && self.retries_alone(now, &container) {
             return self.known(container, |known| known.open = None);
@@ -402,7 +403,8 @@ impl Site {
     }
 }
 
-/// Whether a bidder would judge differently: promises or willingness changed, or use by more than 5 % of all.
+/// Whether a change of capacity could affect an auction: reservations, totals, GPUs or `accepting` changed, or the load
+/// by more than 5 % of the total.
 fn differs(old: &Capacity, new: &Capacity) -> bool {
     const STEP: u16 = 50;
     fn far(old: u16, new: u16) -> bool {

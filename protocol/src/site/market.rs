@@ -23,11 +23,11 @@ use crate::report::Report;
 use crate::signed::Verified;
 use crate::units::{Bytes, MilliCpu, Millis, Time};
 
-/// Longer than any record lives: an offer that was not committed by then never will be.
+/// The time after which an uncommitted offer counts as lost. It exceeds the lifetime of a correct site's records.
 pub(super) const LOST: Millis = Millis(60_000);
 
 impl Site {
-    /// *Insufficient resources.*
+    /// Handles a load measurement: offers containers if the site is overloaded, or if the policy sends them away.
     pub(super) fn measured(&mut self, now: Time, load: Load) -> Vec<Effect> {
         let (cpu, memory) = (load.cpu, load.memory);
         self.set_load(load);
@@ -39,7 +39,7 @@ impl Site {
         if !is_red {
             return self.depart(now);
         }
-        // What is leaving already counts as gone.
+        // Subtract the usage of containers that are already leaving.
         let (mut cpu, mut memory) = (cpu, memory);
         for (id, usage) in self.load.iter().flat_map(|load| &load.containers) {
             if self.is_leaving(now, id) {
@@ -55,7 +55,7 @@ impl Site {
         let candidates = ours.chain(waiting.map(|(id, _)| *id)).filter_map(|id| self.candidate(&id)).collect();
         let leaving = self.gauge.choose(&cpu, &memory, candidates, &self.config.limits);
         match leaving.first() {
-            // The next measurement offers it.
+            // Withdraw the offer ahead of time; the next measurement offers the container for the overload.
             Some(container) if self.awaits_client(container) => self.make_way(now, container),
             Some(_) => {
                 let free = leaving.iter().filter(|container| !self.awaits_client(container));
@@ -66,7 +66,8 @@ impl Site {
         }
     }
 
-    /// *Client mobility.* A report is also told to the owners of the client's containers elsewhere.
+    /// Handles a client's signal report: offers the local containers that should follow the client, and relays the
+    /// report to the owners of its other containers.
     pub(super) fn reported(&mut self, now: Time, report: Verified<Report>) -> Vec<Effect> {
         let client = report.author;
         let newer = self.reports.get(&client).is_none_or(|known| report.body.sequence > known.body.sequence);
@@ -81,7 +82,7 @@ impl Site {
         let leaves =
             mobility::leaves(now, &self.config.me, &report.body, &self.config.limits, |site| self.is_eligible(site));
         if leaves {
-            // That nobody took it for long says nothing of the sites that its client hears by now.
+            // Use the shortest backoff: earlier failed offers say nothing about the sites that the client has since reached.
             let (dwell, retry) = (self.config.limits.dwell, self.config.limits.retry);
             let goes = |known: &Known| self.may_go(now, known, dwell, |_| retry);
             let moves =
@@ -94,12 +95,12 @@ impl Site {
         effects
     }
 
-    /// *Manual* and *drain*.
+    /// Handles an operator's `migrate` or `drain` command.
     pub(super) fn wished(&mut self, now: Time, wish: OperatorCommand) -> Vec<Effect> {
         match wish {
             OperatorCommand::Drain(on) => {
                 self.draining = on;
-                // Who asks again may have made room elsewhere.
+                // Reset the backoffs: an operator who repeats the command may have made room elsewhere.
                 for tried in self.containers.values_mut().filter_map(|known| known.tried.as_mut()) {
                     tried.rest = self.config.limits.retry;
                 }
@@ -109,7 +110,7 @@ impl Site {
                 effects
             }
             OperatorCommand::Migrate { container, prefer } => {
-                // An operator is not made to wait for dwell or retry.
+                // An operator's migration ignores the dwell time and the backoff.
                 if self.may_offer(now, &container) {
                     self.offer(now, container, OfferReason::Manual { prefer }).into_iter().collect()
                 } else if self.is_offered_ahead(now, &container) {
@@ -122,7 +123,7 @@ impl Site {
         }
     }
 
-    /// While draining: whatever is here and not on its way is offered.
+    /// While the site drains, offers the next container that is not already leaving.
     pub(super) fn empty(&mut self, now: Time) -> Vec<Effect> {
         if !self.draining || self.is_selling(now) {
             return vec![];
@@ -131,14 +132,14 @@ impl Site {
         next.and_then(|id| self.offer(now, id, OfferReason::Drain)).into_iter().collect()
     }
 
-    /// Whether an offer of ours still waits for its award. All who bid on it keep room free, which the next would lack:
-    /// auctions follow each other, and what they award travels side by side.
+    /// Whether an offer of this site still awaits its award. Its bidders reserve room that the next offer would lack,
+    /// so auctions run one after another, while their migrations run in parallel.
     fn is_selling(&self, now: Time) -> bool {
         let bidding = |open: &Open| open.source == self.config.me && open.stage == Stage::Bidding;
         self.own_containers().any(|(_, known)| is_asked(now, known)) || self.offers.values().any(bidding)
     }
 
-    /// H2: judges itself and answers an offer that was just committed, unless it did when it heard of it.
+    /// H2: answers a newly committed offer, unless this site answered it before the commit.
     pub(super) fn answer(&mut self, now: Time, offer: &OfferId) -> Vec<Effect> {
         let Some(open) = self.offers.get(offer).cloned() else { return vec![] };
         let mut effects = self.give_up_rivals(&open);
@@ -154,13 +155,13 @@ impl Site {
         effects
     }
 
-    /// Whether an offer waits for this site's answer. If all bid on everything, a mesh of a thousand members would say a
-    /// thousand records about each offer, of which its source has picked the best beforehand.
+    /// Whether an offer asks for this site's answer, by naming this site or none. The source names the best sites,
+    /// because otherwise a thousand members would submit a thousand records for each offer.
     pub(super) fn is_asked(&self, open: &Open) -> bool {
         open.body.named.is_empty() || open.body.named.contains(&self.config.me)
     }
 
-    /// Bids on offers that name others, half the window before they fail for want of bids.
+    /// Bids on offers that do not name this site, if they have too few bids after half the bidding window.
     pub(super) fn help_out(&mut self, now: Time) -> Vec<Effect> {
         let due: Vec<OfferId> = self.unasked.iter().filter(|(_, at)| **at <= now).map(|(id, _)| *id).collect();
         let mut effects = vec![];
@@ -174,12 +175,12 @@ impl Site {
         effects
     }
 
-    /// Bids, or declines if it is named.
+    /// Bids if this site can take the container. Otherwise declines, if the offer names this site.
     pub(super) fn respond(&mut self, now: Time, open: &Open) -> Vec<Effect> {
         if !self.takes_part() {
             return vec![];
         }
-        // Tasks of two handoffs must not meet in one engine, nor their promises in one journal.
+        // Two handoffs of one container must not overlap in the engine or in the journal.
         let verdict = if self.is_busy(&open.body.container) {
             Err(Reason::Failed(Text::clipped("an earlier handoff of the container is not settled here")))
         } else {
@@ -210,12 +211,12 @@ impl Site {
     }
 
     fn decline_if_named(&self, named: bool, offer: OfferId, reason: Reason) -> Vec<Effect> {
-        // Nobody waits for the answer of a site that was not named.
+        // The auction waits only for the answers of named sites.
         if named { vec![Effect::Append(Message::Decline(Decline { offer, attempt: 0, reason }))] } else { vec![] }
     }
 
-    /// A bid of ours for a container is in the ledger that this site had given up: whoever wins answers for it. What an
-    /// earlier handoff of the container left here goes first: dropped later, it could be the copy that has come meanwhile.
+    /// Rejoins a handoff whose bid this site had abandoned but the ledger has committed, because a winner must answer. Waits
+    /// until any earlier handoff of the container is cleaned up: a late discard could delete the newly arrived copy.
     pub(super) fn stand_by(&mut self, now: Time, container: &ContainerId) -> Vec<Effect> {
         let bid = |open: &&Open| open.body.container == *container && open.bidders.contains(&self.config.me);
         let Some(open) = self.offers.values().find(bid).filter(|_| !self.is_busy(container)) else { return vec![] };
@@ -225,7 +226,7 @@ impl Site {
         effects
     }
 
-    /// A record of ours had no effect: what depended on it is undone.
+    /// Undoes the local state for a record of this site that was refused or has expired.
     pub(super) fn refused(&mut self, now: Time, message: &Message) -> Vec<Effect> {
         match message.untagged() {
             Message::Offer(offer) => {
@@ -243,7 +244,7 @@ impl Site {
                 self.known(offer.container, |known| (known.asked, known.tried) = (None, Some(tried)));
                 vec![]
             }
-            // Too late for the auction, or its offer was never committed: the reservation goes.
+            // The bid missed the auction, or its offer was never committed: release the reservation.
             Message::Bid(bid) if !self.has_bid(&bid.offer) => self.give_up(&bid.offer),
             Message::Decline(decline) => {
                 self.early.remove(&decline.offer);
@@ -254,12 +255,12 @@ impl Site {
         }
     }
 
-    /// Whether a bid of ours is in the ledger.
+    /// Whether this site's bid on the offer is committed.
     pub(super) fn has_bid(&self, offer: &OfferId) -> bool {
         self.offers.get(offer).is_some_and(|open| open.bidders.contains(&self.config.me))
     }
 
-    /// Whether this site is at a handoff of the container.
+    /// Whether this site is the source or a bidder in an unfinished handoff of the container.
     #[must_use]
     pub fn is_busy(&self, container: &ContainerId) -> bool {
         self.sources.values().any(|source| source.container() == *container)
@@ -284,7 +285,7 @@ impl Site {
         })
     }
 
-    /// What a local container needs of its next site.
+    /// A local container's platform requirements for its next site.
     pub(super) fn needs(&self, container: &ContainerId) -> Option<Needs> {
         let (stateful, platform) = (self.profile(container)?.kind == Kind::Stateful, &self.config.platform);
         let is_needed =
@@ -305,9 +306,9 @@ impl Site {
         Effect::Append(self.tag(Message::Offer(offer), attributes))
     }
 
-    /// Under `classic`: the sites that gossip says are able, filled up with others; none at all if fewer than `least`
-    /// are heard. The best by score come first: bidding ends when all that are named have answered, so whoever
-    /// should win must be among them.
+    /// The sites that an offer names under `classic`: those that gossip shows able, padded with others up to `least`;
+    /// none if fewer than `least` have fresh gossip. The best scores come first: bidding ends when all named sites have
+    /// answered, so the best site must be among them.
     pub(super) fn named(&self, now: Time, offer: &Offer, least: usize) -> List<SiteId, MAX_NAMED> {
         let mut heard: Vec<(bool, Reverse<i64>, SiteId)> = self
             .heard(now)
@@ -316,7 +317,7 @@ impl Site {
                 let unable = self.fits(offer, has).is_err() || self.is_incompatible(now, site, &offer.container);
                 let load = has.memory.load_with(offer.memory).max(has.cpu.load_with(offer.cpu));
                 let same_network = has.network == self.config.network;
-                // Its bid, as this site expects it.
+                // The bid that this site expects from the peer.
                 let bid =
                     Bid { offer: OfferId([0; 32]), same_network, load, downtime_ms: Millis(0), total_ms: Millis(0) };
                 (unable, Reverse(score(offer, site, &bid)), *site)
@@ -335,8 +336,8 @@ impl Site {
         self.own_containers().filter(move |(_, known)| self.may_go(now, known, dwell, &rest)).map(|(id, _)| *id)
     }
 
-    /// Whether a policy may offer a container: it is ours, runs, is not on its way, has been here for long enough, and is
-    /// not within its `rest` after an offer in vain.
+    /// Whether a policy may offer a container: it runs here, is in no handoff, has stayed for `dwell`, and is past the
+    /// backoff `rest` of its last failed offer.
     pub(super) fn may_go(&self, now: Time, known: &Known, dwell: Millis, rest: impl Fn(Tried) -> Millis) -> bool {
         is_rested(now, known, dwell, rest) && self.runs(&known.register.container) && self.is_free(now, known)
     }
@@ -346,7 +347,7 @@ impl Site {
         self.load.as_ref().is_none_or(|load| load.containers.contains_key(container))
     }
 
-    /// Ours, not on its way, and nothing keeps it here.
+    /// Whether this site may make offers, owns the container, can migrate it, and has no offer or handoff of it in progress.
     pub(super) fn is_free(&self, now: Time, known: &Known) -> bool {
         self.takes_part()
             && known.owner == self.config.me
@@ -356,7 +357,7 @@ impl Site {
             && self.moves(&known.register.profile)
     }
 
-    /// Whether a container of ours is on offer or about to be, or was handed over and still takes its memory here.
+    /// Whether a local container has an open or pending offer, or was handed over and still occupies memory here.
     pub(super) fn is_leaving(&self, now: Time, container: &ContainerId) -> bool {
         self.sources.values().any(|source| source.container() == *container && !source.awaits_client())
             || self.containers.get(container).is_some_and(|known| known.owner == self.config.me && is_asked(now, known))
@@ -378,7 +379,7 @@ impl Site {
     }
 }
 
-/// Whether a container has been at its site for `dwell`, and its `rest` after a futile offer is over.
+/// Whether a container has been at its site for `dwell`, and is past the backoff `rest` of its last failed offer.
 fn is_rested(now: Time, known: &Known, dwell: Millis, rest: impl Fn(Tried) -> Millis) -> bool {
     now.since(known.since) >= dwell && known.tried.is_none_or(|tried| now.since(tried.at) > rest(tried))
 }

@@ -90,137 +90,137 @@ pub struct Site {
     targets: BTreeMap<OfferId, Target>,
     /// Offers that this site answered before they were committed.
     early: BTreeMap<OfferId, Early>,
-    /// Offers that name others, and when this site bids unasked if too few have by then.
+    /// Offers that do not name this site, each with the time at which it bids anyway if there are too few bids.
     unasked: BTreeMap<OfferId, Time>,
     load: Option<Load>,
-    /// How fast containers came here.
+    /// Transfer rates and downtimes of recent migrations to this site.
     pace: Pace,
     gauge: Gauge,
     draining: bool,
     gossip: Gossip,
     versions: Versions,
     placement: PlacementState,
-    /// What the ledger says is known here.
+    /// Whether [`Site::recover`] has loaded the ledger's state.
     awake: bool,
 }
 
 /// The operator's settings for the site state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// This site.
+    /// This site's id.
     pub me: SiteId,
-    /// Where other sites route traffic for this one's containers.
+    /// The address to which other sites route traffic for this site's containers.
     pub address: Address,
-    /// Sites with the same label are near each other.
+    /// The network label. Sites with the same label are near each other.
     pub network: Text<64>,
-    /// What this site can restore.
+    /// The architecture, CPU features, kernel and CRIU version, which determine the checkpoints that this site can restore.
     pub platform: Platform,
-    /// Whether what a container keeps in its GPUs can be taken from them and put back here.
+    /// Whether this site can checkpoint and restore a container's GPU state.
     pub gpu_state: bool,
-    /// When containers leave and may come.
+    /// The thresholds for offering and accepting containers.
     pub limits: Limits,
-    /// When silence ends an attempt.
+    /// The timeouts of a handoff.
     pub patience: Timeouts,
-    /// How long bidding lasts at most.
+    /// The longest duration of bidding on this site's offers.
     pub window: Millis,
     /// How often capacity is gossiped without a change.
     pub gossip: Millis,
-    /// After which a peer's gossip says nothing any more.
+    /// The age above which a peer's gossip is ignored.
     pub stale: Millis,
 }
 
 /// A measurement of this site and its containers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Load {
-    /// Processors.
+    /// The site's CPU capacity and usage.
     pub cpu: Share<MilliCpu>,
-    /// Memory.
+    /// The site's memory capacity and usage.
     pub memory: Share<Bytes>,
-    /// GPUs.
+    /// The site's GPU count and usage.
     pub gpu: Share<u16>,
-    /// The container engine does not answer: this site takes nothing.
+    /// The container engine does not answer, so this site accepts no containers.
     pub engine_absent: bool,
-    /// What each container here uses.
+    /// The resource usage of each local container.
     pub containers: BTreeMap<ContainerId, Use>,
 }
 
 /// The resource usage of one container.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Use {
-    /// Processors.
+    /// The container's CPU usage.
     pub cpu: MilliCpu,
-    /// Memory.
+    /// The container's memory usage.
     pub memory: Bytes,
-    /// Its writable layer.
+    /// The size of the container's writable layer.
     pub layer: Bytes,
 }
 
 /// An input to the site state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
-    /// Time passed; wanted a few times a second.
+    /// A periodic tick, which the host should send a few times a second.
     Tick,
-    /// The monitor measured.
+    /// A load measurement from the monitor.
     Load(Load),
-    /// A peer gossiped.
+    /// A peer's gossiped capacity.
     Capacity(Verified<Capacity>),
-    /// A client reported.
+    /// A client's report of signal strengths.
     Report(Verified<Report>),
-    /// A committed block did this.
+    /// An event of a committed block.
     Ledger {
         /// The block's time.
         time: Time,
-        /// One of its events, in order.
+        /// The event. A block's events arrive in order.
         event: Event,
     },
-    /// A record of ours was refused or expired.
+    /// A record of this site was refused or has expired.
     Refused(Message),
     /// A task ended.
     Outcome {
-        /// Of which handoff.
+        /// The offer that identifies the handoff.
         offer: OfferId,
-        /// Which action.
+        /// The task's action.
         action: Action,
-        /// How.
+        /// The task's result.
         outcome: Outcome,
     },
-    /// A source yields to us.
+    /// A source's `Yield` for this site.
     Yielded(Verified<Yield>),
     /// A target is still preparing.
     Preparing {
-        /// Who says so.
+        /// The sender of the keepalive.
         from: SiteId,
-        /// In which handoff.
+        /// The offer that identifies the handoff.
         offer: OfferId,
-        /// In which attempt.
+        /// The attempt that is being prepared.
         attempt: u32,
     },
-    /// The winner has taken something of a container that is frozen here.
+    /// The winner of this offer pulled part of the checkpoint from this site.
     Taken(OfferId),
-    /// An operator asks.
+    /// An operator's command.
     Operator(OperatorCommand),
-    /// Another site's offer was gossiped that the ledger would accept now and has not committed yet.
+    /// Another site's offer, received by gossip, that is valid in the current state but not yet committed.
     Heard {
-        /// Its id.
+        /// The offer's id.
         offer: OfferId,
-        /// Who offers.
+        /// The site that made the offer.
         source: SiteId,
-        /// What is offered.
+        /// The offer's record.
         body: Offer,
-        /// After which it cannot be committed any more.
+        /// The time after which the offer cannot be committed.
         expires: Time,
     },
     /// As [`Input::Heard`], for an offer that may have attributes.
     HeardTagged {
-        /// Its id.
+        /// The offer's id.
         offer: OfferId,
-        /// Its author.
+        /// The site that made the offer.
         source: SiteId,
         /// The offer.
         body: Offer,
-        /// Its attributes.
+        /// The offer's attributes.
         attributes: Attributes,
-        /// The time after which it cannot be committed.
+        /// The time after which the offer cannot be committed.
         expires: Time,
     },
     /// A peer announced its versions.
@@ -229,7 +229,7 @@ pub enum Input {
     Attached(Verified<Attachment>),
     /// A client measured its position.
     Fix(Verified<Fix>),
-    /// The host measured something that placement uses.
+    /// A measurement of the host for the placement policy.
     Observed(Observation),
     /// A local container has to make room for one with a tighter deadline.
     Displace(ContainerId),
@@ -241,18 +241,18 @@ pub enum Input {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OperatorCommand {
-    /// Let this container go.
+    /// Offer one container to other sites.
     Migrate {
-        /// Which.
+        /// The container to migrate.
         container: ContainerId,
-        /// A wish that weighs in the score.
+        /// The preferred target, which gets a bonus in the score.
         prefer: Option<SiteId>,
     },
-    /// Let all go and take none; or stop doing so.
+    /// Start or stop draining. A draining site offers all its containers and accepts none.
     Drain(bool),
 }
 
-/// What is remembered of the own gossip.
+/// The capacity that this site last gossiped, and its sequence number.
 #[derive(Clone, Debug, Default)]
 struct Gossip {
     sequence: u64,
@@ -260,8 +260,8 @@ struct Gossip {
 }
 
 impl Site {
-    /// A site that knows nothing, and does nothing before [`Site::recover`]. `gossiped` is the sequence from which its gossip
-    /// goes on, above all that it has ever gossiped.
+    /// Creates an empty site, which emits no effects before [`Site::recover`]. Its gossip continues from the sequence
+    /// number `gossiped`, which must exceed all that the site has ever used.
     #[must_use]
     pub fn new(config: Config, gossiped: u64) -> Self {
         Self {
@@ -292,10 +292,10 @@ impl Site {
         }
     }
 
-    /// Goes on after a restart: from the ledger's members, containers and open offers, and from what this site promised.
+    /// Rebuilds the site's state after a restart, from the ledger's members, containers and open offers, and from the journal.
     ///
-    /// The ledger must be as new as the promises: an offer that it does not show has ended, and what was promised in it is
-    /// undone. After its ledger was lost a site follows it again before this, without acting on what was long ago.
+    /// The ledger must be at least as recent as the journal: a journaled offer that is not open counts as ended, and is
+    /// cleaned up. A site that has lost its ledger must catch up before this call, without acting on the old events.
     pub fn recover(
         &mut self,
         now: Time,
@@ -308,7 +308,7 @@ impl Site {
         self.index_owned();
         self.clients = self.containers.values().flat_map(Known::clients).collect();
         self.offers = offers.into_iter().map(|open| (open.id, open)).collect();
-        // What an ended handoff left of a container goes before its next one begins here.
+        // Clean up after ended handoffs first, before another handoff of the same container starts here.
         let mut effects = self.settle(now, promises);
         for open in self.offers.values() {
             let mut ours: Vec<JournalEntry> =
@@ -327,7 +327,7 @@ impl Site {
                 && (has_bid || !ours.is_empty())
                 && !self.is_busy(&open.body.container)
             {
-                // A bid that was promised may yet be committed; one that was given up may have been, nevertheless.
+                // A journaled bid may still be committed, and an abandoned bid may have been committed already.
                 let Some(profile) = self.profile(&open.body.container) else { continue };
                 let (target, wanted) =
                     Target::recover(now, self.config.me, open, &profile, &ours, self.config.patience);
@@ -338,7 +338,7 @@ impl Site {
         effects
     }
 
-    /// Settles what was promised in offers that the ledger has ended meanwhile.
+    /// Cleans up the journaled handoffs whose offers ended while this site was down.
     fn settle(&mut self, now: Time, promises: &[JournalEntry]) -> Vec<Effect> {
         let mut effects = vec![];
         let last = |offer| promises.iter().rev().find(|promise| promise.offer() == offer);
@@ -359,7 +359,7 @@ impl Site {
                     self.targets.insert(*offer, target);
                     effects.extend(wanted);
                 }
-                // It is here, and `Done` was said when it ran.
+                // This site owns the container, so the handoff ended with its `Done`.
                 JournalEntry::Bid { offer, .. } => {
                     effects.push(Effect::Journal(JournalEntry::Closed { offer: *offer }))
                 }
@@ -373,7 +373,7 @@ impl Site {
         self.owned.contains(container)
     }
 
-    /// What follows from an input.
+    /// Handles one input, and returns the effects to perform in order.
     pub fn step(&mut self, now: Time, input: Input) -> Vec<Effect> {
         let effects = self.dispatch(now, input);
         self.with_power(now, effects)
@@ -434,19 +434,19 @@ impl Site {
         }
     }
 
-    /// Whether it has recovered.
+    /// Whether [`Site::recover`] has been called.
     #[must_use]
     pub const fn is_awake(&self) -> bool {
         self.awake
     }
 
-    /// What this site has now; nothing before the first measurement.
+    /// This site's current capacity; none before the first measurement.
     #[must_use]
     pub fn capacity(&self, now: Time) -> Option<Capacity> {
         self.capacity_without(now, None)
     }
 
-    /// The members this site has fresh gossip of.
+    /// The members whose gossip is fresh, with their capacities.
     pub fn heard(&self, now: Time) -> impl Iterator<Item = (&SiteId, &Capacity)> {
         let stale = self.config.stale;
         self.peers
@@ -461,13 +461,13 @@ impl Site {
         self.draining
     }
 
-    /// Whether this site could offer the container now: it is ours and not on its way.
+    /// Whether this site could offer the container: it owns the container, can move it, and has no handoff of it in progress.
     #[must_use]
     pub fn may_offer(&self, now: Time, container: &ContainerId) -> bool {
         self.containers.get(container).is_some_and(|known| self.is_free(now, known))
     }
 
-    /// Whether a container of ours stands still in a handoff.
+    /// Whether a container of this site is frozen in a handoff.
     #[must_use]
     pub fn is_frozen(&self, container: &ContainerId) -> bool {
         self.sources.values().any(|source| source.container() == *container && source.is_frozen())
@@ -496,13 +496,13 @@ impl Site {
         effects
     }
 
-    /// One input to this site's side of a handoff; a site is never both sides of one.
+    /// Passes an input to this site's state machine for a handoff. A site is never both its source and its target.
     fn handoff(&mut self, now: Time, offer: OfferId, input: handoff::Input) -> Vec<Effect> {
         let (mut effects, over) = if let Some(source) = self.sources.get_mut(&offer) {
             let effects = source.step(now, input);
             (effects, source.is_over().then(|| source.container()))
         } else {
-            // Most handoffs are those of other sites, and need no judgement.
+            // Check capacity only as a bidder: most handoffs are between other sites.
             let open = self.offers.get(&offer).filter(|_| self.targets.contains_key(&offer));
             let verdict = open.map(|open| self.judge(now, open));
             let Some(target) = self.targets.get_mut(&offer) else { return vec![] };
@@ -512,7 +512,7 @@ impl Site {
         if let Some(container) = over {
             self.sources.remove(&offer);
             self.targets.remove(&offer);
-            // What it left is gone; a bid that waited for that may have been committed meanwhile.
+            // This handoff is cleaned up. Take up any bid for the same container that was committed meanwhile.
             effects.extend(self.stand_by(now, &container));
         }
         effects

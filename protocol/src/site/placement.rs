@@ -71,9 +71,9 @@ pub enum Observation {
 #[derive(Clone, Debug)]
 pub(super) struct PlacementState {
     pub(super) config: PlacementConfig,
-    /// Derived from the ledger's rules and parameters.
+    /// The placement strategy, derived from the ledger's rules and parameters.
     pub(super) strategy: Strategy,
-    /// Decoded from each member's last announcement.
+    /// The traits and round trips in each member's last announcement.
     pub(super) peers: BTreeMap<SiteId, PeerFacts>,
     pub(super) round_trips: BTreeMap<SiteId, Samples>,
     pub(super) gpu: GpuUse,
@@ -137,7 +137,7 @@ impl Site {
         self.placement.peers.get(site).map(|peer| peer.traits)
     }
 
-    /// A site's forecast: the worse of its own claim and of this site's observations.
+    /// A site's availability forecast: the worse of its own claim and of this site's observations.
     #[must_use]
     pub fn outlook(&self, site: &SiteId) -> Outlook {
         let claimed = self.placement.peers.get(site).map(|peer| peer.traits.outlook).unwrap_or_default();
@@ -253,7 +253,7 @@ impl Site {
     pub(super) fn check_room(&self, offer: &Offer, facts: &OfferFacts, site: &Prospect<'_>) -> Result<(), Reason> {
         let Some(profile) = self.profile(&offer.container) else { return Ok(()) };
         site.room.check(&facts.demand.as_registered(&profile), PerMille(0))?;
-        // A move that could be left undone must not bring the next overload near.
+        // An optional migration must leave the target below its thresholds by the hysteresis, or it would soon overload it.
         if matches!(offer.why, OfferReason::Consolidate { .. } | OfferReason::Return) {
             site.room.check(&facts.demand.at_least(&profile), self.config.limits.hysteresis)?;
         }
@@ -277,7 +277,7 @@ impl Site {
         self.policy().placement().admits(&self.view(now), offer, site)
     }
 
-    /// The policy's part of a bidder's judgement of itself.
+    /// Checks that the placement policy lets this site bid on an offer.
     pub(super) fn admit(&self, now: Time, open: &Open, capacity: &Capacity) -> Result<(), Reason> {
         if self.is_classic() {
             return Ok(());
@@ -302,7 +302,7 @@ impl Site {
         (me.room.load_with(&demand), Attributes::default().with(&quote))
     }
 
-    /// A site's quote as far as gossip tells it, which is without warm copies.
+    /// A site's quote as derived from gossip, which does not include warm copies.
     pub(super) fn quote(&self, site: &Prospect<'_>, facts: &OfferFacts, demand: &Demand) -> Quote {
         let milliwatts = u64::from(site.traits.milliwatts_per_core) * u64::from(demand.cpu.0) / 1_000;
         Quote {

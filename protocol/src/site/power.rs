@@ -1,7 +1,7 @@
 //! Puts an empty site to sleep and wakes it, under a policy whose sites sleep.
 //!
-//! A sleeping site follows the ledger and bids, behind all edge sites that are awake. It wakes when it wins. If its operator's
-//! hook suspends the machine, it falls silent, and a source that needs it asks its own host to wake the peer.
+//! A sleeping site follows the ledger and bids, but ranks behind all edge sites that are awake. It wakes when it wins. If its
+//! operator's hook suspends the machine, it falls silent, and a source that needs it asks its own host to wake the peer.
 //!
 //! Invariant: a validator, a cloud site, and a site with a container or an attached client do not sleep.
 //! Invariant: [`Power::Wake`] precedes every task that a sleeping site requests.
@@ -45,7 +45,7 @@ impl Site {
         self.peers.get(site).map(|peer| peer.capacity.address)
     }
 
-    /// Falls asleep or wakes, as time has passed.
+    /// Puts this site to sleep once it has been idle for long enough, or wakes it. Runs on every tick.
     pub(super) fn doze(&mut self, now: Time) -> Vec<Effect> {
         let may_sleep = self.policy().placement().sleeps()
             && self.members.get(&self.config.me) == Some(&Role::Member)
@@ -91,7 +91,7 @@ impl Site {
         effects
     }
 
-    /// Wakes one silent sleeper for an offer: the wanted site, or any with room if no other edge site has room.
+    /// Wakes one suspended peer for an offer: the predicted or preferred site, or any with room if no other edge site has room.
     pub(super) fn wake_peer_for(&mut self, now: Time, offer: &Offer, facts: &OfferFacts, has_edge: bool) {
         let wanted = offer.approached().or(offer.preferred());
         if wanted.is_none() && (has_edge || offer.why.is_elective()) {

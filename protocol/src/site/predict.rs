@@ -16,42 +16,43 @@ use crate::units::{Bytes, Millis, Time};
 /// Engines take about this long to stop a stateless container and start another.
 const RESTART_MS: u64 = 1_000;
 
-/// To create a container and make all of it but its processes takes about this long, what travels for it apart.
+/// The approximate time to create a container without its processes, excluding transfers.
 const PREPARE_MS: u64 = 500;
 
-/// Before anything was measured: to capture, commit and restore a container with its state, its memory apart.
+/// The downtime assumed before any measurement: dump, commit and restore, excluding the transfer of memory.
 const STANDSTILL_MS: u64 = 80;
 
-/// Memory that was sent ahead is put into its place at this rate, in bytes per ms.
+/// The rate at which a restore puts pre-copied memory in place, in bytes per ms.
 const PLACED_PER_MS: u64 = 1_000_000;
 
-/// Of memory that was sent ahead, one part in so many is taken to have changed when the container stands.
+/// One in this many pre-copied pages is assumed to be dirty at the freeze.
 const CHANGED: u64 = 32;
 
-/// Before anything was measured: a link of 1 Gbit/s, in bytes per ms.
+/// The link rate assumed before any measurement: 1 Gbit/s, in bytes per ms.
 const LINK_PER_MS: u64 = 110_000;
 
 /// The first kernel with the `PAGEMAP_SCAN` ioctl.
 const PAGEMAP_SCAN: (u16, u16) = (6, 7);
 
-/// CRIU goes through a gigabyte of pages in 150 ms; in bytes per ms.
+/// The rate at which CRIU scans pages, in bytes per ms: 1 GiB in 150 ms.
 const SCANNED_PER_MS: u64 = (1 << 30) / 150;
 
-/// So many moves count: the median follows what has changed within half as many.
+/// The number of recent migrations in a median, which follows a change after half as many.
 const REMEMBERED: usize = 9;
 
-/// What was measured longer ago says nothing any more: a site that declines for it would never measure anew.
+/// The age at which a measurement expires. Otherwise a site that declines because of one slow migration would never
+/// measure again.
 const FRESH: Millis = Millis(600_000);
 
-/// A smaller move says more of engines and delays than of the link.
+/// The smallest transfer that measures the link's rate. Smaller ones are dominated by the engine and by latency.
 const MEASURABLE: Bytes = Bytes(16 << 20);
 
-/// How containers came to this site.
+/// Measurements of recent migrations to this site.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pace {
-    /// In bytes per ms.
+    /// Transfer rates, in bytes per ms.
     rates: Recent,
-    /// For how long they stood still whose memory came before and after, in ms.
+    /// Downtimes of post-copy and hybrid migrations, in ms.
     still: Recent,
 }
 
@@ -75,17 +76,17 @@ impl Recent {
     }
 }
 
-/// What a bidder predicts.
+/// A bidder's prediction for a migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Forecast {
-    /// For how long it stands still.
+    /// The predicted downtime.
     pub downtime_ms: Millis,
-    /// From the award until it lacks nothing here.
+    /// The predicted time from the award until the target has all pages.
     pub total_ms: Millis,
 }
 
 impl Pace {
-    /// Learns from a move to this site. Its own spans are lost to a target that was restarted.
+    /// Records the measurements of a migration to this site. Skips spans of zero, which a restart of the target leaves.
     fn learn(&mut self, now: Time, mode: Mode, done: &Done) {
         let spans = &done.spans;
         let still = spans.standstill();
@@ -99,7 +100,7 @@ impl Pace {
         }
     }
 
-    /// What a move in this mode takes of a container that has `size` on its way, of that at most `memory` in memory.
+    /// Predicts a migration in this mode that transfers `size` bytes, of which at most `memory` are memory.
     pub(super) fn forecast(&self, now: Time, mode: Mode, size: Bytes, memory: Bytes) -> Forecast {
         let link = self.rates.median(now).unwrap_or(LINK_PER_MS).max(1);
         let still = self.still.median(now).unwrap_or(STANDSTILL_MS);
@@ -119,7 +120,7 @@ impl Pace {
         Forecast { downtime_ms: Millis(standstill), total_ms: Millis(total) }
     }
 
-    /// As [`Pace::forecast`], with what the source's kernel adds. Measured downtimes may include that already.
+    /// As [`Pace::forecast`], plus the [`page_scan`] time of the source's kernel, as far as measured downtimes do not include it.
     pub(super) fn forecast_offer(&self, now: Time, mode: Mode, offer: &Offer) -> Forecast {
         let usual = self.forecast(now, mode, offer.size, offer.memory);
         let measured = self.still.median(now).unwrap_or(0).saturating_sub(STANDSTILL_MS);
@@ -128,10 +129,10 @@ impl Pace {
         Forecast { downtime_ms: usual.downtime_ms.plus(more), total_ms: usual.total_ms.plus(more) }
     }
 
-    /// Whether a move stays within what its profile allows.
+    /// Checks that the predicted downtime is within the profile's limit.
     ///
     /// # Errors
-    /// [`Reason::Downtime`].
+    /// [`Reason::Downtime`] with the prediction, if it exceeds the limit.
     pub(super) fn allows(&self, now: Time, profile: &Profile, offer: &Offer) -> Result<(), Reason> {
         let Forecast { downtime_ms, .. } = self.forecast_offer(now, profile.mode, offer);
         let limit = profile.max_downtime_ms;
@@ -139,7 +140,7 @@ impl Pace {
     }
 }
 
-/// For how long a container with so much memory stands still over 1 Gbit/s, as a site predicts that has measured nothing yet.
+/// The downtime that a site without measurements predicts for a container with this much memory, over 1 Gbit/s.
 #[must_use]
 pub fn standstill(mode: Mode, memory: Bytes) -> Millis {
     Pace::default().forecast(Time(0), mode, memory, memory).downtime_ms
@@ -159,7 +160,7 @@ impl Site {
         usual.plus(page_scan(mode, self.config.platform.kernel, memory))
     }
 
-    /// A move has ended: if it led here, it says what the next may take.
+    /// Learns from a completed migration if this site was its target.
     pub(super) fn measure(&mut self, now: Time, offer: &OfferId, done: &Done) {
         let came = self.targets.get(offer).filter(|target| target.runs()).map(Target::container);
         if let Some(profile) = came.and_then(|container| self.profile(&container)) {

@@ -66,7 +66,7 @@ impl Site {
         })
     }
 
-    /// The mean round trip from a site to an offer's audience.
+    /// The mean round trip from a site to an offer's audience: the sites near the container's users.
     pub(super) fn latency_us(&self, site: &SiteId, audience: &[SiteId]) -> u32 {
         let sum: u64 = audience.iter().map(|to| u64::from(self.estimated_round_trip(site, to))).sum();
         u32::try_from(sum / audience.len().max(1) as u64).unwrap_or(u32::MAX)

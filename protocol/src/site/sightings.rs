@@ -11,9 +11,9 @@ pub(super) const SHOWN: Millis = Millis(60_000);
 /// The recent whereabouts of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sighting {
-    /// The site that it is attached to.
+    /// The site that the client is attached to.
     pub serving: Option<SiteId>,
-    /// Its last fix.
+    /// The client's last reported position.
     pub position: Option<Position>,
 }
 

@@ -18,7 +18,8 @@ impl Site {
         self.standby_for = containers;
     }
 
-    /// Adds that room to the reservations. A container that comes here by a handoff, or runs here, is counted by that.
+    /// Reserves room for the containers whose standby this site is. One that arrives by a handoff, or runs here, is
+    /// already counted.
     pub(super) fn reserve_for_standbys(&self, capacity: &mut Capacity, judged: Option<&OfferId>) {
         let judged = judged.and_then(|offer| self.offers.get(offer)).map(|open| open.body.container);
         let arrives = |id: &ContainerId| self.targets.values().any(|one| one.container() == *id && one.is_reserving());
@@ -31,7 +32,7 @@ impl Site {
         }
     }
 
-    /// What a local container needs of its standby, and the sites that gossip shows able, the best first.
+    /// A local container's platform requirements, and the sites that gossip shows able to be its standby, the best first.
     #[must_use]
     pub fn standby_candidates(&self, now: Time, container: &ContainerId) -> Option<(Needs, Vec<SiteId>)> {
         let offer = self.draft(*container, OfferReason::Drain)?;
@@ -47,7 +48,7 @@ impl Site {
         Some((offer.needs, ranked.into_iter().map(|(_, site)| site).collect()))
     }
 
-    /// This site's bid to be a container's standby, if it can run the container and may have its memory.
+    /// This site's bid to be a container's standby, if it can run the container and its admission limits allow it.
     #[must_use]
     pub fn bid_as_standby(&self, now: Time, container: &ContainerId, needs: &Needs) -> Option<StandbyBid> {
         let (known, capacity) = (self.containers.get(container)?, self.capacity(now)?);
@@ -67,7 +68,7 @@ impl Site {
         is_able.then(|| terms(&open.body, &capacity, network))
     }
 
-    /// Whether a peer is heard, and takes containers.
+    /// Whether a peer has fresh gossip and accepts containers.
     #[must_use]
     pub fn is_accepting(&self, now: Time, site: &SiteId) -> bool {
         let peer = self.peers.get(site).filter(|peer| now.since(peer.seen) <= self.config.stale);

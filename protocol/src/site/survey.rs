@@ -1,4 +1,4 @@
-//! Chooses the sites that an offer names, by the bids that their gossip promises, and makes several offers at once.
+//! Chooses the sites that an offer names, by the bids expected from their gossip, and makes batches of offers.
 //!
 //! Every bidder reserves room until the award. An offer therefore joins a batch only if an edge site has room for it beside
 //! all earlier offers that name the site. Cloud sites decline a batch, whose own reservations may make the edge seem full.
@@ -24,10 +24,10 @@ use crate::record::offer::{MAX_NAMED, MIN_NAMED, Offer, OfferReason};
 use crate::units::{PerMille, Time};
 use crate::version::TAGGED_RULES;
 
-/// The edge sites that a single offer names. The rest is for the wanted site and for a cloud site.
+/// The most edge sites that a single offer names. Two places remain, for the predicted or preferred site and a cloud site.
 const WIDE: usize = MAX_NAMED - 2;
 
-/// The demands that earlier offers of this round make each site reserve.
+/// The demands that earlier offers of a batch make each site reserve.
 type Promised = BTreeMap<SiteId, Vec<Demand>>;
 
 /// A peer's expected answer.
@@ -37,9 +37,9 @@ struct Estimate {
     is_cloud: bool,
     is_asleep: bool,
     score: i64,
-    /// None if it is expected to bid.
+    /// The reason why the peer is not expected to bid, if any.
     obstacle: Option<Omission>,
-    /// Only its reservations are in the way. Gossip may still show those of an auction that it has lost.
+    /// The peer lacks room only because of its reservations. Gossip may still show those of an auction that it has lost.
     is_merely_reserved: bool,
 }
 
@@ -94,7 +94,7 @@ impl Site {
         })))
     }
 
-    /// Names sites and appends the offer. One of a batch is made only if an edge site has room for it.
+    /// Names sites and submits the offer. An offer in a batch is made only if an edge site has room for it.
     fn ask(&mut self, now: Time, mut offer: Offer, batch: Option<&mut Promised>) -> Option<Effect> {
         let facts = OfferFacts { edge_only: batch.is_some(), ..self.facts(now, &offer.container) };
         let attributes = self.with_node(Attributes::default().with(&facts));
@@ -140,8 +140,8 @@ impl Site {
         OfferFacts { demand: demand.unwrap_or_default(), audience: List::first(audience), edge_only: false }
     }
 
-    /// Names the wanted site, the best edge sites, a sleeping site and a cloud site in case those decline, and then others
-    /// up to the ledger's minimum.
+    /// Names the predicted or preferred site, the best edge sites, a sleeping site and a cloud site in case those
+    /// decline, and then others up to the ledger's minimum.
     fn survey(&self, now: Time, offer: &OfferContext<'_>, facts: &OfferFacts, batch: Option<&Promised>) -> Survey {
         let body = offer.body;
         let estimate = |mut peer: Prospect<'_>| {

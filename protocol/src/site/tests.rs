@@ -68,7 +68,7 @@ fn config() -> Config {
     }
 }
 
-/// 10 GiB of which so many are used, each container using 1.
+/// A load with `used` of 10 GiB in use, and 1 GiB for each container.
 fn load(used: u64, containers: &[u8]) -> Load {
     let each = |n: &u8| (id(*n), Use { cpu: MilliCpu(100), memory: Bytes(GIB), layer: Bytes(0) });
     Load {
@@ -99,7 +99,7 @@ fn register(n: u8) -> Register {
     }
 }
 
-/// What another site offers.
+/// Another site's offer of container `n`, with `memory` in GiB.
 fn foreign(n: u8, memory: u64, named: &[u8]) -> Offer {
     Offer {
         container: id(n),
@@ -126,7 +126,7 @@ fn members_of(many: u8) -> BTreeMap<SiteId, Role> {
     (0..many).map(|n| (site(n), Role::Member)).collect()
 }
 
-/// A site in a mesh of so many members, and its clock.
+/// The site under test, and its clock.
 struct Bench {
     site: Site,
     now: Time,
@@ -147,7 +147,7 @@ impl Bench {
         Self { site, now: START }
     }
 
-    /// With containers of its own that have been here for long.
+    /// A site that has owned these containers for longer than the dwell time.
     fn owning(members: u8, containers: &[u8]) -> Self {
         let mut bench = Self::of(members);
         for n in containers {
@@ -162,7 +162,7 @@ impl Bench {
         self
     }
 
-    /// What an input leads to, without gossip and notices.
+    /// The effects of an input, without gossip and notices.
     fn on(&mut self, input: Input) -> Vec<Effect> {
         let mut effects = self.site.step(self.now, input);
         effects.retain(|effect| !matches!(effect, Effect::Gossip(_) | Effect::Announce(_) | Effect::Tell(_)));
@@ -206,14 +206,14 @@ impl Bench {
         self.sees(Event::Opened { offer: offer_id(offer), source: site(source), body, closes })
     }
 
-    /// An offer of this site is committed and awarded.
+    /// Commits an offer of this site and awards it to site 1.
     fn sells(&mut self, offer: u8, body: &Offer) {
         self.opens(offer, ME, body.clone());
         let award = Award { ranking: vec![Ranked { site: site(1), score: 1 }] };
         self.sees(Event::Awarded { offer: offer_id(offer), award });
     }
 
-    /// An offer of this site is committed and ends in vain.
+    /// Commits an offer of this site and ends it without a migration.
     fn keeps(&mut self, offer: u8, body: &Offer, reason: EndReason) {
         self.opens(offer, ME, body.clone());
         self.sees(Event::Ended { offer: offer_id(offer), reason });
@@ -424,7 +424,7 @@ fn flags(names: &str) -> List<Text<24>, { crate::container::MAX_CPU_FEATURES }> 
     List::first(names.split_whitespace().map(Text::clipped))
 }
 
-/// Why a site with these CPU flags declines a container from a site with those.
+/// The reason why a site with the CPU flags `target` declines a container from a site with the flags `source`.
 fn declines(architecture: &str, target: &str, source: &str) -> Option<Reason> {
     let mut bench = Bench::of(3);
     let mut offer = foreign(7, 1, &[ME]);
@@ -559,7 +559,7 @@ fn a_drain_fills_all_other_sites_side_by_side_and_goes_on_as_soon_as_one_has_roo
     for bench in &mut mesh {
         bench.loaded(1, &all);
         for n in &all {
-            // Of ten cores five may be taken: a site has room for one at a time.
+            // The threshold is five of ten cores, so a site has room for one container at a time.
             let profile = Profile { cpu: MilliCpu(3_000), ..register(*n).profile };
             bench.sees(Event::Registered { owner: site(ME), register: Register { profile, ..register(*n) } });
         }
@@ -568,7 +568,7 @@ fn a_drain_fills_all_other_sites_side_by_side_and_goes_on_as_soon_as_one_has_roo
     let mut effects = mesh[0].on(Input::Operator(OperatorCommand::Drain(true)));
     let (mut made, mut moved, mut most) = (0, 0, 0_usize);
     let mut moving = vec![];
-    // Half as long as a container rests.
+    // Run for 15 s, half the backoff after a failed offer.
     for _ in 0..60 {
         let mut auctions = vec![];
         for body in offers(&effects) {
@@ -859,7 +859,7 @@ fn a_site_that_does_not_know_the_ledger_neither_undoes_what_it_promised_nor_answ
     assert!(bid(&bench.opens(8, 1, foreign(8, 1, &[ME]))).is_some(), "what it has was measured meanwhile");
 }
 
-/// Another's container, as it is before it is offered.
+/// A site that knows these containers of site 1, none of them on offer.
 fn foreign_bench(containers: &[u8], memory: u64) -> Bench {
     let mut bench = Bench::of(3);
     bench.loaded(2, &[]);
@@ -903,7 +903,7 @@ fn an_offer_that_is_heard_and_cannot_be_taken_is_declined_once() {
     let mut bench = foreign_bench(&[7, 8], 4);
     assert_eq!(declined(&bench.overhears(7, 1, foreign(7, 4, &[ME]))), Some(&Reason::Memory));
     assert!(bench.opens(7, 1, foreign(7, 4, &[ME])).is_empty(), "no second answer");
-    // But when the first was lost, another is given.
+    // If the early decline was refused, the site declines again at the commit.
     assert!(declined(&bench.overhears(8, 1, foreign(8, 4, &[ME]))).is_some());
     bench.on(Input::Refused(Message::Decline(Decline { offer: offer_id(8), attempt: 0, reason: Reason::Memory })));
     assert!(declined(&bench.opens(8, 1, foreign(8, 4, &[ME]))).is_some());
@@ -915,12 +915,12 @@ fn an_offer_that_is_never_committed_reserves_until_it_has_expired() {
     bench.overhears(7, 1, foreign(7, 2, &[ME]));
     assert!(bench.later(30_000).on(Input::Tick).is_empty());
     assert_eq!((bench.later(1).on(Input::Tick), bench.reserved()), (vec![CLOSED(7)], 0));
-    // However long its record lives, no longer than any of a correct site.
+    // A distant expiry is capped: the reservation lasts no longer than a correct site's record could.
     let expires = bench.now.after(Millis(600_000));
     bench.on(Input::Heard { offer: offer_id(8), source: site(1), body: foreign(8, 2, &[]), expires });
     assert!(bench.later(60_000).on(Input::Tick).is_empty());
     assert_eq!(bench.later(1).on(Input::Tick), [CLOSED(8)]);
-    // It comes after all: it is answered like any other.
+    // If the offer is committed after all, the site bids again.
     assert!(bid(&bench.opens(8, 1, foreign(8, 2, &[]))).is_some());
 }
 
@@ -942,7 +942,7 @@ fn of_two_offers_of_a_container_the_one_that_is_committed_is_bid_for() {
     assert_eq!(bench.reserved(), 2, "and not twice");
 }
 
-/// Else the discard of the first handoff, tried again, drops the copy that runs here since the second.
+/// Without the wait, a retried discard of the first handoff would delete the running copy that the second brought.
 #[test]
 fn a_bid_that_is_committed_after_all_waits_until_an_earlier_handoff_of_the_container_is_settled_here() {
     let body = foreign(7, 2, &[]);
@@ -1029,7 +1029,7 @@ fn a_bid_that_is_committed_while_what_it_left_is_discarded_is_stood_by_afterward
     let bid =
         Bid { offer: offer_id(7), same_network: true, load: PerMille(0), downtime_ms: Millis(0), total_ms: Millis(0) };
     let promise = JournalEntry::Bid { offer: offer_id(7), container: id(7) };
-    // So much of it happens before the discard has ended.
+    // `before` is the number of events that are committed before the discard ends.
     for before in 1..=3_usize {
         let mut bench = Bench { site: Site::new(config(), 0), now: START };
         bench.site.recover(START, members_of(3), BTreeMap::new(), vec![], core::slice::from_ref(&promise));
@@ -1072,7 +1072,7 @@ fn a_bid_that_was_given_up_and_is_in_the_ledger_after_a_restart_is_promised_agai
     let known = || [(id(7), foreign_known(7))].into();
     let promise = JournalEntry::Bid { offer: offer_id(7), container: id(7) };
     let closed = [promise.clone(), JournalEntry::Closed { offer: offer_id(7) }];
-    // A journal holds what is closed until it is rewritten.
+    // The journal keeps the entries of closed offers until it is rewritten, so test with and without them.
     for promises in [&closed[..], &[]] {
         let mut bench = Bench::of(3);
         let effects = bench.site.recover(START, members_of(3), known(), vec![open(Stage::Bidding, 0)], promises);
@@ -1090,7 +1090,7 @@ fn a_bid_that_was_given_up_and_is_in_the_ledger_after_a_restart_is_promised_agai
     }
 }
 
-/// What a site answers to an offer of a GiB that moves in this mode and may stand still for so long.
+/// A site's answer to an offer of 1 GiB with this migration mode and downtime limit.
 fn answered(mode: Mode, max_downtime_ms: u64) -> Result<Bid, Reason> {
     let mut bench = Bench::of(3);
     let mut register = register(7);

@@ -17,7 +17,7 @@ use crate::units::{Millis, Time};
 use crate::vehicle::{Attachment, Fix};
 use crate::version::TAGGED_RULES;
 
-/// The most tracks, beyond which only clients of containers get one.
+/// The number of tracked clients beyond which only the clients of containers are added.
 const MAX_TRACKS: usize = 4_096;
 
 /// The attachment of a client without a container is kept this long, in case one is bound to it.
@@ -29,14 +29,16 @@ const REPEAT: Millis = Millis(1_000);
 /// A trajectory predicts nothing when its last sample arrived longer ago.
 const CURRENT: Millis = Millis(3_000);
 
-/// Signals that cross this soon overrule a course: cells are not exactly the areas nearest to their sites.
+/// A crossing of signal strengths predicted within this time overrules the prediction from positions: cells are not
+/// exactly the areas nearest to their sites.
 const IMMINENT: Millis = Millis(3_000);
 
 /// How long a client is attached before its container follows: with a signal better by the margin, and without.
 const DAMPING_CLEAR: Millis = Millis(500);
 const DAMPING_CLOSE: Millis = Millis(2_000);
 
-/// A return to the previous site within this time is ping-pong. Without the margin it must then last as long.
+/// A client's return to its previous site within this time is ping-pong. Unless the signal is better by the margin, the
+/// attachment must then last this long before the container follows.
 const PING_PONG: Millis = Millis(30_000);
 
 /// A site's view of one client. Times are by the site's clock.
@@ -50,7 +52,7 @@ pub(super) struct Track {
 }
 
 impl Track {
-    /// None for a client that has been silent for a while.
+    /// The client's attachment and position; none if it has been silent for longer than [`SHOWN`].
     pub(super) fn sighting(&self, now: Time) -> Option<Sighting> {
         let is_recent = |at: Time| now.since(at) <= SHOWN;
         let is_located = self.located.is_some_and(|(_, at)| is_recent(at));
@@ -77,10 +79,11 @@ struct Attached {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Whereabouts {
     pub(super) client: ClientId,
-    /// Its attachment. Without one, a site that it hears better by the margin, or else the container's site.
+    /// The site that the client is attached to. Without an attachment, a site that it hears better by the margin, or
+    /// else the container's site.
     pub(super) serving: SiteId,
     pub(super) is_attached: bool,
-    /// Its attachment has outlasted the damping time.
+    /// The client's attachment has outlasted the damping time.
     pub(super) is_settled: bool,
     pub(super) next: Option<Prediction>,
 }
@@ -149,7 +152,7 @@ impl Site {
         decodable.map(|to| Effect::Say { to, word: message.clone() }).collect()
     }
 
-    /// The other sites that need a client's messages: its containers' owners, and the sites that this one expects it at.
+    /// The other sites that need a client's messages: its containers' owners, and the predicted targets of its local containers.
     pub(super) fn followers(&self, client: &ClientId) -> BTreeSet<SiteId> {
         let me = self.config.me;
         let known = self.containers_of(client).filter_map(|id| self.containers.get(&id));

@@ -26,7 +26,7 @@ use crate::units::Time;
 use crate::vehicle::{Coverage, Position};
 use crate::version::{Announcement, Capabilities, FIRST_RULES, SiteStatus, Software, TAGGED_RULES, check_handoff};
 
-/// The ledger state that rules 2 adds, as far as a site decides by it.
+/// The ledger state that rules 2 adds and that a site's decisions depend on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Extensions {
     /// The rules in force.
@@ -42,20 +42,20 @@ pub struct Extensions {
 #[derive(Clone, Debug)]
 pub(super) struct Versions {
     pub(super) ledger: Extensions,
-    /// None if the host has set none: the site then behaves like the first release.
+    /// This site's capabilities. If the host has set none, the site behaves like the first release.
     own: Option<Capabilities>,
     coverage: Option<Coverage>,
     pub(super) admission: super::Admission,
     /// The last announcement of each peer, and when it arrived.
     peers: BTreeMap<SiteId, (Announcement, Time)>,
-    /// The positions in those announcements.
+    /// The position in each peer's last announcement.
     positions: BTreeMap<SiteId, Position>,
     sequence: u64,
     last: Option<(Time, Urgent, Attributes)>,
 }
 
-/// The announced facts whose change does not wait for the interval: the status, and whether the site sleeps, is occupied,
-/// is red and is stopping.
+/// The facts whose change is announced at once: the status, and whether the site sleeps, has containers, is overloaded
+/// and is stopping.
 type Urgent = (SiteStatus, [bool; 4]);
 
 impl Versions {
@@ -104,7 +104,7 @@ impl Versions {
 }
 
 impl Site {
-    /// Sets what the site announces, and compares with the sources of offers.
+    /// Sets the capabilities that the site announces, and compares with those of an offer's source.
     #[must_use]
     pub fn with_capabilities(mut self, capabilities: Capabilities) -> Self {
         self.versions.own = Some(capabilities);

@@ -15,7 +15,7 @@ use crate::policy::{Limits, Strategy};
 use crate::record::membership::Role;
 use crate::units::{Millis, Time};
 
-/// A site at one moment. Lists are built when they are asked for.
+/// A read-only view of a site at one moment. Lists are built on demand.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
     pub(super) site: &'a Site,
@@ -25,28 +25,28 @@ pub struct View<'a> {
 /// A site that might take a container: a peer by its gossip, or a bidder as it sees itself.
 #[derive(Clone, Copy, Debug)]
 pub struct Prospect<'a> {
-    /// The site.
+    /// The site's id.
     pub site: SiteId,
-    /// Its role.
+    /// The site's role in the mesh.
     pub role: Role,
-    /// Its class, power state and availability.
+    /// The site's class, power state and availability.
     pub traits: SiteTraits,
-    /// Its resources and thresholds.
+    /// The site's resources and thresholds.
     pub room: Room,
-    /// Its gossip.
+    /// The site's gossiped capacity.
     pub capacity: &'a Capacity,
-    /// Its last announcement.
+    /// The attributes of the site's last announcement.
     pub attributes: &'a Attributes,
 }
 
 /// How a container came to its site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arrival {
-    /// It was deployed there.
+    /// The container was deployed at the site.
     Deployed,
     /// An operator's migration preferred the site. A restart of the site forgets this.
     Preferred,
-    /// Any other handoff.
+    /// The container arrived by a handoff that did not prefer the site.
     Moved,
 }
 
@@ -55,34 +55,34 @@ pub enum Arrival {
 pub struct Resident<'a> {
     /// The container.
     pub container: ContainerId,
-    /// Its profile.
+    /// The container's profile.
     pub profile: Profile,
-    /// The attributes that it was registered with.
+    /// The attributes that the container was registered with.
     pub attributes: &'a Attributes,
-    /// Its measured use; none if it does not run.
+    /// The container's measured usage; none if it does not run.
     pub usage: Option<Use>,
-    /// The larger of its profile and its measured use.
+    /// The larger of the container's profile and its measured usage.
     pub demand: Demand,
-    /// How it came.
+    /// How the container came to this site.
     pub arrival: Arrival,
-    /// The site that it had to leave, or else this one.
+    /// The site that the container had to leave, or else this site.
     pub origin: SiteId,
-    /// It is on offer.
+    /// The container is on offer.
     pub is_leaving: bool,
-    /// A policy may offer it: it runs, can move, has stayed long enough, and no futile offer was made lately.
+    /// A policy may offer the container: it runs, can move, has stayed long enough, and is not in a backoff.
     pub may_go: bool,
-    /// It follows a client that reports or is attached.
+    /// The container follows a client that reports or is attached.
     pub has_clients: bool,
 }
 
 impl<'a> View<'a> {
-    /// The time.
+    /// The time of this view.
     #[must_use]
     pub const fn now(&self) -> Time {
         self.now
     }
 
-    /// This site.
+    /// This site's id.
     #[must_use]
     pub const fn me(&self) -> SiteId {
         self.site.config.me
@@ -106,13 +106,13 @@ impl<'a> View<'a> {
         &self.site.placement.strategy
     }
 
-    /// What this site announces about itself.
+    /// The traits that this site announces.
     #[must_use]
     pub fn traits(&self) -> SiteTraits {
         self.site.own_traits(None)
     }
 
-    /// A site's forecast: the worse of its own claim and of this site's observations.
+    /// A site's availability forecast: the worse of its own claim and of this site's observations.
     #[must_use]
     pub fn outlook(&self, site: &SiteId) -> Outlook {
         self.site.outlook(site)
@@ -143,7 +143,7 @@ impl<'a> View<'a> {
         site.heard(self.now).filter_map(move |(peer, capacity)| site.prospect(peer, capacity))
     }
 
-    /// One of [`View::peers`].
+    /// Looks up one of [`View::peers`] by its id.
     #[must_use]
     pub fn peer(&self, site: &SiteId) -> Option<Prospect<'a>> {
         let peer = self.site.peers.get(site).filter(|peer| self.now.since(peer.seen) <= self.site.config.stale)?;
@@ -156,7 +156,7 @@ impl<'a> View<'a> {
         self.site.traits(site).is_some_and(|traits| traits.class == SiteClass::Cloud)
     }
 
-    /// Whether a container of this site has had to leave another.
+    /// Whether this site has a container that was forced to leave another site.
     #[must_use]
     pub fn has_guests(&self) -> bool {
         self.site.owned.iter().any(|id| self.site.origin(id) != self.me())
@@ -192,7 +192,7 @@ impl<'a> View<'a> {
         self.site.profile(container)
     }
 
-    /// Whether a peer can run a resident, and stays below its thresholds by the hysteresis with it.
+    /// Whether a peer can run a local container, and would stay below its thresholds by the hysteresis with it.
     #[must_use]
     pub fn has_ample_room(&self, peer: &Prospect<'_>, resident: &Resident<'_>) -> bool {
         let restores = |needs| self.site.check_platform(&resident.container, &needs, &peer.capacity.platform).is_ok();

@@ -21,7 +21,7 @@ use crate::record::done::Spans;
 use crate::signed::Signed;
 use crate::units::{Bytes, Epoch, Millis, Time};
 
-/// After what a discard or a fill that failed is tried again.
+/// The delay before a failed discard, fill or resume is retried.
 const AFTER_FAILURE: Millis = Millis(2_000);
 
 /// The most renewals of `Ready` before the client arrives, and again as many after. Later ones follow [`Timeouts::again`].
@@ -35,10 +35,10 @@ pub struct Target {
     container: ContainerId,
     epoch: Epoch,
     source: SiteId,
-    patience: Timeouts,
-    /// It lacks nothing when it changes its owner.
+    timeouts: Timeouts,
+    /// The migration mode requires all pages to arrive before the `Receipt`.
     completes_before_resume: bool,
-    /// How long it may depend on its source; an operator was told, if there is none any more.
+    /// How long post-copy may last before the operator is warned; none without a limit, or after the warning.
     max_dependency: Option<Millis>,
     award: Option<Award>,
     attempt: u32,
@@ -51,11 +51,12 @@ pub struct Target {
     spans: Spans,
     bytes: Bytes,
     late_root: Hash,
-    /// When a discard or a fill that failed is to be tried again.
+    /// When to retry a failed discard, fill or resume.
     retry: Option<Time>,
-    /// Why the attempt of ours was declined, until the ledger shows it: a source that is gone ends it for nobody.
+    /// The reason of this site's `Decline`. The record is resubmitted until it is committed, because a dead source
+    /// would never end the attempt.
     declined: Option<Reason>,
-    /// The bid was given up before it was committed after all: nothing is reserved, and a win is judged anew.
+    /// The bid was committed after this site had abandoned it. Nothing is reserved, so a win needs a new capacity check.
     lapsed: bool,
     /// How often `Ready` was renewed for a client that is near or has arrived.
     renewals: u8,
@@ -63,31 +64,32 @@ pub struct Target {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// H2, H3: a bid is out, or another's attempt is on.
+    /// H2, H3: waiting for the award, or for another site's attempt to end.
     Waiting,
     /// H4: pulling spec and image, creating the container.
     Preparing,
-    /// H4: `Ready` is said.
+    /// H4: `Ready` is submitted; waiting for the `Yield`.
     Ready,
-    /// H6: pulling the frozen state.
+    /// H6: pulling the checkpoint.
     Fetching,
-    /// H6, where nothing may depend on the source after the switch: being restored and filled, before the receipt is said.
+    /// H6, without post-copy: restoring the container and pulling all its pages before the `Receipt`.
     Completing,
-    /// H6: the receipt is before the ledger, and the container is being restored, or is already.
+    /// H6: the `Receipt` awaits its commit, while the container is restored.
     Claiming,
-    /// H7: ours by a block that came late. Others may have given it back since: that is heard first.
+    /// H7: the block with the `Receipt` arrived late. A later block may have returned the container to the source, so
+    /// the site catches up with the ledger before it resumes.
     Belated,
-    /// H7: ours; being resumed.
+    /// H7: this site owns the container and is resuming it.
     Resuming,
-    /// H7: runs here, and may still lack pages.
+    /// H7: the container runs here while post-copy pulls its missing pages.
     Filling,
-    /// H8: lacks nothing; `Done` is before the ledger.
+    /// H8: all pages are here; `Done` awaits its commit.
     Running,
-    /// Ours by the ledger, but the copy never ran: `Abort` is before the ledger.
+    /// This site owns the container, but its copy never ran; the `Abort` awaits its commit.
     Returning,
-    /// Ours, and nobody knows whether the copy ran: an operator must look.
+    /// The resume failed and the copy may have run, so it cannot be returned. The operator is alerted, and the resume is retried.
     Stuck,
-    /// Dropping a copy that never ran; then waiting again or over.
+    /// Deleting the local copy. The next phase is `Over` if `over`, and otherwise `Waiting`.
     Discarding {
         over: bool,
     },
@@ -95,26 +97,26 @@ enum Phase {
 }
 
 impl Target {
-    /// A bid of ours is to be made: the first effect reserves, on disk.
+    /// Creates the state machine for a new bid. The caller journals the reservation before it submits the bid.
     #[must_use]
-    pub fn bid(now: Time, me: SiteId, open: &Open, profile: &Profile, patience: Timeouts) -> Self {
+    pub fn bid(now: Time, me: SiteId, open: &Open, profile: &Profile, timeouts: Timeouts) -> Self {
         let wait = open.body.approached().map_or(Millis(0), |_| LONGEST_WAIT);
-        let patience = Timeouts { yield_: patience.yield_.plus(wait), ..patience };
-        let waiting = Self::waiting(now, me, open.id, open.body.container, patience);
+        let timeouts = Timeouts { yield_: timeouts.yield_.plus(wait), ..timeouts };
+        let waiting = Self::waiting(now, me, open.id, open.body.container, timeouts);
         let limit = Some(profile.max_dependency_ms).filter(|limit| *limit > Millis(0));
         let (completes_before_resume, max_dependency) = (profile.mode.completes_before_resume(), limit);
         Self { epoch: open.body.epoch, source: open.source, completes_before_resume, max_dependency, ..waiting }
     }
 
-    /// Nothing has happened yet in the handoff, and its source and epoch do not matter or are still to be filled in.
-    fn waiting(now: Time, me: SiteId, offer: OfferId, container: ContainerId, patience: Timeouts) -> Self {
+    /// A state machine in its initial phase, with placeholders for the source and the epoch.
+    fn waiting(now: Time, me: SiteId, offer: OfferId, container: ContainerId, timeouts: Timeouts) -> Self {
         Self {
             me,
             offer,
             container,
             epoch: Epoch(0),
             source: me,
-            patience,
+            timeouts,
             completes_before_resume: false,
             max_dependency: None,
             award: None,
@@ -146,14 +148,14 @@ impl Target {
         self.container
     }
 
-    /// Whether nothing is left to do.
+    /// Whether the handoff is finished at this site.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.phase == Phase::Over
     }
 
-    /// Whether resources must be kept for the container: while bidding, and for the winner. A runner-up judges itself
-    /// again when its turn comes.
+    /// Whether resources are reserved for the container: during bidding, and at the winner. A runner-up checks its
+    /// capacity again when its turn comes.
     #[must_use]
     pub fn is_reserving(&self) -> bool {
         match self.phase {
@@ -163,23 +165,24 @@ impl Target {
         }
     }
 
-    /// Whether it is a bidder or runner-up that has nothing of the container.
+    /// Whether this site is a bidder or runner-up that holds no data of the container.
     pub(crate) fn is_waiting(&self) -> bool {
         self.phase == Phase::Waiting
     }
 
-    /// Whether it runs here, whatever it may still lack.
+    /// Whether the container runs here, even if pages are still missing.
     #[must_use]
     pub fn runs(&self) -> bool {
         matches!(self.phase, Phase::Filling | Phase::Running)
     }
 
-    /// What follows from an input. `fits` is asked when a runner-up's turn comes.
+    /// Handles one input, and returns the effects to perform in order. `fits` checks capacity when this site wins
+    /// without a reservation, as a runner-up does.
     pub fn step(&mut self, now: Time, input: Input, fits: impl FnOnce() -> Result<(), Reason>) -> Vec<Effect> {
         match (self.phase, input) {
             (_, Input::Ledger(at, event)) => self.committed(now, at, event, fits),
 
-            // H4
+            // H4: submit `Ready` once the container is prepared.
             (Phase::Preparing, Input::Outcome(Action::Prepare { .. }, Outcome::Prepared)) => {
                 self.spans.prepare_ms = now.since(self.since);
                 self.enter(now, Phase::Ready);
@@ -189,17 +192,17 @@ impl Target {
                 Phase::Preparing | Phase::Ready | Phase::Fetching,
                 Input::Outcome(action @ Action::Prepare { .. }, Outcome::Failed(reason)),
             ) => self.decline(now, action, reason),
-            (Phase::Preparing, Input::Tick) if now.since(self.said) > self.patience.again => {
+            (Phase::Preparing, Input::Tick) if now.since(self.said) > self.timeouts.again => {
                 self.said = now;
                 let word = DirectMessage::Preparing { offer: self.offer, attempt: self.attempt };
                 vec![Effect::Say { to: self.source, word }]
             }
 
-            // H4, ahead of time
+            // H4, ahead of time: keep `Ready` fresh as the client arrives.
             (Phase::Ready, Input::Near) => self.renew(now, RENEWALS),
             (Phase::Ready, Input::Arrived(true)) => self.renew(now, 2 * RENEWALS),
 
-            // H6: the signature was checked; the rest of it is checked here.
+            // H6: the caller has verified the signature of the `Yield`; its author and fields are checked here.
             (Phase::Ready, Input::Yielded(yielded)) if self.is_for_me(&yielded) => {
                 let root = yielded.body.root;
                 self.accept(yielded);
@@ -207,10 +210,10 @@ impl Target {
                 let fetch = self.act(Action::Fetch { source: self.source, root });
                 vec![self.tell(What::Step(Step::YieldReceived)), fetch]
             }
-            (Phase::Ready, Input::Tick) if now.since(self.since) > self.patience.yield_ => {
+            (Phase::Ready, Input::Tick) if now.since(self.since) > self.timeouts.yield_ => {
                 self.decline(now, Action::Fetch { source: self.source, root: Hash::ZERO }, Reason::Silent)
             }
-            (Phase::Ready, Input::Tick) if now.since(self.said) > self.patience.again => {
+            (Phase::Ready, Input::Tick) if now.since(self.said) > self.timeouts.again => {
                 self.said = now;
                 vec![self.ready()]
             }
@@ -225,7 +228,7 @@ impl Target {
                 self.decline(now, action, reason)
             }
 
-            // H6, where nothing may depend on the source after the switch: what is lacking comes before the receipt.
+            // H6, without post-copy: pull the missing pages before the `Receipt`.
             (Phase::Completing, Input::Outcome(Action::Restore, Outcome::Restored)) => {
                 self.spans.restore_ms = now.since(self.since);
                 vec![self.tell(What::Step(Step::Restored)), self.fill()]
@@ -247,16 +250,16 @@ impl Target {
                 self.spans.restore_ms = committed.plus(now.since(self.since));
                 vec![self.tell(What::Step(Step::Restored))]
             }
-            // The resume, which restores what is not held, decides what becomes of it.
+            // A failed restore is only reported: `Resume` restores again, and its outcome decides.
             (Phase::Claiming | Phase::Resuming, Input::Outcome(Action::Restore, Outcome::Failed(reason))) => {
                 vec![self.tell(What::Failed(Action::Restore, reason))]
             }
-            (Phase::Claiming, Input::Tick) if now.since(self.said) > self.patience.again => {
+            (Phase::Claiming, Input::Tick) if now.since(self.said) > self.timeouts.again => {
                 self.said = now;
                 self.receipt().into_iter().chain([self.tell(What::Undecided)]).collect()
             }
 
-            // H7
+            // H7: resume the container and pull its missing pages.
             (Phase::Belated, Input::Tick) => vec![Effect::Renew],
             (Phase::Resuming | Phase::Stuck, Input::Outcome(Action::Resume, Outcome::Resumed)) => {
                 self.spans.switch_ms = now.since(self.since);
@@ -275,7 +278,7 @@ impl Target {
                 self.retry = Some(now.after(AFTER_FAILURE));
                 vec![self.tell(What::Unclear(reason))]
             }
-            // Whoever knows only later that it does not run cannot know that it never did.
+            // A later failure does not prove that the copy never ran, so keep retrying and never abort.
             (Phase::Stuck, Input::Outcome(Action::Resume, _)) => {
                 self.retry = Some(now.after(AFTER_FAILURE));
                 vec![]
@@ -304,24 +307,24 @@ impl Target {
                 vec![self.fill()]
             }
 
-            // H8
-            (Phase::Running, Input::Tick) if now.since(self.said) > self.patience.again => {
+            // H8: resubmit `Done` until it is committed.
+            (Phase::Running, Input::Tick) if now.since(self.said) > self.timeouts.again => {
                 self.said = now;
                 vec![self.done()]
             }
-            (Phase::Returning, Input::Tick) if now.since(self.said) > self.patience.again => {
+            (Phase::Returning, Input::Tick) if now.since(self.said) > self.timeouts.again => {
                 self.said = now;
                 vec![self.abort(Reason::Failed(Text::clipped("restore failed")))]
             }
 
             (Phase::Waiting | Phase::Discarding { over: false }, Input::Tick)
-                if now.since(self.said) > self.patience.again && self.declined.is_some() =>
+                if now.since(self.said) > self.timeouts.again && self.declined.is_some() =>
             {
                 self.said = now;
                 self.declined.clone().map(|reason| self.refusal(reason)).into_iter().collect()
             }
 
-            // A copy that stays could be taken for one that may run: it goes before anything else.
+            // Retry the discard before anything else: a leftover copy could be mistaken for one that may run.
             (Phase::Discarding { .. }, Input::Outcome(Action::Discard, Outcome::Failed(reason))) => {
                 self.retry = Some(now.after(AFTER_FAILURE));
                 vec![self.tell(What::Failed(Action::Discard, reason))]
@@ -347,12 +350,12 @@ impl Target {
         fits: impl FnOnce() -> Result<(), Reason>,
     ) -> Vec<Effect> {
         match event {
-            // What an earlier life of this site left goes first; after it the site stands by anew.
+            // Finish discarding the leftovers from before a restart. `Site::stand_by` then rejoins the handoff.
             Event::Awarded { .. } | Event::Passed { .. } if matches!(self.phase, Phase::Discarding { over: true }) => {
                 vec![]
             }
 
-            // H3
+            // H3: the award starts the first attempt.
             Event::Awarded { award, .. } => {
                 self.attempt = 1;
                 self.award = Some(award);
@@ -366,15 +369,15 @@ impl Target {
                 let had = self.holds_copy();
                 (self.attempt, self.declined) = (attempt, None);
                 match (had, self.is_winner()) {
-                    // Our attempt ended: what we hold never ran and never will.
+                    // This site's attempt has ended: its copy never ran and never will.
                     (true, _) => self.discard(now, false),
                     (false, true) => self.prepare_if(now, fits()),
                     (false, false) => vec![],
                 }
             }
 
-            // H7: only now may it run here.
-            Event::Received { owner, .. } if owner == self.me && now.since(at) > self.patience.fresh => {
+            // H7: only the committed `Receipt` allows the container to run here.
+            Event::Received { owner, .. } if owner == self.me && now.since(at) > self.timeouts.fresh => {
                 self.enter(now, Phase::Belated);
                 vec![]
             }
@@ -413,7 +416,7 @@ impl Target {
         vec![self.act(Action::Prepare { source: self.source })]
     }
 
-    /// For whoever has nothing reserved: it takes the container if it still fits.
+    /// Handles a win without a reservation: prepares if the container still fits, and declines otherwise.
     fn prepare_if(&mut self, now: Time, fits: Result<(), Reason>) -> Vec<Effect> {
         match fits {
             Ok(()) => self.prepare(now),
@@ -425,9 +428,9 @@ impl Target {
         }
     }
 
-    /// Repeats `Ready` once half of its freshness has passed.
+    /// Resubmits `Ready` after half of [`Timeouts::fresh`], up to `most` times.
     fn renew(&mut self, now: Time, most: u8) -> Vec<Effect> {
-        if self.renewals >= most || now.since(self.said).0 < self.patience.fresh.0 / 2 {
+        if self.renewals >= most || now.since(self.said).0 < self.timeouts.fresh.0 / 2 {
             return vec![];
         }
         (self.renewals, self.said) = (self.renewals + 1, now);
@@ -440,7 +443,7 @@ impl Target {
         self.yielded = Some(yielded);
     }
 
-    /// It is to lack nothing before the ledger is asked.
+    /// Starts the restore in a mode that needs all pages before the `Receipt`.
     fn complete(&mut self, now: Time) -> Vec<Effect> {
         self.enter(now, Phase::Completing);
         vec![self.act(Action::Restore)]
@@ -452,7 +455,7 @@ impl Target {
             .yielded
             .clone()
             .map(|yielded| Effect::Journal(JournalEntry::Receipt { attempt: self.attempt, yielded }));
-        // Otherwise it is held already; a resume restores what is not, after the machine was restarted.
+        // Without post-copy the container is restored already. If a reboot has lost that copy, `Resume` restores it again.
         let restore = (!self.completes_before_resume).then(|| self.act(Action::Restore));
         promise.into_iter().chain(self.receipt()).chain(restore).collect()
     }
@@ -480,7 +483,7 @@ impl Target {
 
     fn discard(&mut self, now: Time, over: bool) -> Vec<Effect> {
         if matches!(self.phase, Phase::Discarding { .. }) {
-            // It was asked for already.
+            // The discard is already requested.
             self.phase = Phase::Discarding { over };
             return vec![];
         }

@@ -17,7 +17,7 @@ const PERCENT: u32 = 100;
 /// A site of the mesh.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Spec {
-    /// The CPU use beside its containers, in percent.
+    /// The site's CPU usage apart from its containers, in percent.
     pub base: u32,
     pub network: &'static str,
     pub class: SiteClass,
