@@ -14,21 +14,22 @@ use crate::block::{Block, MAX_BLOCK, MAX_RECORDS};
 use crate::record::{SignedRecord, record_id};
 use crate::rules::BadBlock;
 
-/// Gossip takes a hop or two, while which a proposal takes one itself.
+/// The time after which gossip is assumed to have delivered a record. Gossip takes a hop or two, and the proposal
+/// itself takes one.
 const SPREAD: Millis = Millis(50);
 
-/// Proposals that wait for records: there is one a round, and an answer takes less than a round.
+/// The most proposals that wait for missing records. A round has one proposal, and an answer takes less than a round.
 const MAX_INCOMPLETE: usize = 4;
 
 impl Replica {
-    /// Those of the waiting records that the other validators have as well, as far as that can be told.
+    /// The records that have been in the mempool for [`SPREAD`], and that the other validators therefore probably have.
     pub(super) fn spread(&self, records: &[RecordId]) -> BTreeSet<RecordId> {
         let has_spread =
             |id: &&RecordId| self.mempool.since(id).is_some_and(|since| since.after(SPREAD) <= self.host.now);
         records.iter().filter(has_spread).copied().collect()
     }
 
-    /// Judges a proposal as soon as all of its block is here.
+    /// Completes a proposed block from the mempool and validates it, or requests its missing records.
     pub(super) fn on_proposal(&mut self, from: SiteId, proposed: Proposed) {
         let Proposed { proposal, header, records } = proposed;
         let (hash, round) = (proposal.body.block, proposal.body.round);
@@ -43,7 +44,7 @@ impl Replica {
             {
                 *mention = Mention::Whole(record.clone().into_signed());
             }
-            // Nothing else bounds what is put together here, and what is judged has to fit the log and a message.
+            // This is the only bound on the reassembled block, which must fit a WAL entry and a message.
             size = size.saturating_add(size_of(mention));
             if size > MAX_BLOCK {
                 return self.misbehaved(from, Offence::BadBlock(BadBlock::TooLarge(size)));
@@ -67,27 +68,27 @@ impl Replica {
         self.host.outbox.say(Effect::Send { to: from, message: LedgerMessage::RecordsWanted { block: hash, places } });
     }
 
-    /// A validator lacks records of a block that was proposed here. It is answered once a round: an answer may be as large as the
-    /// block, and may be lost.
+    /// Answers a validator's request for records of a proposed block, once a round: an answer may be as large as the
+    /// block, but may also be lost.
     pub(super) fn on_records_wanted(&mut self, from: SiteId, block: Hash, places: &[u16]) {
         if !self.committee.contains(&from) {
             return;
         }
         let message = match self.host.held.get(&block) {
             Some(held) if self.host.given.insert((from, block)) => {
-                // Each once, whatever was asked for.
+                // Send each record once, even if the request repeats its index.
                 let places: BTreeSet<usize> = places.iter().map(|place| usize::from(*place)).collect();
                 let records = places.into_iter().filter_map(|place| held.block.records.get(place).cloned());
                 LedgerMessage::RecordsGiven { block, records: List::first(records) }
             }
             Some(_) => return,
-            // It was decided meanwhile, and comes with its certificate.
+            // The block was probably decided meanwhile. The status makes the peer fetch it with its certificate.
             None => self.status(),
         };
         self.host.outbox.say(Effect::Send { to: from, message });
     }
 
-    /// Records that a proposed block was waiting for. Some of them may have come in another way since they were asked for.
+    /// Completes a proposed block with the requested records. Some of them may have arrived by gossip since the request.
     pub(super) fn on_records_given(&mut self, from: SiteId, block: Hash, given: Vec<SignedRecord>) {
         let Some(proposed) = self.host.incomplete.get(&block) else { return };
         let mesh = self.state.mesh();
@@ -107,21 +108,21 @@ impl Replica {
         }
         let Some(asked) = self.host.incomplete.remove(&block) else { return };
         let Proposed { proposal, header, records } = asked.clone();
-        // Each is used once, however often it is named.
+        // Each received record fills one reference, however often the proposal repeats its id.
         let whole = records.into_inner().into_iter().map(|mention| match mention {
             Mention::Known(id) => given.remove(&Some(id)).map_or(Mention::Known(id), Mention::Whole),
             whole @ Mention::Whole(_) => whole,
         });
         let is_proposers = from == proposal.author;
         self.on_proposal(from, Proposed { proposal, header, records: List::first(whole) });
-        // An id does not cover a signature: who bends one does not speak for who was asked.
+        // A record's id does not cover its signature. If another site sent corrupted records, keep waiting for the proposer's.
         if !is_proposers && !self.host.held.contains_key(&block) {
             self.host.incomplete.entry(block).or_insert(asked);
         }
     }
 }
 
-/// What a record that is here adds to the encoding of its block. By itself it would begin with the version.
+/// The bytes that a full record adds to its block's encoding: its own encoding without the leading version byte.
 fn size_of(mention: &Mention) -> usize {
     match mention {
         Mention::Known(_) => 0,

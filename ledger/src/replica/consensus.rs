@@ -22,24 +22,25 @@ use crate::record::{Measured, SignedRecord};
 use crate::rules::{self, Applied, BadBlock};
 use crate::state::State;
 
-/// Words of the next height that are kept of one sender: its proposal, votes and certificates of a round or two.
+/// The most messages buffered per sender for the following height: the proposal, votes and certificates of a round or two.
 const MAX_AHEAD: usize = 8;
 
-/// Blocks that are held of one height; beyond it, those of the earliest rounds go.
+/// The most proposed blocks held for one height. Beyond it, those of the earliest rounds are dropped.
 const MAX_HELD: usize = 16;
 
 /// How far ahead of our round a proposal may be: the core's own bound.
 const MAX_ROUNDS_AHEAD: u32 = 10;
 
-/// At a round a second this is two weeks.
+/// The highest plausible round: about two weeks at one round a second.
 const ABSURD_ROUND: u32 = 1 << 20;
 
-/// Beyond the clock bound, validators other than the first proposer wait this much longer for bidding to end, in ms: a
-/// proposer whose clock is a little behind is not dead.
+/// The most extra time, in ms, for which validators other than the first proposer wait for bidding to end, so that a
+/// proposer whose clock is slightly behind is not taken for dead. The clock bound also caps it.
 const DUE_GRACE_MS: u64 = 250;
 
 impl Replica {
-    /// Gotcha 4: start the height, index the entries, feed them, end the replay, and only then build values.
+    /// Replays the write-ahead log. Gotcha 4: start the height, index the entries, feed them, end the replay, and only
+    /// then build values.
     pub(super) fn recover(&mut self) {
         let log = std::mem::take(&mut self.log);
         if log.is_empty() || !self.has_seat() {
@@ -70,7 +71,7 @@ impl Replica {
                     held.told = Some(judged.valid);
                 }
             }
-            // It was proposed before the stop: another value in the same round would be equivocation.
+            // This site proposed in this round before it stopped: proposing another value would be equivocation.
             Entry::Proposal(proposal) if proposal.author == self.host.me => {
                 if self.host.wanted == Some(proposal.body.round) {
                     self.host.wanted = None;
@@ -86,34 +87,30 @@ impl Replica {
         }
     }
 
-    // Reasons.
-
-    /// Whether this replica itself has something to decide.
+    /// Whether this replica votes and has pending work: a ready record, an auction to close, or a block with a polka.
     pub(super) fn has_reason(&self) -> bool {
         let polka = self.running && self.core.driver.valid_value().is_some();
         self.votes() && (self.mempool.has_ready() || self.is_due() || polka)
     }
 
-    /// Whether some bidding has ended, by this site's clock.
+    /// Whether an auction's bidding window has ended, by this site's clock.
     fn is_due(&self) -> bool {
         self.due().is_some_and(|due| due <= self.host.now)
     }
 
-    /// When some bidding ends, for this replica: the proposer acts at once, the others give it a little time.
+    /// When this replica acts on the end of the earliest bidding window: at once as the proposer, otherwise after a grace period.
     fn due(&self) -> Option<Time> {
         let grace = self.state.founding().clock_bound_ms.min(DUE_GRACE_MS);
         let first = self.running || self.committee.proposer(0) == self.host.me;
         self.state.due().map(|due| due.after(Millis(if first { 0 } else { grace })))
     }
 
-    /// When to look again whether something is due.
+    /// The time for the timer that closes the next auction, if this replica votes.
     pub(super) fn next_due(&self) -> Option<Time> {
         self.due().filter(|due| self.votes() && *due > self.host.now)
     }
 
-    // Heights.
-
-    /// Begins the next height if there is reason to: on demand, so that an idle mesh is silent.
+    /// Starts the next height if there is pending work. Heights start on demand, so that an idle mesh is silent.
     pub(super) fn begin_with_reason(&mut self) -> bool {
         let begins = !self.running && self.has_reason() && self.barred != Some(self.next());
         if begins {
@@ -127,7 +124,7 @@ impl Replica {
         self.host.height = self.next();
         self.host.eager = self.has_reason();
         self.core.params.enabled = self.votes();
-        // Gotcha 5: no target time.
+        // Gotcha 5: pass no target time, so that the core reads no clock.
         let committee = self.committee.clone();
         self.drive(Feed::StartHeight(Level(self.next()), committee, false, None, VoteExtensionPolicy::Disabled));
     }
@@ -144,7 +141,7 @@ impl Replica {
         let refused = self.mempool.left_out(left_out);
         self.refuse(refused);
         if block.records.is_empty() && !due {
-            return true; // nothing is ready any more
+            return true; // The builder refused every ready record.
         }
         let hash = block.header.hash();
         self.host.wanted = None;
@@ -154,7 +151,7 @@ impl Replica {
         true
     }
 
-    /// Commits what was decided.
+    /// Commits the block that the core has decided. Returns whether there was a decision.
     pub(super) fn commit(&mut self) -> bool {
         let Some(decided) = self.host.decided.take() else { return false };
         let certificate = certificate(&decided);
@@ -162,7 +159,7 @@ impl Replica {
             Some(Held { block, applied: Some(applied), .. }) => {
                 self.advance(Committed { block, certificate }, applied);
             }
-            // Decided, but dropped here as one of too many: it comes from those who signed.
+            // The decided block was dropped here to make room: fetch it from the signers of its certificate.
             _ => {
                 let height = certificate.height;
                 tracing::warn!(%height, "fetching a decided block that this site does not have");
@@ -176,7 +173,7 @@ impl Replica {
         true
     }
 
-    /// Makes a block the last one, whether it was decided here or came with its certificate.
+    /// Commits and announces the next block, whether it was decided here or arrived with its certificate.
     pub(super) fn advance(&mut self, committed: Committed, applied: Applied) {
         let commit = Commit::new(committed, applied);
         let news = self.announcement(&commit);
@@ -185,12 +182,12 @@ impl Replica {
         self.resume_words();
     }
 
-    /// As [`Replica::advance`], for one of many blocks that the others have long had.
+    /// As [`Replica::advance`], for a block fetched during catch-up, which is neither synced nor announced.
     pub(super) fn pass(&mut self, committed: Committed, applied: Applied) {
         self.enter(Effect::Follow, Commit::new(committed, applied));
     }
 
-    /// The state after a block takes the place of the one before.
+    /// Switches to the state after a block, and removes the block's records from the mempool.
     fn enter(&mut self, effect: fn(Box<Commit>) -> Effect, commit: Commit) {
         let (state, records) = (commit.state.clone(), commit.records.clone());
         self.take_over(effect(Box::new(commit)), state);
@@ -201,7 +198,7 @@ impl Replica {
         self.ask_how_far();
     }
 
-    /// Goes on from another state, once the effect that stores it has been performed.
+    /// Switches to a new state and stops the current height. `effect` stores that state before any later effect.
     pub(super) fn take_over(&mut self, effect: Effect, state: State) {
         self.remember_words(self.state.height().next());
         let membership = self.state.membership_epoch();
@@ -219,7 +216,7 @@ impl Replica {
         self.refuse(refused);
     }
 
-    /// Hears again what was said of the height that is now the next.
+    /// Processes the buffered consensus messages, after the height has advanced.
     pub(super) fn resume_words(&mut self) {
         self.host.eager = self.has_reason();
         for (from, messages) in std::mem::take(&mut self.ahead) {
@@ -227,7 +224,7 @@ impl Replica {
         }
     }
 
-    /// Gotcha 2: nothing of a height that is over goes on.
+    /// Gotcha 2: cancels the timers and clears the state of a finished height, which the core would keep rebroadcasting.
     fn stop_height(&mut self) {
         self.running = false;
         self.stirred = None;
@@ -235,8 +232,6 @@ impl Replica {
         self.host.reset();
         self.host.outbox.say(Effect::CancelTimers);
     }
-
-    // Words of other validators.
 
     pub(super) fn on_consensus(&mut self, from: SiteId, message: LedgerMessage) {
         let Some(height) = height_of(&message) else { return };
@@ -247,8 +242,8 @@ impl Replica {
         }
     }
 
-    /// Gotcha 2: who still votes on a decided height learns how far we are. Prevotes only: a precommit that comes after
-    /// the decision is the rule, not a sign of lagging.
+    /// Handles a message for a decided height, and checks it for equivocation. Gotcha 2: a peer that still prevotes is
+    /// sent this replica's height. A late precommit is normal, and no sign of lagging.
     fn on_past(&mut self, from: SiteId, message: &LedgerMessage) {
         if matches!(message, LedgerMessage::Vote { vote, .. } if vote.body.kind == VoteKind::Prevote) {
             let status = self.status();
@@ -257,7 +252,7 @@ impl Replica {
         if !self.committee.contains(&from) {
             return;
         }
-        // Its author's own, over its own stream: nobody can fill another's place with a forgery.
+        // Remember only messages that come from their author, so that a forgery cannot occupy another validator's slot.
         let evidence = match message {
             LedgerMessage::Vote { vote, .. } if vote.author == from => self.past.vote(vote),
             LedgerMessage::Proposal(proposed) if proposed.proposal.author == from => {
@@ -265,7 +260,7 @@ impl Replica {
             }
             _ => None,
         };
-        // Each site is accused once: by what the ledger takes.
+        // A site is accused only once, so use only evidence that the ledger will accept.
         let mesh = self.state.mesh();
         let convicts = |evidence: &Evidence| evidence.verify(&mesh).is_ok() && self.state.judge(evidence).is_ok();
         if let Some(evidence) = evidence.filter(convicts) {
@@ -273,7 +268,7 @@ impl Replica {
         }
     }
 
-    /// Keeps what the core heard of a height that is decided.
+    /// Saves the core's votes and proposals of a decided height, to detect later equivocation.
     fn remember_words(&mut self, height: Height) {
         self.past.forget(height);
         let driver = &self.core.driver;
@@ -289,7 +284,7 @@ impl Replica {
         }
     }
 
-    /// Gotcha 3: its sender has decided this height; what it says about the next is kept until we have, too.
+    /// Gotcha 3: notes that the sender is ahead, and buffers its message for the following height until this one is decided.
     fn on_future(&mut self, from: SiteId, height: Height, message: LedgerMessage) {
         if !self.committee.contains(&from) {
             return;
@@ -331,7 +326,7 @@ impl Replica {
         }
     }
 
-    /// Gotcha 6: checks what can be checked without the core, so that nothing forged reaches it or begins a height.
+    /// Gotcha 6: verifies a message's round, author and signatures, so that no forgery reaches the core or starts a height.
     fn vet(&mut self, message: &LedgerMessage) -> Result<(), Offence> {
         let Self { host, committee, core, running, .. } = self;
         let thresholds = ThresholdParams::default();
@@ -385,7 +380,8 @@ impl Replica {
         }
     }
 
-    /// Gotcha 1: gives the core a proposal together with our own verdict on its block. Of a block that is held the header will do.
+    /// Gotcha 1: gives the core a proposal together with this replica's verdict on its block. If the block is already
+    /// held, `block` needs only its header.
     pub(super) fn judge(&mut self, from: SiteId, proposal: &Signed<Proposal>, block: Block) {
         let (hash, round) = (proposal.body.block, proposal.body.round);
         let (time, builder) = (block.header.time, block.header.proposer);
@@ -393,12 +389,12 @@ impl Replica {
             let whose = if bad.is_by_its_hash() { proposal.author } else { from };
             self.misbehaved(whose, Offence::BadBlock(bad));
             if whose != proposal.author {
-                return; // The proposer's own is still to come.
+                return; // The proposer's intact copy may still arrive.
             }
         }
         let valid_block = self.host.held.get(&hash).is_some_and(|held| held.applied.is_some());
-        // The proposer's clock is judged until a polka shows that enough others found it fine. One that is claimed shows nothing: its
-        // certificate comes ahead of the proposal.
+        // The block's time is checked unless a polka proves that a quorum accepted it. A merely claimed polka does not
+        // count: the certificate of a real one arrives before the proposal.
         let (first, timely) = (proposal.body.polka.is_none(), self.is_timely(time, round));
         let polka = proposal.body.polka.map(Round::new);
         let proven = polka.is_some_and(|polka| self.core.polka_certificate(polka, &Value(hash)).is_some());
@@ -413,11 +409,12 @@ impl Replica {
             valid &= timely;
         }
         self.drive(Feed::Proposal(proposal_in(proposal)));
-        // The core keeps a verdict for the height, and lets it change for the better only.
+        // The core keeps a verdict for the whole height, and lets it change only from invalid to valid.
         match self.host.held.get_mut(&hash) {
             Some(held) if held.told == Some(true) || held.told == Some(valid) => return,
             Some(held) => held.told = Some(valid),
-            // Its proposer has bent it; who has it whole may propose it again.
+            // The block is not held, as when its proposer sent a corrupted copy. A validator with an intact one may
+            // re-propose it.
             None => {}
         }
         let value = ProposedValue {
@@ -431,22 +428,22 @@ impl Replica {
         self.drive(Feed::ProposedValue(value, ValueOrigin::Consensus));
     }
 
-    /// A proposer's clock may differ by the mesh's bound. A block on its way ages, more so the larger it is and the slower
-    /// the network: how much is allowed for grows with the round, so that no network is too slow for ever.
+    /// Whether a block's time is within the mesh's clock bound, allowing for its time in transit. That allowance grows
+    /// with the round, so that even a large block on a slow network is eventually accepted.
     fn is_timely(&self, time: Time, round: u32) -> bool {
         let bound = Millis(self.state.founding().clock_bound_ms);
         let travel = self.host.pace.span(Timeout::propose(Round::new(round)));
         time <= self.host.now.after(bound) && self.host.now <= time.after(bound).after(travel)
     }
 
-    /// Keeps a proposed block and what it leads to, unless it is another than its hash says; gives the rule it breaks the first
-    /// time it is seen.
+    /// Validates a proposed block and keeps it with the result, unless its content does not match its hash. Returns the
+    /// rule that the block breaks, the first time it is seen.
     fn hold(&mut self, hash: godwit_protocol::Hash, round: u32, block: Block) -> Option<BadBlock> {
         if let Some(held) = self.host.held.get_mut(&hash) {
             held.round = held.round.max(round);
             return None;
         }
-        // Two of one round convict their proposer; more would only crowd out the others'.
+        // Two blocks in one round prove equivocation; keeping more would only evict other proposers' blocks.
         if self.host.held.values().filter(|held| held.round == round).count() >= 2 {
             return None;
         }
@@ -462,7 +459,7 @@ impl Replica {
         bad
     }
 
-    /// Where a block leads from the present state. Records that wait here were verified when they came: only the others are now.
+    /// Validates a block against the current state and returns its result. Records in the mempool are not verified again.
     pub(super) fn apply(&self, block: &Block) -> Result<Applied, BadBlock> {
         let mesh = self.state.mesh();
         let mut records: Vec<Option<Measured<'_>>> =
@@ -478,8 +475,8 @@ impl Replica {
         rules::validate_of(&self.state, block, &records)
     }
 
-    /// Makes room: drops the block of the earliest round that the core neither locked nor may re-propose, and that this site did
-    /// not just vote for: of those who vote for a block that is decided some have to have it.
+    /// Drops the block of the earliest round that is not the core's locked or valid value, and did not get this site's
+    /// last prevote: some voters of a decided block must still have it.
     fn drop_a_block(&mut self) {
         let state = self.core.driver.round_state();
         let voted = self.core.last_signed_prevote.as_ref().map(|vote| &vote.message.value);
@@ -493,12 +490,10 @@ impl Replica {
         }
     }
 
-    // Timeouts.
-
-    /// Feeds a timeout to the core, unless nobody has anything to decide: then rounds stop until somebody has.
+    /// Feeds a timeout to the core. If no validator has pending work, defers it, which pauses the rounds.
     ///
-    /// A height can begin and lose its reason, for example when its only record expires. As long as somebody has one,
-    /// its votes say so; every validator has had its turn to propose before rounds stop.
+    /// A height can lose its work after it has started, for example when its only record expires. A validator with
+    /// pending work marks its votes `eager`, and every validator gets a turn to propose before rounds pause.
     pub(super) fn on_timeout(&mut self, timeout: Timeout) {
         if !self.running {
             return;
@@ -512,7 +507,7 @@ impl Replica {
         self.drive(Feed::TimeoutElapsed(timeout));
     }
 
-    /// Somebody has something to decide: rounds go on.
+    /// Notes that a peer has pending work, and resumes paused rounds.
     fn stir(&mut self) {
         if self.running {
             self.stirred = Some(number_of(self.core.round()));
@@ -520,7 +515,7 @@ impl Replica {
         }
     }
 
-    /// Sets the timers again that fired while there was nothing to decide.
+    /// Reschedules the current round's timeouts that were deferred while no work was pending.
     pub(super) fn resume(&mut self) {
         for timeout in std::mem::take(&mut self.paused) {
             if timeout.round == self.core.round() {
@@ -537,7 +532,7 @@ impl Replica {
         }
     }
 
-    /// Feeds the core and does what it asks for.
+    /// Feeds one input to the core and performs the core's effects.
     fn drive(&mut self, feed: Feed<Ctx>) {
         if self.host.decided.is_some() || self.halted {
             return;

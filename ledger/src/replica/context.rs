@@ -12,27 +12,27 @@ use malachitebft_core_types::{NilOrVal, Round, SignedExtension, VoteType, Voting
 
 use crate::block::Height;
 
-/// The kinds of words that our consensus is about.
+/// The Malachite context, which binds the core to this ledger's types.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ctx;
 
-/// A validator, by its site.
+/// A validator, identified by its site's id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Voter(pub SiteId);
 
-/// A height.
+/// A block height as the core sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Level(pub Height);
 
-/// What is decided: the hash of a header.
+/// The consensus value: the hash of a block's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Value(pub Hash);
 
-/// A signature with the order that the core asks for.
+/// A signature that implements `Ord`, as the core requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Sig(pub [u8; 64]);
 
-/// Blocks travel whole, beside their proposal: there are no parts.
+/// A placeholder for the core's proposal parts. Blocks are sent with their proposal, and never split.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Part;
 
@@ -56,11 +56,11 @@ pub(crate) struct Motion {
     pub by: Voter,
 }
 
-/// Those who decide one height, and who of them proposes first.
+/// The validator set of one height, and its order of proposers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Committee {
     seats: Arc<[Voter]>,
-    /// Those who propose, in turn.
+    /// The validators that may propose, in round-robin order.
     turns: Arc<[Voter]>,
     /// Index of round 0's proposer.
     first: usize,
@@ -68,14 +68,14 @@ pub(crate) struct Committee {
 
 impl Committee {
     /// # Panics
-    /// If there is nobody: the rules never leave a mesh without a validator.
+    /// If `first` is not an index into `turns`. The rules never leave a mesh without a validator.
     pub fn new(validators: &[SiteId], turns: &[SiteId], first: usize) -> Self {
         assert!(first < turns.len(), "a committee has members, and its first proposer is one of them");
         let voters = |sites: &[SiteId]| sites.iter().map(|site| Voter(*site)).collect();
         Self { seats: voters(validators), turns: voters(turns), first }
     }
 
-    /// Who proposes in a round: the first proposer, then the others in turn.
+    /// The proposer of a round, in round-robin order from the first proposer.
     pub fn proposer(&self, round: u32) -> SiteId {
         let turn = usize::try_from(round).unwrap_or(0) % self.turns.len();
         self.turns[(self.first + turn) % self.turns.len()].0
@@ -85,7 +85,7 @@ impl Committee {
         self.seat(site).is_some()
     }
 
-    /// The site's place among the validators.
+    /// The site's index in the validator set.
     pub fn seat(&self, site: &SiteId) -> Option<usize> {
         self.seats.iter().position(|seat| seat.0 == *site)
     }

@@ -20,7 +20,7 @@ pub(crate) enum Entry {
     Timeout { height: Height, kind: Step, round: u32 },
 }
 
-/// A proposed block and the verdict on it, which must be the same on replay: the clock it rested on has moved.
+/// A proposed block and the verdict on it. The verdict is logged because it depends on the clock, and a replay must repeat it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Judged {
     pub height: Height,
@@ -29,11 +29,11 @@ pub(crate) struct Judged {
     pub proposer: SiteId,
     pub hash: Hash,
     pub valid: bool,
-    /// With the first entry of a hash only.
+    /// The block, present only in the first entry with this hash.
     pub block: Option<Box<Block>>,
 }
 
-/// What a timeout ended the wait for.
+/// The Tendermint step whose timeout elapsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Step {
     Propose,
@@ -44,12 +44,12 @@ pub(crate) enum Step {
 /// The reason why a write-ahead log cannot be replayed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadWal {
-    /// Its framing held, its content does not: written by another version, or by another program.
+    /// An entry has valid framing but cannot be decoded: another version or program wrote it.
     #[error("entry {index} of the write-ahead log was written by a newer godwit: upgrade godwit")]
     Malformed {
-        /// Counted from 0.
+        /// The entry's index, from 0.
         index: usize,
-        /// What is wrong.
+        /// The decoding error.
         #[source]
         source: Malformed,
     },
@@ -59,11 +59,11 @@ pub enum BadWal {
         "entry {index} of the write-ahead log is for height {found}, but the store ends at {stored}: blocks are missing"
     )]
     StoreBehind {
-        /// Counted from 0.
+        /// The entry's index, from 0.
         index: usize,
         /// The entry's height.
         found: Height,
-        /// The store's.
+        /// The store's height.
         stored: Height,
     },
 }
@@ -100,7 +100,7 @@ impl Entry {
         }
     }
 
-    /// The entry for what the core wants written; none for what it would rebuild by itself.
+    /// The log entry for an input of the core; none for inputs that the core reconstructs on replay.
     pub fn of(height: Height, input: &Input<Ctx>, block: impl FnOnce(Hash) -> Option<Block>) -> Option<Self> {
         Some(match input {
             Input::Vote(vote) => Self::Vote(vote_out(vote)),
@@ -130,7 +130,7 @@ impl Entry {
         })
     }
 
-    /// What the core is fed on replay.
+    /// The core's input that replays this entry.
     pub fn input(&self) -> Input<Ctx> {
         match self {
             Self::Vote(vote) => Input::Vote(vote_in(vote)),
@@ -159,13 +159,13 @@ impl Entry {
     }
 }
 
-/// Whether a log's entry is about a height that is stored.
+/// Whether an entry of the write-ahead log belongs to a height that is already stored.
 #[must_use]
 pub fn is_over(entry: &[u8], stored: Height) -> bool {
     decode::<Entry>(entry).is_ok_and(|entry| entry.height() <= stored)
 }
 
-/// Whether a log's entry is this vote or proposal: for the harness, which checks that what is said was written.
+/// Whether a log entry holds this vote or proposal. The harness uses it to check that each was logged before it was sent.
 #[cfg(any(test, feature = "harness"))]
 pub(crate) fn is_logged(entry: &[u8], message: &super::LedgerMessage) -> bool {
     match (decode::<Entry>(entry), message) {

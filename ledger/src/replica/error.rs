@@ -11,20 +11,20 @@ use crate::sync::snapshot::BadOffer;
 /// The reason why a record of this site will not be committed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotAppended {
-    /// The ledger does not allow it.
+    /// The record fails a precondition of the ledger.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// Too many wait.
+    /// The mempool has no room for the record.
     #[error(transparent)]
     Full(#[from] Full),
-    /// It has no canonical form.
+    /// The record has no canonical encoding.
     #[error("cannot encode the record")]
     Malformed(#[from] Malformed),
 }
 
 impl NotAppended {
-    /// Whether no block will hold the record. One that has expired by its site's clock may still be in a block that is being
-    /// decided: its author tells when it cannot be any more. If only the last block's time is beyond it, none will.
+    /// Whether the record can never be committed. A record that has expired by this site's clock may still be in a block that is
+    /// being decided; the site's `Author` reports when that is impossible. An expiry by the last block's time alone is final.
     #[must_use]
     pub fn is_final(&self, now: Time) -> bool {
         !matches!(self, Self::Refused(Refusal::Expired { expires, .. }) if *expires < now)
@@ -33,7 +33,7 @@ impl NotAppended {
 
 /// A protocol violation by a peer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs)] // the fields are what the messages say
+#[allow(missing_docs)] // the error messages document the variants
 pub enum Offence {
     #[error("a vote with an invalid signature")]
     ForgedVote,
@@ -86,7 +86,7 @@ pub enum Offence {
 }
 
 impl Offence {
-    /// Its name, for metrics.
+    /// The offence's name, for metrics.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {

@@ -11,7 +11,7 @@ use crate::sync::snapshot::{Arrived, Offer, Whole};
 use crate::sync::verify::{self, Checked};
 
 impl Replica {
-    /// When to ask next for what is missing.
+    /// When to send the next request for missing blocks or snapshot chunks.
     pub(super) fn next_ask(&mut self) -> Option<Time> {
         let (own, now) = (self.state.height(), self.host.now);
         if self.download.is_under_way() {
@@ -23,12 +23,12 @@ impl Replica {
         self.catch_up.next_at(own, now)
     }
 
-    /// Asks for what is missing.
+    /// Requests missing blocks, or a snapshot and its chunks.
     pub(super) fn ask(&mut self) {
         self.begin_download();
         self.adopt();
         let (own, now) = (self.state.height(), self.host.now);
-        // An archive has to have every block; the others are back sooner with a state.
+        // An archive needs every block; other sites catch up faster from a snapshot.
         if !self.archives && (self.catch_up.is_far_behind(own) || self.catch_up.is_cut_off(own)) {
             let further = self.catch_up.further(own, now);
             for to in self.download.search(&further, now) {
@@ -46,7 +46,7 @@ impl Replica {
         }
     }
 
-    /// Blocks with their certificates: each is verified against the state before it, whoever sends it.
+    /// Handles certified blocks from a peer. Each is verified against the preceding state, regardless of its sender.
     pub(super) fn on_blocks(&mut self, from: SiteId, blocks: Vec<Committed>) {
         match self.catch_up.answered(&from, blocks) {
             Answer::Unasked(blocks) => return self.on_unasked(from, blocks),
@@ -58,8 +58,8 @@ impl Replica {
         self.ask();
     }
 
-    /// Goes on by the batches that are here and come next; true if it came further. Those before them may have come in another
-    /// way, even while these came.
+    /// Applies the fetched batches that continue the chain, and returns whether the height advanced. Earlier blocks may
+    /// have arrived by another path while these were in flight.
     pub(super) fn follow_ready(&mut self) -> bool {
         let before = self.state.height();
         while let Some((site, blocks)) = self.catch_up.ready(self.state.height()) {
@@ -69,7 +69,7 @@ impl Replica {
         }
         let further = self.state.height() > before;
         if further {
-            // It empties the log: what is said of the next height is written after it.
+            // `StoreSync` empties the write-ahead log, so it must precede the entries of the next height.
             self.host.outbox.commit(Effect::StoreSync);
             self.resume_words();
             self.report_back();
@@ -77,7 +77,8 @@ impl Replica {
         further
     }
 
-    /// What was decided meanwhile was said while this site could make nothing of it: who is further says so again.
+    /// Broadcasts this validator's height after catch-up. It may have missed decisions meanwhile, and peers that are
+    /// ahead reply with their heights.
     fn report_back(&mut self) {
         if self.has_seat() && self.catch_up.reach() <= self.state.height() {
             let status = self.status();
@@ -85,7 +86,7 @@ impl Replica {
         }
     }
 
-    /// Follows a batch as far as it is good.
+    /// Applies a batch of blocks, stopping at the first invalid one.
     fn apply_in_order(&mut self, mut blocks: Vec<Committed>) -> Result<(), Offence> {
         blocks.retain(|committed| committed.block.header.height > self.state.height());
         let deciders = self.state.validators().to_vec();
@@ -105,7 +106,7 @@ impl Replica {
         Ok(())
     }
 
-    /// A block that was just decided, as validators send it to those who follow.
+    /// Handles unrequested blocks, which validators push to followers after each decision.
     fn on_unasked(&mut self, from: SiteId, blocks: Vec<Committed>) {
         for committed in blocks {
             let height = committed.block.header.height;
@@ -126,14 +127,14 @@ impl Replica {
     fn verify_committed(&self, committed: &Committed) -> Result<Applied, Offence> {
         let header = &committed.block.header;
         let height = header.height;
-        // The rules come first: they bind the header to this mesh and to its parent.
+        // Validate the block before its certificate: the rules bind the header to this mesh and to its parent.
         let applied = self.apply(&committed.block).map_err(|source| Offence::BadCommitted { height, source })?;
         let validators = self.state.validators();
         committed.certificate.check(header, validators).map_err(|source| Offence::BadCertificate { height, source })?;
         Ok(applied)
     }
 
-    /// A site does not keep what it was asked for.
+    /// Handles a peer's answer that it has pruned the requested blocks.
     pub(super) fn on_pruned(&mut self, from: SiteId, base: Height) {
         if self.catch_up.pruned(&from, base) {
             if self.archives && self.catch_up.is_cut_off(self.state.height()) {
@@ -143,13 +144,13 @@ impl Replica {
                 );
             }
         } else {
-            // It may be the late answer to an earlier request, so the site is avoided without being accused.
+            // The message may be a late answer to an earlier request, so the site is avoided without being accused.
             self.catch_up.blame(&from, self.host.now);
         }
         self.ask();
     }
 
-    /// A site answers what snapshot it has.
+    /// Handles a peer's answer to a snapshot request.
     pub(super) fn on_snapshot(&mut self, from: SiteId, offer: Option<Box<Offer>>) {
         if let Err(bad) = self.download.offered(from, offer.map(|offer| *offer), &self.state, self.host.now) {
             self.distrust(from, Offence::BadOffer(bad));
@@ -167,7 +168,7 @@ impl Replica {
         }
     }
 
-    /// A chunk of the snapshot that is being fetched.
+    /// Handles a chunk of the snapshot that is being fetched.
     pub(super) fn on_chunk(&mut self, from: SiteId, height: Height, index: u32, bytes: Vec<u8>) {
         match self.download.arrived(&from, height, index, bytes) {
             Arrived::Here(bytes) => self.host.outbox.say(Effect::KeepChunk { index, bytes }),
@@ -178,7 +179,7 @@ impl Replica {
         self.ask();
     }
 
-    /// Goes on from the state that was fetched, once all of it is here.
+    /// Verifies a completely downloaded snapshot and switches to its state.
     fn adopt(&mut self) {
         let Some(Whole { offer, chunks, sources }) = self.download.whole() else { return };
         if offer.header.height <= self.state.height() {
@@ -201,7 +202,7 @@ impl Replica {
         }
     }
 
-    /// A site serves rubbish: it is not asked for a while.
+    /// Reports a site that served invalid data, and avoids it for a while.
     fn distrust(&mut self, site: SiteId, what: Offence) {
         self.misbehaved(site, what);
         self.catch_up.blame(&site, self.host.now);

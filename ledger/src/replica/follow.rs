@@ -22,8 +22,8 @@ impl Replica {
         }
     }
 
-    /// What a validator says of itself may be lost, and it does not say it again: where that matters, it is asked, once more
-    /// with each block.
+    /// Asks the connected validators for their heights, after each block until this replica is current. Their status
+    /// messages may have been lost, and are not repeated.
     pub(super) fn ask_how_far(&mut self) {
         if self.is_current() {
             return;
@@ -42,15 +42,15 @@ impl Replica {
         self.serving.forget(&site, self.host.now);
     }
 
-    /// How far this replica is.
+    /// The status message with this replica's height and last block hash.
     pub(super) fn status(&self) -> LedgerMessage {
         LedgerMessage::Status { height: self.state.height(), tip: self.state.tip() }
     }
 
     pub(super) fn on_status(&mut self, from: SiteId, height: Height) {
         self.catch_up.learn(from, height, self.host.now);
-        // What it was told when it was connected may be lost: after a restart of its process the streams to the life before
-        // swallow words for a while. Its own words come by new ones, and where nothing is decided nobody says more.
+        // Reply to a lagging peer, which may have missed the status sent on connection: after its restart, streams to its old
+        // process lose messages for a while. Its own messages use new streams, and an idle mesh sends nothing further.
         if height < self.state.height() {
             let message = self.status();
             self.host.outbox.say(Effect::Send { to: from, message });
@@ -68,13 +68,13 @@ impl Replica {
         self.on_wanted(from, Wanted::Blocks { from: first, most });
     }
 
-    /// Somebody asks for something: it waits for its turn, which may be now.
+    /// Queues a peer's request for blocks or snapshot data, and serves the requests that are due.
     pub(super) fn on_wanted(&mut self, from: SiteId, wanted: Wanted) {
         self.serving.want(from, wanted, self.host.now);
         self.serve();
     }
 
-    /// Serves whoever's turn it is.
+    /// Serves the queued requests that are due.
     pub(super) fn serve(&mut self) {
         while let Some((to, wanted)) = self.serving.due(self.host.now) {
             self.host.outbox.say(match wanted {
@@ -85,16 +85,16 @@ impl Replica {
         }
     }
 
-    /// What followers are told of a new block, before it is committed here. One validator sends each of them the block, another
-    /// one each time; as many others as may be faulty say how far they are, so that a follower can fetch what one did not send,
-    /// and a thousand followers are not told everything by everybody.
+    /// The messages that tell followers of a new block, built before it is committed here. For each follower one
+    /// validator, rotating by height, sends the block. As many others as may be faulty send their height, so that the
+    /// follower can fetch a withheld block without every validator sending to every follower.
     pub(super) fn announcement(&self, commit: &Commit) -> Vec<Effect> {
         let Commit { committed, state, .. } = commit;
         let decided_by = &self.committee;
         let Some(seat) = decided_by.seat(&self.host.me) else { return Vec::new() };
         let (n, height) = (decided_by.len(), committed.block.header.height);
         let place = |follower: &SiteId| place(follower, height, seat, n);
-        // Who has become a validator by this very block did not take part in deciding it.
+        // A validator that this block adds did not decide it, and so counts as a follower.
         let followers = self.connected.iter().filter(|site| !decided_by.contains(site)).copied();
         let (served, others): (Vec<_>, Vec<_>) = followers.partition(|site| place(site) == 0);
         let told: Vec<_> = others.into_iter().filter(|site| place(site) <= tolerated(n)).collect();
@@ -111,8 +111,8 @@ impl Replica {
     }
 }
 
-/// How many validators come before one, counted from the one that sends a block to a follower: each knows it by the
-/// follower's id, whichever of the followers it is connected to.
+/// A validator's distance in the set from the one that sends this height's block to a follower. It derives from the
+/// follower's id, so validators agree on it whichever followers they are connected to.
 fn place(follower: &SiteId, height: Height, seat: usize, validators: usize) -> usize {
     let spread = u64::from(u16::from_be_bytes([follower.0[0], follower.0[1]]));
     let first = spread.wrapping_add(height.0) % validators as u64;

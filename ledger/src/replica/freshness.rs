@@ -7,25 +7,23 @@ use super::Replica;
 use crate::block::{is_quorum, may_decide};
 
 impl Replica {
-    /// Whether this site, though a validator, does not vote: on the height being decided, or an earlier one that it does not
-    /// know yet, it may have voted and does not remember.
+    /// Whether this validator withholds its votes, because it may have voted at this height before it lost its write-ahead log.
     ///
-    /// A block is built at its proposer's time, and a correct validator lets that be ahead of its own clock by the mesh's
-    /// bound at most, as its clock may be of ours. So if a block's time is further than twice the bound behind the loss,
-    /// it was not decided before the loss; its height is then the highest that this site can have voted on.
+    /// A block carries its proposer's time. A correct validator accepts a time at most one clock bound ahead of its own
+    /// clock, which is at most one bound ahead of this site's. So a block whose time is more than twice the bound after
+    /// the loss was decided after it, and this site cannot have voted above that block's height.
     #[must_use]
     pub fn abstains(&self) -> bool {
         self.has_seat() && !self.is_past_the_loss()
     }
 
-    /// Whether this site may go on from the ledger as it is known here. That is always so, unless
+    /// Whether the local ledger is recent enough for this site to act on. Two cases need confirmation by other validators:
     ///
-    /// - its ledger was lost, and it may have acted on more than it knows. Where nothing is decided, no block comes that was
-    ///   built later than the loss; then others that are more than two thirds of the validators must have said that they are
-    ///   no further. Of what this site acted on as many have signed, so one that is asked and is correct has it: this site
-    ///   itself may be among the signers, and does not remember;
-    /// - it has taken a container over and has not said yet that it runs: the others may have given it back since. So many
-    ///   must have said that they are no further that the rest, with as many liars as there can be, decides nothing.
+    /// - The site lost its ledger, and may have acted on blocks that it lacks. A block built after the loss settles this, but an
+    ///   idle mesh builds none. Then more than two thirds of the validators must report that they are not ahead. As many signed
+    ///   each block, so a correct one among them has it. This site does not count: it may have signed and forgotten.
+    /// - The site has taken over a container and its `Done` is not committed, so a later block may have returned the container.
+    ///   So many validators must report that they are not ahead that the rest, even with all faulty ones, form no quorum.
     #[must_use]
     pub fn is_current(&self) -> bool {
         let (validators, height) = (self.state.validators(), self.state.height());
@@ -38,7 +36,7 @@ impl Replica {
             && (!self.is_taking_over() || !may_decide(unheard.len(), validators.len()))
     }
 
-    /// Whether a container is this site's by a receipt that can still be taken back.
+    /// Whether this site owns a container by a `Receipt` that can still be reverted.
     fn is_taking_over(&self) -> bool {
         self.state.offers().any(|(_, auction)| auction.receiver() == Some(self.host.me))
     }

@@ -26,25 +26,25 @@ use crate::block::{Block, Certificate, Height, Vote};
 use crate::record::SignedRecord;
 use crate::rules::Applied;
 
-/// Verified signatures that are remembered; a height of 31 validators has 62 a round.
+/// The size of the cache of verified signatures. With 31 validators a round has 62 votes.
 const MAX_VERIFIED: usize = 8192;
 
 /// A block that was proposed at this height.
 #[derive(Debug)]
 pub(super) struct Held {
     pub block: Block,
-    /// Where it leads; none if it breaks the rules.
+    /// The result of applying the block; none if the block is invalid.
     pub applied: Option<Applied>,
-    /// The verdict that the core was told.
+    /// The validity verdict that the core was given.
     pub told: Option<bool>,
-    /// The last round in which it was proposed.
+    /// The last round in which the block was proposed.
     pub round: u32,
-    /// Of its records those that the other validators have by now, as far as that can be told.
+    /// The block's records that the other validators have probably received by gossip.
     pub spread: BTreeSet<RecordId>,
 }
 
 impl Held {
-    /// As it is proposed: without what its receivers have.
+    /// The proposal message for this block, with ids in place of the records that its receivers already have.
     fn proposed(&self, proposal: Signed<Proposal>) -> Proposed {
         if self.spread.is_empty() {
             return Proposed::whole(proposal, self.block.clone());
@@ -59,7 +59,7 @@ impl Held {
     }
 }
 
-/// Everything of a replica that the core's effects touch.
+/// The part of a replica's state that the core's effects use.
 #[derive(Debug)]
 pub(super) struct Host {
     pub mesh: MeshId,
@@ -74,21 +74,21 @@ pub(super) struct Host {
     pub held: BTreeMap<Hash, Held>,
     /// Proposals that wait for records.
     pub incomplete: BTreeMap<Hash, Proposed>,
-    /// Who was given records of which block in this round.
+    /// The validators and blocks for which a request for records was answered in this round.
     pub given: BTreeSet<(SiteId, Hash)>,
-    /// Blocks that are in the log.
+    /// The hashes of the blocks in the write-ahead log.
     pub logged: BTreeSet<Hash>,
-    /// While the log is replayed: hashes of what it holds, which is not appended again.
+    /// During a replay, the hashes of the log's entries, so that they are not appended again.
     pub replaying: Option<BTreeSet<Hash>>,
-    /// The core wants a value for this round, and there was none yet.
+    /// The round for which the core has requested a value that is not built yet.
     pub wanted: Option<u32>,
     /// The core entered a round beyond the first.
     pub delayed: bool,
-    /// What was decided, until it is committed.
+    /// The certificate of the core's decision, until the block is committed.
     pub decided: Option<CommitCertificate<Ctx>>,
-    /// Whether this replica has something to decide: goes out with its votes.
+    /// Whether this replica has pending work. The flag is sent with its votes.
     pub eager: bool,
-    /// Whose contradictions were told since the membership changed last: once is enough.
+    /// The validators accused of equivocation since the last membership change. Each is accused only once.
     pub accused: BTreeSet<SiteId>,
     round_began: Time,
     verified: BTreeSet<Hash>,
@@ -120,7 +120,7 @@ impl Host {
         }
     }
 
-    /// Forgets the height that is over. Blocks and votes of later heights are not kept here.
+    /// Clears the state of the finished height. Blocks and votes of later heights are not kept here.
     pub fn reset(&mut self) {
         self.timers.clear();
         self.held.clear();
@@ -133,7 +133,7 @@ impl Host {
         self.decided = None;
     }
 
-    /// Does what the core asks for.
+    /// Performs one effect of the core, and returns the value that resumes it.
     pub fn perform(&mut self, ask: Ask<Ctx>) -> Resume<Ctx> {
         match ask {
             Ask::CancelAllTimeouts(r) => {
@@ -184,12 +184,12 @@ impl Host {
                 self.publish_rounds(&rounds);
                 r.resume_with(())
             }
-            // Gotcha 4: answered after the step, and not before a replay has ended.
+            // Gotcha 4: `propose` builds the value at the end of the step, and never during a replay.
             Ask::GetValue(_, round, _, r) => {
                 self.wanted = Some(number_of(round));
                 r.resume_with(())
             }
-            // The proposal that is published right after it carries the block.
+            // Restreaming is unnecessary: the proposal that is published next carries the block.
             Ask::RestreamProposal(.., r) => r.resume_with(()),
             Ask::SignVote(vote, r) => r.resume_with(SignedMessage::new(vote, self.sign(&Vote::from(&vote)))),
             Ask::SignProposal(motion, r) => {
@@ -242,7 +242,7 @@ impl Host {
         }
     }
 
-    /// Whether the signature is the site's over the word.
+    /// Whether this is the site's valid signature of a vote or proposal. Successes are cached.
     pub fn verify<T: Signable>(&mut self, word: &T, site: &SiteId, signature: &Signature) -> bool {
         let Ok(bytes) = signing_bytes(&self.mesh, word) else { return false };
         let key = Hash::of_parts("verified", &[&site.0, &bytes, &signature.0]);
@@ -257,7 +257,7 @@ impl Host {
     }
 
     #[allow(clippy::result_large_err)] // the core's own error type
-    /// Whether these votes are of distinct members, properly signed and enough.
+    /// Checks that the votes are from distinct validators, correctly signed, and meet the threshold.
     pub fn check_votes(
         &mut self,
         votes: impl Iterator<Item = SignedVote<Ctx>>,
@@ -354,8 +354,8 @@ impl Host {
         self.outbox.append(bytes);
     }
 
-    /// What the core noticed while it decided a height. It also holds two proposals of one block against their author, which
-    /// contradict nothing.
+    /// Reports the equivocations that the core found at a height. The core also flags two proposals of the same block,
+    /// which do not conflict and are skipped.
     fn report(&mut self, noticed: &MisbehaviorEvidence<Ctx>) {
         let votes = noticed.votes.iter().flat_map(|(_, pairs)| pairs);
         let votes = votes.map(|(one, other)| Evidence::Votes(vote_out(one), vote_out(other)));
@@ -366,7 +366,7 @@ impl Host {
         }
     }
 
-    /// Has a contradiction said in the ledger.
+    /// Emits evidence of equivocation for the ledger, once for each culprit.
     pub fn accuse(&mut self, evidence: Evidence) {
         let (site, height) = (evidence.culprit(), evidence.height());
         if site != self.me && self.accused.insert(site) {

@@ -1,8 +1,8 @@
 //! The mempool: records that wait for a block.
 //!
-//! It is fair to authors: a block takes the first record of each author, then the second of each, and so on. It is
-//! bounded by count and bytes, in total and for each author. When it is full, the author with the most records loses
-//! one to the author with the fewest. So a member that floods the mesh delays only itself.
+//! The mempool is fair to authors: a block takes the first record of each author, then the second of each, and so on.
+//! It is bounded by count and bytes, in total and for each author. When it is full, the author with the most records
+//! loses one to the author with the fewest. So a member that floods the mesh delays only itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,18 +12,19 @@ use crate::record::{Measured, SignedRecord, VerifiedRecord, record_id};
 use crate::refusal::Refusal;
 use crate::state::State;
 
-/// How many records wait, and how large they are together.
+/// The mempool's limits on the number and total size of records.
 #[derive(Clone, Copy, Debug)]
 struct Limits {
     records: usize,
     bytes: usize,
-    /// Of one author.
+    /// The most records of one author.
     records_of_author: usize,
-    /// Of one author.
+    /// The most bytes of one author's records.
     bytes_of_author: usize,
 }
 
-/// Two full blocks, or eight of the largest records. Of one author as many as its sequence window, or 16 of the largest.
+/// The mempool holds two full blocks by count, and eight by size. One author may fill its sequence window, or have 16
+/// records of the largest size.
 const LIMITS: Limits =
     Limits { records: 8192, bytes: 32 * 1024 * 1024, records_of_author: 1024, bytes_of_author: 1024 * 1024 };
 
@@ -44,7 +45,7 @@ pub(crate) struct Mempool {
     bytes: usize,
     ready: usize,
     own: BTreeSet<u64>,
-    /// Own records that others' had to make room for, until they are told of.
+    /// This site's evicted records that are not yet reported.
     driven_out: Vec<RecordId>,
 }
 
@@ -54,7 +55,7 @@ struct Waiting {
     since: Time,
     record: VerifiedRecord,
     size: usize,
-    /// Its preconditions hold, as far as is known: it is worth a block.
+    /// The record's preconditions held at the last check, so it justifies a new block.
     ready: bool,
 }
 
@@ -64,11 +65,11 @@ impl Waiting {
     }
 }
 
-/// What one author has here.
+/// One author's records in the mempool.
 #[derive(Debug, Default)]
 struct Share {
     arrivals: BTreeSet<u64>,
-    /// By sequence the last that came with it: finds a record that waits here without its id, which is dear to compute.
+    /// The latest arrival for each sequence number. Finds a record without its id, which is expensive to compute.
     numbers: BTreeMap<u64, u64>,
     bytes: usize,
 }
@@ -99,12 +100,12 @@ impl Mempool {
         self.by_id.contains_key(id)
     }
 
-    /// A record that waits here.
+    /// Looks up a record by its id.
     pub fn get(&self, id: &RecordId) -> Option<&VerifiedRecord> {
         self.by_id(id).map(|waiting| &waiting.record)
     }
 
-    /// Since when a record waits here.
+    /// When a record entered the mempool.
     pub fn since(&self, id: &RecordId) -> Option<Time> {
         self.by_id(id).map(|waiting| waiting.since)
     }
@@ -114,8 +115,8 @@ impl Mempool {
         self.ready > 0
     }
 
-    /// Keeps a record that came at `now` and is not there yet. `own` records, submitted at this site, are re-sent and reported
-    /// on.
+    /// Adds a record that arrived at `now` and is not in the mempool yet. An `own` record was submitted at this site:
+    /// it is resent, and its refusal is reported.
     pub fn insert(
         &mut self,
         now: Time,
@@ -148,7 +149,7 @@ impl Mempool {
         Ok(())
     }
 
-    /// The own records that had to go since this was asked last.
+    /// Takes the ids of this site's records that were evicted since the last call.
     pub fn driven_out(&mut self) -> Vec<RecordId> {
         std::mem::take(&mut self.driven_out)
     }
@@ -157,8 +158,8 @@ impl Mempool {
         self.by_author.get(author).map_or((0, 0), |share| (share.arrivals.len(), share.bytes))
     }
 
-    /// Drops the last records of whoever has most, as long as the author has less than that even with the new one: so two
-    /// authors never take turns in driving each other out.
+    /// Evicts the newest records of the author with the largest share, as long as that share exceeds the share of
+    /// `author` with the new record. So two authors never evict each other in turn.
     fn make_room(&mut self, author: &SiteId, size: usize) -> Result<(), Full> {
         loop {
             let too_many = self.waiting.len() >= self.limits.records;
@@ -177,14 +178,14 @@ impl Mempool {
         }
     }
 
-    /// Marks a record that is there already as submitted at this site.
+    /// Marks a record that is already in the mempool as submitted at this site.
     pub fn adopt(&mut self, id: &RecordId) {
         if let Some(arrival) = self.by_id.get(id) {
             self.own.insert(*arrival);
         }
     }
 
-    /// Drops a record; tells whether it was an own one.
+    /// Removes a record, and returns whether it was submitted at this site.
     pub fn remove(&mut self, id: &RecordId) -> bool {
         let Some(arrival) = self.by_id.remove(id) else { return false };
         let Some(gone) = self.waiting.remove(&arrival) else { return false };
@@ -206,8 +207,8 @@ impl Mempool {
         self.own.remove(&arrival)
     }
 
-    /// All records in the order in which they are due, for a block: also those that are not ready, since what they wait for
-    /// may be in the block. The authors take turns, each with its records as they came; in each turn who came first is first.
+    /// All records in block order: round-robin by author, and by arrival within each author and each turn. Includes
+    /// records that are not ready, because an earlier record of the block may satisfy their preconditions.
     pub fn candidates(&self) -> impl Iterator<Item = Measured<'_>> {
         self.in_turns().into_iter().filter_map(|arrival| self.waiting.get(&arrival)).map(Waiting::measured)
     }
@@ -219,17 +220,17 @@ impl Mempool {
         turns.into_iter().map(|(_, arrival)| arrival).collect()
     }
 
-    /// The verified form of a record, if this very one, signature included, waits here: spares verifying and measuring it
-    /// again.
+    /// The verified form of a record, if the mempool holds an identical one, signature included. Saves verifying and
+    /// measuring it again.
     pub fn verified(&self, mesh: &MeshId, record: &SignedRecord) -> Option<Measured<'_>> {
         let this = |waiting: &&Waiting| *waiting.record == *record;
         let numbered = self.of_number(record).filter(this);
-        // Its author gave its number to another record, too.
+        // Fall back to the id, in case the author used the sequence number twice.
         let by_id = || self.by_id(&record_id(mesh, record).ok()?);
         numbered.or_else(|| by_id().filter(this)).map(Waiting::measured)
     }
 
-    /// Whether a record waits here, under whatever signature. May overlook one whose author gave its number to another, too.
+    /// Whether the mempool holds this record, ignoring its signature. May miss one whose author reused its sequence number.
     pub fn knows(&self, record: &SignedRecord) -> bool {
         self.of_number(record).is_some_and(|waiting| waiting.record.body == record.body)
     }
@@ -238,29 +239,29 @@ impl Mempool {
         self.by_id.get(id).and_then(|arrival| self.waiting.get(arrival))
     }
 
-    /// The last record that came under this one's author and number.
+    /// The latest record with the same author and sequence number.
     fn of_number(&self, record: &SignedRecord) -> Option<&Waiting> {
         let share = self.by_author.get(&record.author)?;
         share.numbers.get(&record.body.sequence).and_then(|arrival| self.waiting.get(arrival))
     }
 
-    /// The first of the own records.
+    /// The records submitted at this site, oldest first.
     pub fn own(&self) -> impl Iterator<Item = &VerifiedRecord> {
         self.own.iter().filter_map(|arrival| self.waiting.get(arrival)).map(|waiting| &waiting.record)
     }
 
-    /// The records that are ready, in the order in which they are due.
+    /// The records whose preconditions hold, in block order.
     pub fn ready(&self) -> impl Iterator<Item = &VerifiedRecord> {
         let waiting = self.in_turns().into_iter().filter_map(|arrival| self.waiting.get(&arrival));
         waiting.filter(|waiting| waiting.ready).map(|waiting| &waiting.record)
     }
 
-    /// The earliest time after which a record is worth nothing.
+    /// The earliest expiry of any record in the mempool.
     pub fn next_expiry(&self) -> Option<Time> {
         self.by_expiry.first().map(|(expires, _)| *expires)
     }
 
-    /// Drops what expired before `now`; gives the own ones.
+    /// Drops the records that expired before `now`, and returns those of this site.
     pub fn expire(&mut self, now: Time) -> Vec<(RecordId, Refusal)> {
         let mut own = Vec::new();
         while let Some((expires, arrival)) = self.by_expiry.first().copied().filter(|(expires, _)| *expires < now) {
@@ -275,7 +276,7 @@ impl Mempool {
         own
     }
 
-    /// Judges all records by a new state: keeps those that may yet pass; gives the own ones that may not.
+    /// Checks all records against a new state. Drops the records that can never pass, and returns those of this site.
     pub fn revalidate(&mut self, state: &State, at: Time) -> Vec<(RecordId, Refusal)> {
         let mut hopeless = Vec::new();
         let mut ready = 0;
@@ -297,8 +298,8 @@ impl Mempool {
         hopeless
     }
 
-    /// What a builder left out: drops what cannot pass any more, and does not count the rest as ready before the next
-    /// block; gives the own ones that were dropped.
+    /// Handles the records that the block builder refused: drops those that can never pass, and marks the rest as not
+    /// ready until the next block. Returns the dropped records of this site.
     pub fn left_out(&mut self, refused: Vec<(RecordId, Refusal)>) -> Vec<(RecordId, Refusal)> {
         let mut own = Vec::new();
         for (id, refusal) in refused {

@@ -14,10 +14,10 @@ use crate::block::{Block, Committed, Header, Height, MAX_RECORDS, Vote, VoteKind
 use crate::record::SignedRecord;
 use crate::sync::snapshot::{MAX_CHUNK, Offer};
 
-/// Blocks in one answer: fewer if they would exceed the codec's limit.
+/// The most blocks in one answer; fewer are sent if they would exceed the codec's limit.
 pub const MAX_BLOCKS: usize = 64;
 
-/// Records in one message: at 64 KiB each they still fit the codec's limit.
+/// The most records in one message: at 64 KiB each they still fit the codec's limit.
 pub const MAX_RECORDS_SENT: usize = 64;
 
 /// One message between two replicas.
@@ -28,73 +28,73 @@ pub enum LedgerMessage {
     Vote {
         /// The vote; its author is its validator.
         vote: SignedVote,
-        /// Whether the sender itself has something to decide. A hint, not signed: where nobody has, rounds stop.
+        /// Whether the sender has pending work. An unsigned hint: rounds pause if no validator sets it.
         eager: bool,
     },
     /// A block to vote on. Boxed: blocks are large.
     Proposal(Box<Proposed>),
-    /// Asks whoever proposed a block for records of it that its sender does not have.
+    /// Asks a block's proposer for the records that the sender lacks.
     RecordsWanted {
         /// The block's hash.
         block: Hash,
-        /// Their places in it.
+        /// The indices of the missing records in the block.
         places: List<u16, MAX_RECORDS>,
     },
-    /// The answer.
+    /// The answer to `RecordsWanted`.
     RecordsGiven {
         /// The block's hash.
         block: Hash,
-        /// The records, in the order in which they were asked for.
+        /// The requested records, in block order.
         records: List<SignedRecord, MAX_RECORDS>,
     },
     /// More than two thirds of the prevotes for one block in a round.
     Polka(Polka),
-    /// Why its sender entered a round.
+    /// A round certificate: the votes that made the sender enter a round.
     Rounds(Rounds),
-    /// How far the sender is.
+    /// The tip of the sender's chain.
     Status {
-        /// Its last committed block.
+        /// The height of the sender's last committed block.
         height: Height,
-        /// That block's hash.
+        /// The hash of the sender's last committed block.
         tip: Hash,
     },
     /// Asks for committed blocks.
     Fetch {
-        /// The first wanted.
+        /// The height of the first requested block.
         from: Height,
-        /// How many at most; at most [`MAX_BLOCKS`] are sent.
+        /// The most blocks requested; at most [`MAX_BLOCKS`] are sent.
         most: u16,
     },
-    /// Committed blocks in order; the answer to `Fetch`, and what followers are sent unasked.
+    /// Committed blocks in order, sent in answer to `Fetch` or pushed to followers.
     Blocks(List<Committed, MAX_BLOCKS>),
     /// Records that wait for a block, sent to the validators when gossip alone did not get them committed.
     Records(List<SignedRecord, MAX_RECORDS_SENT>),
-    /// The answer to `Fetch` for blocks that its sender does not keep.
+    /// The answer to a `Fetch` for blocks that the sender has pruned.
     Pruned {
-        /// The first block that it keeps.
+        /// The height of the first block that the sender keeps.
         base: Height,
     },
     /// Asks for a snapshot of the state.
     SnapshotWanted {
-        /// The asker's height: it trusts the validators of the next.
+        /// The requester's height. The requester trusts the validators of the following height.
         trusted: Height,
     },
-    /// The newest snapshot that its sender has; none if it has none beyond the asker's height. Boxed: it may be large.
+    /// The sender's newest snapshot; none if it has none beyond the requester's height. Boxed because it may be large.
     Snapshot(Option<Box<Offer>>),
     /// Asks for a chunk of a snapshot.
     ChunkWanted {
         /// The snapshot's height.
         height: Height,
-        /// The chunk's place.
+        /// The chunk's index in the snapshot.
         index: u32,
     },
     /// A chunk of a snapshot.
     Chunk {
         /// The snapshot's height.
         height: Height,
-        /// The chunk's place.
+        /// The chunk's index in the snapshot.
         index: u32,
-        /// Its content; empty if its sender has it no more.
+        /// The chunk's content; empty if the sender has deleted the snapshot.
         bytes: List<u8, MAX_CHUNK>,
     },
 }
@@ -105,9 +105,9 @@ pub type SignedVote = Signed<Vote>;
 /// A proposal with its block, in which records that the receivers already have are only referenced.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposed {
-    /// What is signed.
+    /// The signed proposal.
     pub proposal: Signed<Proposal>,
-    /// The header whose hash it names.
+    /// The block's header, whose hash the proposal names.
     pub header: Header,
     /// The block's records, in order.
     pub records: List<Mention, MAX_RECORDS>,
@@ -117,21 +117,21 @@ pub struct Proposed {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(clippy::large_enum_variant)] // boxes would cost an allocation each, for lists that live for milliseconds
 pub enum Mention {
-    /// It went round before.
+    /// The id of a record that was already gossiped.
     Known(RecordId),
-    /// Itself.
+    /// The full record.
     Whole(SignedRecord),
 }
 
 impl Proposed {
-    /// With all of the block's records.
+    /// A proposal that carries all of its block's records in full.
     #[must_use]
     pub fn whole(proposal: Signed<Proposal>, block: Block) -> Self {
         let Block { header, records } = block;
         Self { proposal, header, records: List::first(records.into_inner().into_iter().map(Mention::Whole)) }
     }
 
-    /// The block, if all of its records are here.
+    /// The block, if all of its records are present in full.
     #[must_use]
     pub fn block(&self) -> Option<Block> {
         let whole = |mention: &Mention| match mention {
@@ -146,49 +146,49 @@ impl Proposed {
 /// A polka certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Polka {
-    /// The height.
+    /// The height of the prevotes.
     pub height: Height,
     /// The round of the prevotes.
     pub round: u32,
-    /// What they are for.
+    /// The hash of the prevoted block.
     pub block: Hash,
-    /// Who prevoted.
+    /// The prevoting validators and their signatures.
     pub signatures: List<(SiteId, Signature), MAX_VALIDATORS>,
 }
 
 /// A round certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rounds {
-    /// The height.
+    /// The height of the votes.
     pub height: Height,
     /// The round of the votes.
     pub round: u32,
-    /// True: more than a third voted in a later round, which is entered. False: more than two thirds precommitted
-    /// anything in this round, and the next is entered.
+    /// True for a skip certificate: more than a third voted in this later round, which is entered. False for a
+    /// precommit certificate: more than two thirds precommitted any value in this round, and the next is entered.
     pub skip: bool,
-    /// The votes, one a validator.
+    /// The votes, at most one for each validator.
     pub votes: List<SignedVote, MAX_VALIDATORS>,
 }
 
 impl LedgerMessage {
-    /// The message whose canonical bytes these are. Here, since what is generic is compiled where it is called: the development
-    /// profile optimizes this crate more than those that talk.
+    /// Decodes a message from its canonical bytes. This wrapper instantiates the generic decoder in this crate, which
+    /// the development profile optimizes more than the networking crates.
     ///
     /// # Errors
-    /// [`Malformed`] says what is wrong with them.
+    /// [`Malformed`] if the bytes are not the canonical encoding of a message.
     pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
         godwit_protocol::decode(bytes)
     }
 
-    /// Its canonical bytes.
+    /// Encodes the message canonically.
     ///
     /// # Errors
-    /// [`Malformed`] if it is too large for the codec.
+    /// [`Malformed`] if the message is too large for the codec.
     pub fn encode(&self) -> Result<Vec<u8>, Malformed> {
         godwit_protocol::encode(self)
     }
 
-    /// Its name, for logs and metrics.
+    /// The name of the message's kind, for logs and metrics.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
@@ -216,10 +216,10 @@ pub(crate) fn round_of(round: Option<u32>) -> Round {
     round.map_or(Round::Nil, Round::new)
 }
 
-/// A round in which somebody voted or proposed.
+/// The number of the round of a vote or proposal.
 ///
 /// # Panics
-/// If it is no round: the core votes in rounds only.
+/// If the round is nil, in which the core never votes.
 pub(crate) fn number_of(round: Round) -> u32 {
     round.as_u32().expect("the core votes, proposes and certifies in rounds from 0 on")
 }

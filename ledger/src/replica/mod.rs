@@ -75,37 +75,37 @@ pub use message::{
 /// An input to the replica.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// The first input: replays what was written ahead before the last stop.
+    /// The first input: replays the write-ahead log.
     Start,
     /// A record of this site. It is kept, and sent again, until it is committed, refused or expired.
     Submit(VerifiedRecord),
-    /// A record that was gossiped.
+    /// A record that arrived by gossip.
     Record(VerifiedRecord),
     /// A message over an authenticated stream.
     Message {
-        /// Who is at the stream's other end.
+        /// The authenticated sender.
         from: SiteId,
-        /// What it says.
+        /// The message received.
         message: LedgerMessage,
     },
     /// A timer fired.
     Timer(TimerToken),
-    /// A member is connected.
+    /// A connection to this member was established.
     Connected(SiteId),
-    /// And no longer.
+    /// The connection to this member was lost.
     Disconnected(SiteId),
-    /// Time has passed.
+    /// A periodic tick, which expires records and starts work that is due.
     Tick,
-    /// A member said beside its messages, for example in its gossip, how far it is. A hint: its words over a stream may be
-    /// lost when the stream breaks, and where nothing is decided none follow.
+    /// A hint of a member's height from outside the ledger's streams, for example from its gossip. A status message can
+    /// be lost when a stream breaks, and an idle mesh sends no further one.
     Reach {
-        /// Who.
+        /// The member that reported its height.
         site: SiteId,
-        /// Its last committed block.
+        /// The height of the member's last committed block.
         height: Height,
     },
-    /// Records that were sent directly, as a host with threads to spare has verified them: what is built from them is built
-    /// once they are all here.
+    /// Records that were sent directly, and that the host has verified on other threads. All of them enter the mempool
+    /// before a block is built.
     Records(Vec<VerifiedRecord>),
 }
 
@@ -115,112 +115,112 @@ pub enum Input {
 pub enum Effect {
     /// Append to the write-ahead log.
     WalAppend(Vec<u8>),
-    /// Bring what was appended to disk before anything that follows.
+    /// Sync the write-ahead log before performing any later effect.
     WalSync,
     /// Send to one site, if it is connected.
     Send {
-        /// To whom.
+        /// The receiving site.
         to: SiteId,
-        /// What.
+        /// The message to send.
         message: LedgerMessage,
     },
     /// Send to all connected validators but this site.
     Broadcast(LedgerMessage),
     /// Send to these connected sites.
     Announce {
-        /// To whom.
+        /// The receiving sites.
         to: Vec<SiteId>,
-        /// What.
+        /// The message to send.
         message: LedgerMessage,
     },
-    /// Give the token back after this time.
+    /// Set a timer that delivers [`Input::Timer`] with the token.
     SetTimer {
         /// The token; each is used once.
         token: TimerToken,
-        /// How long from now.
+        /// The delay until the timer fires.
         after: Millis,
     },
-    /// No timer that was set before this is needed any more.
+    /// Cancel all timers that were set before this effect.
     CancelTimers,
     /// A block was decided: store it and the state in one atomic synced write, then empty the write-ahead log.
     Commit(Box<Commit>),
     /// Read committed blocks and send them as [`LedgerMessage::Blocks`], an empty list if there are none; below the first
     /// block that is kept, [`LedgerMessage::Pruned`].
     ServeBlocks {
-        /// To whom.
+        /// The requesting site.
         to: SiteId,
-        /// The first.
+        /// The height of the first requested block.
         from: Height,
-        /// How many at most.
+        /// The most blocks to send.
         most: u16,
     },
     /// A record of this site will not be committed.
     Refused {
-        /// Which.
+        /// The record's id.
         id: RecordId,
-        /// Why.
+        /// The reason for the refusal.
         why: NotAppended,
     },
     /// Gossip a record of this site.
     Gossip(SignedRecord),
-    /// A site did what a correct one does not.
+    /// Report a peer's protocol violation.
     Misbehaved {
-        /// Who.
+        /// The offending site.
         site: SiteId,
-        /// What.
+        /// The violation.
         what: Offence,
     },
-    /// Stop this replica and tell the operator: to go on could contradict what it said before.
+    /// Stop this replica and alert the operator, because continuing could equivocate.
     Halt {
-        /// Why.
+        /// The cause of the halt, for the operator.
         why: String,
     },
-    /// A validator contradicted itself: say so in the ledger.
+    /// Submit this evidence of a validator's equivocation to the ledger.
     Accuse(Box<Evidence>),
-    /// As `Commit`, for one of many blocks that were decided long ago: it need not be on disk before what follows.
+    /// As `Commit`, for a block fetched during catch-up. The write need not be synced before [`Effect::StoreSync`].
     Follow(Box<Commit>),
-    /// Bring what was followed to disk before anything that follows.
+    /// Sync the blocks of earlier [`Effect::Follow`]s before performing any later effect.
     StoreSync,
     /// Send the newest snapshot beyond a height as [`LedgerMessage::Snapshot`], with the changes of the validators since.
     ServeSnapshot {
-        /// To whom.
+        /// The requesting site.
         to: SiteId,
-        /// Its height.
+        /// The requesting site's height.
         trusted: Height,
     },
     /// Send a chunk of a snapshot as [`LedgerMessage::Chunk`].
     ServeChunk {
-        /// To whom.
+        /// The requesting site.
         to: SiteId,
         /// The snapshot's height.
         height: Height,
-        /// The chunk's place.
+        /// The chunk's index in the snapshot.
         index: u32,
     },
-    /// A snapshot is being fetched: keep this instead of what is left of an earlier one. Need not be synced.
+    /// Store the offer of the snapshot being fetched, replacing the remains of any earlier download. Need not be synced.
     KeepOffer(Box<Offer>),
-    /// Keep a chunk of it. Need not be synced.
+    /// Store a chunk of the snapshot being fetched. Need not be synced.
     KeepChunk {
-        /// Its place.
+        /// The chunk's index in the snapshot.
         index: u32,
-        /// Its content.
+        /// The chunk's content.
         bytes: Vec<u8>,
     },
-    /// Nothing of it is of use.
+    /// Delete the stored offer and chunks of the snapshot download.
     DropDownload,
-    /// The state of a snapshot takes the place of all blocks up to its height: store it in one atomic synced write, then
-    /// empty the write-ahead log. Who follows the ledger by its events has missed some, and must begin anew.
+    /// Replace all blocks up to a snapshot's height with its state: store it in one atomic synced write, then empty the
+    /// write-ahead log. Consumers of ledger events have missed some, and must restart from the new state.
     Adopt(Box<Adopted>),
 }
 
 /// A state that was fetched as a snapshot.
 #[derive(Clone, Debug)]
 pub struct Adopted {
-    /// What shows that it is the mesh's.
+    /// The snapshot's offer, whose certified header proves that the state is the mesh's.
     pub offer: Offer,
-    /// Its canonical chunks.
+    /// The state's canonical chunks.
     pub chunks: Vec<Vec<u8>>,
-    /// The state.
+    /// The decoded state.
     pub state: State,
 }
 
@@ -229,16 +229,16 @@ pub struct Adopted {
 pub struct Commit {
     /// The block with its certificate.
     pub committed: Committed,
-    /// The state after it.
+    /// The state after the block.
     pub state: State,
-    /// What it changed.
+    /// The events that applying the block produced.
     pub events: Vec<Event>,
-    /// The ids of its records, in their order.
+    /// The ids of the block's records, in order.
     pub records: Vec<RecordId>,
 }
 
 impl Commit {
-    /// A decided block and what applying it led to.
+    /// Combines a decided block with the result of applying it.
     #[must_use]
     pub fn new(committed: Committed, applied: Applied) -> Self {
         let Applied { state, events, records } = applied;
@@ -255,17 +255,17 @@ pub struct TimerToken(pub u64);
 pub struct Config {
     /// The site's key.
     pub key: SigningKey,
-    /// When this site lost what it had said, by its clock: it does not vote before it has followed a block that was built
-    /// later, since on that block's height and those before it may have voted.
+    /// When this site lost its write-ahead log, by its clock. It abstains until it has followed a block that was built
+    /// later, because it may have voted at any height up to that block's.
     pub forgot: Option<Time>,
     /// Whether this site keeps all blocks, and therefore fetches all.
     pub archives: bool,
-    /// What is on disk of a snapshot that was being fetched.
+    /// The stored part of an interrupted snapshot download.
     pub kept: Option<Kept>,
 }
 
 impl Config {
-    /// Of a site that has forgotten nothing and keeps everything.
+    /// The configuration of an archive that has lost no data.
     #[must_use]
     pub const fn new(key: SigningKey) -> Self {
         Self { key, forgot: None, archives: true, kept: None }
@@ -285,21 +285,21 @@ pub struct Replica {
     forgot: Option<Time>,
     archives: bool,
     connected: BTreeSet<SiteId>,
-    /// Words of the next height, by who sent them.
+    /// Buffered consensus messages for the height after the one being decided, by sender.
     ahead: BTreeMap<SiteId, Vec<LedgerMessage>>,
-    /// Words of the last decided heights.
+    /// The votes and proposals of recently decided heights.
     past: Past,
-    /// Entries that wait for their replay.
+    /// Entries of the write-ahead log that await their replay.
     log: Vec<Entry>,
-    /// The core is at work on the next height.
+    /// The core has started the next height.
     running: bool,
-    /// A height that was decided by a block that is not at hand: it comes from a peer, and is not voted on again.
+    /// A decided height whose block this replica lacks. The block is fetched from a peer, and the height is not voted on again.
     barred: Option<Height>,
-    /// The round in which a peer last said that it has something to decide.
+    /// The last round in which a peer signalled pending work, by a proposal or an `eager` vote.
     stirred: Option<u32>,
-    /// Timeouts that fired while nobody had anything to decide.
+    /// Timeouts that fired while no validator had pending work. They are rescheduled when work arrives.
     paused: Vec<Timeout>,
-    /// When own records are sent again.
+    /// When to resend this site's uncommitted records.
     resend: Option<Time>,
     halted: bool,
 }
@@ -309,7 +309,7 @@ impl Replica {
     /// [`Input::Start`].
     ///
     /// # Errors
-    /// [`BadWal`] if the log is not one that this replica may go on from.
+    /// [`BadWal`] if the log cannot be decoded, or is ahead of the state.
     pub fn new(config: Config, state: State, log: &[Vec<u8>]) -> Result<Self, BadWal> {
         let log = Entry::decode_all(log, state.height())?;
         let host = Host::new(state.mesh(), config.key);
@@ -317,7 +317,7 @@ impl Replica {
         let params = Params {
             address: Voter(host.me),
             threshold_params: malachitebft_core_consensus::ThresholdParams::default(),
-            value_payload: ValuePayload::ProposalAndParts, // gotcha 1
+            value_payload: ValuePayload::ProposalAndParts, // Gotcha 1: the replica validates blocks itself.
             enabled: true,
         };
         // The core's own queue for later heights stays empty: `ahead` bounds it by sender.
@@ -355,13 +355,13 @@ impl Replica {
         &self.state
     }
 
-    /// This site.
+    /// This site's id.
     #[must_use]
     pub const fn site(&self) -> SiteId {
         self.host.me
     }
 
-    /// Takes one input at `now`, by the site's clock; gives what is to be done, in order.
+    /// Handles one input at `now`, by the site's clock, and returns the effects to perform in order.
     pub fn step(&mut self, now: Time, input: Input) -> Vec<Effect> {
         if self.halted {
             return Vec::new();
@@ -412,13 +412,13 @@ impl Replica {
             Some(Purpose::Own(Standing::Records)) => self.resend_records(),
             Some(Purpose::Own(Standing::CatchUp)) => self.ask(),
             Some(Purpose::Own(Standing::Serve)) => self.serve(),
-            // What is due is seen when the step settles; whose turn it was to propose may be dead.
+            // `settle` handles the end of bidding. Restart paused timeouts, because the round's proposer may be dead.
             Some(Purpose::Own(Standing::Due)) => self.resume(),
             None => {}
         }
     }
 
-    /// Commits, proposes and begins heights as long as there is reason to.
+    /// Commits, proposes and starts heights until no further progress is possible.
     fn settle(&mut self) {
         while !self.halted && (self.commit() || self.follow_ready() || self.propose() || self.begin_with_reason()) {}
         self.spread_records();
@@ -446,12 +446,12 @@ impl Replica {
         self.state.height().next()
     }
 
-    /// Whether this site is one of those who decide the next height.
+    /// Whether this site is a validator of the next height.
     fn has_seat(&self) -> bool {
         self.committee.contains(&self.host.me)
     }
 
-    /// Whether it votes on the next height.
+    /// Whether this site votes on the next height.
     fn votes(&self) -> bool {
         self.has_seat() && !self.abstains()
     }

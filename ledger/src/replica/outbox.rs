@@ -4,14 +4,14 @@ use godwit_protocol::planted::{self, Bug};
 
 use super::Effect;
 
-/// Collects one step's effects. Whatever a step wants written comes before whatever it says, so that one sync serves all
-/// the votes of a step, and nothing signed leaves before it is on disk.
+/// Collects one step's effects. All WAL entries precede all messages, so that one sync covers all votes of a step, and
+/// no signed message is sent before it is on disk.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     sealed: Vec<Effect>,
     entries: Vec<Vec<u8>>,
     said: Vec<Effect>,
-    /// Something that was signed is among what is said.
+    /// `said` holds a signed message, which needs a WAL sync first.
     signed: bool,
     /// Entries were appended and not yet synced, in this step or an earlier one.
     unsynced: bool,
@@ -23,18 +23,18 @@ impl Outbox {
         self.unsynced = true;
     }
 
-    /// Says what binds nobody.
+    /// Queues an effect that needs no WAL sync.
     pub fn say(&mut self, effect: Effect) {
         self.said.push(effect);
     }
 
-    /// Says what carries this replica's signature, or follows from it.
+    /// Queues a message that carries or depends on this replica's signature. The WAL is synced before it is sent.
     pub fn say_signed(&mut self, effect: Effect) {
         self.signed = true;
         self.said.push(effect);
     }
 
-    /// Commits a block. It empties the log, so what came before must be out of the way, and what follows comes after.
+    /// Queues a commit as a barrier. A commit empties the WAL, so no effect may be reordered across it.
     pub fn commit(&mut self, commit: Effect) {
         self.seal();
         self.sealed.push(commit);

@@ -11,16 +11,16 @@ use godwit_protocol::{Signed, SiteId};
 
 use super::message::SignedVote;
 
-/// How long words are kept, in heights: a contradiction that takes longer on its way is left to other replicas.
+/// The number of heights for which votes and proposals are kept. Equivocation that surfaces later is left to other replicas.
 const HEIGHTS: u64 = 16;
 
-/// Words of one kind that are kept of each validator: two votes in four rounds, of 16 heights.
+/// The most votes, and the most proposals, kept for each validator: two votes in four rounds of 16 heights.
 const WORDS: usize = 2 * 4 * 16;
 
-/// What a vote is about, but for the block.
+/// A vote's slot: validator, height, round and kind. Votes for different blocks in one slot are equivocation.
 type Place = (SiteId, Height, u32, VoteKind);
 
-/// The words of the last heights, one of each place.
+/// The votes and proposals of recent heights, one for each slot.
 #[derive(Debug, Default)]
 pub(super) struct Past {
     votes: BTreeMap<Place, SignedVote>,
@@ -28,14 +28,14 @@ pub(super) struct Past {
 }
 
 impl Past {
-    /// Forgets what lies further back than the heights before `decided`.
+    /// Drops the messages that are [`HEIGHTS`] or more heights below `decided`.
     pub fn forget(&mut self, decided: Height) {
         let least = Height(decided.0.saturating_sub(HEIGHTS));
         self.votes.retain(|(_, height, ..), _| *height > least);
         self.proposals.retain(|(_, height, _), _| *height > least);
     }
 
-    /// A vote of a decided height; what it proves, together with an earlier one.
+    /// Records a vote of a decided height. Returns evidence if it conflicts with an earlier one.
     pub fn vote(&mut self, vote: &SignedVote) -> Option<Evidence> {
         let body = &vote.body;
         let place = (vote.author, body.height, body.round, body.kind);
@@ -50,7 +50,7 @@ impl Past {
         None
     }
 
-    /// A proposal of a decided height; what it proves, together with an earlier one.
+    /// Records a proposal of a decided height. Returns evidence if it conflicts with an earlier one.
     pub fn proposal(&mut self, proposal: &Signed<Proposal>) -> Option<Evidence> {
         let place = (proposal.author, proposal.body.height, proposal.body.round);
         if let Some(before) = self.proposals.get(&place) {

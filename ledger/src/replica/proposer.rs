@@ -11,34 +11,34 @@ use crate::block::Header;
 use crate::state::State;
 
 /// A proposer leads this many heights: long enough that one dead validator does not cost every fourth block a timeout,
-/// short enough that none keeps the order of records to itself.
+/// short enough that no validator controls the order of records for long.
 const TENURE: u64 = 64;
 
-/// Decisions that the timeouts follow.
+/// The number of recent decisions from which the timeouts are derived.
 const OBSERVED: usize = 16;
 
-/// Before any decision was observed.
+/// The propose timeout before any decision was observed.
 const FIRST_GUESS: Duration = Duration::from_secs(1);
 
-/// A scheduler's hiccup on a small machine is no dead proposer.
+/// The shortest propose timeout, so that a scheduling delay on a small machine is not taken for a dead proposer.
 const SHORTEST: Duration = Duration::from_millis(50);
 
-/// Nobody waits longer for a proposal, whatever the network was like.
+/// The cap on the base propose timeout, however slow the network was, and separately on its increase by [`LATER`].
 const LONGEST: Duration = Duration::from_secs(5);
 
-/// From this round on all wait equally long: `SHORTEST`, doubled with each round, is above `LONGEST` by then.
+/// The round from which all validators use the same timeouts: `SHORTEST`, doubled each round, exceeds `LONGEST` by then.
 const COMMON_ROUND: u32 = 7;
 
-/// How much longer each round waits than the one before it, beyond the doubling.
+/// The increase of the propose timeout with each round, in addition to the doubling.
 const LATER: Duration = Duration::from_millis(250);
 
-/// The committee of the height after a state's last block.
+/// The validator set and proposer order of the height after a state's last block.
 pub(crate) fn committee(state: &State) -> Committee {
     led(state.validators(), |site| state.is_suspended(site), state.header())
 }
 
-/// Its first proposer is the last block's builder, or the one after it when its tenure ended or it no longer is a
-/// validator. Who is suspended does not propose, as long as anybody else can.
+/// Builds the committee. The first proposer is the last block's builder, or its successor if its tenure has ended or it
+/// has left the set. Suspended validators propose only if all are suspended.
 fn led(validators: &[SiteId], is_suspended: impl Fn(&SiteId) -> bool, last: Option<&Header>) -> Committee {
     let mut turns: Vec<SiteId> = validators.iter().filter(|site| !is_suspended(site)).copied().collect();
     if turns.is_empty() {
@@ -54,7 +54,7 @@ fn led(validators: &[SiteId], is_suspended: impl Fn(&SiteId) -> bool, last: Opti
     Committee::new(validators, &turns, first)
 }
 
-/// Timeouts that follow how long decisions take.
+/// Consensus timeouts that adapt to the duration of recent decisions.
 #[derive(Debug)]
 pub(crate) struct Pace {
     spans: VecDeque<Duration>,
@@ -65,7 +65,8 @@ impl Pace {
         Self { spans: VecDeque::with_capacity(OBSERVED) }
     }
 
-    /// A round took this long from its start to the decision. A round that waited for its first record says nothing.
+    /// Records the time from a round's start to its decision. A span above 5 s is ignored, as a round that waited for
+    /// its first record.
     pub fn observe(&mut self, span: Millis) {
         if span > Millis(5000) {
             return;
@@ -76,21 +77,21 @@ impl Pace {
         self.spans.push_back(Duration::from_millis(span.0));
     }
 
-    /// Four times the longest recent decision, within bounds: a proposal takes a third of a decision.
+    /// The base propose timeout: four times the longest recent decision, within bounds. A proposal takes a third of a decision.
     pub fn propose(&self) -> Duration {
         self.spans.iter().max().map_or(FIRST_GUESS, |longest| (*longest * 4).clamp(SHORTEST, LONGEST))
     }
 
-    /// How long to wait. A round ends with a decision only if those whose votes it takes are in it at the same time, so what
-    /// sites have observed, each for itself, must not keep them apart: from some round on all wait equally long. And later
-    /// rounds wait longer, so that they end up long enough for any network.
+    /// The duration of a timeout. A round decides only if a quorum is in it at the same time, so from [`COMMON_ROUND`] on all
+    /// validators wait equally long, whatever each has observed. Later rounds wait longer, to suit slow networks.
     pub fn span(&self, timeout: Timeout) -> Millis {
         let round = timeout.round.as_u32().unwrap_or(0);
         let common = SHORTEST.saturating_mul(1 << round.min(COMMON_ROUND));
         let propose = self.propose().max(common).min(LONGEST) + (LATER * round).min(LONGEST);
         let span = match timeout.kind {
             TimeoutKind::Propose => propose,
-            // Repeats what may have been lost with a connection; a loaded network is not helped by repeating.
+            // A rebroadcast repairs losses from broken connections. It is infrequent, because it does not help a
+            // congested network.
             TimeoutKind::Rebroadcast => (self.propose() * 4).max(Duration::from_millis(500)),
             _ => propose / 2,
         };

@@ -10,11 +10,11 @@ use super::{Effect, LedgerMessage, NotAppended, Offence, Replica};
 use crate::record::{SignedRecord, VerifiedRecord, measure};
 use crate::refusal::Refusal;
 
-/// How long after gossiping an own record it is sent to all validators directly: some commits later on any network.
+/// The interval at which this site's uncommitted records are resent to all validators: several commits on any network.
 const RESEND: Millis = Millis(1000);
 
 impl Replica {
-    /// A record of this site: kept until it is committed, refused or expired.
+    /// Sends a record of this site, and keeps it until it is committed, refused or expired.
     pub(super) fn submit(&mut self, record: VerifiedRecord) {
         let signed = record.clone().into_signed();
         if self.take(record, true) {
@@ -22,7 +22,8 @@ impl Replica {
             if is_answer(&signed) {
                 return self.host.outbox.say(Effect::Broadcast(LedgerMessage::Records(List::first([signed]))));
             }
-            // Gossip takes its time to find a site that has just come back; bidding does not wait for it.
+            // Also send directly to the proposer: gossip is slow to reach a site that has just reconnected, and bidding
+            // does not wait.
             let to = self.committee.proposer(self.core.round().as_u32().unwrap_or(0));
             if to != self.host.me {
                 let message = LedgerMessage::Records(List::first([signed.clone()]));
@@ -32,15 +33,15 @@ impl Replica {
         }
     }
 
-    /// A record of another site. Who does not propose has no use for it.
+    /// Admits another site's record to the mempool. A site that does not vote never proposes, and drops the record.
     pub(super) fn offer(&mut self, record: VerifiedRecord) {
         if self.votes() {
             self.take(record, false);
         }
     }
 
-    /// Records that were sent directly. They are few in a message, and most are known. A host with threads to spare verifies
-    /// those that are not, and gives them as [`Input::Records`](super::Input::Records) instead.
+    /// Verifies and admits records that were sent directly. A message has few, and most are known. A host with spare
+    /// threads verifies the unknown ones itself, and passes them as [`Input::Records`](super::Input::Records) instead.
     pub(super) fn on_records(&mut self, from: SiteId, records: Vec<SignedRecord>) {
         if !self.votes() {
             return;
@@ -59,14 +60,14 @@ impl Replica {
         }
     }
 
-    /// Whether a record waits here already: what is known need not be verified again. May overlook one whose author gave its
-    /// number to another, too, which costs a verification.
+    /// Whether a record is already in the mempool, and so needs no verification. May miss one whose author reused its
+    /// sequence number, which only costs a verification.
     #[must_use]
     pub fn knows(&self, record: &SignedRecord) -> bool {
         self.mempool.knows(record)
     }
 
-    /// Keeps a record if it may ever be committed.
+    /// Adds a record to the mempool unless it can never be committed.
     fn take(&mut self, record: VerifiedRecord, own: bool) -> bool {
         let (id, size) = match measure(&self.state.mesh(), &record) {
             Ok(measured) => measured,
@@ -83,8 +84,8 @@ impl Replica {
         }
         let ready = match self.state.check_of_size(&record, size, self.host.now) {
             Ok(()) => true,
-            // Keys cost nothing: strangers would fill all the room there is. A member that was just admitted says it again, as
-            // does whoever offers for a client that is ahead of this clock.
+            // Keys are free, so non-members could fill the mempool. A newly admitted member resends its record, as does
+            // a source whose client's report is ahead of this clock.
             Err(Refusal::NotAMember(_) | Refusal::ReportAhead { .. }) if !own => return false,
             Err(refusal) if refusal.may_pass_later() => false,
             Err(refusal) => {
@@ -114,7 +115,7 @@ impl Replica {
         }
     }
 
-    /// Drops what has expired.
+    /// Drops expired records from the mempool, and reports those of this site.
     pub(super) fn expire(&mut self) {
         let expired = self.mempool.expire(self.host.now);
         self.refuse(expired);
@@ -126,8 +127,8 @@ impl Replica {
         }
     }
 
-    /// Sends the uncommitted own records the other way: to all validators directly, and answers by gossip too. What was ahead of
-    /// this clock may be due by now.
+    /// Resends this site's uncommitted records to all validators directly, and its bids and declines by gossip too.
+    /// Rechecks the mempool first, because a record that was ahead of this clock may have become valid.
     pub(super) fn resend_records(&mut self) {
         if !self.mempool.has_ready() {
             self.revalidate();
@@ -144,7 +145,7 @@ impl Replica {
         }
     }
 
-    /// When to look after the own records again: none if there are none.
+    /// When to next resend or expire this site's records; none if it has none.
     pub(super) fn next_resend(&mut self) -> Option<Time> {
         if self.mempool.own().next().is_none() {
             self.resend = None;
@@ -155,12 +156,12 @@ impl Replica {
         Some(expiry.map_or(resend, |expiry| expiry.min(resend)))
     }
 
-    /// The first own records, as a message.
+    /// A message with this site's oldest uncommitted records.
     pub(super) fn own_records(&self) -> Option<LedgerMessage> {
         message_of(self.mempool.own())
     }
 
-    /// After a round that decided nothing, the next proposers get what there is to decide.
+    /// Broadcasts the ready records after a round without a decision, so that the next proposers have them.
     pub(super) fn spread_records(&mut self) {
         if std::mem::take(&mut self.host.delayed)
             && let Some(message) = message_of(self.mempool.ready())
@@ -170,7 +171,8 @@ impl Replica {
     }
 }
 
-/// Bids and declines go straight to the validators, who alone need them. Gossip would have every site forward every answer.
+/// Whether a record is a bid or decline. These go straight to the validators, who alone need them: gossip would have
+/// every site forward every answer.
 fn is_answer(record: &SignedRecord) -> bool {
     matches!(record.body.message.untagged(), Message::Bid(_) | Message::Decline(_))
 }

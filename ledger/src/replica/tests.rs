@@ -43,7 +43,7 @@ fn containers(network: &Network, site: usize) -> usize {
     network.state(site).containers().count()
 }
 
-/// Whether these sites know so many containers.
+/// Whether each of these sites has `count` containers in its state.
 fn all_know(network: &Network, sites: std::ops::Range<usize>, count: usize) -> bool {
     sites.into_iter().all(|site| containers(network, site) == count)
 }
@@ -141,7 +141,7 @@ fn crashes_between_any_two_effects_neither_fork_nor_contradict_nor_halt() {
         network.run(Millis(3000));
         network.clear_up();
         network.run(Millis(1000));
-        // Submitted again, as a host does after a restart: what is in already is refused.
+        // Resubmit all records, as a host does after a restart. Those already committed are refused.
         for n in 2..12 {
             submit(&mut mesh, &mut network, n);
         }
@@ -172,7 +172,7 @@ fn members_and_late_sites_follow() {
     let (mut mesh, mut network) = network(6, Weather::FAIR, 4);
     network.cut(5);
     network.cut(3);
-    // More blocks than one answer holds.
+    // Commit more blocks than one answer holds.
     for n in (1..100).filter(|n| n % 4 != 3) {
         submit(&mut mesh, &mut network, n);
         let count = usize::from(n) - usize::from((n + 1) / 4);
@@ -243,7 +243,7 @@ fn a_site_whose_clock_is_decades_behind_waits_for_the_end_of_bidding_in_steps_th
 #[test]
 fn an_offer_whose_client_is_ahead_is_committed_once_the_clocks_have_caught_up_though_nothing_else_happens() {
     let (mut mesh, mut network) = network(4, Weather::FAIR, 1);
-    submit(&mut mesh, &mut network, 4); // site 0's
+    submit(&mut mesh, &mut network, 4); // Site 0 owns container 4.
     assert!(network.run_until(Millis(1000), |network| all_know(network, 0..4, 1)));
     assert!(network.run_until(Millis(5000), Network::is_silent));
     mesh.now = network.now();
@@ -261,7 +261,7 @@ fn a_height_that_lost_its_reason_stops_and_goes_on_with_the_next_record() {
     let proposer = network.state(0).validators()[0];
     let other = (0..4).find(|n| site(*n) != proposer).expect("three do not propose");
     mesh.now = network.now();
-    // Its only record expires before its site can propose: nobody else has seen it.
+    // The height's only record expires before its site can propose, and no other site has seen it.
     network.cut(usize::from(other));
     let record = mesh.sign_as(other, 900, network.now().after(Millis(5)), Message::Register(register(50)));
     network.submit(usize::from(other), record);
@@ -303,7 +303,7 @@ fn a_validator_is_added_by_a_record_and_votes_from_the_next_height() {
     }
 }
 
-/// A replica that is asked at once, with the others' words made by the test.
+/// A single replica without a network. The test supplies the other validators' messages.
 fn alone(by: u8) -> (Mesh, Replica) {
     let mesh = Mesh::new();
     let replica = Replica::new(Config::new(key(by)), mesh.state.clone(), &[]).expect("an empty log");
@@ -511,7 +511,7 @@ fn the_end_of_bidding_is_committed_though_rounds_had_stopped_at_a_dead_proposer(
     let record = mesh.sign(0, Message::Offer(long));
     network.submit(0, record);
     assert!(network.run_until(Millis(1000), |network| (0..4).all(|site| network.state(site).due().is_some())));
-    // A vote that has no reason begins the height: after a round of each validator all wait.
+    // A vote without pending work starts the height. Rounds pause once each validator has had its turn.
     let height = network.height(0).next();
     let stray = vote(&mesh, 1, &mesh.state.mesh(), height.0);
     for at in [0, 2, 3] {
@@ -618,7 +618,7 @@ fn a_mesh_of_one_validator_decides_alone_at_once() {
     assert!(network.is_silent());
 }
 
-/// `cargo test -p godwit-ledger --lib -- --ignored --nocapture records_a_second`
+/// Measures throughput: `cargo test -p godwit-ledger --lib -- --ignored --nocapture records_a_second`
 #[test]
 #[ignore = "a measurement, not a check"]
 fn records_a_second() {

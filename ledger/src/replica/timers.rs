@@ -7,32 +7,33 @@ use malachitebft_core_types::{Timeout, TimeoutKind};
 
 use super::{Effect, TimerToken};
 
-/// The longest that an own timer is set for: a host's reach two years, and a clock without a battery begins in 1970.
+/// The longest delay of a replica's own timer. A host's timers reach only two years, and a clock without a battery
+/// starts in 1970.
 const LONGEST: Millis = Millis(3_600_000);
 
-/// What a timer is for.
+/// The purpose of a timer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
     /// A timeout of the core.
     Core(Timeout),
-    /// One of the replica's own, of which there is one each.
+    /// One of the replica's own timers. At most one of each kind is set.
     Own(Standing),
 }
 
 /// The replica's own timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Standing {
-    /// Some bidding ends.
+    /// An auction's bidding window ends.
     Due,
-    /// Own records are sent again, or expire.
+    /// This site's records are resent, or expire.
     Records,
-    /// Missing blocks are asked for.
+    /// Missing blocks are requested.
     CatchUp,
-    /// Somebody who asked for blocks is served.
+    /// A peer's queued request for blocks or snapshot data is served.
     Serve,
 }
 
-/// The timers that are set and not yet overtaken: a token that is not among them is ignored when it fires.
+/// The timers that are set. The token of a cancelled or replaced timer is ignored when it fires.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     last: u64,
@@ -41,7 +42,7 @@ pub(super) struct Timers {
 }
 
 impl Timers {
-    /// Sets a timeout of the core, instead of an earlier one of its kind and round.
+    /// Sets a timeout of the core, replacing an earlier one of the same kind and round.
     pub fn schedule(&mut self, timeout: Timeout, after: Millis) -> Effect {
         self.cancel(timeout);
         self.arm(Purpose::Core(timeout), after)
@@ -55,7 +56,7 @@ impl Timers {
         self.armed.retain(|_, armed| matches!(armed, Purpose::Own(_)));
     }
 
-    /// Sees to it that an own timer fires at `at`, or earlier: then it is to be set again.
+    /// Ensures that one of the replica's own timers fires by `at`. If it fires earlier, the caller must set it again.
     pub fn stand(&mut self, timer: Standing, at: Time, now: Time) -> Option<Effect> {
         let at = at.min(now.after(LONGEST));
         if let Some((token, armed_at)) = self.standing.get(&timer) {
@@ -69,7 +70,7 @@ impl Timers {
         Some(effect)
     }
 
-    /// A timer fired: what it was for, unless it was overtaken.
+    /// Removes a fired timer and returns its purpose; none if it was cancelled or replaced.
     pub fn fired(&mut self, token: TimerToken) -> Option<Purpose> {
         let purpose = self.armed.remove(&token.0)?;
         if let Purpose::Own(timer) = purpose {

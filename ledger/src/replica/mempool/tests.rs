@@ -9,7 +9,7 @@ use crate::testing::{Mesh, register, site};
 
 const SMALL: Limits = Limits { records: 12, bytes: 1200, records_of_author: 8, bytes_of_author: 800 };
 
-/// A pool within small limits, and records made for it.
+/// The mempool under test, and a mesh that signs records for it.
 struct Bench {
     mesh: Mesh,
     pool: Mempool,
@@ -98,7 +98,7 @@ fn who_has_little_gets_in_at_the_expense_of_the_last_that_who_has_most_said() {
     assert_eq!(put, Ok(()));
     assert!(!bench.pool.contains(&flood[7]) && flood[..7].iter().all(|id| bench.pool.contains(id)));
     assert_eq!(bench.put(0, 100, false).1, Err(Full), "who has most gets in no more");
-    // Down to equal shares, and no further: nobody is driven out of his own.
+    // Eviction stops at equal shares: no author loses its fair share.
     bench.puts(2, 10);
     assert_eq!((bench.pool.share_of(&site(0)).0, bench.pool.share_of(&site(2)).0), (4, 4));
     assert!(some.iter().all(|id| bench.pool.contains(id)));
@@ -144,7 +144,7 @@ fn the_limits_leave_room_for_every_record_that_the_ledger_admits() {
     assert!(mesh.state.check(&record(Time(most.0 + 1)), at).is_err(), "the oldest waits for so long");
 }
 
-/// One step against the pool.
+/// One operation on the mempool.
 #[derive(Clone, Debug)]
 enum Step {
     Put { by: u8, size: usize, own: bool },
@@ -156,10 +156,10 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(prop_oneof![4 => put, 1 => (0_usize..20).prop_map(Step::Remove)], 1..60)
 }
 
-/// What waits, as a plain list: author, size, id.
+/// A model of the mempool as a plain list of author, size and id.
 type Model = Vec<(SiteId, usize, RecordId)>;
 
-/// The same rule, written down without any index.
+/// The mempool's rule for admission and eviction, implemented without indexes.
 fn put(model: &mut Model, gone: &mut Vec<RecordId>, by: SiteId, size: usize, id: RecordId) -> Result<(), Full> {
     let share = |model: &Model, of: SiteId| {
         let his = model.iter().filter(|(author, ..)| *author == of);
@@ -181,7 +181,7 @@ fn put(model: &mut Model, gone: &mut Vec<RecordId>, by: SiteId, size: usize, id:
         let mine = if too_many { records + 1 } else { bytes + size };
         let mut authors: Vec<SiteId> = model.iter().map(|(author, ..)| *author).collect();
         authors.sort_unstable();
-        // Of equals the last by key, as `max_by_key` has it.
+        // A tie goes to the author with the highest key, as with the mempool's `max_by_key`.
         let most = authors.into_iter().max_by_key(|author| weight(*author)).filter(|author| weight(*author) > mine);
         let Some(most) = most else { return Err(Full) };
         let last = model.iter().rposition(|(author, ..)| *author == most).expect("it has some");

@@ -2,9 +2,8 @@
 //!
 //! `GODWIT_BLOCKS=100000 cargo test -p godwit-ledger --lib -- --ignored --nocapture voting_again`
 //!
-//! The other three validators share one ledger of that many blocks, each with one record and three signatures. All
-//! messages are encoded as on the wire. All sites run on one thread, so work that they would do in parallel is added
-//! up.
+//! The other three validators share one ledger of `GODWIT_BLOCKS` blocks, each with one record and three signatures. All messages
+//! are encoded as on the wire. All sites run on one thread, so work that they would do in parallel is added up.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -15,11 +14,11 @@ use godwit_protocol::{Address, ContainerId, decode, encode};
 use super::*;
 use crate::store::{Disk, Store};
 
-/// The three who stayed.
+/// The three validators that stay online.
 const STAYED: std::ops::Range<u8> = 0..3;
 const AWAY: u8 = 3;
 
-/// Registers a container, retires it, registers the next.
+/// A record of a series that alternately registers and retires a container.
 fn record(mesh: &mut Mesh, number: u64) -> VerifiedRecord {
     let mut container = ContainerId([0; 16]);
     container.0[..8].copy_from_slice(&(number / 2).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes());
@@ -31,10 +30,10 @@ fn record(mesh: &mut Mesh, number: u64) -> VerifiedRecord {
     mesh.sign(0, message)
 }
 
-/// A ledger of so many blocks.
-fn long(folder: &std::path::Path, blocks: u64) -> (Mesh, Disk) {
+/// Builds a ledger with this many blocks on disk.
+fn long(dir: &std::path::Path, blocks: u64) -> (Mesh, Disk) {
     let mut mesh = Mesh::new();
-    let (mut store, _) = Disk::open(folder, &mesh.genesis).expect("founds");
+    let (mut store, _) = Disk::open(dir, &mesh.genesis).expect("founds");
     for number in 0..blocks {
         mesh.now = mesh.now.after(Millis(10));
         let record = record(&mut mesh, number);
@@ -50,7 +49,7 @@ fn long(folder: &std::path::Path, blocks: u64) -> (Mesh, Disk) {
 
 struct World {
     sites: Vec<Replica>,
-    /// Of those who stayed, and of the one that was away.
+    /// The store that the online validators share, and that of the returning validator.
     stores: [Disk; 2],
     began: Instant,
     origin: Time,
@@ -101,7 +100,7 @@ impl World {
                 self.timers.insert((self.now().after(after), token.0 * 8 + at as u64), (at, token));
             }
             Effect::CancelTimers => self.timers.retain(|_, (site, _)| *site != at),
-            // One writes for all who stayed.
+            // The online validators share a store, so each block is written only once.
             Effect::Commit(commit) if at < 2 && commit.state.height() > self.stores[store].height() => {
                 self.stores[store].commit(&commit).expect("commits");
             }
@@ -132,7 +131,7 @@ impl World {
         }
     }
 
-    /// The next message or timer, whichever is due.
+    /// Fires a due timer, or else delivers the next message.
     fn happen(&mut self) {
         let now = self.now();
         if let Some(due) = self.timers.first_entry().filter(|entry| entry.key().0 <= now) {
@@ -152,13 +151,13 @@ impl World {
 #[ignore = "a measurement, not a check"]
 fn voting_again_after_an_absence() {
     let blocks = std::env::var("GODWIT_BLOCKS").ok().and_then(|text| text.parse().ok()).unwrap_or(100_000);
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a folder");
     let began = Instant::now();
-    let (mut mesh, mut store) = long(&folder.path().join("stayed"), blocks);
+    let (mut mesh, mut store) = long(&dir.path().join("stayed"), blocks);
     println!("{blocks} blocks made in {:.1} s", began.elapsed().as_secs_f64());
     for archives in [false, true] {
         let name = if archives { "archive" } else { "pruned" };
-        let (own, founding) = Disk::open(&folder.path().join(name), &mesh.genesis).expect("founds");
+        let (own, founding) = Disk::open(&dir.path().join(name), &mesh.genesis).expect("founds");
         let mut sites: Vec<Replica> =
             STAYED.map(|n| Replica::new(Config::new(key(n)), mesh.state.clone(), &[]).expect("an empty log")).collect();
         let config = Config { archives, ..Config::new(key(AWAY)) };

@@ -5,7 +5,7 @@ use crate::block::{Block, Header};
 use crate::merkle::records_root;
 use crate::testing::fat_offers;
 
-/// The first proposer, and a validator that is another.
+/// The first proposer, and another validator.
 fn leader_and_voter(mesh: &Mesh) -> (u8, u8) {
     let leader = (0..4).find(|n| site(*n) == mesh.state.validators()[0]).expect("one leads");
     (leader, (leader + 1) % 4)
@@ -15,14 +15,14 @@ fn hears(mesh: &Mesh, replica: &mut Replica, from: u8, message: LedgerMessage) -
     replica.step(mesh.now, Input::Message { from: site(from), message })
 }
 
-/// The first block, as its proposer says it.
+/// The proposal of a first block with this many records.
 fn first_block(mesh: &mut Mesh, by: u8, records: u8) -> Proposed {
     let records: Vec<_> = (1..=records).map(|n| mesh.sign(by, Message::Register(register(n)))).collect();
     let (block, ..) = rules::build(&mesh.state, site(by), mesh.now, records);
     proposed(mesh, by, block)
 }
 
-/// A block in the first round, as its proposer says it.
+/// The signed proposal of a block in round 0.
 fn proposed(mesh: &Mesh, by: u8, block: Block) -> Proposed {
     let (height, hash) = (block.header.height, block.header.hash());
     let body = Proposal { height, round: 0, block: hash, polka: None, proposer: site(by) };
@@ -30,7 +30,7 @@ fn proposed(mesh: &Mesh, by: u8, block: Block) -> Proposed {
     Proposed::whole(proposal, block)
 }
 
-/// The same header, with a signature that is none.
+/// The same proposal, with a corrupted signature on its first record.
 fn bent(proposed: &Proposed) -> Proposed {
     let mut block = proposed.block().expect("whole");
     let mut records = block.records.into_inner();
@@ -39,7 +39,7 @@ fn bent(proposed: &Proposed) -> Proposed {
     Proposed::whole(proposed.proposal.clone(), block)
 }
 
-/// By names alone.
+/// The same proposal, with every record replaced by its id.
 fn named(mesh: &Mesh, proposed: &Proposed) -> Proposed {
     let records = proposed.block().expect("whole").records.into_inner();
     let names = records.iter().map(|record| Mention::Known(mesh.id_of(record)));
@@ -50,7 +50,7 @@ fn says(proposed: &Proposed) -> LedgerMessage {
     LedgerMessage::Proposal(Box::new(proposed.clone()))
 }
 
-/// What it prevotes.
+/// The value of the first prevote among the effects.
 fn prevote(effects: &[Effect]) -> Option<Option<Hash>> {
     effects.iter().find_map(|effect| match effect {
         Effect::Broadcast(LedgerMessage::Vote { vote, .. }) if vote.body.kind == VoteKind::Prevote => {
@@ -122,7 +122,7 @@ fn records_that_are_known_are_not_sent_again_and_those_that_are_not_are_asked_fo
     let stray = mesh.sign(leader, Message::Register(register(9))).into_signed();
     let others = LedgerMessage::RecordsGiven { block: hash, records: List::first([records[0].clone(), stray]) };
     assert_eq!(offences(&hears(&mesh, &mut replica, leader, others)), [Offence::OtherRecords]);
-    // It heard the proposal once more when it had one of the two, and the answer is to the first question.
+    // The proposal arrives again after one of the two missing records. The answer to the first request is still accepted.
     replica.step(mesh.now, Input::Record(records[2].clone().verify(&mesh.state.mesh()).expect("just signed")));
     assert_eq!(offences(&hears(&mesh, &mut replica, leader, says(&named(&mesh, &whole)))), []);
     let effects = hears(&mesh, &mut replica, leader, give(&[0, 2]));
@@ -164,13 +164,13 @@ fn a_full_block_is_put_together_and_one_that_outgrows_it_is_dropped() {
         LedgerMessage::RecordsGiven { block: proposed.header.hash(), records: List::first(records) }
     };
 
-    // One half comes with the proposal, the other when it is asked for.
+    // Half of the records come with the proposal, and the other half on request.
     let names = named(&mesh, &over).records.into_inner().into_iter().skip(half);
     let records = List::first(over.records.iter().take(half).cloned().chain(names));
     let effects = hears(&mesh, &mut replica, leader, says(&Proposed { records, ..over.clone() }));
     assert_eq!(offences(&effects), []);
     let outgrown = hears(&mesh, &mut replica, leader, given(&over, half));
-    // What waits here already is named as often as a block has records.
+    // A proposal references one record of the mempool as many times as a block can have records.
     replica.step(mesh.now, Input::Record(offers[0].clone()));
     let records = List::first(std::iter::repeat(Mention::Known(ids[0])));
     let repeated = hears(&mesh, &mut replica, leader, says(&Proposed { records, ..over.clone() }));
@@ -201,7 +201,7 @@ fn who_proposes_leaves_out_what_went_round_and_gives_it_to_a_validator_once_a_ro
     let one = proposed(&replica.step(mesh.now, Input::Record(first.clone()))).expect("there is a reason");
     assert!(one.block().is_some(), "it has only just come");
     replica.step(mesh.now, Input::Record(second.clone()));
-    // The first block takes its time; the second record goes round meanwhile.
+    // While the first block is decided, gossip has time to deliver the second record.
     mesh.now = mesh.now.after(Millis(100));
     let (hash, mut effects) = (one.header.hash(), Vec::new());
     for kind in [VoteKind::Prevote, VoteKind::Precommit] {
@@ -226,7 +226,7 @@ fn who_proposes_leaves_out_what_went_round_and_gives_it_to_a_validator_once_a_ro
     let given = LedgerMessage::RecordsGiven { block, records: List::first([second.into_signed()]) };
     assert_eq!(answers(&hears(&mesh, &mut replica, voter, ask(block))), std::slice::from_ref(&given));
     assert_eq!(answers(&hears(&mesh, &mut replica, voter, ask(block))), [], "once");
-    // An answer can be lost, and the block may be the only one that can still be decided.
+    // A new round allows a new answer: the first may have been lost, and this block may be the only one that can be decided.
     for by in (0..4).filter(|by| *by != leader) {
         let body = Vote { kind: VoteKind::Prevote, height: Height(2), round: 1, block: None, validator: site(by) };
         let vote = Signed::sign(&mesh.state.mesh(), &key(by), body).expect("small").into_signed();

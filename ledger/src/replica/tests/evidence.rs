@@ -82,7 +82,7 @@ fn a_contradiction_that_comes_to_light_after_the_decision_is_seen_too() {
     let (mut mesh, mut network) = network(4, Weather::FAIR, 9);
     submit(&mut mesh, &mut network, 4);
     assert!(network.run_until(Millis(5000), |network| all_know(network, 0..4, 1)));
-    network.run(Millis(100)); // the last precommits
+    network.run(Millis(100)); // Let the last precommits arrive.
     let late = |block| say(&mesh, 1, 1, VoteKind::Precommit, block);
     let mut forged = late(Some(9));
     if let LedgerMessage::Vote { vote, .. } = &mut forged {

@@ -6,19 +6,19 @@ use super::*;
 use crate::light::validator_chain::ValidatorChain;
 use crate::sync::snapshot::{Kept, Offer, chunk_hash};
 
-/// Sites that serve are members like any other; their votes play no part here.
+/// A serving peer's behaviour: its answer to a request. Votes play no part in these tests.
 type Habit = fn(&Source, LedgerMessage) -> Option<LedgerMessage>;
 
-/// What there is to serve.
+/// The chain and the snapshot that peers serve.
 struct Source {
     mesh: Mesh,
-    /// The first block that those who prune keep.
+    /// The height of the first block that pruning peers keep.
     base: u64,
     offer: Offer,
     chunks: Vec<Vec<u8>>,
 }
 
-/// A chain of so many blocks; those who prune keep the last `kept`, and offer the state before them.
+/// A chain of `blocks` blocks. Pruning peers keep the last `kept`, and offer a snapshot of the state before them.
 fn source(blocks: u8, kept: u8) -> Source {
     let mut mesh = Mesh::new();
     let mut offered = None;
@@ -63,7 +63,7 @@ fn pruned(source: &Source, asked: LedgerMessage) -> Option<LedgerMessage> {
     }
 }
 
-/// Serves a history that nobody decided.
+/// Serves batches whose last block is forged.
 fn false_history(source: &Source, asked: LedgerMessage) -> Option<LedgerMessage> {
     match archive(source, asked)? {
         LedgerMessage::Blocks(blocks) => {
@@ -85,7 +85,7 @@ fn silent(_: &Source, _: LedgerMessage) -> Option<LedgerMessage> {
     None
 }
 
-/// Offers another state under a header that was decided.
+/// Offers a snapshot of the wrong state under a correctly certified header.
 fn false_state(source: &Source, asked: LedgerMessage) -> Option<LedgerMessage> {
     let chunks = State::genesis(&source.mesh.genesis).chunks();
     match asked {
@@ -101,7 +101,7 @@ fn false_state(source: &Source, asked: LedgerMessage) -> Option<LedgerMessage> {
     }
 }
 
-/// The lagging replica, its host, and the others.
+/// The lagging replica, its host, and the serving peers.
 struct World {
     source: Source,
     habits: Vec<Habit>,
@@ -147,7 +147,7 @@ impl World {
         world
     }
 
-    /// As those who serve say it.
+    /// The status message of the serving peers.
     fn status(&self) -> LedgerMessage {
         LedgerMessage::Status { height: self.source.mesh.state.height(), tip: self.source.mesh.state.tip() }
     }
@@ -162,7 +162,7 @@ impl World {
                         self.inbox.push_back((place, answer));
                     }
                 }
-                // Who is told that the replica is behind says how far it is itself.
+                // Peers answer a lagging replica's status with their own.
                 Effect::Broadcast(LedgerMessage::Status { height, .. }) if height < self.source.mesh.state.height() => {
                     let status = self.status();
                     self.inbox.extend((0..self.habits.len()).map(|place| (place, status.clone())));
@@ -191,10 +191,10 @@ impl World {
         }
     }
 
-    /// One message, or else the next timer.
+    /// Delivers one message, or else fires the next timer. Returns false if there is neither.
     fn happen(&mut self) -> bool {
         if let Some((place, message)) = self.inbox.pop_front() {
-            // As it is on the wire.
+            // Encode and decode the message, as on the wire.
             let bytes = encode(&message).expect("within the limit");
             let message = decode(&bytes).expect("canonical");
             self.input(Input::Message { from: server(place), message });
@@ -251,7 +251,7 @@ fn who_serves_a_false_history_is_named_who_serves_none_is_not_and_the_others_ser
 fn what_was_decided_while_a_site_caught_up_is_fetched_too() {
     for (habit, archives) in [(archive as Habit, true), (pruned, false)] {
         let mut world = World::new(source(60, 10), &[habit], archives, None);
-        // All that it has heard is of the block before the last: the last was decided since, and nobody says more.
+        // The replica's only status is one block behind: the last block was decided since, and no further status follows.
         world.inbox.clear();
         world.inbox.push_back((0, LedgerMessage::Status { height: Height(59), tip: Hash::ZERO }));
         world.run();
@@ -287,7 +287,7 @@ fn an_archive_waits_for_the_blocks_instead() {
     world.run();
     assert_eq!((world.replica.state().height(), world.adopted.len()), (Height(0), 0));
     assert!(world.asked.iter().all(|(_, what)| *what != "snapshot-wanted"));
-    // One comes that has them.
+    // An archive that has the blocks connects.
     world.habits.push(archive);
     world.input(Input::Connected(server(2)));
     world.inbox.push_back((2, world.status()));
@@ -327,7 +327,7 @@ fn a_broken_download_goes_on_with_what_was_kept() {
 
 #[test]
 fn a_snapshot_from_before_the_votes_of_a_height_ends_them() {
-    // A validator in the middle of a height adopts a later state: what it had heard of that height is over.
+    // A validator in the middle of a height adopts a later state, and discards that height's votes.
     let mut world = World::new(source(60, 10), &[pruned], false, None);
     let mesh = world.source.mesh.state.mesh();
     let vote = vote(&world.source.mesh, 1, &mesh, 1);

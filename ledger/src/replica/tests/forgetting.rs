@@ -7,7 +7,7 @@ use super::*;
 use crate::harness::Chance;
 use crate::testing::done;
 
-/// Records under way in foul weather, while validators lose their disks one after the other and start with empty ones.
+/// Submits records on a faulty network, while validators lose their disks one after another and restart with empty ones.
 fn losses(seed: u64, told: bool) -> (Mesh, Network) {
     let (mut mesh, mut network) = network(4, Weather { crashes: 10, ..Weather::FOUL }, seed);
     let mut chance = Chance::new(seed);
@@ -28,7 +28,7 @@ fn losses(seed: u64, told: bool) -> (Mesh, Network) {
 #[test]
 fn validators_that_lost_their_disks_never_contradict_what_they_said() {
     for seed in 200..240 {
-        // The network itself asserts it.
+        // The test network asserts that no validator equivocates.
         losses(seed, true);
     }
 }
@@ -56,7 +56,7 @@ fn it_follows_and_votes_again_after_the_first_block_that_was_built_without_it() 
         next(&mut mesh, &mut network, 1);
         network.lose_disk(lost, true);
         network.start(lost);
-        // Beyond twice the clock bound: what is built from now on was built without it.
+        // Wait for more than twice the clock bound, so that later blocks were provably built after the loss.
         network.run(Millis(2 * mesh.genesis.clock_bound_ms + 100));
         assert_eq!(network.height(lost), Height(1), "it has fetched what there is");
         next(&mut mesh, &mut network, 2);
@@ -156,7 +156,7 @@ fn whose_word_of_how_far_it_is_was_lost_is_asked() {
     let mut mesh = Mesh::new();
     mesh.received(1);
     let mut replica = Replica::new(Config::new(key(1)), mesh.state.clone(), &[]).expect("an empty log");
-    // Each answers what it is asked, and says nothing by itself.
+    // The peers only answer requests, and send no status of their own.
     let mut hears = |now: &mut Time, inputs: Vec<Input>, answers: bool| {
         let mut inputs = VecDeque::from(inputs);
         for _ in 0..50 {
