@@ -9,8 +9,8 @@ use godwit_protocol::{Malformed, MeshId, Message, Millis, RecordId, Signed, Time
 use crate::record::{Record, SEQUENCE_WINDOW, VerifiedRecord, record_id};
 use crate::state::State;
 
-/// How long a record may wait for a block: longer than a few rounds of consensus without quorum, shorter than an operator's
-/// patience. What is still wanted is said again in a new record.
+/// How long a record may wait for a block: longer than a few rounds of consensus without quorum, shorter than an operator
+/// will wait. A message that is still needed is resubmitted in a new record.
 const LIFETIME: Millis = Millis(30_000);
 
 /// Sequences left out at a restart: records of the life before may still be on their way, and one sequence serves one

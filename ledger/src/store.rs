@@ -219,7 +219,7 @@ impl std::fmt::Debug for Disk {
 }
 
 impl Disk {
-    /// Opens the ledger in a folder, or founds it there, and gives the state after its last block.
+    /// Opens the ledger in a directory, or founds it there, and gives the state after its last block.
     ///
     /// # Errors
     /// [`StoreError`] says what is wrong, and what to do.

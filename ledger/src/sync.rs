@@ -20,7 +20,7 @@ use crate::block::{Committed, Height};
 use crate::replica::MAX_BLOCKS;
 
 /// How long a block that others have may still be on its way before it is asked for.
-const PATIENCE: Millis = Millis(50);
+const IN_FLIGHT_TIMEOUT: Millis = Millis(50);
 
 /// How long to wait for an answer before another site is asked: a batch of 4 MiB over an uplink of 16 Mbit/s takes 2 s.
 pub(crate) const ANSWER: Millis = Millis(4000);
@@ -235,7 +235,7 @@ impl CatchUp {
         let gap = self.gap(own);
         let free = gap.filter(|(from, _)| self.able(*from, now).next().is_some());
         let ask = match (gap, free) {
-            (Some(_), Some(_)) => Some(self.since.get_or_insert(now).after(PATIENCE)),
+            (Some(_), Some(_)) => Some(self.since.get_or_insert(now).after(IN_FLIGHT_TIMEOUT)),
             // Those who could be asked are left alone until then.
             (Some((from, _)), None) => {
                 let resting = self.peers.values().filter(|peer| peer.serves(from) && peer.resting > now);

@@ -172,11 +172,11 @@ impl Host {
     /// # Errors
     /// [`BadWal`] if the replica refuses its own write-ahead log.
     pub fn start(&mut self, now: Time, state: &State) -> Result<(), BadWal> {
-        let mut brain = Site::new(self.config.clone(), self.clock(now).0);
+        let mut site = Site::new(self.config.clone(), self.clock(now).0);
         self.running.clone_from(&self.installed);
         if let Some(capabilities) = &self.running {
-            brain = brain.with_capabilities(capabilities.clone());
-            brain = brain.with_coverage(self.coverage.clone()).with_mobility(Mobility::Predictive);
+            site = site.with_capabilities(capabilities.clone());
+            site = site.with_coverage(self.coverage.clone()).with_mobility(Mobility::Predictive);
         }
         let (forgot, archives) = (self.disk.forgot, self.retain.is_none());
         let config = replica::Config { forgot, archives, ..replica::Config::new(self.key.clone()) };
@@ -186,22 +186,22 @@ impl Host {
         let nonce = u64::from(self.life) << 32;
         let failover = Failover::new(self.key.clone(), self.clocks(now), nonce, state, self.protection.stored())
             .with_verdicts(self.protection.verdicts.values().cloned());
-        self.process = Some(Process { brain, replica, failover, author, timers: BTreeSet::new() });
+        self.process = Some(Process { brain: site, replica, failover, author, timers: BTreeSet::new() });
         Ok(())
     }
 
-    /// The brain recovers, once its replica knows all that it can have acted on; gives what it wants done first.
+    /// Recovers the site state machine once the replica is current, and returns its first effects.
     pub fn wake(&mut self, now: Time) -> Vec<Effect> {
         let may_wake = |process: &Process| !process.brain.is_awake() && process.replica.is_current();
-        // Asked after every step of the replica: the journal is read only when the brain needs it.
+        // Asked after every step of the replica: the journal is read only when the site state machine needs it.
         if !self.process.as_ref().is_some_and(may_wake) {
             return Vec::new();
         }
         let (clock, binding) = (self.clock(now), self.binding());
-        let Some(Process { brain, replica, .. }) = &mut self.process else { return Vec::new() };
+        let Some(Process { brain: site, replica, .. }) = &mut self.process else { return Vec::new() };
         let state = replica.state();
-        brain.recover_extensions(state.site_extensions());
-        brain.recover(clock, state.roles(), state.known(clock), state.open(), &binding)
+        site.recover_extensions(state.site_extensions());
+        site.recover(clock, state.roles(), state.known(clock), state.open(), &binding)
     }
 
     /// Whether it does not vote yet, or would not: its ledger was lost.

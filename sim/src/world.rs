@@ -121,7 +121,7 @@ struct Sent {
 
 /// What one process does next.
 enum Step {
-    Brain(site::Input),
+    Site(site::Input),
     Replica(replica::Input),
     Failover(godwit_ledger::failover::Input),
 }
@@ -294,9 +294,9 @@ impl World {
                 self.put(Millis(250), Happening::Tick(at));
                 self.expire(at)?;
                 for offer in self.taken(at) {
-                    self.brain(at, site::Input::Taken(offer))?;
+                    self.step_site(at, site::Input::Taken(offer))?;
                 }
-                self.brain(at, site::Input::Tick)?;
+                self.step_site(at, site::Input::Tick)?;
                 self.failover(at, godwit_ledger::failover::Input::Tick)
             }
             Happening::Measure(at) => {
@@ -305,14 +305,14 @@ impl World {
                 self.tidy_stores(at)?;
                 self.tend_protected(at)?;
                 let load = self.hosts[at].load();
-                self.brain(at, site::Input::Load(load))
+                self.step_site(at, site::Input::Load(load))
             }
             Happening::Hear(at, capacity) => {
-                self.brain(at, site::Input::Capacity((*capacity).clone()))?;
+                self.step_site(at, site::Input::Capacity((*capacity).clone()))?;
                 self.replica(at, replica::Input::Reach { site: capacity.author, height: capacity.body.height })
             }
             Happening::Told(from, at, word) => self.told(from, at, word),
-            Happening::Reported(at, report) => self.brain(at, site::Input::Report(*report)),
+            Happening::Reported(at, report) => self.step_site(at, site::Input::Report(*report)),
             Happening::Ledger(from, at, sent) => self.heard(from, at, sent),
             Happening::Gossiped(at, record) => self.gossiped(at, (*record).clone()),
             Happening::Timer(at, life, token) => self.rang(at, life, token),
@@ -320,7 +320,7 @@ impl World {
             Happening::Register(at, register) => self.register(at, register),
             Happening::Ends(at, container) => self.ends(at, container),
             Happening::Start(at) => self.start(at),
-            Happening::Wished(at, wish) => self.brain(at, site::Input::Operator(wish)),
+            Happening::Wished(at, wish) => self.step_site(at, site::Input::Operator(wish)),
             Happening::Press(at, base) => {
                 self.hosts[at].base = base;
                 Ok(())
@@ -346,7 +346,7 @@ impl World {
             Happening::Probe(at, retire) => self.probe(at, retire),
             Happening::Fate => self.fate(),
             Happening::Announced(at, announcement) => {
-                self.brain(at, site::Input::Announcement((*announcement).clone()))
+                self.step_site(at, site::Input::Announcement((*announcement).clone()))
             }
             Happening::Install(at) => self.install(at),
             Happening::Amend => self.amend(),

@@ -15,7 +15,7 @@ use godwit_sim::{Faults, Plan};
 static PLANTING: Mutex<()> = Mutex::new(());
 
 /// Seeds after which a bug counts as not caught.
-const PATIENCE: usize = 2_000;
+const MAX_SEEDS: usize = 2_000;
 
 /// Where the search starts: a seed that caught the bug. If a change to the simulator makes it miss, the search goes on from
 /// there, and the test prints the seed to put here.
@@ -49,7 +49,7 @@ fn every_planted_bug_is_caught() {
                 | Bug::DropFormerStandby
                 | Bug::EvictEarly
         );
-        let caught = (known_seed(bug)..).take(PATIENCE).find_map(|seed| {
+        let caught = (known_seed(bug)..).take(MAX_SEEDS).find_map(|seed| {
             let plan = if protected {
                 // Few other faults, which would delay a takeover until any lease has ended.
                 let faults = Faults { crash: 1, ..Faults::NONE };
@@ -70,7 +70,7 @@ fn every_planted_bug_is_caught() {
         let alone = run(&plan).violations.into_iter();
         broken.extend(alone.map(|violation| format!("{violation}\n  replay: godwit-sim {plan}")));
     }
-    assert!(missed.is_empty(), "not caught in {PATIENCE} seeds: {missed:?}");
+    assert!(missed.is_empty(), "not caught in {MAX_SEEDS} seeds: {missed:?}");
     assert!(broken.is_empty(), "without any bug planted: {}", broken.join("\n"));
 }
 
@@ -78,7 +78,7 @@ fn every_planted_bug_is_caught() {
 fn a_failing_run_is_made_smaller() {
     let _planting = PLANTING.lock().unwrap_or_else(PoisonError::into_inner);
     plant(Some(Bug::CrashThaws));
-    let mut plans = (0..).take(PATIENCE).map(|seed| Plan { sites: 7, containers: 6, ..Plan::new(seed, Faults::ALL) });
+    let mut plans = (0..).take(MAX_SEEDS).map(|seed| Plan { sites: 7, containers: 6, ..Plan::new(seed, Faults::ALL) });
     let plan = plans.find(|plan| !run(plan).violations.is_empty()).expect("the bug is caught");
     let (smaller, violation) = shrink(&plan, |_, _| ()).expect("the bug is caught");
     assert!(violation.contains("two copies"), "{violation}");

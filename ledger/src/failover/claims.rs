@@ -93,11 +93,11 @@ impl Claims {
             let watch = self.watches.entry(site);
             let watch = watch.or_insert(Watch { heard: (now.uptime, state.lease_time()), stalled: None });
             let (silence, duration) = (now.uptime.since(watch.heard.0).0, watch.heard.1.0);
-            let patience = if is_holder { duration * 3 / 4 } else { duration };
-            if state.suspicion(&site).is_some() || silence <= patience {
+            let timeout = if is_holder { duration * 3 / 4 } else { duration };
+            if state.suspicion(&site).is_some() || silence <= timeout {
                 continue;
             }
-            if silence > patience + state.lease_time().0 / 2 {
+            if silence > timeout + state.lease_time().0 / 2 {
                 watch.stalled = Some(now.uptime);
             }
             if !state.standing(&site).is_some_and(|its| its.has_refuted(&me, now.wall)) {

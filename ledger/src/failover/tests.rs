@@ -51,8 +51,8 @@ impl Bench {
     fn step(&mut self, at: u8, input: Input) {
         let mut queue = VecDeque::from([(at, input)]);
         while let Some((at, input)) = queue.pop_front() {
-            let (machine, brain) = &mut self.machines[usize::from(at)];
-            for effect in machine.step(self.now, &self.mesh.state, brain, input) {
+            let (machine, site_machine) = &mut self.machines[usize::from(at)];
+            for effect in machine.step(self.now, &self.mesh.state, site_machine, input) {
                 match effect {
                     Effect::Send(to, message) => {
                         let to = (0..4).find(|n| site(*n) == to && self.reaches(at, *n));

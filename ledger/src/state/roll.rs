@@ -23,7 +23,7 @@ impl State {
         self.seats.get(site)
     }
 
-    /// What each member may do. Who is suspended may do what an observer may: its vote is no matter of a site's brain.
+    /// Each member's role for the site state machine. A suspended validator counts as an observer: its vote is irrelevant there.
     #[must_use]
     pub fn roles(&self) -> BTreeMap<SiteId, Role> {
         let role = |m: &Member| if self.is_suspended(&m.site) { Role::Observer } else { m.role };

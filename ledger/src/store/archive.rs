@@ -19,7 +19,7 @@ pub struct Archive {
 }
 
 impl Archive {
-    /// Opens the ledger in a folder as it is now; nothing in it is believed.
+    /// Opens the ledger in a directory as it is now; nothing in it is believed.
     ///
     /// # Errors
     /// [`StoreError::Database`] if there is none, or none that can be read.

@@ -15,7 +15,7 @@ pub enum StoreError {
     /// Another process has it open.
     #[error("the ledger in {path} is in use by another process")]
     Locked {
-        /// Which folder.
+        /// The store's directory.
         path: PathBuf,
         /// What the database said.
         #[source]
@@ -26,7 +26,7 @@ pub enum StoreError {
     Database {
         /// What was tried.
         what: &'static str,
-        /// Which folder.
+        /// The store's directory.
         path: PathBuf,
         /// What it said.
         #[source]
@@ -35,7 +35,7 @@ pub enum StoreError {
     /// It is the ledger of another mesh.
     #[error("{path} holds the ledger of mesh {found}, not of {want}")]
     OtherMesh {
-        /// Which folder.
+        /// The store's directory.
         path: PathBuf,
         /// This genesis'.
         want: MeshId,
@@ -48,7 +48,7 @@ pub enum StoreError {
          this site fetch it again"
     )]
     Damaged {
-        /// Which folder.
+        /// The store's directory.
         path: PathBuf,
         /// Which part.
         what: String,
@@ -59,7 +59,7 @@ pub enum StoreError {
     /// Nothing is wrong with it, but this version of the program cannot go on from it.
     #[error("the ledger in {path} was written by a newer godwit: upgrade godwit")]
     OtherVersion {
-        /// Which folder.
+        /// The store's directory.
         path: PathBuf,
         /// Which version.
         #[source]

@@ -15,7 +15,7 @@ use crate::light::bundle::Bundle;
 use crate::light::certified_record::CertifiedRecord;
 use crate::light::validator_chain::ValidatorChain;
 
-/// An open database and its folder.
+/// An open database and its directory.
 #[derive(Clone, Copy)]
 pub(super) struct Tables<'a> {
     pub db: &'a DB,

@@ -59,8 +59,8 @@ fn check(store: &mut impl Store) {
 #[test]
 fn memory_and_disk_keep_the_same_promises() {
     check(&mut Memory::default());
-    let folder = tempfile::tempdir().expect("a folder");
-    check(&mut Disk::open(folder.path(), &Mesh::new().genesis).expect("founds").0);
+    let dir = tempfile::tempdir().expect("a folder");
+    check(&mut Disk::open(dir.path(), &Mesh::new().genesis).expect("founds").0);
 }
 
 #[test]
@@ -77,9 +77,9 @@ fn a_state_is_written_at_the_pace_of_the_blocks_and_at_the_latest_when_pruning_c
 
 #[test]
 fn the_pace_of_snapshots_goes_on_when_a_store_is_opened_again() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a folder");
     let mut mesh = Mesh::new();
-    let (mut store, _) = Disk::open(folder.path(), &mesh.genesis).expect("founds");
+    let (mut store, _) = Disk::open(dir.path(), &mesh.genesis).expect("founds");
     fill(&mut store, &mut mesh, u8::try_from(SNAPSHOT_EVERY).expect("few"));
     assert_eq!((store.pace.snapshot, store.pace.since), (mesh.state.encode().len(), 0));
     fill(&mut store, &mut mesh, 5);
@@ -87,27 +87,27 @@ fn the_pace_of_snapshots_goes_on_when_a_store_is_opened_again() {
     let blocks = mesh.chain[usize::try_from(SNAPSHOT_EVERY).expect("few")..].iter();
     assert_eq!(pace.since, blocks.map(|block| canonical(block).len()).sum::<usize>());
     drop(store);
-    assert_eq!(Disk::open(folder.path(), &mesh.genesis).expect("opens").0.pace, pace);
+    assert_eq!(Disk::open(dir.path(), &mesh.genesis).expect("opens").0.pace, pace);
 }
 
 #[test]
 fn a_store_that_is_opened_again_leads_to_the_same_state() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a folder");
     let mut mesh = Mesh::new();
     for count in [0, 3, 70] {
-        let (mut store, state) = Disk::open(folder.path(), &mesh.genesis).expect("opens");
+        let (mut store, state) = Disk::open(dir.path(), &mesh.genesis).expect("opens");
         assert_eq!((state.root(), state.tip()), (mesh.state.root(), mesh.state.tip()));
         fill(&mut store, &mut mesh, count);
     }
-    let (store, state) = Disk::open(folder.path(), &mesh.genesis).expect("opens");
+    let (store, state) = Disk::open(dir.path(), &mesh.genesis).expect("opens");
     assert_eq!((store.height(), state.root()), (Height(73), mesh.state.root()));
 }
 
 #[test]
 fn a_block_that_changes_more_than_an_entry_holds_is_stored_all_the_same() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a folder");
     let mut mesh = Mesh::new();
-    let (mut store, _) = Disk::open(folder.path(), &mesh.genesis).expect("founds");
+    let (mut store, _) = Disk::open(dir.path(), &mesh.genesis).expect("founds");
     let record = mesh.sign(0, Message::Register(register(1)));
     let records = vec![mesh.id(&record)];
     mesh.commit(vec![record]);
@@ -118,14 +118,14 @@ fn a_block_that_changes_more_than_an_entry_holds_is_stored_all_the_same() {
     store.commit(&Commit { committed, state: mesh.state.clone(), events, records }).expect("commits");
     assert_eq!(store.events(Height(1)).expect("reads"), []);
     drop(store);
-    assert_eq!(Disk::open(folder.path(), &mesh.genesis).expect("opens").0.height(), Height(1));
+    assert_eq!(Disk::open(dir.path(), &mesh.genesis).expect("opens").0.height(), Height(1));
 }
 
 #[test]
 fn a_record_is_found_by_the_beginning_of_its_id_and_can_be_proved() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a folder");
     let mut mesh = Mesh::new();
-    let (mut store, _) = Disk::open(folder.path(), &mesh.genesis).expect("founds");
+    let (mut store, _) = Disk::open(dir.path(), &mesh.genesis).expect("founds");
     fill(&mut store, &mut mesh, 3);
     let change = mesh.membership(0, Change::Put(member(4, Role::Validator)), &[0, 1, 2]);
     let joined = say(&mut store, &mut mesh, change);
@@ -152,7 +152,7 @@ fn a_record_is_found_by_the_beginning_of_its_id_and_can_be_proved() {
         store.raw(Height(2), 3).expect("reads").iter().map(|bytes| decode(bytes).expect("a block")).collect();
     assert_eq!(raw, mesh.chain[1..4]);
     drop(store);
-    let archive = Archive::open(folder.path()).expect("opens");
+    let archive = Archive::open(dir.path()).expect("opens");
     assert_eq!(archive.find(&last.to_string()[..16], 9).expect("reads"), [last]);
     let bundle = archive.prove(&mesh.genesis, &last).expect("reads").expect("is there");
     assert_eq!(bundle.check().expect("holds").changes, 1);
@@ -161,35 +161,35 @@ fn a_record_is_found_by_the_beginning_of_its_id_and_can_be_proved() {
 
 #[test]
 fn a_second_process_and_another_mesh_are_turned_away_by_name() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a folder");
     let mesh = Mesh::new();
-    let first = Disk::open(folder.path(), &mesh.genesis).expect("founds");
-    assert!(matches!(Disk::open(folder.path(), &mesh.genesis), Err(StoreError::Locked { .. })));
+    let first = Disk::open(dir.path(), &mesh.genesis).expect("founds");
+    assert!(matches!(Disk::open(dir.path(), &mesh.genesis), Err(StoreError::Locked { .. })));
     drop(first);
     let mut other = mesh.genesis.clone();
     other.clock_bound_ms += 1;
-    assert!(matches!(Disk::open(folder.path(), &other), Err(StoreError::OtherMesh { .. })));
+    assert!(matches!(Disk::open(dir.path(), &other), Err(StoreError::OtherMesh { .. })));
 }
 
 #[test]
 fn a_block_that_was_changed_on_disk_is_found_when_the_store_is_opened() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a folder");
     let mut mesh = Mesh::new();
-    let (mut store, _) = Disk::open(folder.path(), &mesh.genesis).expect("founds");
+    let (mut store, _) = Disk::open(dir.path(), &mesh.genesis).expect("founds");
     fill(&mut store, &mut mesh, 3);
     let mut bent = mesh.chain[1].clone();
     bent.block.records = List::default();
     store.db.put_cf(store.column(BLOCKS), 2_u64.to_be_bytes(), canonical(&bent)).expect("puts");
     drop(store);
-    let refused = Disk::open(folder.path(), &mesh.genesis).expect_err("damaged");
+    let refused = Disk::open(dir.path(), &mesh.genesis).expect_err("damaged");
     assert!(matches!(&refused, StoreError::Damaged { what, .. } if what == "block 2"), "{refused}");
 }
 
 #[test]
 fn what_another_version_wrote_is_no_loss_that_a_rebuild_would_mend() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a folder");
     let mut mesh = Mesh::new();
-    let (mut store, _) = Disk::open(folder.path(), &mesh.genesis).expect("founds");
+    let (mut store, _) = Disk::open(dir.path(), &mesh.genesis).expect("founds");
     fill(&mut store, &mut mesh, 1);
     drop(store);
     let mut ruled = mesh.chain[0].clone();
@@ -197,20 +197,20 @@ fn what_another_version_wrote_is_no_loss_that_a_rebuild_would_mend() {
     let mut encoded = canonical(&mesh.chain[0]);
     encoded[0] += 1;
     for block in [canonical(&ruled), encoded] {
-        let db = open(folder.path()).expect("opens");
+        let db = open(dir.path()).expect("opens");
         let blocks = db.cf_handle(BLOCKS).expect("a column");
         db.put_cf(blocks, 1_u64.to_be_bytes(), block).expect("puts");
         drop(db);
-        let refused = Disk::open(folder.path(), &mesh.genesis).expect_err("another version's");
+        let refused = Disk::open(dir.path(), &mesh.genesis).expect_err("another version's");
         assert!(matches!(refused, StoreError::OtherVersion { .. }) && !refused.is_loss(), "{refused}");
     }
 }
 
 #[test]
 fn the_schema_rises_with_the_upgrade_and_the_first_release_then_sees_another_version() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a folder");
     let mut mesh = Mesh::new();
-    let (mut store, _) = Disk::open(folder.path(), &mesh.genesis).expect("founds");
+    let (mut store, _) = Disk::open(dir.path(), &mesh.genesis).expect("founds");
     fill(&mut store, &mut mesh, 1);
     // The first thing that the first release does with a store.
     let read_mesh = |store: &Disk| store.read::<MeshId>(META, MESH, "its mesh");
@@ -222,19 +222,19 @@ fn the_schema_rises_with_the_upgrade_and_the_first_release_then_sees_another_ver
     assert_eq!(store.tables().schema().ok(), Some(2));
     assert!(matches!(read_mesh(&store), Err(StoreError::OtherVersion { .. })));
     drop(store);
-    let (_, state) = Disk::open(folder.path(), &mesh.genesis).expect("opens");
+    let (_, state) = Disk::open(dir.path(), &mesh.genesis).expect("opens");
     assert_eq!((state.rules(), state.root()), (2, mesh.state.root()));
 }
 
 #[test]
 fn a_store_of_a_newer_schema_with_more_columns_asks_for_an_upgrade() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a folder");
     let mesh = Mesh::new();
-    let (mut store, _) = Disk::open(folder.path(), &mesh.genesis).expect("founds");
+    let (mut store, _) = Disk::open(dir.path(), &mesh.genesis).expect("founds");
     Arc::get_mut(&mut store.db).expect("not shared").create_cf("later", &Options::default()).expect("a column");
     store.db.put_cf(store.column(META), schema::SCHEMA, canonical(&(NEWEST_SCHEMA + 1))).expect("puts");
     drop(store);
-    for refused in [Disk::open(folder.path(), &mesh.genesis).err(), Archive::open(folder.path()).err()] {
+    for refused in [Disk::open(dir.path(), &mesh.genesis).err(), Archive::open(dir.path()).err()] {
         let refused = refused.expect("too new");
         assert!(!refused.is_loss() && refused.to_string().ends_with("upgrade godwit"), "{refused}");
     }
@@ -270,8 +270,8 @@ fn promote(store: &mut Disk, mesh: &mut Mesh) {
     store.commit(&Commit { committed, state: mesh.state.clone(), events, records }).expect("commits");
 }
 
-fn opened(folder: &Path, mesh: &Mesh) -> (Disk, State) {
-    Disk::open(folder, &mesh.genesis).expect("opens")
+fn opened(dir: &Path, mesh: &Mesh) -> (Disk, State) {
+    Disk::open(dir, &mesh.genesis).expect("opens")
 }
 
 #[test]
@@ -331,9 +331,9 @@ fn a_snapshot_is_offered_chunk_by_chunk_and_a_store_that_adopts_it_begins_there(
 
 #[test]
 fn old_blocks_are_deleted_in_steps_and_never_those_that_are_needed() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a folder");
     let mut mesh = Mesh::new();
-    let (mut store, _) = opened(folder.path(), &mesh);
+    let (mut store, _) = opened(dir.path(), &mesh);
     promote(&mut store, &mut mesh);
     fill_fast(&mut store, &mut mesh, MIN_RETAINED + 39);
     let mesh_id = mesh.state.mesh();
@@ -354,6 +354,6 @@ fn old_blocks_are_deleted_in_steps_and_never_those_that_are_needed() {
     assert_eq!(store.answer(Height(40), 1).expect("reads"), LedgerMessage::Pruned { base: Height(41) });
     assert!(matches!(store.answer(Height(41), 1).expect("reads"), LedgerMessage::Blocks(blocks) if blocks.len() == 1));
     drop(store);
-    let (store, state) = opened(folder.path(), &mesh);
+    let (store, state) = opened(dir.path(), &mesh);
     assert_eq!((state.root(), store.base()), (mesh.state.root(), Height(41)));
 }

@@ -63,7 +63,7 @@ pub trait Byzantine: fmt::Debug + Send {
         vec![message]
     }
 
-    /// What it does instead of one effect of the brain.
+    /// The faulty site's replacement for one effect of its site state machine.
     fn obey(&mut self, _: &mut Scene<'_>, effect: Effect) -> Vec<Effect> {
         vec![effect]
     }

@@ -48,7 +48,7 @@ impl World {
             }
             let Task { offer, action, .. } = asked.task;
             let settled = site::Input::Outcome { offer, action, outcome: Outcome::Settled };
-            return if asked.life == self.hosts[at].life { self.brain(at, settled) } else { Ok(()) };
+            return if asked.life == self.hosts[at].life { self.step_site(at, settled) } else { Ok(()) };
         }
         if self.lacks_lease(at, &asked.task) {
             let host = &mut self.hosts[at];
@@ -101,7 +101,7 @@ impl World {
             self.mark(Mark::SourceLostWhenWhole);
         }
         if asked.life == self.hosts[at].life {
-            self.brain(at, site::Input::Outcome { offer, action, outcome })?;
+            self.step_site(at, site::Input::Outcome { offer, action, outcome })?;
         }
         Ok(())
     }

@@ -63,7 +63,7 @@ impl World {
         let clock = self.hosts[at].clock(self.now);
         let Some(process) = &mut self.hosts[at].process else { return Ok(()) };
         let expired = process.author.expire(clock, CLOCK_BOUND);
-        let queue = expired.into_iter().map(|(_, message)| Step::Brain(site::Input::Refused(message)));
+        let queue = expired.into_iter().map(|(_, message)| Step::Site(site::Input::Refused(message)));
         self.drain(at, queue.collect())
     }
 
@@ -99,7 +99,7 @@ impl World {
         {
             let (source, expires) = (record.author, record.body.expires);
             let (offer, body, attributes) = (id.into(), body.clone(), record.body.message.attributes().clone());
-            queue.push_back(Step::Brain(site::Input::HeardTagged { offer, source, body, attributes, expires }));
+            queue.push_back(Step::Site(site::Input::HeardTagged { offer, source, body, attributes, expires }));
         }
         queue.push_back(Step::Replica(replica::Input::Record(record)));
         self.drain(at, queue)
@@ -181,7 +181,7 @@ impl World {
                 if let Some(message) = settled {
                     self.mark_refusal(&message, &why);
                     self.say(|| format!("         site {at}: {} refused: {why}", message.name()));
-                    queue.push_back(Step::Brain(site::Input::Refused(message)));
+                    queue.push_back(Step::Site(site::Input::Refused(message)));
                 }
             }
             Effect::Gossip(record) => {
@@ -275,7 +275,7 @@ impl World {
         self.time_awards(at, &commit.events);
         if acts {
             let time = commit.committed.block.header.time;
-            queue.extend(commit.events.into_iter().map(|event| Step::Brain(site::Input::Ledger { time, event })));
+            queue.extend(commit.events.into_iter().map(|event| Step::Site(site::Input::Ledger { time, event })));
             queue.push_back(Step::Failover(godwit_ledger::failover::Input::Tick));
         }
         Ok(())
@@ -294,7 +294,7 @@ impl World {
         }
     }
 
-    /// A site goes on from a state that it has fetched: its brain has missed what led there, so the process begins anew.
+    /// Adopts a fetched snapshot. The site state machine has missed the events before it, so the process restarts.
     fn adopt(&mut self, at: usize, adopted: &Adopted) -> Result<(), Violation> {
         let height = adopted.state.height();
         if height > self.witness.height() || self.witness.state_at(height).root() != adopted.state.root() {

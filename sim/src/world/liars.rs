@@ -14,7 +14,7 @@ impl World {
         self.at_it(at, |liar, scene| liar.say(scene, to, message.clone()))
     }
 
-    /// What a site does instead of one effect of its brain.
+    /// A faulty site's replacement for one effect of its site state machine.
     pub(super) fn bend(&mut self, at: usize, effect: Effect) -> Vec<Effect> {
         if !self.hosts[at].lies {
             return vec![effect];

@@ -121,8 +121,8 @@ impl World {
         copies.into_iter().try_for_each(|container| one_copy(&self.hosts, container))
     }
 
-    pub(super) fn brain(&mut self, at: usize, input: site::Input) -> Result<(), Violation> {
-        self.drain(at, VecDeque::from([Step::Brain(input)]))
+    pub(super) fn step_site(&mut self, at: usize, input: site::Input) -> Result<(), Violation> {
+        self.drain(at, VecDeque::from([Step::Site(input)]))
     }
 
     pub(super) fn replica(&mut self, at: usize, input: replica::Input) -> Result<(), Violation> {
@@ -132,13 +132,13 @@ impl World {
     /// Goes on until the site has nothing more to do, or dies.
     pub(super) fn drain(&mut self, at: usize, mut queue: VecDeque<Step>) -> Result<(), Violation> {
         while let Some(step) = queue.pop_front() {
-            if let Step::Brain(input) = &step {
+            if let Step::Site(input) = &step {
                 self.witness_client(at, input);
             }
             let clock = self.hosts[at].clock(self.now);
             let Some(process) = &mut self.hosts[at].process else { return Ok(()) };
             match step {
-                Step::Brain(input) => {
+                Step::Site(input) => {
                     let effects = process.brain.step(clock, input);
                     self.obey(at, effects, &mut queue)?;
                 }
@@ -153,7 +153,7 @@ impl World {
         Ok(())
     }
 
-    /// The brain recovers as soon as it may.
+    /// Recovers the site state machine as soon as the replica is current.
     fn wake(&mut self, at: usize, queue: &mut VecDeque<Step>) -> Result<(), Violation> {
         let effects = self.hosts[at].wake(self.now);
         self.obey(at, effects, queue)
@@ -178,7 +178,7 @@ impl World {
         Ok(dies)
     }
 
-    /// Does what the brain wants, in order.
+    /// Performs the site state machine's effects, in order.
     fn obey(&mut self, at: usize, effects: Vec<Effect>, queue: &mut VecDeque<Step>) -> Result<(), Violation> {
         for effect in effects {
             for effect in self.bend(at, effect) {
@@ -255,17 +255,17 @@ impl World {
                     if auction.is_some_and(|auction| auction.attempt > yielded.body.attempt) {
                         self.mark(Mark::StaleYield);
                     }
-                    self.brain(at, site::Input::Yielded(yielded))
+                    self.step_site(at, site::Input::Yielded(yielded))
                 }
                 Err(forged) => Err(Violation(format!("a yield of site {from}: {forged}"))),
             },
             DirectMessage::Report(signed) => match signed.verify(&self.mesh) {
-                Ok(report) => self.brain(at, site::Input::Report(report)),
+                Ok(report) => self.step_site(at, site::Input::Report(report)),
                 Err(forged) => Err(Violation(format!("a report forwarded by site {from}: {forged}"))),
             },
             DirectMessage::Preparing { offer, attempt } => {
                 let from = self.hosts[from].id;
-                self.brain(at, site::Input::Preparing { from, offer, attempt })
+                self.step_site(at, site::Input::Preparing { from, offer, attempt })
             }
             DirectMessage::Attachment(_) | DirectMessage::Fix(_) => self.told_of_vehicle(from, at, word),
             DirectMessage::ImageWanted { .. } => Ok(()),

@@ -188,7 +188,10 @@ impl World {
             DirectMessage::Fix(signed) => signed.verify(&self.mesh).map(site::Input::Fix),
             _ => return Ok(()),
         };
-        self.brain(at, input.map_err(|forged| Violation(format!("a vehicle's message from site {from}: {forged}")))?)
+        self.step_site(
+            at,
+            input.map_err(|forged| Violation(format!("a vehicle's message from site {from}: {forged}")))?,
+        )
     }
 
     fn state_of(&self, at: usize) -> &State {
