@@ -31,7 +31,7 @@ fn main() {
 fn measure(megabytes: usize, rounds: usize) {
     let mut container = Container::start(megabytes);
     let [mut dump, mut lazy, mut abort, mut commit, mut hold, mut release] = [const { Vec::new() }; 6];
-    // As a site has it: CRIU is in namespaces of the container already, at the target in those of who holds its place.
+    // As at a site, CRIU starts inside the container's namespaces for a dump, and inside the holder's for a restore.
     let mut holder = Command::new("unshare").args(["--uts", "--ipc", "sleep", "infinity"]).spawn().unwrap();
     let criu = |of: u32| {
         let shared = ["uts", "ipc"].map(|name| format!("/proc/{of}/ns/{name}"));
@@ -75,7 +75,7 @@ fn measure(megabytes: usize, rounds: usize) {
     }
 }
 
-/// What was started ahead of time is ready, as it would be.
+/// Lets CRIU finish starting before the timed step, as it would have in a handoff.
 fn settle() {
     std::thread::sleep(Duration::from_millis(30));
 }

@@ -22,13 +22,13 @@ fn main() -> Result<(), Error> {
     println!("| --- | --- | --- | --- | --- | --- | --- | --- | --- |");
     for (megabytes, huge) in [(256, false), (1024, false), (256, true), (1024, true)] {
         let memory = Memory::new(megabytes << 20, huge);
-        // SAFETY: this program has one thread, so that the child may do anything.
+        // SAFETY: this program is single-threaded, so the child is not limited to async-signal-safe calls.
         let child = match unsafe { fork() }.expect("fork") {
             ForkResult::Child => memory.write_forever(),
             ForkResult::Parent { child } => child,
         };
         drop(memory);
-        // Until it has pages of its own.
+        // Wait until the child has filled its memory.
         std::thread::sleep(Duration::from_millis(megabytes as u64 * 2 + 200));
         let mut samples: [Vec<Duration>; 6] = Default::default();
         let mut pages = Vec::new();
@@ -86,7 +86,7 @@ impl Memory {
     fn new(bytes: usize, huge: bool) -> Self {
         use nix::sys::mman::{MapFlags, MmapAdvise, ProtFlags, mmap_anonymous};
         let length = bytes.try_into().expect("not empty");
-        // SAFETY: a new mapping, used through this value alone.
+        // SAFETY: the kernel chooses the address, so no existing mapping is replaced.
         let at = unsafe {
             mmap_anonymous(None, length, ProtFlags::PROT_READ | ProtFlags::PROT_WRITE, MapFlags::MAP_PRIVATE)
         };
@@ -97,9 +97,9 @@ impl Memory {
     /// Fills the memory, then writes a page of it each millisecond.
     fn write_forever(&self) -> ! {
         let Self(advice, at, bytes) = *self;
-        // SAFETY: the mapping is ours, and advice on the size of its pages does not change what it holds.
+        // SAFETY: `self` owns the whole range, and huge page advice does not change its content.
         unsafe { nix::sys::mman::madvise(at, bytes, advice) }.expect("madvise");
-        // SAFETY: the mapping is `bytes` long, writable, and nobody else uses it in this process.
+        // SAFETY: the mapping is `bytes` long, zeroed and writable, and this slice is the only reference to it.
         let memory = unsafe { std::slice::from_raw_parts_mut(at.as_ptr().cast::<u8>(), bytes) };
         let page = usize::try_from(page_size()).expect("small");
         memory.iter_mut().step_by(page).for_each(|byte| *byte = 1);
@@ -113,7 +113,7 @@ impl Memory {
 
 impl Drop for Memory {
     fn drop(&mut self) {
-        // SAFETY: the mapping is ours and not used any more.
+        // SAFETY: `self` owns the mapping, and no reference to it outlives `self`.
         unsafe { nix::sys::mman::munmap(self.1, self.2) }.expect("munmap");
     }
 }

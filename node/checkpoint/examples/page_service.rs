@@ -28,7 +28,7 @@ const PID: i32 = 1;
 const BASE: u64 = 0x10_0000_0000;
 const PAGE: usize = 4096;
 const PAGES: usize = 65_536;
-/// Each fault far from all others, so that no push brings the page.
+/// The number of timed faults. They lie far apart, so that serving one does not bring the page of another.
 const FAULTS: usize = 200;
 
 type Failure = Box<dyn std::error::Error>;
@@ -50,7 +50,7 @@ fn main() -> Result<(), Failure> {
     }
 }
 
-/// Medians of five.
+/// Prints the median throughput of five runs.
 fn throughput(connection: &str, stored: bool) -> Result<(), Failure> {
     let mut source = start(&["source"])?;
     let mut store = MemoryStore::default();
@@ -109,7 +109,7 @@ fn serve(source: &Child, connection: &str, store: MemoryStore) -> Result<(tempfi
     let service = Service::start(Options {
         images: dir.path().to_owned(),
         guard: control,
-        // No guard dies here.
+        // The guard never dies here, so it needs no replacement.
         regard: Box::new(|| Err(io::ErrorKind::Unsupported.into())),
         lost: dir.path().join("lost"),
         store: Box::new(store),
@@ -161,7 +161,7 @@ fn page(index: usize) -> [u8; PAGE] {
 
 fn map() -> Result<(), Failure> {
     let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_FIXED_NOREPLACE;
-    // SAFETY: maps fresh memory where nothing is.
+    // SAFETY: `MAP_FIXED_NOREPLACE` fails rather than replace an existing mapping.
     let at = unsafe { libc::mmap(BASE as *mut _, PAGES * PAGE, libc::PROT_READ | libc::PROT_WRITE, flags, -1, 0) };
     if at as u64 == BASE { Ok(()) } else { Err("the addresses are taken".into()) }
 }
@@ -169,7 +169,7 @@ fn map() -> Result<(), Failure> {
 fn source() -> Result<(), Failure> {
     map()?;
     for index in 0..PAGES {
-        // SAFETY: inside what was just mapped.
+        // SAFETY: `index < PAGES`, so the page lies in the writable mapping from `map`, to which no reference exists.
         unsafe { std::ptr::write((BASE as usize + index * PAGE) as *mut [u8; PAGE], page(index)) };
     }
     println!("ready");
@@ -178,25 +178,25 @@ fn source() -> Result<(), Failure> {
 }
 
 mod ioctl {
-    /// `struct uffdio_api`, `struct uffdio_register`.
+    /// The layout of `struct uffdio_api` (3 words) and `struct uffdio_register` (4 words).
     type Words<const N: usize> = [u64; N];
     nix::ioctl_readwrite!(api, 0xaa, 0x3f, Words<3>);
     nix::ioctl_readwrite!(register, 0xaa, 0x00, Words<4>);
 }
 
-/// With `faults`, it measures them before it says that restore has ended: until then nothing is pushed.
+/// Imitates a restored task. With `faults`, times page faults before it reports the end of the restore, which starts the push.
 fn task(socket: &Path, faults: bool) -> Result<(), Failure> {
     map()?;
-    // SAFETY: takes flags alone.
+    // SAFETY: userfaultfd(2) takes only flags and accesses no memory of this process.
     let raw = unsafe { libc::syscall(libc::SYS_userfaultfd, libc::O_CLOEXEC | libc::O_NONBLOCK) };
     nix::errno::Errno::result(raw)?;
-    // SAFETY: just made, for us.
+    // SAFETY: the call succeeded, so `raw` is a new descriptor with no other owner.
     let uffd = unsafe { OwnedFd::from_raw_fd(i32::try_from(raw)?) };
     let mut api = [0xaa, 1 << 1 | 1 << 2 | 1 << 3 | 1 << 6, 0];
-    // SAFETY: the kernel writes to `api` alone.
+    // SAFETY: `api` has the layout of `struct uffdio_api`, and outlives the call.
     unsafe { ioctl::api(uffd.as_raw_fd(), &raw mut api) }?;
     let mut register = [BASE, (PAGES * PAGE) as u64, 1, 0];
-    // SAFETY: has the kernel watch memory that only `measure` reads; it writes to `register` alone.
+    // SAFETY: `register` has the layout of `struct uffdio_register`, and no reference into the registered range exists.
     unsafe { ioctl::register(uffd.as_raw_fd(), &raw mut register) }?;
     let mut stream = UnixStream::connect(socket)?;
     stream.write_all(&PID.to_ne_bytes())?;
@@ -221,7 +221,7 @@ fn measure() {
     std::thread::sleep(Duration::from_millis(200));
     let fault = |index: usize| {
         let started = Instant::now();
-        // SAFETY: inside what is mapped; nobody writes there but the kernel, before the read goes on.
+        // SAFETY: the address is page-aligned and inside the mapping; the kernel fills the page before the read completes.
         unsafe { std::ptr::read_volatile((BASE as usize + index * (PAGES / FAULTS) * PAGE) as *const u64) };
         started.elapsed()
     };
@@ -230,7 +230,7 @@ fn measure() {
     println!("median {:?}, 95 of 100 within {:?}", times[FAULTS / 2], times[FAULTS * 95 / 100]);
 }
 
-/// The images as CRIU 4.2 writes them, of the fields that matter.
+/// Writes minimal images in the format of CRIU 4.2, with only the fields that the page service reads.
 fn write_images(dir: &Path) -> io::Result<()> {
     let (pages, end) = (PAGES as u64, BASE + (PAGES * PAGE) as u64);
     let field = |tag: u8, value: u64| [vec![tag << 3], varint(value)].concat();

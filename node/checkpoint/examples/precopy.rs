@@ -15,7 +15,7 @@ use nix::unistd::{ForkResult, Pid, fork};
 
 const RUNS: usize = 7;
 const PAGE: usize = 4096;
-/// 10 MB/s.
+/// The child's write rate, which equals 10 MB/s.
 const PAGES_PER_MS: f64 = 2.44;
 
 type Failure = Box<dyn std::error::Error>;
@@ -58,7 +58,7 @@ fn measure(child: Pid) -> Result<[f64; 8], Failure> {
     sender.wait(Duration::from_secs(120));
     let converged = begun.elapsed();
     let (sending, receiving) = (processor_ms("precopy-send")?, processor_ms("precopy-receive")?);
-    // As long as it may take until the other sites have agreed.
+    // Simulate the wait for consensus before the freeze.
     std::thread::sleep(Duration::from_millis(300));
     let progress = sender.progress();
     sender.pause();
@@ -82,7 +82,7 @@ fn megabytes(bytes: u64) -> f64 {
     bytes as f64 / 1e6
 }
 
-/// What a thread of this process took of a processor's time.
+/// The CPU time of this process's thread with that name, in milliseconds.
 fn processor_ms(name: &str) -> Result<f64, Failure> {
     for thread in std::fs::read_dir("/proc/self/task")? {
         let path = thread?.path();
@@ -94,7 +94,7 @@ fn processor_ms(name: &str) -> Result<f64, Failure> {
     Err("there is no such thread".into())
 }
 
-/// Anonymous memory.
+/// A process's resident anonymous memory, in MB.
 fn resident(pid: Pid) -> Result<f64, Failure> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).ok_or("no such line")?;
@@ -102,10 +102,10 @@ fn resident(pid: Pid) -> Result<f64, Failure> {
     Ok(megabytes(kilobytes << 10))
 }
 
-/// Starts a child with so much memory, and waits until it has filled it.
+/// Forks a child with `bytes` of memory, and waits until the child has filled it.
 fn start(bytes: usize, writes: bool) -> Result<Pid, Failure> {
     let (ready, filled) = nix::unistd::pipe()?;
-    // SAFETY: this program has one thread now, so that the child may do anything.
+    // SAFETY: this program is single-threaded between measurements, so the child is not limited to async-signal-safe calls.
     match unsafe { fork() }? {
         ForkResult::Child => {
             let memory = fill(bytes);
@@ -122,7 +122,7 @@ fn start(bytes: usize, writes: bool) -> Result<Pid, Failure> {
 fn fill(bytes: usize) -> &'static mut [u8] {
     let flags = (ProtFlags::PROT_READ | ProtFlags::PROT_WRITE, MapFlags::MAP_PRIVATE);
     let length = bytes.try_into().expect("not empty");
-    // SAFETY: a new mapping, used through this slice alone, for as long as the process lives.
+    // SAFETY: the new mapping is `bytes` long, zeroed, writable and never unmapped, and this slice is its only reference.
     let memory = unsafe {
         let at = mmap_anonymous(None, length, flags.0, flags.1).expect("mmap");
         std::slice::from_raw_parts_mut(at.as_ptr().cast::<u8>(), bytes)

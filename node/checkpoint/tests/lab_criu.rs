@@ -30,7 +30,7 @@ use rustix::process::pidfd_send_signal;
 
 const SOCKET: &str = "/tmp/holder.sock";
 const CONTROL: &str = "/tmp/pages.sock";
-/// When it is there, this program in CRIU's role is an older one.
+/// A marker file that makes this program's fake CRIU report an old version.
 const OLD: &str = "/tmp/old";
 
 const TESTS: &[(&str, fn())] = &[
@@ -100,7 +100,7 @@ fn the_lab_has_a_criu_that_is_new_enough() {
     assert!(criu().version(soon()).unwrap() >= MIN_VERSION);
 }
 
-/// In each of the places where CRIU looks for them.
+/// Puts an invalid option into CRIU's default configuration file and into `CRIU_CONFIG_FILE`.
 fn options_of_the_machine_do_not_change_what_criu_does() {
     for file in [Path::new("/etc/criu/default.conf"), Path::new(common::CRIU_CONFIG)] {
         std::fs::create_dir_all(file.parent().unwrap()).unwrap();
@@ -132,7 +132,7 @@ fn a_program_that_is_no_criu_is_ended() {
     assert!(find("program swrk").is_empty());
 }
 
-/// An older version, as 4.1.1 tells it, or one that never says anything.
+/// A fake CRIU: reports version 4.1.1 if `OLD` exists, and otherwise never answers.
 fn another_criu(socket: i32) {
     let version = b"\x08\x0a\x10\x01\x52\x06\x08\x04\x10\x01\x20\x01";
     if Path::new(OLD).exists() {
@@ -219,7 +219,7 @@ fn a_cancelled_restore_leaves_nothing() {
     assert_eq!(container.report(), Report { served: 2, wrong: 0 });
 }
 
-/// Wherever in the restore the deadline falls, and when CRIU hangs then.
+/// Lets the deadline fall at several points of the restore, with a running and with a hung CRIU.
 fn a_restore_at_its_deadline_leaves_nothing() {
     let mut container = Container::start(1);
     criu().dumper().unwrap().dump(&container.dump(false), soon()).unwrap().commit(soon()).unwrap();
@@ -248,7 +248,8 @@ fn a_restore_at_its_deadline_leaves_nothing() {
     assert_eq!(container.report(), Report { served: 2, wrong: 0 });
 }
 
-/// Wherever in the restore: what was begun holds CRIU's socket, and would be waited for until the deadline.
+/// Kills CRIU at several points of the restore. Partly restored tasks keep its socket open, which must not delay the error until
+/// the deadline.
 fn a_restore_whose_criu_is_killed_ends_at_once() {
     let mut container = Container::start(1);
     criu().dumper().unwrap().dump(&container.dump(false), soon()).unwrap().commit(soon()).unwrap();
@@ -264,7 +265,7 @@ fn a_restore_whose_criu_is_killed_ends_at_once() {
             Err(Error::Gone { .. }) => killed += 1,
             Err(error) => panic!("{error}"),
         }
-        // This is the first process here: what has lost its parent is its child.
+        // This process is the lab's init, so the orphaned tasks are its children.
         for left in Tree::of(std::process::id()).unwrap().pids().skip(1) {
             let _ = kill(pid(left), Signal::SIGKILL);
         }
@@ -282,7 +283,7 @@ fn a_restore_without_images_ends_with_whoever_began_it() {
     until("CRIU is gone", || find("criu swrk").is_empty().then_some(()));
 }
 
-/// A restore that asks for AppArmor fails, for there is none, and leaves images like those of a host that has it.
+/// The lab has no AppArmor, so a restore that asks for it fails, but leaves images like those of an AppArmor host.
 fn what_apparmor_has_confined_is_restored() {
     let mut container = Container::start(1);
     criu().dumper().unwrap().dump(&container.dump(false), soon()).unwrap().commit(soon()).unwrap();
@@ -293,7 +294,7 @@ fn what_apparmor_has_confined_is_restored() {
     let awaiting = criu().worker(inherit("site")).unwrap().await_images(&wants).unwrap();
     awaiting.restore(&free.images, None, soon()).unwrap_err();
     let mut inventory = std::fs::read(free.images.join("inventory.img")).unwrap();
-    // Field 6 says which module it was, and the last one counts. Before all fields comes their length.
+    // Append field 6, the LSM type: protobuf uses a field's last value. Then fix the record's length prefix.
     inventory.extend([6 << 3, 2]);
     let length = u32::try_from(inventory.len() - 8).unwrap();
     inventory[4..8].copy_from_slice(&length.to_le_bytes());
@@ -310,14 +311,15 @@ fn what_apparmor_has_confined_is_restored() {
     assert_eq!(container.report(), Report { served: 2, wrong: 0 });
 }
 
-/// As a site could send them that wants to reach its target. CRIU restores whoever names its own mounts among these.
+/// Forges images as a hostile source could: CRIU restores a task that has the inventory's mount namespace id among the host's
+/// mounts.
 fn a_copy_never_has_the_hosts_mounts() {
     let mut container = Container::start(1);
     criu().dumper().unwrap().dump(&container.dump(false), soon()).unwrap().commit(soon()).unwrap();
     container.reap();
     let received = restore(false);
     let image = |name: &str| received.images.join(name);
-    // Their numbers are small: two bytes a field, and the ninth is the mounts'.
+    // The ids are small, so each protobuf field takes two bytes. Field 9 is the mount namespace's id.
     let mounts = |ids: &[u8]| ids.chunks(2).find(|field| field[0] == 9 << 3).unwrap()[1];
     let hosts = mounts(&std::fs::read(image("inventory.img")).unwrap()[14..]);
     let own = mounts(&std::fs::read(image("ids-1.img")).unwrap()[12..]);
@@ -326,7 +328,7 @@ fn a_copy_never_has_the_hosts_mounts() {
         let path = entry.unwrap().path();
         if path.file_name().unwrap().to_string_lossy().starts_with("ids-") {
             let mut ids = std::fs::read(&path).unwrap();
-            // The last one counts. Before all fields comes their length.
+            // Append field 9: protobuf uses a field's last value. Then fix the record's length prefix.
             ids.extend([9 << 3, hosts]);
             let length = u32::try_from(ids.len() - 12).unwrap();
             ids[8..12].copy_from_slice(&length.to_le_bytes());
@@ -372,7 +374,7 @@ fn a_copy_has_no_more_rights() {
     for holder in &mut holders {
         holder.kill().and_then(|()| holder.wait()).unwrap();
     }
-    // What was refused has not had the connection.
+    // The refused restore must have left the connection intact.
     assert_eq!(container.report(), Report { served: 2, wrong: 0 });
 }
 
@@ -392,7 +394,7 @@ fn a_copy_is_in_criu_s_cgroup_namespace() {
     assert_eq!(container.report(), Report { served: 2, wrong: 0 });
 }
 
-/// CRIU cannot open it, for it lies in an overlay, and does not look there by itself.
+/// CRIU cannot open a watched directory by its handle on overlayfs, and does not search this path by default.
 fn a_copy_watches_what_its_source_watched() {
     std::fs::create_dir_all(WATCHED).unwrap();
     let mut container = Container::start(1);
@@ -407,7 +409,7 @@ fn a_copy_watches_what_its_source_watched() {
     assert_eq!(container.report(), Report { served: 2, wrong: 0 });
 }
 
-/// It waits for pages that nobody sends.
+/// Cancels a restore that is blocked on pages, because no page service runs.
 fn a_restore_that_is_called_off_leaves_nothing() {
     let container = Container::start(16);
     let held = criu().dumper().unwrap().dump(&container.dump(true), soon()).unwrap();
@@ -430,7 +432,8 @@ fn a_restore_that_is_called_off_leaves_nothing() {
     held.abort(soon()).unwrap();
 }
 
-/// The kernel sends again what was not acknowledged, with the time of then: whatever is older is dropped by the other side.
+/// The frozen source's kernel retransmits with current TCP timestamps, and the peer drops segments with older ones (PAWS). So the
+/// copy's TCP clock must not be behind the source's.
 fn a_copy_is_heard_after_its_source() {
     let mut container = Container::start(1);
     let held = criu().dumper().unwrap().dump(&container.dump(false), soon()).unwrap();
@@ -441,13 +444,14 @@ fn a_copy_is_heard_after_its_source() {
     switch();
     let copy = criu().worker(inherit("other")).unwrap().restore(&restore(false), soon()).unwrap();
     let clock = clock_of_connection(copy.tree().pids().next().unwrap());
-    // It counts on, and round.
+    // The TCP clock keeps running, and wraps around.
     assert!(clock.wrapping_sub(source) < 1 << 31, "{clock} is before {source}");
     copy.release(soon()).unwrap();
     assert_eq!(container.report(), Report { served: 2, wrong: 0 });
 }
 
-/// So does the kernel of a copy that is restored and never runs, whose clock is ahead.
+/// A restored copy's kernel retransmits even if the copy never resumes, with a TCP clock that is ahead. So the resumed source's
+/// clock must not be behind the copy's.
 fn a_source_is_heard_after_its_copy(holder_dies: bool) {
     let mut container = Container::start(1);
     let mut holder = start_holder();
@@ -468,7 +472,7 @@ fn a_source_is_heard_after_its_copy(holder_dies: bool) {
     assert_eq!(container.report(), Report { served: 2, wrong: 0 });
 }
 
-/// The time, in milliseconds, that a process's one connection puts on its packets (`TCP_TIMESTAMP`).
+/// The TCP timestamp clock (`TCP_TIMESTAMP`) of a process's only connection, in milliseconds.
 fn clock_of_connection(process: u32) -> u32 {
     const TCP_TIMESTAMP: i32 = 24;
     let process = rustix::process::Pid::from_raw(i32::try_from(process).unwrap()).unwrap();
@@ -477,7 +481,7 @@ fn clock_of_connection(process: u32) -> u32 {
         let flags = rustix::process::PidfdGetfdFlags::empty();
         let socket = rustix::process::pidfd_getfd(&process, descriptor, flags).ok()?;
         let (mut clock, mut length) = (0_u32, 4);
-        // SAFETY: the kernel writes at most `length` bytes to `clock`.
+        // SAFETY: `clock` and `length` outlive the call, and `length` is the size of `clock`.
         let asked = unsafe {
             let (to, length) = ((&raw mut clock).cast(), &raw mut length);
             libc::getsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, TCP_TIMESTAMP, to, length)
@@ -488,13 +492,13 @@ fn clock_of_connection(process: u32) -> u32 {
     (3..64).find_map(clock).expect("a connection")
 }
 
-/// Whoever has released it goes on as if there were none.
+/// After a release times out, the caller assumes that no copy exists, so the copy must never run.
 fn a_copy_that_criu_does_not_let_run_never_will() {
     let mut container = Container::start(1);
     criu().dumper().unwrap().dump(&container.dump(false), soon()).unwrap().commit(soon()).unwrap();
     container.reap();
     let stood_at = beats();
-    // Its end is not the connection's.
+    // Disconnect the network, so that killing the copy does not close the client's connection.
     network(false);
     let worker = criu().worker(inherit("site")).unwrap();
     let process = pid(worker.pid());
@@ -510,12 +514,12 @@ fn a_copy_that_criu_does_not_let_run_never_will() {
     assert_eq!(container.report(), Report { served: 2, wrong: 0 });
 }
 
-/// As whoever serves its pages does when he cannot any more. CRIU then crashes, or waits for its threads without end.
+/// Kills the copy as a failing page service does. CRIU then crashes, or waits forever for the copy's threads.
 fn a_copy_that_is_killed_leaves_nothing() {
     let mut container = Container::start(1);
     criu().dumper().unwrap().dump(&container.dump(false), soon()).unwrap().commit(soon()).unwrap();
     container.reap();
-    // Before the release, and wherever in its last steps the signal falls.
+    // Kill before the release, and at several offsets into it, in microseconds.
     for late in [None, Some(0), Some(300), Some(600), Some(900), Some(1200), Some(1500), Some(1800), Some(2100)] {
         // The kernel frees a dead copy's connection a moment after its processes are gone.
         let held = until("it is restored", || {
@@ -540,12 +544,12 @@ fn a_copy_that_is_killed_leaves_nothing() {
             }
         }
         until("CRIU is gone", || find("criu").is_empty().then_some(()));
-        // This is the first process here: what has lost its parent is its child.
+        // This process is the lab's init, so it must reap the orphaned tasks.
         while waitpid(None, None).is_ok() {}
     }
 }
 
-/// Makes a process hang.
+/// Simulates a hang by sending SIGSTOP to a process after `wait`.
 fn stop_after(process: u32, wait: Duration) -> JoinHandle<()> {
     after(wait, process, Signal::SIGSTOP)
 }
@@ -557,7 +561,7 @@ fn after(wait: Duration, process: u32, signal: Signal) -> JoinHandle<()> {
     })
 }
 
-/// Wherever in the dump the deadline falls.
+/// Lets the deadline fall at several points of the dump.
 fn a_dump_at_its_deadline_runs_on() {
     let mut container = Container::start(64);
     let mut late = 0;
@@ -575,9 +579,9 @@ fn a_dump_at_its_deadline_runs_on() {
     assert!(late > 0);
 }
 
-/// Wherever in the dump, until CRIU takes its code out of the tasks again, right after it has written what threads were doing: who
-/// is killed in these last milliseconds leaves a task in the middle of a call that was not its own, and that ends it. A process
-/// that CRIU has forked to try something out is stopped at times, and lives on without it.
+/// Kills CRIU at every point of the dump before it writes the `core-` images. Right after those it removes its parasite, and a
+/// kill in these last milliseconds leaves a task inside an injected system call, which is fatal. Also checks for leftovers: a
+/// probe process that CRIU has forked may be stopped, and would outlive it.
 fn a_dump_whose_criu_is_killed_runs_on() {
     let mut container = Container::start(32);
     let (mut killed, mut moment, mut sweeps) = (0, 0, 0);
@@ -589,7 +593,7 @@ fn a_dump_whose_criu_is_killed_runs_on() {
         let (dump, process) = (container.dump(true), pid(dumper.pid()));
         let kills = std::thread::spawn(move || {
             std::thread::sleep(Duration::from_micros(500 * moment));
-            // Stopped, it cannot pass into its last steps between the look and the kill.
+            // Stop CRIU first, so that it cannot reach its last steps between the check and the kill.
             kill(process, Signal::SIGSTOP).unwrap();
             let stat = || std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
             until("CRIU is stopped", || stat().contains(") T ").then_some(()));
@@ -624,7 +628,7 @@ fn a_refused_dump_says_why_and_runs_on() {
     assert_eq!(container.report(), Report { served: 2, wrong: 0 });
 }
 
-/// At several moments of the dump: parasites are in, connections in repair mode, or nothing is there yet.
+/// Stops CRIU at several points of the dump: before any change, with parasites injected, and with connections in repair mode.
 fn a_criu_that_hangs_is_ended() {
     let mut container = Container::start(32);
     for milliseconds in [4, 8, 12, 16] {
@@ -639,7 +643,7 @@ fn a_criu_that_hangs_is_ended() {
     }
 }
 
-/// The source is held and read while the copy already runs; only then it goes.
+/// The source stays frozen and serves pages while the copy runs, and is killed only after the last page.
 fn a_lazy_restore_runs_while_its_pages_come() {
     let mut container = Container::start(16);
     let held = criu().dumper().unwrap().dump(&container.dump(true), soon()).unwrap();
@@ -671,7 +675,7 @@ fn a_restore_whose_holder_is_killed_never_runs() {
     restorer.kill().unwrap();
     restorer.wait().unwrap();
     assert!(stands() && beats() == stood_at);
-    // CRIU has undone it all: the same can be restored again.
+    // CRIU has rolled back the restore, so the same images can be restored again.
     until("CRIU is gone", || find("criu").is_empty().then_some(()));
     criu().worker(inherit("site")).unwrap().restore(&restore(false), soon()).unwrap().release(soon()).unwrap();
     assert_eq!(container.report(), Report { served: 2, wrong: 0 });
@@ -725,7 +729,7 @@ fn a_holder_keeps_the_tasks_when_criu_is_killed() {
         _ => None,
     });
     assert!(stands() && beats() == stood_at);
-    // CRIU has died and says nothing more; the tasks run with what it has left mended.
+    // The abort reports CRIU's death, but still repairs and resumes the tasks.
     assert!(matches!(holder.abort(soon()), Err(Error::Holder { .. })));
     assert!(runs());
     assert_eq!(container.report(), Report { served: 2, wrong: 0 });
@@ -767,7 +771,7 @@ fn start_holder() -> Holder {
     Holder::start(command, Path::new(SOCKET), &criu(), soon()).unwrap()
 }
 
-/// This program in another role, once it has said that it is ready.
+/// Starts this program in another role, and waits until it prints "ready".
 fn start_role(role: &[&str]) -> Child {
     let mut child = Command::new("/program").args(role).stdout(Stdio::piped()).spawn().unwrap();
     let mut said = [0; 6];
@@ -775,20 +779,20 @@ fn start_role(role: &[&str]) -> Child {
     child
 }
 
-/// Has a holder dump the container.
+/// Role: has a holder dump the container, then sleeps.
 fn user(pid: u32) {
     hold(&mut start_holder(), &dump(pid, false));
     say_ready();
 }
 
-/// Begins a restore, and gives it no images.
+/// Role: begins a restore, and never supplies the images.
 fn beginner() {
     let begun = Restore { images: "/tmp/begun".into(), ..restore(false) };
     let _awaiting = criu().worker(inherit("site")).unwrap().await_images(&begun).unwrap();
     say_ready();
 }
 
-/// Holds a restore.
+/// Role: restores the container, and never releases it.
 fn restorer() {
     let _held = criu().worker(inherit("site")).unwrap().restore(&restore(false), soon()).unwrap();
     say_ready();
@@ -799,7 +803,7 @@ fn say_ready() {
     std::thread::sleep(Duration::from_secs(600));
 }
 
-/// Serves what CRIU hands over; a thread of this test is enough of a process.
+/// Starts the guard that receives CRIU's userfaultfds. These tests can run it in a thread instead of a process.
 fn guard(restore: &Restore) -> JoinHandle<guard::Ending> {
     let config = guard::Config {
         criu: Some(restore.work.join("lazy-pages.socket")),
@@ -813,7 +817,7 @@ fn guard(restore: &Restore) -> JoinHandle<guard::Ending> {
     guards
 }
 
-/// Fills pages with what the standing tasks have.
+/// Starts a page service that fetches from the frozen source tasks.
 fn service(restore: &Restore, tree: &Tree) -> Service {
     let tasks: Vec<_> =
         tree.image_pids().unwrap().iter().map(|(image, here)| (pid(*image).as_raw(), pid(*here))).collect();
@@ -826,7 +830,7 @@ fn service(restore: &Restore, tree: &Tree) -> Service {
     let options = Options {
         images: restore.images.clone(),
         guard: CONTROL.into(),
-        // No guard dies here.
+        // The guard never dies here, so it needs no replacement.
         regard: Box::new(|| Err(io::ErrorKind::Unsupported.into())),
         lost: restore.work.join("lost"),
         store: Box::new(MemoryStore::default()),
@@ -837,7 +841,8 @@ fn service(restore: &Restore, tree: &Tree) -> Service {
     Service::start(options).unwrap()
 }
 
-/// Kills the processes in the lab whose command begins with this, path aside; there are some.
+/// Kills the lab's processes whose command line, without the program's directory, begins with `command`. Panics if there are
+/// none.
 fn kill_the(command: &str) {
     let found = find(command);
     assert!(!found.is_empty(), "no {command}");

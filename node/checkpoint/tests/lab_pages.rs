@@ -38,21 +38,21 @@ const TESTS: &[(&str, fn())] = &[
 const SOURCE: &str = "127.0.0.1:7100";
 const IMAGES: &str = "/tmp/images";
 const WORK: &str = "/tmp/restore";
-/// In the container's root, which is the lab's: its threads say here how they are.
+/// The status file of the container's threads. Tests can read it because the container shares the lab's root.
 const LIFE: &str = "/life";
-/// Between a test and a service in a process of its own.
+/// Marker files between a test and its service process: the restore is held, and the service watches the shared memory.
 const HELD: &str = "/tmp/held";
 const WATCHED: &str = "/tmp/watched";
-/// When it is there, each thread looks at all its memory.
+/// A marker file that makes each thread verify all of its memory.
 const CHECK: &str = "/check";
 const THREADS: usize = 3;
-/// The threads, and a child that lives in memory which it shares with them.
+/// The number of workers: the threads, and a child process that works on shared memory.
 const LIVES: usize = THREADS + 1;
 const MEGABYTES: usize = 48;
 const PAGES: usize = MEGABYTES * 256;
-/// Of shared memory.
+/// The number of pages of shared memory.
 const COMMON_PAGES: usize = 2048;
-/// A mount namespace with a root and /proc, as the first process of a pid namespace and of a session.
+/// A script that gives the container its root and `/proc`, and executes `life` as init process and session leader.
 const BOX: &str = "mount --bind / /box && cd /box && mount -t proc proc proc && pivot_root . . && umount -l . && cd / && \
     exec setsid /program life </dev/null >/dev/null 2>&1";
 
@@ -87,7 +87,7 @@ fn moves(store: fn(&Source) -> Option<MemoryStore>) {
     restored_is_right(restored);
 }
 
-/// As if pre-copy had brought them, and the rest had been written since.
+/// A store with three of every four pages, as after a pre-copy whose other pages were dirtied.
 fn three_of_four_pages(source: &Source) -> Option<MemoryStore> {
     let mut store = MemoryStore::default();
     // A child that has ended has no memory.
@@ -110,7 +110,7 @@ fn a_new_service_goes_on() {
     let source = Source::frozen();
     let mut guard = start_guard(20_000);
     let mut first = Command::new("/program").arg("service").stdout(Stdio::piped()).spawn().unwrap();
-    // The guard holds the first service's connection from its first line on.
+    // The first service prints its first line once it is attached to the guard.
     let mut lines = BufReader::new(first.stdout.take().unwrap()).lines();
     assert_eq!(lines.next().unwrap().unwrap(), "attached");
     let restored = restore_with(|_| {
@@ -138,13 +138,13 @@ fn without_a_new_service_the_container_dies() {
     assert_eq!(guard.wait().unwrap().code(), Some(1));
     assert!(fs::read_to_string(format!("/proc/{restored}/cmdline")).unwrap_or_default().is_empty());
     assert_eq!(words(1).iter().sum::<u64>(), 0, "wrong pages were read");
-    // It goes on where it was.
+    // The source can still resume.
     source.held.abort(soon()).unwrap();
     let before = words(0);
     until("the source goes on", || (words(0) != before).then_some(()));
 }
 
-/// A container that was dumped and is held, and what serves its pages.
+/// A dumped, still frozen container, whose pages a server offers at `SOURCE`.
 struct Source {
     _unshare: Child,
     held: Held,
@@ -184,7 +184,7 @@ impl Source {
     }
 }
 
-/// A task is in the images by its pid in its own namespace.
+/// The pid by which the images name a task: the one in its innermost pid namespace.
 fn image_pid(pid: u32) -> i32 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let pids = status.lines().find_map(|line| line.strip_prefix("NSpid:")).unwrap();
@@ -199,7 +199,7 @@ fn options(store: MemoryStore, delay: Duration) -> Options {
     Options {
         images: PathBuf::from(IMAGES),
         guard: Path::new(WORK).join("guard.socket"),
-        // No guard dies here.
+        // The guard never dies here, so it needs no replacement.
         regard: Box::new(|| Err(io::ErrorKind::Unsupported.into())),
         lost: Path::new(WORK).join("lost"),
         store: Box::new(store),
@@ -209,7 +209,7 @@ fn options(store: MemoryStore, delay: Duration) -> Options {
     }
 }
 
-/// A link of some 128 KiB in each `delay`.
+/// A reader that is throttled to about 128 KiB per `delay`.
 struct Slow {
     read: Box<dyn Read + Send>,
     delay: Duration,
@@ -268,7 +268,7 @@ fn restore(service: &Service) -> u32 {
     })
 }
 
-/// Restores; `before` is told of the first process before it runs.
+/// Restores and resumes the container. Calls `before` with the init process's pid ahead of the resume.
 fn restore_with(before: impl FnOnce(u32)) -> u32 {
     let restore = Restore {
         images: PathBuf::from(IMAGES),
@@ -288,7 +288,7 @@ fn finish(service: Service) -> Progress {
     service.wait().unwrap()
 }
 
-/// All its memory, looked at by itself.
+/// Has the restored container verify all of its memory, and asserts that no page was wrong.
 fn restored_is_right(pid: u32) {
     assert!(Path::new(&format!("/proc/{pid}/exe")).exists());
     File::create(CHECK).unwrap();
@@ -296,7 +296,7 @@ fn restored_is_right(pid: u32) {
     assert_eq!(words(1).iter().sum::<u64>(), 0, "wrong pages were read");
 }
 
-/// One word of each thread's four: what it did, what was wrong, whether it has looked at everything.
+/// Reads one status word of each worker: 0 counts its rounds, 1 its wrong pages, and 2 is set after its full check.
 fn words(index: usize) -> Vec<u64> {
     let file = File::open(LIFE).unwrap();
     let word = |thread: usize| {
@@ -307,12 +307,12 @@ fn words(index: usize) -> Vec<u64> {
     (0..LIVES).map(word).collect()
 }
 
-/// The life of the process that is dumped: threads that look at pages, write them and fork, each in its part.
+/// Runs the process that is dumped: threads that verify pages, rewrite them and fork, each in its own part of the memory.
 fn life() {
     let memory: Vec<[AtomicU32; 1024]> = (0..PAGES).map(|page| fresh(page, 0)).collect();
     let file = File::create(LIFE).unwrap();
     let common = common();
-    // SAFETY: there are no other threads yet; the child never returns from here.
+    // SAFETY: the process is still single-threaded, so the child is not limited to async-signal-safe calls.
     if unsafe { libc::fork() } == 0 {
         live(THREADS, 0..common.len(), common, &file);
     }
@@ -325,10 +325,10 @@ fn life() {
     });
 }
 
-/// Memory that this process shares with its children.
+/// Maps and fills memory that this process shares with its children.
 fn common() -> &'static [[AtomicU32; 1024]] {
     let (rights, flags) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_SHARED | libc::MAP_ANONYMOUS);
-    // SAFETY: new memory, which stays for as long as the process lives, and holds as many of these as are said: any bytes are one.
+    // SAFETY: the new mapping is page-aligned, `COMMON_PAGES` long and never unmapped, and any bytes are a valid `AtomicU32`.
     let common: &[[AtomicU32; 1024]] = unsafe {
         let at = libc::mmap(std::ptr::null_mut(), COMMON_PAGES << 12, rights, flags, -1, 0);
         assert_ne!(at, libc::MAP_FAILED);
@@ -344,7 +344,7 @@ fn fresh(page: usize, version: u32) -> [AtomicU32; 1024] {
     std::array::from_fn(|word| AtomicU32::new(content(page, version, word)))
 }
 
-/// The first word is the version.
+/// The expected value of a word in a version of a page. The first word holds the version.
 fn content(page: usize, version: u32, word: usize) -> u32 {
     match word {
         0 => version,
@@ -384,16 +384,16 @@ fn live(thread: usize, part: std::ops::Range<usize>, memory: &[[AtomicU32; 1024]
     }
 }
 
-/// A child that looks at some pages of the part that only this thread writes.
+/// Forks a child that verifies a sample of `part`, which only this thread writes.
 fn child_is_right(memory: &[[AtomicU32; 1024]], part: std::ops::Range<usize>) -> bool {
-    // SAFETY: the child only reads memory, and ends by `_exit`.
+    // SAFETY: the child only reads memory and calls `_exit`, which is async-signal-safe.
     let pid = unsafe { libc::fork() };
     if pid == 0 {
         let wrong = part.step_by(7).filter(|page| !right(memory, *page)).count();
-        // SAFETY: ends the child at once.
+        // SAFETY: `_exit` is async-signal-safe and runs no exit handlers, so a forked child may call it.
         unsafe { libc::_exit(i32::from(wrong > 0)) };
     }
     let mut status = 0;
-    // SAFETY: writes to `status` alone.
+    // SAFETY: `status` outlives the call, which writes nothing else.
     unsafe { libc::waitpid(pid, &raw mut status, 0) == pid && status == 0 }
 }

@@ -40,7 +40,7 @@ use restored::{BASE, COMMON, COMMON_PAGES, COMMON_WRITTEN, PAGES, page};
 const PAGE: u64 = 4096;
 /// The restored task's pid in the images.
 const PID: i32 = 7;
-/// For whatever must happen: far longer than it takes.
+/// Timeout for every expected event, far longer than any takes.
 const DEADLINE: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {
@@ -138,12 +138,12 @@ fn shared_memory_came_ahead(scenario: &str) -> Result<(), Failed> {
     world.guard_ended_well()
 }
 
-/// What the target was sent of a shared page: every eighth was written since.
+/// The pre-copied content of a shared page. Every eighth page is stale, as if it had been written since.
 fn sent(index: usize) -> [u8; PAGE as usize] {
     page(if index.is_multiple_of(8) { index + 1 } else { index })
 }
 
-/// Nobody vouches for what it has.
+/// A store of pre-copied pages that are not known to be current, so the source must confirm each.
 struct Ahead(MemoryStore);
 
 impl Store for Ahead {
@@ -160,7 +160,7 @@ impl Store for Ahead {
     }
 }
 
-/// Before its task is restored, what comes of shared memory has to be kept.
+/// The service must buffer shared pages until their task is restored, so unrequested ones could exhaust its memory.
 fn a_source_that_sends_what_nobody_asked_for_is_refused() -> Result<(), Failed> {
     let world = World::new(20_000)?;
     world.shares()?;
@@ -178,7 +178,7 @@ fn a_source_that_sends_what_nobody_asked_for_is_refused() -> Result<(), Failed> 
     expect_event(&service, |event| matches!(event, Event::ConnectionLost(WireError::Broken(_))))
 }
 
-/// 64 shared pages, 512 times: 128 MiB.
+/// Sends the same 64 shared pages 512 times without a request: 128 MiB.
 fn flood(mut target: UnixStream) -> io::Result<()> {
     let entry = [&[1_u8][..], &PID.to_le_bytes(), &COMMON.to_le_bytes(), &64_u32.to_le_bytes()].concat();
     let body = [entry, vec![1; 64 * PAGE as usize]].concat();
@@ -198,7 +198,7 @@ fn a_new_service_goes_on_with_shared_memory() -> Result<(), Failed> {
     drop(service);
     let service = world.service(MemoryStore::default(), Weather::Slow)?;
     wait_for(|| service.progress().restored)?;
-    // Another guard has it from then on.
+    // A replacement guard must take over the shared memory too.
     world.guard.kill()?;
     world.guard.wait()?;
     world.restored_is_right()?;
@@ -288,7 +288,7 @@ fn a_new_service_goes_on_where_a_killed_one_ended() -> Result<(), Failed> {
         let mut world = World::new(20_000)?;
         let mut first = world.service_process()?;
         world.restore(scenario)?;
-        // It says so when it has filled a tenth.
+        // The first service prints a line once it has filled a tenth of the pages.
         let mut line = String::new();
         BufReader::new(first.stdout.take().ok_or("no output")?).read_line(&mut line)?;
         first.kill()?;
@@ -315,8 +315,8 @@ fn without_a_new_service_the_task_dies() -> Result<(), Failed> {
     world.restored_died_without_zeros()
 }
 
-/// Killed at any moment, again and again: what a guard has just taken and not told is found. Not while tasks fork: a guard that
-/// is killed with a child's descriptor in its hands takes the tasks along.
+/// Kills guards repeatedly at varying moments: events that a guard has read but not forwarded must be recovered. No guard is
+/// killed during a fork, because the tasks die with a guard that alone holds a child's userfaultfd.
 fn when_guards_die_others_take_over() -> Result<(), Failed> {
     for scenario in restored::SCENARIOS.into_iter().filter(|scenario| *scenario != "does_everything_at_once") {
         let mut world = World::new(20_000)?;
@@ -343,7 +343,7 @@ fn when_guards_die_others_take_over() -> Result<(), Failed> {
     Ok(())
 }
 
-/// It had read that CRIU lets the tasks run, or had it still to read.
+/// The guard dies without forwarding CRIU's notice that the restore has finished, whether or not it has read it.
 fn a_guard_that_dies_as_the_task_begins_to_run_does_not_take_it_along() -> Result<(), Failed> {
     let mut world = World::new(20_000)?;
     let service = world.service(MemoryStore::default(), Weather::Slow)?;
@@ -386,7 +386,7 @@ fn when_no_guard_takes_over_the_task_dies() -> Result<(), Failed> {
     let service = Service::start(options)?;
     world.restore("reads_by_four_threads")?;
     service.protect(world.restored_pidfd()?)?;
-    // Before the guard has passed the task on, nobody else could keep it from reading zeros: CRIU would not let it run.
+    // Wait until the guard has passed the task to the service. Before that, only CRIU's failure keeps it from reading zeros.
     wait_for(|| service.progress().restored)?;
     world.guard.kill()?;
     world.guard.wait()?;
@@ -422,13 +422,13 @@ fn a_guard_to_which_nothing_will_come_is_dismissed() -> Result<(), Failed> {
 /// How the connection to the source behaves.
 enum Weather {
     Fair,
-    /// Some 40 MB/s, so that much is missing while the task acts.
+    /// The link carries about 40 MB/s, so that many pages are missing while the task acts.
     Slow,
-    /// Each connection ends after so many bytes from the source.
+    /// Each connection closes after this many bytes from the source.
     CutEvery(usize),
-    /// The first connection damages one byte after so many.
+    /// The first connection corrupts the byte at this offset.
     Damage(usize),
-    /// No connection until this is set.
+    /// Connections are refused until this flag is set.
     Closed(Arc<AtomicBool>),
 }
 
@@ -437,7 +437,7 @@ struct World {
     dir: tempfile::TempDir,
     source: Child,
     guard: Child,
-    /// Those that took over from it, and where the next one comes from.
+    /// The replacement guards, collected from the channel `started`.
     others: Vec<Child>,
     started: (Sender<Child>, Receiver<Child>),
     restored: Option<(Child, Receiver<String>)>,
@@ -460,7 +460,7 @@ impl World {
         Ok(Self { dir, source, guard, others: Vec::new(), started: channel(), restored: None })
     }
 
-    /// Tasks will share memory whose home is the restored one.
+    /// Adds a shared memory region to the images, with the restored task as its home.
     fn shares(&self) -> Result<(), Failed> {
         let (address, pages) = (COMMON, COMMON_PAGES as u64);
         let shared = SharedMemory {
@@ -486,7 +486,7 @@ impl World {
         Options { regard: Box::new(another), ..options(self.dir.path(), store, weather) }
     }
 
-    /// The guard that came with the world is number 0.
+    /// A guard by its order of starting; the initial guard is number 0.
     fn guard_number(&mut self, number: u64) -> Option<&mut Child> {
         self.others.extend(self.started.1.try_iter());
         match number.checked_sub(1) {
@@ -495,13 +495,13 @@ impl World {
         }
     }
 
-    /// A service in a process of its own.
+    /// Starts a page service in a separate process.
     fn service_process(&self) -> Result<Child, Failed> {
         let child = role(&["role:service", text(self.dir.path())])?;
         Ok(child)
     }
 
-    /// Starts the task; returns when it has handed itself over.
+    /// Starts the restored task, and waits until it has passed its userfaultfd to the guard.
     fn restore(&mut self, scenario: &str) -> Result<(), Failed> {
         let socket = self.dir.path().join("lazy-pages.socket");
         wait_for(|| socket.exists())?;
@@ -523,7 +523,7 @@ impl World {
         Ok(rustix::process::pidfd_open(pid, rustix::process::PidfdFlags::empty())?)
     }
 
-    /// What the task said, and how it ended.
+    /// Waits for the restored task to exit, and returns its status and output.
     fn restored_end(&mut self) -> Result<(ExitStatus, Vec<String>), Failed> {
         let (child, lines) = self.restored()?;
         let status = wait_child(child)?;
@@ -576,7 +576,7 @@ fn options(dir: &Path, store: MemoryStore, weather: Weather) -> Options {
     }
 }
 
-/// Each connection has a server of its own in a thread.
+/// A connector that starts a page server thread for each connection, and injects the faults of `weather`.
 fn connect(source: PathBuf, weather: Weather) -> Connect {
     let connections = AtomicUsize::new(0);
     Box::new(move || {
@@ -659,7 +659,7 @@ fn service_role(dir: &Path) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// The images as CRIU 4.2 writes them, of the fields that matter.
+/// Writes minimal images in the format of CRIU 4.2, with only the fields that the page service reads.
 fn write_images(dir: &Path) -> io::Result<()> {
     let (half, pages) = (BASE + PAGES as u64 / 2 * PAGE, PAGES as u64);
     let field = |tag: u8, value: u64| [vec![tag << 3], varint(value)].concat();

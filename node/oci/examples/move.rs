@@ -83,7 +83,7 @@ fn source(pid: u32, bundle: &Path, handoff: &Path) -> Result<()> {
     }
     let (external, skipped) = left_out(pid, &spec)?;
     let dump = Dump { pid, images, work, lazy: false, external, skipped, ghost_limit: 1 << 20 };
-    // Those that it is tried with have no System V objects.
+    // CRIU also joins the IPC namespace: this example assumes a container without System V objects.
     let worker = Criu::at("criu").in_namespaces(NAMESPACES.map(|name| format!("/proc/{pid}/ns/{name}"))).dumper()?;
     let began = Instant::now();
     let held = worker.dump(&dump, began + Duration::from_secs(10)).context("dump")?;

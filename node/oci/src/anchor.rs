@@ -39,23 +39,23 @@ use crate::restore::{self, Engine, Error};
 use crate::settings::Settings;
 use crate::state::PidFile;
 
-/// In an anchor's environment: the holder of its container's namespaces.
+/// The environment variable that gives an anchor the pid of the holder of its container's namespaces.
 pub const HOLDER: &str = "GODWIT_HOLDER";
 
-/// In the environment of an anchor's second: the container's first process.
+/// The environment variable that gives an anchor's watchdog the pid of the container's init process.
 pub const WARD: &str = "GODWIT_WARD";
 
-/// In the directory that the annotation names: where the anchor waits for the engine.
+/// The socket in the handoff directory on which the anchor waits for the engine's `start`.
 const SOCKET: &str = "engine.sock";
 
-/// In runc's directory for a container: leads to that directory.
+/// The symbolic link from runc's state directory for a container to its handoff directory.
 const LINK: &str = "godwit";
 
-/// Between `create` and `start` the engine makes a network, in some 50 ms; on a busy machine it takes seconds. After this it
-/// has died.
+/// Timeout for the engine's `start` after `create`, beyond which the engine counts as dead. The network setup in between takes
+/// about 50 ms, or seconds on a busy machine.
 const STARTING: Duration = Duration::from_secs(60);
 
-/// An anchor listens before the engine knows of it, or within milliseconds.
+/// Timeout for connecting to an anchor, which listens at most milliseconds after the engine has its pid.
 const CALLING: Duration = Duration::from_secs(10);
 
 /// Names this process for `ps` and systemd's messages. The kernel names it `exe`, after `/proc/self/exe`.
@@ -63,16 +63,16 @@ pub(crate) fn take_name() {
     let _ = nix::sys::prctl::set_name(c"godwit-anchor");
 }
 
-/// Makes the container as far as it goes without its images, and leaves an anchor.
+/// Handles `create`: has runc create the container, spawns an anchor, and writes the anchor's pid to the engine's pid file.
 ///
 /// # Errors
-/// [`Error`]: nothing is left.
+/// [`Error`] if a step fails; the container is then deleted.
 pub fn create(args: &CreateArgs, handoff: &Path) -> Result<(), Error> {
     let holder = Holder::create(args)?;
     let at = |what| move |error| Error::Io(what, error);
     symlink(handoff, args.root.join(&args.id).join(LINK))
         .map_err(at("link the handoff directory for the engine's start call"))?;
-    // By the anchor's number the engine finds the network that it is to make, and the cgroups that it measures.
+    // The engine uses the anchor's pid to find the network namespace to configure and the cgroups to measure.
     join(holder.pid, "net", CloneFlags::CLONE_NEWNET).map_err(at("join the container's network"))?;
     ContainerView::by(holder.pid)?.take_in(std::process::id()).map_err(at("enter the container's cgroups"))?;
     let mut anchor = Command::new("/proc/self/exe")
@@ -84,17 +84,17 @@ pub fn create(args: &CreateArgs, handoff: &Path) -> Result<(), Error> {
     let told = PidFile::prepare(&args.pid_file, anchor.id()).and_then(PidFile::take_effect);
     match told {
         Ok(()) => holder.entrust(),
-        // What it holds is deleted here.
+        // Dropping `holder` deletes the container.
         Err(_) => drop(anchor.kill().and_then(|()| anchor.wait())),
     }
     told.map_err(at("write the engine's pid file"))
 }
 
-/// What [`create`] leaves: restores the container when the engine has made its network, and waits for its end. The code that
-/// it has ended with, as engines count: above 128 by a signal.
+/// Runs the anchor that [`create`] spawned: restores the container after the engine's `start`, and waits for it to exit. Returns
+/// the container's exit code, or 128 plus the signal that killed it.
 ///
 /// # Errors
-/// [`Error`]: no copy runs here, but for [`Error::Estranged`].
+/// [`Error`] if the restore fails. No copy then runs here, except after [`Error::Estranged`].
 pub fn stay(args: &CreateArgs, spec: &Spec, handoff: &Path, holder: i32) -> Result<u8, Error> {
     let mut holder = Holder::known(args, holder);
     let at = |what| move |error| Error::Io(what, error);
@@ -106,20 +106,20 @@ pub fn stay(args: &CreateArgs, spec: &Spec, handoff: &Path, holder: i32) -> Resu
     let pod_pid_file = spec.annotations().as_ref().and_then(|all| all.get(crate::pod::PID_ANNOTATION)).map(Path::new);
     let ran = restore::watched(handoff, |site| {
         let call = called(&handoff.join(SOCKET)).map_err(at("wait for the engine to start the container"))?;
-        // The call for a Pod's container has returned.
+        // A Pod's `start` returns at once, so its connection is not watched.
         if pod_pid_file.is_none() {
             let ear = call.ear().try_clone_to_owned().map_err(at("watch the engine's connection"))?;
             ties.push(tie(ear, ContainerView::by(holder.pid)?, &decided));
             engine = Some(call);
         }
-        // What this process uses is not the container's. It began in the cgroups of the one that now is its parent.
+        // Move back to the parent's cgroups, so that the anchor's usage is not charged to the container.
         let parent = ContainerView::by(nix::unistd::getppid().as_raw()).map_err(io::Error::other);
         if let Err(error) = parent.and_then(|parent| parent.take_in(std::process::id())) {
             eprintln!("godwit: leave the container's cgroups: {error}");
         }
         restore::enter(args, spec, handoff, site, &mut holder, &Engine::Anchor(&decided, pod_pid_file))
     });
-    // If it failed, the holder's end is this process's doing, and the engine is told after it.
+    // Disarm the `tie` threads: after a failure this process kills the holder itself, and must live to report to the engine.
     decided.store(true, Ordering::SeqCst);
     drop(holder);
     if let Some(mut engine) = engine {
@@ -131,29 +131,29 @@ pub fn stay(args: &CreateArgs, spec: &Spec, handoff: &Path, holder: i32) -> Resu
         let _ = engine.say(&said);
     }
     let pid = ran?;
-    // Threads share what a process must not share to join others' mounts. The holder and the engine's call end now.
+    // Only a single-threaded process can enter a mount namespace. These threads end with the holder and the engine's call.
     ties.into_iter().for_each(|tie| drop(tie.join()));
     let _kept = call_second(pid).map_err(at("start the anchor's watchdog process"));
     stand_for(pid);
     end_of(Pid::from_raw(pid)).map_err(at("wait for the container to exit"))
 }
 
-/// What ends when this process does, whatever the reason: the other end of its second's input.
+/// Spawns the watchdog, and returns the write end of its stdin, which closes when the anchor exits for any reason.
 fn call_second(pid: i32) -> io::Result<Option<ChildStdin>> {
     let mut second = Command::new("/proc/self/exe");
     second.arg0("godwit-anchor").arg("second").env_remove(HOLDER).env(WARD, pid.to_string());
     Ok(second.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?.stdin)
 }
 
-/// Ends a container when its anchor has ended: the engine would wait for its output for ever.
+/// Runs the watchdog: kills the container once its anchor has exited, or the engine would wait forever for its output to close.
 pub fn second(ward: u32) {
     let Ok(container) = Tree::of(ward) else { return };
-    // Nobody writes: it ends.
+    // The anchor never writes, so this read blocks until end of file.
     let _ = io::stdin().read(&mut [0]);
     container.kill();
 }
 
-/// The engine has a container run that [`create`] has made; none if it is runc's.
+/// Handles `start`: wakes the anchor that [`create`] spawned, and waits for the restore. `None` if the container has no anchor.
 pub fn start(args: &StartArgs) -> Option<Result<(), Error>> {
     let handoff = fs::read_link(args.root.join(&args.id).join(LINK)).ok()?;
     godwit_deadline::set_scale(Settings::read(&handoff).deadline_scale);
@@ -167,15 +167,15 @@ pub fn start(args: &StartArgs) -> Option<Result<(), Error>> {
     })
 }
 
-/// As [`start`], without waiting for the restore. Does nothing for a container that has no anchor.
+/// Wakes a container's anchor like [`start`], without waiting for the restore. Does nothing if there is no anchor.
 pub(crate) fn wake(args: &StartArgs) -> Result<(), Error> {
     let Ok(handoff) = fs::read_link(args.root.join(&args.id).join(LINK)) else { return Ok(()) };
     godwit_deadline::set_scale(Settings::read(&handoff).deadline_scale);
     Ok(Link::call(&handoff.join(SOCKET), Some(scaled(CALLING))).map(drop)?)
 }
 
-/// The first process of a container, of which the engine says that it is `pid`. That may be an anchor, which is in this
-/// process's own namespace of process ids, unlike the container, its child. None if there is none, or not yet.
+/// Finds a container's init process from the `pid` that its engine reports. A `pid` in the caller's own pid namespace is an
+/// anchor, whose child is the init process. `None` if the container has exited or is not yet restored.
 #[must_use]
 pub fn first_of(pid: u32) -> Option<u32> {
     let is_inside = |pid: &u32| {
@@ -189,17 +189,16 @@ pub fn first_of(pid: u32) -> Option<u32> {
     children.split_whitespace().filter_map(|child| child.parse().ok()).find(is_inside)
 }
 
-/// Ends this process and the holder when there is something to read from another, be it the end, before it is decided that the
-/// container runs.
+/// Spawns a thread that kills the container and exits this process if `other` becomes readable or closes before `decided` is set.
 fn tie(other: OwnedFd, container: ContainerView, decided: &Arc<AtomicBool>) -> JoinHandle<()> {
     let decided = Arc::clone(decided);
     std::thread::spawn(move || {
         let mut waits = [PollFd::new(other.as_fd(), PollFlags::POLLIN)];
         while poll(&mut waits, PollTimeout::NONE) == Err(Errno::EINTR) {}
         if !decided.swap(true, Ordering::SeqCst) {
-            // An engine waits until nobody can write to the container's output any more.
+            // The engine waits until the container's output is closed, and a restarted dockerd hangs meanwhile. The holder has
+            // it open, as do CRIU and its unfinished tasks, which may wait forever for a page.
             let _ = kill(Pid::from_raw(container.pid), Signal::SIGKILL);
-            // So do CRIU and its unfinished tasks, which may wait forever for a page. A restarted dockerd would hang on them.
             container.kill();
             std::process::exit(1);
         }
@@ -215,8 +214,8 @@ fn join(pid: i32, name: &str, kind: CloneFlags) -> io::Result<()> {
     Ok(setns(File::open(format!("/proc/{pid}/ns/{name}"))?, kind)?)
 }
 
-/// Whoever enters the container by the number that its engine names (`nsenter --target`) is to find the container. Also lets go
-/// of its standard streams: their end is the container's alone.
+/// Joins the container's namespaces, so that `nsenter --target` works with the pid that the engine reports. Also redirects the
+/// anchor's standard streams to `/dev/null`, so that the engine's pipes close when the container closes them.
 fn stand_for(pid: i32) {
     let joined =
         [("ipc", CloneFlags::CLONE_NEWIPC), ("uts", CloneFlags::CLONE_NEWUTS), ("mnt", CloneFlags::CLONE_NEWNS)]
@@ -228,11 +227,11 @@ fn stand_for(pid: i32) {
         dup2_stdout(&null)?;
         Ok(dup2_stderr(&null)?)
     });
-    // The container runs without it.
+    // Both steps are best effort: the container runs without them.
     let _ = (joined, quiet);
 }
 
-/// Waits for the end of a child, and passes on to it whatever signal comes.
+/// Forwards signals to a child until it exits, and returns its exit code.
 fn end_of(child: Pid) -> io::Result<u8> {
     let all = SigSet::all();
     all.thread_block()?;
@@ -254,14 +253,14 @@ fn end_of(child: Pid) -> io::Result<u8> {
     }
 }
 
-/// Any signal: those for real-time use have no names.
+/// Sends a signal by number, because `Signal` lacks the real-time signals.
 #[allow(unsafe_code)] // no crate sends a signal by its number
 fn pass_on(child: Pid, signal: i32) {
-    // SAFETY: takes two integers. The child may have ended meanwhile.
+    // SAFETY: kill(2) takes only integers and accesses no memory of this process, so it is sound even if the child has exited.
     unsafe { nix::libc::kill(child.as_raw(), signal) };
 }
 
-/// How a process has ended, as engines count it; none if it has not.
+/// The exit code as engines report it, 128 plus the signal for a killed process; `None` if the process is alive.
 fn code(status: WaitStatus) -> Option<u8> {
     let code = match status {
         WaitStatus::Exited(_, code) => code,
@@ -280,7 +279,7 @@ mod tests {
         let mut shell = Command::new("sh");
         shell.args(["-c", "trap 'exit 9' RTMIN+1; echo; while :; do sleep 0.01; done"]);
         let mut child = shell.stdout(Stdio::piped()).spawn().expect("a shell");
-        // It has set its trap.
+        // Wait until the shell has set its trap.
         child.stdout.take().expect("piped").read_exact(&mut [0]).expect("a line");
         pass_on(Pid::from_raw(child.id().cast_signed()), nix::libc::SIGRTMIN() + 1);
         assert_eq!(child.wait().expect("it ends").code(), Some(9));

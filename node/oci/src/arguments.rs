@@ -8,42 +8,42 @@ use clap::{Args, Parser, Subcommand};
 #[doc(hidden)]
 pub use crate::compat::arguments::*;
 
-/// What may be ours.
+/// A runc command that this runtime may handle itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Call {
-    /// To go on with a container whose images are there, or still to come.
+    /// `restore`: restores a container, whose checkpoint may not have arrived yet.
     Restore(CreateArgs),
-    /// To make a container, whose images may be still to come.
+    /// `create`: creates a container, which may be the target of a handoff.
     Create(CreateArgs),
-    /// To have one run that was made.
+    /// `start`: starts a created container.
     Start(StartArgs),
 }
 
 /// The arguments of `create` and `restore`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CreateArgs {
-    /// What comes before the command, for other calls of runc.
+    /// runc's global options, to repeat in further calls of runc.
     pub globals: Vec<OsString>,
-    /// Where runc keeps the state of its containers.
+    /// runc's state directory.
     pub root: PathBuf,
-    /// Where the engine reads why it failed.
+    /// The log file from which the engine reads error messages.
     pub log: Option<PathBuf>,
     /// The directory of `config.json`.
     pub bundle: PathBuf,
-    /// Where the engine reads the init process's id.
+    /// The file from which the engine reads the init process's pid.
     pub pid_file: PathBuf,
-    /// The container, as the engine names it.
+    /// The engine's id of the container.
     pub id: String,
 }
 
 /// The arguments of `start`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StartArgs {
-    /// As in [`CreateArgs`].
+    /// runc's state directory.
     pub root: PathBuf,
-    /// As in [`CreateArgs`].
+    /// The log file from which the engine reads error messages.
     pub log: Option<PathBuf>,
-    /// As in [`CreateArgs`].
+    /// The engine's id of the container.
     pub id: String,
 }
 
@@ -129,8 +129,8 @@ struct Create {
 }
 
 impl Call {
-    /// What these arguments (without the program) ask for; none if it is anything else, or what this runtime does not do: a
-    /// restore in the foreground, and whatever has a terminal.
+    /// Parses runc's arguments, without the program name. `None` for calls that are left to runc: other commands, unknown
+    /// options, a restore in the foreground, and a container with a terminal.
     #[must_use]
     pub fn of(arguments: &[OsString]) -> Option<Self> {
         let program = OsString::from("runc");
@@ -150,7 +150,7 @@ impl Call {
     }
 }
 
-/// Runc is written in Go, which takes `-no-subreaper` for `--no-subreaper`; containerd uses both.
+/// Turns `-no-subreaper` into `--no-subreaper`: runc's Go parser accepts both forms, and containerd uses both.
 fn long(argument: &OsString) -> OsString {
     match argument.to_str() {
         Some(text) if text.starts_with('-') && !text.starts_with("--") && text.len() > 2 => format!("-{text}").into(),
@@ -193,9 +193,9 @@ mod tests {
             "",
             "--version",
             "--root /r state 4711",
-            // The name of a container is no command.
+            // A container named `restore` is not mistaken for the command.
             "--root /r delete restore",
-            // What is new in runc may matter to it.
+            // An unknown option may change runc's behaviour, so the call is left to runc.
             "--root /r restore --bundle /b --pid-file /p --detach --unheard-of 4711",
             "--root /r create --bundle /b --pid-file /p --unheard-of 4711",
             "--root /r restore --bundle /b --detach 4711",

@@ -61,7 +61,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Does what is asked for, if it is about a container that a site takes over, and gives the exit code.
+/// Handles a call for a container that a site manages, and returns the exit code. `None` leaves the call to runc.
 fn ours(call: Call) -> Option<Result<u8, Error>> {
     match call {
         Call::Restore(args) => {
@@ -95,7 +95,7 @@ fn ours(call: Call) -> Option<Result<u8, Error>> {
     }
 }
 
-/// The directory in which a site waits for this container.
+/// The container's OCI specification and its handoff directory, in which the site listens.
 fn handoff(args: &CreateArgs) -> Option<(Spec, PathBuf)> {
     let spec = Spec::load(args.bundle.join("config.json")).ok()?;
     let annotated = spec.annotations().as_ref().and_then(|annotations| annotations.get(ANNOTATION));
@@ -113,12 +113,12 @@ fn runc(arguments: &[OsString]) -> Result<Infallible, std::io::Error> {
     Err(Command::new("runc").args(arguments).exec())
 }
 
-/// As runc writes it, so that the engine shows it to whoever asked.
+/// Appends an error to the log in runc's format, so that the engine shows it to the user.
 fn report(log: &Path, why: &str) {
     // One write: the anchor and the engine's call report to the same file at the same time.
     let line = format!("{}\n", serde_json::json!({ "level": "error", "msg": why }));
     if let Ok(mut file) = OpenOptions::new().append(true).create(true).open(log) {
-        // Nobody is left to be told.
+        // A failure to log cannot be reported anywhere.
         let _ = file.write_all(line.as_bytes());
     }
 }

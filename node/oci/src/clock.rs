@@ -1,8 +1,8 @@
 //! Gives a process that `runc exec` starts the clocks of its restored container.
 //!
-//! CRIU restores a container into a time namespace, of which runc does not know. So this process enters that namespace before it
-//! becomes runc. There the kernel shows other start times, and runc would take the container's init process for a stranger. It
-//! therefore gets a copy of its state with the start time as seen from inside.
+//! CRIU restores a container into a time namespace that runc does not know of, so this process enters it before executing runc.
+//! The namespace shifts process start times, so runc would conclude that the init process's pid has been reused. runc therefore
+//! gets a copy of its state with the start time as seen from inside.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -15,7 +15,7 @@ use serde_json::Value;
 const STATE: &str = "state.json";
 const START: &str = "init_process_start";
 
-/// The arguments for runc. For `exec --process` in a container with clocks of its own, this process then has those clocks.
+/// Enters the container's time namespace, if it has one and the call is `exec --process`. Returns the arguments for runc.
 pub(crate) fn join(mut arguments: Vec<OsString>) -> Vec<OsString> {
     let position = |wanted: &str| arguments.iter().position(|argument| argument == wanted);
     let (Some(root), Some(exec), Some(_)) = (position("--root"), position("exec"), position("--process")) else {
@@ -28,7 +28,7 @@ pub(crate) fn join(mut arguments: Vec<OsString>) -> Vec<OsString> {
     arguments
 }
 
-/// Enters the container's time namespace, and returns the root with the copy of its state.
+/// Enters the container's time namespace, and returns a `--root` for runc that holds the adjusted copy of `state.json`.
 fn enter(root: &Path, id: &Path) -> Option<PathBuf> {
     let mut state: Value = serde_json::from_slice(&fs::read(root.join(id).join(STATE)).ok()?).ok()?;
     let pid = i32::try_from(state["init_process_pid"].as_i64()?).ok()?;
@@ -47,7 +47,7 @@ fn enter(root: &Path, id: &Path) -> Option<PathBuf> {
         fs::rename(new, directory.join(STATE)).ok()
     };
     if copy().is_none() {
-        // A command with the host's clocks is better than none.
+        // Run the command with the host's clocks rather than fail it.
         setns(own, CloneFlags::empty()).ok()?;
         return None;
     }

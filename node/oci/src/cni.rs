@@ -1,6 +1,6 @@
 //! The CNI plugin of the runtime handler: tells containerd a Pod's address in the mesh.
 //!
-//! It makes no interface. The site connects the Pod when its fence stands and its outgoing packets are held.
+//! The plugin creates no interface. The site connects the Pod once its fence is installed and its outgoing packets are held.
 
 use std::fs::{self, File};
 use std::io;
@@ -15,7 +15,7 @@ use crate::pod::{TICKETS, Ticket};
 /// The name under which containerd runs this program as the plugin.
 pub const PLUGIN: &str = "godwit-cni";
 
-/// The version of the CNI specification that it speaks.
+/// The version of the CNI specification that the plugin implements.
 pub const VERSION: &str = "1.0.0";
 
 const MPTCP: &str = "/proc/sys/net/mptcp/enabled";

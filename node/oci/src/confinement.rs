@@ -22,25 +22,25 @@ use crate::masked;
 /// The magic numbers of the kernel's own file systems: pipes, sockets, anonymous inodes, pidfds and AIO rings.
 const INTERNAL: [u64; 5] = [0x5049_5045, 0x534f_434b, 0x0904_1934, 0x5049_4446, 0xa10a_10a1];
 
-/// The kernel's mount for anonymous huge pages has this one, and so have the host's.
+/// The magic number of hugetlbfs, shared by the kernel's internal mount for anonymous huge pages and the host's mounts.
 const HUGETLBFS: u64 = 0x9584_58f6;
 
-/// The most threads that inspect tasks side by side.
+/// The maximum number of threads that inspect tasks in parallel.
 const CHECKING_THREADS: usize = 4;
 
-/// The bounds of a fresh container.
+/// The confinement of a freshly created container, against which restored tasks are checked.
 pub(crate) struct Fresh<'a> {
     spec: &'a Spec,
     /// The mount that holds memfds and shared anonymous memory.
     shared_memory: u64,
     /// The engine's standard streams, by device and inode.
     streams: Vec<(u32, u32, u64)>,
-    /// Each kind of namespace, and whether a task must have this one or must not.
+    /// Namespace rules: the kind, a namespace's identity, and whether a task must be in it (`true`) or outside it.
     namespaces: Vec<(&'static str, PathBuf, bool)>,
 }
 
 impl<'a> Fresh<'a> {
-    /// Of the container that `holder` stands in for. `host` is a process outside of all containers.
+    /// Reads the confinement of the container's holder process. `host` is a process outside of all containers.
     pub fn of(spec: &'a Spec, holder: i32, host: i32) -> io::Result<Self> {
         let memory = memfd_create("godwit", MemfdFlags::CLOEXEC)?;
         let shared_memory = statx(memory.as_fd(), "", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID)?.stx_mnt_id;
@@ -59,11 +59,11 @@ impl<'a> Fresh<'a> {
         Ok(Self { spec, shared_memory, streams: streams.map(|file| identity(&file)).collect(), namespaces })
     }
 
-    /// Names the first thing that a stopped task has beyond these bounds.
+    /// Checks stopped tasks. The error names the first namespace, label or open file that exceeds the confinement.
     pub fn check(&self, tasks: impl Iterator<Item = u32>) -> Result<(), String> {
         let (mut views, mut viewers) = (BTreeMap::new(), Vec::new());
         for pid in tasks {
-            // A zombie holds nothing.
+            // A zombie has no namespaces or open files.
             let Ok(namespace) = fs::read_link(format!("/proc/{pid}/ns/mnt")) else { continue };
             if let Entry::Vacant(new) = views.entry(namespace.clone()) {
                 new.insert(View::of(&all_mounts(pid).map_err(|error| uninspectable(pid, &error))?, self.spec));
@@ -75,7 +75,7 @@ impl<'a> Fresh<'a> {
             Ok(Some(excess)) => Err(format!("process {pid} has {excess}")),
             Err(error) => Err(uninspectable(*pid, &error)),
         };
-        // A process with many libraries takes a millisecond or two of the downtime.
+        // Check in parallel: each process with many libraries adds 1-2 ms of downtime.
         let mut shares = viewers.chunks(viewers.len().div_ceil(CHECKING_THREADS).max(1));
         thread::scope(|scope| {
             let own = shares.next().unwrap_or_default();
@@ -128,7 +128,7 @@ impl<'a> Fresh<'a> {
             let kind = u64::try_from(statfs(link)?.f_type).unwrap_or(0);
             return Ok(INTERNAL.contains(&kind) || (kind == HUGETLBFS && file.stx_nlink == 0));
         }
-        // The masks are over file systems without a disk.
+        // Masked paths lie only on virtual file systems, whose major device number is 0.
         if file.stx_dev_major != 0 || !view.masked.contains(&file.stx_mnt_id) {
             return Ok(true);
         }
@@ -140,7 +140,7 @@ impl<'a> Fresh<'a> {
         Ok(!is_barred)
     }
 
-    /// A thread's AppArmor profile or SELinux label, if the engine gives another.
+    /// A thread's AppArmor profile or SELinux label, if it differs from the one that the engine assigns.
     fn wrong_label(&self, thread: &Path) -> Option<String> {
         let (module, wanted) =
             crate::restore::confinement(self.spec)?.split_once(':').map(|(a, b)| (a.to_owned(), b.to_owned()))?;
@@ -157,7 +157,7 @@ impl<'a> Fresh<'a> {
 /// The mounts of a mount namespace, by id.
 struct View {
     mounts: BTreeSet<u64>,
-    /// Those that may hold a file at or below a masked or read-only path.
+    /// The mounts that may hold a file at or below a masked or read-only path.
     masked: BTreeSet<u64>,
 }
 
@@ -196,7 +196,7 @@ mod tests {
     use super::*;
     use crate::masked::tests::apart;
 
-    /// As root. A task in a mount namespace of its own stands for a container.
+    /// Needs root. A task in its own mount namespace stands in for a container.
     #[test]
     fn a_task_with_a_descriptor_or_namespace_beyond_its_container_is_named() {
         let folder = tempfile::tempdir().unwrap();

@@ -23,29 +23,29 @@ use crate::masked;
 #[doc(hidden)]
 pub use crate::compat::external::*;
 
-/// How often is looked for who is still to be killed, a millisecond apart.
+/// The maximum number of rounds, 1 ms apart, in which the processes of a cgroup are listed and killed.
 const KILLS: usize = 1000;
 
-/// What CRIU is told about one mount: at the source (mount point, key), at the target (key, path).
+/// One external mount for CRIU: (mount point, key) at the source, (key, path) at the target.
 pub type Pair = (String, String);
 
-/// The key of a mount point.
+/// The key that identifies an external mount in CRIU's images.
 #[must_use]
 pub fn key(mount_point: &Path) -> String {
     format!("godwit{}", mount_point.display())
 }
 
-/// The container cannot be looked into.
+/// A container's mounts or cgroups cannot be read from `/proc`.
 #[derive(Debug, thiserror::Error)]
 #[error("inspect process {pid} of the container")]
 pub struct Unseen {
-    /// As this host numbers it.
+    /// The host pid of the inspected process.
     pub pid: i32,
     #[source]
     cause: procfs::ProcError,
 }
 
-/// At the source: what a dump leaves out, since it is recreated at the target; [`Dump`]'s `external` and `skipped`.
+/// The mounts that the source's dump omits because the target recreates them: [`Dump`]'s `external` and `skipped`.
 ///
 /// [`Dump`]: godwit_checkpoint::criu::Dump
 ///
@@ -54,20 +54,21 @@ pub struct Unseen {
 pub fn left_out(pid: u32, spec: &Spec) -> Result<(Vec<String>, Vec<String>), Unseen> {
     let external = ContainerView::by(pid.cast_signed())?.left_out(spec);
     let external = external.into_iter().map(|(path, key)| format!("mnt[{path}]:{key}")).collect();
-    // A file such as `/proc/sysrq-trigger` is not on every host, and nobody has it open.
+    // Skip read-only mounts of single files such as `/proc/sysrq-trigger`: not every host has them, and no process keeps them
+    // open.
     let is_file = |path: &&String| Path::new(&format!("/proc/{pid}/root{path}")).is_file();
     let files = masked::read_only(spec).iter().filter(is_file);
     Ok((external, masked::paths(spec).iter().chain(files).cloned().collect()))
 }
 
-/// A file system in memory.
+/// A tmpfs mount of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tmpfs {
-    /// Where, in the container.
+    /// The mount point inside the container.
     pub mount_point: PathBuf,
-    /// It is read only, as a whole.
+    /// Whether the superblock is read-only.
     pub read_only: bool,
-    /// What it was mounted with, such as `size=65536k,mode=755`.
+    /// The mount options, such as `size=65536k,mode=755`.
     pub data: String,
 }
 
@@ -76,15 +77,15 @@ pub struct Tmpfs {
 pub struct ContainerView {
     pub(crate) pid: i32,
     pub(crate) mounts: Vec<MountInfo>,
-    /// By controller, or the empty name for version 2.
+    /// The cgroup paths by controller; the key is empty for cgroup v2.
     cgroups: BTreeMap<String, String>,
 }
 
 impl ContainerView {
-    /// By any process of the container.
+    /// Reads the mounts and cgroups of `pid`, which may be any process of the container.
     ///
     /// # Errors
-    /// [`Unseen`] if it is gone.
+    /// [`Unseen`] if the process has exited.
     pub fn by(pid: i32) -> Result<Self, Unseen> {
         let see = || {
             let process = Process::new(pid)?;
@@ -95,48 +96,48 @@ impl ContainerView {
             (group.controllers.join(",").trim_start_matches("name=").to_owned(), group.pathname)
         };
         let mut cgroups: BTreeMap<String, String> = groups.into_iter().map(named).collect();
-        // Beside controllers of version 1 the hierarchy of version 2 controls nothing, and runc does not mount it.
+        // On a hybrid host the cgroup v2 hierarchy controls nothing, and runc does not mount it.
         if cgroups.len() > 1 {
             cgroups.remove("");
         }
         Ok(Self { pid, mounts, cgroups })
     }
 
-    /// Its cgroups, as directories of this host.
+    /// The container's cgroup directories on the host.
     #[must_use]
     pub fn cgroups(&self) -> Vec<PathBuf> {
         self.cgroups.iter().map(|(controller, path)| on_host(controller, path)).collect()
     }
 
-    /// As [`ContainerView::cgroups`], but for the root, which is not the container's alone.
+    /// The container's cgroup directories without root cgroups, which it shares with other processes.
     pub(crate) fn own_cgroups(&self) -> Vec<PathBuf> {
         let own = self.cgroups.iter().filter(|(_, path)| *path != "/");
         own.map(|(controller, path)| on_host(controller, path)).collect()
     }
 
-    /// Moves a process into its cgroups.
+    /// Moves a process into the container's cgroups.
     ///
     /// # Errors
-    /// Those of the cgroups' files.
+    /// If a `cgroup.procs` file cannot be written.
     pub fn take_in(&self, pid: u32) -> io::Result<()> {
         self.cgroups().into_iter().try_for_each(|cgroup| fs::write(cgroup.join("cgroup.procs"), pid.to_string()))
     }
 
-    /// The processes in its cgroups. Of version 1 there is one for each controller, and of some it may share the engine's: its own
-    /// are in all of them.
+    /// The container's processes: those that are in all of its cgroups. Under cgroup v1 the container may share the cgroups of
+    /// some controllers with the engine.
     #[must_use]
     pub fn inside(&self) -> BTreeSet<i32> {
         self.own_cgroups().iter().map(|cgroup| inside(cgroup)).reduce(|all, one| &all & &one).unwrap_or_default()
     }
 
-    /// Kills all that is in it, whatever it has become: what CRIU had begun to restore is no container's process yet.
+    /// Kills every process in the container's cgroups, including tasks that CRIU has only partly restored.
     pub fn kill(&self) {
         let own = self.own_cgroups();
-        // Version 2 does it at once.
+        // `cgroup.kill` of cgroup v2 kills all processes atomically.
         if own.iter().any(|cgroup| fs::write(cgroup.join("cgroup.kill"), "1").is_ok()) {
             return;
         }
-        // Who is born meanwhile is found by the next look.
+        // A process that is forked during one round is killed in the next.
         for _ in 0..KILLS {
             let inside = self.inside();
             if inside.is_empty() {
@@ -149,8 +150,8 @@ impl ContainerView {
         }
     }
 
-    /// Its file systems in memory, but for those that hide something or are bound from the host, as a Kubernetes Secret is. Of one
-    /// that is mounted in parts, the whole.
+    /// The container's tmpfs mounts, except masks, mounts of only a part of a tmpfs, and bind mounts from the host such as a
+    /// Kubernetes Secret.
     #[must_use]
     pub fn tmpfs(&self, spec: &Spec) -> Vec<Tmpfs> {
         let masked = masked::paths(spec);
@@ -166,7 +167,7 @@ impl ContainerView {
             .collect()
     }
 
-    /// At the source: what CRIU leaves out.
+    /// The external mounts of the source's dump, as (mount point, key).
     fn left_out(&self, spec: &Spec) -> Vec<Pair> {
         let bound = binds(spec).map(|mount| (self.resolve(mount.destination()), key(mount.destination())));
         let mut left_out: Vec<PathBuf> = self.cgroup_mounts(spec).map(|(mount_point, ..)| mount_point).collect();
@@ -189,7 +190,8 @@ impl ContainerView {
         resolved.as_deref().unwrap_or(destination).display().to_string()
     }
 
-    /// At the target: what CRIU finds prepared. `below` holds [`volumes`] and the file systems of [`ContainerView::tmpfs`], by [`folder`].
+    /// The external mounts of the target's restore, as (key, host path). [`volumes`] and each [`ContainerView::tmpfs`] are
+    /// expected under `below`, in the directories that [`folder`] names.
     #[must_use]
     pub fn prepared(&self, spec: &Spec, below: &Path) -> Vec<Pair> {
         let give = |mount_point: &Path, path: PathBuf| (key(mount_point), path.display().to_string());
@@ -206,11 +208,11 @@ impl ContainerView {
         prepared
     }
 
-    /// Where cgroups are mounted in the container, and what is mounted there.
+    /// The container's cgroup mounts, as (mount point, host directory).
     fn cgroup_mounts<'a>(&'a self, spec: &'a Spec) -> impl Iterator<Item = (PathBuf, PathBuf)> + 'a {
         let mounts = of_kind(spec, |mount| mount.typ().as_deref() == Some("cgroup"));
         mounts.flat_map(|mount| {
-            // Of version 2 the one hierarchy is mounted there itself.
+            // cgroup v2 has a single hierarchy, mounted directly at the destination.
             let at = |controller: &str| match controller {
                 "" => mount.destination().clone(),
                 _ => mount.destination().join(controller),
@@ -232,7 +234,7 @@ impl Tmpfs {
         let options = mount.super_options.iter().filter(|(name, _)| wanted.contains(&name.as_str()));
         let data = options.filter_map(|(name, value)| Some(format!("{name}={}", value.as_ref()?)));
         let mut data: Vec<String> = data.collect();
-        // Quoted: its categories are separated by commas.
+        // The label is quoted because commas separate its categories.
         data.extend(label.map(|label| format!("context=\"{label}\"")));
         data.sort_unstable();
         Self {
@@ -248,15 +250,15 @@ pub(crate) fn mount_label(spec: &Spec) -> Option<&str> {
     spec.linux().as_ref()?.mount_label().as_deref().filter(|label| !label.is_empty())
 }
 
-/// Where a mount point's content is prepared, below a directory.
+/// The directory under `below` in which the target prepares the mount for `mount_point`.
 #[must_use]
 pub fn folder(below: &Path, mount_point: &Path) -> PathBuf {
-    // Unique, as no other character is replaced by `%`.
+    // Escaping `%` first keeps the names of different mount points distinct.
     below.join(mount_point.display().to_string().replace('%', "%25").replace('/', "%2f"))
 }
 
-/// The directory of this host with all volumes in it: bind mounts that are not private. What is mounted in these later appears in
-/// the container.
+/// The deepest host directory that contains all of the container's volumes. A volume is a bind mount that is not private, so
+/// later mounts inside it propagate into the container.
 #[must_use]
 pub fn volumes(spec: &Spec) -> Option<PathBuf> {
     let folders = sources(spec, follows).map(|(_, from)| from.clone());
@@ -284,7 +286,7 @@ fn of_kind(spec: &Spec, is: impl Fn(&Mount) -> bool) -> impl Iterator<Item = &Mo
     spec.mounts().as_deref().unwrap_or_default().iter().filter(move |mount| is(mount))
 }
 
-/// The processes in a cgroup, but those that this one cannot see, which are all numbered zero.
+/// The pids in a cgroup, without those outside of this pid namespace, which the kernel lists as 0.
 fn inside(cgroup: &Path) -> BTreeSet<i32> {
     let numbers = fs::read_to_string(cgroup.join("cgroup.procs")).unwrap_or_default();
     numbers.lines().filter_map(|number| number.parse().ok()).filter(|pid| *pid > 0).collect()
@@ -327,7 +329,7 @@ mod tests {
 
     fn seen(cgroups: &[(&str, &str)]) -> ContainerView {
         let mounts = MOUNTS.lines().map(|line| MountInfo::from_line(line).expect("a mount")).collect();
-        // Nobody has this process id: nothing that it mounts can be looked into.
+        // No process has this pid, so no tmpfs can be listed and found empty.
         ContainerView {
             pid: -1,
             mounts,
@@ -380,7 +382,7 @@ mod tests {
         assert_eq!(skipped, ["/proc/kcore", "/proc/version"]);
     }
 
-    /// As root.
+    /// Needs root.
     #[test]
     fn nobody_in_a_containers_cgroups_survives_its_end_but_who_shares_only_some() {
         let ours = ContainerView::by(std::process::id().cast_signed()).expect("it lives");
@@ -391,7 +393,7 @@ mod tests {
         let mut first = Command::new("sh").args(["-c", families]).stdin(Stdio::piped()).spawn().expect("it starts");
         let pid = first.id().cast_signed();
         for cgroup in &cgroups {
-            // Of some, such as cpusets, what they may use must be said first.
+            // Some controllers, such as cpuset, refuse processes until they are configured.
             let _ = fs::write(cgroup.join("cgroup.procs"), pid.to_string());
         }
         let mut neighbour = Command::new("sleep").arg("100").spawn().expect("it starts");

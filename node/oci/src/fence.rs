@@ -24,19 +24,19 @@ pub(crate) const HOOK: &str = "godwit-fence";
 
 const TABLE: &str = "inet godwit-fence";
 
-/// The time that `nft` may take at first to apply a timeout, in milliseconds. The timeout is that much shorter than the lease.
+/// The initial allowance for one run of `nft`, in milliseconds. The set element's timeout is that much shorter than the lease.
 const MARGIN_MS: u64 = 250;
 
-/// The end of a lease, in milliseconds. The default has always passed.
+/// The end of a lease on two clocks, in milliseconds. The default value lies in the past.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deadline {
-    /// Since 1970.
+    /// The deadline as Unix time.
     pub wall_ms: u64,
-    /// On the clock of [`uptime_ms`].
+    /// The deadline on the clock of [`uptime_ms`].
     pub uptime_ms: u64,
 }
 
-/// The time since the machine's start, with the time that it was suspended.
+/// Milliseconds since boot, including time in suspend (`CLOCK_BOOTTIME`).
 #[must_use]
 pub fn uptime_ms() -> u64 {
     let now = clock_gettime(ClockId::Boottime);
@@ -44,7 +44,7 @@ pub fn uptime_ms() -> u64 {
 }
 
 impl Deadline {
-    /// The deadline in a marker; none without a marker.
+    /// Reads a marker file's deadline; `None` if the file does not exist. An unreadable marker counts as expired.
     #[must_use]
     pub fn read(marker: &Path) -> Option<Self> {
         match fs::read(marker) {
@@ -53,21 +53,21 @@ impl Deadline {
         }
     }
 
-    /// Whether either clock has reached it.
+    /// Whether either clock has reached the deadline.
     #[must_use]
     pub fn has_passed(self) -> bool {
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         uptime_ms() >= self.uptime_ms || wall.as_millis() >= self.wall_ms.into()
     }
 
-    /// The element's timeout, if `nft` has applied it within the margin. None closes the fence.
+    /// The timeout of the nft set element: the rest of the lease minus the margin. `None` closes the fence.
     fn timeout_ms(self, uptime_ms: u64, margin_ms: u64) -> Option<u64> {
-        // A timeout of less than a tick would be none.
+        // The kernel would treat a timeout below one tick as no timeout.
         Some(self.uptime_ms.saturating_sub(uptime_ms + margin_ms)).filter(|left| *left >= 10)
     }
 
-    /// Applies the rules until `nft` has kept their margin, which grows with the time that it takes. A margin beyond the lease
-    /// closes the fence, so this ends.
+    /// Applies the rules, and retries with a larger margin whenever `nft` took longer than the margin. The loop ends because a
+    /// margin beyond the lease closes the fence.
     fn apply(self, clock: impl Fn() -> u64, mut nft: impl FnMut(&str) -> io::Result<()>) -> io::Result<()> {
         let mut margin_ms = MARGIN_MS;
         loop {
@@ -107,7 +107,7 @@ impl Deadline {
     }
 }
 
-/// Makes the fence of this thread's network namespace match a marker. Without a marker it is removed.
+/// Makes the fence of this thread's network namespace match a marker file. Removes the fence if the file does not exist.
 ///
 /// # Errors
 /// If `nft` fails.
@@ -137,7 +137,7 @@ fn marker_of(handoff: &Path) -> Option<PathBuf> {
 /// Adds the hook to the bundle of a container that has a marker.
 pub(crate) fn add_hook(bundle: &Path, handoff: &Path) -> io::Result<()> {
     let Some(marker) = marker_of(handoff).filter(|marker| marker.exists()) else { return Ok(()) };
-    // As untyped JSON, which keeps the fields that `oci-spec` does not know.
+    // Edit the configuration as untyped JSON, which keeps the fields that `oci-spec` does not know.
     let path = bundle.join("config.json");
     let mut config: Value = serde_json::from_slice(&fs::read(&path)?)?;
     let search = format!("PATH={}:/usr/sbin:/sbin", env::var("PATH").unwrap_or_default());
@@ -155,7 +155,7 @@ mod tests {
 
     const DEADLINE: Deadline = Deadline { wall_ms: 1_800_000_006_999, uptime_ms: 106_000 };
 
-    /// The last rules that are applied from this time on, if each run of `nft` takes so long.
+    /// The rules in force after applying `deadline` at `uptime_ms`, if each run of `nft` lasts `takes_ms`.
     fn applied(deadline: Deadline, uptime_ms: u64, takes_ms: u64) -> String {
         let (now, mut last) = (Cell::new(uptime_ms), String::new());
         let nft = |rules: &str| {
@@ -179,7 +179,7 @@ mod tests {
 
     #[test]
     fn a_slow_nft_shortens_the_timeout_so_that_it_ends_within_the_lease() {
-        // The second run begins at 100,600, and may commit until 101,800.
+        // The second run of `nft` begins at 100,600 ms, and may commit until 101,800 ms.
         let open = applied(DEADLINE, 100_000, 600);
         assert!(open.contains("ipv4 timeout 4200ms"), "{open}");
         let closed = applied(DEADLINE, 100_000, 2_500);

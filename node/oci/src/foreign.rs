@@ -15,11 +15,11 @@ use procfs::process::{MountInfo, MountInfos, Process};
 
 use crate::external::ContainerView;
 
-/// The first one that restored tasks have, which are frozen. `given` is seen by whoever holds their place, and below `made`
-/// this host has mounted what it has prepared for them.
+/// Returns the first foreign mount point of the restored, still frozen `tasks`. `given` is the holder's view, and `made` is the
+/// host directory with the mounts prepared for the restore.
 ///
 /// # Errors
-/// What `/proc` says.
+/// If the mounts cannot be read from `/proc`.
 pub fn find(
     given: &ContainerView,
     spec: &Spec,
@@ -33,7 +33,7 @@ pub fn find(
     let hosts = hosts(&String::from_utf8_lossy(&fs::read("/proc/self/mountinfo")?), &made);
     let mut views = BTreeSet::new();
     for pid in tasks {
-        // A zombie sees nothing any more.
+        // A zombie has no mount namespace.
         let Ok(view) = fs::read_link(format!("/proc/{pid}/ns/mnt")) else { continue };
         if !views.insert(view) {
             continue;
@@ -41,7 +41,7 @@ pub fn find(
         let mut unknown = all_mounts(pid)?;
         unknown.retain(|mount| !is_among(mount, &given.mounts, &hosts));
         if !unknown.is_empty() {
-            // What somebody mounts in a volume of this host appears in the container.
+            // Reread the holder's mounts: a new host mount inside a volume propagates into the container.
             let now = mounts(given.pid)?;
             unknown.retain(|mount| !is_among(mount, &now, &hosts));
         }
@@ -52,7 +52,7 @@ pub fn find(
     Ok(None)
 }
 
-/// Whether the engine lets the container mount what it likes.
+/// Whether the container may mount file systems itself: its bounding set has `CAP_SYS_ADMIN`.
 pub(crate) fn may_mount(spec: &Spec) -> bool {
     let capabilities = spec.process().as_ref().and_then(|process| process.capabilities().as_ref());
     let bounding = capabilities.and_then(|capabilities| capabilities.bounding().as_ref());
@@ -77,7 +77,7 @@ fn mounts(pid: i32) -> io::Result<Vec<MountInfo>> {
     mounts.map(|mounts| mounts.0).map_err(io::Error::other)
 }
 
-/// The devices of this host's own file systems, by its mounts: of all that have none below a directory.
+/// The device numbers of the host's own file systems: those in `mountinfo` that have no mount below `made`.
 fn hosts(mountinfo: &str, made: &Path) -> BTreeSet<String> {
     let device = |line: &str| line.split(' ').nth(2).map(str::to_owned);
     let is_made = |line: &&str| line.split(' ').nth(4).is_some_and(|at| Path::new(at).starts_with(made));
@@ -86,11 +86,12 @@ fn hosts(mountinfo: &str, made: &Path) -> BTreeSet<String> {
     others.into_iter().filter_map(device).filter(|device| !made.contains(device)).collect()
 }
 
-/// Whether the same is mounted there, or another of its kind that is not this host's, and can only be read if that can.
+/// Whether `given` has an equivalent of `mount` at the same mount point. `mount` must be the same file system, or one of the same
+/// type that is not the host's, and must be read-only if its equivalent is.
 fn is_among(mount: &MountInfo, given: &[MountInfo], hosts: &BTreeSet<String>) -> bool {
     let read_only =
         |mount: &MountInfo| mount.mount_options.contains_key("ro") || mount.super_options.contains_key("ro");
-    // Where an engine shows its containers the cgroups of the whole host, ours has its own.
+    // An engine may mount the host's whole cgroup v2 hierarchy where a restored container has only its own subtree.
     let is_part = |one: &MountInfo| mount.fs_type == "cgroup2" && Path::new(&mount.root).starts_with(&one.root);
     given.iter().any(|one| {
         (&one.mount_point, &one.fs_type) == (&mount.mount_point, &mount.fs_type)
@@ -107,7 +108,7 @@ mod tests {
     use super::*;
     use crate::masked::tests::apart;
 
-    /// This host, with a file system that was made for a container; that container's place; and the container.
+    /// The host's `mountinfo`, with the mounts prepared for a container. `GIVEN` is the holder's.
     const HOST: &str = "\
 20 1 8:1 / / rw,relatime shared:1 - ext4 /dev/vda rw
 21 20 0:20 / /run rw,nosuid shared:2 - tmpfs tmpfs rw,mode=755
@@ -156,7 +157,7 @@ mod tests {
         }
     }
 
-    /// As root.
+    /// Needs root.
     #[test]
     fn tasks_with_other_mounts_than_their_place_are_found_unless_they_may_mount() {
         let given = ContainerView::by(std::process::id().cast_signed()).expect("it lives");

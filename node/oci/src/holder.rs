@@ -11,16 +11,16 @@ use nix::unistd::Pid;
 
 use crate::arguments::CreateArgs;
 
-/// Runc does not do it.
+/// A failure of `runc create`.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// It is not there, or its files are not.
+    /// runc cannot be started, or its pid file cannot be read.
     #[error("{0}")]
     Io(&'static str, #[source] io::Error),
-    /// It refuses; it has written why into the engine's log.
+    /// runc exited with an error, and wrote the reason to the engine's log.
     #[error("runc create: {0}")]
     Refused(std::process::ExitStatus),
-    /// It does not say which process it is.
+    /// runc's pid file holds no valid pid.
     #[error("runc wrote no process id to {0}")]
     NoPid(PathBuf),
 }
@@ -29,7 +29,7 @@ pub enum Error {
 #[derive(Debug)]
 pub struct Holder {
     args: CreateArgs,
-    /// Its init process.
+    /// The host pid of the holder process.
     pub pid: i32,
     handed_over: bool,
 }
@@ -38,9 +38,9 @@ impl Holder {
     /// Has runc create the container, with this process's standard streams.
     ///
     /// # Errors
-    /// [`Error`].
+    /// [`Error`] if runc fails or reports no pid.
     pub fn create(args: &CreateArgs) -> Result<Self, Error> {
-        // The engine's file stays absent until there is the process that it waits for.
+        // Use a separate pid file: the engine's must name the process whose exit the engine waits for.
         let pid_file = args.bundle.join("godwit-holder.pid");
         let status = Command::new("runc")
             .args(&args.globals)
@@ -58,21 +58,21 @@ impl Holder {
         Ok(holder)
     }
 
-    /// One that another process of this runtime has [entrusted](Self::entrust) to this one.
+    /// Takes ownership of a holder that another process of this runtime has [entrusted](Self::entrust) to this one.
     #[must_use]
     pub fn known(args: &CreateArgs, pid: i32) -> Self {
         Self { args: args.clone(), pid, handed_over: false }
     }
 
-    /// Leaves it to another process of this runtime.
+    /// Leaves the holder to another process of this runtime, without deleting the container.
     pub fn entrust(mut self) {
         self.handed_over = true;
     }
 
-    /// Ends the waiting process: another is the container's by now.
+    /// Kills the holder process but keeps the container, once the restored init process has replaced the holder.
     pub fn hand_over(&mut self) {
         self.handed_over = true;
-        // It may have ended by itself.
+        // The holder may already have exited.
         let _ = kill(Pid::from_raw(self.pid), Signal::SIGKILL);
     }
 }
@@ -89,7 +89,7 @@ impl Drop for Holder {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .status();
-        // Nothing more can be done here; the engine removes what is left when it removes the container.
+        // Ignore a failure: the engine cleans up when it removes the container.
         drop(delete);
     }
 }

@@ -26,8 +26,7 @@
 //! the copy may run. During the restore CRIU may need pages that the site serves, so the site's death cancels the
 //! restore, and the site starts it again.
 //!
-//! Invariant: knows nothing of ledgers and peers. The site decides whether a container runs, and `cancel` always wins
-//! over silence.
+//! Invariant: knows nothing of ledgers and peers. Only the site's `release` lets a restored container run, never its silence.
 
 pub mod anchor;
 pub mod arguments;
@@ -51,38 +50,38 @@ pub mod state;
 
 use std::time::Duration;
 
-/// Of a container: the absolute path of the directory in which the site listens, by [`SOCKET`].
+/// The container annotation with the absolute path of the handoff directory, in which the site listens on [`SOCKET`].
 pub const ANNOTATION: &str = "org.godwit.handoff";
 
 /// Stands in for [`ANNOTATION`] where Docker is older than 24 and takes no annotations: a symbolic link to the same directory, in
 /// Docker's directory for the container.
 pub const HANDOFF_LINK: &str = "godwit-handoff";
 
-/// In the directory that the annotation names.
+/// The site's Unix socket in the handoff directory.
 pub const SOCKET: &str = "runtime.sock";
 
-/// In the same directory: there for as long as the site awaits this container. Without it `create` is runc's.
+/// A file that exists in the handoff directory while the site awaits the container. Without it, `create` is left to runc.
 pub const AWAITED: &str = "entering.json";
 
-/// In the same directory: a file that the runtime has locked (flock(2)) until the container runs or never will.
+/// A file in the handoff directory that the runtime locks with flock(2) until the container runs or the restore has failed.
 pub const LOCK: &str = "runtime.lock";
 
-/// In the same directory: what is mounted until CRIU has it, one directory each.
+/// The subdirectory of the handoff directory with the mounts prepared for CRIU, one directory each.
 pub const MOUNTS: &str = "mounts";
 
-/// The container's namespaces that CRIU is run in at both ends, for what it shares with the container it leaves as it is: runc has
-/// made them, and a container without privileges cannot change them. But it may have objects in [`IPC`]: then that has to travel.
+/// The container's namespaces in which CRIU runs at both ends, so that it neither dumps nor restores them: runc creates them, and
+/// an unprivileged container cannot change them. The exception is an [`IPC`] namespace with objects, which must be dumped.
 pub const NAMESPACES: [&str; 3] = ["net", "uts", IPC];
 
 /// The namespace of System V's shared memory, semaphores and messages.
 pub const IPC: &str = "ipc";
 
-/// The namespace in which a container's own cgroup is the root of all, if its engine makes one. CRIU is run in it at
-/// the target alone, for it makes none: the container would find the paths of the host.
+/// The cgroup namespace, in which a container sees its own cgroup as the root. CRIU runs in it only at the target: CRIU creates
+/// none, so the restored container would otherwise see the host's cgroup paths.
 pub const CGROUP: &str = "cgroup";
 
-/// For how long a prepared container waits for a site that is away: until then the engine has locked the container.
+/// How long the runtime waits for an unreachable site before the restore. The engine keeps the container locked meanwhile.
 pub const AWAY: Duration = Duration::from_secs(600);
 
-/// For how long it waits for its images, of which a site that is there still fetches what comes ahead.
+/// How long the runtime waits for each command before the restore, while a live site may still be pre-copying.
 pub const COMING: Duration = Duration::from_secs(3600);

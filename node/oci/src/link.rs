@@ -18,41 +18,41 @@ use serde::{Deserialize, Serialize};
 #[doc(hidden)]
 pub use crate::compat::link::*;
 
-/// Longer than any message: paths have 4 KiB at most.
+/// The limit on a message's length in bytes; generous, since a path has at most 4 KiB.
 const LINE_MAX: u64 = 64 * 1024;
 
-/// How often a site that does not listen is looked for.
+/// The interval between attempts to connect.
 const AGAIN: Duration = Duration::from_millis(100);
 
 /// A status report from the runtime to the site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "kebab-case")]
 pub enum RuntimeStatus {
-    /// All that does not depend on the images is there.
+    /// The container's namespaces, cgroups and mounts exist.
     Prepared {
         /// The engine's id of the container.
         container: String,
-        /// A process in the container's namespaces, as this host numbers it.
+        /// The host pid of the holder, a process in the container's namespaces.
         holder: i32,
     },
     /// CRIU runs in the container's cgroups and waits for the images.
     Ready {
-        /// As before.
+        /// The host pid of the holder, a process in the container's namespaces.
         holder: i32,
     },
     /// The tasks are restored and have not run an instruction.
     Held {
-        /// Their root, as this host numbers it.
+        /// The host pid of the root task.
         pid: u32,
     },
-    /// They run.
+    /// The restored tasks have resumed.
     Running {
-        /// The init process.
+        /// The host pid of the container's init process.
         pid: i32,
     },
-    /// It does not run and will not.
+    /// The restore failed or was cancelled.
     Failed {
-        /// Why, in words.
+        /// The error message, with its causes.
         why: String,
     },
 }
@@ -61,28 +61,28 @@ pub enum RuntimeStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "kebab-case")]
 pub enum SiteCommand {
-    /// Be ready for images of a container with these standard streams.
+    /// Start CRIU ahead of the images, for a container with these standard streams.
     Expect {
-        /// What the descriptors 0, 1 and 2 of the init process are at the source, such as `pipe:[4711]`.
+        /// The targets of the init process's descriptors 0, 1 and 2 at the source, such as `pipe:[4711]`.
         stdio: [String; 3],
         /// A directory for CRIU's logs, with the socket of a page service.
         work: PathBuf,
-        /// Memory comes later, from the page service.
+        /// Whether the restore is post-copy, with memory from the page service.
         lazy: bool,
     },
-    /// Restore, and hold.
+    /// Restore the tasks, and keep them frozen.
     Restore {
         /// The directory of CRIU's images.
         images: PathBuf,
     },
-    /// The container is this site's: let it run.
+    /// Resume the container, which this site owns.
     Release,
-    /// End what was prepared or restored.
+    /// Discard the prepared or restored container.
     Cancel,
 }
 
 impl SiteCommand {
-    /// As it is called on the wire.
+    /// The command's name on the wire.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
@@ -94,21 +94,21 @@ impl SiteCommand {
     }
 }
 
-/// The conversation broke.
+/// A failure of the connection between the runtime and the site.
 #[derive(Debug, thiserror::Error)]
 pub enum Broken {
-    /// Nobody listens there, or not any more.
+    /// The peer does not listen, has disconnected, or timed out.
     #[error("the site does not answer at {0}; is godwit running?")]
     Silent(PathBuf, #[source] io::Error),
-    /// It is not a message.
+    /// A received line is not a valid message.
     #[error("invalid message, or one of another version: {0:.200}")]
     Strange(String, #[source] serde_json::Error),
-    /// A message without an end.
+    /// A received line exceeds the length limit.
     #[error("a message of more than {LINE_MAX} bytes")]
     Long,
 }
 
-/// Where the other side calls.
+/// A listening Unix socket that accepts [`Link`]s.
 #[derive(Debug)]
 pub struct Listener {
     listener: UnixListener,
@@ -116,10 +116,10 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Listens in place of whoever has left a socket there.
+    /// Listens at `path`, replacing any socket file there.
     ///
     /// # Errors
-    /// Those of the socket.
+    /// If the old file cannot be removed, or the socket cannot be bound.
     pub fn at(path: &Path) -> io::Result<Self> {
         match fs::remove_file(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -130,10 +130,10 @@ impl Listener {
         Ok(Self { listener, path: path.to_owned() })
     }
 
-    /// Waits for a call; none if nobody has called by then.
+    /// Waits for a connection; `None` if none arrives before `until`.
     ///
     /// # Errors
-    /// Those of the socket.
+    /// If `accept` or `poll` fails.
     pub fn accept(&self, until: Instant) -> io::Result<Option<Link>> {
         loop {
             match self.listener.accept() {
@@ -157,7 +157,7 @@ impl Listener {
     }
 }
 
-/// One side of a conversation.
+/// One end of a connection that carries lines of JSON.
 #[derive(Debug)]
 pub struct Link {
     stream: BufReader<UnixStream>,
@@ -165,10 +165,10 @@ pub struct Link {
 }
 
 impl Link {
-    /// Calls the site, for as long as it may take.
+    /// Connects to the socket at `path`, retrying for `timeout`, or forever without one.
     ///
     /// # Errors
-    /// [`Broken::Silent`] if nobody listened in all that time; without a limit never.
+    /// [`Broken::Silent`] if the timeout expires.
     pub fn call(path: &Path, patience: Option<Duration>) -> Result<Self, Broken> {
         let since = Instant::now();
         loop {
@@ -182,13 +182,13 @@ impl Link {
         }
     }
 
-    /// Somebody who has called or was called.
+    /// Wraps a connected stream. `path` appears only in errors.
     #[must_use]
     pub fn new(stream: UnixStream, path: &Path) -> Self {
         Self { stream: BufReader::new(stream), path: path.to_owned() }
     }
 
-    /// Says something.
+    /// Sends one message.
     ///
     /// # Errors
     /// [`Broken::Silent`] if the other side is gone.
@@ -198,10 +198,10 @@ impl Link {
         self.stream.get_mut().write_all(&line).map_err(|error| self.silent(error))
     }
 
-    /// Waits for the other side to say something; for ever, if there is no limit.
+    /// Receives one message, waiting for `timeout`, or forever without one.
     ///
     /// # Errors
-    /// [`Broken`].
+    /// [`Broken`] on a timeout, a disconnect, or an invalid or oversized message.
     pub fn hear<T: DeserializeOwned>(&mut self, patience: Option<Duration>) -> Result<T, Broken> {
         self.stream.get_ref().set_read_timeout(patience).map_err(|error| self.silent(error))?;
         let mut line = String::new();
@@ -213,7 +213,7 @@ impl Link {
         }
     }
 
-    /// Can be read when the other side says something, or is gone.
+    /// The socket's descriptor for polling: it becomes readable when the peer sends or disconnects.
     #[must_use]
     pub fn ear(&self) -> BorrowedFd<'_> {
         self.stream.get_ref().as_fd()
@@ -259,7 +259,7 @@ mod tests {
         let long = std::thread::spawn(move || site.say(&"x".repeat(2 * usize::try_from(LINE_MAX).expect("small"))));
         assert!(matches!(runtime.hear::<SiteCommand>(None), Err(Broken::Long)));
         drop(runtime);
-        // The writer finds that nobody listens, or had written it all before.
+        // The write may fail on the closed socket, or may have finished before the close.
         let _ = long.join().expect("it ends");
         let (site, mut runtime) = pair();
         drop(site);

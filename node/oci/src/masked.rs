@@ -18,36 +18,36 @@ use rustix::fs::{CWD, StatVfsMountFlags, statvfs};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, MoveMountFlags, OpenTreeFlags, mount_bind, mount_remount, move_mount, open_tree};
 
-/// Where an engine hides what is there.
+/// The specification's `maskedPaths`, which the engine hides from the container.
 #[must_use]
 pub fn paths(spec: &Spec) -> &[String] {
     spec.linux().as_ref().and_then(|linux| linux.masked_paths().as_deref()).unwrap_or_default()
 }
 
-/// Where an engine lets its containers only read.
+/// The specification's `readonlyPaths`, which the engine mounts read-only.
 #[must_use]
 pub fn read_only(spec: &Spec) -> &[String] {
     spec.linux().as_ref().and_then(|linux| linux.readonly_paths().as_deref()).unwrap_or_default()
 }
 
-/// Hides from restored tasks, which are frozen, what runc has hidden from the process that holds their place, and lets them
-/// write nowhere else than that.
+/// Copies the holder's mask mounts into the mount namespaces of the restored, still frozen `tasks`, and enforces `readonlyPaths`
+/// there.
 ///
 /// # Errors
-/// Those of the kernel. The tasks see what they are not to see, and must not run.
+/// If entering a namespace or mounting fails. Paths may then be exposed, so the tasks must not resume.
 pub fn hide(spec: &Spec, holder: i32, tasks: impl Iterator<Item = u32>) -> io::Result<()> {
     let holder = File::open(format!("/proc/{holder}/ns/mnt"))?;
     let mut views = BTreeMap::new();
     for pid in tasks {
         match File::open(format!("/proc/{pid}/ns/mnt")) {
             Ok(view) => drop(views.entry(view.metadata()?.ino()).or_insert(view)),
-            // A zombie sees nothing any more.
+            // A zombie has no mount namespace.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
     }
     let cover = || {
-        // The kernel lets no thread in that has its root directory in common with another.
+        // `setns` into a mount namespace fails for a thread that shares its root directory with another.
         unshare(CloneFlags::CLONE_FS)?;
         views.values().try_for_each(|view| {
             cover(paths(spec), &holder, view)?;
@@ -57,8 +57,8 @@ pub fn hide(spec: &Spec, holder: i32, tasks: impl Iterator<Item = u32>) -> io::R
     thread::scope(|scope| scope.spawn(cover).join().unwrap_or_else(|_| Err(io::Error::other("a thread panicked"))))
 }
 
-/// Mounts in one mount namespace, in which this thread stays, what another has at these paths. What is missing in
-/// either needs no cover.
+/// Clones the mounts at `paths` from the mount namespace `from` into `to`, and leaves this thread in `to`. Skips paths that
+/// either namespace lacks.
 fn cover(paths: &[String], from: &File, to: &File) -> io::Result<()> {
     setns(from, CloneFlags::CLONE_NEWNS)?;
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_SYMLINK_NOFOLLOW;
@@ -73,7 +73,7 @@ fn cover(paths: &[String], from: &File, to: &File) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes what there is at a path read only, unless it is.
+/// Bind-mounts a path read-only, unless it is missing or already read-only.
 fn protect(path: &str) -> io::Result<()> {
     let Some(found) = if_there(statvfs(path))? else { return Ok(()) };
     if found.f_flag.contains(StatVfsMountFlags::RDONLY) {
@@ -102,7 +102,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// A process with mounts of its own, made by a script, which tells when it is done.
+    /// Spawns a process in a new mount namespace, and waits until it has run `script`. The process then sleeps.
     pub fn apart(script: &str) -> Child {
         let script = format!("{script}\necho; exec sleep 60");
         let mut child = Command::new("unshare")
@@ -116,7 +116,7 @@ pub(crate) mod tests {
         child
     }
 
-    /// As root.
+    /// Needs root.
     #[test]
     fn tasks_do_not_see_what_is_hidden_from_the_holder_of_their_place() {
         let folder = tempfile::tempdir().expect("a folder");

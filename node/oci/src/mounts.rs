@@ -12,26 +12,27 @@ use nix::sys::stat::{Mode, SFlag, mknod};
 
 use crate::external::{Tmpfs, folder};
 
-/// A device directory has some twenty entries; whoever fills more lets CRIU carry it.
+/// The limit on entries copied from one of the holder's tmpfs mounts; `/dev` has about twenty.
 const ENTRIES_MAX: usize = 4_096;
 
-/// Deeper than any device directory.
+/// The limit on directory nesting in a copied tmpfs, deeper than any `/dev`.
 const DEPTH_MAX: usize = 8;
 
-/// It cannot be prepared.
+/// The mount for this path cannot be prepared.
 #[derive(Debug, thiserror::Error)]
 #[error("prepare {0}")]
 pub struct Error(PathBuf, #[source] io::Error);
 
-/// Mounted until dropped.
+/// The host mounts prepared for a restore, which are unmounted on drop.
 #[derive(Debug, Default)]
 pub struct Mounts(Vec<PathBuf>);
 
 impl Mounts {
-    /// Mounts them below a directory, the file systems with what the holder has in them: devices, links, empty directories and files.
+    /// Mounts each tmpfs and the volumes' directory under `below`. Each tmpfs gets a copy of the holder's entries: devices,
+    /// links, directories and empty files.
     ///
     /// # Errors
-    /// [`Error`]; nothing stays mounted.
+    /// [`Error`] if a mount or copy fails; nothing stays mounted.
     pub fn make(all: &[Tmpfs], volumes: Option<&Path>, below: &Path, holder: i32) -> Result<Self, Error> {
         let mut mounts = Self::default();
         for tmpfs in all {
@@ -43,8 +44,8 @@ impl Mounts {
         Ok(mounts)
     }
 
-    /// A container's volumes follow the mount that they are restored from, all the same if they did at their source. CRIU fails if
-    /// that is private, as it may be on this host, or has not all of them.
+    /// Binds the volumes' directory as one shared mount. CRIU restores volumes as slaves of the mount that they are bound from,
+    /// with one master if they had one at the source. It fails if that mount is private, as the host's may be, or lacks a volume.
     fn share(&mut self, volumes: &Path, below: &Path) -> io::Result<()> {
         let folder = folder(below, volumes);
         fs::create_dir_all(&folder)?;
@@ -75,7 +76,7 @@ impl Mounts {
 impl Drop for Mounts {
     fn drop(&mut self) {
         for folder in self.0.iter().rev() {
-            // Mounts inside of the container are its own; these here are seen by nobody.
+            // The container has its own bind mounts of these file systems, so unmounting here does not affect it.
             if umount2(folder, MntFlags::MNT_DETACH).is_ok() {
                 let _ = fs::remove_dir(folder);
             }
@@ -83,7 +84,7 @@ impl Drop for Mounts {
     }
 }
 
-/// Entries of one file system, without what files hold.
+/// Copies a directory tree without file contents, and without descending into file systems other than `device`.
 fn copy(from: &Path, to: &Path, device: u64, entries: &mut usize, depth: usize) -> io::Result<()> {
     if depth > DEPTH_MAX {
         return Err(io::Error::other(format!("directories are nested more than {DEPTH_MAX} deep")));
@@ -103,7 +104,7 @@ fn copy(from: &Path, to: &Path, device: u64, entries: &mut usize, depth: usize) 
             kind if kind.is_char_device() => mknod(&to, SFlag::S_IFCHR, mode, known.rdev())?,
             kind if kind.is_block_device() => mknod(&to, SFlag::S_IFBLK, mode, known.rdev())?,
             kind if kind.is_fifo() => mknod(&to, SFlag::S_IFIFO, mode, 0)?,
-            // What is mounted over it, is mounted over it again.
+            // An empty file suffices as the mount point for a bind mount.
             _ => drop(fs::File::create_new(&to)?),
         }
         if known.is_symlink() {
@@ -111,7 +112,7 @@ fn copy(from: &Path, to: &Path, device: u64, entries: &mut usize, depth: usize) 
             continue;
         }
         chown(&to, Some(known.uid()), Some(known.gid()))?;
-        // A process's umask has its say when something is made.
+        // Set the mode explicitly, because the umask applied at creation.
         fs::set_permissions(&to, fs::Permissions::from_mode(known.mode() & 0o7777))?;
         if known.is_dir() && known.dev() == device {
             copy(&from, &to, device, entries, depth + 1)?;
@@ -126,7 +127,7 @@ mod tests {
 
     use super::*;
 
-    /// As root, in a mount namespace of its own, where mounts are shared as under systemd.
+    /// Needs root. Runs in its own mount namespace, where mounts are shared as under systemd.
     #[test]
     fn an_arrival_leaves_the_volumes_of_other_containers_mounted() {
         let top = tempfile::tempdir().unwrap();

@@ -33,7 +33,7 @@ const TICKET: &str = "ticket.json";
 const CREATED: &str = "created";
 const STARTED: &str = "started";
 
-/// The kubelet may hear of a Pod before the site has the API server's answer.
+/// How long to wait for a ticket: the kubelet may learn of a Pod before the site has the API server's answer.
 const ISSUING: Duration = Duration::from_secs(3);
 
 /// The site's permission for one Pod.
@@ -41,15 +41,15 @@ const ISSUING: Duration = Duration::from_secs(3);
 pub struct Ticket {
     /// The name of the container in the Pod.
     pub container: String,
-    /// Its address in the mesh.
+    /// The Pod's address in the mesh.
     pub address: Ipv4Addr,
     /// The length of the mesh's prefix.
     pub prefix: u8,
-    /// Its root file system, mounted.
+    /// The host path of the container's mounted root file system.
     pub root: PathBuf,
     /// The mounts that replace containerd's at the same destinations.
     pub mounts: Vec<oci_spec::runtime::Mount>,
-    /// The directory of [`ANNOTATION`].
+    /// The handoff directory, which becomes the value of [`ANNOTATION`].
     pub handoff: PathBuf,
     /// The file that gets the pid of a restored container when it runs.
     pub pid_file: PathBuf,
@@ -58,20 +58,20 @@ pub struct Ticket {
 /// The container that containerd has made for a ticket.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Created {
-    /// runc's directory for it, whose name is containerd's id.
+    /// runc's state directory for the container, named by containerd's id.
     pub record: PathBuf,
-    /// The directory of its `config.json`.
+    /// The bundle directory, which holds `config.json`.
     pub bundle: PathBuf,
 }
 
-/// Whom a `create` is for.
+/// The kind of container that a `create` call is for.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Subject {
-    /// The container of a ticket.
+    /// The container that a ticket names.
     Ours,
-    /// A Pod's sandbox or debug container, which is runc's.
+    /// A Pod's sandbox or debug container, which is left to runc.
     Other,
-    /// No container of Kubernetes.
+    /// A container that Kubernetes does not manage.
     NoPod,
 }
 
@@ -81,7 +81,7 @@ fn directory(tickets: &Path, uid: &str) -> io::Result<PathBuf> {
 }
 
 impl Ticket {
-    /// Allows a Pod.
+    /// Writes the ticket atomically, which admits the Pod with this uid.
     ///
     /// # Errors
     /// If the file cannot be written.
@@ -112,7 +112,7 @@ impl Ticket {
         config["root"]["path"] = json!(self.root);
         config["annotations"][ANNOTATION] = json!(self.handoff);
         config["annotations"][PID_ANNOTATION] = json!(self.pid_file);
-        // System V objects travel with a namespace that is the container's own.
+        // Give the container its own IPC namespace, so that its System V objects migrate with it.
         for namespace in config["linux"]["namespaces"].as_array_mut().into_iter().flatten() {
             if namespace["type"] == "ipc" {
                 *namespace = json!({ "type": "ipc" });
@@ -147,7 +147,7 @@ impl Created {
 
 /// Checks a `create` against the Pod's ticket, and rewrites the bundle of the ticket's container.
 pub(crate) fn admit(tickets: &Path, args: &CreateArgs) -> io::Result<Subject> {
-    // As untyped JSON, which keeps the fields that `oci-spec` does not know.
+    // Edit the configuration as untyped JSON, which keeps the fields that `oci-spec` does not know.
     let path = args.bundle.join("config.json");
     let mut config: Value =
         fs::read(&path).ok().and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
@@ -169,7 +169,7 @@ pub(crate) fn admit(tickets: &Path, args: &CreateArgs) -> io::Result<Subject> {
     Ok(Subject::Ours)
 }
 
-/// Takes a `start` for the container of a ticket, and returns whether it is one. One whose ticket is withdrawn is refused.
+/// Marks a ticket's container as started; returns `false` for any other container. Fails if the ticket has been withdrawn.
 pub(crate) fn start(tickets: &Path, record: &Path) -> io::Result<bool> {
     let mut directories = fs::read_dir(tickets).into_iter().flatten().flatten().map(|entry| entry.path());
     if let Some(directory) =

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 
 use crate::external::ContainerView;
 
-/// The file with the limit, in both versions of cgroups, and what it says when there is none.
+/// The CPU quota file of cgroup v2 and of v1, each with its value for "unlimited".
 const LIMITS: [(&str, &str); 2] = [("cpu.max", "max"), ("cpu.cfs_quota_us", "-1")];
 
-/// A limit that does not hold as long as this lives.
+/// A lifted CPU quota, which is reinstated on drop.
 #[derive(Debug)]
 pub struct Lifted {
     path: PathBuf,
@@ -20,13 +20,13 @@ pub struct Lifted {
 }
 
 impl Lifted {
-    /// That of a container; none if it has no limit, or one that cannot be changed: it is only slower then.
+    /// Lifts a container's quota. `None` if it has no quota or the write fails, which only slows the restore.
     #[must_use]
     pub fn of(container: &ContainerView) -> Option<Self> {
         container.own_cgroups().iter().find_map(|cgroup| Self::at(cgroup))
     }
 
-    /// That of the Kubernetes Pod in which a container is.
+    /// Lifts the quota of the Kubernetes Pod that contains the container.
     #[must_use]
     pub fn of_pod(container: &ContainerView) -> Option<Self> {
         container.own_cgroups().iter().find_map(|cgroup| Self::above(cgroup))
@@ -51,7 +51,7 @@ impl Lifted {
 
 impl Drop for Lifted {
     fn drop(&mut self) {
-        // With a container that was not to be, its cgroup goes.
+        // The cgroup may be gone after a failed or cancelled restore.
         if let Err(error) = fs::write(&self.path, &self.limit)
             && error.kind() != io::ErrorKind::NotFound
         {

@@ -25,62 +25,62 @@ use crate::settings::Settings;
 use crate::state::{self, Adoption, PidFile};
 use crate::{AWAY, CGROUP, COMING, LOCK, MOUNTS, NAMESPACES, SOCKET};
 
-/// CRIU restores a large container without its memory in well under a second, on a busy machine in several; after this
-/// something hangs, such as a source that does not send a page that CRIU itself touches.
+/// Timeout of CRIU's restore. A large container without its memory takes well under a second, or several on a busy machine.
+/// Anything longer is a hang, for example on a page that CRIU itself touches and the source does not send.
 const RESTORING: Duration = Duration::from_secs(15);
 
-/// Where CRIU looks for images, in the directory of its logs.
+/// The subdirectory of CRIU's work directory in which it looks for images.
 const IMAGES: &str = "images";
 
-/// The last steps of a restore.
+/// Timeout for CRIU to resume or discard the restored tasks.
 const RELEASING: Duration = Duration::from_secs(10);
 
-/// It does not run, and will not.
+/// A failure to create, restore or resume a container.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Of runc.
+    /// runc cannot create the container.
     #[error("prepare")]
     Prepare(#[from] holder::Error),
-    /// Of the holder.
+    /// The holder process cannot be inspected.
     #[error(transparent)]
     Unseen(#[from] Unseen),
-    /// In memory.
+    /// A tmpfs or volume mount cannot be prepared.
     #[error(transparent)]
     Mount(#[from] mounts::Error),
-    /// A step of ours.
+    /// The named step of this runtime failed.
     #[error("{0}")]
     Io(&'static str, #[source] io::Error),
-    /// Of CRIU.
+    /// CRIU failed.
     #[error(transparent)]
     Criu(#[from] godwit_checkpoint::criu::Error),
-    /// The site is gone, or speaks another language.
+    /// The site is unreachable, or sent an invalid message.
     #[error(transparent)]
     Broken(#[from] Broken),
-    /// The site wants no copy here.
+    /// The site cancelled the restore.
     #[error("cancelled by the site")]
     Cancelled,
-    /// Something else was due.
+    /// The site sent the named command out of sequence.
     #[error("unexpected command `{0}` from the site")]
     Disorder(&'static str),
-    /// Of the process that stands for the container.
+    /// The container's anchor process reported this failure.
     #[error("{0}")]
     Refused(String),
-    /// The images were to open this host to the container.
+    /// The images contain a mount that the engine does not grant, and that could expose the host.
     #[error(
         "the images mount {0}, which the engine here does not give the container: configure both engines alike, or ask \
          the source site's operator"
     )]
     Foreign(PathBuf),
-    /// Of the engine's record of the container.
+    /// runc's new `state.json` cannot be prepared.
     #[error("prepare runc's state of the container")]
     Record(#[source] state::Error),
-    /// It runs, and the engine will never see it as its own.
+    /// The container has resumed, but runc's state cannot be updated, so the engine cannot manage it.
     #[error("the container runs as process {0}, but cannot be handed over to its engine")]
     Estranged(i32, #[source] state::Error),
 }
 
 impl Error {
-    /// What failed and why, down to the cause.
+    /// The error's message followed by those of all its causes.
     #[must_use]
     pub fn chain(&self) -> String {
         let causes = std::iter::successors(Some(self as &dyn std::error::Error), |error| error.source());
@@ -91,7 +91,7 @@ impl Error {
 /// Prepares the container, waits for its images, restores it, waits until it may run, and hands it to the engine.
 ///
 /// # Errors
-/// [`Error`]: no copy runs here, but for [`Error::Estranged`].
+/// [`Error`] if the restore fails. No copy then runs here, except after [`Error::Estranged`].
 pub fn restore(args: &CreateArgs, spec: &Spec, handoff: &Path) -> Result<(), Error> {
     watched(handoff, |site| {
         let mut holder = Holder::create(args)?;
@@ -99,16 +99,16 @@ pub fn restore(args: &CreateArgs, spec: &Spec, handoff: &Path) -> Result<(), Err
     })
 }
 
-/// What the engine knows of the container, once that runs.
+/// How the engine tracks the restored container.
 pub(crate) enum Engine<'a> {
-    /// The number of its first process, which it reads in this file.
+    /// The engine reads the init process's pid from this file.
     PidFile(&'a Path),
-    /// A process that stands for it, and ends this one with the engine's call, until this is set.
-    /// The site reads the number of a Pod's first process in the file.
+    /// The engine tracks this process, the anchor. Until the flag is set, the anchor exits when the engine's call or the holder
+    /// ends. For a Pod, the site reads the init process's pid from the file.
     Anchor(&'a AtomicBool, Option<&'a Path>),
 }
 
-/// Does something of which the site sees that it is being done, and hears if it fails.
+/// Runs `does` under the lock file by which the site sees that the runtime is alive, and reports a failure to the site.
 pub(crate) fn watched<T>(handoff: &Path, does: impl FnOnce(&mut Site) -> Result<T, Error>) -> Result<T, Error> {
     godwit_deadline::set_scale(Settings::read(handoff).deadline_scale);
     let lock = File::create(handoff.join(LOCK)).and_then(|file| file.lock().map(|()| file));
@@ -116,13 +116,13 @@ pub(crate) fn watched<T>(handoff: &Path, does: impl FnOnce(&mut Site) -> Result<
     let mut site = Site { path: handoff.join(SOCKET), link: None };
     let done = does(&mut site);
     if let Err(error) = &done {
-        // Nobody may listen any more.
+        // Best effort: the site may be gone.
         let _ = site.tell(&RuntimeStatus::Failed { why: error.chain() });
     }
     done
 }
 
-/// All that is left to do for a container that runc has made. Gives the number of its first process.
+/// Restores into a container that runc has created, and resumes it on the site's command. Returns its init process's pid.
 pub(crate) fn enter(
     args: &CreateArgs,
     spec: &Spec,
@@ -146,7 +146,7 @@ pub(crate) fn enter(
     let (images, root, confinement) = (work.join(IMAGES), Some(root_of(args, spec)), confinement(spec));
     let begun = begin(worker, Restore { images, work, root, lazy, external, confinement })?;
     let begun = begun.within(holder.pid.unsigned_abs())?;
-    // The anchor shares the container's network, and its parent is the engine's.
+    // The parent, a process of the engine, represents the host: the anchor itself is in the container's network namespace.
     let fresh = Fresh::of(spec, holder.pid, nix::unistd::getppid().as_raw());
     let fresh = fresh.map_err(|error| Error::Io("inspect the container's holder process", error))?;
     let images = match site.order(&RuntimeStatus::Ready { holder: holder.pid }, Some((scaled(AWAY), scaled(COMING))))? {
@@ -155,7 +155,7 @@ pub(crate) fn enter(
     };
     let held = begun.restore(&images, site.ear(), Instant::now() + scaled(RESTORING)).inspect_err(|_| {
         if let Engine::Anchor(decided, _) = engine {
-            // The holder is killed, too, and that is no reason to end without saying why.
+            // The kill below includes the holder, whose exit must not end the anchor before it has reported the error.
             decided.store(true, Ordering::SeqCst);
         }
         seen.kill();
@@ -183,7 +183,7 @@ pub(crate) fn enter(
             return Err(not_due(&other));
         }
     };
-    // First of all, for packets wait for it; and it runs whether the site still listens or not.
+    // Report first, because the site buffers packets until then. The container runs even if the site is gone.
     let _ = site.tell(&RuntimeStatus::Running { pid });
     drop(unlimited);
     adoption.take_effect().map_err(|error| Error::Estranged(pid, error))?;
@@ -194,7 +194,7 @@ pub(crate) fn enter(
     Ok(pid)
 }
 
-/// Has a restored container, which stands, see no more of this host than its engine gives whoever holds its place.
+/// Refuses foreign mounts in a restored, still frozen container, and applies the engine's masked and read-only paths.
 fn enclose(held: &HeldRestore, given: &ContainerView, spec: &Spec, below: &Path) -> Result<(), Error> {
     let tasks = || held.tree().pids();
     let found = foreign::find(given, spec, below, tasks());
@@ -205,8 +205,7 @@ fn enclose(held: &HeldRestore, given: &ContainerView, spec: &Spec, below: &Path)
     hidden.map_err(|error| Error::Io("apply the engine's masked and read-only paths", error))
 }
 
-/// All that is written to tell the engine of the restored process, while it can be ended still: the record, and the file with
-/// its number under another name.
+/// Writes runc's new state and the pid file under temporary names, while a failure can still cancel the restore.
 fn prepare_adoption(args: &CreateArgs, root: u32, engine: &Engine) -> Result<(Adoption, Option<PidFile>), Error> {
     let pid = i32::try_from(root).map_err(|_| Error::Io("convert a process id", io::ErrorKind::InvalidData.into()))?;
     let adoption = Adoption::prepare(&args.root, &args.id, pid).map_err(Error::Record)?;
@@ -224,12 +223,12 @@ fn not_due(order: &SiteCommand) -> Error {
     }
 }
 
-/// Starts CRIU in the container's cgroups and namespaces, ahead of time: to get there takes up to 20 ms.
+/// Starts CRIU in the container's cgroups and namespaces before the freeze, because entering them takes up to 20 ms.
 fn start(criu: Criu, seen: &ContainerView, holder: i32, stdio: &[String; 3]) -> Result<Worker, Error> {
     let mut inherit = Vec::new();
     let (stdin, stdout, stderr) = (io::stdin(), io::stdout(), io::stderr());
     for (key, fd) in stdio.iter().zip([stdin.as_fd(), stdout.as_fd(), stderr.as_fd()]) {
-        // Files are found by their path; pipes are the engine's.
+        // CRIU reopens files by path, but must inherit the engine's pipes.
         if key.starts_with("pipe:") {
             let fd = fd.try_clone_to_owned().map_err(|error| Error::Io("duplicate a standard stream", error))?;
             inherit.push(Inherit { key: key.clone(), fd });
@@ -247,13 +246,13 @@ fn copy_oom_score(holder: i32, criu: u32) -> io::Result<()> {
     fs::write(format!("/proc/{criu}/oom_score_adj"), fs::read(format!("/proc/{holder}/oom_score_adj"))?)
 }
 
-/// CRIU as it is run for a container whose place a process holds: the container is to share these namespaces with that.
+/// Configures CRIU to run in those namespaces of the holder that the restored container inherits.
 fn beside(criu: Criu, holder: i32) -> Criu {
     let shared = NAMESPACES.into_iter().chain([CGROUP]);
     criu.in_namespaces(shared.map(|name| format!("/proc/{holder}/ns/{name}")))
 }
 
-/// Has CRIU come as far as it can without images.
+/// Removes stale images, and runs CRIU's restore up to the point where it needs the new ones.
 fn begin(worker: Worker, restore: Restore) -> Result<Awaiting, Error> {
     match fs::remove_dir_all(&restore.images) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -268,7 +267,7 @@ fn release(held: HeldRestore, fresh: &Fresh<'_>) -> Result<i32, Error> {
     i32::try_from(pid).map_err(|_| Error::Io("convert a process id", io::ErrorKind::InvalidData.into()))
 }
 
-/// What confines the container here, for CRIU: the engine at its source may have had a profile that is not known here.
+/// The LSM profile that this host's engine assigns, in CRIU's syntax. The profile in the images may not exist on this host.
 pub(crate) fn confinement(spec: &Spec) -> Option<String> {
     let process = spec.process().as_ref();
     let named = |name: Option<&String>| name.filter(|name| !name.is_empty() && *name != "unconfined").cloned();
@@ -281,21 +280,21 @@ pub(crate) fn confinement(spec: &Spec) -> Option<String> {
     }
 }
 
-/// The root file system, which runc's record gives relative to the bundle.
+/// The path of the root file system, which the specification may give relative to the bundle.
 fn root_of(args: &CreateArgs, spec: &Spec) -> PathBuf {
     let root = spec.root().as_ref().map_or(Path::new("rootfs"), |root| root.path().as_path());
     args.bundle.join(root)
 }
 
-/// The site, called again whenever it was away.
+/// The runtime's connection to the site, which is reopened after a disconnect.
 pub(crate) struct Site {
     path: PathBuf,
     link: Option<Link>,
 }
 
 impl Site {
-    /// Says where things stand, and waits for what to do: without a limit, or for so long for a site that is away, and for so
-    /// long in all.
+    /// Reports a status, and waits for the site's next command. `timeouts` bounds each reconnect and the whole wait, in that
+    /// order; `None` waits forever.
     fn order(&mut self, stands: &RuntimeStatus, patience: Option<(Duration, Duration)>) -> Result<SiteCommand, Broken> {
         let (away, all) = patience.unzip();
         let until = all.map(|all| Instant::now() + all);
@@ -313,14 +312,14 @@ impl Site {
                     self.link = Some(link);
                     return Ok(order);
                 }
-                // It is away, and may come back.
+                // The site may be restarting: reconnect.
                 Err(Broken::Silent(..)) => {}
                 Err(strange) => return Err(strange),
             }
         }
     }
 
-    /// Can be read when the site says something that it was not asked for, or is gone.
+    /// A descriptor that becomes readable when the site sends an unsolicited command or disconnects.
     fn ear(&self) -> Option<BorrowedFd<'_>> {
         self.link.as_ref().map(Link::ear)
     }

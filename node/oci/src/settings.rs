@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 
-/// In the handoff directory.
+/// The name of the settings file in the handoff directory.
 const FILE: &str = "settings.json";
 
 /// How the runtime restores a container.

@@ -11,38 +11,38 @@ use std::path::{Path, PathBuf};
 use procfs::process::Process;
 use serde_json::{Value, json};
 
-/// In the directory that runc has for a container.
+/// The state file in runc's directory for a container.
 const RECORD: &str = "state.json";
 const NEW_RECORD: &str = "state.json.new";
 const FIFO: &str = "exec.fifo";
 
-/// The record cannot be read or changed.
+/// runc's state of a container cannot be read or changed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Of the file.
+    /// An operation on this file failed.
     #[error("runc's state file {0}")]
     File(PathBuf, #[source] io::Error),
-    /// It is not what runc 1.1 to 1.3 write.
+    /// The state file lacks a field that runc 1.1 to 1.3 write.
     #[error("runc's state file {0} has an unsupported format: it has no {1}")]
     Unknown(PathBuf, &'static str),
-    /// The process is gone.
+    /// The restored init process cannot be inspected.
     #[error("process {0}")]
     Process(i32, #[source] procfs::ProcError),
 }
 
-/// A record in which another process is the container's first, written beside the one that holds.
+/// A new `state.json` that names the restored init process, written beside the current one.
 ///
-/// Where it lies there may be no room left a moment later; once the process runs it is too late to find out.
+/// The file is written before the resume, because a full disk can still cancel the restore then.
 #[derive(Debug)]
 pub struct Adoption {
     folder: PathBuf,
 }
 
 impl Adoption {
-    /// Writes it, for `pid`, which does not run yet.
+    /// Writes the new state file for `pid`, which is still frozen.
     ///
     /// # Errors
-    /// [`Error`]; the record is then as before.
+    /// [`Error`] if the new state cannot be built or written; the current state file is unchanged.
     pub fn prepare(root: &Path, container: &str, pid: i32) -> Result<Self, Error> {
         let folder = root.join(container);
         let path = folder.join(RECORD);
@@ -57,14 +57,14 @@ impl Adoption {
         Ok(Self { folder })
     }
 
-    /// Makes it the container's init process for runc, containerd and Docker.
+    /// Renames the new state file into place, so that runc, containerd and Docker see the restored init process.
     ///
     /// # Errors
-    /// [`Error::File`].
+    /// [`Error::File`] if the rename fails, or `exec.fifo` cannot be removed.
     pub fn take_effect(self) -> Result<(), Error> {
         let path = self.folder.join(RECORD);
         fs::rename(self.folder.join(NEW_RECORD), &path).map_err(|error| Error::File(path, error))?;
-        // With it runc takes the container for one that is created and not started.
+        // While `exec.fifo` exists, runc reports the container as created rather than running.
         match fs::remove_file(self.folder.join(FIFO)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::File(self.folder.join(FIFO), error)),
             _ => Ok(()),
@@ -72,7 +72,7 @@ impl Adoption {
     }
 }
 
-/// The file in which the engine reads which process is the container's first, written beside its place.
+/// The engine's pid file for a container, staged under a temporary name.
 #[derive(Debug)]
 pub struct PidFile {
     new: PathBuf,
@@ -80,29 +80,29 @@ pub struct PidFile {
 }
 
 impl PidFile {
-    /// Writes it under another name.
+    /// Writes `pid` to a temporary file beside `path`.
     ///
     /// # Errors
-    /// Those of the file.
+    /// If the file cannot be written.
     pub fn prepare(path: &Path, pid: u32) -> io::Result<Self> {
         let new = path.with_extension("new");
         fs::write(&new, pid.to_string())?;
         Ok(Self { new, path: path.to_owned() })
     }
 
-    /// Puts it in its place, whole or not at all: the engine reads it as soon as it is there.
+    /// Renames the pid file into place. This must be atomic, because the engine reads the file as soon as it exists.
     ///
     /// # Errors
-    /// Those of the file.
+    /// If the rename fails.
     pub fn take_effect(self) -> io::Result<()> {
         fs::rename(self.new, self.path)
     }
 }
 
-/// The standard streams that its engine has given a container, as CRIU names them. Its first process may have others by now.
+/// The standard streams that the engine gave a container, as CRIU names them. The init process may have redirected its own since.
 ///
 /// # Errors
-/// [`Error::File`], [`Error::Unknown`].
+/// [`Error::File`] if the state file cannot be read, [`Error::Unknown`] if it does not list three streams.
 pub fn stdio(root: &Path, container: &str) -> Result<[String; 3], Error> {
     const FIELD: &str = "external_descriptors";
     let path = root.join(container).join(RECORD);
@@ -126,7 +126,7 @@ fn rewrite(state: &mut Value, pid: i32, started: u64) -> Result<(), &'static str
     set("init_process_start", json!(started))?;
     let paths = state.get_mut("namespace_paths").and_then(Value::as_object_mut).ok_or("namespace_paths")?;
     for path in paths.values_mut() {
-        // Paths of namespaces that are the container's own lead over its init process.
+        // runc refers to the container's own namespaces as `/proc/INIT_PID/ns/NAME`.
         let name = path.as_str().and_then(|path| path.strip_prefix("/proc/")?.split_once("/ns/")).map(|(_, name)| name);
         if let Some(name) = name.map(ToOwned::to_owned) {
             *path = json!(format!("/proc/{pid}/ns/{name}"));

@@ -20,13 +20,13 @@ impl Dir {
     /// Opens a directory.
     ///
     /// # Errors
-    /// The kernel's.
+    /// If `path` cannot be opened as a directory.
     pub fn open(path: &Path) -> io::Result<Self> {
         let fd = nix::fcntl::open(path, OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty())?;
         Ok(Self { fd, path: path.to_owned() })
     }
 
-    /// Where it was when it was opened, for messages.
+    /// The path by which the directory was opened, for error messages.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
@@ -43,15 +43,15 @@ impl Dir {
     /// Opens a file for reading.
     ///
     /// # Errors
-    /// The kernel's: `ELOOP` for a link, `EXDEV` for a path that leaves the directory.
+    /// If `openat2` fails: `ELOOP` for a link, `EXDEV` for a path that leaves the directory.
     pub fn read(&self, path: &str) -> io::Result<File> {
         self.resolve(path, OFlag::O_RDONLY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK)
     }
 
-    /// Opens a file for reading and writing, with its directories; says whether it was there.
+    /// Opens a file for reading and writing, creating it and its parents if needed. Also returns whether the file existed.
     ///
     /// # Errors
-    /// As for [`Dir::read`].
+    /// As for [`Dir::read`], or if the file or a parent cannot be created.
     pub fn write(&self, path: &str) -> io::Result<(File, bool)> {
         match self.resolve(path, OFlag::O_RDWR | OFlag::O_NOFOLLOW) {
             Ok(file) => return Ok((file, true)),
@@ -71,16 +71,16 @@ impl Dir {
     /// Makes the directory's own entries durable.
     ///
     /// # Errors
-    /// The kernel's.
+    /// If `fsync` fails.
     pub fn sync(&self) -> io::Result<()> {
         nix::unistd::fsync(self.fd.as_fd()).map_err(Into::into)
     }
 }
 
-/// Gives a file its size and, where the file system can, its blocks: a full disk is noticed before anything travels.
+/// Sets a file's size, and reserves its blocks where the file system can, so that a full disk is noticed before the transfer.
 ///
 /// # Errors
-/// The kernel's; `ENOSPC` for a full disk.
+/// If `ftruncate` or `fallocate` fails: `ENOSPC` for a full disk.
 pub fn allocate(file: &File, size: u64) -> io::Result<()> {
     file.set_len(size)?;
     let Ok(length) = i64::try_from(size) else { return Err(io::ErrorKind::FileTooLarge.into()) };
@@ -88,7 +88,7 @@ pub fn allocate(file: &File, size: u64) -> io::Result<()> {
         return Ok(());
     }
     match fallocate(file.as_fd(), FallocateFlags::empty(), 0, length) {
-        // The file system cannot reserve: writes will tell.
+        // Without `fallocate`, a full disk shows in a later write.
         Ok(()) | Err(nix::errno::Errno::EOPNOTSUPP) => Ok(()),
         Err(error) => Err(error.into()),
     }

@@ -10,90 +10,90 @@ use godwit_protocol::{Hash, Malformed, SiteId};
 use super::stage::StageError;
 use super::wire::{BadAnswer, Refused};
 
-/// Why a pull failed. What arrived stays in `NAME.part` for the next one, unless the disk is full.
+/// A failure of a pull. The received chunks stay in `NAME.part` for the next pull, unless the disk is full.
 #[derive(Debug, thiserror::Error)]
 pub enum PullError {
-    /// The source sent other bytes than the hash names, twice; or a helper did once.
+    /// A chunk failed its hash check: twice from the source, or once from a helper.
     #[error("{from} sent corrupt bytes for chunk {chunk} of {file}")]
     Corrupt {
-        /// The source.
+        /// The site that sent the chunk.
         from: SiteId,
         /// The file's path.
         file: String,
         /// The chunk's index.
         chunk: u32,
     },
-    /// The manifest is not the one that was agreed on.
+    /// The manifest's root hash is not the expected one.
     #[error("{from} offers {got} instead of {expected}")]
     WrongRoot {
-        /// The source.
+        /// The site that sent the manifest.
         from: SiteId,
-        /// As a `Yield` names it, or as an earlier session of this pull saw it.
+        /// The root from the `Yield`, or from an earlier session of this pull.
         expected: Hash,
-        /// What was offered.
+        /// The root of the received manifest.
         got: Hash,
     },
-    /// The manifest cannot be laid out.
+    /// The manifest fails validation.
     #[error("the manifest of {from} is not valid")]
     BadManifest {
-        /// The source.
+        /// The site that sent the manifest.
         from: SiteId,
-        /// Why.
+        /// The rule that the manifest violates.
         #[source]
         source: BadManifest,
     },
-    /// The manifest is none.
+    /// The manifest cannot be decoded.
     #[error("{from} sent a malformed manifest")]
     NoManifest {
-        /// The source.
+        /// The site that sent the manifest.
         from: SiteId,
-        /// Why.
+        /// The decoding error.
         #[source]
         source: Malformed,
     },
-    /// The source refuses.
+    /// The serving site refused the request.
     #[error("{from} refused the request")]
     Refused {
-        /// The source.
+        /// The site that refused.
         from: SiteId,
-        /// Why.
+        /// The reason for the refusal.
         #[source]
         source: Refused,
     },
     /// The source does not follow the protocol.
     #[error("{from} violates the pull protocol")]
     Misbehaved {
-        /// The source.
+        /// The site that violated the protocol.
         from: SiteId,
-        /// How.
+        /// The defect in the answer, if it could not be decoded.
         #[source]
         source: Option<BadAnswer>,
     },
     /// The disk is full.
     #[error("no space left for {path}")]
     DiskFull {
-        /// What was to be written.
+        /// The path that could not be written.
         path: PathBuf,
         /// The kernel's error.
         #[source]
         source: io::Error,
     },
-    /// The directory cannot be filled.
+    /// The staging directory cannot be written.
     #[error("write the staging directory")]
     Stage(#[source] StageError),
-    /// No stream to the source.
+    /// No stream to the source can be opened.
     #[error("reach the source")]
     Open(#[from] OpenError),
-    /// The connection broke and did not come back.
+    /// The connection broke, and reconnecting failed.
     #[error("the connection to {from} broke")]
     Broken {
-        /// The source.
+        /// The site at the other end of the connection.
         from: SiteId,
-        /// How.
+        /// The stream's error.
         #[source]
         source: io::Error,
     },
-    /// The task was ended.
+    /// A task of the pull was cancelled or panicked.
     #[error("the pull was interrupted")]
     Interrupted,
 }

@@ -12,52 +12,52 @@ use godwit_protocol::{Bytes, Hash, Malformed};
 
 use super::dir::Dir;
 
-/// Why a directory has no manifest.
+/// A failure to build a directory's manifest.
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
     /// A file or directory cannot be read.
     #[error("read {path}")]
     Read {
-        /// Which.
+        /// The unreadable file or directory.
         path: PathBuf,
-        /// Why.
+        /// The kernel's error.
         #[source]
         source: io::Error,
     },
-    /// A link, a device, a pipe or a socket.
+    /// The path is a link, a device, a pipe or a socket.
     #[error("{0} is neither a regular file nor a directory")]
     NotRegular(PathBuf),
     /// A name that is not UTF-8, has control characters or is too long.
     #[error("`{}` is not a valid file name for a transfer", .0.to_string_lossy().escape_debug())]
     Name(PathBuf),
-    /// It changed while it was read.
+    /// The file shrank while it was being hashed.
     #[error("{0} changed while it was read")]
     Changed(PathBuf),
-    /// More files than a manifest holds.
+    /// The directory has more files than a manifest holds.
     #[error("{path}: too many files")]
     TooManyFiles {
-        /// The directory.
+        /// The directory that was being listed.
         path: PathBuf,
-        /// How many.
+        /// The number of files, and the limit.
         #[source]
         source: TooLong,
     },
     /// A file of more chunks than a manifest holds.
     #[error("{path} is too large")]
     TooLarge {
-        /// The file.
+        /// The path of the oversized file.
         path: PathBuf,
-        /// How many chunks.
+        /// The number of chunks, and the limit.
         #[source]
         source: TooLong,
     },
     /// All files together are too large.
     #[error("all files together are too large for a manifest")]
     Encode(#[from] Malformed),
-    /// Our own walk made a manifest that we would refuse.
+    /// The manifest built here fails the validation that a receiver applies.
     #[error("the manifest is not valid")]
     Bad(#[from] BadManifest),
-    /// The task was ended.
+    /// The hashing task was cancelled or panicked.
     #[error("hashing was interrupted")]
     Interrupted,
 }
@@ -66,13 +66,13 @@ pub enum ManifestError {
 /// order of their paths.
 ///
 /// # Errors
-/// [`ManifestError`] names what cannot travel.
+/// [`ManifestError`] if a file is unreadable or unsupported, or the directory exceeds a manifest's limits.
 pub async fn manifest_of(dir: &Path) -> Result<Manifest, ManifestError> {
     let dir = dir.to_owned();
     tokio::task::spawn_blocking(move || hash_dir(&dir)).await.map_err(|_| ManifestError::Interrupted)?
 }
 
-/// A file that was found, and where its first chunk stands among all chunks.
+/// A file to hash. `first` is the index of its first chunk among the chunks of all files.
 struct ListedFile {
     name: Text<255>,
     path: PathBuf,
@@ -127,7 +127,7 @@ fn walk(dir: &Path, prefix: &str, found: &mut Vec<ListedFile>) -> Result<(), Man
             let text = Text::new(&name).ok().filter(|text: &Text<255>| text.as_str() == name);
             let name = text.ok_or_else(|| ManifestError::Name(path.clone()))?;
             let size = entry.metadata().map_err(failed(&path))?.len();
-            // The manifest would refuse it at the end; a directory of millions of files is refused before it is hashed.
+            // Check the limit early, so that a directory of millions of files is refused before it is hashed.
             if found.len() > MAX_FILES {
                 let source = TooLong { got: found.len(), most: MAX_FILES };
                 return Err(ManifestError::TooManyFiles { path: dir.to_owned(), source });
@@ -140,7 +140,7 @@ fn walk(dir: &Path, prefix: &str, found: &mut Vec<ListedFile>) -> Result<(), Man
     Ok(())
 }
 
-/// Each thread takes the next chunk that nobody has taken.
+/// Hashes all chunks in parallel; the threads claim chunks from a shared counter.
 fn hash_chunks(folder: &Dir, found: &[ListedFile], count: usize) -> Result<Vec<Hash>, ManifestError> {
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(count.max(1));
     let next = AtomicUsize::new(0);
@@ -152,7 +152,7 @@ fn hash_chunks(folder: &Dir, found: &[ListedFile], count: usize) -> Result<Vec<H
             if index >= count {
                 return Ok(hashed);
             }
-            // The last file that begins at or before the chunk; empty files share their place with the next one.
+            // The last file that begins at or before the chunk; an empty file has the same `first` as its successor.
             let which = found.partition_point(|file| file.first <= index) - 1;
             let file = &found[which];
             if open.as_ref().is_none_or(|(held, _)| *held != which) {

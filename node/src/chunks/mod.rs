@@ -49,23 +49,23 @@ pub use self::server::{PublishError, Server};
 pub use self::transfer::Progress;
 pub use self::wire::Refused;
 
-/// What of a handoff travels.
+/// A part of a handoff that is transferred as one directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Part {
-    /// How the container is to be created.
+    /// The container's specification.
     Spec,
-    /// Its image.
+    /// The container's image.
     Image,
-    /// Its state.
+    /// The container's checkpoint.
     Checkpoint,
 }
 
 /// Names one part of one handoff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PartKey {
-    /// The handoff.
+    /// The offer that identifies the handoff.
     pub offer: OfferId,
-    /// The part.
+    /// The part of that handoff.
     pub part: Part,
 }

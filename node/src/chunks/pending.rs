@@ -6,38 +6,37 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
-/// What was asked for so long ago is asked of another site too, if that has nothing else to do: a chunk takes a second at
-/// 2 Mbit/s.
+/// The time after which an unanswered piece is also requested from an idle site. A chunk takes a second at 2 Mbit/s.
 const OVERDUE: Duration = Duration::from_secs(2);
 
-/// Pieces by their numbers.
+/// The request state of each piece of a pull, by its index in the plan.
 #[derive(Debug)]
 pub struct PendingPieces {
-    /// Not asked of anybody, in their order.
+    /// The queue of pieces that are not requested from any site.
     todo: VecDeque<usize>,
-    /// Asked of somebody, and when for the last time.
+    /// The pieces in flight, each with the time of its latest request.
     awaited: HashMap<usize, Instant>,
     here: Vec<bool>,
     missing: usize,
 }
 
 impl PendingPieces {
-    /// Nothing is here yet.
+    /// Starts with all pieces missing.
     #[must_use]
     pub fn new(pieces: usize) -> Self {
         Self { todo: (0..pieces).collect(), awaited: HashMap::new(), here: vec![false; pieces], missing: pieces }
     }
 
-    /// Whether all is here.
+    /// Whether all pieces have arrived.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.missing == 0
     }
 
-    /// What to ask of a site that has room for more, and `serves` these.
+    /// Picks the next piece to request from a site, among those that it `serves`: a queued one, or else the most overdue.
     pub fn next(&mut self, now: Instant, serves: impl Fn(usize) -> bool) -> Option<usize> {
         while self.todo.front().is_some_and(|piece| self.here[*piece]) {
-            self.todo.pop_front(); // it came from elsewhere meanwhile
+            self.todo.pop_front(); // another site delivered the piece meanwhile
         }
         let first = self.todo.iter().position(|piece| !self.here[*piece] && serves(*piece));
         let piece = first.and_then(|at| self.todo.remove(at)).or_else(|| {
@@ -48,14 +47,14 @@ impl PendingPieces {
         Some(piece)
     }
 
-    /// It does not come from where it was asked for, or is not what it should be.
+    /// Requeues a piece in flight, after its session ended or its bytes were corrupt.
     pub fn give_back(&mut self, piece: usize) {
         if self.awaited.remove(&piece).is_some() {
             self.todo.push_front(piece);
         }
     }
 
-    /// It is here; whether it was not before.
+    /// Marks a piece as received. Returns `false` for a duplicate.
     pub fn arrived(&mut self, piece: usize) -> bool {
         self.awaited.remove(&piece);
         let first = !std::mem::replace(&mut self.here[piece], true);
@@ -71,14 +70,14 @@ mod tests {
     use std::collections::BTreeSet;
 
     const PIECES: usize = 12;
-    /// At once of one site.
+    /// The maximum number of requests in flight to one site.
     const WINDOW: usize = 3;
 
-    /// What a site does next with something that was asked of it.
+    /// A site's reaction to one outstanding request.
     #[derive(Clone, Copy, Debug)]
     enum Does {
         Sends,
-        /// Or sends something else.
+        /// The site refuses, or sends corrupt bytes.
         Refuses,
         Dies,
         Nothing,
@@ -89,7 +88,8 @@ mod tests {
     }
 
     proptest! {
-        /// Site 0 is the source: it has everything and answers in the end. The others have some, and may do anything.
+        /// Site 0 is the source, which has every piece and eventually answers. The helpers have some pieces, and may fail at
+        /// will.
         #[test]
         fn everything_comes_once_whatever_the_helpers_do(
             has in proptest::collection::vec(proptest::collection::btree_set(0..PIECES, 0..PIECES), 2),

@@ -28,29 +28,29 @@ use super::stage::{Piece, Stage, StageError};
 use super::transfer::{FileIndices, Plan, Progress, Transfer};
 use super::wire::{Refused, Request};
 
-/// Helpers at once: with the source they fill a site's link, and each costs its window of memory.
+/// The maximum number of concurrent helpers: with the source they fill a site's link, and each costs a window of memory.
 const HELPERS_MAX: usize = 3;
-/// What the source sends in a second or less is not worth the others' attention.
+/// The number of missing bytes from which helpers are asked. The source alone sends less than that within a second.
 const WORTH_HELP: u64 = 16 << 20;
-/// Between sessions.
+/// The delay before a failed session with the source is retried.
 const PAUSE: Duration = Duration::from_millis(200);
-/// How long to try without progress, unless told otherwise.
+/// The default timeout of a pull that makes no progress.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A pull that is complete.
+/// The result of a completed pull.
 #[derive(Debug)]
 pub struct Pulled {
-    /// What was laid out.
+    /// The manifest of the files that were written.
     pub manifest: Manifest,
-    /// Its root.
+    /// The root hash of the source's manifest.
     pub root: Hash,
-    /// Bytes of chunks that travelled; what was there already, or occurs twice, does not count twice.
+    /// The chunk bytes received. Chunks that were already on disk, and repeats of a chunk, are not requested.
     pub transferred: u64,
-    /// Sessions after the first.
+    /// The number of sessions with the source after the first.
     pub reconnections: u32,
 }
 
-/// What to pull from whom.
+/// A builder for the pull of one part from its source.
 #[derive(Clone)]
 pub struct Pull {
     endpoint: Endpoint,
@@ -67,7 +67,7 @@ pub struct Pull {
 }
 
 impl Pull {
-    /// A part, from a site, into a directory that is complete once it exists.
+    /// Prepares to pull the part `key` from the site `from`. The directory `into` appears only once it is complete.
     #[must_use]
     pub fn new(endpoint: &Endpoint, from: SiteId, key: PartKey, into: &Path) -> Self {
         let (endpoint, into, helpers, layers) = (endpoint.clone(), into.to_owned(), Vec::new(), Vec::new());
@@ -76,55 +76,55 @@ impl Pull {
         Self { endpoint, from, key, into, expected: None, only: None, helpers, layers, patience, publication, coming }
     }
 
-    /// What it pulls.
+    /// The key of the part to pull.
     #[must_use]
     pub const fn key(&self) -> PartKey {
         self.key
     }
 
-    /// Accept this manifest only.
+    /// Accepts only a manifest with this root hash.
     #[must_use]
     pub fn expect_root(mut self, root: Hash) -> Self {
         self.expected = Some(root);
         self
     }
 
-    /// Leave out all other files.
+    /// Restricts the pull to these files.
     #[must_use]
     pub fn only(mut self, files: BTreeSet<String>) -> Self {
         self.only = Some(files);
         self
     }
 
-    /// Ask these members as well, one after the other, for the files that are layers of this image.
+    /// Also requests the files that are `layers` of the image from these members, which are tried in order.
     #[must_use]
     pub fn with_help(mut self, helpers: Vec<SiteId>, layers: Vec<LayerId>) -> Self {
         (self.helpers, self.layers) = (helpers, layers);
         self
     }
 
-    /// How long to go on without progress.
+    /// Sets how long the pull retries connection failures without progress.
     #[must_use]
     pub fn patience(mut self, patience: Duration) -> Self {
         self.patience = patience;
         self
     }
 
-    /// How long to ask for what the source has not published: it may be busy making it.
+    /// Sets how long the pull retries a part that the source has not published, and may still be producing.
     #[must_use]
     pub fn publication(mut self, within: Duration) -> Self {
         self.publication = within;
         self
     }
 
-    /// What the source is still making: asks before it is there, so that it comes without a round trip when it is. Only who was
-    /// offered the specification may.
+    /// Requests the part before it is published, so that the source then pushes it without a round trip. The source allows this
+    /// only to the site to which it offers the specification.
     #[must_use]
     pub fn coming(self) -> Self {
         Self { coming: true, ..self }
     }
 
-    /// For how long to go on in spite of an error; not at all if it will not pass.
+    /// How long to keep retrying after this error; zero for a permanent one.
     const fn patience_with(&self, error: &PullError) -> Duration {
         match error {
             PullError::Refused { source: Refused::NotOffered, .. } => self.publication,
@@ -133,10 +133,10 @@ impl Pull {
         }
     }
 
-    /// Pulls. Dropping the future stops it; what arrived is used by the next pull into the same directory.
+    /// Runs the pull. Dropping the future cancels it; the next pull into the same directory reuses the received chunks.
     ///
     /// # Errors
-    /// [`PullError`].
+    /// [`PullError`] on a permanent failure, or when retries time out.
     pub async fn run(self, progress: impl Fn(Progress) + Send + Sync) -> Result<Pulled, PullError> {
         let into = self.into.clone();
         let transfer = Transfer::new(self.endpoint.clone(), self.from, &progress);
@@ -170,9 +170,9 @@ struct Puller<'a> {
 }
 
 impl Puller<'_> {
-    /// Session after session, until everything is here.
+    /// Opens sessions with the source, one after another, until the pull is complete or fails for good.
     async fn fetch_from_source(&self) -> Result<(), PullError> {
-        // Who says that it has nothing yet is there.
+        // A `NotOffered` refusal shows that the source is alive, so it restarts the timeout for connection failures.
         let mut heard = Instant::now();
         loop {
             let Err(error) = self.ask_source().await else { return Ok(()) };
@@ -201,7 +201,7 @@ impl Puller<'_> {
         session.fetch(plan, &places).await
     }
 
-    /// Ends when everything is here.
+    /// Fetches layers from the helpers. Returns only if the pull is complete, and otherwise stays pending.
     async fn fetch_from_helpers(&self) {
         let missing = {
             self.transfer.plan.wait().await;
@@ -227,13 +227,13 @@ impl Puller<'_> {
             let (session, manifest) = Session::open(&self.transfer, site, &request, HELPER).await?;
             let (plan, theirs) = (self.transfer.plan.wait().await, self.read(site, &manifest)?.0);
             let places = FileIndices::of(plan.stage.manifest(), &theirs);
-            // Whoever has nothing is not waited for.
+            // A helper without a matching file frees its slot at once.
             if places.is_empty() { Ok(()) } else { session.fetch(plan, &places).await }
         };
         (site, help.await)
     }
 
-    /// A manifest that can be laid out, and its root.
+    /// Decodes and validates a manifest, and computes its root hash.
     fn read(&self, from: SiteId, bytes: &[u8]) -> Result<(Manifest, Hash), PullError> {
         let none = |source| PullError::NoManifest { from, source };
         let read = || {
@@ -245,7 +245,7 @@ impl Puller<'_> {
         read().inspect_err(|_| self.pull.endpoint.refusals().refuse(from, Refusal::BadManifest))
     }
 
-    /// Checks the source's manifest and, the first time, looks at what is there already.
+    /// Checks the source's manifest and, in the first session, plans the pull from the chunks that are already staged.
     async fn plan(&self, bytes: &[u8]) -> Result<(&Plan, FileIndices), PullError> {
         let from = self.pull.from;
         let (theirs, got) = self.read(from, bytes)?;

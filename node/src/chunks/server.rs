@@ -25,30 +25,30 @@ use super::{Part, PartKey};
 /// Chunks that are read ahead for one stream: enough to keep a disk and a link busy at once.
 const READ_AHEAD: usize = 8;
 
-/// Why a part is not published.
+/// A failure to publish a part.
 #[derive(Debug, thiserror::Error)]
 pub enum PublishError {
-    /// The manifest would be refused by whoever pulls it.
+    /// The manifest fails the validation that a receiver applies.
     #[error("the manifest is not valid")]
     Bad(#[source] BadManifest),
     /// The manifest is too large.
     #[error("encode the manifest")]
     Encode(#[source] Malformed),
-    /// The directory is not there.
+    /// The directory cannot be opened.
     #[error("open {path}")]
     Folder {
-        /// Which.
+        /// The directory to publish.
         path: PathBuf,
-        /// Why.
+        /// The kernel's error.
         #[source]
         source: io::Error,
     },
 }
 
-/// Finds those of an image's layers that this site can serve, each in a file of its name.
+/// Finds the requested image layers that this site has. Returns a directory with one file per layer id, and its manifest.
 pub type Lender = Box<dyn Fn(Vec<LayerId>) -> BoxFuture<'static, (PathBuf, Manifest)> + Send + Sync>;
 
-/// A part as it is served, or layers.
+/// A directory that one site may pull: a published part, or image layers.
 #[derive(Debug)]
 struct Offered {
     allowed: SiteId,
@@ -57,18 +57,18 @@ struct Offered {
     encoded: Bytes,
 }
 
-/// Serves parts to other sites. Clones are the same server.
+/// Serves parts to other sites. Clones share their state.
 #[derive(Clone, Default)]
 pub struct Server {
     parts: Arc<Mutex<HashMap<PartKey, Arc<Offered>>>>,
     lender: Arc<OnceLock<Lender>>,
     taken: Arc<Mutex<BTreeSet<OfferId>>>,
-    /// A part was.
+    /// Wakes the waiting `Coming` requests whenever a part is published.
     published: Arc<Notify>,
 }
 
 impl Server {
-    /// Begins to serve. To be called once for an endpoint.
+    /// Starts serving the pull protocol. Call it once per endpoint.
     #[must_use]
     pub fn start(endpoint: &Endpoint) -> Self {
         let server = Self::default();
@@ -77,10 +77,10 @@ impl Server {
         server
     }
 
-    /// Offers a directory to one site, in place of what was offered under the same key. Returns the manifest's root.
+    /// Offers a directory to one site, replacing any part with the same key. Returns the manifest's root.
     ///
     /// # Errors
-    /// [`PublishError`].
+    /// [`PublishError`] if the manifest is invalid or too large, or the directory cannot be opened.
     pub fn publish(&self, key: PartKey, dir: &Path, manifest: Manifest, allowed: SiteId) -> Result<Hash, PublishError> {
         manifest.check().map_err(PublishError::Bad)?;
         let root = manifest.root().map_err(PublishError::Encode)?;
@@ -89,7 +89,7 @@ impl Server {
         Ok(root)
     }
 
-    /// Serves layers as well, from now on. The first lender stays.
+    /// Enables serving image layers through `lender`. Later calls have no effect.
     pub fn lend(&self, lender: Lender) {
         let _ = self.lender.set(lender);
     }
@@ -100,17 +100,17 @@ impl Server {
         self.offered(key, site).is_ok()
     }
 
-    /// Offers it no longer; pulls under way are refused their next chunk.
+    /// Withdraws a part; pulls in progress are refused their next chunk.
     pub fn withdraw(&self, key: &PartKey) {
         self.lock().remove(key);
     }
 
-    /// The target has taken something of what this offer is about.
+    /// Records that the target has fetched data of this handoff.
     pub fn took(&self, offer: OfferId) {
         self.taken.lock().unwrap_or_else(PoisonError::into_inner).insert(offer);
     }
 
-    /// Of which offers something was taken since this was last asked.
+    /// The handoffs whose targets have fetched data since the last call.
     #[must_use]
     pub fn taken(&self) -> BTreeSet<OfferId> {
         std::mem::take(&mut *self.taken.lock().unwrap_or_else(PoisonError::into_inner))
@@ -136,7 +136,7 @@ impl Server {
             Some(Ok(frame)) => {
                 tokio::select! {
                     opened = self.open(&frame, site) => opened,
-                    // Whoever waits asks for nothing more, or is gone.
+                    // A waiting peer sends nothing, so this is a disconnect or a protocol violation.
                     _ = requests.next() => return,
                 }
             }
@@ -147,7 +147,7 @@ impl Server {
             Ok(opened) => opened,
             Err(refused) => {
                 refusals.refuse(site, refusal(refused));
-                // The peer may be gone; then there is nobody to tell.
+                // Best effort: the peer may have disconnected.
                 let _ = answers.send(Answer::Refused(refused).encode()).await;
                 return;
             }
@@ -155,7 +155,7 @@ impl Server {
         if answers.send(Answer::Manifest(offered.encoded.clone()).encode()).await.is_err() {
             return;
         }
-        // Those that come unasked are asked for by us.
+        // After `Coming`, push all chunks by generating their requests here.
         let unasked = if asked { Vec::new() } else { offered.places() };
         let unasked = stream::iter(unasked).map(|place| Some(Request::Chunk(place)));
         let asked = requests.map(|frame| decode(&frame.ok()?).ok());
@@ -180,7 +180,8 @@ impl Server {
         }
     }
 
-    /// What is served, and whether its chunks are asked for.
+    /// Handles a stream's first request. Returns the part's key (`None` for layers), the directory to serve, and whether the peer
+    /// requests each chunk itself.
     async fn open(&self, frame: &[u8], site: SiteId) -> Result<(Option<PartKey>, Arc<Offered>, bool), Refused> {
         match decode(frame) {
             Ok(Request::Open(key)) => Ok((Some(key), self.offered(&key, site)?, true)),
@@ -195,8 +196,8 @@ impl Server {
         }
     }
 
-    /// The part, once it is published. Whoever may have the specification of a container may wait for its state, until he hangs
-    /// up.
+    /// Waits until a part is published for `site`. Only the site that is offered the container's specification may wait, and it
+    /// may do so until it disconnects.
     async fn coming(&self, key: &PartKey, site: SiteId) -> Result<Arc<Offered>, Refused> {
         let waits = self.offers(&PartKey { part: Part::Spec, ..*key }, site);
         loop {
@@ -209,7 +210,7 @@ impl Server {
         }
     }
 
-    /// Reads one chunk, in a thread that may wait for the disk.
+    /// Reads the requested chunk on a blocking thread.
     async fn answer(
         &self,
         key: Option<PartKey>,
@@ -218,7 +219,7 @@ impl Server {
         request: Option<Request>,
     ) -> Result<Bytes, Refused> {
         let Some(Request::Chunk(place)) = request else { return Err(Refused::Nonsense) };
-        // Withdrawn, or replaced by another attempt's?
+        // The part may have been withdrawn, or replaced by another attempt's, since the stream opened.
         if let Some(key) = key
             && !Arc::ptr_eq(&self.offered(&key, site)?, offered)
         {
@@ -236,7 +237,7 @@ impl Offered {
         Ok(Self { allowed, folder, manifest, encoded })
     }
 
-    /// Of all chunks, in their order.
+    /// The indices of all chunks, in the manifest's order.
     fn places(&self) -> Vec<ChunkIndex> {
         let files = (0..).zip(self.manifest.files.iter());
         files

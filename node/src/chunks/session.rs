@@ -21,41 +21,42 @@ use super::stage::StageError;
 use super::transfer::{FileIndices, Plan, Transfer};
 use super::wire::{ANSWER_MAX, Answer, BadAnswer, ChunkIndex, REQUEST_MAX, Request};
 
-/// When nothing arrives for so long although something was asked for, the connection is given up.
+/// A session fails when no answer arrives for this long while requests are outstanding.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// How soon a site that has nothing to do is asked for what others owe.
+/// How often a session with room in its window looks for overdue or requeued pieces.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
-/// What is expected of a site.
+/// The window and timeout of a session, which depend on the serving site's role.
 #[derive(Clone, Copy)]
 pub struct Role {
-    /// Chunks in flight, from the request until they are written.
+    /// The maximum number of chunks in flight, each counted from its request until it is written.
     window: usize,
-    /// Until it has answered the first request.
+    /// Timeout for the answer to the first request.
     patience: Duration,
 }
 
-/// 8 MiB in flight: a round trip of 60 ms at 1 Gbit/s.
+/// A session with the source. Its window of 8 MiB covers a round trip of 60 ms at 1 Gbit/s.
 pub const SOURCE: Role = Role { window: 32, patience: SILENCE_MAX };
-/// For what is still being made. It comes when the container is frozen, or never.
+/// A session that awaits an unpublished checkpoint. The timeout is long because the source answers only after the freeze.
 pub const COMING: Role = Role { window: 32, patience: Duration::from_secs(1800) };
-/// 2 MiB: a slow helper does not hold up much. It may have to take the layers out of its engine first.
+/// A session with a helper. The window is 2 MiB, so that a slow helper delays few chunks. The timeout lets the helper export the
+/// layers from its engine first.
 pub const HELPER: Role = Role { window: 8, patience: Duration::from_secs(120) };
 
-/// A stream to a site that serves.
+/// One pull stream to the source or a helper.
 pub struct Session<'a> {
     transfer: &'a Transfer<'a>,
     site: SiteId,
     requests: FramedWrite<WriteHalf<PeerStream>, LengthDelimitedCodec>,
     answers: FramedRead<ReadHalf<PeerStream>, LengthDelimitedCodec>,
     window: usize,
-    /// Everything comes by itself; what is wrong then is asked for.
+    /// Whether the site pushes all chunks without requests; only corrupt ones are then requested.
     unasked: bool,
-    /// When it has to have said something more.
+    /// The deadline for the site's next answer.
     deadline: Instant,
 }
 
-/// What was asked for and what is being written.
+/// A session's outstanding requests and running writes.
 #[derive(Default)]
 struct InFlight {
     asked: HashMap<ChunkIndex, usize>,
@@ -89,11 +90,11 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Fetches what the site has, until everything is here, whoever it came from.
+    /// Fetches the pieces that the site has, until the pull is complete through this session or others.
     pub async fn fetch(mut self, plan: &Plan, places: &FileIndices) -> Result<(), PullError> {
         let mut flight = InFlight::default();
         let fetched = self.fill(plan, places, &mut flight).await;
-        // What is being written counts, however the session ended; the rest is to be asked for again.
+        // However the session ended, requeue its unanswered requests and finish its running writes.
         self.transfer.give_back(std::mem::take(&mut flight.asked).into_values());
         while let Some(written) = flight.writing.join_next().await {
             self.written(plan, written)?;
@@ -127,7 +128,7 @@ impl<'a> Session<'a> {
                 answer = self.answer(), if hears => match answer? {
                     Answer::Chunk(place, bytes) => match flight.asked.remove(&place) {
                         Some(piece) => self.arrived(plan, piece, bytes, flight),
-                        // The same as another, or here already.
+                        // The pushed chunk duplicates another, or is already on disk.
                         None if self.unasked => {}
                         None => return Err(self.misbehaved(None)),
                     }
@@ -138,7 +139,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Verifies and writes in a thread that may wait for the disk.
+    /// Verifies and writes a received chunk on a blocking thread.
     fn arrived(&self, plan: &Plan, piece: usize, bytes: Bytes, flight: &mut InFlight) {
         self.transfer.travelled(bytes.len());
         self.transfer.endpoint().metrics().receive(Channel::Pull, bytes.len());
@@ -165,7 +166,7 @@ impl<'a> Session<'a> {
         sent.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(|source| self.broken(source))
     }
 
-    /// The next answer. Safe to be cancelled: what was read stays in the decoder.
+    /// Receives the next answer. Cancel-safe: a partial frame stays in the decoder.
     async fn answer(&mut self) -> Result<Answer, PullError> {
         let frame = match timeout_at(self.deadline, self.answers.next()).await {
             Ok(Some(frame)) => frame.map_err(|source| self.broken(source))?,

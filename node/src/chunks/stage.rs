@@ -16,33 +16,33 @@ use super::wire::ChunkIndex;
 /// Files kept open for writing: a checkpoint has a few large files, and opening is cheap.
 const OPEN_MAX: usize = 64;
 
-/// What a disk keeps free for others; of a small one a twentieth.
+/// The disk space in bytes that a pull leaves free for other writers, capped at a twentieth of the disk.
 const RESERVE: u64 = 64 << 20;
 
-/// Why the stage failed.
+/// A failure in the staging directory.
 #[derive(Debug, thiserror::Error)]
 pub enum StageError {
-    /// The disk is full, or a quota is.
+    /// The disk is full, or a quota is exceeded.
     #[error("no space left for {path}")]
     DiskFull {
-        /// What was written.
+        /// The path that could not be written.
         path: PathBuf,
         /// The kernel's error.
         #[source]
         source: io::Error,
     },
-    /// Anything else that the file system says.
+    /// Any other file system error.
     #[error("{what} {path}")]
     Io {
-        /// What was done.
+        /// The operation that failed.
         what: &'static str,
-        /// To what.
+        /// The path of the failed operation.
         path: PathBuf,
-        /// Why it failed.
+        /// The kernel's error.
         #[source]
         source: io::Error,
     },
-    /// The bytes are not those of the hash.
+    /// A chunk does not match its hash or length in the manifest.
     #[error("the chunk does not match its hash")]
     Corrupt,
 }
@@ -55,16 +55,16 @@ fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StageErr
     }
 }
 
-/// A distinct chunk and all places that hold it: it travels once.
+/// A distinct chunk, which is transferred once and written wherever it occurs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Piece {
-    /// Its hash.
+    /// The hash of the chunk's content.
     pub hash: Hash,
-    /// Its places, all of the same length.
+    /// The chunk's positions in the manifest, all of the same length.
     pub places: Vec<ChunkIndex>,
 }
 
-/// The directory being filled.
+/// The open staging directory of a pull.
 #[derive(Debug)]
 pub struct Stage {
     into: PathBuf,
@@ -75,15 +75,15 @@ pub struct Stage {
 }
 
 impl Stage {
-    /// Makes or reopens the stage of a directory, removes what the manifest does not know, reserves room, and says which
-    /// pieces are missing. What is there is believed by its hash only.
+    /// Creates or reopens the staging directory for `into`, removes files that the manifest does not list, reserves space, and
+    /// returns the missing pieces. An existing chunk counts only if its hash matches.
     ///
     /// # Errors
-    /// [`StageError`].
+    /// [`StageError`] if the disk lacks space or a file operation fails.
     pub fn prepare(into: &Path, manifest: Manifest) -> Result<(Self, Vec<Piece>), StageError> {
         let path = stage_of(into);
         if into.exists() {
-            // Complete, if it is still what it was: verified like any other beginning.
+            // A completed directory may have changed since, so stage it again and verify it like a partial one.
             if path.exists() {
                 std::fs::remove_dir_all(&path).map_err(failed("remove", &path))?;
             }
@@ -99,10 +99,10 @@ impl Stage {
         Ok((stage, missing))
     }
 
-    /// Removes what a pull has left of a directory to be.
+    /// Removes the staging directory for `into`, if there is one.
     ///
     /// # Errors
-    /// The file system's.
+    /// If the directory cannot be removed.
     pub fn abandon(into: &Path) -> Result<(), StageError> {
         let path = stage_of(into);
         match std::fs::remove_dir_all(&path) {
@@ -111,13 +111,13 @@ impl Stage {
         }
     }
 
-    /// The manifest being laid out.
+    /// The manifest of the staged files.
     #[must_use]
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
     }
 
-    /// Before any is taken: a file system that cannot give it all gives what it has, and others write to it, too.
+    /// Checks the free space before allocating: a failing `fallocate` may take all that is left, which starves other writers.
     fn check_room(&self) -> Result<(), StageError> {
         let held = |path: &str| std::fs::metadata(self.path.join(path)).map_or(0, |meta| meta.len());
         let lacking = self.manifest.files.iter().map(|file| file.size.0.saturating_sub(held(file.path.as_str())));
@@ -146,7 +146,7 @@ impl Stage {
             for (chunk, hash) in (0_u32..).zip(entry.chunks.iter()) {
                 let place = ChunkIndex { file: index, chunk };
                 let (offset, length) = self.extent(place);
-                // What was not there before is zeros now.
+                // Newly allocated space holds zeros, so it need not be read.
                 let bytes = if offset >= held {
                     &zeros[..length]
                 } else {
@@ -166,7 +166,7 @@ impl Stage {
         Ok(pieces)
     }
 
-    /// Offset and length of a place of the manifest.
+    /// A chunk's offset in its file, and its length.
     #[must_use]
     pub fn extent(&self, place: ChunkIndex) -> (u64, usize) {
         let size = self.manifest.files[place.file as usize].size.0;
@@ -174,10 +174,10 @@ impl Stage {
         (offset, usize::try_from((size - offset).min(u64::from(CHUNK))).expect("a chunk's size"))
     }
 
-    /// Verifies a piece and writes it to all its places.
+    /// Verifies a piece and writes it at all of its positions.
     ///
     /// # Errors
-    /// [`StageError::Corrupt`] before anything is written; else the file system's.
+    /// [`StageError::Corrupt`] if the bytes do not match the manifest, or the error of a failed write.
     pub fn write(&self, piece: &Piece, bytes: &Bytes) -> Result<(), StageError> {
         if Hash::of(bytes) != piece.hash {
             return Err(StageError::Corrupt);
@@ -185,7 +185,7 @@ impl Stage {
         for place in &piece.places {
             let (offset, length) = self.extent(*place);
             let path = self.path.join(self.manifest.files[place.file as usize].path.as_str());
-            // One hash with two lengths: a manifest that cannot be met.
+            // A manifest that gives one hash two lengths cannot be satisfied.
             if bytes.len() != length {
                 return Err(StageError::Corrupt);
             }
@@ -201,7 +201,7 @@ impl Stage {
             return Ok(file.clone());
         }
         if open.len() >= OPEN_MAX {
-            open.clear(); // whoever writes holds his own
+            open.clear(); // running writes keep their files open through their own `Arc`
         }
         let (file, _) = self.folder.write(self.manifest.files[index as usize].path.as_str())?;
         let file = std::sync::Arc::new(file);
@@ -209,10 +209,10 @@ impl Stage {
         Ok(file)
     }
 
-    /// Makes everything durable, then gives the directory its name.
+    /// Syncs all files and directories, then renames the staging directory to its final name.
     ///
     /// # Errors
-    /// The file system's.
+    /// If a sync or the rename fails.
     pub fn finish(&self) -> Result<(), StageError> {
         let mut folders = HashSet::from([self.path.clone()]);
         for entry in self.manifest.files.iter() {
@@ -241,7 +241,7 @@ fn sync_dir(path: &Path) -> Result<(), StageError> {
     Dir::open(path).and_then(|folder| folder.sync()).map_err(failed("sync", path))
 }
 
-/// Removes what another manifest left: nothing may arrive in the directory that the root does not name.
+/// Removes leftovers of another manifest, so that the final directory holds only files that the root hash covers.
 fn remove_unknown(dir: &Path, prefix: &str, known: &HashSet<&str>) -> Result<(), StageError> {
     for entry in std::fs::read_dir(dir).map_err(failed("read", dir))? {
         let entry = entry.map_err(failed("read", dir))?;
@@ -250,7 +250,7 @@ fn remove_unknown(dir: &Path, prefix: &str, known: &HashSet<&str>) -> Result<(),
         let name = match name.to_str() {
             Some(name) if prefix.is_empty() => name.to_owned(),
             Some(name) => format!("{prefix}/{name}"),
-            None => String::new(), // known to no manifest
+            None => String::new(), // no manifest lists a name that is not UTF-8
         };
         let kind = entry.file_type().map_err(failed("read", &path))?;
         let leads_to_known = || known.iter().any(|path| path.strip_prefix(&name).is_some_and(|p| p.starts_with('/')));

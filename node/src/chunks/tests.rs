@@ -27,7 +27,7 @@ fn noise(seed: u8, length: usize) -> Vec<u8> {
     bytes
 }
 
-/// A directory of some files; 41 distinct chunks.
+/// Fills a directory with three files of 41 distinct chunks in all.
 fn fill(dir: &Path) {
     std::fs::create_dir_all(dir.join("deep/er")).unwrap();
     std::fs::write(dir.join("pages-1.img"), noise(1, CHUNK as usize * 40 - 17)).unwrap();
@@ -104,7 +104,7 @@ async fn a_pull_goes_on_where_a_broken_connection_left_it() {
     let cuts = AtomicU32::new(0);
     let (source, target) = (&scene.source, &scene.target);
     let pull = scene.pull().run(|progress| {
-        // Half way the source throws the target out, and lets it in again.
+        // Halfway through, the source drops the target from its members; `readmit` adds it again.
         if progress.done > progress.total / 2 && cuts.fetch_add(1, Ordering::Relaxed) == 0 {
             source.net.admit([source.as_member()].into());
         }
@@ -122,7 +122,7 @@ async fn a_pull_goes_on_where_a_broken_connection_left_it() {
     };
     assert!(pulled.reconnections > 0);
     assert!(scene.arrived());
-    // What had been written did not travel again: less than a window did.
+    // Written chunks are not transferred again; at most the window in flight is.
     let total = scene.manifest.bytes().0;
     assert!((total..total * 2).contains(&pulled.transferred), "{} of {total}", pulled.transferred);
 }
@@ -169,7 +169,7 @@ async fn another_manifest_than_agreed_on_is_refused() {
     assert_eq!(scene.target.net.metrics().refused(Refusal::BadManifest), 1);
 }
 
-/// A source that answers as it is told: given a request, the frame to send, or `None` to hang up.
+/// Runs a fake source: `answer` maps each request to its answer, or to `None` to disconnect.
 async fn forged(source: &Site, answer: impl Fn(Request) -> Option<Answer> + Clone + Send + Sync + 'static) {
     source.net.serve(Protocol::Pull, move |_, mut stream| {
         let answer = answer.clone();
@@ -186,7 +186,7 @@ async fn forged(source: &Site, answer: impl Fn(Request) -> Option<Answer> + Clon
     });
 }
 
-/// A source whose chunk of one place is wrong as often as said.
+/// Pulls from a source that corrupts one chunk `times` times. The last value returned counts the corrupt chunks detected.
 async fn corrupting(times: u32) -> (Site, tempfile::TempDir, Result<Pulled, PullError>, u64) {
     let (source, target) = pair(TCP).await;
     let dir = tempfile::tempdir().unwrap();
@@ -281,7 +281,7 @@ async fn a_pull_waits_for_a_part_that_is_published_late() {
 async fn what_is_still_being_made_comes_by_itself_to_whom_it_is_for() {
     let scene = Scene::set(QUIC).await;
     let (from, other) = (scene.dir.path().join("from"), site(9));
-    // Of a file that is there already nothing is written twice, and equal chunks come twice.
+    // This file repeats chunks of another: the source pushes them twice, and the target must ignore the duplicates.
     std::fs::write(from.join("twice.img"), noise(1, CHUNK as usize * 2)).unwrap();
     let manifest = manifest_of(&from).await.unwrap();
     scene.server.publish(KEY, &from, manifest.clone(), other).unwrap();

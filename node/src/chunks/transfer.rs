@@ -14,12 +14,12 @@ use super::pending::PendingPieces;
 use super::stage::{Piece, Stage};
 use super::wire::ChunkIndex;
 
-/// How far a pull is.
+/// The progress of a pull.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// Bytes that are there and verified.
+    /// The bytes that are written and verified.
     pub done: u64,
-    /// Bytes of the manifest.
+    /// The total size of the files to pull, in bytes.
     pub total: u64,
 }
 
@@ -28,16 +28,16 @@ pub struct Transfer<'a> {
     endpoint: Endpoint,
     source: SiteId,
     pub tell: &'a (dyn Fn(Progress) + Send + Sync),
-    /// Made when the source's first manifest has arrived.
+    /// The plan, which is set when the source's first manifest arrives.
     pub plan: SetOnce<Plan>,
     state: Mutex<State>,
 }
 
-/// What is to be laid out.
+/// The work of a pull, derived from the source's manifest.
 pub struct Plan {
-    /// Where.
+    /// The staging directory.
     pub stage: Arc<Stage>,
-    /// What was missing there.
+    /// The pieces that the staging directory lacked at the start.
     pub pieces: Vec<Arc<Piece>>,
     /// The root of the source's manifest.
     pub root: Hash,
@@ -53,11 +53,11 @@ pub struct State {
     pub last_progress: Instant,
 }
 
-/// Where a site has the files of a plan: their indices in its own manifest.
+/// For each file of the plan, its index in a serving site's manifest, if that site has it.
 pub struct FileIndices(Vec<Option<u32>>);
 
 impl FileIndices {
-    /// By name and content.
+    /// Matches the files of two manifests by name and content.
     pub fn of(ours: &Manifest, theirs: &Manifest) -> Self {
         let all: HashMap<&str, (u32, &File)> =
             (0..).zip(theirs.files.iter()).map(|(index, file)| (file.path.as_str(), (index, file))).collect();
@@ -72,7 +72,7 @@ impl FileIndices {
         self.0.iter().all(Option::is_none)
     }
 
-    /// Where to ask for a piece.
+    /// The index by which to request a piece from the site, if the site has it.
     pub fn find(&self, piece: &Piece) -> Option<ChunkIndex> {
         let there = |at: &ChunkIndex| self.0[at.file as usize].map(|file| ChunkIndex { file, chunk: at.chunk });
         piece.places.iter().find_map(there)
@@ -101,35 +101,35 @@ impl<'a> Transfer<'a> {
         (self.state.into_inner().unwrap_or_else(PoisonError::into_inner), self.plan.into_inner())
     }
 
-    /// The endpoint that it goes over.
+    /// The network endpoint of the pull.
     pub fn endpoint(&self) -> &Endpoint {
         &self.endpoint
     }
 
-    /// Whether everything is here; not before it is known what that is.
+    /// Whether all pieces are written; `false` until there is a plan.
     pub fn is_complete(&self) -> bool {
         self.plan.get().is_some() && self.state().pending.is_complete()
     }
 
-    /// What to ask next of a site that has its files at these places, and does not owe what is `owed` already.
+    /// The next piece to request from a site, with its index there. Skips the pieces already requested from that site (`owed`).
     pub fn next(&self, plan: &Plan, places: &FileIndices, owed: impl Fn(usize) -> bool) -> Option<(usize, ChunkIndex)> {
         let find = |piece: usize| places.find(&plan.pieces[piece]);
         let piece = self.state().pending.next(Instant::now(), |piece| find(piece).is_some() && !owed(piece))?;
         Some((piece, find(piece)?))
     }
 
-    /// What a site owed and will not send.
+    /// Requeues requested pieces that a site will not deliver.
     pub fn give_back(&self, pieces: impl IntoIterator<Item = usize>) {
         let mut state = self.state();
         pieces.into_iter().for_each(|piece| state.pending.give_back(piece));
     }
 
-    /// Bytes of a chunk came over the network.
+    /// Counts the bytes of a received chunk.
     pub fn travelled(&self, bytes: usize) {
         self.state().transferred += bytes as u64;
     }
 
-    /// A piece is in its places.
+    /// Marks a piece as written, and reports the progress.
     pub fn written(&self, plan: &Plan, piece: usize) {
         let progress = {
             let mut state = self.state();
@@ -144,8 +144,8 @@ impl<'a> Transfer<'a> {
         (self.tell)(progress);
     }
 
-    /// A piece was not what its hash names. The first time it may have been a fault; the second time it is the source's. A
-    /// helper is left at once.
+    /// Requeues a piece that failed its hash check. The source gets one retry per piece, because the fault may be transient; a
+    /// helper's session fails at once.
     pub fn corrupt(&self, from: SiteId, plan: &Plan, piece: usize) -> Result<(), PullError> {
         self.endpoint.refusals().refuse(from, Refusal::CorruptChunk);
         self.give_back([piece]);

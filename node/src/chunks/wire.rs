@@ -12,29 +12,29 @@ use super::PartKey;
 #[doc(hidden)]
 pub use crate::compat::chunks_wire::*;
 
-/// The largest request: an image's layers.
+/// The size of the largest request, the list of an image's layers.
 pub const REQUEST_MAX: usize = 64 + MAX_LAYERS * size_of::<LayerId>();
-/// The largest answer: a manifest, with its tag.
+/// The size of the largest answer, a manifest with its tag.
 pub const ANSWER_MAX: usize = codec::LIMIT + 1;
 
 const TAG_REFUSED: u8 = 0;
 const TAG_MANIFEST: u8 = 1;
 const TAG_CHUNK: u8 = 2;
-/// Tag, file, index.
+/// The size of a chunk frame's header: tag (1 byte), file index (4) and chunk index (4).
 const CHUNK_HEADER: usize = 9;
 
-/// What the target asks.
+/// A request from the target. A stream starts with one `Open`, `Layers` or `Coming`, and continues with `Chunk`s.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// First and once: which part. Answered by its manifest.
+    /// Opens a published part. The answer is its manifest.
     Open(PartKey),
-    /// One chunk of it.
+    /// Requests one chunk of the opened manifest.
     Chunk(ChunkIndex),
-    /// First and once, in place of a part: all layers of an image. Answered by a manifest of those that are to be had here,
-    /// named after themselves. Only who was told them knows their names.
+    /// Opens an image's layers. The answer is a manifest of the layers that the site has, one file per layer id. Knowing a
+    /// layer's id is the permission to fetch it.
     Layers(List<LayerId, MAX_LAYERS>),
-    /// First and once, in place of a part: one that the source is still making. Answered when it is published, by its manifest
-    /// and then by all of its chunks, in their order.
+    /// Opens a part that the source has yet to publish. On publication the source sends the manifest, and then all chunks in
+    /// order.
     Coming(PartKey),
 }
 
@@ -51,7 +51,7 @@ pub struct ChunkIndex {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum Refused {
-    /// The part is not offered to this site: not yet, no longer, or never.
+    /// The part is unpublished, withdrawn, or published for another site.
     #[error("the part is not offered to this site")]
     NotOffered,
     /// The manifest has no such chunk.
@@ -60,15 +60,15 @@ pub enum Refused {
     /// The source cannot read the chunk.
     #[error("the source cannot read the chunk")]
     Unreadable,
-    /// Not a request, or not in its place.
+    /// The request is malformed or out of order.
     #[error("the request is malformed or out of order")]
     Nonsense,
 }
 
-/// What the source answers.
+/// An answer from the serving site.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The rest of the stream is worth nothing.
+    /// The request is refused, which ends the stream.
     Refused(Refused),
     /// The manifest's canonical bytes.
     Manifest(Bytes),
@@ -76,22 +76,22 @@ pub enum Answer {
     Chunk(ChunkIndex, Bytes),
 }
 
-/// Why an answer is not understood.
+/// A failure to decode an answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadAnswer {
-    /// No such kind of answer.
+    /// The frame is empty, or its tag is unknown.
     #[error("{}", .0.map_or_else(|| "the answer is empty".to_owned(), |tag| format!("unknown answer tag {tag}")))]
     Tag(Option<u8>),
-    /// Too short or too long for a chunk.
+    /// A chunk frame is too short or too long.
     #[error("invalid chunk frame of {0} bytes")]
     Chunk(usize),
-    /// The refusal is none.
+    /// A refusal's reason cannot be decoded.
     #[error("malformed refusal")]
     Refusal(#[from] Malformed),
 }
 
 impl Answer {
-    /// Its frame.
+    /// Encodes the answer as one frame.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let (tag, body) = match self {
@@ -109,10 +109,10 @@ impl Answer {
         frame.freeze()
     }
 
-    /// Reads a frame.
+    /// Decodes an answer from its frame.
     ///
     /// # Errors
-    /// [`BadAnswer`].
+    /// [`BadAnswer`] if the frame is malformed.
     pub fn decode(mut frame: Bytes) -> Result<Self, BadAnswer> {
         let length = frame.len();
         match frame.first() {
@@ -129,7 +129,7 @@ impl Answer {
     }
 }
 
-/// The beginning of a chunk's frame, with room for the bytes.
+/// A chunk frame's header, in a buffer with capacity for `length` more bytes.
 #[must_use]
 pub fn chunk_frame(place: ChunkIndex, length: usize) -> BytesMut {
     let mut frame = BytesMut::with_capacity(CHUNK_HEADER + length);

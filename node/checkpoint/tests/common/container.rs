@@ -18,13 +18,13 @@ use nix::unistd::Pid;
 /// The name that the container's network namespace has in the images.
 const NET: &str = "lab-net";
 const ADDRESS: &str = "10.77.0.2:7000";
-/// In the container's root, which is the lab's: its threads count here, for all to see.
+/// The heartbeat counter of the container's threads. Tests can read the file because the container shares the lab's root.
 const BEATS: &str = "/beats";
-/// If it is there when the container starts, the container watches this folder of its image.
+/// A directory of the image that the container watches with inotify, if it exists at the start.
 pub const WATCHED: &str = "/srv/watched";
 const THREADS: usize = 3;
 const RESERVED: usize = 8 << 30;
-/// Two network namespaces with the same address, of which a bridge reaches one: `site` at first.
+/// A script that creates two network namespaces with the same address. A bridge reaches one of them, initially `site`.
 const NETWORK: &str = "ip link add bridge type bridge; ip addr add 10.77.0.1/24 dev bridge; ip link set bridge up
 for site in site other; do
   ip netns add $site
@@ -34,29 +34,29 @@ for site in site other; do
   ip -n $site link set eth0 up; ip -n $site link set lo up
 done
 ip link set to-site up";
-/// A mount namespace with a root and /proc, as the first process of a pid namespace and of a session.
+/// A script that gives the container its root and `/proc`, and executes the workload as init process and session leader.
 const BOX: &str = "mount --bind / /box && cd /box && mount -t proc proc proc && pivot_root . . && umount -l . && cd / && \
     exec setsid /program workload \"$1\" </dev/null >/dev/null 2>&1";
 
 /// A container that runs in the lab, and a connection to it.
 pub struct Container {
     unshare: Child,
-    /// Its first process, as the lab sees it.
+    /// The pid of the container's init process in the lab's pid namespace.
     pub pid: u32,
     client: BufReader<TcpStream>,
 }
 
-/// What the container says of itself.
+/// The result of the container's self-check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     /// Answers given over the one connection, this one included.
     pub served: u64,
-    /// Words of its memory that are not what they should be, and a guard that can be read.
+    /// The number of corrupt words in the container's memory, plus one if its guard page is readable.
     pub wrong: u64,
 }
 
 impl Container {
-    /// Starts one with that much memory of known content.
+    /// Starts a container with `megabytes` of known memory content, and connects to it.
     pub fn start(megabytes: usize) -> Self {
         sh(NETWORK);
         let mut unshare = Command::new("nsenter");
@@ -72,18 +72,18 @@ impl Container {
         container
     }
 
-    /// Asks over the connection, and waits for the answer.
+    /// Requests a report, and waits for it.
     pub fn report(&mut self) -> Report {
         self.ask();
         self.answer()
     }
 
-    /// Asks over the connection.
+    /// Requests a report without waiting.
     pub fn ask(&mut self) {
         self.client.get_mut().write_all(b"report\n").unwrap();
     }
 
-    /// Waits for the answer.
+    /// Waits for the requested report.
     pub fn answer(&mut self) -> Report {
         let mut line = String::new();
         self.client.read_line(&mut line).unwrap();
@@ -91,12 +91,12 @@ impl Container {
         Report { served: numbers.next().unwrap(), wrong: numbers.next().unwrap() }
     }
 
-    /// What dumps it.
+    /// The dump options for this container.
     pub fn dump(&self, lazy: bool) -> Dump {
         dump(self.pid, lazy)
     }
 
-    /// Whoever has started it sees its end: `unshare` at first, and us when it was restored.
+    /// Waits until the init process is reaped by its parent: `unshare`, or this process after a restore.
     pub fn reap(&mut self) {
         until("the container's parent sees its end", || {
             let ended = self.unshare.try_wait().unwrap();
@@ -107,7 +107,7 @@ impl Container {
     }
 }
 
-/// What dumps the container with this first process: its network namespace stays.
+/// The dump options for the container with this init process. Its network namespace is external.
 pub fn dump(pid: u32, lazy: bool) -> Dump {
     let net = std::fs::metadata("/run/netns/site").unwrap().ino();
     let external = vec![format!("net[{net}]:{NET}")];
@@ -115,46 +115,46 @@ pub fn dump(pid: u32, lazy: bool) -> Dump {
     Dump { pid, images: tmpfs("images"), work: tmpfs("work"), lazy, external, skipped, ghost_limit: 1 << 20 }
 }
 
-/// Restores what [`dump`] has dumped.
+/// The restore options for the images of [`dump`].
 pub fn restore(lazy: bool) -> Restore {
     let (images, work) = (PathBuf::from("/tmp/images"), tmpfs("restore"));
     Restore { images, work, root: Some("/box".into()), lazy, external: Vec::new(), confinement: None }
 }
 
-/// Whether the bridge reaches the first network namespace.
+/// Connects or disconnects the network namespace `site` at the bridge.
 pub fn network(up: bool) {
     sh(&format!("ip link set to-site {}", if up { "up" } else { "down" }));
 }
 
-/// From now on the bridge reaches the other network namespace.
+/// Switches the bridge from the network namespace `site` to `other`.
 pub fn switch() {
     sh("ip link set to-site down; ip link set to-other up");
 }
 
-/// The network namespace that it is restored into.
+/// The descriptor that makes CRIU restore the container into the named network namespace.
 pub fn inherit(site: &str) -> Vec<Inherit> {
     let fd = OwnedFd::from(File::open(Path::new("/run/netns").join(site)).unwrap());
     vec![Inherit { key: NET.into(), fd }]
 }
 
-/// The lab's.
+/// The CRIU of the lab's base system.
 pub fn criu() -> Criu {
     Criu::at("/usr/sbin/criu")
 }
 
-/// As long as nothing hangs.
+/// A deadline that only a hang exceeds.
 pub fn soon() -> Instant {
     Instant::now() + Duration::from_secs(20)
 }
 
-/// The sum of what the container's threads have counted.
+/// The total number of heartbeats of the container's threads.
 pub fn beats() -> u64 {
     let mut bytes = [0; 8];
     File::open(BEATS).unwrap().read_exact_at(&mut bytes, 0).unwrap();
     u64::from_ne_bytes(bytes)
 }
 
-/// Whether its threads count on.
+/// Whether the container runs: its heartbeat advances within 5 s.
 pub fn runs() -> bool {
     let before = beats();
     let until = Instant::now() + Duration::from_secs(5);
@@ -167,14 +167,14 @@ pub fn runs() -> bool {
     false
 }
 
-/// Whether not one of its threads counts, watched for 300 times as long as a beat takes.
+/// Whether the container is frozen: its heartbeat does not advance for 300 intervals.
 pub fn stands() -> bool {
     let before = beats();
     std::thread::sleep(Duration::from_millis(300));
     beats() == before
 }
 
-/// Waits for what is sure to come.
+/// Polls `ready` until it returns a value; panics after 20 s.
 pub fn until<T>(what: &str, mut ready: impl FnMut() -> Option<T>) -> T {
     let deadline = soon();
     loop {
@@ -199,23 +199,23 @@ fn sh(script: &str) {
     assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// A seccomp filter, as Docker gives every container one: CRIU has to suspend it. This one allows everything.
+/// Installs a seccomp filter that allows everything. Docker gives every container a filter, which CRIU has to suspend.
 fn confine() {
     let allow = libc::sock_filter { code: 0x06, jt: 0, jf: 0, k: libc::SECCOMP_RET_ALLOW };
     let program = libc::sock_fprog { len: 1, filter: (&raw const allow).cast_mut() };
-    // SAFETY: the program is alive during the call, which copies it.
+    // SAFETY: `program` and its one instruction outlive the call, which copies them.
     let set = unsafe { libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &raw const program) };
     assert_eq!(set, 0, "{}", std::io::Error::last_os_error());
 }
 
 fn watch() {
     let folder = std::ffi::CString::new(WATCHED).unwrap();
-    // SAFETY: the path is alive during the call. The descriptor stays open as long as the process lives.
+    // SAFETY: `dir` is NUL-terminated and outlives the call. The inotify descriptor is leaked to keep the watch.
     let watch = unsafe { libc::inotify_add_watch(libc::inotify_init1(0), folder.as_ptr(), libc::IN_CREATE) };
     assert!(watch > 0, "{}", std::io::Error::last_os_error());
 }
 
-/// The life of the process that is dumped: threads that count, a child, a zombie, memory that it knows, and a connection.
+/// Runs the process that is dumped: it has heartbeat threads, a child, a zombie, known memory content and a TCP connection.
 pub fn workload(megabytes: usize) {
     confine();
     let mut child = Command::new("sleep").arg("1000").spawn().unwrap();
@@ -253,22 +253,22 @@ pub fn workload(megabytes: usize) {
     zombie.wait().unwrap();
 }
 
-/// Address space without memory, as Java's and Go's programs have more of than they will ever use.
+/// Reserves address space without memory, as the Java and Go runtimes do in large amounts.
 fn reserve(bytes: usize) -> std::ptr::NonNull<std::ffi::c_void> {
     use nix::sys::mman::{MapFlags, ProtFlags, mmap_anonymous};
     let flags = MapFlags::MAP_PRIVATE | MapFlags::MAP_NORESERVE;
-    // SAFETY: nobody can access it.
+    // SAFETY: the kernel chooses the address, so no existing mapping is replaced.
     unsafe { mmap_anonymous(None, bytes.try_into().unwrap(), ProtFlags::PROT_NONE, flags) }.unwrap()
 }
 
-/// A page among others that nobody may touch (`MADV_GUARD_INSTALL`), as glibc has one below each thread's stack from
-/// 2.42 on. Linux has none before 6.13.
+/// Installs a guard page (`MADV_GUARD_INSTALL`) inside a mapping, as glibc 2.42 does below each thread's stack. Returns its
+/// address, or `None` before Linux 6.13.
 fn guard() -> Option<u64> {
     use nix::sys::mman::{MapFlags, ProtFlags, mmap_anonymous};
     const PAGE: usize = 4096;
     const GUARD_INSTALL: i32 = 102;
     let (length, rights) = (3 * PAGE, ProtFlags::PROT_READ | ProtFlags::PROT_WRITE);
-    // SAFETY: a new mapping, used here alone; what is written and guarded lies in it.
+    // SAFETY: the write and the guard page lie within the new writable mapping, which nothing else refers to.
     unsafe {
         let memory = mmap_anonymous(None, length.try_into().unwrap(), rights, MapFlags::MAP_PRIVATE).unwrap();
         memory.cast::<u8>().write_bytes(1, length);
@@ -281,7 +281,7 @@ fn known(index: u64) -> u64 {
     index.wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(17)
 }
 
-/// A counter in a file that all threads share, private memory beside it.
+/// The threads' heartbeat counter, kept in private memory and copied to a file.
 struct Beats {
     file: File,
     count: AtomicU64,

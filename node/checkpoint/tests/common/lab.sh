@@ -6,7 +6,7 @@ set -euo pipefail
 base=$1 scratch=$2 program=$3
 shift 3
 
-# What a caller has left open would be dumped with the rest.
+# Close inherited descriptors, which CRIU would otherwise dump with the container.
 for fd in "/proc/$BASHPID/fd/"*; do
   fd=${fd##*/}
   [ "$fd" -le 2 ] || [ "$fd" = 255 ] || eval "exec $fd>&-"
@@ -28,7 +28,7 @@ pivot_root . .
 umount -l .
 cd /
 export PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/root LANG=C.UTF-8 GODWIT_INSIDE_LAB=1
-# CRIU wants the root of what it restores to be a mount.
+# CRIU requires the root of a restored container to be a mount point.
 mkdir /box
 mount --bind / /box
 ip link set lo up

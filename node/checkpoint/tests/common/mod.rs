@@ -14,18 +14,18 @@ use std::process::Command;
 
 const SCRIPT: &str = include_str!("lab.sh");
 
-/// Where CRIU is told that its options are, in every lab.
+/// The value of `CRIU_CONFIG_FILE` in every lab.
 pub const CRIU_CONFIG: &str = "/run/criu.conf";
 
-/// Whether this is a lab.
+/// Whether this process runs inside a lab.
 pub fn inside() -> bool {
     std::env::var_os("GODWIT_INSIDE_LAB").is_some()
 }
 
-/// Runs this program in a lab with these arguments; what it says, or what went wrong with it, when it fails.
+/// Runs this program in a lab with these arguments, and returns its output.
 ///
 /// # Errors
-/// That there is no base system or no right to make namespaces, or what the program said before it failed.
+/// If the base system or root privileges are missing, or the program fails; the error then includes its output.
 pub fn in_lab(arguments: &[&str]) -> Result<String, String> {
     let base = base()?;
     let program = std::env::current_exe().map_err(|error| error.to_string())?;

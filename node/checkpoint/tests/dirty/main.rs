@@ -70,7 +70,7 @@ fn no_write_is_missed() {
         let process = Process::start("churn");
         let mut tracker = by(method, &process);
         let mut model = Model::default();
-        // The process goes on after a stop, as after a handoff that failed.
+        // The process resumes after each stop, as after a failed handoff.
         for stop in 0..4 {
             for _ in 0..12 {
                 let round = tracker.round(Phase::Running).unwrap();
@@ -148,7 +148,7 @@ fn no_descriptor_of_ours_is_left_in_a_child() {
         let mut tree = Tree::new(process.pid(), PATIENCE);
         tree.round(Phase::Running).unwrap();
         inherited += usize::from(process.has_userfaultfds());
-        // Forked after the first round had listed the children, hence found by the second.
+        // The second round finds children that were forked after the first had listed them.
         tree.round(Phase::Running).unwrap();
         assert!(!process.has_userfaultfds());
     }
@@ -187,17 +187,17 @@ fn a_system_call_in_progress_goes_on() {
         let mut process = Process::start(call);
         process.wait_until_inside();
         let before = process.status_of_interest();
-        // Calls that are not restarted after a stop (signal(7)) end at the first.
+        // A stop interrupts `epoll_pwait` for good (signal(7)), so attach only once.
         let times = if call == "epoll_pwait" { 1 } else { 20 };
         for _ in 0..times {
             drop(by(Method::WriteProtect, &process));
         }
         if call != "spin" {
-            // A call's own mask of signals is in force again only when the thread is back in it.
+            // A system call's temporary signal mask applies again only once the thread has re-entered the call.
             process.wait_until_at_rest();
         }
         assert_eq!(process.status_of_interest(), before, "{call}");
-        // It says itself whether the call returned what it should, and not before its time.
+        // The process checks that its call returned the right result, and not early.
         assert_eq!(process.finish(), "as expected", "{call}");
     }
 }
@@ -208,7 +208,7 @@ fn no_signal_is_lost() {
     assert_eq!(process.ask("count"), "0 0", "handlers are set");
     let rounds = 400;
     for n in 0..rounds {
-        // One in flight before the thread is stopped, one at any moment of it.
+        // One signal is sent before the attach stops the thread, the other at a varying moment during the attach.
         process.signal(libc::SIGRTMIN() + 1);
         let other = process.signal_soon(libc::SIGRTMIN() + 2, Duration::from_micros(n % 97 * 3));
         drop(by(Method::WriteProtect, &process));
@@ -269,7 +269,7 @@ fn every_kind_of_mapping_is_told() {
 
 #[test]
 fn a_seccomp_filter_is_suspended_or_the_process_refused() {
-    // A filter that kills for userfaultfd: were the call made under it, the process would be gone.
+    // The filter kills on userfaultfd(2), so the process survives only if the tracker suspends it.
     let mut process = Process::start("filtered");
     process.line();
     let mut tracker = by(Method::WriteProtect, &process);

@@ -16,7 +16,7 @@ pub struct Model {
 }
 
 impl Model {
-    /// Follows a round, reading through `read` what it tells to copy.
+    /// Applies a round to the model, fetching its written pages through `read`.
     pub fn apply(&mut self, round: &Round, mut read: impl FnMut(&[Range<u64>], &mut [u8]) -> Vec<Range<u64>>) {
         for range in round.zeroed.iter().chain(&round.gone) {
             self.pages.retain(|address, _| !range.contains(address));
@@ -33,7 +33,7 @@ impl Model {
         }
     }
 
-    /// Compares with the memory of a stopped process, looked at by other means: `/proc/PID/maps`, `pagemap` and `mem`.
+    /// Compares the model with a stopped process's memory, read independently from `/proc/PID/maps`, `pagemap` and `mem`.
     /// Returns how many pages were compared.
     pub fn compare(&self, pid: i32) -> usize {
         let open = |name: &str| File::open(format!("/proc/{pid}/{name}")).unwrap();
@@ -48,7 +48,7 @@ impl Model {
                 let there = u64::from_ne_bytes(entry.try_into().unwrap()) >> 62 != 0;
                 let mut page = [0; 4096];
                 if there && mem.read_exact_at(&mut page, address).is_err() {
-                    // A guard page.
+                    // Skip guard pages, which cannot be read.
                     continue;
                 }
                 compared += usize::from(there);
@@ -62,7 +62,7 @@ impl Model {
     }
 }
 
-/// Private anonymous mappings.
+/// The address ranges of a process's private anonymous mappings.
 fn private(pid: i32) -> Vec<Range<u64>> {
     let maps = std::fs::read_to_string(format!("/proc/{pid}/maps")).unwrap();
     let private = |line: &str| {

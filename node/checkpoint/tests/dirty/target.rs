@@ -1,6 +1,6 @@
 //! The tracked processes and their scenarios: this test program, re-executed with a scenario in its environment.
 //!
-//! They run before the test harness starts, so that the main thread does the work: injection tries that thread first.
+//! Scenarios run before the test harness starts, so that the main thread does the work: injection tries that thread first.
 
 #![expect(
     clippy::undocumented_unsafe_blocks,
@@ -62,14 +62,14 @@ impl Process {
         self.line()
     }
 
-    /// Until the main thread is where its scenario wants it, asleep unless it spins.
+    /// Waits until the main thread blocks in its scenario's system call, unless the scenario spins.
     pub fn wait_until_inside(&mut self) {
         if self.line() != "spins" {
             self.wait_until_at_rest();
         }
     }
 
-    /// Until the main thread sleeps, or has ended.
+    /// Waits until the main thread sleeps or has exited.
     pub fn wait_until_at_rest(&self) {
         while !self.status("State:").starts_with(['S', 'Z']) {
             sleep(Duration::from_millis(1));
@@ -80,7 +80,7 @@ impl Process {
         status(&format!("/proc/{}/task/{}", self.pid(), self.pid()), key)
     }
 
-    /// What tracking must not change.
+    /// The signal, tracer and seccomp fields of `/proc/PID/status`, which tracking must not change.
     pub fn status_of_interest(&self) -> Vec<String> {
         ["SigPnd:", "ShdPnd:", "SigBlk:", "SigIgn:", "SigCgt:", "TracerPid:", "Seccomp:"]
             .map(|key| self.status(key))
@@ -112,7 +112,7 @@ impl Process {
 
     pub fn is_stopped(&self) -> bool {
         self.members().iter().all(|pid| {
-            // Whoever waits for a stopped child of vfork does not run either.
+            // State `D` counts as stopped: a parent waits in it for its stopped vfork child.
             let Ok(threads) = std::fs::read_dir(format!("/proc/{pid}/task")) else { return true };
             let paths: Vec<_> = threads.flatten().map(|thread| thread.path().display().to_string()).collect();
             paths.iter().all(|path| status(path, "State:").starts_with(['T', 'Z', 'D']))
@@ -151,7 +151,7 @@ impl Process {
         std::fs::read_to_string(format!("/proc/{}/maps", self.pid())).unwrap()
     }
 
-    /// The process itself or a descendant.
+    /// Whether the process or a descendant has a userfaultfd open.
     pub fn has_userfaultfds(&self) -> bool {
         self.members().iter().any(|pid| {
             let entries = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
@@ -180,7 +180,7 @@ impl Process {
         hash.finalize()
     }
 
-    /// By bit 57 of the pagemap.
+    /// Counts the pages that userfaultfd write-protects (bit 57 in `pagemap`).
     pub fn protected_pages(&self) -> usize {
         let pagemap = std::fs::File::open(format!("/proc/{}/pagemap", self.pid())).unwrap();
         let count = |(start, end): (u64, u64)| {
@@ -211,7 +211,7 @@ pub fn has_memory(pid: i32) -> bool {
     std::fs::read(format!("/proc/{pid}/maps")).is_ok_and(|maps| !maps.is_empty())
 }
 
-/// Called by the C library before `main`.
+/// Makes the C library call `play` before `main`.
 #[used]
 #[unsafe(link_section = ".init_array")]
 static BEFORE_MAIN: extern "C" fn() = play;
@@ -253,7 +253,7 @@ fn serve(mut answer: impl FnMut(&str, u64) -> String) {
     }
 }
 
-/// Opens a file of which reads pass by the kernel's cache, and closes it.
+/// Scenario: opens and closes a file with `O_DIRECT` on command.
 fn direct() {
     let mut file = None;
     serve(|command, _| {
@@ -335,7 +335,7 @@ fn sparse() {
     });
 }
 
-/// A process and a child of it with the same 16 MiB.
+/// Scenario: an idle process and its child, with the same 16 MiB.
 fn pair() {
     let base = random_pages(4096);
     let child = unsafe { libc::fork() };
@@ -359,7 +359,7 @@ impl Random {
     }
 }
 
-/// Writes anywhere in an arena, by itself and through the kernel.
+/// Writes to a random address in an arena, directly or through read(2).
 fn scribble(base: usize, pages: usize, random: &mut Random, zeros: i32) {
     let at = std::ptr::with_exposed_provenance_mut::<u8>(base + random.below(pages) * 4096 + random.below(4000));
     match random.below(8) {
@@ -400,7 +400,7 @@ fn reshape(random: &mut Random, areas: &mut Vec<(*mut u8, usize)>) {
             1 => done(libc::madvise(from.cast(), rest, libc::MADV_DONTNEED)),
             2 => {
                 let moved = libc::mremap(at.cast(), held * 4096, pages * 4096, libc::MREMAP_MAYMOVE);
-                // Not over mappings that were put into it.
+                // `mremap` fails if the area has been split into several mappings.
                 if moved != libc::MAP_FAILED {
                     areas[index] = (moved.cast(), pages);
                 }
@@ -411,7 +411,7 @@ fn reshape(random: &mut Random, areas: &mut Vec<(*mut u8, usize)>) {
                 done(libc::mprotect(from.cast(), rest, RW));
             }
             4 => {
-                // Another mapping at the same place, unseen between two rounds.
+                // Replace the mapping at the same addresses, so that the layout looks unchanged to the next round.
                 let flags = PRIVATE | libc::MAP_FIXED;
                 assert_eq!(libc::mmap(from.cast(), rest, RW, flags, -1, 0), from.cast());
             }
@@ -426,7 +426,7 @@ fn reshape(random: &mut Random, areas: &mut Vec<(*mut u8, usize)>) {
 fn churn() {
     const PAGES: usize = 8192;
     let arena = map(PAGES * 4096, PRIVATE);
-    // Half of it in huge pages, where the kernel has some.
+    // Back half of the arena with huge pages, if the kernel has some.
     unsafe { libc::madvise(arena.wrapping_add(PAGES * 2048).cast(), PAGES * 2048, libc::MADV_HUGEPAGE) };
     (0..PAGES).for_each(|n| write(arena.wrapping_add(n * 4096), n.to_le_bytes()[0]));
     for seed in 1..4 {
@@ -436,13 +436,13 @@ fn churn() {
     let mut areas = Vec::new();
     loop {
         (0..20).for_each(|_| reshape(&mut random, &mut areas));
-        // The heap and its end.
+        // Grow and shrink the heap.
         drop(std::hint::black_box(vec![random.0.to_le_bytes()[0]; random.below(300_000)]));
         sleep(Duration::from_millis(1));
     }
 }
 
-/// A child's life: it inherits an arena, writes to it, may have children of its own.
+/// Runs a short-lived child that writes to its inherited arena, and may fork down to `depth` more generations.
 fn child(base: usize, pages: usize, seed: u64, depth: u32) {
     let mut random = Random(seed);
     let lives = 10 + random.below(60);
@@ -465,14 +465,14 @@ fn child(base: usize, pages: usize, seed: u64, depth: u32) {
     }
 }
 
-/// Memory that does not compress, and whose pages differ.
+/// Maps pages with distinct, incompressible content.
 fn random_pages(pages: usize) -> *mut u8 {
     let (base, mut random) = (map(pages * 4096, PRIVATE), Random(99));
     (0..pages * 4096).for_each(|at| write(base.wrapping_add(at), random.below(256).to_le_bytes()[0]));
     base
 }
 
-/// A process and two children of it, all of which churn, and leave 4 MiB alone.
+/// Scenario: a process and two children, each of which runs `churn` and has 4 MiB that never change.
 fn trio() {
     random_pages(1024);
     if (0..2).all(|_| unsafe { libc::fork() } != 0) {
@@ -485,7 +485,7 @@ fn trio() {
     }
 }
 
-/// Children come and go, a few at a time; each writes to a part of what it inherited.
+/// Scenario: short-lived children, a few at a time, each of which writes to a part of its inherited memory.
 fn nursery() {
     let arena = random_pages(1024).expose_provenance();
     spawn(move || {
@@ -517,7 +517,7 @@ fn family() {
     const PAGES: usize = 2048;
     let arena = map(PAGES * 4096, PRIVATE).expose_provenance();
     scribbler(arena, PAGES, 5, 20);
-    // vfork and execve.
+    // This thread exercises vfork and execve.
     spawn(|| {
         loop {
             Command::new("/bin/sleep").arg("0.01").env_remove(SCENARIO).status().unwrap();
@@ -538,7 +538,8 @@ fn family() {
     }
 }
 
-/// Forks as often as it can, each child living for a while; by a thread, so that the main one can be borrowed meanwhile.
+/// Scenario: forks short-lived children continuously. A second thread forks, so that forks continue while the tracker injects
+/// system calls into the main one.
 fn forks() {
     spawn(|| {
         let mut children = std::collections::VecDeque::new();
@@ -602,7 +603,7 @@ fn kinds() {
     serve(|_, _| "done".into());
 }
 
-/// A userfaultfd of the process's own, for missing pages.
+/// Registers a page with the process's own userfaultfd, in missing-page mode.
 fn own_userfaultfd(base: u64) {
     const UFFDIO_API: u64 = 0xc018_aa3f;
     const UFFDIO_REGISTER: u64 = 0xc020_aa00;
@@ -615,7 +616,7 @@ fn own_userfaultfd(base: u64) {
     }
 }
 
-/// Two pages that it shares without a file, 1 and 2. The second is replaced by one of its own, or by another such page.
+/// Scenario: two shared anonymous pages with the values 1 and 2. On command, a private or a new shared page replaces the second.
 fn commons() {
     random_pages(1024);
     let shared = libc::MAP_SHARED | libc::MAP_ANONYMOUS;
@@ -677,7 +678,7 @@ fn filtered() {
     });
 }
 
-/// Waits in a system call and says whether it ended as it should.
+/// Scenario: blocks in a system call, and prints whether the call ended as expected.
 fn wait_in(call: &str) {
     let main = std::process::id().cast_signed();
     let timeout = libc::timespec { tv_sec: 0, tv_nsec: WAIT.as_nanos().try_into().unwrap() };
@@ -728,7 +729,7 @@ fn wait_in(call: &str) {
                 done(libc::sigprocmask(libc::SIG_BLOCK, std::ptr::null(), &raw mut mask));
                 interrupted && COUNTS[0].load(SeqCst) == 1 && libc::sigismember(&raw const mask, libc::SIGUSR1) == 1
             }
-            // As after any stop, signal(7): it is not restarted, and programs know.
+            // `epoll_pwait` fails with `EINTR` after any stop (signal(7)), which programs must expect.
             "epoll_pwait" => {
                 let epoll = libc::epoll_create1(0);
                 let mut event: libc::epoll_event = std::mem::zeroed();

@@ -1,6 +1,6 @@
 //! Builds minimal CRIU images with the fields that the page service reads.
 
-/// A file of records: CRIU's common magic number, that of its kind, then each record behind its length.
+/// Encodes an image file: CRIU's common magic number, the image type's `magic`, then length-prefixed records.
 pub fn image(magic: u32, records: &[Vec<u8>]) -> Vec<u8> {
     let mut bytes = [0x5456_4319_u32.to_le_bytes(), magic.to_le_bytes()].concat();
     for record in records {
@@ -10,7 +10,7 @@ pub fn image(magic: u32, records: &[Vec<u8>]) -> Vec<u8> {
     bytes
 }
 
-/// As protobuf writes numbers.
+/// Encodes a protobuf varint.
 pub fn varint(mut value: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     while value > 127 {

@@ -11,23 +11,23 @@ use std::time::Duration;
 use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 
 pub const BASE: u64 = 0x10_0000_0000;
-/// 16 MiB.
+/// The number of pages of private memory: 16 MiB.
 pub const PAGES: usize = 4096;
 const PAGE: usize = 4096;
-/// Where memory is moved to.
+/// The address to which scenarios move memory with `mremap`.
 const ELSEWHERE: u64 = 0x20_0000_0000;
 
-/// Memory that tasks share: 4 MiB, the last eighth of which nobody has written to.
+/// The address of the shared memory: 4 MiB, whose last eighth is never written.
 pub const COMMON: u64 = 0x30_0000_0000;
 pub const COMMON_PAGES: usize = 1024;
 pub const COMMON_WRITTEN: usize = COMMON_PAGES / 8 * 7;
-/// The scenario with it.
+/// The scenario in which children write to the shared memory.
 pub const SHARES: &str = "shares_memory";
 
-/// One that moves all memory to and fro, this too.
+/// The scenario that keeps moving the private and shared memory back and forth.
 pub const KEEPS_MOVING: &str = "keeps_moving_its_memory";
 
-/// What a restored task does while its pages are missing; all end with a look at all its memory.
+/// The scenarios that a restored task runs while its pages are missing. Each ends by verifying the memory.
 pub const SCENARIOS: [&str; 8] = [
     "reads_by_four_threads",
     "forks",
@@ -39,7 +39,7 @@ pub const SCENARIOS: [&str; 8] = [
     "does_everything_at_once",
 ];
 
-/// What a page held when the task was frozen: zeros, repeats, text and noise.
+/// A page's content at the freeze: zeros, a duplicate, text or noise, depending on `index`.
 pub fn page(index: usize) -> [u8; PAGE] {
     let mut page = [0; PAGE];
     let seed = match index % 16 {
@@ -62,14 +62,14 @@ fn map(address: u64, pages: usize) {
 
 fn map_as(kind: i32, address: u64, pages: usize) {
     let flags = kind | libc::MAP_ANONYMOUS | libc::MAP_FIXED_NOREPLACE;
-    // SAFETY: maps fresh memory where nothing is.
+    // SAFETY: `MAP_FIXED_NOREPLACE` fails rather than replace an existing mapping.
     let at = unsafe { libc::mmap(address as *mut _, pages * PAGE, libc::PROT_READ | libc::PROT_WRITE, flags, -1, 0) };
     assert_eq!(at as u64, address, "map memory at {address:#x}");
 }
 
 /// Reads a page of mapped memory.
 fn look(address: u64) -> [u8; PAGE] {
-    // SAFETY: the scenarios look only at what is mapped, and nobody writes there meanwhile.
+    // SAFETY: the scenarios pass only mapped, readable pages that no task writes concurrently.
     unsafe { std::ptr::read_volatile(address as *const [u8; PAGE]) }
 }
 
@@ -82,7 +82,7 @@ fn is(address: u64, content: &[u8; PAGE]) -> bool {
     found == *content
 }
 
-/// Pages `from..to` as they were, from `address` on.
+/// Whether the memory at `address` holds the original pages `from..to`.
 fn are(address: u64, from: usize, to: usize) -> bool {
     (from..to).all(|index| is(address + ((index - from) * PAGE) as u64, &page(index)))
 }
@@ -92,7 +92,7 @@ fn common(index: usize) -> u64 {
 }
 
 fn write(address: u64, content: &[u8; PAGE]) {
-    // SAFETY: the scenarios write only to what is mapped, each page by one task at a time.
+    // SAFETY: the scenarios pass only mapped, writable pages that no other task accesses concurrently.
     unsafe { std::ptr::write_volatile(address as *mut [u8; PAGE], *content) };
 }
 
@@ -103,7 +103,7 @@ fn home(index: usize) -> u64 {
 pub fn source() -> ExitCode {
     map(BASE, PAGES);
     for index in 0..PAGES {
-        // SAFETY: inside what was just mapped.
+        // SAFETY: `index < PAGES`, so the page lies in the writable mapping above, to which no reference exists.
         unsafe { std::ptr::write(home(index) as *mut [u8; PAGE], page(index)) };
     }
     map_as(libc::MAP_SHARED, COMMON, COMMON_PAGES);
@@ -113,14 +113,14 @@ pub fn source() -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// `struct uffdio_api`, `struct uffdio_register`.
+/// The layout of `struct uffdio_api` (3 words) and `struct uffdio_register` (4 words).
 type Words<const N: usize> = [u64; N];
 nix::ioctl_readwrite!(uffdio_api, 0xaa, 0x3f, Words<3>);
 nix::ioctl_readwrite!(uffdio_register, 0xaa, 0x00, Words<4>);
 
-/// Before a scenario: nobody hears that all was handed over.
+/// A scenario prefix: the task never tells the guard that the restore has finished.
 pub const UNHEARD: &str = "unheard ";
-/// Before a scenario: that is heard when the scenario is under way.
+/// A scenario prefix: the task tells the guard that the restore has finished only after the scenario has begun.
 pub const LATE: &str = "late ";
 
 pub fn run(socket: &Path, scenario: &str) -> ExitCode {
@@ -138,7 +138,7 @@ pub fn run(socket: &Path, scenario: &str) -> ExitCode {
             std::thread::sleep(Duration::from_millis(600));
             tell();
         });
-        // The source has answered what it was asked ahead.
+        // Give the source time to answer the service's prefetch requests.
         std::thread::sleep(Duration::from_millis(300));
         scenario
     } else {
@@ -153,16 +153,16 @@ pub fn run(socket: &Path, scenario: &str) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// As CRIU's restore does.
+/// Creates a userfaultfd, sends it to the guard and registers the memory, as CRIU's lazy restore does.
 fn hand_over(socket: &Path, shares: bool) -> std::io::Result<UnixStream> {
-    // SAFETY: takes flags alone.
+    // SAFETY: userfaultfd(2) takes only flags and accesses no memory of this process.
     let raw = unsafe { libc::syscall(libc::SYS_userfaultfd, libc::O_CLOEXEC | libc::O_NONBLOCK) };
     nix::errno::Errno::result(raw)?;
-    // SAFETY: just made, for us.
+    // SAFETY: the call succeeded, so `raw` is a new descriptor with no other owner.
     let uffd = unsafe { OwnedFd::from_raw_fd(raw as i32) };
-    // Events of fork, remap, remove and unmap.
+    // Enable the fork, remap, remove and unmap events.
     let mut api = [0xaa, 1 << 1 | 1 << 2 | 1 << 3 | 1 << 6, 0];
-    // SAFETY: the kernel writes to `api` alone.
+    // SAFETY: `api` has the layout of `struct uffdio_api`, and outlives the call.
     unsafe { uffdio_api(uffd.as_raw_fd(), &raw mut api) }?;
     let mut stream = UnixStream::connect(socket)?;
     stream.write_all(&(-9_i32).to_ne_bytes())?;
@@ -170,13 +170,13 @@ fn hand_over(socket: &Path, shares: bool) -> std::io::Result<UnixStream> {
     let rights = [uffd.as_raw_fd()];
     let control = [ControlMessage::ScmRights(&rights)];
     sendmsg::<()>(stream.as_raw_fd(), &[IoSlice::new(&[0])], &control, MsgFlags::empty(), None)?;
-    // CRIU registers after that, when the mappings are where they belong.
+    // CRIU registers the memory some time after sending the descriptor, once the mappings are at their final addresses.
     std::thread::sleep(Duration::from_millis(2));
-    // Shared memory is the service's to register; here, nobody waits for it to do so.
+    // The service normally registers shared memory. This task does not wait for that, so it registers the range itself.
     let common = [(COMMON, COMMON_PAGES)].into_iter().filter(|_| shares);
     for (address, pages) in [(BASE, PAGES / 2), (home(PAGES / 2), PAGES / 2)].into_iter().chain(common) {
         let mut register = [address, (pages * PAGE) as u64, 1, 0];
-        // SAFETY: has the kernel watch memory that only `look` reads; it writes to `register` alone.
+        // SAFETY: `register` has the layout of `struct uffdio_register`, and no reference into the registered range exists.
         unsafe { uffdio_register(uffd.as_raw_fd(), &raw mut register) }?;
     }
     Ok(stream)
@@ -216,16 +216,16 @@ fn read_at_random(pages: std::ops::Range<usize>) -> bool {
     })
 }
 
-/// Two generations, each of which looks at everything.
+/// Forks children and grandchildren, each of which verifies all memory.
 fn forks() -> bool {
     let child = || {
-        // SAFETY: the child only reads memory, prints when it is wrong, and ends by `_exit`.
+        // SAFETY: this scenario is single-threaded, so the child inherits no held lock.
         match unsafe { libc::fork() } {
             0 => {
-                // SAFETY: as above.
+                // SAFETY: a forked child is single-threaded, so the grandchild inherits no held lock.
                 let grandchild = unsafe { libc::fork() };
                 let right = are(BASE, 0, PAGES) && (grandchild == 0 || reaped(grandchild));
-                // SAFETY: ends the child at once.
+                // SAFETY: `_exit` is async-signal-safe and runs no exit handlers, so a forked child may call it.
                 unsafe { libc::_exit(i32::from(!right)) }
             }
             pid => pid,
@@ -238,18 +238,18 @@ fn forks() -> bool {
 
 fn reaped(pid: i32) -> bool {
     let mut status = 0;
-    // SAFETY: writes to `status` alone.
+    // SAFETY: `status` outlives the call, which writes nothing else.
     let waited = unsafe { libc::waitpid(pid, &raw mut status, 0) };
     waited == pid && status == 0
 }
 
-/// Children write to memory that they share with their parent, each to its own pages, wherever they have it: what one has
-/// written all have, and nothing that comes later replaces it.
+/// Children write disjoint pages of the shared memory, one of them after moving its mapping. The parent must see every write, and
+/// no page that arrives later may overwrite one.
 fn shares() -> bool {
     const CHILDREN: usize = 4;
     let changed = |index: usize| page(index + 5);
     let child = |number: usize| {
-        // SAFETY: the child touches memory, prints when it is wrong, and ends by `_exit`.
+        // SAFETY: the only lock that the child takes is stdout's, which no other thread of this process uses.
         match unsafe { libc::fork() } {
             0 => {
                 let moved = number == 1;
@@ -262,7 +262,7 @@ fn shares() -> bool {
                     write(at(index), &changed(index));
                     right
                 });
-                // SAFETY: as above.
+                // SAFETY: `_exit` is async-signal-safe and runs no exit handlers, so a forked child may call it.
                 unsafe { libc::_exit(i32::from(!all_right)) }
             }
             pid => pid,
@@ -272,12 +272,12 @@ fn shares() -> bool {
     let never_written = (COMMON_WRITTEN..COMMON_PAGES).all(|index| is(common(index), &[0; PAGE]));
     let children_right = children.into_iter().all(reaped);
     let all_see = (0..COMMON_WRITTEN).all(|index| is(common(index), &changed(index)));
-    // SAFETY: given up by all at once; nobody uses it.
+    // SAFETY: the discarded pages lie in the shared mapping, into which no reference exists.
     let given_up = unsafe { libc::madvise(COMMON as *mut _, 16 * PAGE, libc::MADV_REMOVE) } == 0;
     never_written && children_right && all_see && given_up && is(COMMON, &[0; PAGE]) && are(BASE, 0, PAGES)
 }
 
-/// Moves a part away page range by page range, and one of them back.
+/// Moves every other sixteenth of `pages` elsewhere, and one of them back, and verifies the content.
 fn moves(pages: std::ops::Range<usize>) -> bool {
     let step = pages.len() / 16;
     let target = |index: usize| ELSEWHERE + ((index * 2) * PAGE) as u64;
@@ -292,9 +292,9 @@ fn moves(pages: std::ops::Range<usize>) -> bool {
     moved && stayed && are(home(first), first, first + step)
 }
 
-/// Moves it to and fro while its pages come, so that some come in the middle of a move.
+/// Moves all mappings back and forth during post-copy, so that some pages arrive in the middle of an `mremap`.
 fn keeps_moving() -> bool {
-    // Not by a multiple of what a page table maps: the kernel moves page by page then, which takes it longer.
+    // The offset is no multiple of a page table's span, so the kernel moves page by page, which widens the race.
     const AWAY: u64 = 0x8_0000_1000;
     for turn in 0..1000 {
         for (at, pages) in [(BASE, PAGES / 2), (home(PAGES / 2), PAGES / 2), (COMMON, COMMON_PAGES)] {
@@ -308,7 +308,7 @@ fn keeps_moving() -> bool {
 
 fn remap(from: u64, to: u64, pages: usize) {
     let bytes = pages * PAGE;
-    // SAFETY: moves memory of the scenario to where nothing is.
+    // SAFETY: no reference into the moved range exists, and callers pass an unmapped `to`, so `MREMAP_FIXED` replaces nothing.
     let at = unsafe {
         let flags = libc::MREMAP_MAYMOVE | libc::MREMAP_FIXED;
         libc::mremap(from as *mut _, bytes, bytes, flags, to as *mut libc::c_void)
@@ -316,11 +316,11 @@ fn remap(from: u64, to: u64, pages: usize) {
     assert_eq!(at as u64, to, "move memory");
 }
 
-/// Unmaps parts; what is mapped there afterwards is new.
+/// Unmaps ranges and maps them again; the new mappings must read as zeros.
 fn unmaps(pages: std::ops::Range<usize>) -> bool {
     let step = pages.len() / 16;
     for index in pages.clone().step_by(2 * step) {
-        // SAFETY: nobody uses this part.
+        // SAFETY: only this thread uses the range, and no reference into it exists.
         assert_eq!(unsafe { libc::munmap(home(index) as *mut _, step * PAGE) }, 0);
         map(home(index), step);
     }
@@ -329,13 +329,13 @@ fn unmaps(pages: std::ops::Range<usize>) -> bool {
         && pages.clone().step_by(step).skip(1).step_by(2).all(|index| are(home(index), index, index + step))
 }
 
-/// Gives parts up: they read as zeros at once and for ever.
+/// Discards ranges with `MADV_DONTNEED`; they must read as zeros both at once and after the other pages have arrived.
 fn gives_up(pages: std::ops::Range<usize>) -> bool {
     let step = pages.len() / 64;
     let parts = || pages.clone().step_by(2 * step);
     let zeros = |from: usize| (from..from + step).all(|index| is(home(index), &[0; PAGE]));
     let at_once = parts().all(|index| {
-        // SAFETY: the scenario knows that this part reads as zeros afterwards.
+        // SAFETY: only this thread uses the discarded range, and no reference into it exists.
         assert_eq!(unsafe { libc::madvise(home(index) as *mut _, step * PAGE, libc::MADV_DONTNEED) }, 0);
         zeros(index)
     });
@@ -343,28 +343,28 @@ fn gives_up(pages: std::ops::Range<usize>) -> bool {
     at_once && rest && parts().all(zeros)
 }
 
-/// Protects every other page, so that each becomes a mapping.
+/// Makes every other page read-only, so that each page becomes a separate mapping.
 fn splits(pages: std::ops::Range<usize>) -> bool {
     for index in pages.clone().step_by(2) {
-        // SAFETY: the page stays readable.
+        // SAFETY: the page stays readable, and the scenario never writes to it.
         assert_eq!(unsafe { libc::mprotect(home(index) as *mut _, PAGE, libc::PROT_READ) }, 0);
     }
     pages.clone().all(|index| is(home(index), &page(index)))
 }
 
-/// Grows its mapping: what is added reads as zeros.
+/// Grows a mapping with `mremap`; the added pages must read as zeros.
 fn grows() -> bool {
-    // SAFETY: nothing lies behind the mapping's second half, and it may move.
+    // SAFETY: without `MREMAP_FIXED` no mapping is replaced, and the range is afterwards accessed only through `at`.
     let at =
         unsafe { libc::mremap(home(PAGES / 2) as *mut _, PAGES / 2 * PAGE, PAGES * PAGE, libc::MREMAP_MAYMOVE) } as u64;
     let added = at + (PAGES / 2 * PAGE) as u64;
     (0..PAGES / 2).all(|index| is(added + (index * PAGE) as u64, &[0; PAGE])) && are(at, PAGES / 2, PAGES)
 }
 
-/// Acts in a part of the memory; whether it was right.
+/// A scenario on a range of pages, which returns whether their content was correct.
 type Act = fn(std::ops::Range<usize>) -> bool;
 
-/// All of it in threads of one process, each in its own part, while it forks.
+/// Runs five scenarios in parallel threads, each on its own range of pages, while the main thread forks.
 fn everything() -> bool {
     let part = |number: usize| number * PAGES / 8..(number + 1) * PAGES / 8;
     let wrong = AtomicU64::new(0);
@@ -379,11 +379,11 @@ fn everything() -> bool {
             });
         }
         for _ in 0..3 {
-            // SAFETY: the child only reads memory that no thread changes, and ends by `_exit`.
+            // SAFETY: the child only reads memory that no thread changes, and calls `_exit`, which is async-signal-safe.
             let pid = unsafe { libc::fork() };
             if pid == 0 {
                 let right = part(5).chain(part(6)).chain(part(7)).all(|index| look(home(index)) == page(index));
-                // SAFETY: ends the child at once.
+                // SAFETY: `_exit` is async-signal-safe and runs no exit handlers, so a forked child may call it.
                 unsafe { libc::_exit(i32::from(!right)) };
             }
             if !reaped(pid) {

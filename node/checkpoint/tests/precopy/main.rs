@@ -36,7 +36,7 @@ fn begin(process: &Process, limits: Limits) -> (Sender, Receiver) {
     (Sender::start(process.pid(), source, options()).unwrap(), receiver)
 }
 
-/// Stops the tree and ends the pre-copy. What is told travels as bytes.
+/// Stops the process tree and finishes the pre-copy, passing the `Final` through its wire encoding.
 fn end(process: &Process, sender: Sender, receiver: Receiver) -> (Final, Arena) {
     sender.pause();
     process.stop();
@@ -47,7 +47,7 @@ fn end(process: &Process, sender: Sender, receiver: Receiver) -> (Final, Arena) 
     (told, store)
 }
 
-/// Compares the store with the memory of the stopped tasks: how many pages of how many tasks.
+/// Asserts that the store equals the memory of the stopped tasks. Returns the numbers of pages and tasks compared.
 fn compare(told: &Final, store: &Arena, process: &Process) -> (u64, usize) {
     let members = process.members();
     let mut pages = 0;
@@ -66,7 +66,7 @@ fn compare(told: &Final, store: &Arena, process: &Process) -> (u64, usize) {
     (pages, told.valid().len())
 }
 
-/// Bytes of a task's private anonymous memory that are there.
+/// The resident bytes of a task's private anonymous memory.
 fn populated(pid: i32) -> u64 {
     let smaps = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap();
     let line = smaps.lines().find_map(|line| line.strip_prefix("Anonymous:")).unwrap();
@@ -90,7 +90,7 @@ fn left_alone(process: &Process) {
 fn no_page_of_the_store_differs_from_what_the_stopped_tasks_have() {
     let process = Process::start("trio");
     await_trio(&process);
-    // The tree goes on after a stop, as after a handoff that failed: each pre-copy starts from nothing.
+    // The tree resumes after each stop, as after a failed handoff, and each pre-copy starts from scratch.
     for turn in 0..5 {
         let (sender, receiver) = begin(&process, LIMITS);
         let progress = sender.wait(LONG);
@@ -147,7 +147,7 @@ fn come_and_go(scenario: &str) {
         told_of.extend(told.valid().keys().copied());
         process.go_on();
     }
-    // Those of the other live too short.
+    // The children in `family` exit too soon to be copied reliably.
     assert!(told_of.len() > 4 || scenario == "family", "{told_of:?}");
 }
 
@@ -196,7 +196,7 @@ fn warm_pages_of_a_stopped_tree_and_of_an_abandoned_pre_copy_are_not_sent() {
     assert!(compare(&told, &store, &process).0 >= 8192);
 }
 
-/// A page that holds a number at its beginning.
+/// A page of zeros whose first byte is `number`.
 fn numbered(number: u8) -> [u8; 4096] {
     let mut page = [0; 4096];
     page[0] = number;
@@ -260,7 +260,7 @@ fn a_shared_page_is_not_called_the_same_when_another_was_sent_after_it() {
     assert!(sender.wait(LONG).is_converged());
     assert_eq!(process.ask("own"), "done");
     let asked = sender.progress();
-    // The first look finds it written, the second left alone: it is sent then.
+    // The first round finds the page dirty; the second finds it unchanged, and sends it.
     while {
         let now = sender.progress();
         assert!(!now.failed, "{now:?}");
@@ -284,12 +284,12 @@ fn pages_that_are_written_all_the_time_are_not_sent_all_the_time() {
     sender.wait(LONG);
     std::thread::sleep(Duration::from_millis(50));
     let before = sender.progress();
-    // It keeps looking.
+    // The sender keeps running rounds after it has converged.
     while sender.progress().rounds < before.rounds + 4 {
         std::thread::sleep(Duration::from_millis(1));
     }
     let after = sender.progress();
-    // Each page at most every second look.
+    // Each page is sent at most every second round.
     let looks = u64::from(after.rounds - before.rounds);
     let all: u64 = process.members().into_iter().map(populated).sum();
     assert!(after.copied - before.copied <= (looks + 1) * all / 2, "{before:?} {after:?} {all}");
@@ -368,7 +368,7 @@ fn the_end_does_not_wait_for_a_connection_that_stands_still() {
     let process = Process::start("trio");
     await_trio(&process);
     let (source, mut target) = connections();
-    // Greets, and reads nothing more.
+    // The target sends its greeting, and never reads.
     target.write.write_all(b"gwcopy\0\0\x01").unwrap();
     let sender = Sender::start(process.pid(), source, options()).unwrap();
     while sender.progress().copied == 0 {
@@ -385,7 +385,7 @@ fn the_end_does_not_wait_for_a_connection_that_stands_still() {
     drop(tail);
     left_alone(&process);
 
-    // The other way round: the source never ends.
+    // Conversely, a receiver times out if the source never finishes.
     let (_source, target) = connections();
     let patience = Duration::from_millis(50);
     let receiver = Receiver::start(target, Limits { patience, ..LIMITS }).unwrap();
@@ -422,7 +422,7 @@ fn memory_that_cannot_be_tracked_is_compared_where_that_is_asked_for() {
     let (source, target) = connections();
     let receiver = Receiver::start(target, LIMITS).unwrap();
     let (pid, options) = (process.pid(), Options { compares: true, ..options() });
-    // With a filter of its own, its threads may not suspend the process's.
+    // The sender's threads inherit a seccomp filter, which forbids them to suspend the process's filter.
     let start = move || {
         target::allow_everything_by_a_filter();
         Sender::start(pid, source, options).unwrap()
@@ -461,7 +461,7 @@ fn what_is_damaged_on_its_way_ends_it_on_both_sides() {
     let receiver = Receiver::start(target, LIMITS).unwrap();
     let sender = Sender::start(process.pid(), source, options()).unwrap();
     let back = std::thread::spawn(move || io::copy(&mut far.read, &mut near.write));
-    // A byte in the second MiB is changed; what comes behind it does not matter.
+    // Corrupt one byte in the second MiB. Errors in forwarding the rest are expected.
     let mut passed = vec![0; 2 << 20];
     near.read.read_exact(&mut passed).unwrap();
     passed[(1 << 20) + 77] ^= 1;
@@ -488,7 +488,7 @@ fn another_protocol_is_not_spoken_to() {
     assert!(b"gwcopy\0\0\x01".starts_with(&heard), "no memory is told to whom we do not know");
 }
 
-/// A [`Final`] that says nothing.
+/// A [`Final`] that lists no valid pages.
 fn nothing() -> Final {
     Final::decode(&[&[1][..], &[0; 32], &[0]].concat()).unwrap()
 }

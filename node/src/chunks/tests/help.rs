@@ -10,7 +10,7 @@ use godwit_protocol::LayerId;
 
 use super::*;
 
-/// Enough to be worth help.
+/// A layer size above `WORTH_HELP`, so that helpers are asked.
 const LARGE: usize = CHUNK as usize * 90 - 17;
 
 /// A source, a target and a helper that know each other, and an image of two layers.
@@ -48,7 +48,7 @@ impl Three {
         self.dir.path().join("from")
     }
 
-    /// What an honest site answers, given the chunk's place.
+    /// An honest site's handler for chunk requests.
     fn chunk(&self) -> impl Fn(ChunkIndex) -> Option<Answer> + Clone + Send + Sync + 'static {
         let (from, manifest) = (self.folder(), self.manifest.clone());
         move |place| {
@@ -60,7 +60,7 @@ impl Three {
         }
     }
 
-    /// A source that sends its manifest, and chunks as it is told.
+    /// Runs a fake source that sends the true manifest, and answers chunk requests with `chunk`.
     async fn source_sends(&self, chunk: impl Fn(ChunkIndex) -> Option<Answer> + Clone + Send + Sync + 'static) {
         let manifest = encode(&self.manifest).unwrap();
         forged(&self.source, move |request| match request {
@@ -81,7 +81,7 @@ impl Three {
 
     async fn pull(&self) -> Pulled {
         let pull = Pull::new(&self.target.net, site(1), KEY, &self.dir.path().join("into"));
-        // A site that has nothing, or is not there, costs nothing.
+        // Site 9 does not exist; an unreachable helper must not block the pull.
         let pull = pull.with_help(vec![site(9), site(3)], self.layers.clone());
         let pulled = soon(pull.run(|_| ())).await.unwrap();
         let arrived = manifest_of(&self.dir.path().join("into")).await.unwrap();
@@ -107,7 +107,7 @@ async fn a_helper_that_sends_rubbish_is_left_and_the_source_sends_what_it_owed()
         std::fs::write(spoilt.join(layer.to_string()), vec![7; length]).unwrap();
     }
     three.helper_lends(spoilt);
-    // The source waits for the helper to be found out.
+    // The source withholds its chunks until the target has detected a corrupt one from the helper.
     let (metrics, chunk) = (three.target.net.metrics().clone(), three.chunk());
     three.source_sends(move |place| (metrics.refused(Refusal::CorruptChunk) > 0).then(|| chunk(place)).flatten()).await;
     three.pull().await;
