@@ -12,7 +12,7 @@ use nix::unistd::{ForkResult, Pid, fork};
 
 const RUNS: usize = 15;
 const ROUNDS: usize = 20;
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 fn main() -> Result<(), Error> {
     println!("medians of {RUNS} runs, in ms; {:?}", Method::choose());
@@ -48,7 +48,7 @@ fn main() -> Result<(), Error> {
 fn measure(child: Pid, samples: &mut [Vec<Duration>; 6], pages: &mut Vec<u64>) -> Result<(), Error> {
     let timed = |begun: Instant| begun.elapsed();
     let begun = Instant::now();
-    let mut tracker = Tracker::attach_by(Method::WriteProtect, child.as_raw(), PATIENCE)?;
+    let mut tracker = Tracker::attach_by(Method::WriteProtect, child.as_raw(), TIMEOUT)?;
     samples[1].push(timed(begun));
     samples[0].push(tracker.stopped());
     let begun = Instant::now();

@@ -57,7 +57,7 @@ const TESTS: &[(&str, fn())] = &[
     ("a_copy_of_which_images_say_that_it_has_the_hosts_mounts_has_its_own", a_copy_never_has_the_hosts_mounts),
     ("a_copy_has_no_more_rights_than_its_container_here", a_copy_has_no_more_rights),
     ("a_copy_is_in_the_cgroup_namespace_that_criu_is_run_in", a_copy_is_in_criu_s_cgroup_namespace),
-    ("a_copy_watches_the_folder_of_its_image_that_its_source_watched", a_copy_watches_what_its_source_watched),
+    ("a_copy_watches_the_directory_of_its_image_that_its_source_watched", a_copy_watches_what_its_source_watched),
     ("a_copy_that_criu_does_not_let_run_in_time_never_will", a_copy_that_criu_does_not_let_run_never_will),
     ("a_copy_that_is_killed_when_it_is_released_leaves_nothing", a_copy_that_is_killed_leaves_nothing),
     ("a_dump_at_its_deadline_runs_on_with_memory_and_connection", a_dump_at_its_deadline_runs_on),
@@ -156,9 +156,9 @@ fn an_aborted_dump_runs_on(lazy: bool) {
 fn memory_that_a_dump_leaves_out_is_not_moved() {
     let mut container = Container::start(64);
     let dumper = criu().dumper().unwrap();
-    let folder = format!("/proc/{}/fd", dumper.pid());
+    let dir = format!("/proc/{}/fd", dumper.pid());
     let held = dumper.dump(&container.dump(true), soon()).unwrap();
-    let open = std::fs::read_dir(folder).unwrap().flatten().filter_map(|entry| std::fs::read_link(entry.path()).ok());
+    let open = std::fs::read_dir(dir).unwrap().flatten().filter_map(|entry| std::fs::read_link(entry.path()).ok());
     let pipes = open.filter(|link| link.to_string_lossy().starts_with("pipe:")).count();
     assert!((1..32).contains(&pipes), "{pipes} ends of pipes");
     held.abort(soon()).unwrap();

@@ -62,7 +62,7 @@ fn main() {
     match arguments[..] {
         ["inside", name] => TESTS.iter().find(|(test, _)| *test == name).unwrap().1(),
         ["life"] => life(),
-        ["guard", patience_ms] => guard_process(patience_ms.parse().unwrap()),
+        ["guard", timeout_ms] => guard_process(timeout_ms.parse().unwrap()),
         ["service"] => service_process(),
         _ => {
             let trial = |(name, _): &(&'static str, _)| {
@@ -226,20 +226,20 @@ impl Read for Slow {
     }
 }
 
-fn start_guard(patience_ms: u64) -> Child {
+fn start_guard(timeout_ms: u64) -> Child {
     tmpfs("restore");
-    let guard = Command::new("/program").args(["guard", &patience_ms.to_string()]).spawn().unwrap();
+    let guard = Command::new("/program").args(["guard", &timeout_ms.to_string()]).spawn().unwrap();
     until("the guard listens", || guard_at(&Path::new(WORK).join("guard.socket")));
     guard
 }
 
-fn guard_process(patience_ms: u64) {
+fn guard_process(timeout_ms: u64) {
     guard::harden().unwrap();
     let config = guard::Config {
         criu: Some(Path::new(WORK).join("lazy-pages.socket")),
         control: Path::new(WORK).join("guard.socket"),
         restore: Duration::from_secs(20),
-        patience: Duration::from_millis(patience_ms),
+        patience: Duration::from_millis(timeout_ms),
         lost: Path::new(WORK).join("lost"),
     };
     std::process::exit(match guard::run(&config).unwrap() {

@@ -48,7 +48,7 @@ fn main() -> ExitCode {
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["role:source"] => restored::source(),
         ["role:restored", socket, scenario] => restored::run(Path::new(socket), scenario),
-        ["role:guard", dir, patience_ms] => guard_role(Path::new(dir), patience_ms.parse().unwrap(), true),
+        ["role:guard", dir, timeout_ms] => guard_role(Path::new(dir), timeout_ms.parse().unwrap(), true),
         ["role:guard-again", dir] => guard_role(Path::new(dir), 20_000, false),
         ["role:service", dir] => service_role(Path::new(dir)),
         _ => libtest_mimic::run(&Arguments::from_args(), trials()).exit_code(),
@@ -444,7 +444,7 @@ struct World {
 }
 
 impl World {
-    fn new(patience_ms: u64) -> Result<Self, Failed> {
+    fn new(timeout_ms: u64) -> Result<Self, Failed> {
         if !nix::unistd::geteuid().is_root() {
             return Err("needs root: the guard refuses connections of others".into());
         }
@@ -454,7 +454,7 @@ impl World {
         let mut line = String::new();
         BufReader::new(source.stdout.take().ok_or("no output")?).read_line(&mut line)?;
         check(line == "ready\n", &line)?;
-        let guard = role(&["role:guard", text(dir.path()), &patience_ms.to_string()])?;
+        let guard = role(&["role:guard", text(dir.path()), &timeout_ms.to_string()])?;
         wait_for(|| guard_at(&dir.path().join("guard.socket")).is_some())?;
         fs::write(dir.path().join("source.pid"), source.id().to_string())?;
         Ok(Self { dir, source, guard, others: Vec::new(), started: channel(), restored: None })
@@ -630,12 +630,12 @@ impl<R: Read> Read for Bad<R> {
     }
 }
 
-fn guard_role(dir: &Path, patience_ms: u64, first: bool) -> ExitCode {
+fn guard_role(dir: &Path, timeout_ms: u64, first: bool) -> ExitCode {
     let config = guard::Config {
         criu: first.then(|| dir.join("lazy-pages.socket")),
         control: dir.join("guard.socket"),
         restore: DEADLINE,
-        patience: Duration::from_millis(patience_ms),
+        patience: Duration::from_millis(timeout_ms),
         lost: dir.join("lost"),
     };
     match guard::harden().map(|()| guard::run(&config)) {

@@ -17,8 +17,8 @@ const LARGE_BYTES: usize = 64 << 20;
 
 fn main() -> Result<(), Box<dyn Error>> {
     let base = std::env::args_os().nth(1).unwrap_or_else(|| std::env::temp_dir().into_os_string());
-    let folder = tempfile::tempdir_in(base)?;
-    let (source, destination) = (folder.path().join("source"), folder.path().join("destination"));
+    let dir = tempfile::tempdir_in(base)?;
+    let (source, destination) = (dir.path().join("source"), dir.path().join("destination"));
     fs::create_dir(&destination)?;
     fill(&source)?;
     // What was written just now does not count as quiet.
@@ -100,11 +100,11 @@ fn ms(began: Instant) -> f64 {
 /// A hundred directories of a hundred files of 100 to 8,000 bytes, and the large ones.
 fn fill(root: &Path) -> std::io::Result<()> {
     for index in 0..SMALL {
-        let folder = root.join(format!("d{}", index / 100));
+        let dir = root.join(format!("d{}", index / 100));
         if index % 100 == 0 {
-            fs::create_dir_all(&folder)?;
+            fs::create_dir_all(&dir)?;
         }
-        fs::write(folder.join(format!("file-{index}")), bytes(100 + index * 79 % 7900, index))?;
+        fs::write(dir.join(format!("file-{index}")), bytes(100 + index * 79 % 7900, index))?;
     }
     for index in 0..LARGE {
         fs::write(root.join(format!("large{index}")), bytes(LARGE_BYTES, SMALL + index))?;

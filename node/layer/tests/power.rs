@@ -16,12 +16,12 @@ use tempfile::TempDir;
 
 /// An ext4 file system of its own.
 struct Disk {
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Disk {
     fn new() -> Self {
-        let disk = Self { folder: tempfile::tempdir().unwrap() };
+        let disk = Self { dir: tempfile::tempdir().unwrap() };
         File::create(disk.image()).unwrap().set_len(64 << 20).unwrap();
         run("mkfs.ext4", &["-q".as_ref(), &disk.image()]);
         fs::create_dir(disk.place()).unwrap();
@@ -30,11 +30,11 @@ impl Disk {
     }
 
     fn image(&self) -> PathBuf {
-        self.folder.path().join("image")
+        self.dir.path().join("image")
     }
 
     fn place(&self) -> PathBuf {
-        self.folder.path().join("mounted")
+        self.dir.path().join("mounted")
     }
 
     fn mount(&self) {
@@ -61,7 +61,7 @@ impl Drop for Disk {
 #[allow(unsafe_code)] // no crate wraps the call
 fn shut_down(file_system: &File) {
     nix::ioctl_read!(shutdown, b'X', 125, u32);
-    // SAFETY: the call reads the number, which outlives it.
+    // SAFETY: the descriptor is open, and the ioctl only reads the `u32` of flags, which outlives the call.
     unsafe { shutdown(file_system.as_raw_fd(), &mut 2) }.unwrap();
 }
 
@@ -75,10 +75,10 @@ fn check(count: usize) {
     assert!(nix::unistd::geteuid().is_root(), "this test needs root, to mount a file system");
     assert!(Path::new("/dev/loop-control").exists(), "this test needs loop devices: /dev/loop-control is missing");
     let (disk, source) = (Disk::new(), tempfile::tempdir().unwrap());
-    let write = |folder: &str| {
-        fs::create_dir(source.path().join(folder)).unwrap();
+    let write = |dir: &str| {
+        fs::create_dir(source.path().join(dir)).unwrap();
         for index in 0..count {
-            fs::write(source.path().join(folder).join(index.to_string()), vec![1; 5000 + index]).unwrap();
+            fs::write(source.path().join(dir).join(index.to_string()), vec![1; 5000 + index]).unwrap();
         }
     };
     let target = disk.place().join("diff");

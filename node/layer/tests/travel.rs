@@ -79,7 +79,7 @@ enum Op {
     Truncate { at: usize, kilobytes: usize },
     Sparse { at: usize, seed: u8 },
     Punch { at: usize },
-    Folder { at: usize },
+    Directory { at: usize },
     Remove { at: usize },
     Rename { at: usize, to: usize },
     Link { at: usize, to: usize },
@@ -106,7 +106,7 @@ fn ops() -> impl Strategy<Value = Op> {
         2 => (at.clone(), 0usize..900).prop_map(|(at, kilobytes)| Op::Truncate { at, kilobytes }),
         2 => (at.clone(), any::<u8>()).prop_map(|(at, seed)| Op::Sparse { at, seed }),
         1 => at.clone().prop_map(|at| Op::Punch { at }),
-        5 => at.clone().prop_map(|at| Op::Folder { at }),
+        5 => at.clone().prop_map(|at| Op::Directory { at }),
         3 => at.clone().prop_map(|at| Op::Remove { at }),
         4 => (at.clone(), at.clone()).prop_map(|(at, to)| Op::Rename { at, to }),
         4 => (at.clone(), at.clone()).prop_map(|(at, to)| Op::Link { at, to }),
@@ -178,7 +178,7 @@ fn act(root: &Path, op: &Op, form: Form) {
             let mode = rustix::fs::FallocateFlags::PUNCH_HOLE | rustix::fs::FallocateFlags::KEEP_SIZE;
             rustix::fs::fallocate(open(at).unwrap(), mode, 4096 * 3, 4096 * 70).unwrap();
         }
-        Op::Folder { at } => drop(fs::create_dir(path(at))),
+        Op::Directory { at } => drop(fs::create_dir(path(at))),
         Op::Remove { at } => drop(fs::remove_file(path(at)).or_else(|_| fs::remove_dir_all(path(at)))),
         Op::Rename { at, to } => drop(fs::rename(path(at), path(to))),
         Op::Link { at, to } => drop(fs::hard_link(path(at), path(to))),
@@ -512,8 +512,8 @@ fn a_layer_that_changes_all_the_time_arrives_as_it_was_when_it_stopped() {
                 let seed = u8::try_from(turn % 251).unwrap();
                 let (at, to) = (turn * 7 % PATHS.len(), turn * 5 % PATHS.len());
                 for op in [
-                    Op::Folder { at: 3 },
-                    Op::Folder { at: 6 },
+                    Op::Directory { at: 3 },
+                    Op::Directory { at: 6 },
                     Op::Write { at, kilobytes: turn % 600, seed },
                     Op::Poke { at: to, seed },
                     Op::Rename { at, to },
@@ -545,7 +545,7 @@ fn map_and_write(sites: &Sites, mapped: &Path) {
     let file = OpenOptions::new().read(true).write(true).open(mapped).unwrap();
     let (length, access) = (LENGTH.try_into().unwrap(), ProtFlags::PROT_READ | ProtFlags::PROT_WRITE);
     #[allow(unsafe_code)]
-    // SAFETY: a new mapping, which nothing else knows, of a file as long as it is; it stays until the process ends.
+    // SAFETY: the file is `LENGTH` bytes long and changes only through this slice, and the new mapping is never unmapped.
     let page = unsafe {
         let map = mmap(None, length, access, MapFlags::MAP_SHARED, &file, 0).unwrap();
         std::slice::from_raw_parts_mut(map.as_ptr().cast::<u8>(), LENGTH)
@@ -746,8 +746,8 @@ fn a_full_disk_is_named_and_what_arrived_is_kept() {
     for index in 0..12 {
         fs::write(sites.root().join(format!("f{index}")), bytes(700_000, index)).unwrap();
     }
-    let folder = tempfile::tempdir().unwrap();
-    let disk = Mount::new("tmpfs", folder.path(), "size=5m");
+    let dir = tempfile::tempdir().unwrap();
+    let disk = Mount::new("tmpfs", dir.path(), "size=5m");
     let destination = disk.0.join("diff");
     fs::create_dir(&destination).unwrap();
     let mut receiver = Receiver::open(&destination, Form::Plain, limits()).unwrap();

@@ -406,7 +406,7 @@ impl Inbound {
         }
     }
 
-    /// Words. Their signatures are the brain's to check, since what they must match is in its state.
+    /// Receives direct messages. The site's state machine checks their signatures, which must match its state.
     pub(super) async fn words(self, mut stream: PeerStream) {
         if stream::greet(&mut stream).await.is_err() {
             return;

@@ -344,7 +344,7 @@ async fn a_configured_address_without_a_name_is_enough_to_meet() {
     a.connected(site(2)).await;
 }
 
-/// Tells the others by whom a site is relayed, as its brain does at intervals.
+/// Announces a site's relays to the other sites, as its state machine does at intervals.
 async fn gossip_relays(from: &Site, seed: u8) {
     soon(async {
         while from.net.reach().relays.is_empty() {

@@ -28,7 +28,7 @@ fn main() -> Result<()> {
     }
 }
 
-fn folders(handoff: &Path) -> Result<(PathBuf, PathBuf)> {
+fn dirs(handoff: &Path) -> Result<(PathBuf, PathBuf)> {
     let (images, work) = (handoff.join("images"), handoff.join("work"));
     fs::create_dir_all(&images)?;
     fs::create_dir_all(&work)?;
@@ -49,7 +49,7 @@ fn answer(handoff: &Path) -> Result<Link> {
 }
 
 fn target(handoff: &Path) -> Result<()> {
-    let (images, work) = folders(handoff)?;
+    let (images, work) = dirs(handoff)?;
     let mut runtime = answer(handoff)?;
     println!("{:?}", runtime.hear::<RuntimeStatus>(None)?);
     let stdio = handoff.join("stdio");
@@ -73,7 +73,7 @@ fn target(handoff: &Path) -> Result<()> {
 }
 
 fn source(pid: u32, bundle: &Path, handoff: &Path) -> Result<()> {
-    let (images, work) = folders(handoff)?;
+    let (images, work) = dirs(handoff)?;
     let spec = Spec::load(bundle.join("config.json"))?;
     let fd = |n: u32| fs::read_link(format!("/proc/{pid}/fd/{n}")).map(|path| path.display().to_string());
     fs::write(handoff.join("stdio.new"), serde_json::to_vec(&[fd(0)?, fd(1)?, fd(2)?])?)?;

@@ -99,8 +99,8 @@ fn ours(call: Call) -> Option<Result<u8, Error>> {
 fn handoff(args: &CreateArgs) -> Option<(Spec, PathBuf)> {
     let spec = Spec::load(args.bundle.join("config.json")).ok()?;
     let annotated = spec.annotations().as_ref().and_then(|annotations| annotations.get(ANNOTATION));
-    let folder = annotated.map(PathBuf::from).or_else(|| linked(&spec))?;
-    folder.is_absolute().then_some((spec, folder))
+    let dir = annotated.map(PathBuf::from).or_else(|| linked(&spec))?;
+    dir.is_absolute().then_some((spec, dir))
 }
 
 /// The target of [`HANDOFF_LINK`]. Docker mounts `/etc/hostname` from its directory for the container.

@@ -1,5 +1,5 @@
-//! Checks in the kernel that restored tasks reach no further than those of a fresh container: security label, namespaces, and every
-//! descriptor, mapping and directory that they hold.
+//! Checks in the kernel that restored tasks reach no further than those of a fresh container: security label, namespaces, and
+//! every descriptor, mapping and directory that they hold.
 //!
 //! CRIU opens whatever the images name, as root and before the engine's masks apply, and the images come from another site.
 
@@ -199,8 +199,8 @@ mod tests {
     /// Needs root. A task in its own mount namespace stands in for a container.
     #[test]
     fn a_task_with_a_descriptor_or_namespace_beyond_its_container_is_named() {
-        let folder = tempfile::tempdir().unwrap();
-        let at = folder.path().display();
+        let dir = tempfile::tempdir().unwrap();
+        let at = dir.path().display();
         let linux =
             json!({ "maskedPaths": ["/proc/version"], "readonlyPaths": ["/proc/self/../sys", format!("{at}/ro")] });
         let spec = serde_json::from_value(json!({ "ociVersion": "1.0.2", "linux": linux })).unwrap();

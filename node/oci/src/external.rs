@@ -261,9 +261,8 @@ pub fn folder(below: &Path, mount_point: &Path) -> PathBuf {
 /// later mounts inside it propagate into the container.
 #[must_use]
 pub fn volumes(spec: &Spec) -> Option<PathBuf> {
-    let folders = sources(spec, follows).map(|(_, from)| from.clone());
-    folders
-        .reduce(|all, one| all.components().zip(one.components()).take_while(|(a, b)| a == b).map(|(a, _)| a).collect())
+    let dirs = sources(spec, follows).map(|(_, from)| from.clone());
+    dirs.reduce(|all, one| all.components().zip(one.components()).take_while(|(a, b)| a == b).map(|(a, _)| a).collect())
 }
 
 /// Whether a bind mount is not private.

@@ -169,12 +169,12 @@ impl Link {
     ///
     /// # Errors
     /// [`Broken::Silent`] if the timeout expires.
-    pub fn call(path: &Path, patience: Option<Duration>) -> Result<Self, Broken> {
+    pub fn call(path: &Path, timeout: Option<Duration>) -> Result<Self, Broken> {
         let since = Instant::now();
         loop {
             match UnixStream::connect(path) {
                 Ok(stream) => return Ok(Self::new(stream, path)),
-                Err(error) if patience.is_some_and(|patience| since.elapsed() > patience) => {
+                Err(error) if timeout.is_some_and(|timeout| since.elapsed() > timeout) => {
                     return Err(Broken::Silent(path.to_owned(), error));
                 }
                 Err(_) => std::thread::sleep(AGAIN),
@@ -202,8 +202,8 @@ impl Link {
     ///
     /// # Errors
     /// [`Broken`] on a timeout, a disconnect, or an invalid or oversized message.
-    pub fn hear<T: DeserializeOwned>(&mut self, patience: Option<Duration>) -> Result<T, Broken> {
-        self.stream.get_ref().set_read_timeout(patience).map_err(|error| self.silent(error))?;
+    pub fn hear<T: DeserializeOwned>(&mut self, timeout: Option<Duration>) -> Result<T, Broken> {
+        self.stream.get_ref().set_read_timeout(timeout).map_err(|error| self.silent(error))?;
         let mut line = String::new();
         let read = Read::by_ref(&mut self.stream).take(LINE_MAX).read_line(&mut line);
         match read.map_err(|error| self.silent(error))? {
@@ -238,11 +238,11 @@ mod tests {
         let (mut site, mut runtime) = pair();
         let stdio = ["/dev/null".into(), "pipe:[1]".into(), "pipe:[2]".into()];
         let expect = SiteCommand::Expect { stdio, work: "/work".into(), lazy: true };
-        for order in
+        for command in
             [expect, SiteCommand::Restore { images: "/images".into() }, SiteCommand::Release, SiteCommand::Cancel]
         {
-            site.say(&order).expect("heard");
-            assert_eq!(runtime.hear::<SiteCommand>(None).expect("said"), order);
+            site.say(&command).expect("heard");
+            assert_eq!(runtime.hear::<SiteCommand>(None).expect("said"), command);
         }
         let said = RuntimeStatus::Prepared { container: "4711".into(), holder: 17 };
         runtime.say(&said).expect("heard");
@@ -268,8 +268,8 @@ mod tests {
 
     #[test]
     fn a_site_that_listens_later_is_found() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join(crate::SOCKET);
+        let dir = tempfile::tempdir().expect("a folder");
+        let path = dir.path().join(crate::SOCKET);
         assert!(matches!(Link::call(&path, Some(Duration::ZERO)), Err(Broken::Silent(..))));
         let at = path.clone();
         let caller = std::thread::spawn(move || Link::call(&at, None));

@@ -119,10 +119,10 @@ pub(crate) mod tests {
     /// Needs root.
     #[test]
     fn tasks_do_not_see_what_is_hidden_from_the_holder_of_their_place() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let at = |name: &str| folder.path().join(name).display().to_string();
-        for folder in ["folder", "kept"] {
-            fs::create_dir(at(folder)).expect("writes");
+        let dir = tempfile::tempdir().expect("a folder");
+        let at = |name: &str| dir.path().join(name).display().to_string();
+        for dir in ["folder", "kept"] {
+            fs::create_dir(at(dir)).expect("writes");
         }
         for file in ["folder/secret", "file", "open"] {
             fs::write(at(file), "secret").expect("writes");

@@ -47,27 +47,27 @@ impl Mounts {
     /// Binds the volumes' directory as one shared mount. CRIU restores volumes as slaves of the mount that they are bound from,
     /// with one master if they had one at the source. It fails if that mount is private, as the host's may be, or lacks a volume.
     fn share(&mut self, volumes: &Path, below: &Path) -> io::Result<()> {
-        let folder = folder(below, volumes);
-        fs::create_dir_all(&folder)?;
-        mount(Some(volumes), &folder, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)?;
+        let dir = folder(below, volumes);
+        fs::create_dir_all(&dir)?;
+        mount(Some(volumes), &dir, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)?;
         // The copy starts as a peer of the original: unmounting it would unmount other containers' volumes there too.
-        mount(None::<&str>, &folder, None::<&str>, MsFlags::MS_SLAVE | MsFlags::MS_REC, None::<&str>)?;
-        self.0.push(folder.clone());
-        Ok(mount(None::<&str>, &folder, None::<&str>, MsFlags::MS_SHARED, None::<&str>)?)
+        mount(None::<&str>, &dir, None::<&str>, MsFlags::MS_SLAVE | MsFlags::MS_REC, None::<&str>)?;
+        self.0.push(dir.clone());
+        Ok(mount(None::<&str>, &dir, None::<&str>, MsFlags::MS_SHARED, None::<&str>)?)
     }
 
     fn add(&mut self, tmpfs: &Tmpfs, below: &Path, holder: i32) -> io::Result<()> {
-        let folder = folder(below, &tmpfs.mount_point);
-        fs::create_dir_all(&folder)?;
+        let dir = folder(below, &tmpfs.mount_point);
+        fs::create_dir_all(&dir)?;
         let flags = MsFlags::MS_NOSUID;
-        mount(Some("tmpfs"), &folder, Some("tmpfs"), flags, Some(tmpfs.data.as_str()))?;
-        self.0.push(folder.clone());
+        mount(Some("tmpfs"), &dir, Some("tmpfs"), flags, Some(tmpfs.data.as_str()))?;
+        self.0.push(dir.clone());
         let inside = tmpfs.mount_point.strip_prefix("/").unwrap_or(&tmpfs.mount_point);
         let from = Path::new("/proc").join(holder.to_string()).join("root").join(inside);
         let device = fs::metadata(&from)?.dev();
-        copy(&from, &folder, device, &mut 0, 0)?;
+        copy(&from, &dir, device, &mut 0, 0)?;
         if tmpfs.read_only {
-            mount(None::<&str>, &folder, None::<&str>, flags | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY, None::<&str>)?;
+            mount(None::<&str>, &dir, None::<&str>, flags | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY, None::<&str>)?;
         }
         Ok(())
     }
@@ -75,10 +75,10 @@ impl Mounts {
 
 impl Drop for Mounts {
     fn drop(&mut self) {
-        for folder in self.0.iter().rev() {
+        for dir in self.0.iter().rev() {
             // The container has its own bind mounts of these file systems, so unmounting here does not affect it.
-            if umount2(folder, MntFlags::MNT_DETACH).is_ok() {
-                let _ = fs::remove_dir(folder);
+            if umount2(dir, MntFlags::MNT_DETACH).is_ok() {
+                let _ = fs::remove_dir(dir);
             }
         }
     }

@@ -135,7 +135,7 @@ pub(crate) fn enter(
     let below = handoff.join(MOUNTS);
     let mounts = Mounts::make(&seen.tmpfs(spec), volumes(spec).as_deref(), &below, holder.pid)?;
     let stands = RuntimeStatus::Prepared { container: args.id.clone(), holder: holder.pid };
-    let (stdio, work, lazy) = match site.order(&stands, Some((scaled(AWAY), scaled(COMING))))? {
+    let (stdio, work, lazy) = match site.ask(&stands, Some((scaled(AWAY), scaled(COMING))))? {
         SiteCommand::Expect { stdio, work, lazy } => (stdio, work, lazy),
         other => return Err(not_due(&other)),
     };
@@ -149,7 +149,7 @@ pub(crate) fn enter(
     // The parent, a process of the engine, represents the host: the anchor itself is in the container's network namespace.
     let fresh = Fresh::of(spec, holder.pid, nix::unistd::getppid().as_raw());
     let fresh = fresh.map_err(|error| Error::Io("inspect the container's holder process", error))?;
-    let images = match site.order(&RuntimeStatus::Ready { holder: holder.pid }, Some((scaled(AWAY), scaled(COMING))))? {
+    let images = match site.ask(&RuntimeStatus::Ready { holder: holder.pid }, Some((scaled(AWAY), scaled(COMING))))? {
         SiteCommand::Restore { images } => images,
         other => return Err(not_due(&other)),
     };
@@ -169,7 +169,7 @@ pub(crate) fn enter(
             return Err(error);
         }
     };
-    let pid = match site.order(&RuntimeStatus::Held { pid: root }, None)? {
+    let pid = match site.ask(&RuntimeStatus::Held { pid: root }, None)? {
         SiteCommand::Release => {
             if let Engine::Anchor(decided, _) = engine
                 && decided.swap(true, Ordering::SeqCst)
@@ -216,8 +216,8 @@ fn prepare_adoption(args: &CreateArgs, root: u32, engine: &Engine) -> Result<(Ad
     Ok((adoption, pid_file.transpose().map_err(|error| Error::Io("write the engine's pid file", error))?))
 }
 
-fn not_due(order: &SiteCommand) -> Error {
-    match order {
+fn not_due(command: &SiteCommand) -> Error {
+    match command {
         SiteCommand::Cancel => Error::Cancelled,
         other => Error::Disorder(other.name()),
     }
@@ -295,8 +295,8 @@ pub(crate) struct Site {
 impl Site {
     /// Reports a status, and waits for the site's next command. `timeouts` bounds each reconnect and the whole wait, in that
     /// order; `None` waits forever.
-    fn order(&mut self, stands: &RuntimeStatus, patience: Option<(Duration, Duration)>) -> Result<SiteCommand, Broken> {
-        let (away, all) = patience.unzip();
+    fn ask(&mut self, stands: &RuntimeStatus, timeouts: Option<(Duration, Duration)>) -> Result<SiteCommand, Broken> {
+        let (away, all) = timeouts.unzip();
         let until = all.map(|all| Instant::now() + all);
         loop {
             let left = until.map(|until| until.saturating_duration_since(Instant::now()));
@@ -308,9 +308,9 @@ impl Site {
                 None => Link::call(&self.path, away)?,
             };
             match link.say(stands).and_then(|()| link.hear(left)) {
-                Ok(order) => {
+                Ok(command) => {
                     self.link = Some(link);
-                    return Ok(order);
+                    return Ok(command);
                 }
                 // The site may be restarting: reconnect.
                 Err(Broken::Silent(..)) => {}
@@ -364,21 +364,21 @@ mod tests {
 
     #[test]
     fn a_site_that_listens_and_says_nothing_is_not_waited_for_without_end() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join(SOCKET);
+        let dir = tempfile::tempdir().expect("a folder");
+        let path = dir.path().join(SOCKET);
         let _listens = UnixListener::bind(&path).expect("binds");
         let mut site = Site { path, link: None };
         for _ in 0..2 {
-            let patience = (Duration::from_secs(60), Duration::from_millis(50));
-            let ordered = site.order(&RuntimeStatus::Ready { holder: 1 }, Some(patience));
-            assert!(matches!(ordered, Err(Broken::Silent(..))), "{ordered:?}");
+            let timeouts = (Duration::from_secs(60), Duration::from_millis(50));
+            let command = site.ask(&RuntimeStatus::Ready { holder: 1 }, Some(timeouts));
+            assert!(matches!(command, Err(Broken::Silent(..))), "{command:?}");
         }
     }
 
     #[test]
     fn a_site_that_is_there_is_waited_for_longer_than_one_that_is_away() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join(SOCKET);
+        let dir = tempfile::tempdir().expect("a folder");
+        let path = dir.path().join(SOCKET);
         let listener = Listener::at(&path).expect("listens");
         let site = std::thread::spawn(move || {
             let mut runtime = listener.accept(Instant::now() + Duration::from_secs(60)).expect("works").expect("calls");
@@ -386,9 +386,9 @@ mod tests {
             runtime.say(&SiteCommand::Cancel).expect("heard");
             runtime
         });
-        let patience = (Duration::from_millis(50), Duration::from_secs(60));
-        let ordered = Site { path, link: None }.order(&RuntimeStatus::Ready { holder: 1 }, Some(patience));
-        assert_eq!(ordered.expect("it is there"), SiteCommand::Cancel);
+        let timeouts = (Duration::from_millis(50), Duration::from_secs(60));
+        let command = Site { path, link: None }.ask(&RuntimeStatus::Ready { holder: 1 }, Some(timeouts));
+        assert_eq!(command.expect("it is there"), SiteCommand::Cancel);
         drop(site.join().expect("it ends"));
     }
 }

@@ -35,7 +35,7 @@ pub enum Error {
 /// The file is written before the resume, because a full disk can still cancel the restore then.
 #[derive(Debug)]
 pub struct Adoption {
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl Adoption {
@@ -44,17 +44,17 @@ impl Adoption {
     /// # Errors
     /// [`Error`] if the new state cannot be built or written; the current state file is unchanged.
     pub fn prepare(root: &Path, container: &str, pid: i32) -> Result<Self, Error> {
-        let folder = root.join(container);
-        let path = folder.join(RECORD);
+        let dir = root.join(container);
+        let path = dir.join(RECORD);
         let at = |error| Error::File(path.clone(), error);
         let mut state = read(&path)?;
         let process =
             Process::new(pid).and_then(|process| process.stat()).map_err(|error| Error::Process(pid, error))?;
         rewrite(&mut state, pid, process.starttime).map_err(|field| Error::Unknown(path.clone(), field))?;
-        let new = folder.join(NEW_RECORD);
+        let new = dir.join(NEW_RECORD);
         let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new).map_err(at)?;
         file.write_all(state.to_string().as_bytes()).map_err(at)?;
-        Ok(Self { folder })
+        Ok(Self { dir })
     }
 
     /// Renames the new state file into place, so that runc, containerd and Docker see the restored init process.
@@ -62,11 +62,11 @@ impl Adoption {
     /// # Errors
     /// [`Error::File`] if the rename fails, or `exec.fifo` cannot be removed.
     pub fn take_effect(self) -> Result<(), Error> {
-        let path = self.folder.join(RECORD);
-        fs::rename(self.folder.join(NEW_RECORD), &path).map_err(|error| Error::File(path, error))?;
+        let path = self.dir.join(RECORD);
+        fs::rename(self.dir.join(NEW_RECORD), &path).map_err(|error| Error::File(path, error))?;
         // While `exec.fifo` exists, runc reports the container as created rather than running.
-        match fs::remove_file(self.folder.join(FIFO)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::File(self.folder.join(FIFO), error)),
+        match fs::remove_file(self.dir.join(FIFO)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::File(self.dir.join(FIFO), error)),
             _ => Ok(()),
         }
     }
@@ -149,14 +149,14 @@ mod tests {
 
     #[test]
     fn the_restored_process_takes_the_holders_place() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let root = folder.path().join("4711");
+        let dir = tempfile::tempdir().expect("a folder");
+        let root = dir.path().join("4711");
         fs::create_dir(&root).expect("a folder");
         fs::write(root.join("state.json"), state().to_string()).expect("written");
         fs::write(root.join("exec.fifo"), "").expect("written");
         let me = i32::try_from(std::process::id()).expect("a pid");
         for _ in 0..2 {
-            let adoption = Adoption::prepare(folder.path(), "4711", me).expect("prepared, and again");
+            let adoption = Adoption::prepare(dir.path(), "4711", me).expect("prepared, and again");
             adoption.take_effect().expect("adopted, and again");
         }
         let now: Value = serde_json::from_slice(&fs::read(root.join("state.json")).expect("read")).expect("json");
@@ -165,7 +165,7 @@ mod tests {
         assert_eq!(now["namespace_paths"]["NEWNET"], format!("/proc/{me}/ns/net"));
         assert_eq!(now["namespace_paths"]["NEWUSER"], "/var/run/ns/user", "it was given by path");
         assert_eq!((&now["id"], &now["rootless"]), (&json!("4711"), &json!(false)), "all else stays");
-        assert_eq!(stdio(folder.path(), "4711").expect("known"), ["/dev/null", "pipe:[1]", "pipe:[2]"]);
+        assert_eq!(stdio(dir.path(), "4711").expect("known"), ["/dev/null", "pipe:[1]", "pipe:[2]"]);
         assert!(!root.join("exec.fifo").exists());
     }
 

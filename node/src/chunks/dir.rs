@@ -100,27 +100,27 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     #[test]
-    fn no_path_leaves_the_folder() {
+    fn no_path_leaves_the_directory() {
         let outside = tempfile::tempdir().unwrap();
         std::fs::write(outside.path().join("secret"), b"secret").unwrap();
         let inside = outside.path().join("inside");
         std::fs::create_dir(&inside).unwrap();
         symlink(outside.path(), inside.join("up")).unwrap();
         symlink(outside.path().join("secret"), inside.join("link")).unwrap();
-        let folder = Dir::open(&inside).unwrap();
+        let open_dir = Dir::open(&inside).unwrap();
         for path in ["../secret", "up/secret", "link", outside.path().join("secret").to_str().unwrap()] {
-            assert!(folder.read(path).is_err(), "{path}");
-            assert!(folder.write(path).is_err(), "{path}");
+            assert!(open_dir.read(path).is_err(), "{path}");
+            assert!(open_dir.write(path).is_err(), "{path}");
         }
-        assert!(folder.write("up/new").is_err());
+        assert!(open_dir.write("up/new").is_err());
         assert!(!outside.path().join("new").exists());
     }
 
     #[test]
-    fn a_file_is_made_with_its_folders_once() {
+    fn a_file_is_made_with_its_directories_once() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Dir::open(dir.path()).unwrap();
-        assert!(!folder.write("a/b/c").unwrap().1);
-        assert!(folder.write("a/b/c").unwrap().1);
+        let open_dir = Dir::open(dir.path()).unwrap();
+        assert!(!open_dir.write("a/b/c").unwrap().1);
+        assert!(open_dir.write("a/b/c").unwrap().1);
     }
 }

@@ -87,7 +87,7 @@ impl ListedFile {
 }
 
 fn hash_dir(dir: &Path) -> Result<Manifest, ManifestError> {
-    let folder = Dir::open(dir).map_err(|source| ManifestError::Read { path: dir.to_owned(), source })?;
+    let open_dir = Dir::open(dir).map_err(|source| ManifestError::Read { path: dir.to_owned(), source })?;
     let mut found = Vec::new();
     walk(dir, "", &mut found)?;
     found.sort_by(|a, b| a.name.cmp(&b.name));
@@ -96,7 +96,7 @@ fn hash_dir(dir: &Path) -> Result<Manifest, ManifestError> {
         file.first = count;
         count = count.saturating_add(file.chunks());
     }
-    let hashes = hash_chunks(&folder, &found, count)?;
+    let hashes = hash_chunks(&open_dir, &found, count)?;
     let files = found.iter().map(|file| {
         let chunks = List::new(hashes[file.first..file.first + file.chunks()].to_vec());
         let chunks = chunks.map_err(|source| ManifestError::TooLarge { path: file.path.clone(), source })?;
@@ -141,7 +141,7 @@ fn walk(dir: &Path, prefix: &str, found: &mut Vec<ListedFile>) -> Result<(), Man
 }
 
 /// Hashes all chunks in parallel; the threads claim chunks from a shared counter.
-fn hash_chunks(folder: &Dir, found: &[ListedFile], count: usize) -> Result<Vec<Hash>, ManifestError> {
+fn hash_chunks(open_dir: &Dir, found: &[ListedFile], count: usize) -> Result<Vec<Hash>, ManifestError> {
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(count.max(1));
     let next = AtomicUsize::new(0);
     let work = || -> Result<Vec<(usize, Hash)>, ManifestError> {
@@ -156,7 +156,7 @@ fn hash_chunks(folder: &Dir, found: &[ListedFile], count: usize) -> Result<Vec<H
             let which = found.partition_point(|file| file.first <= index) - 1;
             let file = &found[which];
             if open.as_ref().is_none_or(|(held, _)| *held != which) {
-                let opened = folder.read(file.name.as_str());
+                let opened = open_dir.read(file.name.as_str());
                 open = Some((which, opened.map_err(|source| ManifestError::Read { path: file.path.clone(), source })?));
             }
             let Some((_, handle)) = &open else { return Err(ManifestError::Interrupted) };

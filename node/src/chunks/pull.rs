@@ -35,7 +35,7 @@ const WORTH_HELP: u64 = 16 << 20;
 /// The delay before a failed session with the source is retried.
 const PAUSE: Duration = Duration::from_millis(200);
 /// The default timeout of a pull that makes no progress.
-const PATIENCE: Duration = Duration::from_secs(30);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The result of a completed pull.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ pub struct Pull {
     only: Option<BTreeSet<String>>,
     helpers: Vec<SiteId>,
     layers: Vec<LayerId>,
-    patience: Duration,
+    timeout: Duration,
     publication: Duration,
     coming: bool,
 }
@@ -71,9 +71,9 @@ impl Pull {
     #[must_use]
     pub fn new(endpoint: &Endpoint, from: SiteId, key: PartKey, into: &Path) -> Self {
         let (endpoint, into, helpers, layers) = (endpoint.clone(), into.to_owned(), Vec::new(), Vec::new());
-        let (patience, publication) = (scaled(PATIENCE), scaled(PATIENCE));
+        let (timeout, publication) = (scaled(DEFAULT_TIMEOUT), scaled(DEFAULT_TIMEOUT));
         let coming = false;
-        Self { endpoint, from, key, into, expected: None, only: None, helpers, layers, patience, publication, coming }
+        Self { endpoint, from, key, into, expected: None, only: None, helpers, layers, timeout, publication, coming }
     }
 
     /// The key of the part to pull.
@@ -105,8 +105,8 @@ impl Pull {
 
     /// Sets how long the pull retries connection failures without progress.
     #[must_use]
-    pub fn patience(mut self, patience: Duration) -> Self {
-        self.patience = patience;
+    pub fn patience(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
         self
     }
 
@@ -125,10 +125,10 @@ impl Pull {
     }
 
     /// How long to keep retrying after this error; zero for a permanent one.
-    const fn patience_with(&self, error: &PullError) -> Duration {
+    const fn timeout_for(&self, error: &PullError) -> Duration {
         match error {
             PullError::Refused { source: Refused::NotOffered, .. } => self.publication,
-            PullError::Open(_) | PullError::Broken { .. } | PullError::Interrupted => self.patience,
+            PullError::Open(_) | PullError::Broken { .. } | PullError::Interrupted => self.timeout,
             _ => Duration::ZERO,
         }
     }
@@ -182,7 +182,7 @@ impl Puller<'_> {
             } else {
                 since = since.max(heard);
             }
-            if since.elapsed() >= self.pull.patience_with(&error) {
+            if since.elapsed() >= self.pull.timeout_for(&error) {
                 return Err(error);
             }
             debug!(pull.from = %self.pull.from, %error, "retrying an interrupted pull");

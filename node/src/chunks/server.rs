@@ -52,7 +52,7 @@ pub type Lender = Box<dyn Fn(Vec<LayerId>) -> BoxFuture<'static, (PathBuf, Manif
 #[derive(Debug)]
 struct Offered {
     allowed: SiteId,
-    folder: Dir,
+    dir: Dir,
     manifest: Manifest,
     encoded: Bytes,
 }
@@ -233,8 +233,8 @@ impl Server {
 impl Offered {
     fn new(dir: &Path, manifest: Manifest, allowed: SiteId) -> Result<Self, PublishError> {
         let encoded = encode(&manifest).map_err(PublishError::Encode)?.into();
-        let folder = Dir::open(dir).map_err(|source| PublishError::Folder { path: dir.to_owned(), source })?;
-        Ok(Self { allowed, folder, manifest, encoded })
+        let dir = Dir::open(dir).map_err(|source| PublishError::Folder { path: dir.to_owned(), source })?;
+        Ok(Self { allowed, dir, manifest, encoded })
     }
 
     /// The indices of all chunks, in the manifest's order.
@@ -256,12 +256,12 @@ impl Offered {
         let mut frame = chunk_frame(place, length);
         let header = frame.len();
         frame.resize(header + length, 0);
-        let read = self.folder.read(entry.path.as_str());
+        let read = self.dir.read(entry.path.as_str());
         match read.and_then(|file| file.read_exact_at(&mut frame[header..], offset)) {
             Ok(()) => Ok(frame.freeze()),
             Err(error) => {
-                let folder = self.folder.path().display();
-                warn!(chunks.folder = %folder, chunks.file = %entry.path, %error, "cannot read a published chunk");
+                let dir = self.dir.path().display();
+                warn!(chunks.folder = %dir, chunks.file = %entry.path, %error, "cannot read a published chunk");
                 Err(Refused::Unreadable)
             }
         }

@@ -32,16 +32,16 @@ pub struct Role {
     /// The maximum number of chunks in flight, each counted from its request until it is written.
     window: usize,
     /// Timeout for the answer to the first request.
-    patience: Duration,
+    open_timeout: Duration,
 }
 
 /// A session with the source. Its window of 8 MiB covers a round trip of 60 ms at 1 Gbit/s.
-pub const SOURCE: Role = Role { window: 32, patience: SILENCE_MAX };
+pub const SOURCE: Role = Role { window: 32, open_timeout: SILENCE_MAX };
 /// A session that awaits an unpublished checkpoint. The timeout is long because the source answers only after the freeze.
-pub const COMING: Role = Role { window: 32, patience: Duration::from_secs(1800) };
+pub const COMING: Role = Role { window: 32, open_timeout: Duration::from_secs(1800) };
 /// A session with a helper. The window is 2 MiB, so that a slow helper delays few chunks. The timeout lets the helper export the
 /// layers from its engine first.
-pub const HELPER: Role = Role { window: 8, patience: Duration::from_secs(120) };
+pub const HELPER: Role = Role { window: 8, open_timeout: Duration::from_secs(120) };
 
 /// One pull stream to the source or a helper.
 pub struct Session<'a> {
@@ -75,13 +75,13 @@ impl<'a> Session<'a> {
         transfer: &'a Transfer<'a>,
         site: SiteId,
         request: &Request,
-        Role { window, patience }: Role,
+        Role { window, open_timeout }: Role,
     ) -> Result<(Self, Bytes), PullError> {
         let stream = transfer.endpoint().open(site, Protocol::Pull).await?;
         let (read, write) = tokio::io::split(stream);
         let requests = FramedWrite::new(write, framing(REQUEST_MAX));
         let answers = FramedRead::new(read, framing(ANSWER_MAX));
-        let (deadline, unasked) = (Instant::now() + scaled(patience), matches!(request, Request::Coming(_)));
+        let (deadline, unasked) = (Instant::now() + scaled(open_timeout), matches!(request, Request::Coming(_)));
         let mut session = Self { transfer, site, requests, answers, window, unasked, deadline };
         session.request(request).await?;
         match session.answer().await? {

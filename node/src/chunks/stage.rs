@@ -69,7 +69,7 @@ pub struct Piece {
 pub struct Stage {
     into: PathBuf,
     path: PathBuf,
-    folder: Dir,
+    dir: Dir,
     manifest: Manifest,
     open: std::sync::Mutex<HashMap<u32, std::sync::Arc<File>>>,
 }
@@ -92,8 +92,8 @@ impl Stage {
         std::fs::create_dir_all(&path).map_err(failed("create", &path))?;
         let known: HashSet<&str> = manifest.files.iter().map(|file| file.path.as_str()).collect();
         remove_unknown(&path, "", &known)?;
-        let folder = Dir::open(&path).map_err(failed("open", &path))?;
-        let stage = Self { into: into.to_owned(), path, folder, manifest, open: std::sync::Mutex::default() };
+        let dir = Dir::open(&path).map_err(failed("open", &path))?;
+        let stage = Self { into: into.to_owned(), path, dir, manifest, open: std::sync::Mutex::default() };
         stage.check_room()?;
         let missing = stage.missing()?;
         Ok((stage, missing))
@@ -138,7 +138,7 @@ impl Stage {
         let (mut pieces, mut known) = (Vec::<Piece>::new(), HashMap::<Hash, usize>::new());
         for (index, entry) in (0_u32..).zip(self.manifest.files.iter()) {
             let path = self.path.join(entry.path.as_str());
-            let (file, existed) = self.folder.write(entry.path.as_str()).map_err(failed("create", &path))?;
+            let (file, existed) = self.dir.write(entry.path.as_str()).map_err(failed("create", &path))?;
             let held = if existed { file.metadata().map_err(failed("read", &path))?.len() } else { 0 };
             if held != entry.size.0 {
                 allocate(&file, entry.size.0).map_err(failed("reserve space for", &path))?;
@@ -203,7 +203,7 @@ impl Stage {
         if open.len() >= OPEN_MAX {
             open.clear(); // running writes keep their files open through their own `Arc`
         }
-        let (file, _) = self.folder.write(self.manifest.files[index as usize].path.as_str())?;
+        let (file, _) = self.dir.write(self.manifest.files[index as usize].path.as_str())?;
         let file = std::sync::Arc::new(file);
         open.insert(index, file.clone());
         Ok(file)
@@ -214,15 +214,15 @@ impl Stage {
     /// # Errors
     /// If a sync or the rename fails.
     pub fn finish(&self) -> Result<(), StageError> {
-        let mut folders = HashSet::from([self.path.clone()]);
+        let mut dirs = HashSet::from([self.path.clone()]);
         for entry in self.manifest.files.iter() {
             let path = self.path.join(entry.path.as_str());
-            let file = self.folder.read(entry.path.as_str()).map_err(failed("open", &path))?;
+            let file = self.dir.read(entry.path.as_str()).map_err(failed("open", &path))?;
             file.sync_all().map_err(failed("sync", &path))?;
-            folders.extend(path.ancestors().skip(1).take_while(|at| *at != self.path).map(Path::to_owned));
+            dirs.extend(path.ancestors().skip(1).take_while(|at| *at != self.path).map(Path::to_owned));
         }
-        for folder in &folders {
-            sync_dir(folder)?;
+        for dir in &dirs {
+            sync_dir(dir)?;
         }
         std::fs::rename(&self.path, &self.into).map_err(failed("rename", &self.path))?;
         self.into.parent().map_or(Ok(()), sync_dir)
@@ -238,7 +238,7 @@ fn stage_of(into: &Path) -> PathBuf {
 fn sync_dir(path: &Path) -> Result<(), StageError> {
     // A relative name without a parent is in the current directory.
     let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
-    Dir::open(path).and_then(|folder| folder.sync()).map_err(failed("sync", path))
+    Dir::open(path).and_then(|dir| dir.sync()).map_err(failed("sync", path))
 }
 
 /// Removes leftovers of another manifest, so that the final directory holds only files that the root hash covers.

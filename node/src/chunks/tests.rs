@@ -69,7 +69,7 @@ impl Scene {
     }
 }
 
-async fn a_folder_travels(listen: &str) {
+async fn a_directory_travels(listen: &str) {
     let scene = Scene::set(listen).await;
     let seen = Mutex::new(Vec::new());
     let root = scene.manifest.root().unwrap();
@@ -89,13 +89,13 @@ async fn a_folder_travels(listen: &str) {
 }
 
 #[tokio::test]
-async fn a_folder_travels_over_tcp() {
-    a_folder_travels(TCP).await;
+async fn a_directory_travels_over_tcp() {
+    a_directory_travels(TCP).await;
 }
 
 #[tokio::test]
-async fn a_folder_travels_over_quic() {
-    a_folder_travels(QUIC).await;
+async fn a_directory_travels_over_quic() {
+    a_directory_travels(QUIC).await;
 }
 
 #[tokio::test]
@@ -145,18 +145,18 @@ async fn a_pull_after_a_restart_fetches_only_what_is_missing_or_wrong() {
 #[tokio::test]
 async fn a_part_is_served_to_its_site_only_and_while_it_is_offered() {
     let mut scene = Scene::set(TCP).await;
-    let impatient = scene.pull().publication(Duration::ZERO);
+    let no_retry = scene.pull().publication(Duration::ZERO);
     let other: SiteId = site(9);
     let from = scene.dir.path().join("from");
     scene.server.publish(KEY, &from, scene.manifest.clone(), other).unwrap();
-    let refused = soon(impatient.clone().run(|_| ())).await.unwrap_err();
+    let refused = soon(no_retry.clone().run(|_| ())).await.unwrap_err();
     assert!(matches!(refused, PullError::Refused { source: Refused::NotOffered, .. }), "{refused}");
     assert_eq!(scene.source.refused().await, (Some(scene.target.net.site()), Refusal::NotOffered));
 
     scene.server.publish(KEY, &from, scene.manifest.clone(), scene.target.net.site()).unwrap();
-    soon(impatient.clone().run(|_| ())).await.unwrap();
+    soon(no_retry.clone().run(|_| ())).await.unwrap();
     scene.server.withdraw(&KEY);
-    let refused = soon(impatient.run(|_| ())).await.unwrap_err();
+    let refused = soon(no_retry.run(|_| ())).await.unwrap_err();
     assert!(matches!(refused, PullError::Refused { source: Refused::NotOffered, .. }), "{refused}");
 }
 
@@ -232,7 +232,7 @@ async fn a_source_that_corrupts_a_chunk_twice_is_named_and_nothing_wrong_is_kept
 }
 
 #[tokio::test]
-async fn a_manifest_that_leaves_the_folder_is_refused() {
+async fn a_manifest_that_leaves_the_directory_is_refused() {
     let (source, target) = pair(TCP).await;
     let dir = tempfile::tempdir().unwrap();
     fill(&dir.path().join("from"));

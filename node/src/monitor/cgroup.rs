@@ -32,16 +32,15 @@ impl Cgroup {
         }
         let v2 = mounts.iter().find(|mount| mount.fs_type == "cgroup2").map(|mount| mount.mount_point.clone());
         // The real root has no figures of its own; on a hybrid machine the controllers are elsewhere.
-        Ok(v2.filter(|folder| folder.join("memory.current").exists()).map(Self::V2))
+        Ok(v2.filter(|dir| dir.join("memory.current").exists()).map(Self::V2))
     }
 
-    /// The cgroup of these folders.
-    pub(crate) fn at(folders: &[PathBuf]) -> Result<Self, Error> {
-        let with = |file: &'static str| {
-            folders.iter().find(|folder| folder.join(file).exists()).cloned().ok_or(Error::Missing(file))
-        };
-        if let Ok(folder) = with("memory.current") {
-            return Ok(Self::V2(folder));
+    /// The cgroup of these directories.
+    pub(crate) fn at(dirs: &[PathBuf]) -> Result<Self, Error> {
+        let with =
+            |file: &'static str| dirs.iter().find(|dir| dir.join(file).exists()).cloned().ok_or(Error::Missing(file));
+        if let Ok(dir) = with("memory.current") {
+            return Ok(Self::V2(dir));
         }
         Ok(Self::V1 {
             memory: with("memory.usage_in_bytes")?,
@@ -73,8 +72,8 @@ impl Cgroup {
                 // "No limit" is the largest count of pages, in bytes.
                 Ok((limit < 1 << 62).then_some(Bytes(limit)))
             }
-            Self::V2(folder) => {
-                let path = folder.join("memory.max");
+            Self::V2(dir) => {
+                let path = dir.join("memory.max");
                 let said = read(&path)?;
                 if said.trim() == "max" { Ok(None) } else { figure(&path, said.trim()).map(|limit| Some(Bytes(limit))) }
             }
@@ -83,12 +82,12 @@ impl Cgroup {
 
     /// Without page cache.
     pub(crate) fn memory_used(&self) -> Result<Bytes, Error> {
-        let (folder, usage, cache) = match self {
+        let (dir, usage, cache) = match self {
             Self::V1 { memory, .. } => (memory, "memory.usage_in_bytes", "total_inactive_file"),
-            Self::V2(folder) => (folder, "memory.current", "inactive_file"),
+            Self::V2(dir) => (dir, "memory.current", "inactive_file"),
         };
-        let usage: u64 = whole(&folder.join(usage))?;
-        let stat = folder.join("memory.stat");
+        let usage: u64 = whole(&dir.join(usage))?;
+        let stat = dir.join("memory.stat");
         // The kernel drops the file pages it has not seen used lately first, and most of the others when it must. Counting
         // only the former is what schedulers call the working set.
         Ok(Bytes(usage.saturating_sub(entry(&stat, cache)?)))
@@ -97,8 +96,8 @@ impl Cgroup {
     fn cpu_limit(&self) -> Result<Option<MilliCpu>, Error> {
         let (quota, period) = match self {
             Self::V1 { cpu, .. } => (read(&cpu.join("cpu.cfs_quota_us"))?, read(&cpu.join("cpu.cfs_period_us"))?),
-            Self::V2(folder) => {
-                let said = read(&folder.join("cpu.max"))?;
+            Self::V2(dir) => {
+                let said = read(&dir.join("cpu.max"))?;
                 let (quota, period) = said.trim().split_once(' ').unwrap_or((said.trim(), "100000"));
                 (quota.to_owned(), period.to_owned())
             }
@@ -114,7 +113,7 @@ impl Cgroup {
     pub(crate) fn cpu_time(&self) -> Result<Duration, Error> {
         match self {
             Self::V1 { cpuacct, .. } => whole(&cpuacct.join("cpuacct.usage")).map(Duration::from_nanos),
-            Self::V2(folder) => entry(&folder.join("cpu.stat"), "usage_usec").map(Duration::from_micros),
+            Self::V2(dir) => entry(&dir.join("cpu.stat"), "usage_usec").map(Duration::from_micros),
         }
     }
 }
@@ -151,16 +150,16 @@ mod tests {
         memory_used: Bytes(10 << 30),
     };
 
-    fn folder(files: &[(&str, &str)]) -> tempfile::TempDir {
-        let folder = tempfile::tempdir().unwrap();
+    fn dir(files: &[(&str, &str)]) -> tempfile::TempDir {
+        let dir = tempfile::tempdir().unwrap();
         for (name, content) in files {
-            fs::write(folder.path().join(name), content).unwrap();
+            fs::write(dir.path().join(name), content).unwrap();
         }
-        folder
+        dir
     }
 
     fn v1(limit: &str, quota: &str) -> tempfile::TempDir {
-        folder(&[
+        dir(&[
             ("memory.usage_in_bytes", "1000000\n"),
             ("memory.stat", &format!("cache 5\nhierarchical_memory_limit {limit}\ntotal_inactive_file 300000\n")),
             ("cpu.cfs_quota_us", quota),
@@ -170,7 +169,7 @@ mod tests {
     }
 
     fn v2(limit: &str, quota: &str) -> tempfile::TempDir {
-        folder(&[
+        dir(&[
             ("memory.current", "1000000\n"),
             ("memory.max", limit),
             ("memory.stat", "anon 7\ninactive_file 300000\n"),
@@ -181,8 +180,8 @@ mod tests {
 
     #[test]
     fn both_versions_tell_the_same() {
-        for folder in [v1("2000000", "150000\n"), v2("2000000\n", "150000 100000\n")] {
-            let cgroup = Cgroup::at(&[folder.path().to_owned()]).unwrap();
+        for dir in [v1("2000000", "150000\n"), v2("2000000\n", "150000 100000\n")] {
+            let cgroup = Cgroup::at(&[dir.path().to_owned()]).unwrap();
             assert!(cgroup.is_limited());
             let expected = Reading {
                 cpu_total: MilliCpu(1500),
@@ -196,8 +195,8 @@ mod tests {
 
     #[test]
     fn without_limits_there_is_what_the_machine_has() {
-        for folder in [v1("9223372036854771712", "-1\n"), v2("max\n", "max 100000\n")] {
-            let cgroup = Cgroup::at(&[folder.path().to_owned()]).unwrap();
+        for dir in [v1("9223372036854771712", "-1\n"), v2("max\n", "max 100000\n")] {
+            let cgroup = Cgroup::at(&[dir.path().to_owned()]).unwrap();
             assert!(!cgroup.is_limited(), "{cgroup:?}");
             let reading = cgroup.read(&HOST).unwrap();
             assert_eq!((reading.cpu_total, reading.memory_total), (HOST.cpu_total, HOST.memory_total));
@@ -206,8 +205,8 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_is_no_cgroup_is_refused_by_name() {
-        let empty = folder(&[]);
+    fn a_directory_that_is_no_cgroup_is_refused_by_name() {
+        let empty = dir(&[]);
         assert!(matches!(Cgroup::at(&[empty.path().to_owned()]), Err(Error::Missing(_))));
         let odd = v2("much\n", "max 100000\n");
         let cgroup = Cgroup::at(&[odd.path().to_owned()]).unwrap();

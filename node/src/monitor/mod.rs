@@ -135,7 +135,7 @@ impl Sampler {
         let cgroup = match scope {
             Scope::Host => None,
             Scope::Auto => cgroup::Cgroup::of_namespace()?.filter(cgroup::Cgroup::is_limited),
-            Scope::Cgroup(folders) => Some(cgroup::Cgroup::at(folders)?),
+            Scope::Cgroup(dirs) => Some(cgroup::Cgroup::at(dirs)?),
         };
         let is_within = !matches!(scope, Scope::Cgroup(_));
         let before = Spent { at: Instant::now(), all: Duration::ZERO, own: Duration::ZERO };

@@ -112,14 +112,14 @@ pub async fn criu_version(criu: &Path) -> Option<u32> {
 /// Where the program looks for its plugins.
 pub(super) async fn plugins(criu: &Path) -> Option<PathBuf> {
     match Criu::at(criu).own_plugins().or_else(|| std::env::var_os("CRIU_LIBS_DIR").map(PathBuf::from)) {
-        Some(folder) => Some(folder),
+        Some(dir) => Some(dir),
         None => parse_plugins(&said(criu, &["--help"], DEADLINE).await.ok()?),
     }
 }
 
 fn parse_plugins(help: &str) -> Option<PathBuf> {
     let (_, rest) = help.split_once("plugin directory (by default ")?;
-    rest.split_once(')').map(|(folder, _)| folder.into())
+    rest.split_once(')').map(|(dir, _)| dir.into())
 }
 
 fn parse_criu(said: &str) -> Option<u32> {
@@ -167,8 +167,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_criu_that_is_too_old_or_fails_on_this_kernel_counts_as_none() {
-        let folder = tempfile::tempdir().unwrap();
-        let criu = folder.path().join("criu");
+        let dir = tempfile::tempdir().unwrap();
+        let criu = dir.path().join("criu");
         let (kernel, userfaultfd) = ("check", "check --feature uffd-noncoop");
         for (version, fails, announced) in [
             ("4.2.1", "", 40_201),

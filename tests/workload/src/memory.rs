@@ -165,7 +165,8 @@ fn shared_pages(pages: usize) -> anyhow::Result<Option<&'static mut [Page]>> {
     use nix::sys::mman::{MapFlags, ProtFlags, mmap_anonymous};
     let Some(bytes) = NonZeroUsize::new(pages * size_of::<Page>()) else { return Ok(None) };
     let rights = ProtFlags::PROT_READ | ProtFlags::PROT_WRITE;
-    // SAFETY: new memory, at an address of the kernel's choice, that nobody else knows and nobody unmaps; zeros are pages.
+    // SAFETY: the new mapping is page-aligned, holds `pages` pages and is never unmapped. This slice is its only reference, and
+    // zeros are a valid `Page`.
     unsafe {
         let at = mmap_anonymous(None, bytes, rights, MapFlags::MAP_SHARED).context("map memory that is shared")?;
         Ok(Some(std::slice::from_raw_parts_mut(at.cast().as_ptr(), pages)))

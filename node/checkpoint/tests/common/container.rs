@@ -186,12 +186,12 @@ pub fn until<T>(what: &str, mut ready: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// An empty folder on the lab's tmpfs.
+/// Creates an empty directory on the lab's tmpfs.
 pub fn tmpfs(name: &str) -> PathBuf {
-    let folder = Path::new("/tmp").join(name);
-    let _ = std::fs::remove_dir_all(&folder);
-    std::fs::create_dir_all(&folder).unwrap();
-    folder
+    let dir = Path::new("/tmp").join(name);
+    let _ = std::fs::remove_dir_all(&dir);
+    std::fs::create_dir_all(&dir).unwrap();
+    dir
 }
 
 fn sh(script: &str) {
@@ -209,9 +209,9 @@ fn confine() {
 }
 
 fn watch() {
-    let folder = std::ffi::CString::new(WATCHED).unwrap();
+    let dir = std::ffi::CString::new(WATCHED).unwrap();
     // SAFETY: `dir` is NUL-terminated and outlives the call. The inotify descriptor is leaked to keep the watch.
-    let watch = unsafe { libc::inotify_add_watch(libc::inotify_init1(0), folder.as_ptr(), libc::IN_CREATE) };
+    let watch = unsafe { libc::inotify_add_watch(libc::inotify_init1(0), dir.as_ptr(), libc::IN_CREATE) };
     assert!(watch > 0, "{}", std::io::Error::last_os_error());
 }
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # The first process of a lab of one machine: an overlay over the lab's base system as the real root, with a process, network
 # and mount namespace of its own. Started by mod.rs; not for use by hand.
-#   lab.sh BASE SCRATCH PROGRAM ARGUMENT...   all paths absolute; SCRATCH is an empty folder
+#   lab.sh BASE SCRATCH PROGRAM ARGUMENT...   all paths absolute; SCRATCH is an empty directory
 set -euo pipefail
 base=$1 scratch=$2 program=$3
 shift 3

@@ -13,10 +13,10 @@ use godwit_checkpoint::dirty::{Error, Kind, Method, Phase, Refusal, Tracker, Tre
 use model::Model;
 use target::Process;
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 fn by(method: Method, process: &Process) -> Tracker {
-    Tracker::attach_by(method, process.pid(), PATIENCE).unwrap_or_else(|error| panic!("{method:?}: {error:?}"))
+    Tracker::attach_by(method, process.pid(), TIMEOUT).unwrap_or_else(|error| panic!("{method:?}: {error:?}"))
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn no_write_is_missed() {
 #[test]
 fn no_write_of_any_process_in_a_tree_is_missed() {
     let process = Process::start("family");
-    let mut tree = Tree::new(process.pid(), PATIENCE);
+    let mut tree = Tree::new(process.pid(), TIMEOUT);
     let mut models = std::collections::BTreeMap::<i32, Model>::new();
     let mut seen = BTreeSet::new();
     let mut sharing = BTreeSet::new();
@@ -145,7 +145,7 @@ fn no_descriptor_of_ours_is_left_in_a_child() {
     let process = Process::start("forks");
     let mut inherited = 0;
     for _ in 0..150 {
-        let mut tree = Tree::new(process.pid(), PATIENCE);
+        let mut tree = Tree::new(process.pid(), TIMEOUT);
         tree.round(Phase::Running).unwrap();
         inherited += usize::from(process.has_userfaultfds());
         // The second round finds children that were forked after the first had listed them.
@@ -158,7 +158,7 @@ fn no_descriptor_of_ours_is_left_in_a_child() {
 #[test]
 fn a_program_that_replaces_another_is_tracked_anew() {
     let mut process = Process::start("exec");
-    let mut tree = Tree::new(process.pid(), PATIENCE);
+    let mut tree = Tree::new(process.pid(), TIMEOUT);
     let mut tracker = by(Method::Hashes, &process);
     assert_eq!(tree.round(Phase::Running).unwrap().appeared, [process.pid()]);
     assert_eq!(tree.round(Phase::Running).unwrap().appeared, []);
@@ -281,8 +281,8 @@ fn a_seccomp_filter_is_suspended_or_the_process_refused() {
     let pid = process.pid();
     let refused = std::thread::spawn(move || {
         target::allow_everything_by_a_filter();
-        let refused = Tracker::attach_by(Method::WriteProtect, pid, PATIENCE).map(drop);
-        let fallback = Tracker::attach(pid, PATIENCE).unwrap();
+        let refused = Tracker::attach_by(Method::WriteProtect, pid, TIMEOUT).map(drop);
+        let fallback = Tracker::attach(pid, TIMEOUT).unwrap();
         (refused, fallback.method())
     });
     let (refused, fallback) = refused.join().unwrap();
@@ -299,12 +299,12 @@ fn a_process_whose_memory_disks_may_write_is_compared_by_content() {
     process.ask("open");
     let refused = [
         tracker.round(Phase::Running).map(drop),
-        Tracker::attach_by(Method::WriteProtect, process.pid(), PATIENCE).map(drop),
+        Tracker::attach_by(Method::WriteProtect, process.pid(), TIMEOUT).map(drop),
     ];
     for refused in refused {
         assert!(matches!(refused, Err(Error::Refused { refusal: Refusal::Direct, .. })), "{refused:?}");
     }
-    assert_eq!(Tracker::attach(process.pid(), PATIENCE).unwrap().method(), Method::Hashes);
+    assert_eq!(Tracker::attach(process.pid(), TIMEOUT).unwrap().method(), Method::Hashes);
     process.ask("close");
     let again = tracker.round(Phase::Running).unwrap();
     assert!(again.written_bytes() > 0, "all of it is told again");
@@ -314,9 +314,9 @@ fn a_process_whose_memory_disks_may_write_is_compared_by_content() {
 fn a_traced_process_is_refused_and_no_process_is_gone() {
     let process = Process::start("churn");
     nix::sys::ptrace::seize(nix::unistd::Pid::from_raw(process.pid()), nix::sys::ptrace::Options::empty()).unwrap();
-    let refused = Tracker::attach_by(Method::WriteProtect, process.pid(), PATIENCE);
+    let refused = Tracker::attach_by(Method::WriteProtect, process.pid(), TIMEOUT);
     assert!(matches!(refused, Err(Error::Refused { refusal: Refusal::Traced(_), .. })), "{refused:?}");
-    assert!(matches!(Tracker::attach(i32::MAX, PATIENCE), Err(Error::Gone { .. })));
+    assert!(matches!(Tracker::attach(i32::MAX, TIMEOUT), Err(Error::Gone { .. })));
 }
 
 #[test]

@@ -387,8 +387,8 @@ fn the_end_does_not_wait_for_a_connection_that_stands_still() {
 
     // Conversely, a receiver times out if the source never finishes.
     let (_source, target) = connections();
-    let patience = Duration::from_millis(50);
-    let receiver = Receiver::start(target, Limits { patience, ..LIMITS }).unwrap();
+    let timeout = Duration::from_millis(50);
+    let receiver = Receiver::start(target, Limits { patience: timeout, ..LIMITS }).unwrap();
     assert!(matches!(receiver.finish(&told, &[]), Err(Error::Late(_))));
 }
 

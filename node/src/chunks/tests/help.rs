@@ -44,13 +44,13 @@ impl Three {
         Self { source, target, helper, dir, layers, manifest }
     }
 
-    fn folder(&self) -> PathBuf {
+    fn source_dir(&self) -> PathBuf {
         self.dir.path().join("from")
     }
 
     /// An honest site's handler for chunk requests.
     fn chunk(&self) -> impl Fn(ChunkIndex) -> Option<Answer> + Clone + Send + Sync + 'static {
-        let (from, manifest) = (self.folder(), self.manifest.clone());
+        let (from, manifest) = (self.source_dir(), self.manifest.clone());
         move |place| {
             let file = &manifest.files[place.file as usize];
             let offset = u64::from(place.chunk) * u64::from(CHUNK);
@@ -94,7 +94,7 @@ impl Three {
 async fn a_helper_sends_everything_when_the_source_is_gone_after_its_manifest() {
     let three = Three::set().await;
     three.source_sends(|_| None).await;
-    three.helper_lends(three.folder());
+    three.helper_lends(three.source_dir());
     assert!(three.pull().await.transferred >= three.manifest.bytes().0);
 }
 
@@ -139,7 +139,7 @@ async fn a_helper_that_falls_silent_holds_nothing_up() {
 async fn files_that_are_not_wanted_do_not_travel() {
     let three = Three::set().await;
     let server = Server::start(&three.source.net);
-    server.publish(KEY, &three.folder(), three.manifest.clone(), site(2)).unwrap();
+    server.publish(KEY, &three.source_dir(), three.manifest.clone(), site(2)).unwrap();
     let (into, wanted) = (three.dir.path().join("into"), three.layers[1].to_string());
     let pull = Pull::new(&three.target.net, site(1), KEY, &into).only([wanted.clone()].into());
     let pulled = soon(pull.run(|_| ())).await.unwrap();
