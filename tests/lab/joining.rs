@@ -160,7 +160,8 @@ fn commands_reach_other_sites_and_a_tenant_reaches_only_its_own_containers() -> 
     desk.say(&["stop", "cam"])?;
     is("stopped")?;
     desk.say(&["rm", "cam"])?;
-    desk.say(&["drain", "s3"])?;
+    desk.say(&["drain", "s3", "--wait", "--timeout", "2m"]).map_err(|why| mesh.explained(why))?;
+    ensure!(desk.container("db")?.owner_name != "s3", "the drain has not waited");
     mesh.until("the drained site is empty", LONG, |_| {
         ensure!(desk.container("db")?.owner_name != "s3" && desk.container("cam").is_err());
         Ok(())

@@ -1,6 +1,7 @@
 //! Sites join by invitation, approve proposals through the mesh, and leave.
 
 use std::path::Path;
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use godwit_tests::artifacts::{self, run};
@@ -8,6 +9,8 @@ use godwit_tests::genesis::Settings;
 use godwit_tests::setup::{command, invite};
 use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, Node};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::Value;
 
 fn node(folder: &Path, name: &str) -> Result<Node> {
@@ -69,7 +72,8 @@ fn one_operator_changes_the_mesh_with_one_command_and_sites_join_after_the_found
         founder.show(&["health"]).unwrap_or_else(|ill| format!("{ill:#}")).contains("promote --auto")
             || founder.complains("promote --auto").is_ok()
     );
-    founder.say(&["member", "promote", "--auto"])?;
+    let promoted = founder.show(&["member", "promote", "--auto"])?;
+    ensure!(promoted.matches("must agree").count() == 1 && !promoted.contains("; then"), "{promoted}");
     mesh.until("four sites validate", LONG, |mesh| {
         ensure!(mesh.agree(&mesh.nodes)?.validators == 4, "fewer do");
         Ok(())
@@ -137,4 +141,55 @@ fn health_reports_a_validator_that_is_down_and_peers_log_its_crash_but_not_a_pla
         ensure!(failures(mesh.node(4), "n4")?.to_string().contains("crash"));
         Ok(())
     })
+}
+
+#[test]
+fn join_does_not_warn_that_the_site_is_no_founder() -> Result<()> {
+    let dir = artifacts::scratch("no-founder")?;
+    let mesh = joined(&dir, 1)?;
+    let (second, token) = (node(&dir, "n2")?, invite(mesh.node(1), &[])?);
+    let output = artifacts::output(&mut command(&second, &["join", &token], &Settings::for_tests())?)?;
+    let remarks = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success() && !remarks.contains("among the founders"), "{remarks}");
+    Ok(())
+}
+
+#[test]
+fn an_interrupted_leave_withdraws_its_proposal_and_ends_only_its_own_drain() -> Result<()> {
+    let mesh = joined(&artifacts::scratch("interrupted-leave")?, 2)?;
+    let (site, rest) = (mesh.node(2), Mesh { nodes: mesh.nodes[1..].to_vec() });
+    mesh.until("the site has caught up", LONG, |_| site.say(&["drain", "--wait"]))?;
+    // Without the only validator, the removal stays pending.
+    mesh.node(1).stop()?;
+    for (signal, was_draining) in [(Signal::SIGTERM, true), (Signal::SIGINT, false)] {
+        let leave = site.godwit()?.args(["--config", &site.config(), "leave"]).stderr(Stdio::piped()).spawn()?;
+        let proposed = pending(&rest, site);
+        kill(Pid::from_raw(leave.id().try_into()?), signal)?;
+        let output = leave.wait_with_output()?;
+        let remarks = String::from_utf8_lossy(&output.stderr);
+        proposed.with_context(|| remarks.to_string())?;
+        ensure!(output.status.code() == Some(1) && remarks.contains("has not left: interrupted"), "{remarks}");
+        ensure!(site.status()?.draining == was_draining, "after {signal}: {remarks}");
+        ensure!(site.ask::<Vec<Value>>(&["member", "pending"])?.is_empty(), "the removal is still proposed");
+        site.say(&["drain", "--off"])?;
+    }
+    Ok(())
+}
+
+#[test]
+fn only_a_terminal_without_wide_gets_narrow_tables() -> Result<()> {
+    let mesh = joined(&artifacts::scratch("narrow-tables")?, 1)?;
+    let on_terminal = |line: &str| {
+        let mut script = Command::new("script");
+        script.args(["-qec", &format!(r#""$PROGRAM" {line}"#), "/dev/null"]).env("SHELL", "/bin/sh");
+        run(script.env("PROGRAM", artifacts::godwit()?).env("GODWIT_API", mesh.node(1).socket()))
+    };
+    for (list, column) in [("ps", "IPV6"), ("sites", "CGROUP")] {
+        let narrow = on_terminal(list)?;
+        ensure!(narrow.contains("STATE") && !narrow.contains(column), "{narrow}");
+        ensure!(
+            on_terminal(&format!("{list} --wide"))?.contains(column) && mesh.node(1).show(&[list])?.contains(column)
+        );
+    }
+    Ok(())
 }

@@ -5,13 +5,27 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 
 use super::commands::{
-    abandon, apply, audit, backup, check, client, config, containers, deploy, doctor, enroll, exec, export, follow,
-    genesis, host, init, load, log, login, member, mesh, migrate, placement, profile, proof, rebuild, reclaim, run,
-    setup, stats, status, tenants, users, volumes,
+    abandon, apply, audit, backup, check, client, config, containers, deploy, doctor, drain, enroll, exec, export,
+    follow, genesis, host, init, load, log, login, member, mesh, migrate, placement, profile, proof, rebuild, reclaim,
+    run, setup, stats, status, tenants, users, volumes,
 };
 use super::endpoint::Endpoint;
+use super::help::{CommandGroup, GLOBAL, Grouped};
 use super::settings::SettingArgs;
 use crate::runtime::migration::helpers;
+
+/// The headings of `godwit --help` and of the command reference. A test checks that each visible command has one.
+pub const GROUPS: &[CommandGroup] = &[
+    ("First steps", "up invite join sites deploy ps logs exec migrate rm"),
+    ("Manage containers", "start stop update inspect stats apply down load volume checkpoint restore"),
+    ("Move and place containers", "check offers timeline explain availability profile client"),
+    ("Operate a site", "status health doctor events drain leave teardown"),
+    ("Manage the mesh", "member mesh upgrade clusters"),
+    ("Recover from a failure", "reclaim abandon rebuild"),
+    ("Control access", "login logout whoami user token tenant"),
+    ("Audit the ledger", "log audit prove verify export follow"),
+    ("Set up by hand", "init genesis config run completions man"),
+];
 
 const EXAMPLES: &str = "\
 Create a mesh:
@@ -28,25 +42,26 @@ Run a container and migrate it:
 /// Godwit live-migrates containers between edge sites, without a central cloud.
 #[derive(Debug, Parser)]
 #[command(name = "godwit", version, after_help = EXAMPLES, disable_help_subcommand = true, max_term_width = 100)]
+#[command(grouped = GROUPS)]
 pub struct Cli {
     /// The site's API: a socket path or a URL [default: the site of `godwit login`, or else the configured socket]
-    #[arg(long, global = true, env = "GODWIT_API", value_name = "SOCKET|URL")]
+    #[arg(long, global = true, help_heading = GLOBAL, env = "GODWIT_API", value_name = "SOCKET|URL")]
     pub api: Option<Endpoint>,
     /// File with the bearer token for a URL; GODWIT_API_TOKEN can hold the token instead
-    #[arg(long, global = true, value_name = "FILE")]
+    #[arg(long, global = true, help_heading = GLOBAL, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
     /// Print JSON instead of tables
-    #[arg(long, global = true)]
+    #[arg(long, global = true, help_heading = GLOBAL)]
     pub json: bool,
     /// The configuration file [default: /etc/godwit/godwit.toml]
-    #[arg(long, short = 'c', global = true, env = "GODWIT_CONFIG", value_name = "FILE")]
+    #[arg(long, short = 'c', global = true, help_heading = GLOBAL, env = "GODWIT_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// The command to run
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// The commands.
+/// The commands. Each visible one is also named in `GROUPS`.
 #[derive(Debug, Subcommand)]
 #[allow(missing_docs)] // fields are documented as the help that they become
 pub enum Command {
@@ -85,7 +100,7 @@ pub enum Command {
         control: PathBuf,
         lost: PathBuf,
         restore_s: u64,
-        patience_s: u64,
+        timeout_s: u64,
         #[arg(long)]
         criu: Option<PathBuf>,
     },
@@ -104,8 +119,7 @@ pub enum Command {
     #[command(after_help = status::HEALTH_EXAMPLES)]
     Health,
     /// List the sites of the mesh with their capacity
-    #[command(after_help = status::SITES_EXAMPLES)]
-    Sites,
+    Sites(status::SitesArgs),
     /// List the Kubernetes clusters of the mesh with their summed capacity
     #[command(after_help = super::commands::clusters::EXAMPLES)]
     Clusters,
@@ -151,7 +165,7 @@ pub enum Command {
     /// Migrate a container to the site that wins the bidding for it
     Migrate(migrate::MigrateArgs),
     /// Migrate all of a site's containers away and accept no new ones, for maintenance
-    Drain(migrate::DrainArgs),
+    Drain(drain::DrainArgs),
     /// Show the steps of one handoff or takeover with their durations
     Timeline(migrate::TimelineArgs),
     /// Explain why a site won an offer, and the others did not
@@ -190,7 +204,7 @@ pub enum Command {
     /// Take a container back from a permanently lost target, with the validators' approval
     #[command(subcommand)]
     Reclaim(reclaim::ReclaimCommand),
-    /// Give up a lost site's containers, or start them anew elsewhere, with the validators' approval
+    /// Give up a lost site's containers or start them anew, with the validators' approval
     Abandon(abandon::AbandonArgs),
     /// Enrol vehicles and devices, or act as one that reports signal strength
     #[command(subcommand)]

@@ -94,6 +94,9 @@ impl CliError {
     pub fn remedy(&self) -> Option<String> {
         match self {
             Self::Api(error) => error.remedy(),
+            Self::Config(error @ BadConfig::NoAddress) => {
+                Some(format!("pass `--address IPV4` to `godwit up`, `join` or `init`, or {}", error.remedy()))
+            }
             Self::Config(error) => Some(error.remedy()),
             Self::Key(error) => Some(error.remedy()),
             Self::Genesis(error) => Some(error.remedy()),

@@ -7,12 +7,13 @@
 //! Invariant: standard output carries only the command's result; progress and errors go to standard error.
 
 mod approvals;
-mod args;
+pub(crate) mod args;
 mod client;
 pub(crate) mod commands;
 mod compose;
 mod endpoint;
 mod error;
+mod help;
 mod input;
 pub(crate) mod ledger_source;
 mod logging;
@@ -37,8 +38,8 @@ pub use error::CliError;
 use args::Command;
 use client::ApiClient;
 use commands::{
-    audit, containers, deploy, doctor, enroll, export, follow, genesis, host, init, log, member, mesh, migrate, proof,
-    rebuild, reclaim, setup, status,
+    audit, containers, deploy, doctor, drain, enroll, export, follow, genesis, host, init, log, member, mesh, migrate,
+    proof, rebuild, reclaim, setup, status,
 };
 use output::Out;
 
@@ -76,11 +77,11 @@ fn helper(command: &Command) -> Option<ExitCode> {
             crate::runtime::migration::helpers::take_name(c"godwit-holder");
             guard::harden().map_err(anyhow::Error::from).and_then(|()| Ok(holder::run(socket)?))
         }
-        Command::GuardPages { control, lost, restore_s, patience_s, criu } => {
+        Command::GuardPages { control, lost, restore_s, timeout_s, criu } => {
             crate::runtime::migration::helpers::take_name(c"godwit-guard");
-            let [restore, patience] = [*restore_s, *patience_s].map(Duration::from_secs);
+            let [restore, timeout] = [*restore_s, *timeout_s].map(Duration::from_secs);
             let (criu, control, lost) = (criu.clone(), control.clone(), lost.clone());
-            let config = guard::Config { criu, control, restore, patience, lost };
+            let config = guard::Config { criu, control, restore, patience: timeout, lost };
             guard::harden().map_err(anyhow::Error::from).and_then(|()| Ok(guard::run(&config).map(drop)?))
         }
         _ => return None,
@@ -140,7 +141,7 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Status => status::status(&api()?, out).await,
         Command::Health => status::health(&api()?, out).await,
         Command::Clusters => commands::clusters::clusters(&api()?, out).await,
-        Command::Sites => status::sites(&api()?, out).await,
+        Command::Sites(args) => status::sites(&api()?, &args, out).await,
         Command::Load(args) => commands::load::load(&api()?, &args, out).await,
         Command::Deploy(args) => deploy::deploy(&api()?, *args, out).await,
         Command::Apply(args) => commands::apply::apply(&api()?, &args, out).await,
@@ -161,7 +162,7 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Exec(args) => commands::exec::exec(&api()?, args, out).await,
         Command::Offers => migrate::offers(&api()?, out).await,
         Command::Migrate(args) => migrate::migrate(&api()?, args, out).await,
-        Command::Drain(args) => migrate::drain(&api()?, &args, out).await,
+        Command::Drain(args) => drain::drain(&api()?, &args, out).await,
         Command::Timeline(args) => migrate::timeline(&api()?, &args.offer, out).await,
         Command::Log(args) => log::log(&api()?, &args, out).await,
         Command::Events => log::events(&api()?, out).await,

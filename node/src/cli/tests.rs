@@ -13,11 +13,12 @@ use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
 use super::commands::deploy::MoveMode;
+use super::output::layout::Layout;
 use super::*;
 use crate::api::fake;
 use crate::api::routes::Api;
 use crate::api::serve::Listeners;
-use crate::api::view::{ContainerState, DeclineView, OfferState, OfferView};
+use crate::api::view::{ContainerState, DeclineView, OfferState};
 
 fn parse(line: &str) -> Result<Cli, clap::Error> {
     Cli::try_parse_from(shlex::split(line).unwrap_or_else(|| line.split(' ').map(str::to_owned).collect()))
@@ -108,6 +109,7 @@ fn what_makes_no_sense_is_refused() {
         ("godwit deploy -p 80:x a", ErrorKind::ValueValidation),
         ("godwit deploy --client abc a", ErrorKind::ValueValidation),
         ("godwit start", ErrorKind::MissingRequiredArgument),
+        ("godwit drain --off --wait", ErrorKind::ArgumentConflict),
         ("godwit stop", ErrorKind::MissingRequiredArgument),
         ("godwit log --most 0", ErrorKind::ValueValidation),
         ("godwit audit", ErrorKind::MissingRequiredArgument),
@@ -207,17 +209,17 @@ fn tables_are_aligned_and_readable() {
     let expected = "\
 NAME   CONTAINER     IMAGE    SITE   STATE    MODE    ADDRESS     IPV6                 CPU             MEMORY  GPU  MAX DELAY  MOVES  EXIT  TENANT  HEALTH  RESTARTS  STANDBY
 cam    313131313131  cam:1    porto  running  hybrid  10.77.0.49  fd67::a4d:31  0.25 / 0.5  100 MiB / 256 MiB    0     100 ms      2     -  -       -              0  -
-redis  323232323232  redis:1  porto  running  hybrid  10.77.0.50  fd67::a4d:32  0.25 / 0.5  100 MiB / 256 MiB    0     100 ms      2     -  -       -              0  -
 cam2   414141414141  cam2:1   faro   moving   hybrid  10.77.0.65  fd67::a4d:41         0.5            256 MiB    0     100 ms      2     -  -       -              0  -
+redis  323232323232  redis:1  porto  running  hybrid  10.77.0.50  fd67::a4d:32  0.25 / 0.5  100 MiB / 256 MiB    0     100 ms      2     -  -       -              0  -
 ";
-    assert_eq!(containers::containers_table(&fake::containers()), expected);
+    assert_eq!(containers::containers_table(&fake::containers(), Layout::Piped), expected);
 
     let expected = "\
 NAME   SITE          ROLE       STATE  ADDRESS    NETWORK  ROUTE       CPU         MEMORY   MEM %  GPU  CONTAINERS    HEARD  VERSION  RULES  CGROUP  PAGES  CRIU   CLASS  RTT
-porto  a1a1a1a1a1a1  validator  here   192.0.2.7  quay     -       0.5 / 4  3 GiB / 8 GiB  50.0 %    0           2  1.200 s  0.2.0        2  v2      4k     4.1.1  -        -
 faro   a2a2a2a2a2a2  validator  away   -          -        tunnel        -              -       -    -           1        -  -            -  -       -      -      -        -
+porto  a1a1a1a1a1a1  validator  here   192.0.2.7  quay     -       0.5 / 4  3 GiB / 8 GiB  50.0 %    0           2  1.200 s  0.2.0        2  v2      4k     4.1.1  -        -
 ";
-    assert_eq!(status::sites_table(&fake::sites()), expected);
+    assert_eq!(status::sites_table(&fake::sites(), Layout::Piped), expected);
 
     let expected = "\
 OFFER         OPENED        CONTAINER  SOURCE  WHY       STATE    WINNER  BIDS  DECLINES  ATTEMPT  ENDED
@@ -252,7 +254,7 @@ block 2 111111111111  2026-11-22 04:15:07.123 UTC  by porto, 3 signers, round 0
     assert!(status.contains("reached      through faro, lagos\n"), "{status}");
     let mut sites = fake::sites();
     (sites[1].connected, sites[1].relay) = (true, Some("porto".to_owned()));
-    assert!(status::sites_table(&sites).contains("unheard via porto"));
+    assert!(status::sites_table(&sites, Layout::Piped).contains("unheard via porto"));
 }
 
 /// A fake site behind a real socket.
@@ -290,7 +292,7 @@ async fn commands_reach_the_site() {
         "offers",
         "migrate cam",
         "migrate cam --wait",
-        "drain",
+        "drain --no-wait",
         "drain --off",
         "timeline 9c",
         "log --from 2 -n 1",
@@ -343,23 +345,55 @@ fn what_would_let_a_container_go_is_told_unless_it_went_later() {
     assert!(told[1].starts_with("web stayed: no other site answered") && told.len() == 2, "{told:?}");
 }
 
+#[tokio::test]
+async fn only_drain_with_wait_fails_while_containers_remain() {
+    let site = fake_site().await;
+    typed(&site, "drain --json").await.unwrap();
+    typed(&site, "drain --timeout 1s").await.unwrap();
+    typed(&site, "drain faro --wait").await.unwrap();
+    let late = typed(&site, "drain --wait --timeout 1s").await.unwrap_err().text(false);
+    assert!(late.contains("not empty yet"), "{late}");
+}
+
 #[test]
-fn a_site_that_is_drained_tells_what_is_still_there_and_how_far_that_is() {
-    let mut left = fake::containers();
-    left.truncate(2);
-    let arrival = OfferView { container: left[1].container, state: OfferState::Done, ..fake::offers().remove(0) };
-    let earlier = OfferView { state: OfferState::Ended, ..fake::offers().remove(0) };
-    let offers = migrate::last_offers(&left, [fake::offers(), vec![arrival, earlier]].concat());
-    assert_eq!(offers, fake::offers());
-    let text = migrate::drain_text(&left, &offers);
-    assert!(text.contains("not done yet: cam (running), redis (running)\n"), "{text}");
-    assert!(text.ends_with(&migrate::offers_table(&offers)), "{text}");
-    left.iter_mut().for_each(|left| left.state = ContainerState::Stopped);
-    let text = migrate::drain_text(&left, &offers);
-    assert!(text.contains("nothing runs here any more") && text.contains("cam (stopped), redis (stopped)"), "{text}");
-    let taken = OfferView { state: OfferState::Received, ..fake::offers().remove(0) };
-    let text = migrate::drain_text(&left, &[taken]);
-    assert!(text.contains("not done yet: cam (stopped)\n"), "it lacks memory, which its source has: {text}");
+fn ps_and_sites_fit_a_terminal_with_names_of_any_length() {
+    let (mut all, mut sites) = (fake::containers(), fake::sites());
+    let usual = containers::containers_table(&all, Layout::Narrow);
+    assert!(usual.contains("redis:1") && usual.contains("256 MiB") && !usual.contains("STANDBY"), "{usual}");
+    for name in (1..=64).flat_map(|length| ["n".repeat(length), "東".repeat(length)]) {
+        (all[0].name, all[0].owner_name, all[0].image) = (name.clone(), name.clone(), name.repeat(3));
+        (all[0].tenant, sites[0].name, sites[0].relay) = (Some(name.clone()), name.clone(), Some(name.clone()));
+        let both = |layout| containers::containers_table(&all, layout) + &status::sites_table(&sites, layout);
+        let narrow = both(Layout::Narrow);
+        assert!(narrow.lines().all(|line| console::measure_text_width(line) <= 100), "{narrow}");
+        assert!(["313131313131", "10.77.0.49", "192.0.2.7"].iter().all(|whole| narrow.contains(whole)), "{narrow}");
+        assert_eq!(both(Layout::Wide), both(Layout::Piped));
+    }
+}
+
+#[test]
+fn a_crash_loop_differs_from_a_stop_except_in_a_pipe() {
+    let mut all = fake::containers();
+    for (code, restarts, state) in
+        [(3, 5, "crashed (3)"), (137, 5, "exited (137)"), (137, 0, "stopped"), (0, 0, "stopped")]
+    {
+        (all[0].state, all[0].exit_code, all[0].restarts) = (ContainerState::Stopped, Some(code), restarts);
+        let text = containers::containers_table(&all, Layout::Narrow);
+        assert!(text.contains(state) && text.contains("RESTARTS") == (restarts > 0), "{text}");
+        assert!(containers::containers_table(&all, Layout::Piped).contains("stopped"));
+    }
+}
+
+#[test]
+fn a_missing_default_route_names_the_flag() {
+    assert!(CliError::from(crate::config::BadConfig::NoAddress).text(false).contains("`--address IPV4`"));
+}
+
+#[test]
+fn the_help_of_deploy_says_how_clients_are_changed() {
+    let root = Cli::command();
+    let flag = root.find_subcommand("deploy").unwrap().get_arguments().find(|arg| arg.get_long() == Some("client"));
+    assert!(flag.unwrap().get_help().unwrap().to_string().contains("`godwit update`"));
 }
 
 #[test]

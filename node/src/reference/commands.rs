@@ -3,7 +3,7 @@
 use clap::{Arg, Command, CommandFactory};
 
 use super::{Page, link};
-use crate::cli::Cli;
+use crate::cli::args::{Cli, GROUPS};
 
 pub fn page() -> Page {
     let mut root = Cli::command();
@@ -13,7 +13,10 @@ pub fn page() -> Page {
         "`godwit COMMAND --help` prints the same text. Results go to standard output, progress and errors to standard\n\
          error. The exit code is 0 on success, 1 on failure and 2 on wrong usage.",
     );
-    index(&mut page, &root, "godwit");
+    for (heading, names) in GROUPS {
+        page.block(&format!("**{heading}**"));
+        index(&mut page, names.split(' ').filter_map(|name| root.find_subcommand(name)), "godwit");
+    }
     page.block("## Global options");
     arguments(&mut page, root.get_arguments().filter(|arg| arg.is_global_set()));
     sections(&mut page, &root, "godwit");
@@ -28,9 +31,9 @@ fn about(command: &Command) -> String {
     command.get_about().expect("every command has a description").to_string()
 }
 
-fn index(page: &mut Page, parent: &Command, path: &str) {
+fn index<'a>(page: &mut Page, commands: impl Iterator<Item = &'a Command>, path: &str) {
     let row = |command: &Command| [link(&format!("`{path} {}`", command.get_name())), about(command)];
-    page.table(["Command", "Purpose"], visible(parent).map(row));
+    page.table(["Command", "Purpose"], commands.map(row));
 }
 
 fn sections(page: &mut Page, parent: &Command, path: &str) {
@@ -40,7 +43,7 @@ fn sections(page: &mut Page, parent: &Command, path: &str) {
         let aliases: String = command.get_visible_aliases().map(|alias| format!(" Alias: `{alias}`.")).collect();
         page.block(&format!("{}.{aliases}", about(command)));
         if command.has_subcommands() {
-            index(page, command, &path);
+            index(page, visible(command), &path);
             sections(page, command, &path);
         } else {
             page.code("text", &command.clone().render_usage().to_string());

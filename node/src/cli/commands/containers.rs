@@ -8,22 +8,29 @@ use crate::api::view::{ContainerState, ContainerView, LogItem, MemoryLossView, P
 use crate::cli::client::ApiClient;
 use crate::cli::error::{ApiError, CliError};
 use crate::cli::output::Out;
-use crate::cli::output::table::{bytes, cores, or_dash, short, span, table};
+use crate::cli::output::layout::{Layout, NarrowColumns};
+use crate::cli::output::table::{bytes, cores, or_dash, short, span};
 
 /// Arguments of `godwit ps`.
 #[derive(Args, Debug)]
-#[command(after_help = "Examples:\n  godwit ps\n  godwit ps --local --json")]
+#[command(after_help = "Examples:\n  godwit ps\n  godwit ps --wide\n  godwit ps --local --json")]
 pub struct PsArgs {
     /// List only this site's containers
     #[arg(long)]
     pub local: bool,
+    /// Show all columns and whole names on a terminal, as piped output does
+    #[arg(long)]
+    pub wide: bool,
 }
 
 /// `godwit ps`.
 pub async fn ps(api: &ApiClient, args: &PsArgs, out: Out) -> Result<(), CliError> {
     let containers: Vec<ContainerView> = api.get(&["v1", "containers"], &[("local", args.local.to_string())]).await?;
-    out.show(&containers, |containers| containers_table(containers))?;
+    out.show(&containers, |containers| containers_table(containers, out.layout(args.wide)))?;
     for container in containers.iter().filter(|_| !out.json) {
+        if let ContainerView { name, exit_code: Some(code), restarts: restarts @ 1.., .. } = container {
+            out.remark(&format!("{name} exited with code {code} after {restarts} restart(s): `godwit logs {name}`"));
+        }
         if let Some(problem) = container.protection.as_ref().and_then(|protection| protection.problem.as_ref()) {
             out.remark(&format!("{}: {}", container.name, problem.replace(char::is_control, " ")));
         }
@@ -48,7 +55,9 @@ pub async fn ps(api: &ApiClient, args: &PsArgs, out: Out) -> Result<(), CliError
     Ok(())
 }
 
-pub(in crate::cli) fn containers_table(containers: &[ContainerView]) -> String {
+pub(in crate::cli) fn containers_table(containers: &[ContainerView], layout: Layout) -> String {
+    let mut containers: Vec<_> = containers.iter().collect();
+    containers.sort_by_key(|one| (&one.name, &one.tenant, one.container));
     let row = |container: &ContainerView| {
         let usage = container.usage.as_ref();
         vec![
@@ -56,7 +65,7 @@ pub(in crate::cli) fn containers_table(containers: &[ContainerView]) -> String {
             short(&container.container),
             container.image.clone(),
             container.owner_name.clone(),
-            state(container.state).to_owned(),
+            if layout == Layout::Piped { state(container.state).to_owned() } else { state_with_exit(container) },
             container.mode.name().to_owned(),
             container.address.to_string(),
             or_dash(container.address_v6.map(|address| address.to_string())),
@@ -98,7 +107,21 @@ pub(in crate::cli) fn containers_table(containers: &[ContainerView]) -> String {
         ">RESTARTS",
         "STANDBY",
     ];
-    table(&headings, &containers.iter().map(row).collect::<Vec<_>>())
+    let narrow = NarrowColumns {
+        required: &["NAME", "CONTAINER", "SITE", "STATE", "ADDRESS"],
+        optional: &["STANDBY", "HEALTH", "RESTARTS", "TENANT", "IMAGE", "MEMORY", "CPU"],
+    };
+    layout.table(&headings, &containers.into_iter().map(row).collect::<Vec<_>>(), &narrow)
+}
+
+/// A container's state, in which a crash differs from a stop. Sites report the exit code and not its cause, so a code that
+/// `godwit stop` also gives (success, SIGKILL, SIGTERM) is never called a crash.
+fn state_with_exit(container: &ContainerView) -> String {
+    match (container.exit_code, container.restarts) {
+        (None, _) | (Some(0 | 137 | 143), 0) => state(container.state).to_owned(),
+        (Some(code @ (0 | 137 | 143)), _) => format!("exited ({code})"),
+        (Some(code), _) => format!("crashed ({code})"),
+    }
 }
 
 /// The site that has the copy, with the copy's age; or else the standby.

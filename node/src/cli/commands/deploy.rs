@@ -99,7 +99,7 @@ pub struct DeployArgs {
     /// The delay that the container's users tolerate; an overloaded site offers the most tolerant container first
     #[arg(long, default_value = "100ms", default_value_if("profile", IsPresent, None), value_name = "TIME", value_parser = input::span)]
     pub max_delay: Option<Millis>,
-    /// Id of a client whose signal reports may trigger a migration; repeatable, and fixed after deployment
+    /// Id of a client whose signal reports may trigger a migration; repeatable; `godwit update` changes the clients later
     #[arg(long = "client", value_name = "KEY")]
     pub clients: Vec<ClientId>,
     /// Further options

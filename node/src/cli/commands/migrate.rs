@@ -1,4 +1,4 @@
-//! `godwit offers`, `migrate`, `drain` and `timeline`: start migrations and show their progress.
+//! `godwit offers`, `migrate` and `timeline`: start migrations and show their progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,12 +9,8 @@ use godwit_protocol::record::bid::Reason;
 use godwit_protocol::{Event, Millis, OfferId};
 use indicatif::ProgressBar;
 
-use super::containers;
 use crate::api::request::Notice;
-use crate::api::view::{
-    ContainerState, ContainerView, Drain, Draining, Migrate, OfferState, OfferView, Offered, ProtectionView, SiteView,
-    StatusView, TimelineView,
-};
+use crate::api::view::{Migrate, OfferState, OfferView, Offered, TimelineView};
 use crate::cli::client::ApiClient;
 use crate::cli::error::{ApiError, CliError};
 use crate::cli::output::table::{bytes, moment, or_dash, short, span, table, time_of_day};
@@ -205,100 +201,6 @@ fn why(reason: &EndReason) -> String {
         EndReason::NoneLeft(last) => format!("all bidders gave up, the last one: {}", say(last)),
         EndReason::Aborted(why) => format!("the source aborted the offer: {}", say(why)),
     }
-}
-
-/// Arguments of `godwit drain`.
-#[derive(Args, Debug)]
-#[command(after_help = "\
-Examples:
-  godwit drain
-  godwit drain faro
-  godwit drain --off
-
-Repeat the command until it reports that nothing runs here. A container that is still here loses its memory if the
-machine reboots.")]
-pub struct DrainArgs {
-    /// Site name, id or unique id prefix [default: this site]
-    pub site: Option<String>,
-    /// Stop draining and accept containers again
-    #[arg(long)]
-    pub off: bool,
-}
-
-/// `godwit drain`.
-pub async fn drain(api: &ApiClient, args: &DrainArgs, out: Out) -> Result<(), CliError> {
-    let on = !args.off;
-    let draining: Draining = match &args.site {
-        Some(site) => api.post(&["v1", "sites", site, "drain"], &Drain { on }).await?,
-        None => api.post(&["v1", "drain"], &Drain { on }).await?,
-    };
-    if on
-        && let Ok(names) = copies_at(api, args.site.as_deref()).await
-        && !names.is_empty()
-    {
-        out.remark(&format!("keep the site on: it still has the only checkpoint of {}", names.join(", ")));
-    }
-    if draining.containers.is_empty() {
-        let text = if on {
-            "draining: nothing runs here any more, and the site accepts nothing\n"
-        } else {
-            "the site accepts containers again\n"
-        };
-        return out.show(&draining, |_| text.to_owned());
-    }
-    let mut left: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await?;
-    left.retain(|container| draining.containers.contains(&container.container));
-    let offers = last_offers(&left, api.get(&["v1", "offers"], &[]).await?);
-    out.show(&draining, |_| drain_text(&left, &offers))?;
-    stayed(&offers).iter().for_each(|stayed| out.remark(stayed));
-    Ok(())
-}
-
-/// The names of the containers that depend on a checkpoint at a site, which is this one by default.
-pub(in crate::cli) async fn copies_at(api: &ApiClient, site: Option<&str>) -> Result<Vec<String>, CliError> {
-    let site = match site {
-        Some(text) => {
-            let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
-            let by_id = || sites.iter().find(|one| one.site.to_string().starts_with(text));
-            sites.iter().find(|one| one.name == text).or_else(by_id).map(|one| one.site)
-        }
-        None => Some(api.get::<StatusView>(&["v1", "status"], &[]).await?.site),
-    };
-    let is_there = |its: &ProtectionView| site.is_some() && its.copy_site == site;
-    let mut containers: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await?;
-    containers.retain(|one| one.protection.as_ref().is_some_and(|its| its.protected && is_there(its)));
-    Ok(containers.into_iter().map(|one| one.name).collect())
-}
-
-/// The last offer of each of these containers, unless that offer brought it here.
-pub(in crate::cli) fn last_offers(left: &[ContainerView], mut offers: Vec<OfferView>) -> Vec<OfferView> {
-    let mut unseen: BTreeSet<_> = left.iter().map(|container| container.container).collect();
-    // The newest come first.
-    offers.retain(|offer| unseen.remove(&offer.container) && offer.state != OfferState::Done);
-    offers
-}
-
-/// Lists the containers left on a draining site, with their offers. A stopped container has no memory to lose and
-/// stays, unless it stopped during post-copy: then only its source has its complete state.
-pub(in crate::cli) fn drain_text(left: &[ContainerView], offers: &[OfferView]) -> String {
-    let lacks = |left: &ContainerView| {
-        offers.iter().any(|offer| offer.container == left.container && offer.state == OfferState::Received)
-    };
-    let rests =
-        |left: &&ContainerView| matches!(left.state, ContainerState::Stopped | ContainerState::Failed) && !lacks(left);
-    let (resting, going): (Vec<_>, Vec<_>) = left.iter().partition(rests);
-    let names = |left: Vec<&ContainerView>| {
-        let name = |left: &ContainerView| format!("{} ({})", left.name, containers::state(left.state));
-        left.into_iter().map(name).collect::<Vec<_>>().join(", ")
-    };
-    if going.is_empty() {
-        return format!(
-            "draining: nothing runs here any more, and the site accepts nothing; still here: {}\n",
-            names(resting)
-        );
-    }
-    let text = format!("draining: not done yet: {}\n", names(going));
-    if offers.is_empty() { text } else { format!("{text}\n{}", offers_table(offers)) }
 }
 
 /// Arguments of `godwit timeline`.

@@ -11,6 +11,7 @@ pub mod config;
 pub mod containers;
 pub mod deploy;
 pub mod doctor;
+pub mod drain;
 pub mod enroll;
 pub mod exec;
 pub mod export;

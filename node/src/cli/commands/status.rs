@@ -1,5 +1,6 @@
 //! `godwit status`, `health` and `sites`: the state of this site and its view of the others.
 
+use clap::Args;
 use godwit_net::ALONE_REMEDY;
 use godwit_protocol::{Bytes, MilliCpu, PerMille};
 
@@ -8,7 +9,8 @@ use crate::api::view::{CapacityView, HealthView, SiteView, StatusView};
 use crate::cli::client::ApiClient;
 use crate::cli::error::CliError;
 use crate::cli::output::Out;
-use crate::cli::output::table::{bytes, cores, fields, moment, or_dash, percent, short, span, table};
+use crate::cli::output::layout::{Layout, NarrowColumns};
+use crate::cli::output::table::{bytes, cores, fields, moment, or_dash, percent, short, span};
 
 /// The end of `godwit status --help`.
 pub const STATUS_EXAMPLES: &str = "Examples:\n  godwit status\n  godwit status --json | jq -r .state_root";
@@ -91,16 +93,24 @@ pub(in crate::cli) fn health_text(health: &HealthView) -> String {
     if health.problems.is_empty() { finding(Verdict::Pass, "the site is healthy", None) + &told } else { told }
 }
 
-/// The end of `godwit sites --help`.
-pub const SITES_EXAMPLES: &str = "Examples:\n  godwit sites";
-
-/// `godwit sites`.
-pub async fn sites(api: &ApiClient, out: Out) -> Result<(), CliError> {
-    let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
-    out.show(&sites, |sites| sites_table(sites))
+/// Arguments of `godwit sites`.
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:\n  godwit sites\n  godwit sites --wide")]
+pub struct SitesArgs {
+    /// Show all columns and whole names on a terminal, as piped output does
+    #[arg(long)]
+    pub wide: bool,
 }
 
-pub(in crate::cli) fn sites_table(sites: &[SiteView]) -> String {
+/// `godwit sites`.
+pub async fn sites(api: &ApiClient, args: &SitesArgs, out: Out) -> Result<(), CliError> {
+    let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
+    out.show(&sites, |sites| sites_table(sites, out.layout(args.wide)))
+}
+
+pub(in crate::cli) fn sites_table(sites: &[SiteView], layout: Layout) -> String {
+    let mut sites: Vec<_> = sites.iter().collect();
+    sites.sort_by_key(|site| (&site.name, site.site));
     let row = |site: &SiteView| {
         let of = |show: fn(&CapacityView) -> String| site.capacity.as_ref().map_or_else(|| "-".to_owned(), show);
         let announced = site.announced.as_ref();
@@ -151,7 +161,11 @@ pub(in crate::cli) fn sites_table(sites: &[SiteView]) -> String {
         "CLASS",
         ">RTT",
     ];
-    table(&headings, &sites.iter().map(row).collect::<Vec<_>>())
+    let narrow = NarrowColumns {
+        required: &["NAME", "ROLE", "STATE", "ADDRESS", "CONTAINERS"],
+        optional: &["CPU", "MEMORY", "GPU", "VERSION", "RTT"],
+    };
+    layout.table(&headings, &sites.into_iter().map(row).collect::<Vec<_>>(), &narrow)
 }
 
 fn milli(cpu: u64) -> String {

@@ -1,5 +1,6 @@
 //! Prints results to standard output as text or JSON, and remarks and progress to standard error.
 
+pub mod layout;
 pub mod table;
 
 use std::io::{IsTerminal, Write};
@@ -8,6 +9,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 
 use super::error::CliError;
+use layout::Layout;
 
 /// How a command shows its answer.
 #[derive(Clone, Copy, Debug)]
@@ -17,6 +19,20 @@ pub struct Out {
 }
 
 impl Out {
+    /// Whether the answer is text on a terminal, and so is not parsed by a script.
+    pub fn is_terminal(self) -> bool {
+        !self.json && std::io::stdout().is_terminal()
+    }
+
+    /// The layout for a command that has the flag `--wide`.
+    pub fn layout(self, wide: bool) -> Layout {
+        match (self.is_terminal(), wide) {
+            (false, _) => Layout::Piped,
+            (true, false) => Layout::Narrow,
+            (true, true) => Layout::Wide,
+        }
+    }
+
     /// The answer: JSON as it is, or the text that `table` makes of it.
     pub fn show<T: Serialize>(self, answer: &T, table: impl FnOnce(&T) -> String) -> Result<(), CliError> {
         if self.json { self.json(answer) } else { self.text(&table(answer)) }

@@ -26,6 +26,9 @@ use crate::storage::{genesis, key};
 /// The clock's programs answer at once.
 const PROGRAM_WAIT: Duration = Duration::from_secs(5);
 
+/// The name of the check of the genesis, which warns if this site is not a founder.
+pub const GENESIS: &str = "genesis";
+
 /// Runs all checks of this module.
 pub async fn checks(config: &Config) -> Vec<CheckResult> {
     let site = key::read(&config.key).map(|key| SiteId::from(key.verifying_key()));
@@ -46,11 +49,11 @@ pub async fn checks(config: &Config) -> Vec<CheckResult> {
 
 fn check_genesis(config: &Config, site: Option<SiteId>) -> CheckResult {
     match genesis::load(&config.genesis) {
-        Err(bad) => CheckResult::new("genesis", false, chain(&bad), bad.remedy()),
+        Err(bad) => CheckResult::new(GENESIS, false, chain(&bad), bad.remedy()),
         Ok(genesis) => {
             let mesh = format!("mesh {} ({})", genesis.mesh().short(), genesis.body.name);
             let founder = site.is_some_and(|site| genesis.body.members.iter().any(|member| member.site == site));
-            let mut check = CheckResult::new("genesis", true, mesh.clone(), "");
+            let mut check = CheckResult::new(GENESIS, true, mesh.clone(), "");
             if !founder {
                 check.verdict = Verdict::Warn;
                 check.found = format!("{mesh}; this site is not among the founders");

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use godwit_deadline::scaled;
+use godwit_protocol::record::membership::Role;
 use tokio::time::{Instant, sleep};
 
 use crate::api::view::{ProposalState, ProposalView, Propose, ProposedChange, StatusView};
@@ -55,7 +56,7 @@ pub async fn settled(
     wait: Duration,
     out: Out,
 ) -> Result<ProposalView, CliError> {
-    let (bar, deadline) = (out.progress(&proposal.what), Instant::now() + wait);
+    let (bar, deadline) = (out.progress(without_count(&proposal.what)), Instant::now() + wait);
     let mut explain_at = Some(Instant::now() + scaled(ANSWER_WAIT) * 4);
     while proposal.state == ProposalState::Pending && Instant::now() < deadline {
         sleep(Duration::from_millis(100)).await;
@@ -136,8 +137,18 @@ pub async fn promote(api: &ApiClient, out: Out) -> Result<(), CliError> {
         }
         outcomes.push(outcome);
     }
-    out.show(&outcomes, |outcomes| match outcomes.as_slice() {
-        [] => "the mesh has enough validators\n".to_owned(),
-        _ => outcomes.iter().map(state_text).collect(),
-    })
+    if out.json || outcomes.is_empty() {
+        return out.show(&outcomes, |_| "the mesh has enough validators\n".to_owned());
+    }
+    for outcome in outcomes {
+        out.text(&state_text(&ProposalView { what: without_count(&outcome.what).to_owned(), ..outcome }))?;
+    }
+    let members = super::members(api).await?;
+    let validators = members.members.iter().filter(|member| member.role == Role::Validator).count();
+    out.text(&format!("the mesh has {validators} validator(s), of which {} must agree\n", members.approvals_needed))
+}
+
+/// A proposal's description without the resulting number of validators, which holds only if no other change commits first.
+fn without_count(what: &str) -> &str {
+    what.rsplit_once("; then ").map_or(what, |(change, _)| change)
 }

@@ -27,7 +27,7 @@ use crate::cli::output::table::{cores, table};
 use crate::error::chain;
 
 /// How long a container may take to listen, and to answer one request.
-const PATIENCE: Duration = Duration::from_secs(300);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Requests are repeated for at least this long, because the kernel enforces a CPU limit over periods of 100 ms.
 const LEAST_DURATION: Duration = Duration::from_secs(1);
@@ -268,7 +268,7 @@ async fn run_one(
     let (address, begun) = (SocketAddr::new(container.address.0.into(), args.port), Instant::now());
     let current = async || api.get::<ContainerView>(&["v1", "containers", &container.container.to_string()], &[]).await;
     while !matches!(timeout(Duration::from_secs(1), TcpStream::connect(address)).await, Ok(Ok(_))) {
-        if begun.elapsed() > scaled(PATIENCE)
+        if begun.elapsed() > scaled(RESPONSE_TIMEOUT)
             || matches!(current().await?.state, ContainerState::Stopped | ContainerState::Failed)
         {
             return Err(failed(format!("the container did not listen on port {}", args.port)));
@@ -276,7 +276,7 @@ async fn run_one(
         sleep(Duration::from_millis(50)).await;
     }
     let (start, mut delays) = (millis(begun.elapsed()), Vec::new());
-    let http = reqwest::Client::builder().tls_certs_only([]).no_proxy().timeout(scaled(PATIENCE)).build();
+    let http = reqwest::Client::builder().tls_certs_only([]).no_proxy().timeout(scaled(RESPONSE_TIMEOUT)).build();
     let http = http.map_err(|error| failed(chain(&error)))?;
     for Request { name, method, path, body } in &args.requests {
         let once = async || {

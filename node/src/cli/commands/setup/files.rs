@@ -9,6 +9,7 @@ use super::{SiteArgs, service};
 use crate::cli::commands::init::{self, InitArgs, quoted};
 use crate::cli::error::CliError;
 use crate::cli::output::Out;
+use crate::cli::settings::SettingArgs;
 use crate::config::{Config, DEFAULT_FILE, example};
 use crate::runtime::engine::kubernetes::containerd;
 use crate::storage::{key, operator};
@@ -41,7 +42,9 @@ impl SiteFiles {
     /// Creates the configuration, or changes those settings of an existing one that the arguments give.
     pub fn configure(args: &SiteArgs, file: Option<&Path>, out: Out) -> Result<Self, CliError> {
         let file = init::absolute(file.unwrap_or(Path::new(DEFAULT_FILE)))?;
-        let before = file.exists().then(|| Config::load(Some(&file), [], &[])).transpose()?;
+        // Without a default route, a configuration that lacks an address loads only with the flag.
+        let address = SettingArgs { address: args.address.map(|address| address.to_string()), ..Default::default() };
+        let before = file.exists().then(|| Config::load(Some(&file), [], &address.settings())).transpose()?;
         let mut settings: Vec<(&str, String)> = init::given(&args.as_init(None), &file)?;
         if before.is_some() {
             settings.retain(|(key, _)| ["address", "network", "listen"].contains(key));

@@ -4,16 +4,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
-use godwit_protocol::Millis;
 use godwit_protocol::protection::VALIDATORS_MIN;
 use godwit_protocol::record::membership::{Change, Role};
+use godwit_protocol::{Millis, SiteId};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
-use super::{POLL, service};
-use crate::api::view::{ContainerState, ContainerView, Drain, Draining, ProposalState, ProposedChange, StatusView};
+use super::service;
+use crate::api::view::{ContainerState, ContainerView, ProposalState, ProposalView, ProposedChange, StatusView};
 use crate::cli::client::ApiClient;
+use crate::cli::commands::drain::{DrainProgress, POLL, Remaining, copies_at, request};
 use crate::cli::commands::member::proposals;
-use crate::cli::commands::migrate::copies_at;
 use crate::cli::error::CliError;
 use crate::cli::input;
 use crate::cli::output::Out;
@@ -27,7 +28,8 @@ Examples:
   godwit leave
   godwit leave --timeout 1h
 
-Run it on the site itself. It keeps the keys and the ledger; `godwit teardown` then undoes the changes to the host.")]
+Run it on the site itself. It keeps the keys and the ledger; `godwit teardown` then undoes the changes to the host.
+Ctrl-C keeps the site in the mesh, and ends the drain that this command began.")]
 pub struct LeaveArgs {
     /// How long to wait for the containers to move, and then for the validators' approval
     #[arg(long, default_value = "10m", value_name = "TIME", value_parser = input::span)]
@@ -54,18 +56,86 @@ pub async fn leave(args: &LeaveArgs, file: Option<&Path>, out: Out) -> Result<()
         return Err(stays(format!("protected containers need {VALIDATORS_MIN} validators"), remedy));
     }
     if status.role.is_some() {
-        drain(&api, wait, out).await?;
-        hand_copies_over(&api, wait, out).await?;
-        let removal = ProposedChange::Membership(Change::Remove(status.site));
-        let proposal = proposals::settled(&api, proposals::propose(&api, removal, false).await?, wait, out).await?;
-        if proposal.state != ProposalState::Committed {
-            let reason = proposals::state_text(&proposal).trim_end().to_owned();
-            return Err(stays(reason, "run `godwit leave` again, or `godwit drain --off` to stay"));
+        let mut interrupt = Interrupt::listen()?;
+        let left = async {
+            drain(&api, wait, &mut interrupt, out).await?;
+            hand_copies_over(&api, wait, &mut interrupt, out).await?;
+            remove(&api, status.site, wait, &mut interrupt, out).await
         }
+        .await;
+        if left.is_err() && interrupt.has_cancelled && !status.draining {
+            request(&api, None, false).await?;
+            out.remark("the site accepts containers again");
+        }
+        left?;
     }
     service::stop(file.unwrap_or(Path::new(DEFAULT_FILE)), &config).await?;
     drop(std::fs::remove_file(config.data_dir.join(DRAINED)));
     out.done(&format!("this site has left the mesh {}, and has stopped", status.mesh_name))
+}
+
+/// SIGINT and SIGTERM. They end only waits, so that no request overtakes the one that undoes it.
+struct Interrupt {
+    sigint: Signal,
+    sigterm: Signal,
+    /// Whether a signal has cancelled the departure.
+    has_cancelled: bool,
+}
+
+impl Interrupt {
+    fn listen() -> Result<Self, CliError> {
+        let listen =
+            |kind| signal(kind).map_err(|source| CliError::Io { what: "listen for signals".to_owned(), source });
+        Ok(Self {
+            sigint: listen(SignalKind::interrupt())?,
+            sigterm: listen(SignalKind::terminate())?,
+            has_cancelled: false,
+        })
+    }
+
+    /// Awaits a future. Fails if a signal has come, or comes meanwhile.
+    async fn or<T>(&mut self, wait: impl Future<Output = T>) -> Result<T, CliError> {
+        tokio::select! {
+            biased;
+            _ = self.sigint.recv() => {}
+            _ = self.sigterm.recv() => {}
+            value = wait => return Ok(value),
+        }
+        self.has_cancelled = true;
+        Err(stays("interrupted".to_owned(), "run `godwit leave` again to go on"))
+    }
+}
+
+/// Proposes this site's removal, and waits until it commits. An interrupt withdraws the proposal, which could otherwise remove
+/// the site after it has taken containers again.
+async fn remove(
+    api: &ApiClient,
+    site: SiteId,
+    wait: Duration,
+    interrupt: &mut Interrupt,
+    out: Out,
+) -> Result<(), CliError> {
+    interrupt.or(std::future::ready(())).await?;
+    let proposed = proposals::propose(api, ProposedChange::Membership(Change::Remove(site)), false).await?;
+    let proposal = match interrupt.or(proposals::settled(api, proposed.clone(), wait, out)).await {
+        Ok(settled) => settled?,
+        Err(interrupted) => {
+            let id = proposed.proposal.to_string();
+            match api.post::<_, ProposalView>(&["v1", "proposals", &id, "reject"], &()).await {
+                Ok(withdrawn) if withdrawn.state != ProposalState::Committed => return Err(interrupted),
+                // The proposal has ended meanwhile, or may still commit: the drain must last.
+                _ => {
+                    interrupt.has_cancelled = false;
+                    proposals::settled(api, proposed, POLL, out).await?
+                }
+            }
+        }
+    };
+    if proposal.state != ProposalState::Committed {
+        let reason = proposals::state_text(&proposal).trim_end().to_owned();
+        return Err(stays(reason, "run `godwit leave` again, or `godwit drain --off` to stay"));
+    }
+    Ok(())
 }
 
 fn stays(reason: String, remedy: &str) -> CliError {
@@ -77,33 +147,37 @@ async fn containers(api: &ApiClient) -> Result<Vec<ContainerView>, CliError> {
 }
 
 /// Waits until no container depends on a checkpoint at this site.
-async fn hand_copies_over(api: &ApiClient, wait: Duration, out: Out) -> Result<(), CliError> {
-    let (bar, begun) = (out.progress("copies"), Instant::now());
+async fn hand_copies_over(
+    api: &ApiClient,
+    wait: Duration,
+    interrupt: &mut Interrupt,
+    out: Out,
+) -> Result<(), CliError> {
+    let (mut progress, begun) = (DrainProgress::new(out), Instant::now());
     loop {
-        let names = copies_at(api, None).await?.join(", ");
+        let names = copies_at(api, None).await?;
         if names.is_empty() {
-            bar.finish_and_clear();
             return Ok(());
         }
         if begun.elapsed() > wait {
             let remedy = "make room for them at another site, or run `godwit update NAME --on-site-loss wait`";
-            return Err(stays(format!("it has the only checkpoints of {names}"), remedy));
+            return Err(stays(format!("it has the only checkpoints of {}", names.join(", ")), remedy));
         }
-        bar.set_message(format!("waiting for another standby of {names}"));
-        sleep(POLL * 5).await;
+        progress.copies(&names);
+        interrupt.or(sleep(POLL)).await?;
     }
 }
 
-async fn drain(api: &ApiClient, wait: Duration, out: Out) -> Result<(), CliError> {
-    let (bar, begun) = (out.progress("drain"), Instant::now());
+async fn drain(api: &ApiClient, wait: Duration, interrupt: &mut Interrupt, out: Out) -> Result<(), CliError> {
+    let (mut progress, begun) = (DrainProgress::new(out), Instant::now());
     for round in 0.. {
         // A request to drain also shortens the wait after futile offers.
-        let Draining { containers, .. } = api.post(&["v1", "drain"], &Drain { on: true }).await?;
-        if containers.is_empty() {
+        let draining = request(api, None, true).await?;
+        if draining.containers.is_empty() {
             break;
         }
-        let mut left = self::containers(api).await?;
-        left.retain(|one| containers.contains(&one.container));
+        let remaining = Remaining::of(api, &draining).await?;
+        let left = &remaining.containers;
         let names = left.iter().map(|one| one.name.as_str()).collect::<Vec<_>>().join(", ");
         let is_stopped =
             |one: &ContainerView| one.local && matches!(one.state, ContainerState::Stopped | ContainerState::Failed);
@@ -115,9 +189,8 @@ async fn drain(api: &ApiClient, wait: Duration, out: Out) -> Result<(), CliError
             let remedy = "`godwit offers` says why; `godwit drain --off` ends the drain";
             return Err(stays(format!("no other site has taken {names}"), remedy));
         }
-        bar.set_message(format!("drain: waiting for {names}"));
-        sleep(POLL * 5).await;
+        progress.containers(&remaining);
+        interrupt.or(sleep(POLL)).await?;
     }
-    bar.finish_and_clear();
     Ok(())
 }

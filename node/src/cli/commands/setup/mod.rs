@@ -114,6 +114,8 @@ async fn check_machine(config: &Config, runs_containers: bool, fix: bool, out: O
         }
     }
     let mut found = doctor::site::checks(config).await;
+    // A site that joins is never a founder. `admitted` checks its membership in the ledger instead.
+    found.retain(|check| check.name != doctor::site::GENESIS || check.verdict == Verdict::Fail);
     if runs_containers {
         found.extend(doctor::engine::engine_checks(config).await);
     }

@@ -1,0 +1,300 @@
+//! `godwit drain`: empties a site, and reports the containers that remain. `godwit leave` shares the reports.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use clap::Args;
+use godwit_protocol::{Millis, OfferId, SiteId};
+use indicatif::{ProgressBar, ProgressFinish};
+use tokio::time::{Instant, sleep};
+
+use super::containers;
+use super::migrate::{offers_table, stayed};
+use crate::api::view::{
+    ContainerState, ContainerView, Drain, Draining, OfferState, OfferView, ProtectionView, SiteView, StatusView,
+};
+use crate::cli::client::ApiClient;
+use crate::cli::error::CliError;
+use crate::cli::input;
+use crate::cli::output::Out;
+use crate::cli::output::table::short;
+
+/// The interval at which a draining site is polled.
+pub(super) const POLL: Duration = Duration::from_secs(1);
+
+/// Arguments of `godwit drain`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  godwit drain
+  godwit drain faro --wait --timeout 30m
+  godwit drain --off
+
+On a terminal the command waits until each container has moved or its offer has failed. With a pipe or `--json` it
+returns at once. Only with `--wait` does the exit code say whether the site is empty. The drain lasts until `--off`,
+also after Ctrl-C. A container that is still here loses its memory if the machine reboots.")]
+pub struct DrainArgs {
+    /// Site name, id or unique id prefix [default: this site]
+    pub site: Option<String>,
+    /// Stop draining and accept containers again
+    #[arg(long)]
+    pub off: bool,
+    /// Wait until nothing runs at the site and no container needs its checkpoints; fail after the timeout
+    #[arg(long, short, conflicts_with_all = ["off", "no_wait"])]
+    pub wait: bool,
+    /// Return at once, also on a terminal
+    #[arg(long)]
+    pub no_wait: bool,
+    /// How long to wait
+    #[arg(long, default_value = "10m", value_name = "TIME", value_parser = input::span)]
+    pub timeout: Millis,
+}
+
+/// `godwit drain`.
+pub async fn drain(api: &ApiClient, args: &DrainArgs, out: Out) -> Result<(), CliError> {
+    let site = args.site.as_deref();
+    let mut draining = request(api, site, !args.off).await?;
+    if args.off {
+        return out.show(&draining, |_| "the site accepts containers again\n".to_owned());
+    }
+    let remaining = if args.wait || out.is_terminal() && !args.no_wait {
+        follow(api, args, &mut draining, out).await?
+    } else {
+        Remaining::of(api, &draining).await?
+    };
+    let copies = copies_at(api, site).await;
+    let copies = if args.wait { copies? } else { copies.unwrap_or_default() };
+    if !copies.is_empty() {
+        out.remark(&format!("keep the site on: it still has the only checkpoint of {}", copies.join(", ")));
+    }
+    out.show(&draining, |_| remaining.text())?;
+    stayed(&remaining.offers).iter().for_each(|stayed| out.remark(stayed));
+    if args.wait && !(remaining.is_done() && copies.is_empty()) {
+        return Err(CliError::Verdict("the site is not empty yet; it keeps draining".to_owned()));
+    }
+    Ok(())
+}
+
+/// Begins or ends the drain of a site, which is this one by default.
+pub(super) async fn request(api: &ApiClient, site: Option<&str>, on: bool) -> Result<Draining, CliError> {
+    Ok(match site {
+        Some(site) => api.post(&["v1", "sites", site, "drain"], &Drain { on }).await?,
+        None => api.post(&["v1", "drain"], &Drain { on }).await?,
+    })
+}
+
+/// Waits for the end of a drain or the timeout, and updates `draining`. Without `--wait`, failed offers also end the wait.
+async fn follow(api: &ApiClient, args: &DrainArgs, draining: &mut Draining, out: Out) -> Result<Remaining, CliError> {
+    let (site, begun) = (args.site.as_deref(), Instant::now());
+    let (id, mut progress) = (site_id(api, site).await?, DrainProgress::new(out));
+    let mut remaining = Remaining::of(api, draining).await?;
+    let earlier: Vec<_> = remaining.failed().map(|offer| offer.offer).collect();
+    while begun.elapsed() < Duration::from_millis(args.timeout.0) {
+        if !args.wait && remaining.is_settled(&earlier) {
+            break;
+        }
+        if remaining.is_done() {
+            match copies_at(api, site).await?.as_slice() {
+                [] => break,
+                names => progress.copies(names),
+            }
+            sleep(POLL).await;
+            continue;
+        }
+        progress.containers(&remaining);
+        sleep(POLL).await;
+        remaining = Remaining::read(api, |container| Some(container.owner) == id).await?;
+        draining.containers = remaining.containers.iter().map(|one| one.container).collect();
+        // Only the answer to a request lists containers that arrive or are in post-copy. It is not polled before the wait may
+        // end, because a request would undo another operator's `--off`.
+        if remaining.is_done() {
+            *draining = request(api, site, true).await?;
+            remaining = Remaining::of(api, draining).await?;
+        }
+    }
+    Ok(remaining)
+}
+
+async fn site_id(api: &ApiClient, site: Option<&str>) -> Result<Option<SiteId>, CliError> {
+    let Some(text) = site else { return Ok(Some(api.get::<StatusView>(&["v1", "status"], &[]).await?.site)) };
+    let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
+    let by_id = || sites.iter().find(|one| one.site.to_string().starts_with(text));
+    Ok(sites.iter().find(|one| one.name == text).or_else(by_id).map(|one| one.site))
+}
+
+/// The names of the containers that depend on a checkpoint at a site, which is this one by default.
+pub(super) async fn copies_at(api: &ApiClient, site: Option<&str>) -> Result<Vec<String>, CliError> {
+    let site = site_id(api, site).await?;
+    let is_there = |its: &ProtectionView| site.is_some() && its.copy_site == site;
+    let mut containers: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await?;
+    containers.retain(|one| one.protection.as_ref().is_some_and(|its| its.protected && is_there(its)));
+    Ok(containers.into_iter().map(|one| one.name).collect())
+}
+
+/// The containers that remain at a draining site.
+#[derive(Default)]
+pub(super) struct Remaining {
+    pub containers: Vec<ContainerView>,
+    /// The last offer of each container, unless that offer brought it here.
+    offers: Vec<OfferView>,
+}
+
+impl Remaining {
+    /// Takes the mesh's offers, the newest first.
+    fn new(containers: Vec<ContainerView>, mut offers: Vec<OfferView>) -> Self {
+        let mut unseen: BTreeSet<_> = containers.iter().map(|container| container.container).collect();
+        offers.retain(|offer| unseen.remove(&offer.container) && offer.state != OfferState::Done);
+        Self { containers, offers }
+    }
+
+    /// Reads the containers that the answer to a drain names.
+    pub async fn of(api: &ApiClient, draining: &Draining) -> Result<Self, CliError> {
+        if draining.containers.is_empty() {
+            return Ok(Self::default());
+        }
+        Self::read(api, |one| draining.containers.contains(&one.container)).await
+    }
+
+    async fn read(api: &ApiClient, remains: impl Fn(&ContainerView) -> bool) -> Result<Self, CliError> {
+        let mut containers: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await?;
+        containers.retain(remains);
+        Ok(Self::new(containers, api.get(&["v1", "offers"], &[]).await?))
+    }
+
+    /// The containers that have yet to move. A stopped container has no memory to lose and stays, unless it stopped during
+    /// post-copy: then only its source has its complete state.
+    fn pending(&self) -> impl Iterator<Item = &ContainerView> {
+        self.containers.iter().filter(|one| {
+            !matches!(one.state, ContainerState::Stopped | ContainerState::Failed)
+                || self
+                    .offers
+                    .iter()
+                    .any(|offer| offer.container == one.container && offer.state == OfferState::Received)
+        })
+    }
+
+    fn failed(&self) -> impl Iterator<Item = &OfferView> {
+        self.offers.iter().filter(|offer| offer.state == OfferState::Ended)
+    }
+
+    fn is_done(&self) -> bool {
+        self.pending().next().is_none()
+    }
+
+    /// Whether each pending container has a failed offer, not counting the `earlier` ones.
+    fn is_settled(&self, earlier: &[OfferId]) -> bool {
+        self.pending()
+            .all(|one| self.failed().any(|offer| offer.container == one.container && !earlier.contains(&offer.offer)))
+    }
+
+    fn text(&self) -> String {
+        const DONE: &str = "draining: nothing runs here any more, and the site accepts nothing";
+        if self.containers.is_empty() {
+            return format!("{DONE}\n");
+        }
+        if self.is_done() {
+            return format!("{DONE}; still here: {}\n", with_states(self.containers.iter()));
+        }
+        let text = format!("draining: not done yet: {}\n", with_states(self.pending()));
+        if self.offers.is_empty() { text } else { format!("{text}\n{}", offers_table(&self.offers)) }
+    }
+}
+
+fn with_states<'a>(list: impl Iterator<Item = &'a ContainerView>) -> String {
+    list.map(|one| format!("{} ({})", one.name, containers::state(one.state))).collect::<Vec<_>>().join(", ")
+}
+
+/// Reports on standard error what a drain waits for, and why. Each remark is printed once, also without a terminal.
+pub(super) struct DrainProgress {
+    out: Out,
+    bar: ProgressBar,
+    printed: BTreeSet<String>,
+}
+
+impl DrainProgress {
+    pub fn new(out: Out) -> Self {
+        Self { out, bar: out.progress("drain").with_finish(ProgressFinish::AndClear), printed: BTreeSet::new() }
+    }
+
+    /// Reports the containers that have yet to move, and their failed offers.
+    pub fn containers(&mut self, remaining: &Remaining) {
+        if !remaining.is_done() {
+            let names: Vec<_> = remaining.pending().map(|one| one.name.as_str()).collect();
+            self.waits_for(&format!("{} to move", names.join(", ")));
+        }
+        for offer in remaining.failed() {
+            let text = format!(
+                "{} has not moved: {}",
+                offer.container_name,
+                offer.ended.as_deref().unwrap_or("its offer ended")
+            );
+            self.remark(&text, &format!("; `godwit explain {}`", short(&offer.offer)));
+        }
+        stayed(&remaining.offers).iter().for_each(|remedy| self.remark(remedy, ""));
+    }
+
+    /// Reports the containers whose only checkpoint is at the site.
+    pub fn copies(&mut self, names: &[String]) {
+        self.waits_for(&format!("another standby of {}", names.join(", ")));
+    }
+
+    fn waits_for(&mut self, what: &str) {
+        let text = format!("waiting for {what}");
+        if self.bar.is_hidden() { self.remark(&text, "") } else { self.bar.set_message(text) }
+    }
+
+    /// Prints `text` and `hint`, unless `text` was printed before.
+    fn remark(&mut self, text: &str, hint: &str) {
+        if self.printed.insert(text.to_owned()) {
+            self.bar.suspend(|| self.out.remark(&format!("{text}{hint}").replace(char::is_control, " ")));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::fake;
+
+    fn offer(state: OfferState) -> OfferView {
+        OfferView { state, ..fake::offers().remove(0) }
+    }
+
+    fn cam(state: OfferState) -> Remaining {
+        Remaining::new(fake::containers()[..1].to_vec(), vec![offer(state)])
+    }
+
+    #[test]
+    fn a_drain_lists_the_remaining_containers_with_their_offers() {
+        let containers = fake::containers()[..2].to_vec();
+        let arrival = OfferView { container: containers[1].container, ..offer(OfferState::Done) };
+        let mut left = Remaining::new(containers, vec![offer(OfferState::Awarded), arrival, offer(OfferState::Ended)]);
+        let table = offers_table(&fake::offers());
+        assert_eq!(left.text(), format!("draining: not done yet: cam (running), redis (running)\n\n{table}"));
+        left.containers.iter_mut().for_each(|one| one.state = ContainerState::Stopped);
+        assert!(left.text().ends_with("accepts nothing; still here: cam (stopped), redis (stopped)\n"));
+        left.offers = vec![offer(OfferState::Received)];
+        assert!(left.text().contains("not done yet: cam (stopped)\n"), "its source has pages that it lacks");
+    }
+
+    #[test]
+    fn a_terminal_waits_until_each_container_has_moved_or_failed_anew() {
+        assert!(Remaining::default().is_settled(&[]));
+        assert!(!cam(OfferState::Awarded).is_settled(&[]));
+        assert!(cam(OfferState::Ended).is_settled(&[]));
+        assert!(!cam(OfferState::Ended).is_settled(&[offer(OfferState::Ended).offer]));
+    }
+
+    #[test]
+    fn a_wait_says_once_why_a_container_cannot_move() {
+        let mut progress = DrainProgress::new(Out { json: true });
+        for n in 0..2 {
+            let mut left = cam(OfferState::Ended);
+            left.offers[0].offer = OfferId([n; 32]);
+            progress.containers(&left);
+        }
+        let [why, remedy, wait] = <[String; 3]>::try_from(Vec::from_iter(progress.printed)).unwrap();
+        assert!(why.starts_with("cam has not moved") && remedy.contains("`memory_threshold`"), "{why} {remedy}");
+        assert_eq!(wait, "waiting for cam to move");
+    }
+}
