@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 
 use super::commands::{
-    abandon, apply, audit, backup, check, client, config, containers, deploy, doctor, drain, enroll, exec, export,
-    follow, genesis, host, init, load, log, login, member, mesh, migrate, placement, profile, proof, rebuild, reclaim,
-    run, setup, stats, status, tenants, users, volumes,
+    abandon, audit, check, client, config, containers, deploy, doctor, drain, exec, export, follow, genesis, host,
+    init, log, login, manage, member, mesh, migrate, placement, profile, proof, rebuild, reclaim, run, setup, status,
+    tenants, users,
 };
 use super::endpoint::Endpoint;
 use super::help::{CommandGroup, GLOBAL, Grouped};
@@ -15,17 +15,22 @@ use super::settings::SettingArgs;
 use crate::runtime::migration::helpers;
 
 /// The headings of `godwit --help` and of the command reference. A test checks that each visible command has one.
-pub const GROUPS: &[CommandGroup] = &[
-    ("First steps", "up invite join sites deploy ps logs exec migrate rm"),
-    ("Manage containers", "start stop update inspect stats apply down load volume checkpoint restore"),
-    ("Move and place containers", "check offers timeline explain availability profile client"),
-    ("Operate a site", "status health doctor events drain leave teardown"),
-    ("Manage the mesh", "member mesh upgrade clusters"),
-    ("Recover from a failure", "reclaim abandon rebuild"),
-    ("Control access", "login logout whoami user token tenant"),
-    ("Audit the ledger", "log audit prove verify export follow"),
-    ("Set up by hand", "init genesis config run completions man"),
-];
+pub fn groups() -> Vec<CommandGroup> {
+    let manage = manage::ManageCommand::augment_subcommands(clap::Command::default());
+    let manage = manage.get_subcommands().map(clap::Command::get_name).collect::<Vec<_>>().join(" ");
+    let groups = [
+        ("First steps", "up invite join sites deploy ps logs exec migrate rm"),
+        ("Manage containers", manage.as_str()),
+        ("Move and place containers", "check offers timeline explain availability profile client"),
+        ("Operate a site", "status health doctor events drain leave teardown"),
+        ("Manage the mesh", "member mesh upgrade clusters"),
+        ("Recover from a failure", "reclaim abandon rebuild"),
+        ("Control access", "login logout whoami user token tenant"),
+        ("Audit the ledger", "log audit prove verify export follow"),
+        ("Set up by hand", "init genesis config run completions man"),
+    ];
+    groups.map(|(heading, names)| (heading, names.to_owned())).into()
+}
 
 const EXAMPLES: &str = "\
 Create a mesh:
@@ -42,7 +47,7 @@ Run a container and migrate it:
 /// Godwit live-migrates containers between edge sites, without a central cloud.
 #[derive(Debug, Parser)]
 #[command(name = "godwit", version, after_help = EXAMPLES, disable_help_subcommand = true, max_term_width = 100)]
-#[command(grouped = GROUPS)]
+#[command(grouped = &groups())]
 pub struct Cli {
     /// The site's API: a socket path or a URL [default: the site of `godwit login`, or else the configured socket]
     #[arg(long, global = true, help_heading = GLOBAL, env = "GODWIT_API", value_name = "SOCKET|URL")]
@@ -61,7 +66,7 @@ pub struct Cli {
     pub command: Command,
 }
 
-/// The commands. Each visible one is also named in `GROUPS`.
+/// The commands. Each visible one is also named in `groups`.
 #[derive(Debug, Subcommand)]
 #[allow(missing_docs)] // fields are documented as the help that they become
 pub enum Command {
@@ -123,42 +128,21 @@ pub enum Command {
     /// List the Kubernetes clusters of the mesh with their summed capacity
     #[command(after_help = super::commands::clusters::EXAMPLES)]
     Clusters,
-    /// Load an image from a `docker save` archive or an OCI layout in a tar file
-    Load(load::LoadArgs),
     /// Run a container on this or another site, and register it in the mesh
     Deploy(Box<deploy::DeployArgs>),
-    /// Run the services of a Compose file, and change those that differ from it
-    Apply(apply::ApplyArgs),
-    /// Remove the containers of a Compose file
-    Down(apply::DownArgs),
-    /// List and delete named volumes
-    #[command(subcommand)]
-    Volume(volumes::VolumeCommand),
     /// Say whether a container can move now, and predict its downtime
     Check(check::CheckArgs),
-    /// Print a container's command, environment and options as JSON
-    Inspect(check::InspectArgs),
     /// List the containers of the mesh
     #[command(visible_alias = "list")]
     Ps(containers::PsArgs),
-    /// Change a container's clients, or its protection against the loss of its site
-    Update(enroll::UpdateArgs),
-    /// Start stopped containers
-    Start(containers::StartArgs),
-    /// Stop containers; they stay registered until `rm`
-    Stop(containers::StopArgs),
+    #[command(flatten)]
+    Manage(manage::ManageCommand),
     /// Remove containers from their engines and the mesh
     Rm(containers::RmArgs),
     /// Print the log of a container
     Logs(containers::LogsArgs),
-    /// Show the CPU and memory use of containers
-    Stats(stats::StatsArgs),
     /// Run a command in a container
     Exec(exec::ExecArgs),
-    /// Save a running container with its memory and files in an encrypted file
-    Checkpoint(backup::CheckpointArgs),
-    /// Bring a container back from a file of `checkpoint`, with a new id and address
-    Restore(backup::RestoreArgs),
     /// List open and recently ended offers
     #[command(after_help = migrate::OFFERS_EXAMPLES)]
     Offers,

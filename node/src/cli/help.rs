@@ -6,7 +6,7 @@ use clap::Command;
 pub const GLOBAL: &str = "Global options";
 
 /// A heading, and the names of the commands under it, separated by spaces.
-pub type CommandGroup = (&'static str, &'static str);
+pub type CommandGroup = (&'static str, String);
 
 /// Extends clap's builder, so that `#[command(grouped = ...)]` can be written.
 pub trait Grouped {
@@ -36,15 +36,15 @@ mod tests {
     use clap::CommandFactory;
 
     use super::*;
-    use crate::cli::args::{Cli, GROUPS};
+    use crate::cli::args::{Cli, groups};
 
     #[test]
     fn every_command_is_in_exactly_one_group() {
-        let root = Cli::command();
-        let mut listed: Vec<_> = GROUPS.iter().flat_map(|(_, names)| names.split(' ')).collect();
+        let (root, groups) = (Cli::command(), groups());
+        let mut listed: Vec<_> = groups.iter().flat_map(|(_, names)| names.split(' ')).collect();
         for name in root.get_subcommands().filter(|command| !command.is_hide_set()).map(Command::get_name) {
             let index = listed.iter().position(|other| *other == name);
-            listed.remove(index.unwrap_or_else(|| panic!("add `{name}` to GROUPS in cli/args.rs")));
+            listed.remove(index.unwrap_or_else(|| panic!("add `{name}` to groups in cli/args.rs")));
         }
         assert!(listed.is_empty(), "unknown, hidden or listed twice: {listed:?}");
     }

@@ -38,8 +38,8 @@ pub use error::CliError;
 use args::Command;
 use client::ApiClient;
 use commands::{
-    audit, containers, deploy, doctor, drain, enroll, export, follow, genesis, host, init, log, member, mesh, migrate,
-    proof, rebuild, reclaim, setup, status,
+    audit, containers, deploy, doctor, drain, export, follow, genesis, host, init, log, member, mesh, migrate, proof,
+    rebuild, reclaim, setup, status,
 };
 use output::Out;
 
@@ -142,23 +142,13 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Health => status::health(&api()?, out).await,
         Command::Clusters => commands::clusters::clusters(&api()?, out).await,
         Command::Sites(args) => status::sites(&api()?, &args, out).await,
-        Command::Load(args) => commands::load::load(&api()?, &args, out).await,
         Command::Deploy(args) => deploy::deploy(&api()?, *args, out).await,
-        Command::Apply(args) => commands::apply::apply(&api()?, &args, out).await,
-        Command::Down(args) => commands::apply::down(&api()?, &args, out).await,
-        Command::Volume(command) => commands::volumes::run(&api()?, command, out).await,
-        Command::Checkpoint(args) => commands::backup::checkpoint(&api()?, &args, out).await,
-        Command::Restore(args) => commands::backup::restore(&api()?, &args, out).await,
         Command::Abandon(args) => commands::abandon::abandon(&api()?, args, out).await,
         Command::Check(args) => commands::check::check(&api()?, &args, out).await,
-        Command::Inspect(args) => commands::check::inspect(&api()?, &args, out).await,
         Command::Ps(args) => containers::ps(&api()?, &args, out).await,
-        Command::Update(args) => enroll::update(&api()?, args, out).await,
-        Command::Start(args) => containers::start(&api()?, &args, out).await,
-        Command::Stop(args) => containers::stop(&api()?, &args, out).await,
+        Command::Manage(command) => commands::manage::run(&api()?, command, out).await,
         Command::Rm(args) => containers::remove(&api()?, &args, out).await,
         Command::Logs(args) => containers::logs(&api()?, &args, out).await,
-        Command::Stats(args) => commands::stats::stats(&api()?, &args, out).await,
         Command::Exec(args) => commands::exec::exec(&api()?, args, out).await,
         Command::Offers => migrate::offers(&api()?, out).await,
         Command::Migrate(args) => migrate::migrate(&api()?, args, out).await,

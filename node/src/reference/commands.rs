@@ -3,7 +3,7 @@
 use clap::{Arg, Command, CommandFactory};
 
 use super::{Page, link};
-use crate::cli::args::{Cli, GROUPS};
+use crate::cli::args::{Cli, groups};
 
 pub fn page() -> Page {
     let mut root = Cli::command();
@@ -13,7 +13,7 @@ pub fn page() -> Page {
         "`godwit COMMAND --help` prints the same text. Results go to standard output, progress and errors to standard\n\
          error. The exit code is 0 on success, 1 on failure and 2 on wrong usage.",
     );
-    for (heading, names) in GROUPS {
+    for (heading, names) in groups() {
         page.block(&format!("**{heading}**"));
         index(&mut page, names.split(' ').filter_map(|name| root.find_subcommand(name)), "godwit");
     }

@@ -1,4 +1,4 @@
-//! `godwit ps`, `start`, `stop`, `rm` and `logs`: list and manage deployed containers.
+//! `godwit ps`, `rm` and `logs`: list and remove containers, and read their logs.
 
 use clap::Args;
 use futures::StreamExt;
@@ -152,38 +152,6 @@ Examples:
   godwit start cam
 
 A container restarts from its entrypoint and keeps its files.")]
-pub struct StartArgs {
-    /// Container name, id or unique id prefix
-    #[arg(required = true, value_name = "CONTAINER")]
-    pub containers: Vec<String>,
-}
-
-/// `godwit start`.
-pub async fn start(api: &ApiClient, args: &StartArgs, out: Out) -> Result<(), CliError> {
-    for container in &args.containers {
-        api.act(Method::POST, &["v1", "containers", container, "start"], &[]).await?;
-        done(out, container, "started")?;
-    }
-    Ok(())
-}
-
-/// Arguments of `godwit stop`.
-#[derive(Args, Debug)]
-#[command(after_help = "Examples:\n  godwit stop cam")]
-pub struct StopArgs {
-    /// Container name, id or unique id prefix
-    #[arg(required = true, value_name = "CONTAINER")]
-    pub containers: Vec<String>,
-}
-
-/// `godwit stop`.
-pub async fn stop(api: &ApiClient, args: &StopArgs, out: Out) -> Result<(), CliError> {
-    for container in &args.containers {
-        api.act(Method::POST, &["v1", "containers", container, "stop"], &[]).await?;
-        done(out, container, "stopped")?;
-    }
-    Ok(())
-}
 
 /// Arguments of `godwit rm`.
 #[derive(Args, Debug)]
@@ -206,7 +174,7 @@ pub async fn remove(api: &ApiClient, args: &RmArgs, out: Out) -> Result<(), CliE
     Ok(())
 }
 
-fn done(out: Out, container: &str, what: &str) -> Result<(), CliError> {
+pub(super) fn done(out: Out, container: &str, what: &str) -> Result<(), CliError> {
     if out.json {
         return out.json_line(&serde_json::json!({ "container": container, "done": what }));
     }

@@ -22,6 +22,7 @@ pub mod init;
 pub mod load;
 pub mod log;
 pub mod login;
+pub mod manage;
 pub mod member;
 pub(super) mod mesh;
 pub mod migrate;

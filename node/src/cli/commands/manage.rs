@@ -1,0 +1,88 @@
+//! The commands under "Manage containers", and `godwit start` and `stop` among them.
+
+use clap::{Args, Subcommand};
+use reqwest::Method;
+
+use super::containers::done;
+use super::{apply, backup, check, enroll, load, stats, volumes};
+use crate::cli::client::ApiClient;
+use crate::cli::error::CliError;
+use crate::cli::output::Out;
+
+// The help lists the variants in this order.
+#[derive(Debug, Subcommand)]
+pub enum ManageCommand {
+    /// Start stopped containers
+    Start(StartArgs),
+    /// Stop containers; they stay registered until `rm`
+    Stop(StopArgs),
+    /// Change a container's clients, or its protection against the loss of its site
+    Update(enroll::UpdateArgs),
+    /// Print a container's command, environment and options as JSON
+    Inspect(check::InspectArgs),
+    /// Show the CPU and memory use of containers
+    Stats(stats::StatsArgs),
+    /// Run the services of a Compose file, and change those that differ from it
+    Apply(apply::ApplyArgs),
+    /// Remove the containers of a Compose file
+    Down(apply::DownArgs),
+    /// Load an image from a `docker save` archive or an OCI layout in a tar file
+    Load(load::LoadArgs),
+    /// List and delete named volumes
+    #[command(subcommand)]
+    Volume(volumes::VolumeCommand),
+    /// Save a running container with its memory and files in an encrypted file
+    Checkpoint(backup::CheckpointArgs),
+    /// Bring a container back from a file of `checkpoint`, with a new id and address
+    Restore(backup::RestoreArgs),
+}
+
+/// Runs one of these commands.
+pub async fn run(api: &ApiClient, command: ManageCommand, out: Out) -> Result<(), CliError> {
+    match command {
+        ManageCommand::Start(args) => start(api, &args, out).await,
+        ManageCommand::Stop(args) => stop(api, &args, out).await,
+        ManageCommand::Update(args) => enroll::update(api, args, out).await,
+        ManageCommand::Inspect(args) => check::inspect(api, &args, out).await,
+        ManageCommand::Stats(args) => stats::stats(api, &args, out).await,
+        ManageCommand::Apply(args) => apply::apply(api, &args, out).await,
+        ManageCommand::Down(args) => apply::down(api, &args, out).await,
+        ManageCommand::Load(args) => load::load(api, &args, out).await,
+        ManageCommand::Volume(command) => volumes::run(api, command, out).await,
+        ManageCommand::Checkpoint(args) => backup::checkpoint(api, &args, out).await,
+        ManageCommand::Restore(args) => backup::restore(api, &args, out).await,
+    }
+}
+
+pub struct StartArgs {
+    /// Container name, id or unique id prefix
+    #[arg(required = true, value_name = "CONTAINER")]
+    pub containers: Vec<String>,
+}
+
+/// `godwit start`.
+async fn start(api: &ApiClient, args: &StartArgs, out: Out) -> Result<(), CliError> {
+    for container in &args.containers {
+        api.act(Method::POST, &["v1", "containers", container, "start"], &[]).await?;
+        done(out, container, "started")?;
+    }
+    Ok(())
+}
+
+/// Arguments of `godwit stop`.
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:\n  godwit stop cam")]
+pub struct StopArgs {
+    /// Container name, id or unique id prefix
+    #[arg(required = true, value_name = "CONTAINER")]
+    pub containers: Vec<String>,
+}
+
+/// `godwit stop`.
+async fn stop(api: &ApiClient, args: &StopArgs, out: Out) -> Result<(), CliError> {
+    for container in &args.containers {
+        api.act(Method::POST, &["v1", "containers", container, "stop"], &[]).await?;
+        done(out, container, "stopped")?;
+    }
+    Ok(())
+}
