@@ -52,7 +52,7 @@ if [[ -z $from ]]; then
   if [[ -s $record ]]; then
     from=$(tail -n 1 "$record" | sed -n 's/.*"next":\([0-9]*\).*/\1/p')
   fi
-  # The totals in docs/testing/simulator.md cover the seeds before this one.
+  # The seeds before this one have been run.
   from=${from:-1112423}
 fi
 

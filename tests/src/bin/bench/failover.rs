@@ -38,13 +38,13 @@ pub fn run(args: &FailoverArgs) -> Result<()> {
     let mesh = Mesh::in_lab(4, &["--rate", "1gbit"], &Settings::for_bench())?;
     let load = Load { shared_mb: 0, dirty_mb_s: 5, ..Load::new(NAME, 256) }.with("--on-site-loss", "resume");
     let (container, workload) = mesh.deploy(mesh.node(1), mesh.node(1), &load)?;
-    println!("| | median | worst | aim |\n| --- | --- | --- | --- |");
+    println!("| | median | worst |\n| --- | --- | --- |");
     checkpoints(&mesh, mesh.node(1), &workload)?;
 
     // The first takeover is of a container that has never moved.
     let (owner, outage, loss) = take_over(&mesh, mesh.node(1), &container.address, WRITING)?;
-    for (what, value, aim) in [(OUTAGE, outage, 10), (LOSS, loss, 6)] {
-        println!("| {what}, of a container that has never moved | {value:.1} s | | {aim} s |");
+    for (what, value) in [(OUTAGE, outage), (LOSS, loss)] {
+        println!("| {what}, of a container that has never moved | {value:.1} s | |");
     }
 
     // Not the former owner, which may still be setting its copy aside.
@@ -52,7 +52,7 @@ pub fn run(args: &FailoverArgs) -> Result<()> {
     let workload = Workload::at(owner.site(), &container.address)?;
     workload.reset()?;
     mesh.moves(NAME, &owner.name, &next.name)?;
-    println!("| downtime of a handoff of the same container | {:.0} ms | | |", workload.gaps()?.max_gap_ms);
+    println!("| downtime of a handoff of the same container | {:.0} ms | |", workload.gaps()?.max_gap_ms);
 
     let (mut outages, mut losses) = (Vec::new(), Vec::new());
     for run in 0..args.runs {
@@ -63,9 +63,9 @@ pub fn run(args: &FailoverArgs) -> Result<()> {
         losses.push(loss);
         next = standby;
     }
-    for (what, values, aim) in [(OUTAGE, outages, 10), (LOSS, losses, 6)] {
+    for (what, values) in [(OUTAGE, outages), (LOSS, losses)] {
         let Figures { p50, p99, n } = Figures::of(values);
-        println!("| {what} (n = {n}) | {p50:.1} s | {p99:.1} s | {aim} s |");
+        println!("| {what} (n = {n}) | {p50:.1} s | {p99:.1} s |");
     }
     Ok(())
 }
@@ -104,9 +104,9 @@ fn checkpoints(mesh: &Mesh, owner: &Node, workload: &Workload) -> Result<()> {
     let after = sample()?;
     let [count, frozen, sent, written, blocks] = std::array::from_fn(|at| after[at] - before[at]);
     let longest = workload.gaps()?.max_gap_ms;
-    println!("| freeze of a checkpoint (mean of {count}) | {:.0} ms | {longest:.0} ms | a handoff's |", frozen / count);
-    println!("| bytes sent for each byte written | {:.2} | | 1.2 |", sent / written);
-    println!("| blocks in the ledger meanwhile | {blocks} | | 0 |");
+    println!("| freeze of a checkpoint (mean of {count}) | {:.0} ms | {longest:.0} ms |", frozen / count);
+    println!("| bytes sent for each byte written | {:.2} | |", sent / written);
+    println!("| blocks in the ledger meanwhile | {blocks} | |");
     Ok(())
 }
 

@@ -1,25 +1,25 @@
-//! The Markdown tables of a drive's results, beside the aims.
+//! The Markdown tables of a drive's results.
 
 use super::Results;
 use super::client::Pair;
 use super::handovers::{Drive, HandoverFigures};
 use crate::report::Figures;
 
-/// A row's title, its aim, and its figure for one drive.
-type Row = (&'static str, &'static str, fn(&Drive) -> String);
+/// A row's title, and its figure for one drive.
+type Row = (&'static str, fn(&Drive) -> String);
 
 const ROWS: [Row; 9] = [
-    ("handovers", "", |drive| drive.handovers.len().to_string()),
-    ("connections broken", "0", |drive| drive.connections_broken.to_string()),
-    ("requests lost", "0", |drive| format!("{} ({} answered)", drive.requests_lost, drive.requests)),
-    ("time with the container at the serving site", "95 %", |drive| format!("{:.1} %", drive.local_share * 100.0)),
-    ("radio gap, median", "", |drive| median(drive, |one| one.gap_ms)),
-    ("downtime, median", "", |drive| median(drive, |one| one.downtime_ms)),
-    ("longest wait at a handover, median", "", |drive| median(drive, |one| one.longest_wait_ms)),
-    ("that wait beyond the larger of gap and downtime, median", "25 ms", |drive| {
+    ("handovers", |drive| drive.handovers.len().to_string()),
+    ("connections broken", |drive| drive.connections_broken.to_string()),
+    ("requests lost", |drive| format!("{} ({} answered)", drive.requests_lost, drive.requests)),
+    ("time with the container at the serving site", |drive| format!("{:.1} %", drive.local_share * 100.0)),
+    ("radio gap, median", |drive| median(drive, |one| one.gap_ms)),
+    ("downtime, median", |drive| median(drive, |one| one.downtime_ms)),
+    ("longest wait at a handover, median", |drive| median(drive, |one| one.longest_wait_ms)),
+    ("that wait beyond the larger of gap and downtime, median", |drive| {
         median(drive, |one| one.longest_wait_ms - one.gap_ms.max(one.downtime_ms))
     }),
-    ("from attaching to being served locally, median", "300 ms", |drive| {
+    ("from attaching to being served locally, median", |drive| {
         median(drive, |one| one.until_local_ms.unwrap_or(f64::INFINITY))
     }),
 ];
@@ -28,29 +28,29 @@ pub fn render(results: &Results) -> String {
     let mut text = String::new();
     if !results.drives.is_empty() {
         let cells = |cell: fn(&Drive) -> String| results.drives.iter().map(cell).collect::<Vec<_>>().join(" | ");
-        text += &format!("| | aim | {} |\n", cells(|drive| drive.mobility.to_owned()));
-        text += &format!("| --- | --- | {} |\n", cells(|_| "---".to_owned()));
-        for (title, aim, cell) in ROWS {
-            text += &format!("| {title} | {aim} | {} |\n", cells(cell));
+        text += &format!("| | {} |\n", cells(|drive| drive.mobility.to_owned()));
+        text += &format!("| --- | {} |\n", cells(|_| "---".to_owned()));
+        for (title, cell) in ROWS {
+            text += &format!("| {title} | {} |\n", cells(cell));
         }
         text += "\n";
     }
     let rows = single_rows(results);
     if !rows.is_empty() {
-        text += "| | aim | measured |\n| --- | --- | --- |\n";
-        for (title, aim, figure) in rows {
-            text += &format!("| {title} | {aim} | {figure} |\n");
+        text += "| | measured |\n| --- | --- |\n";
+        for (title, figure) in rows {
+            text += &format!("| {title} | {figure} |\n");
         }
     }
     text
 }
 
-fn single_rows(results: &Results) -> Vec<(&'static str, &'static str, String)> {
+fn single_rows(results: &Results) -> Vec<(&'static str, String)> {
     let mut rows = Vec::new();
     if let Some(bytes) = &results.return_bytes {
         let (first, back) = (bytes.first_move as f64 / 1e6, bytes.return_move as f64 / 1e6);
         let figure = format!("{:.1} % ({back:.1} of {first:.1} MB)", back / first * 100.0);
-        rows.push(("bytes of a return after 48 s, idle container", "10 % of the first move's", figure));
+        rows.push(("bytes of a return after 48 s, idle container", figure));
     }
     if let Some(cost) = &results.client {
         let Pair { client, plain } = cost.round_trip_ms;
@@ -58,10 +58,10 @@ fn single_rows(results: &Results) -> Vec<(&'static str, &'static str, String)> {
         let share =
             |Pair { client, plain }| format!("{:.0} % ({client:.0} of {plain:.0} Mbit/s)", client / plain * 100.0);
         rows.extend([
-            ("`godwit-client`, resident", "15 MB", format!("{:.1} MB", cost.resident_mb)),
-            ("added to a round trip, median", "1 ms", added),
-            ("throughput with 2 % loss, radio of 100 Mbit/s", "80 % of plain TCP's", share(cost.lossy_mbit_s)),
-            ("throughput with 2 % loss, unlimited radio", "80 % of plain TCP's", share(cost.lossy_unlimited_mbit_s)),
+            ("`godwit-client`, resident", format!("{:.1} MB", cost.resident_mb)),
+            ("added to a round trip, median", added),
+            ("throughput with 2 % loss, radio of 100 Mbit/s", share(cost.lossy_mbit_s)),
+            ("throughput with 2 % loss, unlimited radio", share(cost.lossy_unlimited_mbit_s)),
         ]);
     }
     rows

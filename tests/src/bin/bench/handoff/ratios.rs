@@ -29,7 +29,6 @@ pub struct Ratio {
     name: &'static str,
     /// None if one of its cells was not measured.
     value: Option<f64>,
-    aim: f64,
 }
 
 /// All ratios, from the medians of the journal's cells.
@@ -46,31 +45,30 @@ pub fn of(journal: &Journal) -> Vec<Ratio> {
     let total = median(&["base"], |run| Some(run.total_ms));
     let outside = journal.saturation().map(|cost| cost.validator_us / cost.replica_us - 1.0);
     let all = [
-        ("downtime at 1 MB, in floors", floors("memory-1"), 1.2),
-        ("downtime at 256 MB, in floors", floors("base"), 1.2),
-        ("downtime at 1 GB, in floors", floors("memory-1024"), 1.2),
-        ("downtime at 256 MB, writing 10 MB/s, in floors", floors("writing-10"), 1.2),
-        ("downtime of PostgreSQL under pgbench, in floors", floors("postgresql"), 4.0),
-        ("downtime of four at once, each, to one alone", over(downtime("four-at-once"), downtime("memory-64")), 1.5),
-        ("stall of a new connection beyond the downtime, ms", stall, 12.0),
-        ("total at 256 MB, to the link's time", over(total, Some(LINK_MS)), 1.2),
+        ("downtime at 1 MB, in floors", floors("memory-1")),
+        ("downtime at 256 MB, in floors", floors("base")),
+        ("downtime at 1 GB, in floors", floors("memory-1024")),
+        ("downtime at 256 MB, writing 10 MB/s, in floors", floors("writing-10")),
+        ("downtime of PostgreSQL under pgbench, in floors", floors("postgresql")),
+        ("downtime of four at once, each, to one alone", over(downtime("four-at-once"), downtime("memory-64"))),
+        ("stall of a new connection beyond the downtime, ms", stall),
+        ("total at 256 MB, to the link's time", over(total, Some(LINK_MS))),
         (
             "offer to award with a validator dead, to none dead",
             over(award(&["validator-dead"]), award(&PLAIN_AUCTIONS)),
-            3.0,
         ),
-        ("a saturated validator's CPU outside the replica, to the replica's", outside, 0.7),
+        ("a saturated validator's CPU outside the replica, to the replica's", outside),
     ];
-    all.map(|(name, value, aim)| Ratio { name, value, aim }).into()
+    all.map(|(name, value)| Ratio { name, value }).into()
 }
 
 /// The measured ratios as Markdown; empty if there are none.
 pub fn table(ratios: &[Ratio]) -> String {
-    let (mut text, mut head) = (String::new(), "\n| ratio | measured | aim |\n| --- | --- | --- |\n");
-    for Ratio { name, value, aim } in ratios {
+    let (mut text, mut head) = (String::new(), "\n| ratio | measured |\n| --- | --- |\n");
+    for Ratio { name, value } in ratios {
         if let Some(value) = value {
             // Writing to a string does not fail.
-            let _ = writeln!(text, "{}| {name} | {value:.2} | {aim} |", std::mem::take(&mut head));
+            let _ = writeln!(text, "{}| {name} | {value:.2} |", std::mem::take(&mut head));
         }
     }
     text
