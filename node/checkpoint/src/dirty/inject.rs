@@ -329,14 +329,25 @@ impl<'a> Seized<'a> {
             return Err(Error::Replaced { pid });
         }
         let mut mask = 0_u64;
-        self.request(libc::PTRACE_GETSIGMASK, SIGSET_BYTES, (&raw mut mask).addr(), "PTRACE_GETSIGMASK of")?;
+        self.request(
+            libc::PTRACE_GETSIGMASK,
+            SIGSET_BYTES,
+            (&raw mut mask).expose_provenance(),
+            "PTRACE_GETSIGMASK of",
+        )?;
         self.instruction = instruction;
         self.borrowed = Some((regs, mask));
         self.set_mask(u64::MAX)
     }
 
     fn set_mask(&self, mask: u64) -> Result<(), Error> {
-        self.request(libc::PTRACE_SETSIGMASK, SIGSET_BYTES, (&raw const mask).addr(), "PTRACE_SETSIGMASK of").map(drop)
+        self.request(
+            libc::PTRACE_SETSIGMASK,
+            SIGSET_BYTES,
+            (&raw const mask).expose_provenance(),
+            "PTRACE_SETSIGMASK of",
+        )
+        .map(drop)
     }
 
     /// Whether the thread is inside a restartable sequence (rseq(2)). Running it at another address would make the kernel forget
@@ -344,7 +355,7 @@ impl<'a> Seized<'a> {
     fn is_in_sequence(&self, instruction: u64) -> bool {
         // `struct ptrace_rseq_configuration`: pointer, size, signature, flags, padding.
         let mut configuration = [0_u64; 3];
-        let at = (&raw mut configuration).addr();
+        let at = (&raw mut configuration).expose_provenance();
         if ptrace(PTRACE_GET_RSEQ_CONFIGURATION, self.thread, size_of_val(&configuration), at).is_err() {
             return false;
         }

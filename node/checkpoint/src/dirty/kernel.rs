@@ -185,7 +185,7 @@ impl Scanner {
                 flags,
                 start,
                 end: range.end,
-                vec: self.regions.as_mut_ptr().addr() as u64,
+                vec: self.regions.as_mut_ptr().expose_provenance() as u64,
                 vec_len: self.regions.len() as u64,
                 // Match only present or swapped pages: protecting others would leave PTE markers, which CRIU counts as pages.
                 category_anyof_mask: abi::PRESENT | abi::SWAPPED,

@@ -151,7 +151,7 @@ impl Memory {
         let room = usize::try_from(request.0.vec_len).map_err(|_| Errno::EINVAL)?;
         // The buffer stays uninitialized: CRIU asks for far more regions than exist, and zeroing them takes longer than the scan.
         let mut regions: Vec<Region> = Vec::with_capacity(room);
-        let mut scan = abi::Scan { vec: regions.as_mut_ptr().addr() as u64, ..request.0 };
+        let mut scan = abi::Scan { vec: regions.as_mut_ptr().expose_provenance() as u64, ..request.0 };
         // SAFETY: `scan` has the layout of `struct pm_scan_arg`. The kernel writes at most `vec_len` regions to `vec`, which has
         // room for them and is borrowed exclusively.
         let found = unsafe { abi::pagemap_scan(self.pagemap.as_raw_fd(), &raw mut scan) }?;
