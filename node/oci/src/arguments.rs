@@ -47,7 +47,7 @@ pub struct StartArgs {
     pub id: String,
 }
 
-/// Runc's options, as far as the engine gives them; whatever else there is, is runc's.
+/// The options of runc that engines pass. A call with any other option is left to runc.
 #[derive(Parser)]
 #[command(disable_help_flag = true, disable_help_subcommand = true)]
 struct Line {
@@ -78,7 +78,7 @@ enum Command {
     Other(#[expect(dead_code, reason = "runc reads them itself")] Vec<OsString>),
 }
 
-/// What a container is made from, by either command.
+/// The arguments that `create` and `restore` share.
 #[derive(Args)]
 struct New {
     #[arg(long, short, default_value = ".")]
