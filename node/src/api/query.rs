@@ -1,4 +1,4 @@
-//! The requests that a [`Reader`] answers beside the site's event loop.
+//! The [`Reader`] trait, and the requests about the dashboard, membership and services.
 
 use std::fmt::Debug;
 use std::sync::Mutex;
@@ -17,22 +17,22 @@ use super::view::{
     RecordFilter, RecordPage, UsageSeries,
 };
 
-/// Answers the requests that need no decision of the event loop.
+/// Answers API requests directly, without the queue of a `SiteEnd`. The daemon answers all requests this way.
 pub trait Reader: Send + Sync + Debug {
-    /// Starts to answer a request, or returns it if it is the loop's. Never blocks.
+    /// Starts to answer a request, or returns it if this reader does not handle it. Never blocks.
     fn answer(&self, request: ApiRequest) -> Option<ApiRequest>;
 }
 
-/// A request of the dashboard. The event loop sees none of them.
+/// A request of the dashboard.
 #[derive(Debug)]
 pub enum Query {
-    /// The mesh at a glance.
+    /// An overview of the mesh.
     Overview(Audience, Reply<Overview>),
     /// The overview and then its changes, until the receiver is dropped.
     Watch(Audience, Reply<mpsc::Receiver<OverviewEvent>>),
-    /// A site's last hour.
+    /// A site's resource use over the last hour.
     SiteUsage(SiteId, Reply<UsageSeries>),
-    /// A container's last hour.
+    /// A container's resource use over the last hour.
     ContainerUsage(ContainerId, Reply<UsageSeries>),
     /// The recent handoffs of the caller's containers, or of one of them, newest first.
     Moves(Caller, Option<ContainerId>, Reply<Vec<Move>>),
@@ -48,7 +48,7 @@ pub enum Query {
     ResolveImage(Caller, String, Reply<String>),
     /// Receive an archive and load its image.
     Upload(Upload, Reply<ImageView>),
-    /// Why the winner of an offer won.
+    /// The explanation of an offer's award.
     Explain(OfferId, Reply<Explanation>),
     /// The failures that this site has seen, and its forecasts.
     Availability(Reply<Vec<AvailabilityView>>),
@@ -89,7 +89,7 @@ pub enum ServiceRequest {
 /// The reader of an overview.
 #[derive(Clone, Debug)]
 pub struct Audience {
-    /// Confines the overview to its tenant.
+    /// The user, to whose tenant the overview is confined.
     pub caller: Caller,
     /// Whether the containers are listed, or only counted.
     pub lists_containers: bool,
@@ -98,11 +98,11 @@ pub struct Audience {
 /// An image archive that is still to be received.
 #[derive(Debug)]
 pub struct Upload {
-    /// The image is private to the caller's tenant.
+    /// The uploading user. The image is private to that user's tenant.
     pub caller: Caller,
     /// The image's name; taken from the archive if absent.
     pub name: Option<String>,
-    /// The declared length.
+    /// The archive's declared length, in bytes.
     pub length: Option<u64>,
     /// The archive. The mutex only keeps [`ApiRequest`] `Sync`.
     pub body: Mutex<Body>,

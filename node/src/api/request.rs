@@ -28,79 +28,79 @@ use super::view::{
     Updated,
 };
 
-/// Requests waiting for the site's loop. It answers in microseconds; a full queue means that it hangs.
+/// The capacity of a [`SiteEnd`]'s request queue. Further requests fail as unavailable.
 pub const ASKS_MAX: usize = 64;
 
-/// Notices kept for a slow reader of the event stream before it misses some, and is told so.
+/// The number of notices buffered for the event stream. A reader that lags further gets [`Notice::Missed`].
 pub const NOTICES_MAX: usize = 1024;
 
-/// Log lines between the engine and a slow reader; the engine waits when it is full.
+/// The number of log lines buffered for a slow reader. A full buffer pauses reading from the engine.
 pub const LOG_LINES_MAX: usize = 256;
 
-/// Records that are looked at when the beginning of an id is given: more of them would only be listed as too many.
+/// The maximum number of records returned for an id prefix. Further matches would only be reported as ambiguous.
 pub const FOUND_MAX: usize = 16;
 
 /// One request to the site.
 #[derive(Debug)]
 pub enum ApiRequest {
-    /// The site at a glance.
+    /// A summary of the site's status.
     Status(Reply<StatusView>),
-    /// What is wrong with it, if anything is.
+    /// The site's current problems.
     Health(Reply<HealthView>),
     /// All sites of the mesh with their last capacity.
     Sites(Reply<Vec<SiteView>>),
-    /// The membership in force.
+    /// The mesh's current members.
     Members(Reply<MembersView>),
     /// Sign a membership change as this site.
     Approve(Box<Proposal>, Reply<Signed<Proposal>>),
-    /// Consent as this site to take a container back from one that is gone.
+    /// Sign this site's approval to reclaim a container from a lost target.
     ApproveReclaim(ReclaimApproval, Reply<Signed<ReclaimApproval>>),
-    /// Append what enough validators have signed: a membership change or a reclaim.
+    /// Append a membership change or a reclaim that enough validators have signed.
     Submit(Box<Message>, Reply<RecordId>),
     /// All live containers of the mesh.
     Containers(Reply<Vec<ContainerView>>),
-    /// Take an image from an archive.
+    /// Load an image from an archive.
     LoadImage(Box<LoadImage>, Reply<ImageView>),
-    /// Run a container on this site and register it.
+    /// Run and register a container, at this site or the one that the request names.
     Deploy(Box<Deploy>, Reply<ContainerView>),
-    /// Run a container of this site that has ended once more.
+    /// Start a stopped container.
     Start(ContainerId, Reply<()>),
-    /// Stop a container of this site; it stays registered.
+    /// Stop a container; it stays registered.
     Stop(ContainerId, Reply<()>),
-    /// Remove a container of this site and retire it.
+    /// Retire a container, and remove it from the engine.
     Remove {
-        /// Which.
+        /// The container to remove.
         container: ContainerId,
-        /// Even while it runs.
+        /// Whether to remove a running container too.
         force: bool,
-        /// When done.
+        /// The reply, sent once the container is removed.
         reply: Reply<()>,
     },
-    /// The output of a container of this site.
+    /// A container's log.
     Logs {
-        /// Which.
+        /// The container whose log is read.
         container: ContainerId,
-        /// At most this many of the last lines; all if absent.
+        /// The number of lines from the end of the log; all if absent.
         tail: Option<u32>,
-        /// Go on with what it writes from now on, until the receiver is dropped.
+        /// Whether to stream new output until the receiver is dropped.
         follow: bool,
         /// A channel of at most [`LOG_LINES_MAX`] lines.
         reply: Reply<mpsc::Receiver<LogItem>>,
     },
-    /// Offer a container of this site to the others.
+    /// Offer a container to other sites.
     Migrate {
-        /// Which.
+        /// The container to offer.
         container: ContainerId,
-        /// A wish that weighs in the score.
+        /// The preferred target, which is favoured when bids are scored.
         prefer: Option<SiteId>,
         /// The offer that was appended.
         reply: Reply<OfferId>,
     },
-    /// Empty the site and accept nothing, or end that. Answers with the containers that are still there.
+    /// Begin or end a drain, in which the site offers all its containers and accepts none.
     Drain {
-        /// Begin or end.
+        /// Whether to begin or to end the drain.
         on: bool,
-        /// Those that the site owns, those that have left it and still lack memory, and those that may come to it.
+        /// The containers that the site owns, still serves pages for, or may receive.
         reply: Reply<Vec<ContainerId>>,
     },
     /// Open offers and those that ended lately, newest first.
@@ -109,23 +109,23 @@ pub enum ApiRequest {
     Timeline(OfferId, Reply<TimelineView>),
     /// Committed blocks.
     Log {
-        /// The first.
+        /// The height of the first block.
         from: Height,
-        /// How many at most.
+        /// The maximum number of blocks.
         most: u16,
-        /// Fewer if the chain ends before.
+        /// The blocks; fewer than `most` at the end of the chain.
         reply: Reply<Vec<BlockView>>,
     },
-    /// Committed blocks as they are stored: canonical bytes, for whoever verifies them.
+    /// Committed blocks in their canonical encoding, for verification.
     Raw {
-        /// The first.
+        /// The height of the first block.
         from: Height,
-        /// How many at most.
+        /// The maximum number of blocks.
         most: u16,
-        /// Fewer if the chain ends before, or if they are large.
+        /// The encoded blocks; fewer than `most` at the end of the chain, or if they are large.
         reply: Reply<Vec<Vec<u8>>>,
     },
-    /// Committed records whose ids begin so, at most [`FOUND_MAX`].
+    /// The ids of at most [`FOUND_MAX`] committed records with this id prefix.
     Find(String, Reply<Vec<RecordId>>),
     /// The proof of a committed record, as a file.
     Prove(RecordId, Reply<Vec<u8>>),
@@ -135,7 +135,7 @@ pub enum ApiRequest {
     ApproveAmendment {
         /// The change.
         proposal: Box<MeshProposal>,
-        /// Even if sites are too old for it, or a parameter is unknown.
+        /// Whether to sign even if sites are too old for the change, or a parameter is unknown.
         force: bool,
         /// The approval.
         reply: Reply<Signed<MeshProposal>>,
@@ -144,7 +144,7 @@ pub enum ApiRequest {
     Amend {
         /// The record.
         amendment: Box<Amendment>,
-        /// Even if sites are too old for it, or a parameter is unknown.
+        /// Whether to append even if sites are too old for the change, or a parameter is unknown.
         force: bool,
         /// The record's id, once it is committed.
         reply: Reply<RecordId>,
@@ -163,14 +163,14 @@ pub enum ApiRequest {
         add: Vec<ClientId>,
         /// Clients to unbind, if they are bound.
         remove: Vec<ClientId>,
-        /// Its clients, once the change is committed.
+        /// The container's clients, once the change is committed.
         reply: Reply<Updated>,
     },
     /// A request of the dashboard.
     Query(Box<Query>),
-    /// The current use of a container at any site.
+    /// The current resource use of a container at any site.
     Stats(ContainerId, Reply<StatsView>),
-    /// A question about a container's specification or about volumes.
+    /// A request about a container's specification, volumes or backups.
     Application(Box<ApplicationRequest>),
     /// Run a command in a container at any site.
     Exec {
@@ -178,18 +178,18 @@ pub enum ApiRequest {
         container: ContainerId,
         /// The command.
         exec: Box<Exec>,
-        /// Its input.
+        /// The command's input.
         input: mpsc::Receiver<ExecInput>,
-        /// Its output, once it runs. Dropping the receiver kills it.
+        /// The command's output, once it runs. Dropping the receiver kills the command.
         reply: Reply<mpsc::Receiver<ExecOutput>>,
     },
     /// As [`Self::Drain`], for any site.
     DrainSite {
         /// The site.
         site: SiteId,
-        /// Begin or end.
+        /// Whether to begin or to end the drain.
         on: bool,
-        /// The containers that are still there.
+        /// The containers that still depend on the site.
         reply: Reply<Vec<ContainerId>>,
     },
     /// A request about proposals and invitations.
@@ -198,7 +198,7 @@ pub enum ApiRequest {
     Service(Box<ServiceRequest>),
 }
 
-/// Where an answer goes. Dropped unused it answers "unavailable".
+/// The channel for a request's answer. Dropping it unused answers "unavailable".
 #[derive(Debug)]
 pub struct Reply<T>(oneshot::Sender<Result<T, ApiProblem>>, Box<Caller>);
 
@@ -289,7 +289,7 @@ pub enum Notice {
 }
 
 impl Notice {
-    /// Its kind as the JSON names it.
+    /// The value of the notice's JSON field `kind`.
     #[must_use]
     pub fn kind(&self) -> &'static str {
         match self {
@@ -302,7 +302,7 @@ impl Notice {
     }
 }
 
-/// The API's hold on the site.
+/// The handle through which routes send requests to the site, and subscribe to its notices.
 #[derive(Clone, Debug)]
 pub struct SiteHandle {
     asks: mpsc::Sender<ApiRequest>,
@@ -311,16 +311,16 @@ pub struct SiteHandle {
     dispatcher: Option<Arc<dyn Dispatcher>>,
 }
 
-/// The site's ends of the channels.
+/// The site's ends of a [`SiteHandle`]'s channels.
 #[derive(Debug)]
 pub struct SiteEnd {
-    /// What is asked.
+    /// The requests that no [`Reader`] has answered. The daemon does not use this queue.
     pub asks: mpsc::Receiver<ApiRequest>,
-    /// Where to say what happens. Saying it to nobody is no error.
+    /// The sender of notices to the event stream. Having no subscriber is normal.
     pub notices: broadcast::Sender<Notice>,
 }
 
-/// The two ends.
+/// Creates a connected [`SiteHandle`] and [`SiteEnd`].
 #[must_use]
 pub fn channel() -> (SiteHandle, SiteEnd) {
     let (asks, asked) = mpsc::channel(ASKS_MAX);
@@ -329,25 +329,25 @@ pub fn channel() -> (SiteHandle, SiteEnd) {
 }
 
 impl SiteHandle {
-    /// Passes each request to a reader first, and only those that it returns to the loop.
+    /// Passes each request to `reader` first. Only the requests that it returns are queued for the [`SiteEnd`].
     #[must_use]
     pub fn with_reader(mut self, reader: Arc<dyn Reader>) -> Self {
         self.reader = Some(reader);
         self
     }
 
-    /// Asks, and waits for the answer.
+    /// Sends a request, and waits for its answer.
     ///
     /// # Errors
-    /// What the site answers; [`Kind::Unavailable`] if it cannot take the request, [`Kind::Timeout`] after `wait`.
+    /// The site's own error; [`Kind::Unavailable`] if it cannot take the request; [`Kind::Timeout`] after `wait`.
     pub async fn ask<T>(&self, wait: Duration, ask: impl FnOnce(Reply<T>) -> ApiRequest) -> Result<T, ApiProblem> {
         let (reply, answered) = Reply::channel();
         let request = ask(reply);
-        let for_loop = match &self.reader {
+        let unanswered = match &self.reader {
             Some(reader) => reader.answer(request),
             None => Some(request),
         };
-        for_loop.map_or(Ok(()), |request| self.asks.try_send(request).map_err(Box::new)).map_err(|refused| {
+        unanswered.map_or(Ok(()), |request| self.asks.try_send(request).map_err(Box::new)).map_err(|refused| {
             match *refused {
                 mpsc::error::TrySendError::Full(_) => {
                     ApiProblem::new(Kind::Unavailable, format!("the site has {ASKS_MAX} requests waiting"))
@@ -359,13 +359,13 @@ impl SiteHandle {
         await_answer(wait, answered).await
     }
 
-    /// Passes operations to the daemon, in place of the requests that stand for them.
+    /// Passes operations to `dispatcher`, instead of translating them into [`ApiRequest`]s.
     pub(crate) fn with_dispatcher(mut self, dispatcher: Arc<dyn Dispatcher>) -> Self {
         self.dispatcher = Some(dispatcher);
         self
     }
 
-    /// Has an operation executed at its target, and waits for the answer.
+    /// Sends an operation to its target, and waits for the answer.
     pub(crate) async fn command<T: DeserializeOwned>(
         &self,
         wait: Duration,
@@ -383,7 +383,7 @@ impl SiteHandle {
         serde_json::from_value(value).map_err(|_| unexpected())
     }
 
-    /// What happens from now on.
+    /// Subscribes to the site's future notices.
     #[must_use]
     pub fn notices(&self) -> broadcast::Receiver<Notice> {
         self.notices.subscribe()

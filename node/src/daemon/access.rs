@@ -20,10 +20,10 @@ use super::metrics::Metrics;
 use crate::error::chain;
 use crate::runtime::network::tunnel::Tunnel;
 
-/// Clients' packets that wait for the tunnel, and their messages that wait for the event loop. Further ones are dropped.
+/// The capacity of the queues of client packets for the tunnel, and of client messages for the event loop. The excess is dropped.
 const QUEUE_MAX: usize = 4096;
 
-/// Packets that are written to the tunnel together.
+/// The maximum number of packets written to the tunnel in one batch.
 const BATCH: usize = 128;
 
 /// The gateway and its socket.
@@ -111,7 +111,7 @@ impl gateway::Site for Outlets {
     }
 
     fn input(&self, input: Input) {
-        // Attachments are repeated, and the next measurement replaces a lost one.
+        // A full queue may drop the input: attachments are repeated, and the next measurement replaces a lost one.
         drop(self.inputs.try_send(input));
     }
 

@@ -22,7 +22,7 @@ use crate::storage::layout::{ENDED, RESTARTED, STOPPED, UNSETTLED};
 use crate::storage::markers::Markers;
 use crate::storage::operator::Credentials;
 
-/// Reading it never waits for the event loop.
+/// The site's shared identity, settings and handles. Reading them never waits for the event loop.
 pub(super) struct SiteContext {
     pub me: SiteId,
     pub key: SigningKey,
@@ -30,7 +30,7 @@ pub(super) struct SiteContext {
     pub config: Config,
     /// The address range of the mesh's containers.
     pub range: Range,
-    /// The start of this process.
+    /// The time at which this process started.
     pub started: Time,
     pub net: Endpoint,
     /// The ledger's state after the last committed block.
@@ -58,32 +58,32 @@ impl SiteContext {
         Home { site: self.me, mandate: self.mandate(), tenant }
     }
 
-    pub fn send(&self, to: SiteId, word: DirectMessage) {
-        send_direct(&self.net, to, word);
+    pub fn send(&self, to: SiteId, message: DirectMessage) {
+        send_direct(&self.net, to, message);
     }
 
-    /// Tells the operator.
+    /// Logs a problem, and sends it with its remedy to the API's event stream.
     pub fn alert(&self, problem: String, remedy: String) {
         warn!("{problem}");
         drop(self.notices.send(Notice::Alert { problem, remedy: Some(remedy) }));
     }
 
-    /// Whether the containers that a reboot has ended are still to be marked.
+    /// Whether a reboot was detected, and the containers that it stopped are not marked yet.
     pub fn has_rebooted(&self) -> bool {
         self.config.data_dir.join(RESTARTED).exists()
     }
 
-    /// Containers that an operator has stopped, and that a restart of the machine is not to run again.
+    /// Markers of the containers that an operator has stopped, which stay stopped after a reboot.
     pub fn stopped(&self) -> Markers {
         Markers(self.config.data_dir.join(STOPPED))
     }
 
-    /// Containers that ended with the machine and have yet to be started again.
+    /// Markers of the containers that a reboot has stopped, and that are still to be restarted.
     pub fn ended(&self) -> Markers {
         Markers(self.config.data_dir.join(ENDED))
     }
 
-    /// Containers whose deployment or removal has begun and is not complete.
+    /// Markers of the containers whose deployment or removal is unfinished.
     pub fn unsettled(&self) -> Markers {
         Markers(self.config.data_dir.join(UNSETTLED))
     }

@@ -26,7 +26,7 @@ use crate::clock::now;
 use crate::storage::json;
 use crate::storage::layout::{FAILURES, RESTARTED, RUNNING};
 
-/// How often gossip is examined.
+/// The interval at which gossip is passed to the failure detector.
 const WATCH: Millis = Millis(1_000);
 /// How often [`RUNNING`] is touched. A crash is dated at most this much too early.
 const HEARTBEAT: Millis = Millis(30_000);
@@ -40,7 +40,7 @@ pub struct Forecasts {
     pub failures: Vec<Failure>,
 }
 
-/// The file [`FAILURES`].
+/// The contents of the file [`FAILURES`].
 #[derive(Serialize, Deserialize)]
 struct Saved {
     since: Time,
@@ -60,7 +60,7 @@ pub(super) struct Failures {
 }
 
 impl Failures {
-    /// Reads the log, and adds this site's own failure if it was not stopped in order.
+    /// Reads the failure log, and adds a crash or reboot of this site if it did not shut down cleanly.
     pub fn start(data_dir: &Path, me: SiteId, stale: Millis) -> Self {
         let (path, running, now) = (data_dir.join(FAILURES), data_dir.join(RUNNING), now());
         let saved: Option<Saved> = json::read(&path).unwrap_or_else(|error| {
@@ -87,7 +87,7 @@ impl Failures {
         Arc::clone(&self.forecasts.borrow())
     }
 
-    /// Logs winners that did not deliver. `history` has the event already.
+    /// Logs auction winners whose handoff failed, and follows key rotations. `history` must include the event already.
     pub fn committed(&self, time: Time, event: &Event, history: &History) {
         match event {
             Event::Passed { offer, .. } | Event::Ended { offer, reason: EndReason::NoneLeft(_) } => {
@@ -104,7 +104,7 @@ impl Failures {
         }
     }
 
-    /// Notes an orderly stop.
+    /// Records a clean shutdown, by removing the heartbeat file.
     pub fn stop(&self) {
         drop(fs::remove_file(&self.running));
     }

@@ -1,4 +1,4 @@
-//! Gossip and direct messages, as far as a site and an observer share them.
+//! The helpers for gossip and direct messages that sites and observers share.
 
 use std::fs;
 use std::path::Path;
@@ -15,7 +15,7 @@ use tracing::{debug, warn};
 use crate::error::chain;
 use crate::storage::layout::BEGUN;
 
-/// What a site may gossip in one life, however soon after it the next one seems to begin: months at the usual interval.
+/// The gossip sequence numbers reserved for each run of the daemon: enough for months at the default interval.
 const GOSSIP_MAX: u64 = 1 << 20;
 
 /// Every site gossips at least every ten seconds, so a site that has run for this long has heard all that are up.
@@ -26,7 +26,8 @@ pub fn software() -> Software {
     Software { version: Text::clipped(env!("CARGO_PKG_VERSION")), newest_rules: NEWEST_RULES }
 }
 
-/// Where this life's gossip begins: above all that was said before, by whatever clock. Else the others would refuse it.
+/// Returns this run's first gossip sequence number. It exceeds those of all earlier runs, even if the clock was set
+/// back, because peers refuse lower ones.
 pub fn first_sequence(data: &Path, now: Time) -> u64 {
     let path = data.join(BEGUN);
     let before: Option<u64> = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok());
@@ -51,7 +52,7 @@ pub fn announce(net: &Endpoint, key: &SigningKey, announcement: Announcement) ->
     Ok(())
 }
 
-/// Sends a direct message in the background. Its sender repeats it if it matters.
+/// Sends a direct message in the background, without retries. The caller repeats a message that must arrive.
 pub fn send_direct(net: &Endpoint, to: SiteId, message: DirectMessage) {
     let net = net.clone();
     tokio::spawn(async move {

@@ -12,14 +12,15 @@ use super::kubernetes::NodeRequests;
 use crate::monitor::SiteLoad;
 use crate::runtime::traits::LifecycleOps;
 
-/// Joins the two with every sample, until nobody wants them any more. GPUs count only if the engine gives them to containers.
+/// Adds the containers' usage to each sample of the monitor, until the receiver is dropped. GPUs count only if the
+/// engine gives them to containers.
 pub fn watch(
     mut site: watch::Receiver<SiteLoad>,
     runtime: Arc<dyn LifecycleOps>,
     gives_gpus: bool,
     requests: Option<watch::Receiver<NodeRequests>>,
 ) -> mpsc::Receiver<(Load, GpuUse)> {
-    // One waits while the loop is busy: an older measurement is worth nothing.
+    // Queue only one sample while the event loop is busy: a backlog of old samples is useless.
     let (loads, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
         let mut absent = false;
@@ -29,7 +30,7 @@ pub fn watch(
             let mut load = Load { cpu: measured.cpu, memory: measured.memory, gpu, ..Load::default() };
             match runtime.usage().await {
                 Ok(usage) => {
-                    // The writable layer's size costs a walk over it: what an offer says is an estimate without it.
+                    // Measuring a writable layer takes a directory walk, so an offer's size estimate omits the layer.
                     load.containers = usage
                         .into_iter()
                         .map(|used| (used.container, Use { cpu: used.cpu, memory: used.memory, layer: Bytes(0) }))

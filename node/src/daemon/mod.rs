@@ -62,9 +62,9 @@ pub(crate) use start::engine_config;
 /// Runs the site until it is told to stop.
 ///
 /// # Errors
-/// Whatever keeps it from starting, and whatever it must not go on after: a journal or ledger that cannot be written.
+/// Fails if the site cannot start, or on a fatal error such as a failed write to the journal or the ledger.
 pub async fn run(config: Config) -> anyhow::Result<()> {
-    // After a re-execution too.
+    // A re-execution through `/proc/self/exe` changes the process name, so set it.
     helpers::take_name(c"godwit");
     reap_inherited();
     let (mut host, mut sources, api) = start::start(config).await?;
@@ -75,7 +75,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         return reexec();
     }
     if systemd::is_shutting_down().await {
-        // Neither engine stops them, and systemd would wait 90 s for each that ignores SIGTERM.
+        // No engine stops the containers at shutdown, and systemd would wait 90 s for each one that ignores SIGTERM.
         match teardown::stop_containers(runtime.as_ref()).await {
             Ok(containers) => info!(containers, "stopped the containers, because the machine shuts down"),
             Err(error) => warn!(%error, "cannot stop the containers before the machine shuts down"),
@@ -84,7 +84,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether the ledger or its write-ahead log is lost, so that starting again is of no use.
+/// Whether the error means that the ledger or its write-ahead log is lost, so that a restart cannot help.
 #[must_use]
 pub fn is_loss(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| {
@@ -94,20 +94,19 @@ pub fn is_loss(error: &anyhow::Error) -> bool {
     })
 }
 
-/// Becomes a new process of the same program, with the same process id: only its children are left over of the life before,
-/// which had the old key, or missed what led to a state that was fetched, or waits by a clock that was set back, or believes
-/// what others said before it was cut off.
+/// Re-executes this program, keeping only its process id and its children. This discards in-memory state that is stale
+/// after a key rotation, a state sync, a clock that was set back, or a network partition.
 fn reexec() -> anyhow::Result<()> {
     use std::os::unix::process::CommandExt;
     let failed = std::process::Command::new("/proc/self/exe").args(std::env::args_os().skip(1)).exec();
     Err(failed).context("re-execute godwit; start this site again by hand")
 }
 
-/// Waits for the children that this process had before it [re-executed itself](reexec), which would stay zombies: a call of
-/// `iptables` that was under way, the holder of a frozen container. Before this life has any of its own.
+/// Reaps the children from before a [re-execution](reexec), which would otherwise stay zombies: an unfinished
+/// `iptables` call, or the holder of a frozen container. Must be called before this process spawns any child.
 fn reap_inherited() {
     let children = Process::myself().and_then(|process| process.task_main_thread()?.children());
-    // A kernel that does not list them has no CRIU either.
+    // A kernel that cannot list a task's children cannot run CRIU either.
     for child in children.unwrap_or_default() {
         let reap = move || waitpid(Pid::from_raw(child.cast_signed()), None);
         drop(std::thread::Builder::new().name("inherited".into()).spawn(reap));

@@ -18,12 +18,12 @@ use crate::error::chain;
 /// A hook is killed after this time. Time in which the machine is suspended does not count.
 const HOOK_WAIT: Duration = Duration::from_secs(60);
 
-/// Orders this site's own hooks by the token of the last one, which is cancelled when that hook ends.
+/// Serialises this site's sleep and wake hooks. Holds the last hook's token, which is cancelled when that hook ends.
 #[derive(Default)]
 pub(super) struct Hooks(Option<CancellationToken>);
 
 impl Hooks {
-    /// Is cancelled when all hooks have ended; none if they have.
+    /// A token that is cancelled when all pending hooks have ended; `None` if no hook is pending.
     pub fn end(&self) -> Option<CancellationToken> {
         self.0.clone().filter(|end| !end.is_cancelled())
     }

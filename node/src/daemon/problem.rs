@@ -18,7 +18,7 @@ pub const UNAWARE_REMEDY: &str = "wait a moment; if this persists, check the oth
 pub const LOSS_REMEDY: &str =
     "it runs with its last files; check its data, and see `godwit timeline` for the copies that were tried";
 
-/// What operators do about a member that is suspended.
+/// The remedy that operators are shown for a suspended member.
 pub fn suspended_remedy(name: &str) -> String {
     format!("decide with the other operators: `godwit member remove {name}`, or `godwit member readmit {name}`")
 }
@@ -52,7 +52,8 @@ pub fn engine(error: runtime::Error) -> ApiProblem {
     }
 }
 
-/// What the engine answers, unless it takes too long. It is not broken off then: it may be connecting, for all who ask.
+/// Awaits a query to the engine; `None` after [`ENGINE_WAIT`]. The query is not cancelled, because it may be opening
+/// the connection that all callers share.
 pub async fn in_time<T: Send + 'static>(question: impl Future<Output = T> + Send + 'static) -> Option<T> {
     tokio::time::timeout(scaled(ENGINE_WAIT), tokio::spawn(question)).await.ok()?.ok()
 }
@@ -73,8 +74,8 @@ pub fn check_client_rules(state: &State) -> Result<(), ApiProblem> {
     }
 }
 
-/// A failed write to the data directory.
-#[allow(clippy::needless_pass_by_value)] // the shape that `map_err` wants
+/// The problem for a failed write to the data directory.
+#[allow(clippy::needless_pass_by_value)] // `map_err` passes the error by value.
 pub fn unsaved(error: std::io::Error) -> ApiProblem {
     ApiProblem::failed(&error).remedy("free space on the data directory's disk or repair it, then try again")
 }

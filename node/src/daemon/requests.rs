@@ -1,4 +1,4 @@
-//! Passes each operation and request of the API to the part of the site that answers it. None passes through the event loop.
+//! Passes each operation and request of the API to the part of the site that answers it. The event loop receives no `ApiRequest`.
 
 use std::sync::{Arc, PoisonError};
 
@@ -15,7 +15,7 @@ use crate::api::operation::{Dispatcher, Operation, Target};
 use crate::api::query::Reader;
 use crate::api::request::{ApiRequest, Reply};
 
-/// The handles behind the API.
+/// The handles of the features that answer API requests.
 pub(super) struct Requests {
     pub remote: Arc<Remote>,
     pub commands: Arc<Commands>,
@@ -65,7 +65,7 @@ impl Reader for Requests {
             ApiRequest::Membership(request) => drop(tokio::spawn(Arc::clone(&self.governance).serve(*request))),
             ApiRequest::Service(request) => drop(tokio::spawn(Arc::clone(&self.services).serve(*request))),
             ApiRequest::Application(request) => return self.answer_application(*request),
-            // Routes send the variants that are no reads as operations.
+            // Only reads remain: routes send the other commands as an `Operation`.
             other => return self.reads.answer(other),
         }
         None

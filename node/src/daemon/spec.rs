@@ -19,13 +19,13 @@ pub struct Assigned {
     pub container: ContainerId,
     pub name: Text<63>,
     pub address: Address,
-    /// The scope of its tenant's names.
+    /// The name scope of the container's tenant.
     pub scope: Hash,
 }
 
 /// The ledger's part of a deployment.
 pub struct Registered {
-    /// The engine may know the container by the name that a concurrent deployment has taken.
+    /// The registered name. It differs from the engine's if a concurrent deployment took that name first.
     name: Text<63>,
     image: Text<255>,
     pub profile: Profile,
@@ -68,11 +68,11 @@ pub fn split(request: Deploy, Assigned { container, name, address, scope }: Assi
         tenant,
         hostname,
         options,
-        // These are in `Assigned` and `naming`.
+        // `Assigned` and `naming` carry the following fields.
         name: _,
         project: _,
         aliases: _,
-        // These refer to the mesh, and `lifecycle::deploy` resolves them.
+        // The following fields refer to the mesh, and `commands::deploy` and `lifecycle::deploy` resolve them.
         clients: _,
         site: _,
         profile: _,
@@ -113,14 +113,14 @@ pub fn request_of(spec: runtime::Deploy, Registered { name, image, profile, nami
         volumes,
         options,
         hostname: _,
-        // The ledger has these too.
+        // The following fields are taken from the ledger's part.
         name: _,
         image: _,
         cpu: _,
         memory: _,
         gpu: _,
         kind: _,
-        // The restoring site assigns these anew.
+        // The restoring site assigns the following fields anew.
         container: _,
         address: _,
         volume_scope: _,
@@ -158,7 +158,7 @@ pub fn request_of(spec: runtime::Deploy, Registered { name, image, profile, nami
     }
 }
 
-/// The further names of a new container.
+/// The project, aliases and volume names of a new container.
 pub fn naming(deploy: &Deploy) -> Naming {
     let volumes = List::first(deploy.options.named_volumes.keys().map(|name| Text::clipped(name)));
     Naming { project: deploy.project.clone(), aliases: deploy.aliases.clone(), volumes }

@@ -1,4 +1,4 @@
-//! Starts a site: opens its files, recovers both state machines, then starts to accept connections.
+//! Starts a site: opens its files, builds the daemon's parts, starts the API and recovers the state machines.
 
 use std::collections::VecDeque;
 use std::fs::{self, DirBuilder, Permissions};
@@ -68,10 +68,10 @@ use crate::storage::layout::{API_IDENTITY, ENGINE, HANDOFFS, IMAGES, JOURNAL, OR
 use crate::storage::operator::Credentials;
 use crate::{api, chunks, monitor};
 
-/// Gossip of a peer is believed for three intervals: this site's own, or the usual ones if those are longer.
+/// A peer's gossip is stale after this many intervals: this site's own interval, or the default if that is longer.
 const STALE_INTERVALS: u64 = 3;
 
-/// How often a site gossips whose operator has not said otherwise.
+/// The default gossip interval.
 const USUAL_INTERVAL: Millis = Millis(5_000);
 
 /// Builds and recovers a site. Also returns the task that serves the API.
@@ -81,7 +81,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources, Join
     prepare_directories(&config)?;
     let Files { mut ledger, key, operator, journal, journaled } = open_files(&config, &founding)?;
 
-    // The machine and its engine.
+    // Set up the engine and the load monitor.
     let (tunnel, leaving) = Tunnel::new();
     let engine = engine_config(&config, &founding, tunnel.clone());
     let (range, warm) = (engine.range, WarmStore::new(config.warm));
@@ -91,7 +91,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources, Join
     let me = SiteId::from(key.verifying_key());
     let site_config = site_config(&config, &founding, me).await;
 
-    // The network.
+    // Start the network, and the parts that depend on it.
     let (net, heard) = start_endpoint(&config, &founding, &key)?;
     let (api_handle, SiteEnd { notices, .. }) = api::request::channel();
     let committed_state = watch::Sender::new(ledger.state().clone());
@@ -118,7 +118,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources, Join
     let packets = Packets::start(&context.net, range, &tunnel, leaving, access.gateway.clone());
     let routes = recover_routes(&context, packets, &history);
 
-    // The features that keep state on the loop.
+    // Build the features that keep state on the event loop.
     let (tasks, finished, advances) = start_tasks(&context, server)?;
     let tenants = Tenants::start(range, context.ledger.clone(), context.unsettled())?;
     let (calls, (remote, executions)) = (Calls::new(), Remote::serve(Arc::clone(&context)));
@@ -150,7 +150,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources, Join
         history,
     };
 
-    // The parts beside the loop, and the API.
+    // Start the parts that run outside the event loop, and the API.
     let listeners = listen(&context.config).await?;
     let reads = start_reads(&core, &publisher, &remote, &warm, listeners.url())?;
     let (snapshots, validator) = (publisher.subscribe(), Validator(calls.core()));
@@ -214,9 +214,8 @@ fn prepare_directories(config: &Config) -> anyhow::Result<()> {
     if let Err(error) = checkpoint_space::mount_if_needed(&config.run_dir) {
         warn!(%error, "cannot mount a tmpfs for checkpoints; they share {} with the host", config.run_dir.display());
     }
-    for (folder, own) in [(&config.data_dir, &[ENGINE, IMAGES, HANDOFFS][..]), (&config.run_dir, &[HANDOFFS][..])] {
-        make_private(folder, own)
-            .with_context(|| format!("create {} with owner-only permissions", folder.display()))?;
+    for (dir, own) in [(&config.data_dir, &[ENGINE, IMAGES, HANDOFFS][..]), (&config.run_dir, &[HANDOFFS][..])] {
+        make_private(dir, own).with_context(|| format!("create {} with owner-only permissions", dir.display()))?;
     }
     Ok(())
 }
@@ -257,8 +256,8 @@ async fn site_config(config: &Config, founding: &VersionedGenesis, me: SiteId) -
         platform,
         gpu_state,
         limits: config.limits.clone(),
-        patience: patience(config.patience, Millis(founding.body.clock_bound_ms)),
-        // The ledger refuses an offer with a shorter one.
+        patience: handoff_timeouts(config.patience, Millis(founding.body.clock_bound_ms)),
+        // The ledger refuses an offer whose bidding window is below the minimum.
         window: config.offer_window.max(founding.body.min_window()),
         gossip,
         stale: Millis(gossip.max(USUAL_INTERVAL).0.saturating_mul(STALE_INTERVALS * u64::from(config.deadline_scale))),
@@ -310,7 +309,7 @@ fn recover_routes(context: &SiteContext, packets: Packets, history: &History) ->
     let (me, state) = (context.me, context.ledger.borrow());
     let mut routes = Routes::new(me, context.runtime.clone(), packets, context.config.data_dir.join(ORIGINS));
     for (id, known) in state.containers() {
-        // The last one to come may not be written down yet.
+        // The origins file may lack the latest arrival, so take the container's source from the history.
         let origin = history.source_of(id).filter(|_| known.owner == me);
         routes.found(*id, known.register.address, known.owner, origin);
     }
@@ -385,7 +384,7 @@ async fn listen(config: &Config) -> anyhow::Result<api::Listeners> {
     Ok(listeners.with_users(users))
 }
 
-/// What the container engine needs to know of the site and its mesh.
+/// Builds the container engine's configuration from the site's settings and the genesis.
 pub(crate) fn engine_config(config: &Config, genesis: &VersionedGenesis, tunnel: Tunnel) -> RuntimeConfig {
     let mesh = genesis.mesh();
     RuntimeConfig {
@@ -398,17 +397,18 @@ pub(crate) fn engine_config(config: &Config, genesis: &VersionedGenesis, tunnel:
     }
 }
 
-/// How old a block is tells its proposer's clock. That one and this site's may each be off by the mesh's bound.
-fn patience(wanted: Timeouts, clock_bound: Millis) -> Timeouts {
+/// Raises the freshness limit of a `Ready` to at least twice the clock bound. A block's age compares its proposer's
+/// clock with this site's, and each may be off by the bound.
+fn handoff_timeouts(wanted: Timeouts, clock_bound: Millis) -> Timeouts {
     Timeouts { fresh: wanted.fresh.max(clock_bound.plus(clock_bound)), ..wanted }
 }
 
-/// Makes a folder, and the site's `own` ones in it, for the owner only: memory and files of containers are there.
-fn make_private(folder: &Path, own: &[&str]) -> io::Result<()> {
+/// Creates `dir` and its subdirectories `own` with mode 0700, because they hold containers' memory and files.
+fn make_private(dir: &Path, own: &[&str]) -> io::Result<()> {
     let make = |path: &Path| DirBuilder::new().recursive(true).mode(0o700).create(path);
-    // One that was there before keeps its mode: it may be shared, as `/tmp` is.
-    make(folder)?;
-    own.iter().map(|name| folder.join(name)).try_for_each(|path| {
+    // An existing `dir` keeps its mode: it may be shared, as `/tmp` is.
+    make(dir)?;
+    own.iter().map(|name| dir.join(name)).try_for_each(|path| {
         make(&path)?;
         fs::set_permissions(&path, Permissions::from_mode(0o700))
     })
@@ -419,26 +419,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_site_keeps_is_closed_to_others_and_a_folder_that_was_there_before_is_not() {
+    fn site_directories_are_private_and_an_existing_parent_keeps_its_mode() {
         let root = tempfile::tempdir().unwrap();
-        let modes = |folder: &Path| {
-            [folder.to_owned(), folder.join(ENGINE)]
-                .map(|path| fs::metadata(path).unwrap().permissions().mode() & 0o777)
+        let modes = |dir: &Path| {
+            [dir.to_owned(), dir.join(ENGINE)].map(|path| fs::metadata(path).unwrap().permissions().mode() & 0o777)
         };
         let (new, shared) = (root.path().join("site/data"), root.path().join("shared"));
         fs::create_dir_all(shared.join(ENGINE)).unwrap();
         for open in [shared.clone(), shared.join(ENGINE)] {
             fs::set_permissions(open, Permissions::from_mode(0o755)).unwrap();
         }
-        for folder in [&new, &shared] {
-            make_private(folder, &[ENGINE]).unwrap();
+        for dir in [&new, &shared] {
+            make_private(dir, &[ENGINE]).unwrap();
         }
         assert_eq!((modes(&new), modes(&shared)), ([0o700, 0o700], [0o755, 0o700]));
     }
 
     #[test]
     fn a_source_takes_a_target_for_ready_whose_block_is_as_old_as_the_clocks_may_differ() {
-        let fresh = |clock_bound| patience(Timeouts::default(), Millis(clock_bound)).fresh;
+        let fresh = |clock_bound| handoff_timeouts(Timeouts::default(), Millis(clock_bound)).fresh;
         assert_eq!((fresh(500), fresh(5_000)), (Millis(2_000), Millis(10_000)));
     }
 }

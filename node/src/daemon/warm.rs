@@ -10,7 +10,7 @@ use super::loop_core::LoopCore;
 use crate::clock::now;
 use crate::runtime::migration::warm::WarmStore;
 
-/// Drops the warm copies that are expired, obsolete or in the way, and updates their gauges.
+/// Evicts warm copies that are expired or obsolete, or whose memory is needed, and updates their gauges.
 pub(super) fn evict(warm: &WarmStore, core: &LoopCore) {
     if warm.usage().copies > 0
         && let Some(capacity) = core.site.capacity(now())

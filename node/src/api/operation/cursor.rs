@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::view::{LogLine, Stream};
 
-/// Lines of each stream by which a position is recognised.
+/// The number of line hashes per stream by which a position is recognised.
 const RECENT: usize = 32;
 
 /// A position in the standard output and in the standard error.
@@ -20,7 +20,7 @@ pub struct Cursor([Position; 2]);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Position {
-    /// The number of lines before it.
+    /// The number of lines before the position.
     lines: u64,
     /// The hash of the first line.
     first: Option<u64>,
@@ -39,7 +39,7 @@ fn digest(line: &LogLine) -> Digest {
 }
 
 impl Cursor {
-    /// Moves past a line.
+    /// Advances the cursor past a line.
     pub(crate) fn advance(&mut self, line: &LogLine) {
         self.push(digest(line));
     }
@@ -55,9 +55,9 @@ impl Cursor {
 
 /// Finds the position at which a follower begins, in one pass over a log.
 pub(crate) enum Search {
-    /// Before the last `most` lines.
+    /// Finds the position before the last `most` lines.
     Tail { most: usize, last: VecDeque<Digest>, before: Cursor },
-    /// After the lines that it has read in another copy of the log.
+    /// Finds the position after the lines that the follower has read in another copy of the log.
     After { wanted: Cursor, seen: Cursor, found: [Option<Position>; 2] },
 }
 
@@ -95,7 +95,8 @@ impl Search {
     pub fn finish(self) -> Cursor {
         match self {
             Self::Tail { before, .. } => before,
-            // Without a match, the same log lacks some of the last lines, and any other log is new to the follower.
+            // Without a match, a log with the same first line has lost its last lines, so continue at its end. Any
+            // other log is new to the follower, and is read from its start.
             Self::After { wanted, seen, mut found } => Cursor([0, 1].map(|stream| {
                 let is_same = seen.0[stream].first == wanted.0[stream].first;
                 found[stream].take().or_else(|| is_same.then(|| seen.0[stream].clone())).unwrap_or_default()
@@ -131,7 +132,7 @@ impl Skip {
 mod tests {
     use super::*;
 
-    /// Lines that begin with `!` are errors.
+    /// Builds log lines. Those that begin with `!` go to stderr.
     fn lines<T: ToString>(texts: impl IntoIterator<Item = T>) -> Vec<LogLine> {
         let line = |line: String| LogLine {
             stream: if line.starts_with('!') { Stream::Stderr } else { Stream::Stdout },

@@ -31,7 +31,7 @@ pub(crate) trait Dispatcher: Send + Sync + std::fmt::Debug {
     fn dispatch(&self, target: Target, operation: Operation, reply: Reply<serde_json::Value>);
 }
 
-/// What a command asks for.
+/// The action that a command requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Operation {
@@ -41,7 +41,7 @@ pub enum Operation {
     Stop,
     /// Remove the container.
     Remove {
-        /// Even if it runs.
+        /// Whether to remove a running container too.
         force: bool,
     },
     /// Offer the container. The answer is the offer's id.
@@ -56,35 +56,35 @@ pub enum Operation {
         /// Clients to unbind.
         remove: List<ClientId, 16>,
     },
-    /// Measure the container.
+    /// Report the container's CPU and memory use.
     Stats,
-    /// Send the container's log as it is.
+    /// Send the container's log without following it.
     Logs {
-        /// Only so many of the last lines.
+        /// The number of lines to send from the end of the log; all if absent.
         tail: Option<u32>,
     },
     /// Send the container's log until the container exits or moves.
     Follow {
-        /// Begin with so many of the last lines, unless `after` is given.
+        /// The number of lines from the end of the log to begin with. Ignored if `after` is given.
         tail: Option<u32>,
-        /// How far the follower has read, and at which site.
+        /// The site from which the follower last read, and its position in that log.
         after: Option<(SiteId, Cursor)>,
     },
     /// Run a command in the container.
     Exec(Box<Exec>),
     /// Deploy a container. The answer is its id.
     Deploy {
-        /// The request.
+        /// The deployment request.
         deploy: Box<Deploy>,
         /// The sender's image of that name, if it has one, and the sender's architecture.
         image: Option<(ImageId, Text<32>)>,
     },
     /// Drain the site. The answer lists the containers that are left.
     Drain {
-        /// Begin or end.
+        /// Whether to begin or to end the drain.
         on: bool,
     },
-    /// Send a container's use in the last hour.
+    /// Send a container's resource use over the last hour.
     Usage(ContainerId),
     /// Find or pull an image. The answer is its id.
     Resolve(Text<255>),
@@ -92,18 +92,18 @@ pub enum Operation {
     Serve(Serve),
     /// Say whether the container can move now.
     Check {
-        /// Also list its kernel state.
+        /// Whether to list the container's kernel state too.
         inventory: bool,
     },
     /// Send the container's specification.
     Inspect,
     /// List the names of the volumes that removed containers have left.
     Volumes(VolumeScope),
-    /// Delete one of those.
+    /// Delete a volume that a removed container has left.
     RemoveVolume(VolumeScope, String),
     /// Change the container's protection. An absent field stays as it is.
     Protect {
-        /// What is to happen when its site is lost.
+        /// The action to take when the container's site is lost.
         on_site_loss: Option<OnSiteLoss>,
         /// The time between two checkpoints.
         every: Option<Millis>,
@@ -115,7 +115,7 @@ pub enum Operation {
 pub struct VolumeScope {
     /// The tenant.
     pub tenant: Option<TenantName>,
-    /// The scope of its names, which the addressee checks against the sender's mandate.
+    /// The tenant's name scope, which the addressee checks against the sender's mandate.
     pub scope: Hash,
 }
 
@@ -131,7 +131,7 @@ pub enum Scope {
 }
 
 impl Operation {
-    /// Its name for the log, and who may ask for it.
+    /// The operation's name for the log, and the sites that may request it.
     #[must_use]
     pub const fn scope(&self) -> (&'static str, Scope) {
         match self {
@@ -156,22 +156,22 @@ impl Operation {
     }
 }
 
-/// A request that one site passes to another.
+/// A request for a service, which one site passes to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Serve {
     /// The service's profile.
     pub profile: ProfileId,
-    /// The workload; the first if absent.
+    /// The workload's name; the profile's first workload if absent.
     pub workload: Option<ProfileName>,
     /// The request's deadline.
     pub deadline: Millis,
     /// The round trip between the two sites.
     pub round_trip: Millis,
-    /// The most that the addressee is to do for it.
+    /// The costliest action that the addressee may take to serve the request.
     pub intent: Intent,
 }
 
-/// The most that a site is to do for a request. It does less if less suffices.
+/// The costliest action that a site may take to serve a request. The site takes a cheaper one if that suffices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Intent {
@@ -179,7 +179,7 @@ pub enum Intent {
     Reuse,
     /// Start a container.
     Start,
-    /// Move this container away, and start one.
+    /// Move this container away to make room, and start a new one.
     Displace(ContainerId),
 }
 

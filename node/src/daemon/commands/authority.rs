@@ -32,7 +32,7 @@ pub(super) fn admit(
         warn!(%from, user, command = name, container, %why, "refused a command");
         return Err(why);
     }
-    // Dashboards and `stats --follow` repeat these.
+    // Log at debug level the commands that dashboards and `stats --follow` poll with.
     if scope == Scope::Member || *operation == Operation::Stats {
         debug!(%from, user, command = name, container, "a command from another site");
     } else {
@@ -41,12 +41,12 @@ pub(super) fn admit(
     Ok(true)
 }
 
-/// The addressee's side of the decision.
+/// The state and settings by which the receiving site authorises a command.
 struct Authority<'a> {
     state: &'a State,
-    /// The setting `operators`.
+    /// The further operators whose commands this site accepts: the setting `operators`.
     operators: &'a [OperatorId],
-    /// The addressee's realm. It obeys that realm's operator too.
+    /// This site's realm. Commands of the realm's operator are accepted too.
     realm: Realm,
 }
 
@@ -54,7 +54,7 @@ struct Authority<'a> {
 struct Sender {
     site: SiteId,
     realm: Realm,
-    /// The operator whose commands it may send.
+    /// The operator on whose behalf the sender may give commands.
     speaks_for: Option<OperatorId>,
 }
 
@@ -161,7 +161,8 @@ mod tests {
 
     use super::*;
 
-    /// Operators: the home's, the addressee's, one in the addressee's setting, and a stranger.
+    /// Key numbers of four operators: the home's, the addressee's, one in the addressee's setting `operators`, and an
+    /// unrelated one.
     const HOMES: u8 = 20;
     const OWN: u8 = 21;
     const LISTED: u8 = 22;
@@ -233,11 +234,16 @@ mod tests {
             ((1, forged), [false; 3]),
             ((9, scene.mandate(OWN, 9, true)), [false; 3]),
         ];
-        let orders = [(Some(1), &Operation::Stop), (Some(2), &Operation::Stop), (None, &Operation::Drain { on: true })];
+        let commands =
+            [(Some(1), &Operation::Stop), (Some(2), &Operation::Stop), (None, &Operation::Drain { on: true })];
         for (sender, expected) in senders {
-            assert_eq!(orders.map(|order| scene.check(sender.clone(), None, order).is_ok()), expected, "{sender:?}");
+            assert_eq!(
+                commands.map(|command| scene.check(sender.clone(), None, command).is_ok()),
+                expected,
+                "{sender:?}"
+            );
         }
-        // Naming one's own container does not make a drain a command for it.
+        // A sender cannot gain the right to drain a site by naming its own container in the command.
         assert!(scene.check((0, None), None, (Some(1), &Operation::Drain { on: true })).is_err());
     }
 
@@ -253,7 +259,7 @@ mod tests {
     fn a_tenants_user_is_confined_to_that_tenant_in_the_senders_realm() {
         let scene = Scene::new();
         let check =
-            |by, tenant, order| scene.check((1, scene.mandate(by, 1, true)), tenant, order).map_err(|it| it.kind);
+            |by, tenant, command| scene.check((1, scene.mandate(by, 1, true)), tenant, command).map_err(|it| it.kind);
         let (stop, drain) = ((Some(1), &Operation::Stop), (None, &Operation::Drain { on: true }));
         assert_eq!(check(HOMES, Some("acme"), stop), Ok(()));
         assert_eq!(check(HOMES, Some("zenith"), stop), Err(Kind::NotFound));

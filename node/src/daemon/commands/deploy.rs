@@ -1,4 +1,4 @@
-//! Both sides of a deployment, which may be one site.
+//! The sender's and the addressee's side of a deployment. Both may be the same site.
 //!
 //! If the sender has an image of the given name and the addressee's architecture, exactly that image runs, and the addressee
 //! pulls the layers that it lacks as in a handoff. Otherwise the addressee resolves the name itself.
@@ -28,7 +28,7 @@ use crate::daemon::problem::{engine, in_time, stopping, unknown};
 use crate::daemon::remote::wire::Frame;
 
 impl Commands {
-    /// The sender's side.
+    /// Sends a deployment to its site, serves the image if that site lacks it, and returns the new container.
     pub async fn deploy(self: Arc<Self>, mut deploy: Deploy, caller: Caller) -> Result<ContainerView, ApiProblem> {
         let site = self.site_named(deploy.site.take().as_deref())?;
         let (subject, name) = (deploy.image.to_string(), self.context.name_of(&site));
@@ -114,7 +114,7 @@ impl Commands {
         drop(self.context.notices.send(Notice::Progress { subject: subject.to_owned(), task, done, total }));
     }
 
-    /// The addressee's side.
+    /// Deploys a container at this site, after fetching the sender's image if that has this site's architecture.
     pub(super) async fn deploy_here(
         &self,
         deploy: Deploy,

@@ -15,7 +15,7 @@ use crate::daemon::problem::{stopping, unsaved};
 use crate::storage::layout::DRAINED;
 
 impl Commands {
-    /// Returns the containers that still depend on this site.
+    /// Begins or ends the drain, and returns the containers that still depend on this site.
     pub(super) async fn drain(&self, on: bool) -> Result<Vec<ContainerId>, ApiProblem> {
         let begin = move |core: &mut LoopCore| {
             remember(&core.context.config.data_dir, on).map_err(unsaved)?;
@@ -43,8 +43,8 @@ fn remember(data_dir: &Path, on: bool) -> std::io::Result<()> {
     File::open(data_dir)?.sync_all()
 }
 
-/// Containers that a site owns, those that have left it and still lack memory, which is there alone, and those that
-/// come to it, or may: it has bid.
+/// The containers that keep a site from being empty: those that it owns, those that still need its pages for post-copy,
+/// and those that it has won or bid for.
 fn still_at(site: &SiteId, ledger: &godwit_ledger::state::State) -> Vec<ContainerId> {
     let owned = ledger.containers().filter(|(_, known)| known.owner == *site).map(|(id, _)| *id);
     let may_win = |auction: &Auction| auction.award.is_none() && auction.bids.iter().any(|(bidder, _)| bidder == site);

@@ -27,23 +27,23 @@ use crate::runtime::ErrorKind;
 use crate::runtime::exec::{ExecSession, ExecSpec, Terminal};
 use crate::runtime::traits::ContainerRuntime;
 
-/// Sessions in one container. Each is a runc process of some megabytes.
+/// The maximum number of exec sessions per container. Each is a runc process of some megabytes.
 const SESSIONS_MAX: u32 = 16;
 
 /// How long a handoff waits for the end of the sessions. After that its preflight check refuses the container.
 const ENDING: Duration = Duration::from_secs(10);
 
-/// Bytes of output in one frame.
+/// The maximum bytes of output in one frame.
 const CHUNK: usize = 32 * 1024;
 
 /// Ctrl-D, with which a terminal signals the end of the input.
 const END_OF_FILE: u8 = 4;
 
-/// The sessions in this site's containers.
+/// The exec sessions in this site's containers.
 #[derive(Default)]
 pub(in crate::daemon) struct ExecSessions(BTreeMap<ContainerId, (Arc<Semaphore>, CancellationToken)>);
 
-/// A session's admission. It is held until the session's processes are gone.
+/// An exec session's slot and cancellation token, held until the session's processes are gone.
 struct Ticket {
     _permit: OwnedSemaphorePermit,
     handoff: CancellationToken,
@@ -63,7 +63,7 @@ impl ExecSessions {
         Ok(Ticket { _permit: permit, handoff: handoff.clone() })
     }
 
-    /// Ends a container's sessions. Its next task waits for that.
+    /// Ends a container's exec sessions, and blocks its task queue until they are gone, for at most [`ENDING`].
     pub fn end(&mut self, core: &mut LoopCore, container: ContainerId) {
         let Some((permits, handoff)) = self.0.remove(&container) else { return };
         handoff.cancel();
@@ -115,13 +115,13 @@ impl Commands {
             terminal: exec.terminal.map(|size| (size.rows, size.columns)),
         };
         let ticket = self.event_loop.ask(move |sessions, core| sessions.admit(core, container)).await??;
-        // In a task of its own: a session that is cancelled while it starts must still find and kill its process.
+        // Spawn a task, because a session that is cancelled while it starts must still find and kill its process.
         let session = run(Arc::clone(&self.context.runtime), container, spec, ticket, inputs, out.clone());
         tokio::spawn(session).await.map_err(|_| stopping())?.map(Frame::Exec)
     }
 }
 
-/// Never returns: the session outlives its input.
+/// Forwards the caller's input to the session. Never returns, because the session outlives its input.
 async fn pass_input(mut from: mpsc::Receiver<ExecInput>, to: mpsc::Sender<ExecInput>) {
     while let Some(input) = from.recv().await {
         drop(to.send(input).await);
@@ -129,7 +129,7 @@ async fn pass_input(mut from: mpsc::Receiver<ExecInput>, to: mpsc::Sender<ExecIn
     std::future::pending().await
 }
 
-/// Returns the last output.
+/// Forwards a session's output to the caller, and returns the final item: the exit code or an error.
 async fn pass_output(mut session: Session, output: &mpsc::Sender<ExecOutput>) -> ExecOutput {
     loop {
         match session.next().await {
@@ -185,11 +185,11 @@ async fn copy(from: Option<pipe::Receiver>, item: fn(Base64) -> ExecOutput, out:
     }
 }
 
-/// Applies inputs until the caller is gone.
+/// Passes stdin data and terminal resizes to the command, until the caller disconnects.
 async fn feed(mut inputs: mpsc::Receiver<ExecInput>, mut stdin: Option<pipe::Sender>, terminal: Option<Terminal>) {
     while let Some(input) = inputs.recv().await {
         match (input, &mut stdin, &terminal) {
-            // A command need not read its input.
+            // Ignore write errors: the command may have closed its stdin.
             (ExecInput::Stdin { data }, Some(stdin), _) => drop(stdin.write_all(&data.0).await),
             (ExecInput::Eof, _, _) => {
                 if let Some(mut stdin) = stdin.take().filter(|_| terminal.is_some()) {

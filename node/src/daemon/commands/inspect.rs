@@ -12,11 +12,11 @@ use crate::api::view::{CheckView, ObstacleView, SpecView, StatsView, UsageView};
 use crate::clock::now;
 use crate::daemon::problem::{engine, unknown};
 
-/// CRIU dumps and restores one process after the other.
+/// The predicted downtime for each additional process, in ms. CRIU dumps and restores processes sequentially.
 const DOWNTIME_PER_PROCESS: u64 = 35;
 
 impl Commands {
-    /// A container's use by its owner, and all else by this site's ledger.
+    /// Combines a container's resource use, as its owner reports it, with its name and limits from the ledger.
     pub async fn stats(self: Arc<Self>, container: ContainerId, caller: Caller) -> Result<StatsView, ApiProblem> {
         let usage = self.remote.ask(Target::Container(container), &caller, Operation::Stats).await?;
         let known = self.context.ledger.borrow().container(&container).cloned().ok_or_else(|| unknown(&container))?;

@@ -7,7 +7,7 @@ use crate::api::view::{LogItem, LogLine, Stream};
 use crate::daemon::problem::engine;
 use crate::runtime::{self, LogStream};
 
-/// Passes on what a container writes, until its reader has gone: it may write nothing for days.
+/// Forwards a container's output as lines. Ends as soon as the reader disconnects, because a container may be silent for days.
 pub(super) async fn pass_on(output: LogStream, out: mpsc::Sender<LogItem>) {
     let mut lines = Lines::new(output);
     let failure = loop {
@@ -59,7 +59,7 @@ impl Lines {
         }
     }
 
-    /// The lines that have no end yet.
+    /// The buffered partial lines, which lack a newline.
     pub fn unfinished(self) -> Vec<LogLine> {
         self.begun.iter().filter(|(_, bytes)| !bytes.is_empty()).map(|(stream, bytes)| line(*stream, bytes)).collect()
     }

@@ -1,4 +1,4 @@
-//! Both sides of `logs`.
+//! The reader's and the owner's side of `godwit logs`.
 //!
 //! A follower reads from the container's owner until that says `Moved`, and then asks the new owner for the lines after its
 //! [`Cursor`]. The log of a stateful container moves with it. A stateless container begins a new log at each site, so its old
@@ -27,14 +27,14 @@ use crate::daemon::remote::wire::Frame;
 use crate::daemon::remote::{Remote, Session};
 use crate::runtime::{self, Logs};
 
-/// Between two attempts to go on with a log.
+/// The delay between attempts to continue a followed log.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a follower waits for an owner that is unreachable, for example while it restarts.
 const OWNER_WAIT: Duration = Duration::from_secs(60);
 
 impl Commands {
-    /// The reader's side.
+    /// Requests a container's log from its owner, and returns the lines. With `follow`, it continues across migrations.
     pub async fn logs(
         self: Arc<Self>,
         container: ContainerId,
@@ -119,7 +119,7 @@ impl Commands {
             Err(error) => (Vec::new(), Some(engine(error))),
         };
         let last = self.end_of_output(stay, failure).await;
-        // Otherwise the rest of these lines is still to come.
+        // Send the partial lines only if the follower will not get them whole from its next request.
         if last != Frame::Again && !(last == Frame::Moved && is_stateful) {
             for line in unfinished {
                 drop(out.send(Frame::Line(line)).await);
@@ -212,7 +212,7 @@ impl Stay {
     }
 }
 
-/// Reads a log from one owner after the other.
+/// Reads a container's log from each of its successive owners.
 struct Reader {
     remote: Arc<Remote>,
     container: ContainerId,
@@ -244,7 +244,7 @@ impl Reader {
         }
     }
 
-    /// Asks the present owner for the rest; none if the container was removed.
+    /// Requests the rest of the log from the current owner; `None` if the container was removed.
     async fn resume(&self) -> Result<Option<Session>, ApiProblem> {
         let until = Instant::now() + scaled(OWNER_WAIT);
         loop {

@@ -1,4 +1,4 @@
-//! Executes operations at this site, and runs the caller's side of the commands that are more than one answer.
+//! Executes operations at this site, and runs the caller's side of commands that stream or take several steps.
 //!
 //! ```text
 //! route ─► Operation ─► remote ─► authority (for another site) ─► execute ─► a feature's handle ─► event loop, engine
@@ -39,6 +39,7 @@ pub(super) struct Commands {
     pub services: Arc<Services>,
     pub reads: Reads,
     pub images: ImageTransfers,
-    /// A `Bind` record replaces a container's whole list, so two updates in flight would undo each other.
+    /// Serialises client bindings. A `Bind` record replaces a container's whole list, so concurrent updates would undo
+    /// each other.
     pub binding: tokio::sync::Mutex<()>,
 }

@@ -16,7 +16,7 @@ use crate::daemon::problem::{LOSS_REMEDY, suspended_remedy};
 use crate::daemon::snapshot::quorum;
 
 impl Host {
-    /// A committed block: its records are settled, and what it changed is told to everybody in order.
+    /// Applies a committed block: settles this site's records in it, and delivers its events in order.
     pub(super) fn committed(&mut self, height: u64, time: Time, ids: &[RecordId], changes: Vec<Change>) {
         self.committed_state.send_replace(self.core.ledger.state().clone());
         for event in &changes {
@@ -26,7 +26,7 @@ impl Host {
             self.follow(event);
         }
         self.measure();
-        // Before anybody hears of the block.
+        // Publish the snapshot before acknowledging any record, so that a read after a write sees the block.
         self.publish();
         self.core.records.author.seen(self.core.ledger.state().next_sequence(&self.context.me));
         for id in ids {
@@ -36,7 +36,7 @@ impl Host {
         self.access.update_gateway(&self.core);
         for event in changes {
             drop(self.context.notices.send(Notice::Committed { height, time, event: Box::new(event.clone()) }));
-            // While this site does not know the ledger it acts on none of what was long ago.
+            // Until the site state machine has recovered, blocks are catch-up, and it must not act on their events.
             if self.core.site.is_awake() {
                 self.core.enqueue_site_input(site::Input::Ledger { time, event });
             }
@@ -44,7 +44,7 @@ impl Host {
         self.core.enqueue_failover(godwit_ledger::failover::Input::Tick);
     }
 
-    /// Brings the gauges up to date.
+    /// Updates the gauges of height, open offers and owned containers.
     pub(super) fn measure(&self) {
         let state = self.core.ledger.state();
         let owned = state.containers().filter(|(_, known)| known.owner == self.context.me).count();
@@ -66,7 +66,7 @@ impl Host {
         self.context.metrics.proposals_pending.set(gauge(self.governance.pending()));
     }
 
-    /// A record of ours had no effect.
+    /// Reports that the ledger refused one of this site's records, to the waiting request and the site state machine.
     pub(super) fn refused(&mut self, id: &RecordId, why: String) {
         self.core.records.settle(id, Fate::Refused(why));
         if let Some(message) = self.core.records.author.settle(id) {
@@ -75,7 +75,7 @@ impl Host {
         }
     }
 
-    /// Routes, admission and names follow the ledger.
+    /// Updates routes, peer admission and markers for a ledger event, and raises its alerts.
     fn follow(&mut self, event: &Change) {
         let ends = matches!(event, Change::Closed { .. } | Change::Ended { .. } | Change::Returned { .. });
         if ends && self.core.ledger.dismiss_guests(now()) {
@@ -95,7 +95,7 @@ impl Host {
             }
             Change::Received { container, owner, .. } | Change::Returned { container, owner, .. } => {
                 self.core.routes.moved(*container, *owner);
-                // What is followed once more, after a rebuild, was long ago: it may have been stopped since.
+                // An event that is replayed during catch-up is old: an operator may have stopped the container since.
                 if self.core.site.is_awake() {
                     self.context.stopped().clear(container);
                 }
@@ -147,7 +147,7 @@ impl Host {
         }
     }
 
-    /// A member goes on under another key, with its containers.
+    /// Applies a key rotation: moves the member's routes to its new id, or requests a restart if the member is this site.
     fn rotated(&mut self, old: SiteId, new: SiteId) {
         self.core.ledger.give_up(now(), old);
         if old == self.context.me {
@@ -158,7 +158,7 @@ impl Host {
         self.core.routes.renamed(old, new);
     }
 
-    /// The record's id; a record that the replica hands out has one.
+    /// The record's id; `None` only if the record cannot be encoded.
     pub(super) fn id_of(&self, record: &SignedRecord) -> Option<RecordId> {
         record_id(&self.core.ledger.state().mesh(), record).ok()
     }

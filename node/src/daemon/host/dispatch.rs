@@ -15,11 +15,11 @@ use crate::daemon::handoff::Finished;
 use crate::daemon::loop_core::{Fatal, Fate, Step};
 use crate::daemon::warm;
 
-/// Whatever waits for a time waits longer by as much as the clock is set back. More than this is worth a new beginning.
+/// The largest backward step of the clock that causes no restart. Such a step delays every pending timeout by its size.
 const SET_BACK: Millis = Millis(5_000);
 
 impl Host {
-    /// One event, with everything that follows from it.
+    /// Handles one event, and all steps that it queues.
     pub(super) fn handle(&mut self, event: Event) -> Result<(), Fatal> {
         let is_tick = matches!(event, Event::Tick);
         match event {
@@ -110,7 +110,7 @@ impl Host {
         }
     }
 
-    /// Steps until nothing follows any more.
+    /// Runs queued steps until the queue is empty or a restart is requested.
     pub(super) fn drain(&mut self) -> Result<(), Fatal> {
         while let Some(step) = self.core.queue.pop_front().filter(|_| !self.restart_requested) {
             match step {
@@ -139,7 +139,8 @@ impl Host {
         Ok(())
     }
 
-    /// The brain goes on from the ledger and its promises, as soon as all that these rest on is known here.
+    /// Recovers the site state machine from the ledger and the journal, once the replica has every block that this site
+    /// may have acted on.
     pub(super) fn wake(&mut self) -> Result<(), Fatal> {
         if self.core.site.is_awake() || self.restart_requested || !self.core.ledger.is_current() {
             return Ok(());
@@ -167,7 +168,7 @@ impl Host {
         let bound = Millis(self.core.ledger.state().founding().clock_bound_ms);
         for (id, message) in self.core.records.author.expire(now(), bound) {
             self.core.records.settle(&id, Fate::Expired);
-            // A contradiction stays one, however long the mesh could not decide.
+            // Resubmit expired evidence: it stays valid however long the ledger could not commit.
             if let Message::Evidence(evidence) = &message {
                 self.accuse(evidence.clone())?;
             }
@@ -188,15 +189,16 @@ impl Host {
         Ok(())
     }
 
-    /// Whether the clock was set back, and this site may start anew.
+    /// Whether the clock was set back by more than [`SET_BACK`], and a restart is safe.
     fn is_set_back(&mut self) -> bool {
         let now = now();
         self.latest = self.latest.max(now);
         self.latest.since(now) > SET_BACK && self.may_restart()
     }
 
-    /// Whether so many validators are there that the rest, with as many liars as there can be, decides nothing. Else a
-    /// site that starts does not go on with what it takes over, and a container that lacks memory for long is ended.
+    /// Whether a restart is safe: the disconnected validators form no quorum, even with the most Byzantine ones
+    /// tolerated. Otherwise the restarted site could not continue its incoming handoffs, and a container whose
+    /// post-copy stalls for long is killed.
     pub(super) fn may_restart(&self) -> bool {
         let validators = self.core.ledger.state().validators();
         let absent =

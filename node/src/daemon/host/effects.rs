@@ -22,7 +22,7 @@ use crate::daemon::warm::accepts_warm_pages;
 use crate::error::chain;
 
 impl Host {
-    /// Does what the replica wants, in order.
+    /// Performs one effect of the replica.
     pub(super) fn perform(&mut self, effect: ReplicaEffect) -> Result<(), Fatal> {
         match self.core.ledger.perform(&self.context.net, effect)? {
             None => {}
@@ -38,7 +38,7 @@ impl Host {
                 self.refused(&id, chain(&why));
             }
             Some(Left::Gossip(record)) => {
-                // Our own signature is verified once more, which costs less than a second path for trust.
+                // Verifying this site's own signature is cheap, and avoids a second way to construct a `Verified`.
                 let mesh = self.core.ledger.state().mesh();
                 let Ok(record) = Signed::verify(*record, &mesh) else { return Ok(()) };
                 let net = self.context.net.clone();
@@ -54,12 +54,12 @@ impl Host {
         Ok(())
     }
 
-    /// Does what the brain asks, in order; the offers that were made.
+    /// Performs the site state machine's effects in order. Returns the ids of the offers that they appended.
     pub(super) fn apply_effects(&mut self, effects: Vec<Effect>) -> Result<Vec<OfferId>, Fatal> {
         let mut offers = Vec::new();
         for effect in effects {
             match effect {
-                Effect::Journal(promise) => self.write_journal(promise)?,
+                Effect::Journal(entry) => self.write_journal(entry)?,
                 Effect::Append(message) => {
                     let is_offer = matches!(message.untagged(), Message::Offer(_));
                     let id = self.core.append(message)?;
@@ -71,7 +71,7 @@ impl Host {
                     let signed = Signed::sign(&self.core.ledger.state().mesh(), &self.context.key, body)?;
                     self.context.send(to, DirectMessage::Yield(signed.into_signed()));
                 }
-                Effect::Say { to, word } => self.context.send(to, word),
+                Effect::Say { to, word: message } => self.context.send(to, message),
                 Effect::Do(task) => {
                     let mut known = self.core.known(&task.container, matches!(task.action, Action::Prepare { .. }));
                     known.guard = Some(self.failover.guard_of(&self.core, &task));
@@ -126,23 +126,23 @@ impl Host {
         Ok(offers)
     }
 
-    fn write_journal(&mut self, promise: JournalEntry) -> Result<(), Fatal> {
-        let JournalEntry::Closed { offer } = promise else {
-            self.journal.append(&promise)?;
-            self.core.journaled.push(promise);
+    fn write_journal(&mut self, entry: JournalEntry) -> Result<(), Fatal> {
+        let JournalEntry::Closed { offer } = entry else {
+            self.journal.append(&entry)?;
+            self.core.journaled.push(entry);
             return Ok(());
         };
-        let promised = self.core.journaled.iter().filter(|promise| promise.offer() == offer).find_map(container_of);
-        // Rewritten without the offer: the journal holds only what still binds.
-        self.core.journaled.retain(|promise| promise.offer() != offer);
+        let journaled = self.core.journaled.iter().filter(|entry| entry.offer() == offer).find_map(container_of);
+        // Compact the journal, so that it holds only the entries of open handoffs.
+        self.core.journaled.retain(|entry| entry.offer() != offer);
         self.journal.rewrite(&self.core.journaled)?;
-        if let Some(container) = promised.or_else(|| self.core.history.container_of(&offer)) {
+        if let Some(container) = journaled.or_else(|| self.core.history.container_of(&offer)) {
             self.core.tasks.clean(container, offer);
         }
         Ok(())
     }
 
-    /// Says in the ledger that a validator contradicted itself, unless that is settled.
+    /// Submits evidence of a validator's equivocation, unless the ledger would refuse it.
     pub(super) fn accuse(&mut self, evidence: Evidence) -> Result<(), Fatal> {
         if self.core.ledger.state().judge(&evidence).is_ok() {
             self.core.append(Message::Evidence(evidence))?;

@@ -46,7 +46,7 @@ impl Host {
                 self.core.routes.set_again(Instant::now(), moves);
                 self.core.queue.push_back(Step::Replica(replica::Input::Reach { site, height }));
             }
-            NetEvent::Word { from, word } => self.handle_direct_message(from, word),
+            NetEvent::Word { from, word: message } => self.handle_direct_message(from, message),
             NetEvent::Announcement(announcement) => {
                 self.access.gateway.announce((*announcement).clone());
                 self.core.enqueue_site_input(site::Input::Announcement(*announcement));
@@ -56,8 +56,8 @@ impl Host {
         }
     }
 
-    /// Verifies records that were sent directly, away from the loop. Their frame counts against the sender's share of memory
-    /// until that is done, which bounds how many wait.
+    /// Verifies directly sent records on a blocking thread. Their frame counts against the sender's memory quota until
+    /// then, which bounds the backlog.
     fn verify(&self, from: SiteId, frame: Frame, mut records: Vec<SignedRecord>) {
         records.retain(|record| !self.core.ledger.knows(record));
         if records.is_empty() || !self.core.ledger.state().validators().contains(&self.context.me) {
@@ -78,14 +78,14 @@ impl Host {
                 }
             }
             if !good.is_empty() {
-                // The loop goes only when the site stops.
+                // The send fails only when the site is stopping.
                 drop(verified.send(good));
             }
             drop(frame);
         });
     }
 
-    /// An offer on its way into the ledger is answered at once, if the ledger would take it.
+    /// Passes a valid but uncommitted offer to the site state machine, so that its bid can share the offer's block.
     fn answer_uncommitted_offer(&mut self, record: &VerifiedRecord) {
         let Message::Offer(body) = record.body.message.untagged() else { return };
         let state = self.core.ledger.state();
@@ -96,9 +96,9 @@ impl Host {
         }
     }
 
-    fn handle_direct_message(&mut self, from: SiteId, word: DirectMessage) {
+    fn handle_direct_message(&mut self, from: SiteId, message: DirectMessage) {
         let mesh = self.core.ledger.state().mesh();
-        match word {
+        match message {
             DirectMessage::Yield(yielded) => match yielded.verify(&mesh) {
                 Ok(yielded) => self.core.enqueue_site_input(site::Input::Yielded(yielded)),
                 Err(error) => {
@@ -117,7 +117,7 @@ impl Host {
                 Ok(attachment) if self.access.gateway.attached(&attachment) => {
                     self.core.enqueue_site_input(site::Input::Attached(attachment));
                 }
-                // A former serving site repeats an attachment until it learns the next.
+                // Stale attachments are normal: a client's former site repeats its last one until it learns of a newer one.
                 Ok(_) => {}
                 Err(_) => self.context.net.metrics().refuse(Refusal::Forged),
             },

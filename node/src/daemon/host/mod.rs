@@ -46,7 +46,7 @@ use crate::runtime::migration::warm::WarmStore;
 use crate::runtime::systemd;
 use crate::storage::journal::Journal;
 
-/// The time that the announcement of a planned stop gets to leave.
+/// The delay before exiting, in which the announcement of a planned stop is sent.
 const LAST_GOSSIP: Duration = Duration::from_millis(50);
 
 /// The event loop's state: the core, each feature's own state, and the outputs that only the loop writes.
@@ -148,7 +148,7 @@ impl Calls {
     }
 }
 
-/// What the process does after the loop has ended.
+/// The process's next action after the event loop has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Exit {
     Stop,
@@ -156,7 +156,7 @@ pub(super) enum Exit {
 }
 
 impl Host {
-    /// Replays the state machines' recovery, and publishes the first snapshot.
+    /// Recovers the state machines, and publishes the first snapshot.
     pub fn recover(&mut self) -> Result<(), Fatal> {
         // The previous process may have ended while the site was asleep.
         self.hooks.run_own_hook(self.context.config.hooks.wake.clone());
@@ -205,7 +205,7 @@ impl Host {
                 Some(records) = sources.verified.recv() => Event::Verified(records),
                 Some(timer) = std::future::poll_fn(|context| self.core.ledger.poll_timer(context)) => Event::Timer(timer),
             };
-            // Disk writes are part of a step and block this thread; the others go on.
+            // A step writes to disk synchronously, so let tokio move its other tasks off this thread.
             tokio::task::block_in_place(|| self.handle(event))?;
             if self.restart_requested {
                 break;

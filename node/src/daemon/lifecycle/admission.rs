@@ -18,7 +18,7 @@ use crate::daemon::problem::unknown_profile;
 use crate::daemon::spec::naming;
 use crate::options::capability_names;
 
-/// The most bytes of a name.
+/// The maximum length of a container's name, in bytes.
 const NAME_MAX: usize = 63;
 
 /// Checks that this site takes a deployment, before any image is pulled. Returns the container's name and home.
@@ -79,7 +79,7 @@ pub(super) fn urgency(core: &LoopCore, deploy: &Deploy, home: Option<&Home>) -> 
     Ok(Some(Urgency { profile: name.clone(), priority: profile.priority }))
 }
 
-/// Refuses capabilities that the deployment's site does not grant, if that is this one.
+/// Checks that the mesh's rules allow a deployment's options and, if `site` is this site, that it grants the added capabilities.
 pub(in crate::daemon) fn check_grants(core: &LoopCore, deploy: &Deploy, site: SiteId) -> Result<(), ApiProblem> {
     let (home, added) = (home_for(core, deploy)?, deploy.options.added_capabilities());
     let names = naming(deploy) != Naming::default() || deploy.options.volume_prefix.is_some();
@@ -98,7 +98,7 @@ pub(in crate::daemon) fn check_grants(core: &LoopCore, deploy: &Deploy, site: Si
     Ok(())
 }
 
-/// A volume moves with its container, so only one can have it.
+/// Refuses a named volume that another container uses: a volume moves with its container, so it cannot be shared.
 fn check_volumes(core: &LoopCore, deploy: &Deploy, home: Option<&Home>) -> Result<(), ApiProblem> {
     let (state, wanted) = (core.ledger.state(), &deploy.options.named_volumes);
     let mut used = (!wanted.is_empty()).then(|| volumes_in_use(state, State::name_scope(home))).into_iter().flatten();
@@ -134,7 +134,7 @@ pub(in crate::daemon) fn volumes_in_use(state: &State, scope: Hash) -> impl Iter
     })
 }
 
-/// The last part of an image's reference, with the first suffix that makes it free.
+/// Derives a container name from the last part of an image reference, adding a numeric suffix if the name is taken.
 fn derived(image: &str, is_taken: impl Fn(&str) -> bool) -> Text<NAME_MAX> {
     let base = image.rsplit('/').next().unwrap_or(image);
     let base = Text::clipped(base.split(['@', ':']).next().unwrap_or(base));
@@ -146,7 +146,7 @@ fn derived(image: &str, is_taken: impl Fn(&str) -> bool) -> Text<NAME_MAX> {
     name
 }
 
-/// Appends `-suffix`, in place of the name's end if necessary.
+/// Appends `-suffix` to a name, truncating the name if necessary.
 pub(super) fn with_suffix(name: &Text<NAME_MAX>, suffix: &str) -> Text<NAME_MAX> {
     let mut name = name.to_string();
     while name.len() + 1 + suffix.len() > NAME_MAX && name.pop().is_some() {}

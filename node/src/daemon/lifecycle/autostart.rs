@@ -23,14 +23,14 @@ use crate::runtime::{ErrorKind, State};
 use crate::storage::layout::{BEGUN, HANDOFFS, RESTARTED};
 use crate::storage::markers::Markers;
 
-/// How often is asked again what is not certain yet, and an engine that is not up yet.
+/// The retry interval while a container's ownership is uncertain or the engine is not up.
 const AGAIN: Duration = Duration::from_secs(3);
 
-/// The further wait after a failure that may pass, as with a full disk or a taken port.
+/// The additional delay after a failure that may be transient, such as a full disk or a port in use.
 const AFTER_FAILURE: Duration = Duration::from_secs(7);
 
-/// Writes down that the machine was restarted since this site's last life, if it was: then what that had in memory, in
-/// `run`, is gone. To be asked before it is made anew. No boot id would tell: sites of the lab share a kernel.
+/// Detects a reboot, by the loss of the handoff directory in the tmpfs `run`, and records it in `data`. Must be called
+/// before that directory is recreated. The boot id is of no use, because the lab's sites share a kernel.
 pub fn notice(data: &Path, run: &Path) -> io::Result<()> {
     if run.join(HANDOFFS).exists() || !data.join(BEGUN).exists() {
         return Ok(());
@@ -39,7 +39,7 @@ pub fn notice(data: &Path, run: &Path) -> io::Result<()> {
     File::open(data)?.sync_all()
 }
 
-/// What it takes to start them again.
+/// The task that restarts the containers that a reboot has stopped.
 struct Revival<F> {
     restarted: PathBuf,
     ended: Markers,
@@ -59,8 +59,8 @@ impl<F: Fn(ContainerId, oneshot::Sender<bool>)> Revival<F> {
         self.settle_all().await;
     }
 
-    /// Writes down what ended with the machine, so that no later life asks again: what ends from now on ends by itself,
-    /// or by somebody's wish.
+    /// Marks the containers that the reboot stopped, and removes the reboot marker, so that a later daemon process does
+    /// not attribute other exits to the reboot.
     fn note(&self, ended: &[ContainerId]) -> io::Result<()> {
         ended.iter().try_for_each(|container| self.ended.set(container))?;
         fs::remove_file(&self.restarted)
@@ -70,12 +70,12 @@ impl<F: Fn(ContainerId, oneshot::Sender<bool>)> Revival<F> {
         join_all(self.ended.all().into_iter().map(|container| self.settle(container))).await;
     }
 
-    /// Until it was started, or is known not to be this site's affair.
+    /// Retries until the container has started, or is known not to need a start at this site.
     async fn settle(&self, container: ContainerId) {
         loop {
             let (tell, told) = oneshot::channel();
             (self.revive)(container, tell);
-            // Without an answer the site is stopping, and its next life goes on.
+            // A dropped sender means that the site is stopping. The marker stays for the next daemon process.
             if told.await.unwrap_or_default() {
                 return self.ended.clear(&container);
             }
@@ -97,7 +97,7 @@ async fn ended(runtime: &dyn ContainerRuntime, mut protected: Vec<ContainerId>) 
 }
 
 impl Lifecycle {
-    /// Begins to start again what ended with the machine, if that was restarted.
+    /// Spawns the task that restarts containers after a reboot, if the setting `revive` is on.
     pub(super) fn revive_all(&self, core: &LoopCore) {
         let (restarted, ended) = (core.context.config.data_dir.join(RESTARTED), core.context.ended());
         if core.context.config.revive {
@@ -108,13 +108,13 @@ impl Lifecycle {
             let protected = core.ledger.state().all_protected().map(|(id, ..)| id).filter(|id| core.owns(id));
             tokio::spawn(revival.run(Arc::clone(&core.context.runtime), protected.collect()));
         } else {
-            // Else it would be made up for when that changes, whenever that is.
+            // Clear the markers, or enabling `revive` later would start the containers of an old reboot.
             let _ = fs::remove_file(restarted);
             ended.all().iter().for_each(|container| ended.clear(container));
         }
     }
 
-    /// Starts a container that ended with the machine, if it is to run here; tells whether that is settled.
+    /// Starts a container that a reboot stopped, if it should run here. Sends `true` on `tell` if no retry is needed.
     fn revive(&self, core: &mut LoopCore, container: ContainerId, tell: oneshot::Sender<bool>) {
         let is_to_run = is_to_run(core, &container);
         if is_to_run != Some(true) {
@@ -132,7 +132,7 @@ impl Lifecycle {
                     info!(%container, %name, "started a container after the reboot");
                     true
                 }
-                // An operator was faster, or the engine did not answer when it was started.
+                // The container runs already: an operator started it, or an earlier attempt did without an answer.
                 Err(error) if matches!(error.cause, ErrorKind::StillRunning) => true,
                 Err(error) if error.cause.is_unclear() || matches!(error.cause, ErrorKind::NoLease) => false,
                 Err(error) => {
@@ -144,7 +144,7 @@ impl Lifecycle {
                         return drop(event_loop.ask(pass_on).await);
                     }
                     if !matches!(error.cause, ErrorKind::Absent) {
-                        // Outside the container's queue, where an operator's command may wait.
+                        // Sleep outside the container's task queue, so as not to delay an operator's command.
                         return drop(tokio::spawn(tokio::time::sleep(AFTER_FAILURE).map(|()| tell.send(false))));
                     }
                     true
@@ -155,10 +155,10 @@ impl Lifecycle {
     }
 }
 
-/// Whether a container that ended with the machine is to run here; unknown while it may be another site's by now,
-/// or a handoff, deployment or removal of it is not settled.
+/// Whether a container that a reboot stopped should run here; `None` while its ownership is uncertain, or its handoff,
+/// deployment or removal is unfinished.
 fn is_to_run(core: &LoopCore, container: &ContainerId) -> Option<bool> {
-    // An operator was faster, and it may have ended again since.
+    // An operator has started the container already, so any exit since then is not due to the reboot.
     if !core.context.ended().has(container) {
         return Some(false);
     }

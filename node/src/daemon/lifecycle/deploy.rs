@@ -24,13 +24,13 @@ use crate::daemon::routing::tenants::{self, Tenants};
 use crate::daemon::spec;
 use crate::runtime;
 
-/// What a new container is made from.
+/// The image or backup from which a new container is created.
 pub(in crate::daemon) enum Origin {
-    /// The image that its deployment names.
+    /// The image that the deployment request names.
     Named,
     /// An image that another site has sent.
     Image(ImageId),
-    /// A backup.
+    /// A backup to restore.
     Backup(Box<Restoration>),
 }
 
@@ -46,7 +46,7 @@ struct Plan {
     attributes: Attributes,
     /// The search for other architectures' images of a stateless container.
     search: Option<VariantSearch>,
-    /// The note that isolates a tenant's container until it is registered.
+    /// The marker annotation that isolates a tenant's container until it is registered, and the handle that enforces it.
     isolation: Option<(String, Tenants)>,
 }
 
@@ -78,7 +78,7 @@ impl Lifecycle {
         let attributes = if naming == Naming::default() { attributes } else { attributes.with(&naming) };
         let attributes = if added.0 == 0 { attributes } else { attributes.with(&added) };
         let attributes = admission::pod_home(core, &deploy).iter().fold(attributes, Attributes::with);
-        // A tenant's uploaded image has a name that holds at this site alone, and then no other site resolves it.
+        // A tenant's uploaded image has a site-local name, so the search finds no variants of it.
         let search = VariantSearch::new(core, &self.remote)
             .filter(|_| deploy.kind == ContainerKind::Stateless && home.is_some());
         let isolation = home.and_then(|home| tenants::note(address, &home)).map(|note| (note, core.tenants.clone()));
@@ -94,7 +94,7 @@ impl Lifecycle {
             self.context.unsettled().annotate(&container, &note).map_err(|error| ApiProblem::failed(&error))?;
             tenants.enforce().await.map_err(engine)?;
         }
-        // A restore that is broken off would leave a start that waits.
+        // A restore from a backup is not cancellable: the engine's start of the container would be left waiting.
         let (kept, is_cancellable) = (wanted.clone(), !matches!(origin, Origin::Backup(_)));
         let deploying = async {
             let found = OptionFuture::from(search.as_ref().map(|search| search.resolve(&deploy.image))).await;
@@ -111,13 +111,13 @@ impl Lifecycle {
             deployed = deploying => Some(deployed),
         };
         let Some(deployed) = deployed else {
-            // At once: whoever asks again wants its ports.
+            // Remove the container at once, because a retried deployment needs its ports.
             runtime.remove(container).await.map_err(engine)?;
             return Err(ApiProblem::new(Kind::Unavailable, "the deployment was cancelled: the client disconnected"));
         };
         let (deployed, found) = deployed.map_err(engine)?;
         let variants = search.and_then(|search| search.variants(&deployed.image, found));
-        // If they do not fit, it stays on its architecture.
+        // If the image variants exceed the attributes' size limit, the container is confined to this architecture.
         let attributes = attributes.merged(&variants.iter().fold(Attributes::default(), Attributes::with));
         let spec = runtime::Spec { deploy: kept, image: deployed.image.clone() };
         let register =
@@ -133,7 +133,7 @@ impl Lifecycle {
             registered = self.event_loop.append(message(Register { name, ..register })).await;
         }
         if registered.as_ref().is_err_and(|fault| fault.kind == Kind::Conflict) {
-            // Refused for good: it must not run on unknown to the mesh. If the ledger has not answered, it may still take it.
+            // The ledger refused the container, which must not run unregistered. After a timeout the record may still commit.
             runtime.remove(container).await.map_err(engine)?;
         }
         registered?;

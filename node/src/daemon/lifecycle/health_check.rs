@@ -1,4 +1,4 @@
-//! Runs a container's health check, for both engines.
+//! Runs a container's health check, on any engine.
 //!
 //! Invariant: no check runs while the container has an open offer, because its process would keep the container from moving.
 
@@ -16,7 +16,8 @@ use crate::options::HealthCheck;
 use crate::runtime::exec::{ExecSession, ExecSpec};
 use crate::runtime::traits::ContainerRuntime;
 
-/// The longest interval until the first check has passed, and that at which a running check looks for an offer.
+/// The longest interval between checks while a container is starting, and the interval at which a running check polls
+/// for an offer.
 const SOON: Duration = Duration::from_secs(1);
 
 pub(super) struct Checker {
@@ -26,7 +27,7 @@ pub(super) struct Checker {
     pub event_loop: LoopHandle<LifecycleHost>,
 }
 
-/// The checks of one run of a container.
+/// The health check results of one run of a container.
 struct Tally {
     health: Health,
     started: Instant,
@@ -40,7 +41,7 @@ impl Tally {
         Self { health: Health::Starting, started, counted: started, failures: 0 }
     }
 
-    /// The early checks come faster than the interval, and only one failure counts in each.
+    /// Counts a check's result. A starting container is checked more often, but at most one failure per interval counts.
     fn count(&mut self, check: &HealthCheck, has_passed: bool, now: Instant) {
         let since = |then: Instant, span_ms: u64| now.duration_since(then) >= Duration::from_millis(span_ms);
         let is_excused = self.health == Health::Starting
@@ -57,7 +58,7 @@ impl Tally {
 }
 
 impl Checker {
-    /// Checks until it is dropped.
+    /// Runs the health check periodically, until the future is dropped.
     pub async fn run(self) {
         let (container, interval) = (self.container, Duration::from_millis(self.check.interval_ms.0));
         let mut tally = Tally::new(Instant::now());
@@ -85,7 +86,7 @@ impl Checker {
         self.event_loop.ask(move |host, core| host.running_since(core, &container)).await.ok()?
     }
 
-    /// Whether the check has passed; none if it was broken off, or the container no longer runs.
+    /// Runs the check once, and returns whether it passed; `None` if it was cancelled or the container has stopped.
     async fn probe(&self) -> Option<bool> {
         let command = self.check.command.clone()?;
         let spec = ExecSpec { command, env: Vec::new(), user: None, workdir: None, stdin: false, terminal: None };

@@ -46,8 +46,8 @@ impl LifecycleHost {
         Self { handle, observed, supervisor, protection }
     }
 
-    /// Settles what the previous process and a reboot have left. Deployments and removals are refused until the site is awake, so
-    /// every marker is an old one.
+    /// Reconciles interrupted deployments and removals, and restarts containers after a reboot. Deployments and
+    /// removals are refused until the site has recovered, so every marker is from an earlier process.
     pub fn wake(&self, core: &LoopCore) {
         self.handle.unsettled().begin();
         self.handle.revive_all(core);

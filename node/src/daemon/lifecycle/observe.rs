@@ -1,4 +1,4 @@
-//! Keeps this site's report current.
+//! Keeps this site's report of container states current.
 //!
 //! The load monitor lists the running containers each second anyway. The engine is asked about a container only if that list
 //! contradicts the last answer, and now and then about one that does not run.
@@ -39,7 +39,7 @@ pub(in crate::daemon) struct Observations {
 #[derive(Clone, Copy)]
 struct Observation {
     epoch: Epoch,
-    /// None if the engine did not answer.
+    /// The container's state; `None` if the engine did not answer.
     state: Option<State>,
     /// Whether the container was certainly this site's, and had no open offer, when the engine was asked.
     was_at_rest: bool,
@@ -47,7 +47,7 @@ struct Observation {
 }
 
 impl Observations {
-    /// The containers of which the engine has answered, each with its epoch at that time.
+    /// Each container's last observed state, with its epoch at that time.
     pub fn states(&self) -> Vec<(ContainerId, Epoch, State)> {
         self.owned.iter().filter_map(|(id, seen)| Some((*id, seen.as_ref()?.epoch, seen.as_ref()?.state?))).collect()
     }
@@ -66,7 +66,7 @@ impl Observation {
 }
 
 impl Lifecycle {
-    /// Asks the engine about a container when it is first polled, and resolves once the report has the answer.
+    /// Returns a future that queries the engine for a container's state, and resolves once the event loop has recorded it.
     pub(super) fn inspection(&self, core: &LoopCore, container: ContainerId) -> impl Future<Output = ()> + use<> {
         let epoch = core.ledger.state().container(&container).map_or(Epoch(0), |known| known.epoch);
         let was_at_rest = core.site.is_awake() && core.is_ours_and_at_rest(&container).is_ok();
@@ -127,7 +127,7 @@ impl LifecycleHost {
         self.observed.owned.insert(container, None);
     }
 
-    /// Updates this site's report, which is sent if it has changed.
+    /// Updates this site's report of container states, which is sent to other sites if it has changed.
     pub fn report(&mut self, core: &LoopCore, protection: ProtectionReport) {
         self.protection = protection;
         self.publish_states(core);
@@ -161,7 +161,7 @@ impl LifecycleHost {
             Some(Observation { state: Some(State::Running), .. }) | None => {
                 (health.is_some() || restarts > 0).then_some(Condition::Running)?
             }
-            // It has arrived, and is being restored.
+            // A handoff has made this site the owner, and the container is still being restored.
             Some(Observation { state: Some(State::Prepared), .. }) if known.open.is_some() => frozen,
             Some(Observation { state: Some(_), was_at_rest: true, .. }) => Condition::Missing,
             Some(_) => Condition::Unknown,

@@ -82,7 +82,8 @@ impl Lifecycle {
         Ok(core.in_turn(container, async move { starting.await.map_err(engine) }))
     }
 
-    /// Starts a stopped container when it is polled: after its tenant is isolated, and before its state is reported.
+    /// Returns a future that isolates a stopped container's tenant, obtains any lease, starts the container and reports
+    /// its state.
     pub(super) fn starting(
         &self,
         core: &LoopCore,
@@ -101,9 +102,11 @@ impl Lifecycle {
         }
     }
 
-    /// In its turn: a handoff that began meanwhile would have it run on elsewhere. One that was taken over is stopped
-    /// at once: its turn would come when it has all of its memory, which may be never. Its handoff ends with that, and
-    /// its source forgets it. So one that has ended for want of memory is left alone while it can go on there.
+    /// Stops a container through its task queue, so that a concurrent handoff cannot resume it elsewhere.
+    ///
+    /// A container that is arriving bypasses the queue, which is blocked until post-copy completes, possibly forever.
+    /// The stop ends the handoff, and the source deletes its copy. So it is refused if the container has already exited
+    /// here, as for missing pages, while the source is reachable and could resume it.
     fn begin_stop(&self, core: &mut LoopCore, container: ContainerId) -> Result<Completion<()>, ApiProblem> {
         let state = core.ledger.state();
         let open = state.container(&container).and_then(|known| state.offer(&known.open?));
@@ -128,7 +131,7 @@ impl Lifecycle {
             }
             let stopped = runtime.stop(container).await;
             if stopped.as_ref().is_err_and(|error| !error.cause.is_unclear()) {
-                // It runs on, and is to do so after a restart of the machine, too.
+                // The container still runs, so it must also be started after a reboot.
                 marks.clear(&container);
             }
             inspection.await;
@@ -144,7 +147,7 @@ impl Lifecycle {
         force: bool,
     ) -> Result<Completion<()>, ApiProblem> {
         core.is_aware()?;
-        // A container that does not come up after a takeover can be given up.
+        // A container that fails to come up after a takeover may be removed.
         let is_down = core.is_activating(&container) && !core.site.is_busy(&container);
         if !is_down {
             core.is_ours_and_at_rest(&container)?;
@@ -167,7 +170,7 @@ impl Lifecycle {
             // A tenant's container stays isolated until it is gone from the engine.
             note.map_or(Ok(()), |note| marks.annotate(&container, &note))
                 .map_err(|error| ApiProblem::failed(&error))?;
-            // First out of the mesh: a container that nobody may offer any more can be removed in peace.
+            // Retire the container first, so that no handoff can begin while the engine removes it.
             self.event_loop.append(Message::Retire(Retire { container })).await?;
             runtime.remove(container).await.map_err(|error| {
                 engine(error)

@@ -17,13 +17,13 @@ use crate::daemon::problem::unsaved;
 use crate::runtime::traits::ContainerRuntime;
 use crate::storage::markers::Markers;
 
-/// After this the record that was said last is in a block, or never will be: it waits for half a minute (`ledger/src/author.rs`).
+/// The delay before reconciling. By then a submitted record has committed or expired: it lives 30 s (`ledger/src/author.rs`).
 const SOON: Duration = Duration::from_secs(60);
 
-/// An engine that goes on refusing is asked this often.
+/// The longest retry interval while the engine fails to remove a container.
 const SELDOM: Duration = Duration::from_secs(3600);
 
-/// What is written down of them, and what settling them takes.
+/// The markers of unfinished deployments and removals, and the handles needed to reconcile them.
 #[derive(Clone)]
 pub struct Unsettled {
     pub(super) marks: Markers,
@@ -32,7 +32,7 @@ pub struct Unsettled {
 }
 
 impl Unsettled {
-    /// Deploys or removes a container; if that breaks off, it is settled later.
+    /// Runs a deployment or removal under a marker, so that it is reconciled later if it fails or is interrupted.
     pub async fn carry_out(
         self,
         container: ContainerId,
@@ -48,14 +48,14 @@ impl Unsettled {
         done
     }
 
-    /// Settles what an earlier life of this site has left, and tells of containers that nobody knows.
+    /// Reconciles the markers of an earlier process, and warns of containers that the engine has and the ledger lacks.
     pub fn begin(self) {
         for container in self.marks.all() {
             tokio::spawn(self.clone().settle(container));
         }
         tokio::spawn(async move {
             tokio::time::sleep(SOON).await;
-            // Without an engine there is nothing to tell.
+            // Skip the warnings if the engine does not answer.
             for found in self.runtime.list().await.unwrap_or_default() {
                 let (container, name) = (found.spec.deploy.container, found.spec.deploy.name);
                 if self.is_named(container).await == Some(false) && !self.marks.has(&container) {
@@ -65,7 +65,7 @@ impl Unsettled {
         });
     }
 
-    /// Has the engine follow the ledger, as soon as it is certain what that says.
+    /// Waits until the ledger is certain about a container, and removes the container from the engine if it is not registered.
     async fn settle(self, container: ContainerId) {
         let mut wait = SOON;
         loop {
@@ -73,7 +73,7 @@ impl Unsettled {
             match self.is_named(container).await {
                 None => {}
                 Some(true) => break,
-                // Its address may be another's by now: a removal would route that here.
+                // Not `remove`, which would route the address to this site although another container may have it by now.
                 Some(false) => match self.runtime.discard(container, true).await {
                     Ok(()) => break,
                     Err(error) => {

@@ -22,10 +22,10 @@ use crate::daemon::states::report::{EARLY_EXITS_MAX, EarlyExit};
 use crate::options::Restart;
 use crate::runtime::State;
 
-/// The wait before a restart doubles from the first to the second with each short run.
+/// The minimum and maximum delay before a restart. The delay doubles with each consecutive short run.
 const BACK_OFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
-/// A shorter run counts for the back-off, and after an arrival as an early exit.
+/// A run shorter than this increases the back-off, and is reported as an early exit if it follows a handoff.
 const SHORT_RUN: Duration = Duration::from_secs(10);
 
 /// The interval at which an engine is asked again for a container's specification.
@@ -37,18 +37,18 @@ pub(in crate::daemon) struct Supervisor {
     watched: BTreeMap<ContainerId, Watch>,
     /// The handoffs by which containers have just arrived.
     arrivals: BTreeMap<ContainerId, (OfferId, Instant)>,
-    /// The newest last.
+    /// Containers that exited right after a handoff to this site, oldest first.
     pub early_exits: VecDeque<EarlyExit>,
 }
 
 struct Watch {
     epoch: Epoch,
-    /// Reads the specification, and then runs the health check.
+    /// The task that reads the container's specification, and then runs its health check.
     _task: AbortOnDropHandle<()>,
     policy: Restart,
     health: Option<Health>,
     restarts: u32,
-    /// Short runs in a row.
+    /// The number of consecutive runs shorter than [`SHORT_RUN`].
     short_runs: u32,
     started: Instant,
     phase: Phase,
@@ -57,7 +57,7 @@ struct Watch {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Running,
-    /// It may be restarted from this time on.
+    /// The container has exited, and its back-off ends at this time.
     Exited(Instant),
     Restarting,
 }
@@ -202,13 +202,13 @@ impl LifecycleHost {
         });
     }
 
-    /// The beginning of a container's present run, while it may be checked.
+    /// The start time of a container's current run; `None` if it is stopped or migrating, and so gets no health check.
     pub(super) fn running_since(&self, core: &LoopCore, container: &ContainerId) -> Option<Instant> {
         let watch = self.supervisor.watched.get(container).filter(|watch| watch.phase == Phase::Running)?;
         core.is_ours_and_at_rest(container).ok().map(|()| watch.started)
     }
 
-    /// Takes the result of a health check of the run that began at `started`.
+    /// Records the result of a health check, unless the container has restarted since `started`.
     pub(super) fn checked(&mut self, core: &LoopCore, container: ContainerId, started: Instant, health: Health) {
         let watch = self.supervisor.watched.get_mut(&container).filter(|watch| watch.started == started);
         if watch.is_some_and(|watch| watch.health.replace(health) != Some(health)) {

@@ -19,7 +19,7 @@ use crate::daemon::context::SiteContext;
 use crate::daemon::loop_core::LoopCore;
 use crate::daemon::remote::Remote;
 
-/// The sites of one architecture that are asked, and the time that they have together.
+/// The maximum number of sites asked per architecture. They share the timeout [`RESOLVE_WAIT`].
 const ASKED_MAX: usize = 3;
 const RESOLVE_WAIT: Duration = Duration::from_secs(120);
 
@@ -34,7 +34,7 @@ pub(super) struct VariantSearch {
 }
 
 impl VariantSearch {
-    /// None in a mesh of one architecture.
+    /// Prepares a search; `None` if no site of another architecture accepts containers.
     pub fn new(core: &LoopCore, remote: &Arc<Remote>) -> Option<Self> {
         let own = core.site.capacity(now())?.platform.architecture;
         let mut others: BTreeMap<Architecture, Vec<SiteId>> = BTreeMap::new();
@@ -51,7 +51,7 @@ impl VariantSearch {
         })
     }
 
-    /// The images with this reference at the other architectures.
+    /// Resolves an image reference for each of the other architectures.
     pub async fn resolve(&self, reference: &Text<255>) -> Vec<(Architecture, ImageId)> {
         let resolve = async |(architecture, sites): (&Architecture, &Vec<SiteId>)| {
             let found = tokio::time::timeout(scaled(RESOLVE_WAIT), self.ask(sites, reference)).await.ok().flatten();
@@ -60,8 +60,8 @@ impl VariantSearch {
         join_all(self.others.iter().take(MAX_VARIANTS - 1).map(resolve)).await.into_iter().flatten().collect()
     }
 
-    /// The attribute for a container that runs `image` here. An engine may pull a single-architecture image anywhere, so
-    /// the same id is no variant.
+    /// Builds the `ImageVariants` attribute of a container that runs `image` here. A result with the same id is
+    /// dropped, because an engine may pull a single-architecture image on any architecture.
     pub fn variants(&self, image: &Image, found: Vec<(Architecture, ImageId)>) -> Option<ImageVariants> {
         let others = found.into_iter().filter(|(_, id)| *id != image.id);
         let mut all: Vec<_> = others.map(|(architecture, id)| (architecture, Image { id, ..image.clone() })).collect();

@@ -11,7 +11,7 @@ use crate::daemon::problem::{UNAWARE_REMEDY, unknown};
 use crate::daemon::replica::UNAWARE;
 
 impl LoopCore {
-    /// Whether this site holds a container by the ledger.
+    /// Whether the ledger names this site as the container's owner.
     pub fn owns(&self, container: &ContainerId) -> bool {
         self.ledger.state().container(container).is_some_and(|known| known.owner == self.context.me)
     }
@@ -37,7 +37,7 @@ impl LoopCore {
         }
     }
 
-    /// Whether this site knows what was decided: whose a container is, and what is frozen.
+    /// Fails until the site has caught up and recovered. Before that, it cannot know which containers it owns or has frozen.
     pub fn is_aware(&self) -> Result<(), ApiProblem> {
         if self.site.is_awake() {
             return Ok(());
@@ -45,7 +45,7 @@ impl LoopCore {
         Err(ApiProblem::new(Kind::Unavailable, UNAWARE).remedy(UNAWARE_REMEDY))
     }
 
-    /// Whether a site does not answer. A connection to one that was cut off stays open for half a minute.
+    /// Whether a site's gossip has stopped. The connection is no evidence: it stays open for half a minute after a partition.
     pub fn is_away(&self, site: &SiteId) -> bool {
         let now = now();
         now.since(self.context.started) > SETTLED && self.site.heard(now).all(|(heard, _)| heard != site)
@@ -62,19 +62,19 @@ impl LoopCore {
         }
     }
 
-    /// Whether this site has yet to bring a container up, or has passed it on.
+    /// Whether this site has yet to bring a container up after a takeover, or has passed it on to the next holder.
     pub fn is_activating(&self, container: &ContainerId) -> bool {
         self.failover.is_activating(self.ledger.state(), container)
     }
 
-    /// Whether the ledger names a container; unknown while a handoff of it is not settled here, or blocks may be missing.
+    /// Whether the ledger has a container; `None` while the journal has an open handoff of it, or blocks may be missing.
     pub fn is_named(&self, container: &ContainerId) -> Option<bool> {
-        let is_promised = self.journaled.iter().filter_map(container_of).any(|promised| promised == *container);
+        let is_journaled = self.journaled.iter().filter_map(container_of).any(|id| id == *container);
         let is_known = || self.ledger.state().container(container).is_some();
-        (self.has_all_blocks() && !is_promised).then(is_known)
+        (self.has_all_blocks() && !is_journaled).then(is_known)
     }
 
-    /// Whether so many validators say that they are no further that the others cannot have decided more.
+    /// Whether a quorum of validators gossips a height no greater than this site's, so that the rest cannot be further ahead.
     fn has_all_blocks(&self) -> bool {
         let (state, now) = (self.ledger.state(), now());
         let (validators, height) = (state.validators(), state.height());

@@ -58,7 +58,7 @@ pub(super) enum Step {
     Replica(replica::Input),
     /// Effects that the site state machine has returned outside a step.
     Effects(Vec<Effect>),
-    /// An operator's input. Once its effects are published, the sender gets the first offer among them.
+    /// An operator's command. Once its effects are performed and published, the channel gets the first offer that it appended.
     Operator(site::OperatorCommand, oneshot::Sender<Option<PendingRecord>>),
     /// A recovery has tried to bring a container up, so the last observation of that container is void.
     Recovered(ContainerId),
@@ -67,16 +67,16 @@ pub(super) enum Step {
 /// An error after which the site must stop.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Fatal {
-    /// A handoff must not take a step that its journal lacks.
+    /// A journal write failed. A handoff must not take a step that is not journaled.
     #[error("cannot write the handoff journal")]
     Journal(#[from] journal::Error),
-    /// A vote that may be forgotten must not be cast.
+    /// The WAL or the block store failed. A vote must not be sent unless it is durable.
     #[error(transparent)]
     Ledger(#[from] super::replica::Error),
-    /// A lease that may be forgotten must not be granted.
+    /// A lease's duration could not be stored. A lease must not be granted unless it is durable.
     #[error("cannot store the duration of a lease")]
     Lease(#[source] std::io::Error),
-    /// A container that was passed on must never be started here.
+    /// A recovery's outcome could not be stored. Without it, this site might start a container that it has passed on.
     #[error("cannot store the outcome of a recovery")]
     Verdict(#[source] std::io::Error),
     /// A message of this site exceeds a limit, which is a bug.
@@ -111,7 +111,8 @@ impl LoopCore {
         completion
     }
 
-    /// What the ledger knows of a container, with the conditions on it if it `arrives`.
+    /// Collects the ledger's data on a container for a handoff task. If the container `arrives` here, this includes its
+    /// capabilities, name scope and tenant isolation.
     pub fn known(&self, container: &ContainerId, arrives: bool) -> Known {
         let state = self.ledger.state();
         // A container that has left the mesh is only ever dropped, which needs no image.
@@ -125,15 +126,15 @@ impl LoopCore {
         known
     }
 
-    /// The handle on which a container's start must wait; none for the default tenant.
+    /// The tenant isolation that must be enforced before a container starts; `None` for the default tenant.
     pub fn isolation_of(&self, container: &ContainerId) -> Option<Tenants> {
         self.ledger.state().home(container)?.tenant.map(|_| self.tenants.clone())
     }
 }
 
-/// The container that a promise is about, if it says so: the first one of each handoff does.
-pub(super) fn container_of(promise: &JournalEntry) -> Option<ContainerId> {
-    match promise {
+/// The container that a journal entry names. Only the first entry of each handoff names one.
+pub(super) fn container_of(entry: &JournalEntry) -> Option<ContainerId> {
+    match entry {
         JournalEntry::Bid { container, .. } | JournalEntry::Freeze { container, .. } => Some(*container),
         _ => None,
     }

@@ -1,4 +1,4 @@
-//! Appends this site's records to the ledger, and reports their fate to the tasks that wait for them.
+//! Appends this site's records to the ledger, and reports each outcome to the task that waits for it.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +39,7 @@ impl Records {
         Self { author, waiting: BTreeMap::new() }
     }
 
-    /// To be called before the replica's next step, which may decide the record's fate.
+    /// Subscribes to a record's outcome. Must be called before the replica's next step, which may commit or refuse the record.
     pub fn watch(&mut self, id: RecordId) -> PendingRecord {
         let (sender, fate) = oneshot::channel();
         self.waiting.insert(id, sender);

@@ -32,16 +32,16 @@ use crate::api::operation::{Operation, Target, unexpected};
 use crate::api::view::ExecInput;
 use wire::Frame;
 
-/// Frames and inputs that wait between a command and its reader.
+/// The capacity of a command's channels of frames and inputs.
 pub(super) const QUEUE_MAX: usize = 16;
 
-/// How often a command is sent while its addressee says that the container is elsewhere. One of the two ledgers lags then.
+/// The maximum number of attempts while the addressee answers `Moved`, which means that one of the two ledgers lags.
 const ATTEMPTS_MAX: usize = 25;
 
 /// The longest wait for a block between two attempts.
 const BETWEEN_ATTEMPTS: Duration = Duration::from_millis(200);
 
-/// How long an answer waits until this site's ledger shows its effect.
+/// The longest time for which an answer is held back until this site's ledger shows the command's effect.
 const CATCH_UP: Duration = Duration::from_secs(3);
 
 /// Sends commands to their targets, and receives those of other sites.
@@ -56,7 +56,7 @@ pub(super) struct Execution {
     pub operation: Operation,
     /// The site that gave the command, which may be this one.
     pub sender: SiteId,
-    /// Unique to the command, and known to both sites.
+    /// The nonce of the command's stream, by which both sites identify its image transfer. Zero for a local command.
     pub nonce: Hash,
     /// The command as another site has signed it. The executor must authorise it.
     pub signed: Option<wire::Command>,
@@ -153,7 +153,8 @@ impl Remote {
             .remedy("one of the two sites is catching up: try again, and compare their heights in `godwit sites`"))
     }
 
-    /// Whether the mesh follows rules 1, under which this site answers such an operation itself, if only to name the owner.
+    /// Whether an operation stays at this site because the mesh follows rules 1. If the container is elsewhere, the
+    /// error names its owner.
     pub fn is_never_forwarded(&self, operation: &Operation) -> bool {
         use Operation::{Bind, Follow, Logs, Migrate, Remove, Start, Stop};
         matches!(operation, Start | Stop | Remove { .. } | Migrate { .. } | Bind { .. } | Logs { .. } | Follow { .. })

@@ -33,7 +33,7 @@ const HANDSHAKE: Duration = Duration::from_secs(5);
 /// The addressee sends a frame at least this often.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
-/// After this long without a frame the sender gives the addressee up.
+/// The sender treats the connection as broken after this long without a frame.
 const SILENCE: Duration = Duration::from_secs(20);
 
 type Reader = FramedRead<ReadHalf<PeerStream>, LengthDelimitedCodec>;
@@ -97,7 +97,7 @@ impl Remote {
             () = &mut reading => return Ok(()),
             written = write_frames(&mut writer, frames) => written?,
         }
-        // Resetting the stream could discard the last frame.
+        // Wait for the sender to close the stream, because a reset could discard the last frame.
         Ok(timeout(scaled(HANDSHAKE), reading).await?)
     }
 
@@ -136,7 +136,7 @@ fn split(stream: PeerStream, read_max: usize, write_max: usize) -> (Reader, Writ
 }
 
 fn json(value: &impl Serialize) -> Bytes {
-    // These values always serialize.
+    // Operations, frames and inputs always serialize.
     serde_json::to_vec(value).unwrap_or_default().into()
 }
 
@@ -144,7 +144,7 @@ fn json(value: &impl Serialize) -> Bytes {
 async fn write_inputs(mut writer: Writer, command: Bytes, mut inputs: mpsc::Receiver<ExecInput>) {
     let mut next = Some(command);
     while let Some(bytes) = next {
-        // The reader reports a broken stream.
+        // `read_frames` reports a broken stream.
         drop(writer.send(bytes).await);
         next = inputs.recv().await.map(|input| json(&input));
     }
@@ -167,7 +167,8 @@ async fn read_frames(mut reader: Reader, out: &mpsc::Sender<Frame>, name: &str) 
         .remedy("the command may have had its effect: check before you repeat it")
 }
 
-/// Another site's problem, bounded and without control characters. It cannot end the user's session at this site.
+/// Sanitises another site's problem: bounds its length, replaces control characters, and changes `Unauthorized`, which
+/// would sign the user out at this site.
 fn quoted(problem: &ApiProblem, name: &str) -> ApiProblem {
     let plain = |text: &str| Text::<2048>::clipped(text).to_string();
     let kind = if problem.kind == Kind::Unauthorized { Kind::Failed } else { problem.kind };

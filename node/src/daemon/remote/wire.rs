@@ -21,25 +21,25 @@ use crate::api::error::ApiProblem;
 pub use crate::api::operation::{Cursor, Intent, Operation, Scope, Serve, VolumeScope};
 use crate::api::view::{ExecOutput, LogLine};
 
-/// The most bytes of an operation: an API body, with room.
+/// The maximum size of an encoded operation, in bytes: the largest API body plus a margin.
 pub const OPERATION_MAX: usize = crate::api::body::LARGE_BODY_MAX + 64 * 1024;
 
-/// The most bytes of a message from the sender.
+/// The maximum size of a message from the sender, in bytes.
 pub const REQUEST_MAX: usize = OPERATION_MAX + 1024;
 
-/// The most bytes of a frame. The largest lists all containers of a draining site.
+/// The maximum size of a frame, in bytes. The largest frame lists all containers of a draining site.
 pub const FRAME_MAX: usize = 4 * 1024 * 1024;
 
 /// A command as its sender signs it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
-    /// The site that is to carry it out.
+    /// The site that is to execute the command.
     pub addressee: SiteId,
     /// The addressee's nonce for this stream.
     pub nonce: Hash,
     /// The container, unless the command is for the site itself.
     pub container: Option<ContainerId>,
-    /// The user who gave it, for the addressee's log.
+    /// The user who gave the command, for the addressee's log.
     pub user: Text<128>,
     /// The tenant to which that user is confined.
     pub tenant: Option<TenantName>,
@@ -54,20 +54,20 @@ impl Signable for Command {
     type Author = SiteId;
 }
 
-/// A message of the addressee.
+/// A message from the addressee to the command's sender.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Frame {
     /// The command is done.
     Answer {
-        /// The addressee's height by then, so that the sender can wait until its own ledger shows the effect.
+        /// The addressee's ledger height after the command, so that the sender can wait until its own ledger shows the effect.
         height: u64,
-        /// The result.
+        /// The operation's result.
         value: serde_json::Value,
     },
     /// The command was refused, or has failed.
     Problem(ApiProblem),
-    /// The container is not at this site, by its ledger.
+    /// The addressee's ledger does not name it as the container's owner.
     Moved,
     /// A log or an exec session follows.
     Started,
@@ -75,7 +75,7 @@ pub enum Frame {
     Position(Cursor),
     /// A line of a log.
     Line(LogLine),
-    /// The log goes on, and must be requested again.
+    /// The log stream was interrupted, and the follower must request the rest.
     Again,
     /// The log has ended.
     End,
@@ -83,30 +83,30 @@ pub enum Frame {
     Exec(ExecOutput),
     /// The addressee lacks the image of a deployment, and pulls it from the sender.
     ImageWanted,
-    /// Progress of that pull.
+    /// Progress of the image pull.
     Progress {
         /// Bytes transferred.
         done: u64,
         /// Total bytes.
         total: u64,
     },
-    /// The addressee is still there.
+    /// A heartbeat, sent while the addressee has no other frame.
     KeepAlive,
 }
 
-/// Why a command is not its sender's for this stream.
+/// The reason why a command fails verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadCommand {
-    /// It cannot be decoded.
+    /// The command cannot be decoded.
     #[error("the command is malformed")]
     Malformed,
-    /// Its signature is not the connected site's in this mesh.
+    /// The command is not signed by the connected site for this mesh.
     #[error("the command is not signed by its sender for this mesh")]
     Forged,
-    /// It is for another site.
+    /// The command is addressed to another site.
     #[error("the command is addressed to another site")]
     Addressee,
-    /// It was signed for another stream.
+    /// The command has another stream's nonce.
     #[error("the command is a replay")]
     Replayed,
 }
@@ -114,7 +114,7 @@ pub enum BadCommand {
 /// Decodes the command that `sender` has sent to `me` on the stream with `nonce`.
 ///
 /// # Errors
-/// [`BadCommand`] says what does not hold.
+/// A [`BadCommand`] that names the failed check.
 pub fn verify(
     bytes: &[u8],
     mesh: &MeshId,
