@@ -1,7 +1,7 @@
 //! The routes' handle to the site: requests, replies and notices.
 //!
-//! Each [`ApiRequest`] carries its own [`Reply`], so a reply of the wrong type does not compile. The daemon answers as a [`Reader`].
-//! Another program may receive the requests from the bounded channel of a [`SiteEnd`].
+//! Each [`ApiRequest`] carries its own [`Reply`], so a reply of the wrong type does not compile. The daemon answers as
+//! a [`Reader`]. Another program may receive the requests from the bounded channel of a [`SiteEnd`].
 
 use std::sync::Arc;
 use std::time::Duration;

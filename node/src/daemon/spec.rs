@@ -149,7 +149,8 @@ pub fn request_of(spec: runtime::Deploy, Registered { name, image, profile, nami
         options,
         project,
         aliases,
-        // A backup may be restored in another mesh, which has other clients, sites and profiles, and may be too small to protect it.
+        // A backup may be restored in another mesh, which has other clients, sites and profiles, and may be too small
+        // to protect it.
         clients: List::default(),
         site: None,
         profile: None,

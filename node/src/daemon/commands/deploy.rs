@@ -60,7 +60,8 @@ impl Commands {
         })
     }
 
-    /// Checks a deployment without running it. An image that this site has is sent along, and the deployment's site pulls any other.
+    /// Checks a deployment without running it. An image that this site has is sent along, and the deployment's site
+    /// pulls any other.
     pub async fn vet(self: Arc<Self>, deploy: Deploy, caller: Caller) -> Result<(), ApiProblem> {
         let (site, request) = (self.site_named(deploy.site.as_deref()), deploy.clone());
         let check = move |core: &mut LoopCore| {

@@ -84,7 +84,8 @@ impl<F: Fn(ContainerId, oneshot::Sender<bool>)> Revival<F> {
     }
 }
 
-/// The containers that have exited, and those of `protected` that the engine has lost. Waits for the engine, which may start later.
+/// The containers that have exited, and those of `protected` that the engine has lost. Waits for the engine, which may
+/// start later.
 async fn ended(runtime: &dyn ContainerRuntime, mut protected: Vec<ContainerId>) -> Vec<ContainerId> {
     loop {
         if let Ok(found) = runtime.list().await {

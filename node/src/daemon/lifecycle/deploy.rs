@@ -53,7 +53,8 @@ struct Plan {
 type Reply = oneshot::Sender<Result<ContainerId, ApiProblem>>;
 
 impl Lifecycle {
-    /// Deploys a container with these further attributes. Dropping the future cancels a deployment that the engine has not finished.
+    /// Deploys a container with these further attributes. Dropping the future cancels a deployment that the engine has
+    /// not finished.
     pub async fn deploy(&self, deploy: Deploy, origin: Origin, further: Attributes) -> Result<ContainerId, ApiProblem> {
         let plan = self.event_loop.ask(|host, core| host.handle.plan(core, deploy, further)).await??;
         let (this, container, (mut reply, answer)) = (self.clone(), plan.wanted.container, oneshot::channel());

@@ -2,8 +2,8 @@
 //!
 //! The engines' own restart policies stay off, because an engine knows nothing of handoffs.
 //!
-//! Invariant: a container is restarted only while it is certainly this site's and has no open offer. A handoff that begins later waits
-//! for the start, as for any operator command.
+//! Invariant: a container is restarted only while it is certainly this site's and has no open offer. A handoff that
+//! begins later waits for the start, as for any operator command.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -1,6 +1,7 @@
 //! The part of the event loop's state that every feature works with: the three state machines and their queue of inputs.
 //!
-//! A feature keeps its own state, and gets the [`LoopCore`] as an argument. It reaches a feature above it only by queueing a [`Step`].
+//! A feature keeps its own state, and gets the [`LoopCore`] as an argument. It reaches a feature above it only by
+//! queueing a [`Step`].
 
 mod checks;
 mod handle;

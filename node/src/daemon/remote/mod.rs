@@ -5,7 +5,8 @@
 //!        └─ send ══ `command` stream ══► accept ┘
 //! ```
 //!
-//! The result is a stream of [`Frame`]s either way. A command for a container that has moved meanwhile is repeated at the new owner.
+//! The result is a stream of [`Frame`]s either way. A command for a container that has moved meanwhile is repeated at
+//! the new owner.
 //!
 //! Invariant: a command that may have had an effect is never repeated.
 
