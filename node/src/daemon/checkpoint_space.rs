@@ -29,14 +29,14 @@ pub(crate) fn available(run_dir: &Path) -> Option<u64> {
     own_size(run_dir).or_else(|| free_bytes(existing(run_dir)).ok())
 }
 
-/// The size of the tmpfs to mount: half of the memory, if `run_dir` lies on a much smaller tmpfs that it shares with others.
-/// Files in it may belong to running containers or open handoffs, and are not covered; they go with the next reboot.
+/// The size of the tmpfs to mount: half of the memory, if `run_dir` lies on a much smaller, shared tmpfs. `None` if `run_dir`
+/// holds files: a mount would hide them from running containers or open handoffs. The next reboot clears them.
 fn own_size(run_dir: &Path) -> Option<u64> {
     let (present, above) = (existing(run_dir), existing(run_dir.parent()?));
     let is_shared = fs::metadata(present).ok()?.dev() == fs::metadata(above).ok()?.dev();
     let system = statfs(present).ok().filter(|system| is_shared && system.filesystem_type() == TMPFS_MAGIC)?;
     let (size, half) = (system.blocks() * system.block_size().unsigned_abs(), Meminfo::current().ok()?.mem_total / 2);
-    // A tmpfs without a limit has no blocks.
+    // A tmpfs without a size limit reports zero blocks.
     ((1..half / 2).contains(&size) && !has_files(run_dir)).then_some(half)
 }
 
@@ -55,7 +55,7 @@ mod tests {
 
     use super::*;
 
-    /// As root, in a mount namespace of its own.
+    /// This test needs root, and runs in its own mount namespace.
     #[test]
     fn checkpoints_get_their_own_tmpfs_on_a_small_run_but_not_on_one_that_an_operator_mounted_for_them() {
         let top = tempfile::tempdir().unwrap();

@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, HashMap};
 
 use godwit_protocol::{ClientId, ContainerId};
 
-/// What containers name, so that a container that comes or goes costs what it names, not what all of them name.
+/// Reference counts of the clients that containers name, so that adding or removing a container touches only its own clients.
 #[derive(Debug, Default)]
 pub struct Clients {
-    /// Of the containers that name any.
+    /// The clients of each container that names any.
     named: BTreeMap<ContainerId, Vec<ClientId>>,
     /// How many containers name a client.
     count: HashMap<ClientId, usize>,
 }
 
 impl Clients {
-    /// A container came; gives the clients that nobody named before.
+    /// Adds a container's clients. Returns those that no container named before.
     pub fn came(&mut self, container: ContainerId, clients: &[ClientId]) -> Vec<ClientId> {
         if clients.is_empty() {
             return Vec::new();
@@ -29,7 +29,7 @@ impl Clients {
         clients.iter().filter(|client| first(client)).copied().collect()
     }
 
-    /// A container is gone; gives the clients that nobody names any more.
+    /// Removes a container's clients. Returns those that no other container names.
     pub fn went(&mut self, container: &ContainerId) -> Vec<ClientId> {
         let mut named = self.named.remove(container).unwrap_or_default();
         named.retain(|client| {

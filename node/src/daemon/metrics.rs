@@ -42,17 +42,17 @@ pub struct Metrics {
     pub warm_bytes: Gauge,
     /// Local containers whose standby has a copy.
     pub containers_protected: Gauge,
-    /// Local containers that are to be protected, and whose standby has none.
+    /// Local containers that are to be protected, and whose standby has no copy.
     pub containers_unprotected: Gauge,
-    /// The age of each local container's copy.
+    /// The age of the standby's copy of each local container.
     pub copy_age_ms: Family<CopyLabels, Gauge>,
     /// Copies that this site has as a standby.
     pub standby_copies: Gauge,
     /// Checkpoints for standbys, by outcome.
     pub checkpoints: Family<Kind, Counter>,
-    /// The bytes that they sent.
+    /// The bytes of checkpoints sent to standbys.
     pub checkpoint_bytes: Counter,
-    /// The time that containers were frozen for them.
+    /// The total time for which containers were frozen for standbys' checkpoints.
     pub checkpoint_frozen_ms: Counter,
     /// Containers that were taken from a lost site.
     pub takeovers: Counter,
@@ -66,31 +66,31 @@ pub struct Metrics {
     pub gpus: Family<Kind, Gauge>,
     /// 1 while the container engine answers.
     pub engine_up: Gauge,
-    /// The mesh's validators.
+    /// The number of validators in the mesh.
     pub validators: Gauge,
     /// Validators that this site is not connected to.
     pub validators_down: Gauge,
-    /// Validators that may still fail.
+    /// The number of further validators that can fail without losing the quorum.
     pub validator_margin: Gauge,
     /// Proposals that wait for approvals.
     pub proposals_pending: Gauge,
     /// Protocol violations by members.
     pub misbehaviour: Family<Kind, Counter>,
-    /// Records of this site that had no effect.
+    /// Records of this site that the ledger refused, by kind.
     pub refused: Family<Kind, Counter>,
     /// Connections, messages and packets that the gateway for vehicles refused.
     pub access_refused: Family<Kind, Counter>,
-    /// How offers ended.
+    /// Finished offers, by outcome.
     pub offers: Family<Kind, Counter>,
     /// Downtime by phase, in ms, summed over the handoffs counted as `done`.
     pub standstill_ms: Family<Part, Counter>,
 }
 
 impl Metrics {
-    /// Shows the figures under `godwit_`.
+    /// Registers all metrics with the prefix `godwit_`.
     pub fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("godwit");
-        // Shown from the start, so that its absence is not taken for zero.
+        // Export the equivocation series from the start, so that a missing series is not mistaken for zero.
         drop(self.misbehaviour.get_or_create(&Kind { kind: "equivocation" }));
         registry.register("ledger_height", "Height of the last committed block", self.height.clone());
         registry.register("offers_open", "Open offers in the mesh", self.open_offers.clone());
@@ -195,7 +195,7 @@ impl Metrics {
         self.checkpoints.get_or_create(&Kind { kind }).inc();
     }
 
-    /// Takes a measurement of the site.
+    /// Sets the resource and engine gauges from a load measurement.
     pub fn measured(&self, Load { cpu, memory, gpu, engine_absent, .. }: &Load) {
         let set = |family: &Family<Kind, Gauge>, used: u64, total: u64| {
             for (kind, value) in [("used", used), ("total", total)] {
@@ -213,7 +213,7 @@ impl Metrics {
         self.misbehaviour.get_or_create(&Kind { kind }).inc();
     }
 
-    /// A record of this site had no effect.
+    /// Counts a record of this site that the ledger refused.
     pub fn refuse(&self, kind: &'static str) {
         self.refused.get_or_create(&Kind { kind }).inc();
     }
@@ -223,7 +223,7 @@ impl Metrics {
         self.access_refused.get_or_create(&Kind { kind }).inc();
     }
 
-    /// Follows the ledger.
+    /// Updates the counters of offers, downtime, takeovers and memory losses from a committed event.
     pub fn committed(&self, event: &Event) {
         let ended = match event {
             Event::Closed { done, .. } => {
@@ -252,7 +252,7 @@ impl Metrics {
 impl Metrics {
     /// Creates one series in each labelled family, so that the generated reference sees its labels.
     pub fn create_sample_series(&self) {
-        // Without `..`, so that a new metric has to be considered here.
+        // The pattern has no `..`, so that the compiler points here when a metric is added.
         let Self {
             height: _,
             open_offers: _,

@@ -21,16 +21,16 @@ use crate::clock::now;
 use crate::config::Config;
 use crate::storage::genesis;
 
-/// How far a follower is.
+/// A follower's progress in the ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Followed {
-    /// The last block that it has.
+    /// The height of the follower's last block.
     pub height: u64,
-    /// That block's time.
+    /// The time of the last block.
     pub time: Time,
-    /// Its header's hash.
+    /// The hash of the last block's header.
     pub tip: Hash,
-    /// Members that are connected.
+    /// The number of connected members.
     pub peers: usize,
 }
 
@@ -41,10 +41,10 @@ struct Follower {
     epoch: u64,
 }
 
-/// Follows until it is told to stop, or has the block of height `until`. Tells `told` whenever it is further.
+/// Follows the ledger until SIGINT, SIGTERM or the height `until`. Calls `told` at the start and whenever the progress changes.
 ///
 /// # Errors
-/// What keeps it from starting, what it must not go on after, and that its key has a vote.
+/// Fails if the follower cannot start, if the replica meets a fatal error, or if the site is or becomes a validator.
 pub async fn follow(
     config: Config,
     until: Option<u64>,
@@ -89,7 +89,7 @@ pub async fn follow(
             Some(timer) = std::future::poll_fn(|context| follower.ledger.poll_timer(context)) => Some(Input::Timer(timer)),
         };
         if let Some(input) = input {
-            // Disk writes are part of a step and block this thread; the others go on.
+            // A step blocks on disk writes, so let tokio move its other tasks off this thread.
             tokio::task::block_in_place(|| follower.step(input))?;
         }
         let progress = follower.progress();
@@ -103,7 +103,7 @@ pub async fn follow(
     Ok(last)
 }
 
-/// What concerns a replica without a vote.
+/// Converts a network event to a replica input. Returns `None` for events that a follower ignores.
 fn heed(event: NetEvent) -> Option<Input> {
     match event {
         NetEvent::Connected(site) => Some(Input::Connected(site)),
@@ -131,7 +131,7 @@ impl Follower {
                 let state = self.ledger.state();
                 debug!(height = %state.height(), "followed");
                 let epoch = state.membership_epoch();
-                // Before whatever else the replica wanted: it may have been given a vote.
+                // Check before performing further effects: the new state may have made this site a validator.
                 self.check_voteless()?;
                 if std::mem::replace(&mut self.epoch, epoch) != epoch {
                     self.admit();

@@ -38,23 +38,23 @@ use crate::config::Config;
 use crate::error::chain;
 use crate::storage::{key, rebuild};
 
-/// How many blocks are read again at the start for what the history remembers: its offers' and more.
+/// The most blocks that are replayed at startup to rebuild the history: more than its offers span.
 const PAST_MAX: u64 = 10_000;
 
-/// How long a site may still connect under a key that it has given up: until it has heard so itself, even if it was down for
-/// a restart of its machine.
+/// The grace period in which a site may still connect under a retired key. It must suffice for the site to learn of the change,
+/// even across a reboot.
 const FAREWELL: Millis = Millis(600_000);
-/// Told to the operator of a site that does not vote.
+/// The warning for the operator of a validator that abstains from voting.
 pub const ABSTAINS: &str = "this site follows the ledger and does not vote: its ledger was rebuilt, and it may have voted on \
      the height that is being decided. It votes again by itself after the next block that is built and committed without it";
 
-/// Told to the operator of a site that takes no part in handoffs.
+/// The warning for the operator of a site that takes no part in handoffs until it has caught up.
 pub const UNAWARE: &str = "this site may have missed what the others decided: its containers keep running, but it \
      takes no part in handoffs until the others have reported their height and it has caught up";
 
-/// Why the replica must not go on.
+/// A fatal error, after which the replica must stop.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs)] // the fields are what the messages say
+#[allow(missing_docs)] // The error messages document the variants.
 pub enum Error {
     #[error("the ledger's write-ahead log")]
     Wal(#[from] WalError),
@@ -66,31 +66,31 @@ pub enum Error {
     Encode(#[from] Malformed),
 }
 
-/// What a replica wants of its host.
+/// The part of a replica's effect that `Ledger::perform` leaves to its caller.
 pub enum Left {
     /// A block was decided, and is stored.
     Committed(Box<Commit>),
-    /// A state that was fetched has taken the place of all blocks up to it.
+    /// A fetched snapshot has replaced the state and all blocks up to its height.
     Adopted,
     /// A record of this site will not be committed.
     Refused { id: RecordId, why: NotAppended },
     /// A record of this site is to be gossiped.
     Gossip(Box<SignedRecord>),
-    /// A site did what a correct one does not: what, for metrics.
+    /// A site violated the protocol. Holds the offence's name, as a metrics label.
     Misbehaved(&'static str),
-    /// A validator contradicted itself.
+    /// A validator equivocated. Holds the evidence to submit.
     Accuse(Box<Evidence>),
 }
 
-/// The replica with what it writes to.
+/// The consensus replica with its write-ahead log, block store and timers.
 pub struct Ledger {
     replica: Replica,
     wal: Wal,
     store: Disk,
-    /// How many blocks to keep; none: all.
+    /// The number of blocks to keep; `None` keeps all.
     retain: Option<u64>,
     timers: DelayQueue<TimerToken>,
-    /// Keys that were given up lately, and until when they may connect.
+    /// Recently retired site keys, each with the time until which it may still connect.
     given_up: BTreeMap<SiteId, Time>,
     clients: Clients,
     /// Sites that have left the mesh, and are parties of handoffs that they may finish.
@@ -100,12 +100,12 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// Opens what a data folder holds, or founds the ledger there; with the key that the ledger knows the site by.
+    /// Opens the ledger in the data directory, or creates it from the genesis. Also returns the site's current key.
     pub fn open(config: &Config, founding: &VersionedGenesis) -> anyhow::Result<(Self, SigningKey)> {
         let data = &config.data_dir;
         std::fs::create_dir_all(data).with_context(|| format!("create the data directory {}", data.display()))?;
         let (ledger, wal) = (data.join(crate::storage::layout::LEDGER), data.join(crate::storage::layout::WAL));
-        // The log is made before the ledger: a ledger without one has lost it.
+        // Create the WAL before the store, so that a store without a WAL always means that the WAL was lost.
         if !ledger.exists() {
             Wal::found(&wal)?;
         }
@@ -132,29 +132,29 @@ impl Ledger {
         Ok((Self { replica, wal, store, retain, timers, given_up, clients, guests, introducers }, key))
     }
 
-    /// Whether all that this site can have acted on is known here.
+    /// Whether the replica has caught up with every block that this site may have acted on.
     pub fn is_current(&self) -> bool {
         self.replica.is_current()
     }
 
-    /// Whether this site does not vote because it may have forgotten what it said.
+    /// Whether this site abstains from voting, because it may have lost the record of its earlier votes.
     pub fn abstains(&self) -> bool {
         self.replica.abstains()
     }
 
-    /// The first block that is kept here.
+    /// The height of the oldest block in the store.
     pub fn base(&self) -> Height {
         self.store.base()
     }
 
-    /// Stores a block that was decided; the write-ahead log is of no use then.
+    /// Stores a decided block, then resets the write-ahead log, whose height is over.
     fn commit(&mut self, commit: &Commit) -> Result<(), Error> {
         self.store.commit(commit)?;
         self.wal.reset()?;
         self.prune()
     }
 
-    /// Stores one of many blocks that were decided long ago.
+    /// Stores a block during catch-up. A later `sync` makes the batch durable.
     fn follow(&mut self, commit: &Commit) -> Result<(), Error> {
         self.store.follow(commit)?;
         self.prune()
@@ -183,7 +183,7 @@ impl Ledger {
         self.replica.step(now, input)
     }
 
-    /// Whether a record waits for a block here.
+    /// Whether the record is pending in this replica's mempool.
     pub fn knows(&self, record: &SignedRecord) -> bool {
         self.replica.knows(record)
     }
@@ -206,7 +206,7 @@ impl Ledger {
         Ok(Some(Proof { chain: self.store.lineage(height)?, certificate }))
     }
 
-    /// Tells what has happened so far, as far as it is remembered.
+    /// Rebuilds the history at startup, from the most recent stored blocks and the current state.
     pub fn tell_past(&self, history: &mut History) -> Result<(), StoreError> {
         let tip = self.state().height().0;
         for height in tip.saturating_sub(PAST_MAX) + 1..=tip {
@@ -247,7 +247,8 @@ impl Ledger {
         net.admit(members);
     }
 
-    /// An offer has ended. Who has left the mesh and was a party of one hears so before it is cut off; whether there is any.
+    /// Starts the grace period of former members that were parties to a handoff, so that they learn of an offer's end before they
+    /// are disconnected. Returns whether there were any.
     pub fn dismiss_guests(&mut self, now: Time) -> bool {
         let guests = std::mem::take(&mut self.guests);
         let any = !guests.is_empty();
@@ -255,26 +256,26 @@ impl Ledger {
         any
     }
 
-    /// A site has given a key up. It may follow under it until it knows so.
+    /// Starts the grace period of a retired key, in which its site can still follow the ledger and learn of the change.
     pub fn give_up(&mut self, now: Time, key: SiteId) {
         self.given_up.insert(key, now.after(FAREWELL));
     }
 
-    /// Whether the time of a key that was given up is over, so that others are admitted than before.
+    /// Drops the retired keys whose grace period is over. Returns whether there were any, so that `admit` must run again.
     pub fn has_ended(&mut self, now: Time) -> bool {
         let before = self.given_up.len();
         self.given_up.retain(|_, until| now < *until);
         self.given_up.len() < before
     }
 
-    /// Lets the clients of all live containers report.
+    /// Admits signal reports from the clients of all registered containers.
     pub fn admit_clients(&mut self, net: &Endpoint) {
         for (container, known) in self.replica.state().containers() {
             net.admit_clients(self.clients.came(*container, &known.register.clients));
         }
     }
 
-    /// Lets the clients of a container that was registered report.
+    /// Admits signal reports from the clients of a newly registered container.
     pub fn container_came(&mut self, net: &Endpoint, register: &Register) {
         net.admit_clients(self.clients.came(register.container, &register.clients));
     }
@@ -287,14 +288,14 @@ impl Ledger {
         net.dismiss_clients(former);
     }
 
-    /// Lets the clients of a container that was retired report no more, unless another one names them.
+    /// Stops admitting the clients of a retired container, unless another container names them.
     pub fn container_went(&mut self, net: &Endpoint, container: &ContainerId) {
         net.dismiss_clients(self.clients.went(container));
     }
 }
 
 impl Ledger {
-    /// Does what the replica wants, as far as log, store, timers and network go; what is left is its host's.
+    /// Performs a replica's effect on the WAL, store, timers and network. Returns the part that the caller must handle.
     pub fn perform(&mut self, net: &Endpoint, effect: Effect) -> Result<Option<Left>, Error> {
         match effect {
             Effect::WalAppend(entry) => self.wal.append(&entry)?,
@@ -354,7 +355,7 @@ impl Ledger {
     }
 }
 
-/// The site's key, or the one that waits beside it if the ledger has put that in its place.
+/// Reads the site's key. If the ledger has committed a rotation to the pending key, installs and returns that one.
 fn current_key(path: &Path, state: &State) -> anyhow::Result<SigningKey> {
     let is_member = |key: &SigningKey| state.member(&key.verifying_key().into()).is_some();
     let (key, next) = (key::read(path)?, key::next_of(path));
@@ -367,7 +368,7 @@ fn current_key(path: &Path, state: &State) -> anyhow::Result<SigningKey> {
 
 fn post(net: &Endpoint, to: &[SiteId], message: &LedgerMessage) -> Result<(), Error> {
     let bytes = message.encode()?.into();
-    // Before it is handed over: a trace of system calls shows by this line that what it rests on was synced.
+    // Log before sending: in a system call trace, this line shows that the WAL was synced before the message left.
     debug!(message = message.name(), sites = to.len(), "ledger.publish");
     for site in to {
         if let Err(error) = net.send_ledger(*site, &bytes) {
@@ -377,7 +378,7 @@ fn post(net: &Endpoint, to: &[SiteId], message: &LedgerMessage) -> Result<(), Er
     Ok(())
 }
 
-/// A clock that differs may be this site's own, and shows no bad intent.
+/// The log message for an offence. Clock skew is not called misbehaviour, because this site's own clock may be wrong.
 fn offence_message(offence: &Offence) -> &'static str {
     match offence {
         Offence::Clock { .. } => "the clocks of this site and of a validator differ; run a time service on both",

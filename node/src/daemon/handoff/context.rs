@@ -26,11 +26,10 @@ use super::{Advance, Finished, streams};
 use crate::runtime::traits::MigrationOps;
 use streams::Which;
 
-/// How long a part is asked for that its source has not yet published: the engine takes minutes to write an image of some
-/// gigabytes.
+/// How long a pull waits for the source to publish a part. An engine takes minutes to export an image of several gigabytes.
 const PUBLICATION: Duration = Duration::from_secs(600);
 
-/// What all workers share.
+/// The state that the workers of all containers share.
 pub(super) struct Context {
     pub(super) runtime: Arc<dyn MigrationOps>,
     pub(super) server: chunks::Server,
@@ -39,21 +38,21 @@ pub(super) struct Context {
     pub(super) dirs: HandoffDirs,
     pub(super) leaving: streams::Leaving,
     pub(super) turns: super::freeze_turns::FreezeTurns,
-    /// Ways to the sources of containers that arrive.
+    /// The post-copy socket of each incoming handoff, which forwards to its source.
     pub(super) bridges: Mutex<BTreeMap<OfferId, streams::Bridge>>,
     pub(super) finished: mpsc::UnboundedSender<Finished>,
     pub(super) advances: mpsc::UnboundedSender<Advance>,
-    /// Ends what is under way for an attempt that is over: what it waits for may never come.
+    /// A token for each offer that cancels its work when the attempt ends, since that work might otherwise wait forever.
     pub(super) ends: Mutex<BTreeMap<OfferId, CancellationToken>>,
-    /// Frozen states that come by themselves.
+    /// Checkpoint pulls that were started before the freeze, and wait for the source to publish.
     pub(super) coming: Mutex<BTreeMap<OfferId, Coming>>,
-    /// Bytes that were pulled for a handoff.
+    /// Bytes pulled so far for each handoff.
     pub(super) travelled: Mutex<BTreeMap<OfferId, u64>>,
 }
 
 type Coming = AbortOnDropHandle<Result<Pulled, Failure>>;
 
-/// What goes wrong with a task, for the other sites and for people.
+/// The error of a handoff task. Other sites and operators see it as a [`Reason`].
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
     #[error(transparent)]
@@ -95,8 +94,8 @@ impl Context {
         lock(&self.travelled).remove(&offer);
         self.withdraw(offer);
         lock(&self.bridges).remove(&offer);
-        for folder in [&self.dirs.disk, &self.dirs.memory] {
-            if let Err(failure) = remove(&folder.join(offer.to_string())).await {
+        for dir in [&self.dirs.disk, &self.dirs.memory] {
+            if let Err(failure) = remove(&dir.join(offer.to_string())).await {
                 warn!(offer = %offer.short(), failure = chain(&failure), "cannot remove the handoff's directory");
             }
         }
@@ -130,7 +129,7 @@ impl Context {
         lock(&self.ends)
     }
 
-    /// From here on the socket leads to the source.
+    /// Opens the offer's post-copy socket to the source, unless it is open already.
     pub(super) fn bridge(&self, offer: OfferId, source: SiteId) -> Result<(), Failure> {
         let mut bridges = lock(&self.bridges);
         if let Entry::Vacant(vacant) = bridges.entry(offer) {
@@ -139,7 +138,7 @@ impl Context {
         Ok(())
     }
 
-    /// A socket that leads to the source.
+    /// Listens on a Unix socket that forwards streams of kind `which` to the source. Returns its path and its handle.
     pub(super) fn open(
         &self,
         offer: OfferId,
@@ -157,26 +156,26 @@ impl Context {
         Pull::new(&self.net, source, PartKey { offer, part }, into).publication(scaled(PUBLICATION))
     }
 
-    /// Pulls a part, unless the attempt ends before it is here.
+    /// Pulls a part from the source. Fails if the attempt ends first.
     pub(super) async fn pull(&self, pull: Pull) -> Result<Pulled, Failure> {
         let key = pull.key();
         let offer = key.offer;
-        // The pull makes the folder itself, when it is complete.
-        for folder in [&self.dirs.disk, &self.dirs.memory] {
-            make(&folder.join(offer.to_string())).await?;
+        // Create only the parents: the pull creates its destination directory when it completes.
+        for dir in [&self.dirs.disk, &self.dirs.memory] {
+            make(&dir.join(offer.to_string())).await?;
         }
         let pulled = self.unless_ended(offer, pull.run(self.advance(key))).await??;
         *lock(&self.travelled).entry(offer).or_default() += pulled.transferred;
         Ok(pulled)
     }
 
-    /// Tells how far a pull is.
+    /// Returns a callback that reports a pull's progress to the event loop.
     pub(super) fn advance(&self, PartKey { offer, part }: PartKey) -> impl Fn(Progress) + Send + Sync + use<> {
         let advances = self.advances.clone();
         move |progress| drop(advances.send(Advance { offer, part, progress }))
     }
 
-    /// What comes of work, unless the attempt is over before it is done.
+    /// Runs `work`, or fails with [`Failure::Ended`] if the attempt ends first.
     pub(super) async fn unless_ended<T>(&self, offer: OfferId, work: impl Future<Output = T>) -> Result<T, Failure> {
         self.end(offer).run_until_cancelled(work).await.ok_or(Failure::Ended)
     }
@@ -185,12 +184,12 @@ impl Context {
         self.dirs.disk.join(offer.to_string()).join(name)
     }
 
-    /// The frozen state.
+    /// The tmpfs directory of the handoff's checkpoint.
     pub(super) fn memory(&self, offer: OfferId) -> PathBuf {
         self.dirs.memory.join(offer.to_string()).join("frozen")
     }
 
-    /// Leads to the source of memory that is still missing.
+    /// The path of the socket through which post-copy fetches missing pages from the source.
     pub(super) fn socket(&self, offer: OfferId) -> PathBuf {
         self.dirs.socket(offer, Which::Late)
     }

@@ -8,14 +8,14 @@ use super::Tasks;
 use super::context::{Context, make};
 use crate::api::error::ApiProblem;
 
-/// Starts such transfers.
+/// A handle that starts image transfers for remote deployments.
 #[derive(Clone)]
 pub struct ImageTransfers(Arc<Context>);
 
 /// One side of a transfer. Dropping it withdraws the image, and removes the transfer's directories.
 pub struct ImageTransfer {
     context: Arc<Context>,
-    /// Stands in for the offer of a handoff.
+    /// The transfer's id, used where a handoff uses its offer id.
     id: OfferId,
 }
 
@@ -26,14 +26,15 @@ impl Tasks {
 }
 
 impl ImageTransfers {
-    /// The transfer of the command with this nonce. Its id is a hash, so that neither site can choose that of an offer.
+    /// The image transfer for the command with this nonce. Its id is a hash, so neither site can make it collide with an offer
+    /// id.
     pub fn transfer(&self, nonce: Hash) -> ImageTransfer {
         ImageTransfer { context: Arc::clone(&self.0), id: OfferId(Hash::of_parts("godwit/deployment", &[&nonce.0]).0) }
     }
 }
 
 impl ImageTransfer {
-    /// The subject of its progress notices at the receiver.
+    /// The subject under which the receiving site reports this transfer's progress.
     pub fn subject(&self) -> String {
         self.id.to_string()
     }

@@ -11,13 +11,13 @@ use godwit_protocol::OfferId;
 use tokio::sync::{Mutex, oneshot, watch};
 use tokio::time::timeout;
 
-/// The longest wait for a turn. A `Ready` that is older counts as stale.
+/// The longest wait for a turn to freeze. After a longer one, the target's `Ready` would be stale.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The longest turn, so that a dump that hangs delays no other container.
 const TURN_MAX: Duration = Duration::from_secs(1);
 
-/// The turns of one site. Clones share them.
+/// The queue in which a site's containers take turns to freeze. Clones share it.
 #[derive(Clone, Default)]
 pub struct FreezeTurns {
     turn: Arc<Mutex<()>>,
@@ -25,7 +25,7 @@ pub struct FreezeTurns {
     freezing: watch::Sender<BTreeSet<OfferId>>,
 }
 
-/// One offer's turn. Dropping it ends the turn.
+/// One offer's turn to freeze its container. Dropping it ends the turn.
 pub struct Turn(#[expect(dead_code, reason = "its drop is the signal")] oneshot::Sender<()>);
 
 impl FreezeTurns {
@@ -61,7 +61,7 @@ impl FreezeTurns {
 }
 
 impl Turn {
-    /// Keeps the turn for so long, without blocking the caller.
+    /// Ends the turn after `time`, without blocking the caller.
     pub fn end_after(self, time: Duration) {
         tokio::spawn(async move {
             tokio::time::sleep(time).await;

@@ -18,32 +18,32 @@ use crate::error::chain;
 use crate::runtime::traits::ImageOps;
 use crate::runtime::{self, ErrorKind, image};
 
-/// Broken transfers that are kept.
+/// The number of interrupted image transfers whose data is kept for a retry.
 pub(super) const BROKEN_MAX: usize = 2;
 
-/// What a site keeps of images, beside its engine.
+/// The image data that a site stores outside its engine: the layer cache and partial transfers.
 pub struct Images {
     runtime: Arc<dyn ImageOps>,
     dir: PathBuf,
     pub(super) cache: LayerCache,
-    /// An engine writes an image as a whole, which takes disk and processor: one at a time.
+    /// Allows one export at a time, because an engine exports whole images, which is heavy on disk and CPU.
     saving: Arc<tokio::sync::Mutex<()>>,
-    /// Whoever comes second for an image finds it here.
+    /// A lock for each incoming image. A second transfer of the image waits, and then finds it in the engine.
     turns: Mutex<BTreeMap<ImageId, Arc<tokio::sync::Mutex<()>>>>,
 }
 
 impl Images {
-    /// Keeps them in a folder on disk.
+    /// Opens the image store in `dir`, with an empty layer cache.
     ///
     /// # Errors
-    /// When it cannot be made.
+    /// Fails if the store's directories cannot be emptied or created.
     pub fn open(runtime: Arc<dyn ImageOps>, dir: PathBuf) -> io::Result<Self> {
         let cache = LayerCache::open(dir.join("shelf"))?;
         std::fs::create_dir_all(dir.join("coming"))?;
         Ok(Self { runtime, dir, cache, saving: Arc::default(), turns: Mutex::default() })
     }
 
-    /// The image in a folder of its own, to be served.
+    /// Stages an image's files in `dir` for serving, from the layer cache or else by an export from the engine.
     pub(super) async fn lay_out(self: &Arc<Self>, image: ImageId, dir: &Path) -> Result<Manifest, Failure> {
         let turn = Arc::clone(&self.saving).lock_owned().await;
         if let Some(manifest) = self.take(image, dir).await? {
@@ -56,7 +56,7 @@ impl Images {
         Ok(manifest)
     }
 
-    /// From the shelf, if all of it is there, as it was.
+    /// Hard-links an image from the layer cache into `dir`. Returns `None` if a file is missing or damaged.
     pub(super) async fn take(&self, image: ImageId, dir: &Path) -> Result<Option<Manifest>, Failure> {
         remove(dir).await?;
         make(dir).await?;
@@ -78,8 +78,8 @@ impl Images {
         Ok(Some(self.cache.manifest(&names)))
     }
 
-    /// From the engine, in a fresh folder. An engine writes on when nobody waits for it any more: its turn lasts until
-    /// it is done, and whoever comes next finds the image on the shelf.
+    /// Exports an image from the engine into a temporary directory. The engine continues even if the caller is cancelled, so a
+    /// spawned task holds the lock until the export ends, and caches the image for the next caller.
     async fn save(self: &Arc<Self>, image: ImageId, turn: OwnedMutexGuard<()>) -> Result<(TempDir, Manifest), Failure> {
         let images = Arc::clone(self);
         let save = async move {
@@ -95,19 +95,19 @@ impl Images {
         tokio::spawn(save).await.unwrap_or_else(|error| Err(refused(error.into())))
     }
 
-    /// For whoever lacks it next.
+    /// Adds an image's files to the layer cache, for the next site that needs them.
     pub(super) fn keep(&self, image: ImageId, dir: &Path, manifest: &Manifest) {
         if let Err(error) = self.cache.keep(image, dir, manifest) {
             warn!(%error, "cannot cache an image: it will be exported from the engine again");
         }
     }
 
-    /// What another member may have of an image of these layers. An engine writes only whole images: one is written that is
-    /// made of nothing else.
+    /// Returns the cache directory and the manifest of those `layers` that this site can serve to another member. An engine
+    /// exports only whole images, so a cache miss exports an image that consists only of requested layers.
     pub async fn lend(self: &Arc<Self>, layers: Vec<LayerId>) -> (PathBuf, Manifest) {
         let asked: BTreeSet<LayerId> = layers.into_iter().collect();
         let names: Vec<String> = asked.iter().map(ToString::to_string).collect();
-        // Whoever asks has others to ask.
+        // Do not wait for a running export: the requesting site can pull from other members.
         if self.cache.manifest(&names).files.len() < names.len()
             && let Ok(turn) = Arc::clone(&self.saving).try_lock_owned()
             && let Err(failure) = self.fill_cache(&asked, turn).await
@@ -135,12 +135,12 @@ impl Images {
         Arc::clone(turns.entry(image).or_default())
     }
 
-    /// Where the layers of an image come in.
+    /// The directory into which an image's layers are pulled.
     pub(super) fn coming(&self, image: ImageId) -> PathBuf {
         self.dir.join("coming").join(image.to_string())
     }
 
-    /// Drops what broken transfers have left, but for the latest `keep`; whether there was anything.
+    /// Removes the data of interrupted transfers, except for the newest `keep`. Returns whether any was removed.
     pub(super) fn clear_broken(&self, keep: usize) -> bool {
         let busy: Vec<String> = lock(&self.turns).keys().map(ToString::to_string).collect();
         let mut left: Vec<_> = std::fs::read_dir(self.dir.join("coming"))
@@ -152,12 +152,12 @@ impl Images {
             .collect();
         left.sort();
         left.truncate(left.len().saturating_sub(keep));
-        // What cannot be removed stays until the next time.
+        // A directory that cannot be removed is tried again at the next call.
         left.iter().filter(|(_, path)| std::fs::remove_dir_all(path).is_ok()).count() > 0
     }
 }
 
-/// Whether an image's configuration and these of its layers are in the folder.
+/// Verifies the image's configuration and the given layers in `dir` against their digests.
 pub(super) async fn check(image: ImageId, layers: BTreeSet<LayerId>, dir: &Path) -> Result<(), Failure> {
     let dir = dir.to_owned();
     let checked = tokio::task::spawn_blocking(move || {

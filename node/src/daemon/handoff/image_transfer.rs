@@ -29,10 +29,10 @@ use super::image_store::{BROKEN_MAX, check, refused};
 use crate::chunks::{Part, PartKey, PullError};
 use crate::runtime::image;
 
-/// Members that are asked for an image: more are not worth the question.
+/// The most members that are asked for an image's layers. Asking more would gain little.
 const MEMBERS_MAX: usize = 8;
 
-/// Members that may have an image beside its source, the likeliest first: those that run it.
+/// Connected members other than the source that may have an image. Those that run it come first.
 pub fn members_with(image: ImageId, source: SiteId, state: &State, net: &Endpoint) -> Vec<SiteId> {
     let run = state.containers().filter(|(_, known)| known.register.image.id == image).map(|(_, known)| known.owner);
     let others = state.members().filter(|member| member.role != Role::Observer).map(|member| member.site);
@@ -40,11 +40,11 @@ pub fn members_with(image: ImageId, source: SiteId, state: &State, net: &Endpoin
     run.chain(others).filter(|site| net.is_connected(site) && asked.insert(*site)).take(MEMBERS_MAX).collect()
 }
 
-/// How often the source is told again that the target lacks the image: words may be lost.
+/// The interval at which the target repeats `ImageWanted`, because direct messages may be lost.
 const SAY_AGAIN: Duration = Duration::from_secs(5);
 
 impl Context {
-    /// Asks for the image, again and again.
+    /// Sends `ImageWanted` to the source repeatedly, until the future is dropped.
     pub(super) async fn want_image(&self, offer: OfferId, source: SiteId) -> ! {
         loop {
             if let Err(failure) = self.net.send_word(source, &DirectMessage::ImageWanted { offer }).await {
@@ -54,11 +54,11 @@ impl Context {
         }
     }
 
-    // H4, source
+    // H4, source: exports the image and lets the target pull it.
     pub(super) async fn publish_image(&self, offer: OfferId, image: ImageId, target: SiteId) -> Result<(), Failure> {
         let key = PartKey { offer, part: Part::Image };
         if self.server.offers(&key, target) {
-            return Ok(()); // said again meanwhile
+            return Ok(()); // A repeated `ImageWanted`: the image is already published.
         }
         let dir = self.disk(offer, "image");
         let manifest = self.images.lay_out(image, &dir).await?;
@@ -66,7 +66,7 @@ impl Context {
         Ok(())
     }
 
-    /// Has the engine have the image.
+    /// Pulls, verifies and loads the image, unless the engine has it already.
     // H4, target
     pub(super) async fn obtain_image(
         &self,
@@ -96,12 +96,12 @@ impl Context {
         if loaded.is_ok() {
             self.images.keep(image, &dir, &manifest);
         }
-        // If it was refused, it is no good to anybody.
+        // Remove the files after a failure too: a rejected image is of no use to a retry.
         remove(&dir).await?;
         loaded
     }
 
-    /// Pulls the configuration, and those layers that are not here; says which these are.
+    /// Pulls the image's configuration and the layers that the engine lacks. Returns those layers and the manifest.
     async fn pull_image(
         &self,
         offer: OfferId,
@@ -124,7 +124,7 @@ impl Context {
         Ok((lacking, pulled.manifest))
     }
 
-    /// Drops what is kept for later; whether there was anything.
+    /// Frees disk space by dropping partial transfers and the layer cache. Returns whether anything was removed.
     fn make_room(&self) -> bool {
         let broken = self.images.clear_broken(0);
         self.images.cache.forget(None).unwrap_or(false) || broken

@@ -16,10 +16,10 @@ use godwit_protocol::handoff::manifest::{File, Manifest};
 
 use crate::runtime::disk::free_bytes;
 
-/// Some images of usual size. Never more than what is still free on the disk.
+/// The cache's size limit in bytes, enough for a few typical images. The free disk space limits it further.
 const SIZE_MAX: u64 = 4 << 30;
 
-/// The cache.
+/// An LRU cache of image layers and configurations in one directory.
 #[derive(Debug)]
 pub struct LayerCache {
     dir: PathBuf,
@@ -29,9 +29,9 @@ pub struct LayerCache {
 
 #[derive(Debug, Default)]
 struct Kept {
-    /// With the turn in which each was last used.
+    /// The cached files by name, each with the value of `turn` at its last use.
     files: BTreeMap<String, (File, u64)>,
-    /// Those that are the configurations of images.
+    /// The names of the cached files that are image configurations.
     configurations: BTreeSet<String>,
     turn: u64,
 }
@@ -44,10 +44,10 @@ impl Kept {
 }
 
 impl LayerCache {
-    /// An empty one.
+    /// Creates an empty cache in `dir`, deleting any earlier contents.
     ///
     /// # Errors
-    /// When the folder cannot be emptied or made.
+    /// Fails if the directory cannot be emptied or created.
     pub fn open(dir: PathBuf) -> io::Result<Self> {
         match fs::remove_dir_all(&dir) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -56,7 +56,7 @@ impl LayerCache {
         Ok(Self { dir, size_max: SIZE_MAX, kept: Mutex::default() })
     }
 
-    /// Where the files are.
+    /// The directory of the cached files.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
@@ -65,10 +65,10 @@ impl LayerCache {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Gives the files of an image's folder a name here too, and drops those that were not used for longest.
+    /// Hard-links an image's files from `from` into the cache, then evicts the least recently used files until the rest fit.
     ///
     /// # Errors
-    /// The file system's.
+    /// Fails if a file cannot be linked or removed.
     pub fn keep(&self, image: ImageId, from: &Path, manifest: &Manifest) -> io::Result<()> {
         let mut kept = self.kept();
         kept.turn += 1;
@@ -91,10 +91,10 @@ impl LayerCache {
         Ok(())
     }
 
-    /// Gives those of these files that are here a name in another folder; whether all are.
+    /// Hard-links the cached files among `names` into the directory `into`. Returns whether all were cached.
     ///
     /// # Errors
-    /// The file system's.
+    /// Fails if a file cannot be linked.
     pub fn take(&self, names: &[String], into: &Path) -> io::Result<bool> {
         let mut kept = self.kept();
         kept.turn += 1;
@@ -113,22 +113,22 @@ impl LayerCache {
         Ok(all)
     }
 
-    /// The manifest of those of these files that are here.
+    /// The manifest of the cached files among `names`.
     pub fn manifest(&self, names: &[String]) -> Manifest {
         self.kept().manifest(|name| names.contains(name))
     }
 
-    /// As [`LayerCache::manifest`], for any member: only who knows an image can name its layers. Its configuration lists
-    /// them, and the ledger tells everybody what that is called: it is left out.
+    /// Like [`LayerCache::manifest`], but without image configurations, so that any member may ask. Only a site that knows an
+    /// image can name its layers, whereas the ledger publishes the digest of the configuration, which lists them.
     pub fn layers(&self, names: &[String]) -> Manifest {
         let kept = self.kept();
         kept.manifest(|name| names.contains(name) && !kept.configurations.contains(name))
     }
 
-    /// Drops these files, or all: whether there were any.
+    /// Evicts the named files, or all files for `None`. Returns whether any was cached.
     ///
     /// # Errors
-    /// The file system's.
+    /// Fails if a file cannot be removed.
     pub fn forget(&self, names: Option<&[String]>) -> io::Result<bool> {
         let mut kept = self.kept();
         let dropped: Vec<String> =
@@ -155,7 +155,7 @@ mod tests {
         names.iter().map(ToString::to_string).collect()
     }
 
-    async fn shelf_of(size_max: u64) -> (tempfile::TempDir, LayerCache) {
+    async fn cache_of(size_max: u64) -> (tempfile::TempDir, LayerCache) {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir_all(dir.path().join("shelf")).unwrap();
         fs::write(dir.path().join("shelf/old"), "of an earlier life").unwrap();
@@ -165,7 +165,7 @@ mod tests {
             fs::create_dir(&from).unwrap();
             fs::write(from.join(name), [7; 1000]).unwrap();
             cache.keep(IMAGE, &from, &manifest_of(&from).await.unwrap()).unwrap();
-            // Used again each time.
+            // Use `a` in every round, so that `b` becomes the least recently used.
             fs::create_dir_all(dir.path().join("used")).unwrap();
             cache.take(&names(&["a"]), &dir.path().join("used")).unwrap();
         }
@@ -174,12 +174,12 @@ mod tests {
 
     #[tokio::test]
     async fn what_was_not_used_for_longest_makes_room() {
-        let (dir, cache) = shelf_of(2500).await;
+        let (dir, cache) = cache_of(2500).await;
         let all = names(&["a", "b", "c", "old"]);
         let here: Vec<_> = cache.manifest(&all).files.iter().map(|file| file.path.to_string()).collect();
         assert_eq!(here, ["a", "c"]);
         assert_eq!(fs::read_dir(cache.dir()).unwrap().count(), 2);
-        // Who has it keeps it.
+        // Eviction leaves other hard links to the file intact.
         assert_eq!(fs::read(dir.path().join("b/b")).unwrap(), [7; 1000]);
         assert!(!cache.take(&all, &dir.path().join("used")).unwrap());
         assert!(cache.take(&names(&["a", "c"]), &dir.path().join("used")).unwrap());
@@ -188,7 +188,7 @@ mod tests {
 
     #[tokio::test]
     async fn members_get_the_layers_that_they_can_name_and_no_configuration_which_would_name_them() {
-        let (dir, cache) = shelf_of(1 << 20).await;
+        let (dir, cache) = cache_of(1 << 20).await;
         let (from, configuration) = (dir.path().join("image"), IMAGE.to_string());
         fs::create_dir(&from).unwrap();
         fs::write(from.join(&configuration), "{}").unwrap();
@@ -201,7 +201,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_forgotten_is_gone_from_disk() {
-        let (_dir, cache) = shelf_of(1 << 20).await;
+        let (_dir, cache) = cache_of(1 << 20).await;
         assert!(cache.forget(Some(&names(&["b"]))).unwrap());
         assert_eq!(fs::read_dir(cache.dir()).unwrap().count(), 2);
         assert!(cache.forget(None).unwrap());

@@ -44,52 +44,52 @@ pub use deployment::ImageTransfers;
 pub use dirs::HandoffDirs;
 use image_store::Images;
 
-/// A task that ended.
+/// A finished handoff task with its outcome.
 #[derive(Debug)]
 pub struct Finished {
-    /// The task.
+    /// The task as the state machine requested it.
     pub task: Task,
-    /// How it ended.
+    /// The task's result.
     pub outcome: Outcome,
 }
 
-/// Long work that advances.
+/// A progress report of a running pull.
 #[derive(Clone, Debug)]
 pub struct Advance {
-    /// In which handoff.
+    /// The offer of the handoff that the pull belongs to.
     pub offer: OfferId,
-    /// What is being pulled.
+    /// The part that is being pulled.
     pub part: Part,
-    /// How far.
+    /// The pull's progress so far.
     pub progress: Progress,
 }
 
-/// What the ledger knows of a container.
+/// The facts about a container that a handoff task needs, mostly from the ledger.
 #[derive(Clone, Debug)]
 pub struct Known {
-    /// Its image.
+    /// The id of the container's image.
     pub image: ImageId,
-    /// That image with its reference, if the source runs the image of another architecture.
+    /// The image for this site's architecture, with its reference, if the source runs that of another architecture.
     pub variant: Option<Image>,
-    /// Its own address.
+    /// The container's mesh address.
     pub address: Address,
-    /// What it takes and tolerates.
+    /// The container's resource needs, migration mode and time limits.
     pub profile: Profile,
-    /// Members that may have the image too, the likeliest first; for a task that may need it.
+    /// Other members that may have the image, the likeliest first. Set only for a task that may pull the image.
     pub members: Vec<SiteId>,
-    /// Who offers it, in the handoff that a task is of, for as long as that is open.
+    /// The source of the task's handoff, while that handoff is open.
     pub source: Option<SiteId>,
-    /// It is another site's, or nobody's any more: what runs of it here must not.
+    /// Whether another site owns the container or it was retired. If so, no copy may run at this site.
     pub elsewhere: bool,
-    /// The source accepts warm pages in place of sending them; for a task that receives a pre-copy.
+    /// Whether the source can skip pages that the target's warm copy has. Set only for a task that receives a pre-copy.
     pub accepts_warm_pages: bool,
-    /// The capabilities that the ledger adds to it.
+    /// The container's added Linux capabilities, as the ledger records them.
     pub capabilities: AddedCapabilities,
-    /// The scope of its tenant's names.
+    /// The name scope of the container's tenant, which the scope of its volumes must match.
     pub scope: Hash,
-    /// The rules that must be in force before a tenant's container is prepared.
+    /// The firewall rules that must be in force before a tenant's container is prepared.
     pub(in crate::daemon) isolation: Option<Tenants>,
-    /// The work for its protection that precedes a task.
+    /// The failover hook that runs before each task of a protected container.
     pub(in crate::daemon) guard: Option<Arc<dyn Guard>>,
 }
 
@@ -107,7 +107,7 @@ pub struct Permit {
 }
 
 impl Known {
-    /// Of a container that has left the mesh.
+    /// Placeholder facts for a container that has left the mesh.
     #[must_use]
     pub fn gone() -> Self {
         let profile = Profile {
@@ -137,7 +137,7 @@ impl Known {
         }
     }
 
-    /// Of a container of the mesh, at the site `me`.
+    /// The facts about a registered container, as seen from the site `me`.
     #[must_use]
     pub fn of(container: &Container, me: &SiteId) -> Self {
         let register = &container.register;
@@ -157,7 +157,7 @@ impl Known {
         }
     }
 
-    /// Whether that is what a source says it is.
+    /// Fails if the specification that the source sent differs from the ledger's.
     fn check(&self, spec: &Spec) -> Result<(), Failure> {
         self.mismatch(spec).map_or(Ok(()), |what| Err(Failure::Other(what)))
     }
@@ -180,33 +180,33 @@ impl Known {
     }
 }
 
-/// The workers of all containers that there is something to do for.
+/// The task queues: one worker for each container with pending jobs.
 pub struct Tasks {
     context: Arc<Context>,
     workers: BTreeMap<ContainerId, Worker>,
 }
 
-/// Who does one container's tasks. It ends with its queue.
+/// A handle to the tokio task that runs one container's jobs in order. Dropping it ends the task once its queue is empty.
 struct Worker {
     jobs: mpsc::UnboundedSender<(Job, Arc<()>)>,
-    /// Each job that is not done yet has a clone.
+    /// Counts the unfinished jobs: each holds a clone.
     busy: Arc<()>,
 }
 
 enum Job {
-    /// With what the ledger knows of the container.
+    /// Performs a handoff task, given the ledger's facts about its container.
     Do(Task, Box<Known>),
-    /// What an operator wants.
+    /// Runs work that is not part of a handoff, such as an operator's command.
     Other(BoxFuture<'static, ()>),
-    /// The target lacks the image.
+    /// Publishes the image to a target that lacks it.
     Image { offer: OfferId, image: ImageId, target: SiteId },
-    /// The handoff is over: its folder goes.
+    /// Removes the directories and state of a handoff that has ended.
     Clean(OfferId),
 }
 
 impl Tasks {
-    /// Works in `places` and reports to the channels. They are unbounded because each task reports once, and the brain
-    /// asks for a few tasks a handoff.
+    /// Creates the task queues, which work in `dirs` and report to the two channels. The channels can be unbounded because each
+    /// task reports its outcome once, and the state machine requests only a few tasks for each handoff.
     #[must_use]
     pub fn new(
         runtime: Arc<dyn MigrationOps>,
@@ -247,21 +247,21 @@ impl Tasks {
 
     /// Queues a task of a container.
     pub fn start(&mut self, task: Task, known: Known) {
-        // An attempt is over: what its target waited for, or lacked, holds nothing up any more.
+        // These actions follow the end of any earlier attempt. Cancel its transfers, so that they do not block the queue.
         if matches!(task.action, Action::Discard | Action::Serve { .. }) {
             self.context.end(task.offer).cancel();
         }
         self.queue(task.container, Job::Do(task, Box::new(known)));
     }
 
-    /// Queues what an operator wants done with a container: handoffs that begin meanwhile wait for it.
+    /// Queues an operator's command for a container. Handoff tasks that are queued later wait for it.
     pub fn start_other(&mut self, container: ContainerId, work: impl Future<Output = ()> + Send + 'static) {
         self.queue(container, Job::Other(Box::pin(work)));
     }
 
-    /// Removes what an earlier life has left on disk of all handoffs but these; before the first task.
+    /// Removes leftover directories of all handoffs that are not `open`. Call it at startup, before the first task.
     pub fn clear(&self, open: &BTreeSet<OfferId>) {
-        self.context.dirs.clear_folders(open);
+        self.context.dirs.clear_directories(open);
     }
 
     /// Lets the target pull the image.
@@ -269,20 +269,20 @@ impl Tasks {
         self.queue(container, Job::Image { offer, image, target });
     }
 
-    /// Of which offers the target took something since this was last asked.
+    /// The offers whose target has pulled data since the last call.
     pub fn taken(&self) -> BTreeSet<OfferId> {
         self.context.server.taken()
     }
 
-    /// Removes what a handoff has left on disk, after its last task.
+    /// Cancels a handoff's transfers, and removes its directories after its last task.
     pub fn clean(&mut self, container: ContainerId, offer: OfferId) {
         self.context.end(offer).cancel();
         self.queue(container, Job::Clean(offer));
     }
 
     fn queue(&mut self, container: ContainerId, job: Job) {
-        // Most containers that this site has bid on never come. Jobs come from here alone: who is idle stays so.
-        // A worker that panicked is idle, too, and replaced.
+        // Drop idle workers, since most containers that this site bids on never arrive. Only this function queues jobs, so an
+        // idle worker cannot become busy meanwhile. A worker that panicked counts as idle, and is replaced.
         self.workers.retain(|_, worker| Arc::strong_count(&worker.busy) > 1);
         let context = &self.context;
         let worker = self.workers.entry(container).or_insert_with(|| {
@@ -305,7 +305,7 @@ async fn work(context: Arc<Context>, mut queue: mpsc::UnboundedReceiver<(Job, Ar
             }
             Job::Other(work) => work.await,
             Job::Image { offer, image, target } => {
-                // An engine writes for minutes. Once nobody will pull the image, what comes next does not wait for it.
+                // An export can take minutes. Stop waiting for it when the attempt ends, so that later jobs can run.
                 let published = context.unless_ended(offer, context.publish_image(offer, image, target)).await;
                 if let Ok(Err(failure)) = published {
                     warn!(offer = %offer.short(), %failure, "cannot serve the image");
@@ -319,7 +319,8 @@ async fn work(context: Arc<Context>, mut queue: mpsc::UnboundedReceiver<(Job, Ar
 impl Context {
     async fn perform(&self, task: &Task, known: Known) -> Outcome {
         let (offer, container) = (task.offer, task.container);
-        // CRIU touches pages, and the way to them that the fetch has opened is gone after a restart. It may do without.
+        // CRIU may fault on missing pages, and the socket that `fetch` opened does not survive a daemon restart. Failing to
+        // reopen it is not fatal: the restore may need no page.
         if let (Action::Restore | Action::Resume, Some(source)) = (task.action, known.source)
             && let Err(failure) = self.bridge(offer, source)
         {
@@ -345,7 +346,7 @@ impl Context {
             Action::Fetch { source, root } => self.fetch(offer, source, root).await,
             Action::Restore => self.restore(offer, container).await,
             Action::Fill { source } => self.fill(offer, container, source).await,
-            // This site was away, and hears of its receipt and of the reclaim at once.
+            // This site was offline, and learns of its `Receipt` and of the source's `Reclaim` together.
             Action::Resume if known.elsewhere => {
                 return Outcome::Failed(Reason::Failed(Text::clipped(
                     "the container was already returned to its source",

@@ -11,11 +11,11 @@ use crate::runtime::ErrorKind;
 
 use super::context::{Context, Failure, make, remove};
 
-/// Sending, committing and restoring a checkpoint take about so many times as long as dumping it.
+/// The approximate time to send, commit and restore a checkpoint, as a multiple of the time to dump it.
 const RESTORE_IN_DUMPS: u32 = 3;
 
 impl Context {
-    // H4, source
+    // H4, source: publishes the specification, and lets the target stream memory and files.
     pub(super) async fn serve(
         &self,
         offer: OfferId,
@@ -23,11 +23,11 @@ impl Context {
         mode: Mode,
         target: SiteId,
     ) -> Result<Outcome, Failure> {
-        // From here on it is this attempt's work that ends with the attempt.
+        // Drop the cancelled token, so that this attempt's work gets a fresh one.
         self.ends().remove(&offer);
         let spec = self.disk(offer, "spec");
         make(&spec).await?;
-        // A winner that was passed over gets nothing more.
+        // Revoke the access of the previous attempt's winner.
         self.withdraw(offer);
         self.runtime.describe(container, spec.clone()).await?;
         self.leaving.insert(offer, container, mode);
@@ -35,7 +35,7 @@ impl Context {
         Ok(Outcome::Serving)
     }
 
-    // H5
+    // H5: freezes and dumps the container, and publishes the checkpoint.
     pub(super) async fn freeze(
         &self,
         offer: OfferId,
@@ -45,7 +45,7 @@ impl Context {
     ) -> Result<Outcome, Failure> {
         let dir = self.memory(offer);
         make(&dir).await?;
-        // Written last: after a restart the state is already here, and is served again.
+        // The dump writes `frozen.json` last. If it exists after a restart, the checkpoint is complete and is served again.
         let (freeze, copy) = if dir.join("frozen.json").exists() {
             (Millis(0), Millis(0))
         } else {
@@ -73,16 +73,16 @@ impl Context {
         let dir = self.memory(offer);
         match self.runtime.thaw(container).await {
             Ok(_) => {}
-            // Nothing of it stands still any more.
+            // The container has already resumed or is gone, so there is nothing to thaw.
             Err(error) if matches!(error.cause, ErrorKind::AlreadyRan { .. } | ErrorKind::Absent) => {}
             Err(error) => return Err(error.into()),
         }
-        // What was frozen is stale from the first instruction on.
+        // The checkpoint is stale as soon as the container runs again.
         remove(&dir).await?;
         Ok(Outcome::Settled)
     }
 
-    // H8
+    // H8: deletes the source's copy of the container.
     pub(super) async fn release(&self, offer: OfferId, container: ContainerId) -> Result<Outcome, Failure> {
         self.withdraw(offer);
         self.runtime.release(container).await?;

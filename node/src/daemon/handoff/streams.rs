@@ -31,20 +31,20 @@ use super::freeze_turns::FreezeTurns;
 use crate::chunks::{self, Part, PartKey};
 use crate::runtime::traits::MigrationOps;
 
-/// On the way between socket and stream: a batch of pages and more.
+/// Size in bytes of the copy buffers between socket and stream: more than one batch of pages.
 const BUFFER: usize = 256 * 1024;
 
-/// Whoever opens a stream says at once what it is about.
+/// Timeout for reading a new stream's offer id and kind, which the target sends at once.
 const OPENING: Duration = Duration::from_secs(5);
 
-/// What a stream carries.
+/// The kind of data that a stream carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Which {
-    /// Memory, while the container runs at the source.
+    /// Pre-copy: memory pages, while the container runs at the source.
     Ahead,
-    /// Memory, when it is frozen there.
+    /// The remaining memory pages, once the container is frozen at the source.
     Late,
-    /// Files, while it runs there.
+    /// The container's files, while it runs at the source.
     Files,
 }
 
@@ -57,7 +57,7 @@ impl Which {
         }
     }
 
-    /// Whoever may pull this may have the pages.
+    /// Decodes a stream's kind, with the part that must be published to a site before it may open such a stream.
     fn of(byte: u8) -> Option<(Self, Part)> {
         match byte {
             1 => Some((Self::Ahead, Part::Spec)),
@@ -68,7 +68,7 @@ impl Which {
     }
 }
 
-/// Which containers move, and how.
+/// The containers that are leaving this site, with their migration modes, by offer.
 #[derive(Clone, Default)]
 pub struct Leaving(Arc<Mutex<BTreeMap<OfferId, Departure>>>);
 
@@ -76,18 +76,18 @@ pub struct Leaving(Arc<Mutex<BTreeMap<OfferId, Departure>>>);
 struct Departure {
     container: ContainerId,
     mode: Mode,
-    /// Ends the streams to its target.
+    /// Cancels the open streams to the handoff's target.
     end: CancellationToken,
 }
 
 impl Leaving {
-    /// From now on the offer's target may have its memory. What it has open already goes on.
+    /// Lets the offer's target stream the container's memory and files. A repeated call leaves open streams running.
     pub fn insert(&self, offer: OfferId, container: ContainerId, mode: Mode) {
         let departure = || Departure { container, mode, end: CancellationToken::new() };
         lock(&self.0).entry(offer).or_insert_with(departure);
     }
 
-    /// Not any more: the streams that are open end.
+    /// Revokes the target's access to the container, and ends its open streams.
     pub fn remove(&self, offer: OfferId) {
         if let Some(departure) = lock(&self.0).remove(&offer) {
             departure.end.cancel();
@@ -99,7 +99,7 @@ impl Leaving {
     }
 }
 
-/// Serves the memory of containers, each to the site that takes it over. To be called once for an endpoint.
+/// Serves the memory and files of leaving containers to their targets. Call it once for each endpoint.
 pub fn serve(
     net: &Endpoint,
     parts: &chunks::Server,
@@ -136,7 +136,7 @@ async fn serve_one(
         refusals.refuse(site, Refusal::Malformed);
         return Ok(());
     };
-    // In this order: whoever is passed over in between holds what ends with his own attempt.
+    // Get the token before checking access, so that a winner that is replaced in between holds its own attempt's token.
     let departure = leaving.get(offer).filter(|_| parts.offers(&PartKey { offer, part }, site));
     let Some(Departure { container, mode, end }) = departure else {
         refusals.refuse(site, Refusal::NotOffered);
@@ -149,11 +149,11 @@ async fn serve_one(
     };
     let memory = memory.map_err(io::Error::other)?;
     memory.set_nonblocking(true)?;
-    // A target that lives is one that takes.
+    // Every read for the target counts as a sign that the target is alive.
     let memory = InspectReader::new(UnixStream::from_std(memory)?, |_| parts.took(offer));
     let copy = async {
         match which {
-            // A running container waits for these pages.
+            // Never pause this stream: the container is waiting for these pages.
             Which::Late => join(memory, stream).await,
             Which::Ahead | Which::Files => turns.between_freezes(offer, join(memory, stream)).await,
         }
@@ -161,7 +161,7 @@ async fn serve_one(
     end.run_until_cancelled(copy).await.unwrap_or(Ok(()))
 }
 
-/// A Unix socket that leads to the source of one handoff; gone when dropped.
+/// A Unix socket that forwards its connections to the source of one handoff. Dropping it removes the socket.
 #[derive(Debug)]
 pub struct Bridge {
     path: PathBuf,
@@ -169,10 +169,10 @@ pub struct Bridge {
 }
 
 impl Bridge {
-    /// Listens at `path` for whoever wants this. With the handoff's end all of it ends.
+    /// Listens at `path`, and forwards each connection to the source as a stream of kind `which`, until `end` is cancelled.
     ///
     /// # Errors
-    /// What the system says.
+    /// Fails if the socket or its directory cannot be created.
     pub fn open(
         net: &Endpoint,
         offer: OfferId,
@@ -181,8 +181,8 @@ impl Bridge {
         path: &Path,
         end: CancellationToken,
     ) -> io::Result<Self> {
-        if let Some(folder) = path.parent() {
-            std::fs::create_dir_all(folder)?;
+        if let Some(dir) = path.parent() {
+            std::fs::create_dir_all(dir)?;
         }
         match std::fs::remove_file(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -211,7 +211,7 @@ impl Bridge {
 impl Drop for Bridge {
     fn drop(&mut self) {
         self.task.abort();
-        // Another may have been made in its place already, or the folder be gone.
+        // Ignore errors: the socket may have been replaced already, or its directory removed.
         let _ = std::fs::remove_file(&self.path);
     }
 }

@@ -22,14 +22,14 @@ use super::Known;
 use super::context::{Context, Failure, lock, make, remove};
 use streams::Which;
 
-/// How long the frozen state is still waited for that comes by itself, once it was yielded. Then it is asked for.
+/// How long after the `Yield` to wait for the checkpoint pull that was started ahead, before starting a new pull.
 const COMING: Duration = Duration::from_secs(1);
 
-/// How often a resume is asked for again whose outcome is unknown, before an operator is called.
+/// The number of tries at a resume whose outcome is unknown, before it is left to an operator.
 const RESUME_TRIES: u32 = 10;
 
 impl Context {
-    // H4, target
+    // H4, target: pulls specification, image, files and memory, and creates the container.
     pub(super) async fn prepare(
         &self,
         offer: OfferId,
@@ -43,7 +43,7 @@ impl Context {
             Some(variant) => self.substitute_image(offer, container, variant, &dir).await?,
             None => self.obtain_image(offer, known.image, source, known.members.clone()).await?,
         }
-        // Before the engine sees it, and again for what the engine was given.
+        // Check the specification before the engine sees it. The one that the engine was given is checked again below.
         Spec::peek(&dir, container).map_or(Ok(()), |spec| known.check(&spec))?;
         let precopy = known.profile.mode.uses_precopy().then(|| self.open(offer, source, Which::Ahead)).transpose()?;
         if let Some((socket, _)) = &precopy
@@ -54,7 +54,7 @@ impl Context {
         }
         let (files, bridge) = self.open(offer, source, Which::Files)?;
         let spec = self.runtime.prepare(container, dir, files).await?;
-        // What has come through it goes on.
+        // Dropping the bridge closes only its listener: an open file stream continues.
         drop(bridge);
         if let Err(failure) = known.check(&spec) {
             self.runtime.discard(container, false).await?;
@@ -67,7 +67,7 @@ impl Context {
         Ok(Outcome::Prepared)
     }
 
-    /// Makes a container from another architecture run this one's image, which the source cannot send.
+    /// Puts this architecture's image into the specification. The source cannot send that image, so the engine pulls it.
     async fn substitute_image(
         &self,
         offer: OfferId,
@@ -84,19 +84,19 @@ impl Context {
         Ok(Spec::replace_image(spec, container, image.clone())?)
     }
 
-    /// Asks for the frozen state before there is one, so that no round trip for it lies in the standstill.
+    /// Requests the checkpoint before the source freezes, so that the request's round trip adds no downtime.
     fn expect_checkpoint(&self, offer: OfferId, source: SiteId) {
         let pull = self.part(offer, Part::Checkpoint, source, &self.memory(offer)).publication(Duration::ZERO).coming();
-        let (folder, end) = (self.dirs.memory.join(offer.to_string()), self.end(offer));
+        let (dir, end) = (self.dirs.memory.join(offer.to_string()), self.end(offer));
         let advance = self.advance(pull.key());
         let come = async move {
-            make(&folder).await?;
+            make(&dir).await?;
             Ok(end.run_until_cancelled(pull.run(advance)).await.ok_or(Failure::Ended)??)
         };
         lock(&self.coming).insert(offer, AbortOnDropHandle::new(tokio::spawn(come)));
     }
 
-    /// Memory comes while the container runs at its source. What does not comes later.
+    /// Receives the pre-copy while the container runs at the source. A failure is not fatal: missing pages follow the freeze.
     async fn receive_ahead(
         &self,
         offer: OfferId,
@@ -115,19 +115,19 @@ impl Context {
         Ok(())
     }
 
-    // H6
+    // H6: pulls the checkpoint, and verifies it against the root in the `Yield`.
     pub(super) async fn fetch(&self, offer: OfferId, source: SiteId, root: Hash) -> Result<Outcome, Failure> {
         let dir = self.memory(offer);
         self.bridge(offer, source)?;
         if !self.has_come(offer, root).await {
             self.pull(self.part(offer, Part::Checkpoint, source, &dir).expect_root(root)).await?;
         }
-        // All that was pulled for the handoff, while the container ran too.
+        // The count covers all pulls of the handoff, including those before the freeze.
         let bytes = lock(&self.travelled).get(&offer).copied().unwrap_or(0);
         Ok(Outcome::Fetched { bytes: Bytes(bytes) })
     }
 
-    /// Whether the frozen state that came by itself is what the source has yielded.
+    /// Whether the pull that `expect_checkpoint` started completes in time, with the root that the source has yielded.
     async fn has_come(&self, offer: OfferId, root: Hash) -> bool {
         let Some(coming) = lock(&self.coming).remove(&offer) else { return false };
         let Ok(Ok(Ok(pulled))) = timeout(COMING, coming).await else { return false };
@@ -135,18 +135,18 @@ impl Context {
         pulled.root == root
     }
 
-    // H6, while the receipt is before the ledger
+    // H6: restores the container without resuming it, while the `Receipt` is being committed.
     pub(super) async fn restore(&self, offer: OfferId, container: ContainerId) -> Result<Outcome, Failure> {
         self.runtime.restore(container, self.memory(offer), self.socket(offer)).await?;
         Ok(Outcome::Restored)
     }
 
-    // H7
+    // H7: resumes the restored container.
     pub(super) async fn resume(&self, offer: OfferId, container: ContainerId) -> Outcome {
         for _ in 0..RESUME_TRIES {
             match self.try_resume(offer, container).await {
                 Ok(outcome) => return outcome,
-                // It may have begun. Asked again, it finds out.
+                // The container may have resumed. The next try finds out.
                 Err(error) => {
                     warn!(offer = %offer.short(), %error, "cannot tell whether the container resumed: retrying")
                 }
@@ -156,7 +156,7 @@ impl Context {
         Outcome::Unclear(Reason::Failed(Text::clipped("the engine does not say whether the container was resumed")))
     }
 
-    /// With an error nobody knows yet whether it runs.
+    /// Tries once to resume the container. An `Err` means that it is still unknown whether the container runs.
     async fn try_resume(&self, offer: OfferId, container: ContainerId) -> Result<Outcome, runtime::Error> {
         let resume = || self.runtime.resume(container, self.memory(offer), self.socket(offer));
         let error = match resume().await {
@@ -164,13 +164,13 @@ impl Context {
             Err(error) => error,
         };
         match error.cause {
-            // It ran here and has ended by itself since: it is ours, and there is nothing to give back.
+            // The container resumed here and has exited since. This site owns it, and must not return it to the source.
             ErrorKind::AlreadyRan { .. } => return Ok(Outcome::Resumed),
             ref cause if cause.is_unclear() => return Err(error),
             _ => {}
         }
         let reason = Reason::from(Failure::from(error));
-        // Only what never ran may be given back.
+        // Only a container that never ran here may be returned to the source.
         match self.runtime.state(container).await {
             Ok(State::Prepared | State::Absent) => return Ok(Outcome::Failed(reason)),
             Ok(State::Running) => return Ok(Outcome::Resumed),
@@ -189,7 +189,7 @@ impl Context {
         }
     }
 
-    // H7, until nothing is lacking
+    // H7: waits until post-copy has fetched all missing pages.
     pub(super) async fn fill(
         &self,
         offer: OfferId,
@@ -209,7 +209,7 @@ impl Context {
         container: ContainerId,
         elsewhere: bool,
     ) -> Result<Outcome, Failure> {
-        // The next attempt's pulls, if there is one, begin anew.
+        // Drop this attempt's token and transfers, so that a later attempt starts afresh.
         self.ends().remove(&offer);
         lock(&self.coming).remove(&offer);
         lock(&self.bridges).remove(&offer);

@@ -22,11 +22,11 @@ const CONTAINER: ContainerId = ContainerId([1; 16]);
 const OFFER: OfferId = OfferId([2; 32]);
 const IMAGE: ImageId = ImageId([3; 32]);
 
-/// Of an image without layers.
+/// The configuration of an image without layers.
 const CONFIGURATION: &str = r#"{"rootfs":{"diff_ids":[]}}"#;
 
-/// An engine that answers next to nothing, and tells when it is to write an image or to describe a container. It
-/// has written the one once it is asked for the other.
+/// A mock engine on which most calls hang. `save_image` and `describe` notify `asked`, and `save_image` completes only once
+/// `describe` has been called.
 #[derive(Debug)]
 struct Silent {
     asked: Arc<Notify>,
@@ -93,7 +93,7 @@ impl MigrationOps for Silent {
     }
 }
 
-/// The tasks of a site with such an engine, what that tells, and the container's end of its files.
+/// Returns a site's `Tasks` over a [`Silent`] engine, the engine's `asked` signal, and the container's end of the file stream.
 fn tasks_of(site: &Site, root: &Path) -> (Tasks, Arc<Notify>, UnixStream) {
     let (asked, (files, container)) = (Arc::new(Notify::new()), UnixStream::pair().unwrap());
     let runtime: Arc<dyn MigrationOps> = Arc::new(Silent { asked: Arc::clone(&asked), writes: Notify::new(), files });
@@ -168,7 +168,7 @@ async fn a_target_gets_nothing_more_of_a_container_once_the_handoff_is_over() {
     tasks.context.leaving.insert(OFFER, CONTAINER, Mode::default());
     tasks.context.publish(OFFER, Part::Spec, spec, target.net.site()).await.unwrap();
 
-    // A target that never hangs up.
+    // The target never closes its end of the stream.
     let (from, end) = (source.net.site(), CancellationToken::new());
     let _bridge = streams::Bridge::open(&target.net, OFFER, from, Which::Files, &socket, end).unwrap();
     let mut coming = tokio::net::UnixStream::connect(&socket).await.unwrap();

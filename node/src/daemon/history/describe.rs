@@ -15,7 +15,7 @@ use godwit_protocol::{Message, OfferId};
 
 use super::History;
 
-/// A message in one line, for people.
+/// A human-readable, one-line summary of a record's message.
 #[must_use]
 pub fn summary(message: &Message, names: &History) -> String {
     let about = |offer: &OfferId| format!("offer {}", offer.short());
@@ -99,7 +99,7 @@ fn failover(change: &FailoverChange, names: &History) -> String {
     }
 }
 
-/// The reason of an offer in a word.
+/// The one-word name of an offer's reason.
 #[must_use]
 pub fn why(why: &OfferReason) -> &'static str {
     match why {
@@ -115,7 +115,7 @@ pub fn why(why: &OfferReason) -> &'static str {
     }
 }
 
-/// A reason for people.
+/// Human-readable text for the reason of a decline, an abort or a failed task.
 #[must_use]
 pub fn say(reason: &Reason) -> String {
     match reason {
@@ -171,7 +171,7 @@ pub(super) fn step_name(step: Step) -> &'static str {
     }
 }
 
-/// An amendment in one line.
+/// A one-line description of an amendment to the mesh.
 #[must_use]
 pub fn mesh_change(change: &MeshChange) -> String {
     let setting = |Setting { key, value }: &Setting| match value {

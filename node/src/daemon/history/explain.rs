@@ -9,7 +9,7 @@ use super::describe::say;
 use super::{Entry, History};
 use crate::api::view::{ExplainedSite, Explanation, OfferState, TermView, Verdict};
 
-/// The most sites that are listed although the offer neither names them nor says why not.
+/// The most sites that an explanation lists among those that the offer omits without a reason.
 const UNNAMED_MAX: usize = 16;
 
 impl History {
@@ -109,7 +109,7 @@ impl Entry {
         cards.into_iter().find(|card| card.site == *site).map_or(&[], |card| &card.terms)
     }
 
-    /// The reason for a bidder that trails in no part.
+    /// Explains why a bidder lost although it trails the winner in no part of the score.
     fn tie(&self, site: &SiteId) -> String {
         let is_equal = self.score(site) == self.target().and_then(|winner| self.score(&winner));
         let reason =
@@ -118,7 +118,7 @@ impl Entry {
     }
 }
 
-/// The winner's term and the loser's in the part in which the winner leads most.
+/// The winner's and the loser's terms for the part of the score in which the winner leads most.
 fn decisive(winner: &[Term], loser: &[Term]) -> Option<(Term, Term)> {
     let pairs = winner.iter().filter_map(|own| Some((*own, *loser.iter().find(|other| other.part == own.part)?)));
     pairs.filter(|(own, other)| own.points > other.points).max_by_key(|(own, other)| own.points - other.points)

@@ -28,13 +28,13 @@ use crate::api::view::{BidView, DeclineView, OfferState, OfferView, StepView, Ti
 use describe::{action_name, say, step_name, why};
 use shared_map::SharedMap;
 
-/// Offers remembered, some 8 KB each. Beyond it the oldest are forgotten that have ended.
+/// The number of offers in the history, about 8 KB each. Beyond it, the oldest offer that has ended is dropped.
 const OFFERS_MAX: usize = 512;
 
-/// Steps remembered of one offer; a handoff has some twenty.
+/// The most steps in one timeline. A handoff has about twenty.
 const STEPS_MAX: usize = 256;
 
-/// All that is remembered. A clone shares its data.
+/// The recent offers and takeovers, with the names of sites and containers. Clones share their data, copy-on-write.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     offers: SharedMap<OfferId, Entry>,
@@ -43,7 +43,7 @@ pub struct History {
     sites: SharedMap<SiteId, String>,
     /// Names of the containers, past ones too while an offer of theirs is remembered.
     containers: SharedMap<ContainerId, String>,
-    /// The omissions of the offer that is about to open.
+    /// The source's reasons for leaving sites out of an offer, held from `OfferTagged` until the `Opened` that follows.
     opening: Omissions,
     takeovers: Arc<takeovers::Takeovers>,
 }
@@ -57,7 +57,7 @@ struct Entry {
     bids: Vec<(SiteId, Bid)>,
     declines: Vec<(SiteId, Reason)>,
     award: Option<Award>,
-    /// None under the policy `classic`.
+    /// The policy that scored the bids, and each bidder's scorecard. `None` under the policy `classic`.
     scores: Option<(Policy, Vec<Scorecard>)>,
     omissions: Omissions,
     /// The winners that did not take the container.
@@ -69,7 +69,7 @@ struct Entry {
     steps: Vec<Moment>,
 }
 
-/// A step without what only its neighbours tell.
+/// One step of a timeline. The time since the previous step is computed for display.
 #[derive(Clone, Debug)]
 struct Moment {
     name: &'static str,
@@ -79,29 +79,29 @@ struct Moment {
 }
 
 impl History {
-    /// Remembers what a member is called.
+    /// Records a member's name.
     pub fn name_site(&mut self, site: SiteId, name: &str) {
         self.sites.insert(site, name.to_owned());
     }
 
-    /// What a member is called, or the beginning of its id.
+    /// A member's name, or its short id if it has none.
     #[must_use]
     pub fn site(&self, site: &SiteId) -> String {
         self.sites.get(site).filter(|name| !name.is_empty()).cloned().unwrap_or_else(|| site.short())
     }
 
-    /// Remembers what a container is called.
+    /// Records a container's name.
     pub fn name_container(&mut self, container: ContainerId, name: &str) {
         self.containers.insert(container, name.to_owned());
     }
 
-    /// What a container is called, or the beginning of its id.
+    /// A container's name, or its short id if the name is unknown.
     #[must_use]
     pub fn container(&self, container: &ContainerId) -> String {
         self.containers.get(container).cloned().unwrap_or_else(|| container.short())
     }
 
-    /// An offer that has not ended, and began before what was told of the past.
+    /// Adds an open offer from the ledger's state, if it began before the blocks that were replayed at startup.
     pub fn stands(&mut self, offer: OfferId, auction: &Auction) {
         if self.offers.contains_key(&offer) {
             return;
@@ -122,7 +122,7 @@ impl History {
         });
     }
 
-    /// An event of a block with this time. `author` is whose record caused it, where one did.
+    /// Records an event of a committed block, whose block time is `time`.
     pub fn committed(&mut self, time: Time, event: &Event) {
         match event {
             Event::Registered { register, .. } => self.name_container(register.container, register.name.as_str()),
@@ -160,7 +160,7 @@ impl History {
                 entry.push("next", time, *winner, format!("attempt {attempt}: {}", say(reason)));
             }),
             Event::Readied { offer, attempt } => self.at(*offer, |entry| {
-                // Renewals would crowd out the later steps.
+                // Record only an attempt's first `Ready`: its renewals would crowd out the later steps.
                 if !matches!(entry.state, OfferState::Ready) {
                     entry.push("ready", time, entry.winner(*attempt), format!("attempt {attempt}"));
                 }
@@ -193,7 +193,7 @@ impl History {
                 let loss = if *possible_loss { "reclaimed, possible loss" } else { "the target never resumed it" };
                 entry.end(time, format!("back at its source: {loss}"));
             }),
-            // Whoever asks from where a container came wants to reach that site.
+            // Follow a key rotation, because routing must be able to reach the site that `source_of` returns.
             Event::MembershipChanged { change: Change::Rotate(rotation) } => {
                 let moved = self.offers.values_mut().filter(|entry| entry.source == rotation.body.old);
                 moved.for_each(|entry| entry.source = rotation.author);
@@ -214,7 +214,7 @@ impl History {
         }
     }
 
-    /// A step that only this site sees; what is to be told of it.
+    /// Records a handoff step that only this site sees. Returns its view, or `None` if the offer is unknown.
     pub fn local(&mut self, now: Time, me: SiteId, offer: OfferId, what: &What) -> Option<StepView> {
         let (name, detail) = match what {
             What::Step(step) => (step_name(*step), String::new()),
@@ -239,13 +239,13 @@ impl History {
         self.offers.get(offer)?.failures.last()
     }
 
-    /// Whose offer it is.
+    /// The container that an offer is for.
     #[must_use]
     pub fn container_of(&self, offer: &OfferId) -> Option<ContainerId> {
         self.offers.get(offer).map(|entry| entry.body.container)
     }
 
-    /// From where a container came when it last moved.
+    /// The source of a container's last move.
     #[must_use]
     pub fn source_of(&self, container: &ContainerId) -> Option<SiteId> {
         let moved = |entry: &&Entry| {
@@ -254,15 +254,15 @@ impl History {
         self.order.iter().rev().filter_map(|id| self.offers.get(id)).find(moved).map(|entry| entry.source)
     }
 
-    /// All that are remembered, newest first.
+    /// All offers in the history, newest first.
     #[must_use]
     pub fn offers(&self) -> Vec<OfferView> {
         self.order.iter().rev().filter_map(|id| Some(self.view(id, self.offers.get(id)?))).collect()
     }
 
-    /// Steps in the order of their times. The first counts from `opened`.
+    /// Sorts a timeline's steps by time, and computes the gaps between them. The first gap counts from `opened`.
     fn steps(&self, mut moments: Vec<Moment>, mut opened: Option<Time>) -> Vec<StepView> {
-        // Stable: what happened in the same millisecond stays in the order in which it was seen.
+        // The sort is stable, so steps of the same millisecond stay in the order in which they were recorded.
         moments.sort_by_key(|moment| moment.at);
         let view = |Moment { name, at, site, detail }| {
             let since_previous_ms = at.since(opened.replace(at).unwrap_or(at));
@@ -271,7 +271,7 @@ impl History {
         moments.into_iter().map(view).collect()
     }
 
-    /// One handoff, or the takeover whose record has this id.
+    /// The timeline of a handoff, or of the takeover whose record has this id.
     #[must_use]
     pub fn timeline(&self, offer: &OfferId) -> Option<TimelineView> {
         let Some(entry) = self.offers.get(offer) else { return self.takeover_timeline(offer) };
@@ -306,7 +306,7 @@ impl History {
                 predicted_total_ms: bid.total_ms,
             })
             .collect();
-        // As the award ranks them; before it, in the order in which they came.
+        // Sort the bids by their rank in the award. Before the award they stay in order of arrival.
         if let Some(award) = &entry.award {
             bids.sort_by_key(|bid| award.ranking.iter().position(|ranked| ranked.site == bid.site));
         }
@@ -411,7 +411,7 @@ mod tests {
 
     const OPEN: OfferId = OfferId([0; 32]);
 
-    /// Offers of other containers come and go.
+    /// Opens and ends twice as many offers as the history holds.
     fn many(history: &mut History) {
         for n in 1..=2 * OFFERS_MAX as u64 {
             let mut id = [1; 32];

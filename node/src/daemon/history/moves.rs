@@ -8,13 +8,13 @@ use super::{Entry, History};
 use crate::api::view::{HandoffView, Move, OverviewHandoff, WaterfallBar};
 
 impl History {
-    /// The remembered handoffs of some containers, newest first.
+    /// Summaries of the handoffs whose container satisfies `is_wanted`, newest first.
     pub fn moves(&self, is_wanted: impl Fn(&ContainerId) -> bool) -> Vec<Move> {
         let wanted = self.entries().filter(|(_, entry)| is_wanted(&entry.body.container));
         wanted.map(|(offer, entry)| self.summary(offer, entry)).collect()
     }
 
-    /// The handoffs that are open, or have ended since a time.
+    /// The handoffs that are open, or ended at or after `since`.
     pub fn current(&self, since: Time) -> impl Iterator<Item = OverviewHandoff> {
         let is_current = move |entry: &Entry| !entry.is_over() || entry.last(&["done", "ended"]) >= Some(since);
         self.entries().filter(move |(_, entry)| is_current(entry)).map(|(offer, entry)| OverviewHandoff {
@@ -29,7 +29,7 @@ impl History {
         })
     }
 
-    /// All that is remembered of one handoff.
+    /// The detailed view of one handoff: summary, auction, timeline and waterfall.
     pub fn handoff(&self, offer: &OfferId) -> Option<HandoffView> {
         let entry = self.offers.get(offer)?;
         Some(HandoffView {
@@ -78,7 +78,7 @@ impl Entry {
         self.steps.iter().rev().find(|step| names.contains(&step.name)).map(|step| step.at)
     }
 
-    /// Block times give the phases up to the last award. The target's measurements give the rest, once it is done.
+    /// The handoff's phases. Block times give those up to the last award, and the target's measurements in `Done` the rest.
     fn waterfall(&self) -> Vec<WaterfallBar> {
         let mut bars = Waterfall::default();
         let offset = |names: &[&str]| self.last(names).map(|at| at.since(self.opened));
@@ -96,7 +96,7 @@ impl Entry {
     }
 }
 
-/// Consecutive phases.
+/// A builder for the bars of a handoff's phases, each starting where the previous one ends.
 #[derive(Default)]
 struct Waterfall {
     bars: Vec<WaterfallBar>,
@@ -117,7 +117,7 @@ impl Waterfall {
 
     fn measured(&mut self, spans: &Spans) {
         self.push("prepare", spans.prepare_ms, false);
-        // From `Ready` to the freeze: a commit, or a vehicle's way to the target.
+        // The wait lasts from `Ready` to the freeze: one commit, or a vehicle's drive to the target.
         self.push("wait", spans.total_ms.minus(spans.prepare_ms).minus(spans.standstill()).minus(spans.fill_ms), false);
         for (name, duration) in spans.still() {
             self.push(name, duration, true);

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use godwit_protocol::{ContainerId, OfferId, SiteId};
 
-/// The first change after a clone copies one bucket's pointers.
+/// The number of buckets. The first change after a clone copies the entries of only one bucket, as pointers.
 const BUCKETS: usize = 64;
 
-/// An id whose first byte is evenly spread.
+/// An id whose first byte is uniformly distributed, and selects its bucket.
 pub trait Key: Copy + Ord {
     fn first_byte(&self) -> u8;
 }
@@ -27,7 +27,7 @@ keys!(ContainerId, OfferId, SiteId);
 
 type Bucket<K, V> = Arc<BTreeMap<K, Arc<V>>>;
 
-/// A map whose clones share all that neither has changed.
+/// A copy-on-write map: clones share all unchanged buckets and values.
 #[derive(Clone, Debug)]
 pub struct SharedMap<K, V>(Arc<Vec<Bucket<K, V>>>);
 
@@ -58,7 +58,7 @@ impl<K: Key, V: Clone> SharedMap<K, V> {
         self.bucket_mut(key).remove(key);
     }
 
-    /// Copies every value that a clone shares.
+    /// Iterates mutably over all values, which copies each one that is shared with a clone.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
         Arc::make_mut(&mut self.0).iter_mut().flat_map(|bucket| Arc::make_mut(bucket).values_mut().map(Arc::make_mut))
     }

@@ -8,14 +8,14 @@ use godwit_protocol::{ContainerId, Event, OfferId, RecordId, SiteId, Time};
 use super::{History, Moment, STEPS_MAX};
 use crate::api::view::{OfferState, TimelineView};
 
-/// The oldest are forgotten beyond this.
+/// The number of takeovers in the history. Beyond it, the oldest are dropped.
 const TAKEOVERS_MAX: usize = 256;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Takeovers {
     /// The time and the author of each open suspicion.
     suspicions: BTreeMap<SiteId, (Time, SiteId)>,
-    /// The oldest first.
+    /// The recent takeovers, oldest first.
     all: VecDeque<Takeover>,
 }
 
@@ -107,7 +107,7 @@ impl History {
         all.drain(..all.len().saturating_sub(TAKEOVERS_MAX));
     }
 
-    /// Adds a step that only this site sees.
+    /// Adds a step to the timeline of the takeover with this record id.
     pub fn takeover_step(&mut self, record: RecordId, name: &'static str, at: Time, site: SiteId, detail: String) {
         let all = Arc::make_mut(&mut self.takeovers).all.iter_mut();
         if let Some(takeover) = all.rev().find(|one| one.record == record).filter(|one| one.steps.len() < STEPS_MAX) {

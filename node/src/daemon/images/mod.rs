@@ -31,7 +31,7 @@ use crate::runtime::image::repack::repack;
 use crate::runtime::traits::ImageOps;
 use names::{checked_name, prefix};
 
-/// Uploads at a time.
+/// The most concurrent uploads.
 const UPLOADS_MAX: usize = 4;
 
 /// An upload that sends nothing for this long is ended.
@@ -43,10 +43,10 @@ const RESERVE: u64 = 256 << 20;
 /// An archive is on the disk twice while it is checked, and while the engine loads it.
 const COPIES: u64 = 2;
 
-/// The disk is looked at after so many bytes.
+/// During an upload, free disk space is checked at intervals of this many bytes.
 const CHECK_EVERY: u64 = 16 << 20;
 
-/// Uncompressed layers may have this multiple of the limit.
+/// The largest size of an image's uncompressed layers, as a multiple of the upload limit.
 const INFLATION_MAX: u64 = 4;
 
 /// The site's images, as the API's users see them.
@@ -57,7 +57,7 @@ pub struct NamedImages {
     turns: Semaphore,
 }
 
-/// The directory for archives, with its bounds.
+/// The directory for uploaded archives, with their size limit.
 #[derive(Clone, Debug)]
 struct Spool {
     directory: PathBuf,
@@ -75,7 +75,7 @@ impl NamedImages {
         Ok(Self { runtime, spool: Spool { directory, limit, free: free_bytes }, turns: Semaphore::new(UPLOADS_MAX) })
     }
 
-    /// A tenant gets its own images only: the name of a shared one may tell what another tenant has pulled.
+    /// Lists the named images. A tenant sees only its own: a shared image's name may reveal what another tenant has pulled.
     pub async fn list(&self, caller: &Caller) -> Result<ImageList, ApiProblem> {
         let own = prefix(caller);
         let mut images = Vec::new();

@@ -6,10 +6,10 @@ use crate::api::view::ListedImage;
 
 const PRIVATE: &str = "tenants.invalid/";
 
-/// Bytes of a name with its tenant's prefix: what a deployment takes.
+/// The longest image name that a deployment accepts, in bytes, including the tenant's prefix.
 const NAME_MAX: usize = 255;
 
-/// The beginning of the names of the caller's uploads; empty without a tenant.
+/// The name prefix of the caller's uploads; empty for a caller without a tenant.
 pub fn prefix(caller: &Caller) -> String {
     caller.tenant.as_ref().map(|tenant| format!("{PRIVATE}{tenant}/")).unwrap_or_default()
 }

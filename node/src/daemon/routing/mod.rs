@@ -24,30 +24,30 @@ use crate::runtime::traits::NetworkOps;
 use overlay::Packets;
 use queue::{RouteChange, RouteQueue};
 
-/// Routes that are set again at a time: each takes some tenths of a millisecond.
+/// The most container routes that one periodic refresh reinstalls. Each takes a few tenths of a millisecond.
 const AGAIN_MAX: usize = 16;
 
-/// Between two such times, however many neighbours there are: what has changed must not wait behind what has not.
+/// The shortest interval between route refreshes, for any number of neighbours, so that they do not delay real changes.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// Which way each container's packets go from here.
+/// This site's routes to the mesh's containers and clients.
 #[derive(Debug)]
 pub struct Routes {
     me: SiteId,
     sites: BTreeMap<SiteId, NextHop>,
     containers: BTreeMap<ContainerId, (Address, SiteId)>,
     clients: BTreeMap<ClientId, Address>,
-    /// The client whose route was last set again.
+    /// The client whose route was refreshed last.
     last_client: ClientId,
-    /// When routes were last set again, and whose was the last.
+    /// The time of the last route refresh, and the last container that it covered.
     again: Option<(Instant, ContainerId)>,
-    /// From which site containers came here, also those that have moved on: some of their connections go through it.
+    /// The site from which each container arrived, kept after it moves on: some of its connections still pass through there.
     origins: BTreeMap<ContainerId, SiteId>,
-    /// Where the next life finds them.
+    /// The file that stores `origins` across daemon restarts.
     kept: PathBuf,
-    /// What is there is not what holds any more.
+    /// Whether `origins` has changed since it was last saved.
     is_stale: bool,
-    /// In order: the last word about an address is the one that holds.
+    /// The ordered channel to the task that sets routes. The last change for an address wins.
     wishes: mpsc::UnboundedSender<RouteChange>,
     packets: Packets,
 }
@@ -83,7 +83,7 @@ impl Routes {
         }
     }
 
-    /// Where a site says it is, and whether it is connected from there.
+    /// Updates a site's next hop from its announced address. `is_reached` says whether it is connected from that address.
     pub fn site_at(&mut self, site: SiteId, address: Address, is_reached: bool) {
         let is_near = is_reached && is_neighbour(address.0);
         let way = if is_near { NextHop::Via(address.0) } else { NextHop::Tunnel };
@@ -98,9 +98,9 @@ impl Routes {
         }
     }
 
-    /// Sets a few of the routes to other sites again, if it is time: the kernel forgets those over a link that was
-    /// down, network managers remove what is not theirs, and a bridge that is made anew answers for nobody. Packets for
-    /// containers that move may wait here. Also writes down where containers came from: none stands still for that.
+    /// Reinstalls a few routes to other sites, if a refresh is due. The kernel drops routes over a link that went down, network
+    /// managers remove foreign routes, and a recreated bridge has no proxy ARP entries. Skips containers for which `moves` is
+    /// true, since their packets may be buffered here. Also saves changed origins, which keeps that write out of the downtime.
     pub fn set_again(&mut self, now: Instant, moves: impl Fn(&ContainerId) -> bool) {
         let last = match self.again {
             Some((before, _)) if now.duration_since(before) < AGAIN => return,
@@ -135,12 +135,12 @@ impl Routes {
         }
     }
 
-    /// How packets get to a site's containers, once it was heard of.
+    /// Whether a site's containers are reached directly or through the tunnel. `None` until the site's address is known.
     pub fn to(&self, site: &SiteId) -> Option<RouteView> {
         self.sites.get(site).map(|way| if *way == NextHop::Tunnel { RouteView::Tunnel } else { RouteView::Direct })
     }
 
-    /// A container that the ledger knows when this site starts. It came from `origin`, or else as was written down.
+    /// Adds a container that is in the ledger at startup. Its previous site is `origin`, or else the saved one.
     pub fn found(&mut self, container: ContainerId, address: Address, owner: SiteId, origin: Option<SiteId>) {
         if let Some(origin) = origin.or_else(|| self.origins.get(&container).copied()) {
             self.origins.insert(container, origin);
@@ -150,32 +150,32 @@ impl Routes {
         self.container_at(container, address, owner);
     }
 
-    /// A container is at a site.
+    /// Records a container's owner, and routes the container's address there.
     pub fn container_at(&mut self, container: ContainerId, address: Address, owner: SiteId) {
         self.containers.insert(container, (address, owner));
         self.packets.container_at(address, owner);
         self.refresh(container);
     }
 
-    /// A container has another owner. One that comes here stands still: whoever lets it go on lets its packets in.
+    /// Records a container's new owner. An arriving container is still frozen, so its local route is left to the resume.
     pub fn moved(&mut self, container: ContainerId, owner: SiteId) {
         let Some((address, place)) = self.containers.get_mut(&container) else { return };
         let (address, before) = (*address, std::mem::replace(place, owner));
         self.packets.container_at(address, owner);
         if owner == self.me {
-            // A route to its former site that is set after the resume would make its packets loop for good.
+            // Withdraw any queued route to the source: set after the resume, it would make the container's packets loop forever.
             let _ = self.wishes.send((address, None));
             self.origins.insert(container, before);
             self.is_stale = true;
         } else if before == self.me && !self.sites.contains_key(&owner) {
-            // Its site is still to be heard of; its address belongs here no more.
+            // The new owner's next hop is not known yet, but the address must stop being local.
             self.wish(address, NextHop::Tunnel);
         } else {
             self.refresh(container);
         }
     }
 
-    /// A container was taken from a lost site. No connection survives that, so none needs the way back there.
+    /// Routes a container to its new owner after a takeover. No connection survives that, so its origin is forgotten.
     pub fn taken_over(&mut self, container: ContainerId, owner: SiteId) {
         let Some((address, _)) = self.containers.get(&container).copied() else { return };
         self.is_stale |= self.origins.remove(&container).is_some();
@@ -186,7 +186,7 @@ impl Routes {
         }
     }
 
-    /// A site goes on where it is, under another key.
+    /// Replaces a site's id in all routing state, after a key rotation.
     pub fn renamed(&mut self, old: SiteId, new: SiteId) {
         let owners = self.containers.values_mut().map(|(_, owner)| owner);
         owners.chain(self.origins.values_mut()).filter(|site| **site == old).for_each(|site| *site = new);
@@ -197,7 +197,7 @@ impl Routes {
         self.is_stale = true;
     }
 
-    /// Writes down from where containers came. Not synced: a machine that restarts has lost the connections, too.
+    /// Saves the containers' origins. Needs no fsync: a reboot loses the connections too.
     fn keep_origins(&mut self) {
         self.origins.retain(|container, _| self.containers.contains_key(container));
         let lines: String = self.origins.iter().map(|(container, site)| format!("{container} {site}\n")).collect();
@@ -207,14 +207,14 @@ impl Routes {
         }
     }
 
-    /// What this site had prepared for a container is removed: packets that waited here go where it is.
+    /// Restores the route to a container's owner after this site has discarded its prepared copy. Buffered packets follow it.
     pub fn not_coming(&self, container: ContainerId) {
         if self.containers.get(&container).is_some_and(|(_, owner)| *owner != self.me) {
             self.refresh(container);
         }
     }
 
-    /// A container left the mesh.
+    /// Removes the route of a container that has left the mesh.
     pub fn gone(&mut self, container: ContainerId) {
         if let Some((address, _)) = self.containers.remove(&container) {
             self.packets.gone(address);
@@ -222,7 +222,7 @@ impl Routes {
         }
     }
 
-    /// Says again which way a container's packets go. Of a site that was never heard of none is known.
+    /// Queues the route to a container's owner, unless the owner's next hop is still unknown.
     fn refresh(&self, container: ContainerId) {
         let Some((address, owner)) = self.containers.get(&container) else { return };
         let way = if *owner == self.me { Some(NextHop::Here) } else { self.sites.get(owner).copied() };
@@ -232,14 +232,14 @@ impl Routes {
     }
 
     fn wish(&self, address: Address, way: NextHop) {
-        // The worker goes only when the site stops.
+        // The routing task ends only when the daemon shuts down.
         if self.wishes.send((address, Some(way))).is_err() {
             warn!(%address, "cannot set a route: the routing task has stopped");
         }
     }
 }
 
-/// The next few containers of some behind the `last` one, and from the beginning again.
+/// Up to [`AGAIN_MAX`] containers that satisfy `is_one`, in round-robin order after `last`.
 fn in_turn(
     containers: &BTreeMap<ContainerId, (Address, SiteId)>,
     last: ContainerId,
@@ -272,7 +272,7 @@ mod tests {
         Address([10, 50, 0, number].into())
     }
 
-    /// Those of a site with this data folder, and what they wish for.
+    /// The routes of a site with this data directory, and the receiver of their changes.
     fn routes(data: &Path) -> (Routes, mpsc::UnboundedReceiver<RouteChange>) {
         let (wishes, wished) = mpsc::unbounded_channel();
         (Routes::wishing(ME, wishes, Packets::idle(ME, RANGE), data.join(ORIGINS)), wished)
@@ -287,7 +287,7 @@ mod tests {
         assert_eq!(wished(), Some((address(2), Some(NextHop::Here))));
         routes.moved(id(2), NEXT);
         assert_eq!(wished(), Some((address(2), Some(NextHop::Tunnel))));
-        // On the loopback device's network.
+        // An address in the loopback network counts as a neighbour.
         let near = Address([127, 0, 0, 2].into());
         routes.site_at(NEXT, near, true);
         assert_eq!(wished(), Some((address(2), Some(NextHop::Via(near.0)))), "it turns out to be a neighbour");
@@ -374,7 +374,7 @@ mod tests {
         let (mut routes, mut wishes) = routes(data.path());
         for number in 2..50 {
             let site = SiteId([number; 32]);
-            // On the loopback device's network.
+            // An address in the loopback network counts as a neighbour.
             routes.site_at(site, Address([127, 0, 0, number].into()), true);
             routes.container_at(id(number), address(number), site);
         }

@@ -21,13 +21,13 @@ use crate::api::view::Problem;
 use crate::runtime::Range;
 use crate::runtime::network::bridge_ports::BridgePorts;
 
-/// The interval at which the address is tried until the engine has made the bridge.
+/// The interval between tries to bind the DNS address, which exists only once the engine has created the bridge.
 const BINDING: Duration = Duration::from_millis(250);
 
-/// A container starts before its registration is committed, and its first query waits for that.
+/// How long a query waits for its container's `Register`: a container starts before that record is committed.
 const REGISTERING: Duration = Duration::from_secs(3);
 
-/// A handle to the server's task.
+/// A handle to the DNS server's task, which holds its last bind error.
 #[derive(Clone, Debug, Default)]
 pub(in crate::daemon) struct NameService(Arc<Mutex<Option<String>>>);
 
@@ -54,7 +54,7 @@ impl NameService {
         service
     }
 
-    /// Why the server does not listen.
+    /// The problem to report if the DNS server cannot bind its address.
     pub fn problem(&self) -> Option<Problem> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(|failure| Problem {
             problem: format!("containers cannot resolve each other's names: {failure}"),
@@ -63,7 +63,7 @@ impl NameService {
     }
 }
 
-/// Where a name has a meaning: a tenant's scope, and for an alias the project within it.
+/// The scope in which a name resolves: a tenant, and for an alias also the project within that tenant.
 type Scope = (Hash, Option<Option<Text<63>>>);
 
 type Index = HashMap<(Scope, String), Vec<Ipv4Addr>>;
@@ -71,7 +71,7 @@ type Index = HashMap<(Scope, String), Vec<Ipv4Addr>>;
 struct Directory {
     range: Range,
     ledger: watch::Receiver<State>,
-    /// Built at the first query after a block.
+    /// The name index with its ledger height. It is rebuilt at the first query after a block.
     index: Mutex<Option<(Height, Index)>>,
 }
 
@@ -110,7 +110,7 @@ impl Names for Directory {
     }
 }
 
-/// The scope of a container's aliases, and those.
+/// Returns the scope of a container's aliases, and the aliases.
 fn scope_of(state: &State, container: &ContainerId) -> (Scope, Vec<Text<63>>) {
     let Naming { project, aliases, .. } = state.container_attributes(container).get().unwrap_or_default();
     ((State::name_scope(state.home(container).as_ref()), Some(project)), aliases.into_inner())

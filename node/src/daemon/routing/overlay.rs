@@ -14,8 +14,8 @@
 //!
 //! Invariant: through this site a member can send only packets to or from a container of the mesh, and none to this
 //! site's own address in the containers' range.
-//! Invariant: a packet with a container's or a vehicle's address as its source is taken only from a site at which that has been,
-//! or from a former site of the container that it is for, which forwards packets.
+//! Invariant: a packet whose source is a container or a vehicle is accepted only from a site at which that sender has been, or
+//! from a former site of the destination container, which forwards packets.
 //!
 //! Non-goal: guaranteeing that only a client's gateway receives the replies to it. A client may change its gateway at
 //! any time, and a member that spoofs its packets looks the same until the client sends again.
@@ -38,27 +38,27 @@ use tracing::debug;
 use crate::runtime::Range;
 use crate::runtime::network::tunnel::Tunnel;
 
-/// Connections whose way back is known; beyond twice as many the oldest are forgotten. Some 4 MB.
+/// Entries in each of the two generations of the table of return paths. Together they take about 4 MB.
 const CONNECTIONS_MAX: usize = 32 * 1024;
 
-/// Packets of a peer that are handled together, if so many have come.
+/// The most packets from one peer that are handled as a batch.
 const AT_ONCE: usize = 128;
 
-/// The former sites of a container that are remembered.
+/// The number of former sites that are remembered for each container.
 const FORMER_MAX: usize = 4;
 
-/// A packet may overtake the block or the attachment that explains its source. It waits for so many looks, a millisecond apart.
+/// Retries, 1 ms apart, of a packet's source check. A packet may overtake the block or attachment that validates its source.
 const LOOKS: u32 = 250;
 
-/// After a wait in vain, the packets of that site do not wait for this long.
-const IMPATIENCE: Duration = Duration::from_secs(5);
+/// After a site's packet has failed all retries of the source check, its packets get no retries for this long.
+const RETRY_COOLDOWN: Duration = Duration::from_secs(5);
 
-/// Where packets go. Clones are the same.
+/// A handle to the overlay's forwarding tables. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Packets(Arc<Mutex<Places>>);
 
 impl Packets {
-    /// Carries what comes out of the tunnel to other sites, and into it what comes from them. To be called once for an endpoint.
+    /// Starts forwarding packets between the tunnel device and other sites. Call it once for each endpoint.
     #[must_use]
     pub fn start(
         net: &Endpoint,
@@ -82,17 +82,17 @@ impl Packets {
         packets
     }
 
-    /// A container is at a site, or comes there now.
+    /// Records the site at which a container runs or is arriving.
     pub fn container_at(&self, address: Address, site: SiteId) {
         self.places().container_at(address.0, site);
     }
 
-    /// No container has this address any more.
+    /// Forgets the container with this address.
     pub fn gone(&self, address: Address) {
         self.places().containers.remove(&address.0);
     }
 
-    /// A site goes on under another key.
+    /// Replaces a site's id in the forwarding tables, after a key rotation.
     pub fn renamed(&self, old: SiteId, new: SiteId) {
         self.places().renamed(old, new);
     }
@@ -139,15 +139,15 @@ impl Packets {
                 if vehicles.deliver(&packet, Some(site)) {
                     continue;
                 }
-                let is_patient = waited_in_vain.is_none_or(|at| at.elapsed() > IMPATIENCE);
-                let is_genuine = self.await_source(header, site, vehicles, if is_patient { LOOKS } else { 0 }).await;
-                if is_patient && !is_genuine {
+                let may_retry = waited_in_vain.is_none_or(|at| at.elapsed() > RETRY_COOLDOWN);
+                let is_genuine = self.await_source(header, site, vehicles, if may_retry { LOOKS } else { 0 }).await;
+                if may_retry && !is_genuine {
                     waited_in_vain = Some(Instant::now());
                 }
                 if is_genuine && self.places().admit(header, site) {
                     admitted.push(packet);
                 } else {
-                    // Not held against it: it may know of a container that this site has yet to hear of.
+                    // The drop is not counted as misbehaviour: the peer may know of a container that this site does not know yet.
                     refusals.metrics().drop_frame(Channel::Packet);
                 }
             }
@@ -156,7 +156,7 @@ impl Packets {
         Ok(())
     }
 
-    /// Whether the site may send a packet with this source, after at most so many further looks.
+    /// Whether `site` may send a packet with this source address. Retries the check up to `looks` times, 1 ms apart.
     async fn await_source(&self, header: Header, site: SiteId, vehicles: &Gateway, looks: u32) -> bool {
         for look in 0..=looks {
             if look > 0 {
@@ -177,45 +177,45 @@ impl Packets {
 
 #[cfg(test)]
 impl Packets {
-    /// Nobody's: they carry nothing.
+    /// Forwarding tables without a tunnel or an endpoint, for tests.
     pub fn idle(me: SiteId, range: Range) -> Self {
         Self(Arc::new(Mutex::new(Places::new(me, range))))
     }
 
-    /// Which site is asked about a container's connections that nobody has spoken on here.
+    /// The container's previous site, which gets its replies on connections without a known return path.
     pub fn asked(&self, address: Address) -> Option<SiteId> {
         self.places().containers.get(&address.0)?.before
     }
 }
 
-/// Where a packet goes that came out of the tunnel.
+/// The forwarding decision for a packet that was read from the tunnel device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Onward {
     To(SiteId),
-    /// To the site that its container came from, if there is one that can be asked; else straight to this address: nobody
-    /// translates it.
+    /// A reply without a known return path. It goes to the container's previous site if that is connected, and otherwise directly
+    /// to this address, without NAT.
     Ask(Option<SiteId>, IpAddr),
     Nowhere,
 }
 
-/// A container's.
+/// A container's current and former sites.
 #[derive(Clone, Copy, Debug)]
 struct Place {
     at: SiteId,
-    /// Where it was before it came here.
+    /// The site from which the container last moved to this site.
     before: Option<SiteId>,
-    /// The sites that it has left, the newest first.
+    /// The sites that the container has left, the newest first.
     former: [Option<SiteId>; FORMER_MAX],
 }
 
-/// Where containers are, and through which site others speak to those that are here.
+/// The forwarding tables: the location of each container, and the return path of each tunnelled connection.
 #[derive(Debug)]
 struct Places {
     me: SiteId,
     range: Range,
-    /// By their IPv4 addresses.
+    /// The containers' locations, by IPv4 address.
     containers: HashMap<Ipv4Addr, Place>,
-    /// By the header of what a container answers. When the younger are too many they become the older, which are forgotten.
+    /// Return paths: the site for a container's reply, by the reply's header. When `younger` is full, it replaces `older`.
     younger: HashMap<Header, SiteId>,
     older: HashMap<Header, SiteId>,
 }
@@ -253,7 +253,7 @@ impl Places {
     fn onward(&self, packet: &[u8]) -> Onward {
         let Some(header) = Header::of(packet) else { return Onward::Nowhere };
         if let Some(place) = self.container(header.to) {
-            // What is for a container here was on its way when that came.
+            // A packet for a local container entered the tunnel before the container arrived, and is dropped.
             return if place.at == self.me { Onward::Nowhere } else { Onward::To(place.at) };
         }
         if let Some(site) = self.younger.get(&header).or_else(|| self.older.get(&header)) {
@@ -261,13 +261,13 @@ impl Places {
         }
         match self.container(header.from) {
             Some(place) if place.at == self.me => Onward::Ask(place.before, header.to),
-            // It has moved on, and so has its connection.
+            // The container has moved on from here with its connection. Pass the reply on to the site that it came from.
             Some(Place { before: Some(site), .. }) => Onward::To(*site),
             _ => Onward::Nowhere,
         }
     }
 
-    /// Whether a site may send a packet with this source, unless that is a vehicle's.
+    /// Whether `site` may send a packet with this source address. The caller checks vehicles' addresses separately.
     fn may_send(&self, header: Header, site: SiteId) -> bool {
         let has_left = |address| self.container(address).is_some_and(|place| place.former.contains(&Some(site)));
         let is_nobodys = self.range.to_ipv4(header.from).is_none_or(|from| !self.range.admits(from));
@@ -277,10 +277,10 @@ impl Places {
             || has_left(header.to)
     }
 
-    /// Whether a packet of another site may go on here. Who speaks to a container through that site is answered through it.
+    /// Whether to accept a packet from `site`. For a client's packet to a container, records `site` as the return path.
     fn admit(&mut self, header: Header, site: SiteId) -> bool {
         if self.container(header.to).is_none() {
-            // What else is in the range is this host's: its bridge's address, which is the same on every site, and everybody's at once.
+            // Other addresses in the range would reach this host: the bridge's, which all sites share, and the broadcast address.
             return !self.range.holds(header.to) && self.container(header.from).is_some();
         }
         if self.container(header.from).is_none() {
@@ -288,25 +288,25 @@ impl Places {
                 self.older = std::mem::take(&mut self.younger);
             }
             let answer = header.answer();
-            // A later fragment has no ports.
+            // Add an entry without ports too, for the later fragments of a reply.
             self.younger.extend([(answer, site), (Header { ports: [0; 2], ..answer }, site)]);
         }
         true
     }
 }
 
-/// What tells the packets of one connection, and one direction, from others (RFC 791, section 3.1; RFC 8200, section 3).
+/// The 5-tuple that identifies one direction of a connection (RFC 791, section 3.1; RFC 8200, section 3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Header {
     from: IpAddr,
     to: IpAddr,
     protocol: u8,
-    /// The sender's and the receiver's; zeros where there are none.
+    /// Source and destination port; zeros if the packet has no ports.
     ports: [u16; 2],
 }
 
 impl Header {
-    /// Of a whole packet; none of anything else.
+    /// Parses the header of a complete IPv4 or IPv6 packet. Returns `None` for any other bytes.
     fn of(packet: &[u8]) -> Option<Self> {
         let short = |at: usize| Some(u16::from_be_bytes(*packet.get(at..)?.first_chunk()?));
         let four = |at: usize| Some(IpAddr::from(Ipv4Addr::from(*packet.get(at..)?.first_chunk::<4>()?)));
@@ -320,7 +320,7 @@ impl Header {
         if length != packet.len() || !(20..=length).contains(&payload) {
             return None;
         }
-        // Of fragments only the first has ports. Over IPv6 they are another protocol.
+        // Only the first IPv4 fragment has ports. An IPv6 fragment has its own next-header value, so it gets none.
         let is_first = first >> 4 == 6 || short(6)? & 0x1fff == 0;
         let has_ports = is_first && [TCP, UDP].contains(&protocol);
         let ports = if has_ports { [short(payload)?, short(payload + 2)?] } else { [0; 2] };
@@ -333,7 +333,7 @@ impl Header {
     }
 }
 
-/// Protocols with ports (RFC 9293, RFC 768), by their numbers.
+/// The IP protocol numbers of TCP (RFC 9293) and UDP (RFC 768), whose headers begin with ports.
 const TCP: u8 = 6;
 const UDP: u8 = 17;
 
@@ -347,7 +347,7 @@ mod tests {
     const OTHER: SiteId = SiteId([2; 32]);
     const GATEWAY: SiteId = SiteId([3; 32]);
 
-    /// A container here, one at another site, and somebody who is none.
+    /// The addresses of a local container, a container at another site, and a client outside the mesh.
     const HERE: Ipv4Addr = Ipv4Addr::new(10, 50, 0, 2);
     const THERE: Ipv4Addr = Ipv4Addr::new(10, 50, 0, 3);
     const CLIENT: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 9);
@@ -397,7 +397,7 @@ mod tests {
         );
         places.container_at(THERE, ME);
         assert_eq!(places.onward(&reply), Onward::Ask(Some(OTHER), CLIENT.into()));
-        // And this site is asked when it has moved on.
+        // After the container has moved on, this site still passes its replies to the site that it came from.
         places.container_at(THERE, GATEWAY);
         assert_eq!(places.onward(&reply), Onward::To(OTHER));
     }

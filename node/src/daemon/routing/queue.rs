@@ -12,10 +12,10 @@ use tracing::warn;
 use crate::runtime::NextHop;
 use crate::runtime::traits::NetworkOps;
 
-/// The next hop for an address. None withdraws the change that waits for it.
+/// A new next hop for an address. `None` withdraws the address's pending change.
 pub(super) type RouteChange = (Address, Option<NextHop>);
 
-/// The changes that wait, in the order of their addresses' first arrival.
+/// The pending route changes, in the order in which their addresses were first queued.
 pub(super) struct RouteQueue {
     incoming: mpsc::UnboundedReceiver<RouteChange>,
     order: VecDeque<Address>,
@@ -27,7 +27,7 @@ impl RouteQueue {
         Self { incoming, order: VecDeque::new(), latest: BTreeMap::new() }
     }
 
-    /// Runs until the sender is dropped.
+    /// Applies route changes until the sender is dropped.
     pub async fn apply(mut self, runtime: Arc<dyn NetworkOps>) {
         let mut failing = BTreeSet::new();
         while let Some(change) = self.incoming.recv().await {

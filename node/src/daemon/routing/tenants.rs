@@ -22,21 +22,21 @@ use crate::runtime::network::isolation::{Isolation, Tenancy};
 use crate::runtime::{self, ErrorKind, Range};
 use crate::storage::markers::Markers;
 
-/// Calls of [`Tenants::enforce`] that are answered together.
+/// The most calls of [`Tenants::enforce`] that one update of the rules answers.
 const WAITING_MAX: usize = 64;
 
-/// After a link has changed, a port that is not identified is looked at this often, and for this long.
+/// The interval and the total time for which an unidentified bridge port is polled after a link change.
 const POLL: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(10));
 
 /// The interval at which the markers are read again while any holds a note, and a failure is retried.
 const SOON: Duration = Duration::from_secs(2);
 
-/// The interval at which the kernel is asked whether the rules are still there.
+/// The interval between checks that the kernel still has the firewall rules.
 const CHECK: Duration = Duration::from_secs(30);
 
 type Waiting = oneshot::Sender<Result<(), String>>;
 
-/// A handle to the task that keeps the rules.
+/// A handle to the task that maintains the firewall rules between tenants.
 #[derive(Clone, Debug)]
 pub(in crate::daemon) struct Tenants {
     waiting: mpsc::Sender<Waiting>,
@@ -54,7 +54,7 @@ impl Tenants {
         Ok(Self { waiting, changed })
     }
 
-    /// Says that containers, their homes or clients have changed in the ledger.
+    /// Notifies the task that containers, their homes or clients have changed in the ledger.
     pub fn changed(&self) {
         self.changed.notify_one();
     }
@@ -72,12 +72,12 @@ impl Tenants {
     }
 }
 
-/// The note for the marker of a container; none for the default tenant.
+/// The note for a container's marker file: its address and tenant. `None` for the default tenant.
 pub(in crate::daemon) fn note(address: Address, home: &Home) -> Option<String> {
     Some(format!("{address} {}", tenant_of(home)?))
 }
 
-/// Identifies a tenant among those of all realms.
+/// A hash of a tenant's realm and name, which is unique in the mesh. `None` for the default tenant.
 fn tenant_of(home: &Home) -> Option<Hash> {
     let (kind, realm) = match home.realm() {
         Realm::Operator(operator) => ("godwit/operator's tenant", operator.0),
@@ -92,7 +92,7 @@ fn tenancy(state: &State, notes: &[String]) -> Tenancy {
         Some((address.parse().ok()?, tenant.parse().ok()?))
     };
     let mut tenants: BTreeMap<Ipv4Addr, Hash> = notes.iter().filter_map(parse).collect();
-    // The ledger decides about an address that it knows.
+    // For a registered address, the ledger overrides a marker's note.
     tenants.retain(|address, _| state.container_at(&Address(*address)).is_none());
     let registered =
         state.containers().filter_map(|(id, known)| Some((known.register.address.0, tenant_of(&state.home(id)?)?)));
@@ -147,7 +147,8 @@ impl Keeper {
     /// Updates the kernel's rules. Returns whether all ports are identified.
     async fn apply(&mut self) -> Result<bool, ErrorKind> {
         if std::mem::take(&mut self.is_stale) {
-            // A deployment's marker goes after the ledger has changed, and a removal's comes before.
+            // Read the markers before and after the ledger, so that no container is missed: a deployment's marker is removed
+            // after the ledger changes, and a removal's marker is created before.
             let mut notes = self.unsettled.notes();
             let state = self.ledger.borrow().clone();
             notes.extend(self.unsettled.notes());

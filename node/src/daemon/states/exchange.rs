@@ -1,4 +1,4 @@
-//! Both ends of the `states` streams.
+//! Publishes this site's report of container states, and subscribes to other sites' reports, over `states` streams.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -90,8 +90,8 @@ async fn subscribe(net: Endpoint, states: States, site: SiteId) {
                     sleep(PACE).await;
                 }
             }
-            // The first release reports nothing. Its containers count as running while it is heard. A connection that
-            // breaks during the negotiation gives the same error, so this is not final.
+            // A site of the first release sends no reports, so its containers count as running while its gossip arrives. A
+            // connection that breaks during protocol negotiation gives the same error, so keep retrying.
             Err(OpenError::Unsupported { .. }) => {
                 states.set(
                     site,

@@ -18,16 +18,16 @@ use crate::api::view::{ContainerState, Health, StepView, TimelineView};
 pub(super) use exchange::Subscriptions;
 use report::{Condition, CopyEntry, EarlyExit, Report};
 
-/// The reports of all sites. Clones share them.
+/// The container state reports of all sites. Clones share them.
 #[derive(Clone, Default)]
 pub(super) struct States {
     table: watch::Sender<Arc<StateTable>>,
-    /// This site's own, once it has asked its engine.
+    /// This site's own report; `None` until it has queried its engine.
     own: watch::Sender<Option<Arc<Report>>>,
 }
 
 impl States {
-    /// The reports as they are.
+    /// A snapshot of the current reports.
     pub fn table(&self) -> Arc<StateTable> {
         Arc::clone(&self.table.borrow())
     }
@@ -76,7 +76,7 @@ impl StateTable {
         self.0.contains_key(site)
     }
 
-    /// Why a container's protection does not work, by its owner.
+    /// The reason why a container's protection does not work, as its owner reports it.
     pub fn fault(&self, owner: &SiteId, id: &ContainerId) -> Option<&str> {
         self.0.get(owner)?.faults.iter().find(|fault| fault.container == *id).map(|fault| fault.why.as_str())
     }
@@ -174,7 +174,7 @@ mod tests {
             (true, Some((2, Condition::Unknown)), Unknown, Moving),
             (true, Some((2, Condition::Frozen { offer: OFFER })), Running, Frozen),
             (true, Some((2, Condition::Frozen { offer: None })), Frozen, Moving),
-            // Of an earlier stay at that site.
+            // An entry from an earlier epoch is ignored.
             (true, Some((1, Condition::Exited { code: 137 })), Running, Moving),
         ] {
             let states = [None, OFFER].map(|open| table(is_complete, entry).state(&container(1), &known(open), true));

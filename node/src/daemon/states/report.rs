@@ -11,24 +11,24 @@ use crate::api::view::Health;
 /// The most early exits that a site remembers.
 pub const EARLY_EXITS_MAX: usize = 64;
 
-/// The most entries of a report.
+/// The most container entries in a report.
 pub const ENTRIES_MAX: usize = 4096;
 
-/// The most copies of a report.
+/// The most standby copies that a report lists.
 pub const COPIES_MAX: usize = 1024;
 
-/// The most faults of a report.
+/// The most protection faults that a report lists.
 pub const FAULTS_MAX: usize = 64;
 
-/// The most bytes of a report: an entry, an early exit and a copy have fewer than 96, and a fault fewer than 384.
+/// The size limit of a report in bytes. An entry, early exit or copy takes under 96 bytes, and a fault under 384.
 pub const REPORT_MAX: usize = (ENTRIES_MAX + EARLY_EXITS_MAX + COPIES_MAX + 4 * FAULTS_MAX) * 96;
 
-/// The containers of a site that do not simply run.
+/// A site's report of its containers' states. It omits running containers that have no health result or restarts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// Whether all other containers of the site run. False if its engine does not answer, or the entries did not fit.
     pub is_complete: bool,
-    /// Sorted by container.
+    /// The listed containers' states, sorted by container id.
     pub entries: List<Entry, ENTRIES_MAX>,
     /// The containers that exited within seconds of arriving, the newest last.
     pub early_exits: List<EarlyExit, EARLY_EXITS_MAX>,
@@ -41,37 +41,37 @@ pub struct Report {
 /// A standby's last complete copy of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyEntry {
-    /// The container.
+    /// The protected container.
     pub container: ContainerId,
     /// The height of the standby's appointment.
     pub term: Height,
-    /// The instant of the copy, by the owner's clock.
+    /// The time at which the copy was taken, by the owner's clock.
     pub taken: Time,
-    /// What it holds.
+    /// The kind of state that the copy holds.
     pub content: Content,
 }
 
 /// Why a container is cut off, gets no checkpoint, or does not come up after a takeover.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fault {
-    /// The container.
+    /// The container whose protection does not work.
     pub container: ContainerId,
-    /// The reason.
+    /// The cause of the fault, as text for operators.
     pub why: Text<320>,
 }
 
 /// A container that exited within seconds of arriving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EarlyExit {
-    /// The container.
+    /// The container that exited.
     pub container: ContainerId,
-    /// The handoff by which it came.
+    /// The handoff by which the container arrived.
     pub offer: OfferId,
-    /// Its exit code.
+    /// The container's exit code.
     pub code: i64,
-    /// When the site noticed.
+    /// The time at which the site noticed the exit.
     pub at: Time,
-    /// It ran for at most so many seconds.
+    /// An upper bound on how long the container ran after arriving, in seconds.
     pub within_s: u64,
 }
 
@@ -84,36 +84,36 @@ impl std::fmt::Display for EarlyExit {
 /// One container in a report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// The container.
+    /// The container that the entry describes.
     pub container: ContainerId,
-    /// Its epoch at the site. The entry is void at any other.
+    /// The container's epoch at the reporting site. The entry is ignored if the ledger has another.
     pub epoch: Epoch,
-    /// Its condition.
+    /// Whether the container runs, or why not.
     pub condition: Condition,
-    /// The result of its health check, if it has one.
+    /// The result of the container's health check, if it has one.
     pub health: Option<Health>,
-    /// How often its policy has restarted it.
+    /// How often the restart policy has restarted the container.
     pub restarts: u32,
 }
 
 /// Whether a container runs, or why not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Condition {
-    /// It was stopped, or has exited.
+    /// The container was stopped, or has exited.
     Exited {
-        /// Its exit code.
+        /// The container's exit code.
         code: i64,
     },
-    /// It is frozen in a handoff.
+    /// The container is frozen in a handoff.
     Frozen {
-        /// Its open offer. The entry is void once that has changed.
+        /// The container's open offer. The entry is ignored if the ledger has another.
         offer: Option<OfferId>,
     },
-    /// The engine does not have it.
+    /// The engine does not have the container.
     Missing,
-    /// The engine does not answer about it.
+    /// The engine does not report the container's state.
     Unknown,
-    /// It runs, and is listed for its health or its restarts.
+    /// The container runs, and is listed only for its health or its restarts.
     Running,
 }
 
