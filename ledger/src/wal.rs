@@ -6,6 +6,8 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
+use godwit_file::{PendingFile, WriteOptions};
+
 use crate::frames::{self, Framing, HEADER, Kind, TooLong, Unreadable};
 
 /// The first bytes of a log; the last one is the format's version.
@@ -96,10 +98,11 @@ impl Wal {
 
     fn begin(path: &Path) -> Result<(), WalError> {
         let framing = Framing::new(KIND, rand::random());
-        match replace(path, &framing.header()) {
-            Ok(_) => Ok(()),
-            Err(Unreplaced { source, .. }) => Err(WalError::Io { what: "make", path: path.to_owned(), source }),
-        }
+        godwit_file::write(path, framing.header(), WriteOptions::DURABLE).map_err(|source| WalError::Io {
+            what: "make",
+            path: path.to_owned(),
+            source,
+        })
     }
 
     /// Opens the log and reads it. Entries that are `over`, as [`replica::is_over`](crate::replica::is_over) says, may be missing.
@@ -179,23 +182,15 @@ pub struct Unreplaced {
     pub source: io::Error,
 }
 
-/// Puts a whole file in place: written beside, synced, renamed, the folder synced. After a crash there is either the old
-/// file or the new one.
+/// Replaces a log durably, and returns it open at its end. After a crash there is either the old file or the new one.
 ///
 /// # Errors
 /// [`Unreplaced`] says whether the old file is still in place.
 pub fn replace(path: &Path, bytes: &[u8]) -> Result<File, Unreplaced> {
-    let beside = path.with_extension("new");
     let before = |source| Unreplaced { uncertain: false, source };
-    let mut file =
-        OpenOptions::new().read(true).write(true).create(true).truncate(true).open(&beside).map_err(before)?;
-    file.write_all(bytes).map_err(before)?;
-    file.sync_all().map_err(before)?;
-    std::fs::rename(&beside, path).map_err(before)?;
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let synced = File::open(folder).and_then(|folder| folder.sync_all());
-    synced.map_err(|source| Unreplaced { uncertain: true, source })?;
-    Ok(file)
+    let pending = PendingFile::create(path, WriteOptions::DURABLE).map_err(before)?;
+    pending.file().write_all(bytes).map_err(before)?;
+    pending.commit().map_err(|error| Unreplaced { uncertain: error.is_renamed, source: error.source })
 }
 
 #[cfg(test)]
@@ -211,8 +206,8 @@ mod tests {
 
     #[test]
     fn what_was_appended_is_read_back_until_it_is_reset() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("wal");
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("wal");
         let entries = vec![vec![1, 2, 3], Vec::new(), vec![0; 100_000]];
         write(&path, &entries);
         let opened = Wal::open(&path, |_| false).expect("opens");
@@ -225,8 +220,8 @@ mod tests {
 
     #[test]
     fn damage_before_the_end_is_an_error_that_says_where() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("wal");
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("wal");
         write(&path, &[vec![1; 10], vec![2; 10], vec![3; 10]]);
         let mut bytes = std::fs::read(&path).expect("reads");
         let second = HEADER + (bytes.len() - HEADER) / 3;
@@ -240,8 +235,8 @@ mod tests {
     /// Emptying is not synced: the file's old length may come back over what was written since.
     #[test]
     fn what_a_power_cut_brings_back_of_a_height_that_is_over_is_no_damage() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("wal");
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("wal");
         write(&path, &[vec![1; 3000], vec![1; 3000]]);
         let before = std::fs::read(&path).expect("reads");
         let mut wal = Wal::open(&path, |_| false).expect("opens").wal;
@@ -258,8 +253,8 @@ mod tests {
 
     #[test]
     fn a_torn_end_is_cut_off_and_appending_goes_on() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("wal");
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("wal");
         write(&path, &[vec![1; 10], vec![2; 10]]);
         let whole = std::fs::read(&path).expect("reads");
         let second = HEADER + (whole.len() - HEADER) / 2;
@@ -277,8 +272,8 @@ mod tests {
 
     #[test]
     fn a_log_that_is_missing_or_something_else_is_no_empty_log() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("wal");
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("wal");
         assert!(matches!(Wal::open(&path, |_| false), Err(WalError::Lost(_))));
         std::fs::write(&path, []).expect("writes");
         assert!(matches!(Wal::open(&path, |_| false), Err(WalError::NotALog(_))));
@@ -290,8 +285,8 @@ mod tests {
 
     #[test]
     fn after_an_upgrade_an_empty_log_is_begun_anew_and_one_that_says_something_is_refused() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("wal");
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("wal");
         let mut kind = KIND;
         kind[7] -= 1;
         let before = Framing::new(kind, [7; 16]);
@@ -306,9 +301,9 @@ mod tests {
 
     #[test]
     fn two_logs_share_no_salt() {
-        let folder = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let header = |name: &str| {
-            let path = folder.path().join(name);
+            let path = dir.path().join(name);
             Wal::found(&path).expect("makes it");
             std::fs::read(&path).expect("reads")
         };

@@ -1,7 +1,13 @@
 //! The imports of `node/src` point one way, and no source file is too long to read in one sitting.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
+
+use proc_macro2::{TokenStream, TokenTree};
+use syn::ext::IdentExt;
+use syn::parse::{ParseStream, Parser};
+use syn::spanned::Spanned;
+use syn::visit::{self, Visit};
+use syn::{Attribute, Ident, ImplItem, Item, ItemImpl, ItemMod, ItemUse, Token, Type, UseTree, Visibility};
 
 use crate::tracked;
 
@@ -31,20 +37,27 @@ const RUNTIME: Layers = &[
     &["spec"],
 ];
 
+/// The modules of [`NODE`] whose children have layers too. An item that such a module defines itself needs a layer as soon as a
+/// child imports it.
+const NESTED: &[(&str, Layers)] = &[("runtime", RUNTIME)];
+
 /// The crate roots, and the released paths, which re-export from every layer.
 const UNLAYERED: [&str; 4] = ["lib", "main", "bin", "compat"];
 
 /// Lines of a file, without its tests.
 const LINES_MAX: usize = 600;
 
-/// Source texts by their paths.
-type Files = BTreeMap<String, String>;
+/// Source files by their paths.
+type Files = BTreeMap<String, Source>;
+
+/// The segments of a path from the crate root.
+type ItemPath = Vec<String>;
 
 #[test]
 fn imports_point_one_way() {
     let files = product_files("node/src/");
     assert!(files.len() > 100, "only {} files were found", files.len());
-    let found = violations(&files);
+    let found = violations(&files, NESTED);
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
@@ -52,7 +65,7 @@ fn imports_point_one_way() {
 fn no_file_is_too_long() {
     let files = product_files("");
     assert!(files.len() > 300, "only {} files were found", files.len());
-    let lengths = files.iter().map(|(path, text)| (path, length(text)));
+    let lengths = files.iter().map(|(path, source)| (path, source.lines));
     let long: Vec<_> = lengths.filter(|(_, lines)| *lines > LINES_MAX).collect();
     assert!(long.is_empty(), "more than {LINES_MAX} lines without tests: {long:#?}");
 }
@@ -61,7 +74,7 @@ fn no_file_is_too_long() {
 fn an_import_in_the_wrong_direction_is_found_however_it_is_written() {
     let check = |path: &str, text: &str| {
         let facade = "pub use doctor::Check; pub use error::{Error, ErrorKind};";
-        violations(&[("runtime/mod.rs", facade), (path, text)].map(|(path, text)| (path.into(), text.into())).into())
+        violations(&parse_all(&[("runtime/mod.rs", facade), (path, text)]), NESTED)
     };
     assert_eq!(check("runtime/disk.rs", "use crate::api::View;"), ["runtime/disk.rs: runtime must not import api"]);
     for (path, wrong) in [
@@ -70,6 +83,11 @@ fn an_import_in_the_wrong_direction_is_found_however_it_is_written() {
         ("storage/key.rs", "fn f<'a>(_: &'a str) { let _ = ('\"', crate::daemon::run()); }"),
         ("storage/key.rs", "mod inner { use super::super::super::cli; }"),
         ("storage/key.rs", "#[cfg(test)]\nmod tests;\nuse crate::cli;"),
+        ("storage/key.rs", "fn f(_: Vec<crate::cli::Cli>) {}"),
+        ("storage/key.rs", "fn f() { warn!(a = %g([crate::cli::name::<u8>()]), \"text\"); }"),
+        ("storage/key.rs", "fn f() { select! { _ = g() => { use crate::{clock, cli}; } } }"),
+        ("storage/key.rs", "macro_rules! m { ($name:ident) => { $crate::cli::$name }; }"),
+        ("storage/key.rs", "#[schema(value_type = super::super::cli::Cli)] struct S;"),
         ("storage/key.rs", "use crate::journal;"),
         ("storage/key.rs", "use crate::compat::root::run;"),
         ("runtime/engine/runc/mod.rs", "use super::super::containers::Containers;"),
@@ -90,6 +108,8 @@ fn an_import_in_the_wrong_direction_is_found_however_it_is_written() {
         ("runtime/disk.rs", "/// [`crate::cli`]\nconst S: [&str; 2] = [\"\\\" crate::cli\", r#\"\" crate::cli\"#];"),
         ("runtime/disk.rs", "#[cfg(test)]\nmod tests { fn f() {} use crate::cli; }"),
         ("runtime/disk.rs", "mod inner { use super::read; } pub use crate::compat::disk::*;"),
+        ("runtime/disk.rs", "impl S { #[cfg(test)] fn f() { crate::cli::run() } }"),
+        ("runtime/disk.rs", "m! { pub(in crate::runtime) fn f(self) { g(self.cli, \"crate::cli\") } }"),
         ("compat.rs", "pub use crate::cli::CliError;"),
     ] {
         assert_eq!(check(path, right), [""; 0], "{right}");
@@ -97,62 +117,70 @@ fn an_import_in_the_wrong_direction_is_found_however_it_is_written() {
 }
 
 #[test]
+fn a_name_that_a_parent_imports_counts_as_the_child_that_defines_it() {
+    let check = |path: &str, text: &str| {
+        let parent = "use high::Host; pub(crate) use high::wire as high_wire; pub use low::Context;";
+        violations(&parse_all(&[("daemon/mod.rs", parent), (path, text)]), &[("daemon", &[&["high"], &["low"]])])
+    };
+    for wrong in ["use super::high;", "use super::Host;", "use crate::daemon::high_wire::Request;"] {
+        assert_eq!(check("daemon/low.rs", wrong), ["daemon/low.rs: low must not import high"], "{wrong}");
+    }
+    assert_eq!(check("daemon/high.rs", "use super::{Context, low}; use crate::api; use std::fs;"), [""; 0]);
+}
+
+#[test]
+fn only_inherent_impl_blocks_outside_tests_are_listed() {
+    let files = parse_all(&[
+        ("a.rs", "impl Host {} impl Host {}"),
+        ("b.rs", "mod inner { impl<R> super::Host<R> {} }"),
+        ("c.rs", "impl Drop for Host {} impl HostView {} #[cfg(test)] impl Host {} // impl Host {}"),
+    ]);
+    assert_eq!(files_with_impl(&files, "Host"), ["a.rs", "b.rs"]);
+}
+
+#[test]
 fn comments_count_as_lines_and_tests_do_not() {
-    assert_eq!(length("//! é\n\n#[cfg(test)]\nmod tests {\n    const S: &str = \"}\";\n}\nfn after() {}\n"), 3);
+    let text = "//! é\n\n#[cfg(test)]\nmod tests {\n    const S: &str = \"}\";\n}\nfn after() {}\n";
+    assert_eq!(Source::parse("a.rs", text).lines, 3);
+}
+
+fn parse_all(texts: &[(&str, &str)]) -> Files {
+    texts.iter().map(|&(path, text)| (path.to_owned(), Source::parse(path, text))).collect()
 }
 
 /// The tracked Rust files by their paths after `prefix`, except those that hold only tests.
 fn product_files(prefix: &str) -> Files {
-    let sources = tracked::paths().into_iter().filter(|path| path.ends_with(".rs"));
-    let mut files: Files =
-        sources.filter_map(|path| Some((path.strip_prefix(prefix)?.to_owned(), tracked::read(&path)))).collect();
-    let test_modules: Vec<_> = files.iter().flat_map(|(path, text)| test_modules(path, text)).collect();
-    files.retain(|path, _| {
-        let is_integration_test = path.contains("/tests/") || path.starts_with("tests/") && !path.contains("/src/");
-        !is_integration_test && !test_modules.iter().any(|module| module_of(path).starts_with(module))
-    });
+    let is_integration_test =
+        |path: &str| path.contains("/tests/") || path.starts_with("tests/") && !path.contains("/src/");
+    let parse = |path: String| {
+        let name = path.strip_prefix(prefix).filter(|name| name.ends_with(".rs") && !is_integration_test(name))?;
+        Some((name.to_owned(), Source::parse(name, &tracked::read(&path))))
+    };
+    let mut files: Files = tracked::paths().into_iter().filter_map(parse).collect();
+    let test_modules: Vec<_> = files.values().flat_map(|source| source.test_modules.clone()).collect();
+    files.retain(|_, source| !test_modules.iter().any(|module| source.module.starts_with(module)));
     files
 }
 
-/// The modules that a file declares with `#[cfg(test)] mod name;`.
-fn test_modules(path: &str, text: &str) -> Vec<Vec<String>> {
-    let (tokens, mut parent) = (tokenize(text), module_of(path));
-    parent.pop_if(|name| name == "lib" || name == "main");
-    let declared = |item: Range<usize>| match &tokens[item] {
-        [.., Token { text: "mod", .. }, name, Token { text: ";", .. }] => Some(name.text.to_owned()),
-        _ => None,
-    };
-    test_items(&tokens).into_iter().filter_map(declared).map(|name| [&parent[..], &[name]].concat()).collect()
-}
-
-fn module_of(path: &str) -> Vec<String> {
-    path.trim_end_matches(".rs").trim_end_matches("/mod").split('/').map(str::to_owned).collect()
-}
-
-/// The lines of a file that are outside its `#[cfg(test)]` items.
-fn length(text: &str) -> usize {
-    let tokens = tokenize(text);
-    let lines = |item: Range<usize>| text[tokens[item.start].at..=tokens[item.end - 1].at].lines().count();
-    text.lines().count() - test_items(&tokens).into_iter().map(lines).sum::<usize>()
+/// The files that have an inherent `impl` block of a type, outside their tests.
+fn files_with_impl<'a>(files: &'a Files, type_name: &str) -> Vec<&'a str> {
+    let found = files.iter().filter(|(_, source)| source.impls.iter().any(|name| name == type_name));
+    found.map(|(path, _)| path.as_str()).collect()
 }
 
 /// Every import against the layers, and every module without a layer.
-fn violations(files: &Files) -> Vec<String> {
-    // `runtime::Check` is an import from `runtime::doctor`.
-    let facade = references(&["runtime".to_owned()], &files["runtime/mod.rs"]);
-    let origins: BTreeMap<_, _> = facade.iter().filter_map(|path| Some((path.last()?, path.get(1)?))).collect();
+fn violations(files: &Files, nested: &[(&str, Layers)]) -> Vec<String> {
     let mut found = Vec::new();
-    for (file, text) in files {
-        let module = module_of(file);
+    for (file, Source { module, references, .. }) in files {
         if UNLAYERED.contains(&module[0].as_str()) {
             continue;
         }
+        let layers = nested.iter().find(|(parent, _)| *parent == module[0]).map(|(_, layers)| *layers);
         // The module itself comes first: it needs a layer even if it imports nothing.
-        for path in [module.clone()].into_iter().chain(references(&module, text)) {
-            let checked = match (&module[..], &path[..]) {
-                ([a, from, ..], [b, rest @ ..]) if a == "runtime" && b == "runtime" => {
-                    let to = rest.first().map_or("runtime itself", |name| origins.get(name).unwrap_or(&name).as_str());
-                    check(RUNTIME, from, to)
+        for path in [module].into_iter().chain(references) {
+            let checked = match (layers, &module[..], &path[..]) {
+                (Some(layers), [parent, from, ..], [top, rest @ ..]) if parent == top => {
+                    check(layers, from, rest.first().map_or("the parent module", |name| origin(files, parent, name)))
                 }
                 _ => check(NODE, &module[0], path.first().map_or("the crate root", String::as_str)),
             };
@@ -164,152 +192,179 @@ fn violations(files: &Files) -> Vec<String> {
     found
 }
 
+/// The child from which `parent` imports a name, or else that name: `runtime::Check` comes from `doctor`.
+fn origin<'a>(files: &'a Files, parent: &str, name: &'a str) -> &'a str {
+    match files[&format!("{parent}/mod.rs")].imports.get(name).map(Vec::as_slice) {
+        Some([top, child, ..]) if top == parent => child,
+        _ => name,
+    }
+}
+
 fn check(layers: Layers, from: &str, to: &str) -> Result<(), String> {
     let layer = |name| layers.iter().position(|row| row.contains(&name)).ok_or(format!("{name} has no layer"));
     if layer(from)? < layer(to)? || from == to { Ok(()) } else { Err(format!("{from} must not import {to}")) }
 }
 
-/// The paths that the code of a module names outside its tests, from the crate root. Re-exports of `compat` are left out.
-fn references(module: &[String], text: &str) -> Vec<Vec<String>> {
-    let tokens = tokenize(text);
-    let tests = test_items(&tokens);
-    let product = tokens.iter().enumerate().filter(|(index, _)| !tests.iter().any(|item| item.contains(index)));
-    let words: Vec<&str> = product.map(|(_, token)| token.text).collect();
-    // One entry for each open brace: the name of the inline module that it opens, if any.
-    let (mut scopes, mut found, mut rest) = (Vec::new(), Vec::new(), &words[..]);
-    while !rest.is_empty() {
-        let is_reexport = rest.starts_with(&["pub", "use"]);
-        match rest {
-            ["pub", "use", "crate", "::", "compat", ..] => rest = &rest[5..],
-            ["pub", "(", ..] => rest = &rest[rest.iter().position(|word| *word == ")").unwrap()..],
-            ["mod", name, "{", after @ ..] => {
-                scopes.push(Some((*name).to_owned()));
-                rest = after;
-            }
-            ["pub", "use", ..] | ["crate" | "super" | "self", "::", ..] => {
-                let here: Vec<String> = module.iter().chain(scopes.iter().flatten()).cloned().collect();
-                rest = &rest[if is_reexport { 2 } else { 0 }..];
-                // A re-export may begin with a child module's name. One from another crate stays inside this module.
-                found.extend(expand(here, &mut rest));
-            }
-            [word, after @ ..] => {
-                match *word {
-                    "{" => scopes.push(None),
-                    "}" => drop(scopes.pop()),
-                    _ => {}
-                }
-                rest = after;
-            }
-            [] => {}
-        }
-    }
-    found
+/// A summary of a source file, without its `#[cfg(test)]` items.
+#[derive(Default)]
+struct Source {
+    /// The file's module. During the visit, the inline module that is being visited.
+    module: ItemPath,
+    lines: usize,
+    /// The paths that the code names, except re-exports of `compat`. An import from another crate appears below `module`.
+    references: Vec<ItemPath>,
+    /// The targets of its `use` items, by the names that they bind.
+    imports: BTreeMap<String, ItemPath>,
+    /// The type of each inherent `impl` block.
+    impls: Vec<String>,
+    /// The modules that it declares with `#[cfg(test)]`.
+    test_modules: Vec<ItemPath>,
 }
 
-/// Consumes a path or a `use` tree, and returns the paths of its leaves, resolved from `path`.
-fn expand(mut path: Vec<String>, rest: &mut &[&str]) -> Vec<Vec<String>> {
-    loop {
-        match *rest.split_off_first().unwrap() {
-            "crate" => path.clear(),
-            "super" => drop(path.pop()),
-            "self" => {}
-            "{" => {
-                let mut leaves = Vec::new();
-                loop {
-                    match rest[0] {
-                        "}" => break,
-                        "," => *rest = &rest[1..],
-                        "as" => *rest = &rest[2..],
-                        _ => leaves.extend(expand(path.clone(), rest)),
-                    }
-                }
-                *rest = &rest[1..];
-                return leaves;
-            }
-            name => path.push(name.to_owned()),
-        }
-        match rest {
-            ["::", next, ..] if *next != "<" => *rest = &rest[1..],
-            _ => return vec![path],
-        }
+impl Source {
+    fn parse(path: &str, text: &str) -> Self {
+        let file =
+            syn::parse_file(text).unwrap_or_else(|error| panic!("{path}:{}: {error}", error.span().start().line));
+        let module = path.trim_end_matches(".rs").trim_end_matches("/mod").split('/').map(str::to_owned).collect();
+        let mut source = Self { module, lines: text.lines().count(), ..Self::default() };
+        source.visit_file(&file);
+        source
     }
-}
 
-/// The tokens of each item that has the attribute `#[cfg(test)]`.
-fn test_items(tokens: &[Token<'_>]) -> Vec<Range<usize>> {
-    const ATTRIBUTE: [&str; 7] = ["#", "[", "cfg", "(", "test", ")", "]"];
-    let (mut items, mut start) = (Vec::new(), 0);
-    while start < tokens.len() {
-        if !tokens[start..].iter().take(ATTRIBUTE.len()).map(|token| token.text).eq(ATTRIBUTE) {
-            start += 1;
-            continue;
-        }
-        let mut depth = 0;
-        let is_last = |token: &Token<'_>| {
-            depth +=
-                i32::from(matches!(token.text, "{" | "(" | "[")) - i32::from(matches!(token.text, "}" | ")" | "]"));
-            depth <= 0 && matches!(token.text, "}" | ";")
+    fn subtract_lines(&mut self, item: &impl Spanned) {
+        let span = item.span();
+        self.lines -= span.end().line - span.start().line + 1;
+    }
+
+    /// Adds the leaves of a `use` tree that begins at `base`.
+    fn add_use(&mut self, base: ItemPath, tree: &UseTree) {
+        let (path, alias) = match tree {
+            UseTree::Path(step) => return self.add_use(resolve(base, &step.ident), &step.tree),
+            UseTree::Group(group) => return group.items.iter().for_each(|tree| self.add_use(base.clone(), tree)),
+            UseTree::Glob(_) => return self.references.push(base),
+            UseTree::Name(leaf) => (resolve(base, &leaf.ident), None),
+            UseTree::Rename(leaf) => (resolve(base, &leaf.ident), Some(leaf.rename.to_string())),
         };
-        let end = start + tokens[start..].iter().position(is_last).unwrap() + 1;
-        items.push(start..end);
-        start = end;
+        self.imports.extend(alias.or_else(|| path.last().cloned()).map(|name| (name, path.clone())));
+        self.references.push(path);
     }
-    items
+
+    /// Adds a path that begins with `crate`, `super` or `self`. Any other begins with a name that is local or imported.
+    fn add_path(&mut self, segments: &[Ident]) {
+        if matches!(segments, [first, _, ..] if first == "crate" || first == "super" || first == "self") {
+            self.references.push(segments.iter().fold(self.module.clone(), resolve));
+        }
+    }
+
+    /// Adds the paths in the arguments of a macro or an attribute, which need not be Rust syntax.
+    fn add_tokens(&mut self, input: ParseStream<'_>) -> syn::Result<()> {
+        while !input.is_empty() {
+            if input.peek(Token![use]) && input.fork().parse::<ItemUse>().is_ok() {
+                self.visit_item_use(&input.parse()?);
+            } else if input.peek(Token![pub]) && input.fork().parse::<Visibility>().is_ok() {
+                input.parse::<Visibility>()?;
+            } else if input.peek(Ident::peek_any) {
+                let mut segments = vec![Ident::parse_any(input)?];
+                // `::` counts as two tokens.
+                while input.peek(Token![::]) && input.peek3(Ident::peek_any) {
+                    input.parse::<Token![::]>()?;
+                    segments.push(Ident::parse_any(input)?);
+                }
+                self.add_path(&segments);
+            } else if let TokenTree::Group(group) = input.parse()? {
+                self.visit_token_stream(&group.stream());
+            }
+        }
+        Ok(())
+    }
 }
 
-/// A word, `::`, or one other character of the code.
-struct Token<'a> {
-    text: &'a str,
-    /// Its offset in bytes.
-    at: usize,
+impl Visit<'_> for Source {
+    fn visit_item(&mut self, item: &Item) {
+        if !is_test(attributes(item)) {
+            return visit::visit_item(self, item);
+        }
+        self.subtract_lines(item);
+        if let Item::Mod(declared) = item {
+            let mut parent = self.module.clone();
+            parent.pop_if(|name| name == "lib" || name == "main");
+            self.test_modules.push(resolve(parent, &declared.ident));
+        }
+    }
+
+    fn visit_impl_item(&mut self, item: &ImplItem) {
+        match item {
+            ImplItem::Fn(method) if is_test(&method.attrs) => self.subtract_lines(item),
+            ImplItem::Const(constant) if is_test(&constant.attrs) => self.subtract_lines(item),
+            _ => visit::visit_impl_item(self, item),
+        }
+    }
+
+    fn visit_item_mod(&mut self, item: &ItemMod) {
+        self.module.push(item.ident.to_string());
+        visit::visit_item_mod(self, item);
+        self.module.pop();
+    }
+
+    fn visit_item_impl(&mut self, item: &ItemImpl) {
+        if let (None, Type::Path(named)) = (&item.trait_, &*item.self_ty) {
+            self.impls.extend(named.path.segments.last().map(|segment| segment.ident.to_string()));
+        }
+        visit::visit_item_impl(self, item);
+    }
+
+    fn visit_item_use(&mut self, item: &ItemUse) {
+        if let (Visibility::Public(_), UseTree::Path(first)) = (&item.vis, &item.tree)
+            && matches!(&*first.tree, UseTree::Path(second) if first.ident == "crate" && second.ident == "compat")
+        {
+            return;
+        }
+        self.add_use(self.module.clone(), &item.tree);
+    }
+
+    fn visit_path(&mut self, path: &syn::Path) {
+        self.add_path(&path.segments.iter().map(|segment| segment.ident.clone()).collect::<Vec<_>>());
+        visit::visit_path(self, path);
+    }
+
+    fn visit_token_stream(&mut self, tokens: &TokenStream) {
+        (|input: ParseStream<'_>| self.add_tokens(input)).parse2(tokens.clone()).expect("any tokens are accepted");
+    }
+
+    /// The path in `pub(in crate::runtime)` is not an import.
+    fn visit_visibility(&mut self, _: &Visibility) {}
 }
 
-/// The tokens of Rust code, without comments and literals of strings and characters.
-fn tokenize(text: &str) -> Vec<Token<'_>> {
-    let is_word = |c: char| c.is_alphanumeric() || c == '_';
-    let (mut tokens, mut at) = (Vec::new(), 0);
-    while let Some(first) = text[at..].chars().next() {
-        let rest = &text[at..];
-        if let Some(skipped) = comment_or_literal(rest) {
-            at += skipped;
-            continue;
-        }
-        let length = match first {
-            _ if is_word(first) => rest.find(|c| !is_word(c)).unwrap_or(rest.len()),
-            _ if rest.starts_with("::") => 2,
-            _ => first.len_utf8(),
-        };
-        if !first.is_whitespace() {
-            tokens.push(Token { text: &rest[..length], at });
-        }
-        at += length;
+/// Follows one segment of a path.
+fn resolve(mut path: ItemPath, segment: &Ident) -> ItemPath {
+    match segment.to_string().as_str() {
+        "crate" => path.clear(),
+        "super" => drop(path.pop()),
+        "self" => {}
+        name => path.push(name.to_owned()),
     }
-    tokens
+    path
 }
 
-/// The length of the comment or literal with which `text` begins.
-fn comment_or_literal(text: &str) -> Option<usize> {
-    let through = |from: usize, end: &str| Some(text[from..].find(end).map_or(text.len(), |at| from + at + end.len()));
-    if let Some(raw) = ["r", "br", "cr"].iter().find_map(|prefix| text.strip_prefix(prefix)) {
-        let content = raw.trim_start_matches('#').strip_prefix('"')?;
-        return through(text.len() - content.len(), &format!("\"{}", "#".repeat(raw.len() - content.len() - 1)));
-    }
-    let mut chars = text.chars();
-    match (chars.next()?, chars.next()?) {
-        ('/', '/') => through(2, "\n"),
-        ('/', '*') => through(2, "*/"),
-        ('\'', '\\') => through(3, "'"),
-        // Otherwise it is a lifetime.
-        ('\'', only) if chars.next() == Some('\'') => Some(only.len_utf8() + 2),
-        ('"', _) => {
-            let mut is_escaped = false;
-            let is_end = |byte| {
-                let is_end = !is_escaped && byte == b'"';
-                is_escaped = !is_escaped && byte == b'\\';
-                is_end
-            };
-            Some(text.bytes().skip(1).position(is_end)? + 2)
-        }
-        _ => None,
+fn is_test(attributes: &[Attribute]) -> bool {
+    let mut conditions = attributes.iter().filter(|attribute| attribute.path().is_ident("cfg"));
+    conditions.any(|condition| condition.parse_args::<Ident>().is_ok_and(|name| name == "test"))
+}
+
+fn attributes(item: &Item) -> &[Attribute] {
+    match item {
+        Item::Const(item) => &item.attrs,
+        Item::Enum(item) => &item.attrs,
+        Item::ExternCrate(item) => &item.attrs,
+        Item::Fn(item) => &item.attrs,
+        Item::Impl(item) => &item.attrs,
+        Item::Macro(item) => &item.attrs,
+        Item::Mod(item) => &item.attrs,
+        Item::Static(item) => &item.attrs,
+        Item::Struct(item) => &item.attrs,
+        Item::Trait(item) => &item.attrs,
+        Item::Type(item) => &item.attrs,
+        Item::Use(item) => &item.attrs,
+        _ => &[],
     }
 }

@@ -1,11 +1,12 @@
 //! Keeps the directory and the sequence number across restarts. The client runs without them if it cannot write.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use godwit_access::directory::{Directory, RESPONSE_MAX};
+use godwit_file::WriteOptions;
 use godwit_ledger::genesis::VersionedGenesis;
 use godwit_ledger::state::State;
 use godwit_protocol::{ClientId, Time};
@@ -77,15 +78,8 @@ impl Cache {
 }
 
 fn save(path: &Path, bytes: &[u8]) {
-    let replace = || -> io::Result<()> {
-        path.parent().map_or(Ok(()), fs::create_dir_all)?;
-        let beside = path.with_extension("new");
-        let mut file = File::create(&beside)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(beside, path)
-    };
-    if let Err(error) = replace() {
+    let created = path.parent().map_or(Ok(()), fs::create_dir_all);
+    if let Err(error) = created.and_then(|()| godwit_file::write(path, bytes, WriteOptions::DURABLE)) {
         warn!(%error, "cannot write {}: name a writable directory with `--state-dir`", path.display());
     }
 }

@@ -14,6 +14,8 @@ use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use godwit_file::WriteOptions;
+
 use crate::format::{
     self, BATCH, BLOBS_MAX, BODY_MAX, COMMIT, DATA, GREETING, HAVE, Id, NODE, Node, STORED, UNCHANGED,
 };
@@ -86,12 +88,8 @@ impl Head {
 
     fn write(&self, directory: &Path) -> io::Result<()> {
         let numbers = [self.generation, self.length].map(u64::to_le_bytes);
-        let beside = directory.join("head.new");
-        let mut file = File::create(&beside)?;
-        file.write_all(&[&GREETING, numbers.as_flattened(), &self.root, &self.statement].concat())?;
-        file.sync_all()?;
-        fs::rename(beside, directory.join(HEAD))?;
-        File::open(directory)?.sync_all()
+        let bytes = [&GREETING, numbers.as_flattened(), &self.root, &self.statement].concat();
+        godwit_file::write(&directory.join(HEAD), bytes, WriteOptions::DURABLE)
     }
 }
 

@@ -4,7 +4,7 @@ use std::io;
 use std::process::Stdio;
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncReadExt};
+use godwit_deadline::program::{RunError, within};
 use tokio::process::Command;
 
 use crate::{Error, Sample, Samples};
@@ -43,13 +43,19 @@ impl Program {
 
     /// The standard output of a successful call.
     pub async fn output(&self, arguments: &[&str]) -> Result<String, Error> {
-        let reason = match tokio::time::timeout(WAIT, self.call(arguments)).await {
-            Ok(Ok(output)) => return Ok(output),
-            Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => {
+        let mut command = Command::new(self.name);
+        command.args(&self.leading).args(arguments).env("LC_ALL", "C").stdin(Stdio::null());
+        let reason = match within(WAIT, &mut command).output_max(OUTPUT_MAX).output().await {
+            Ok(output) if output.status.success() => return Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+            Ok(output) => match String::from_utf8_lossy(&output.stderr).lines().next() {
+                Some(line) => line.chars().take(300).collect(),
+                None => output.status.to_string(),
+            },
+            Err(RunError::Io(error)) if error.kind() == io::ErrorKind::NotFound => {
                 format!("the program is not in the PATH: install the package {}", self.package)
             }
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("no answer within {} s", WAIT.as_secs()),
+            Err(RunError::OutputTooLong(bytes)) => format!("the output exceeds {} MiB", bytes >> 20),
+            Err(error) => error.to_string(),
         };
         Err(self.error(arguments, reason))
     }
@@ -57,30 +63,6 @@ impl Program {
     pub fn error(&self, arguments: &[&str], reason: String) -> Error {
         Error::Program { command: format!("{} {}", self.name, arguments.join(" ")), reason }
     }
-
-    async fn call(&self, arguments: &[&str]) -> io::Result<String> {
-        let mut command = Command::new(self.name);
-        command.args(&self.leading).args(arguments).env("LC_ALL", "C").kill_on_drop(true);
-        let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-        let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).expect("both are piped");
-        let (output, complaint) = tokio::try_join!(read(stdout), read(stderr))?;
-        let status = child.wait().await?;
-        if status.success() {
-            return Ok(output);
-        }
-        Err(io::Error::other(match complaint.lines().next() {
-            Some(line) => line.chars().take(300).collect(),
-            None => status.to_string(),
-        }))
-    }
-}
-
-async fn read(pipe: impl AsyncRead + Unpin) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    if pipe.take(OUTPUT_MAX).read_to_end(&mut bytes).await? as u64 == OUTPUT_MAX {
-        return Err(io::Error::other(format!("the output exceeds {} MiB", OUTPUT_MAX >> 20)));
-    }
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Sends a measurement and waits until the next is due. False once the receiver is gone.

@@ -3,6 +3,7 @@
 //! The format is recognised by content. A selection has the form `[NAME][@LAT,LON]`. NAME is a vehicle of the trace or a
 //! member of the archive. LAT,LON is the origin of coordinates in metres, by default 0,0.
 
+mod archive;
 mod clock;
 mod columns;
 mod fcd;
@@ -10,7 +11,6 @@ mod plain;
 mod selection;
 mod table;
 mod text;
-mod zip;
 
 use std::fmt;
 use std::fs::File;
@@ -95,11 +95,15 @@ pub fn load(path: &Path, select: Option<&str>) -> Result<Vec<Entry>, Error> {
     let failed = || Error::io(format!("read {}", path.display()));
     let mut selection = Selection::parse(select)?;
     let mut file = BufReader::new(File::open(path).map_err(failed())?);
-    let input: Box<dyn Read> = if file.fill_buf().map_err(failed())?.starts_with(zip::MAGIC) {
-        zip::member(file, selection.take_name().as_deref())?
+    if file.fill_buf().map_err(failed())?.starts_with(archive::MAGIC) {
+        let name = selection.take_name();
+        archive::read_member(file, name.as_deref(), |member| collect(member, selection))
     } else {
-        Box::new(file)
-    };
+        collect(&mut file, selection)
+    }
+}
+
+fn collect(input: &mut dyn Read, selection: Selection) -> Result<Vec<Entry>, Error> {
     let (mut entries, mut outcome) = (Vec::new(), Ok(()));
     let read = read(input, selection, BYTES_MAX, &mut |entry| {
         outcome = entry.and_then(|entry| append(&mut entries, entry));
@@ -166,8 +170,10 @@ fn decompressed<'a>(input: impl Read + 'a) -> Result<Box<dyn Read + 'a>, Error> 
         [0xfd, b'7', b'z', b'X', b'Z', ..] => "it is compressed with xz: unpack it with `xz -dk`",
         [0x28, 0xb5, 0x2f, 0xfd, ..] => "it is compressed with zstd: unpack it with `zstd -d`",
         [b'B', b'Z', b'h', b'1'..=b'9', b'1', ..] => "it is compressed with bzip2: unpack it with `bzip2 -dk`",
-        [0xd0, 0xcf, 0x11, 0xe0, ..] => zip::SPREADSHEET,
-        start if start.starts_with(zip::MAGIC) => "a zip archive must be a file, not a pipe or part of another archive",
+        [0xd0, 0xcf, 0x11, 0xe0, ..] => archive::SPREADSHEET,
+        start if start.starts_with(archive::MAGIC) => {
+            "a zip archive must be a file, not a pipe or part of another archive"
+        }
         _ => return Ok(Box::new(input)),
     };
     Err(Error::Trace(refusal.to_owned()))

@@ -165,6 +165,33 @@ fn one_member_of_a_zip_archive_is_read() {
     }
 }
 
+#[test]
+fn a_name_in_utf8_is_selected_without_the_flag_for_it() {
+    assert_eq!(read(zip(&[("évora.txt", DRIVE), ("faro.txt", "0 a=-1")]), Some("évora")), DRIVE);
+}
+
+#[test]
+fn an_unreadable_archive_is_refused_with_its_cause() {
+    let archive = zip(&[("one.txt", DRIVE)]);
+    assert!(read(&archive[..archive.len() - 30], None).contains("damaged or truncated"));
+    let header = archive.windows(4).rposition(|magic| magic == b"PK\x01\x02").unwrap();
+    // The offsets of the flags, the method and the CRC in a header of the central directory.
+    for (offset, cause) in [(8, "encrypted"), (10, "not deflated"), (16, "damaged")] {
+        let mut changed = archive.clone();
+        changed[header + offset] ^= 1;
+        let text = read(changed, None);
+        assert!(text.contains(cause), "{text}");
+    }
+}
+
+#[test]
+fn the_directory_of_an_archive_is_limited_to_4_mib() {
+    let names: Vec<_> = (0..72).map(|number| format!("{number}-{}", "x".repeat(60_000))).collect();
+    let members: Vec<_> = names.iter().map(|name| (name.as_str(), DRIVE)).collect();
+    assert_eq!(read(zip(&members[..64]), Some("63-")), DRIVE);
+    assert!(read(zip(&members), Some("63-")).contains("too many files"));
+}
+
 #[tokio::test]
 async fn a_named_pipe_is_read_as_it_is_written_across_writers_and_bad_lines() {
     let directory = tempfile::tempdir().unwrap();

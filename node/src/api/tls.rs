@@ -1,10 +1,9 @@
 //! The API's TLS identity: the operator's certificate, or a self-signed one that clients pin by its fingerprint.
 
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use godwit_file::WriteOptions;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -63,16 +62,9 @@ impl Identity {
     pub fn self_signed(file: &Path, names: Vec<String>) -> Result<Self, BadIdentity> {
         if !file.exists() {
             let made = rcgen::generate_simple_self_signed(names).map_err(bad(file))?;
-            write_private(file, &(made.cert.pem() + &made.key_pair.serialize_pem())).map_err(bad(file))?;
+            let pem = made.cert.pem() + &made.key_pair.serialize_pem();
+            godwit_file::write(file, pem, WriteOptions::DURABLE.mode(0o600)).map_err(bad(file))?;
         }
         Self::read(file, file)
     }
-}
-
-fn write_private(path: &Path, text: &str) -> io::Result<()> {
-    let beside = path.with_extension("new");
-    let mut file = std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&beside)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    std::fs::rename(beside, path)
 }

@@ -6,7 +6,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use godwit_ledger::wal::replace;
+use godwit_file::WriteOptions;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -14,16 +14,17 @@ use super::error::ErrorKind;
 
 /// Replaces a JSON file atomically, without syncing it.
 pub(super) fn write_json(path: &Path, value: &impl Serialize) -> Result<(), ErrorKind> {
-    let beside = path.with_extension("new");
-    let written = serde_json::to_vec(value).map_err(io::Error::from).and_then(|json| fs::write(&beside, json));
-    written.and_then(|()| fs::rename(&beside, path)).map_err(ErrorKind::io("write", path))
+    write_json_with(path, value, WriteOptions::ATOMIC)
 }
 
 /// Replaces a JSON file atomically, and syncs it.
 pub(super) fn write_json_synced(path: &Path, value: &impl Serialize) -> Result<(), ErrorKind> {
+    write_json_with(path, value, WriteOptions::DURABLE)
+}
+
+fn write_json_with(path: &Path, value: &impl Serialize, options: WriteOptions) -> Result<(), ErrorKind> {
     let json = serde_json::to_vec(value).map_err(io::Error::from);
-    let kept = json.and_then(|json| replace(path, &json).map_err(|error| error.source));
-    kept.map(drop).map_err(ErrorKind::io("write", path))
+    json.and_then(|json| godwit_file::write(path, json, options)).map_err(ErrorKind::io("write", path))
 }
 
 /// Reads a JSON file; none if it does not exist.
@@ -66,9 +67,9 @@ pub(super) fn tree_size(root: &Path) -> u64 {
 ///
 /// # Errors
 /// [`ErrorKind::Io`]: something that was written there may be lost.
-pub(super) fn sync(folders: &[PathBuf]) -> Result<(), ErrorKind> {
+pub(super) fn sync(dirs: &[PathBuf]) -> Result<(), ErrorKind> {
     let mut synced = BTreeSet::new();
-    folders.iter().try_for_each(|path| {
+    dirs.iter().try_for_each(|path| {
         let mut sync = || {
             let directory = File::open(path)?;
             if synced.insert(directory.metadata()?.dev()) {

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
+use godwit_deadline::program::within;
 use godwit_deadline::scaled;
 use tokio::process::Command;
 
@@ -41,8 +42,7 @@ async fn systemctl(arguments: &[&str]) -> String {
     if !runs_this_process() {
         return String::new();
     }
-    let query = Command::new("systemctl").args(arguments).kill_on_drop(true).output();
-    let output = tokio::time::timeout(scaled(DEADLINE), query).await.ok().and_then(Result::ok);
+    let output = within(scaled(DEADLINE), Command::new("systemctl").args(arguments)).output().await;
     output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default()
 }
 

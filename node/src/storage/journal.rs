@@ -203,11 +203,11 @@ mod tests {
     }
 
     fn filled(range: std::ops::Range<u64>) -> (tempfile::TempDir, PathBuf) {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("journal");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("journal");
         let (mut journal, _) = Journal::open(&path).unwrap();
         entries(range).iter().for_each(|entry| journal.append(entry).unwrap());
-        (folder, path)
+        (dir, path)
     }
 
     fn framed(entry: &Entry) -> usize {
@@ -220,13 +220,13 @@ mod tests {
 
     #[test]
     fn what_was_appended_is_read_back_in_order() {
-        let (_folder, path) = filled(0..5);
+        let (_dir, path) = filled(0..5);
         assert_eq!(read(&path).unwrap(), entries(0..5));
     }
 
     #[test]
     fn a_journal_cut_anywhere_keeps_every_complete_entry_and_goes_on() {
-        let (_folder, path) = filled(0..3);
+        let (_dir, path) = filled(0..3);
         let whole = fs::read(&path).unwrap();
         let ends: Vec<usize> = (0..=3).map(|n| HEADER + entries(0..n).iter().map(framed).sum::<usize>()).collect();
         for cut in 0..whole.len() {
@@ -242,7 +242,7 @@ mod tests {
 
     #[test]
     fn an_end_of_zeros_is_cut() {
-        let (_folder, path) = filled(0..2);
+        let (_dir, path) = filled(0..2);
         let mut bytes = fs::read(&path).unwrap();
         bytes.extend([0; 100]);
         fs::write(&path, bytes).unwrap();
@@ -251,7 +251,7 @@ mod tests {
 
     #[test]
     fn any_flipped_bit_before_the_last_entry_is_refused() {
-        let (_folder, path) = filled(0..3);
+        let (_dir, path) = filled(0..3);
         let whole = fs::read(&path).unwrap();
         let last = whole.len() - framed(&entries(2..3)[0]);
         for at in 0..last {
@@ -271,8 +271,8 @@ mod tests {
 
     #[test]
     fn a_file_that_is_no_journal_is_refused_and_kept() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("journal");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("journal");
         fs::write(&path, "something else entirely").unwrap();
         assert!(matches!(read(&path), Err(Error::NotAJournal { .. })));
         assert_eq!(fs::read_to_string(&path).unwrap(), "something else entirely");
@@ -280,7 +280,7 @@ mod tests {
 
     #[test]
     fn after_an_upgrade_a_journal_without_promises_is_begun_anew_and_one_with_some_is_refused() {
-        let (_folder, path) = filled(0..0);
+        let (_dir, path) = filled(0..0);
         let mut kind = KIND;
         kind[7] -= 1;
         let before = Framing::new(kind, [7; 16]);
@@ -295,8 +295,8 @@ mod tests {
 
     #[test]
     fn an_entry_of_another_type_is_refused_by_name() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("journal");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("journal");
         let (mut journal, _) = Journal::<u8>::open(&path).unwrap();
         journal.append(&7).unwrap();
         assert!(matches!(read(&path), Err(Error::Unknown { offset: 40, .. })));
@@ -304,7 +304,7 @@ mod tests {
 
     #[test]
     fn rewriting_replaces_everything_and_appending_goes_on() {
-        let (_folder, path) = filled(0..5);
+        let (_dir, path) = filled(0..5);
         let (mut journal, mut kept) = Journal::<Entry>::open(&path).unwrap();
         kept.retain(|(n, _)| *n > 2);
         journal.rewrite(&kept).unwrap();
@@ -314,9 +314,9 @@ mod tests {
 
     #[test]
     fn a_rewrite_that_fails_keeps_the_old_entries() {
-        let (folder, path) = filled(0..2);
+        let (dir, path) = filled(0..2);
         let (mut journal, _) = Journal::<Entry>::open(&path).unwrap();
-        fs::create_dir(folder.path().join("journal.new")).unwrap();
+        fs::create_dir(dir.path().join(".journal.new")).unwrap();
         assert!(matches!(journal.rewrite(&[]), Err(Error::Io { operation: "rewrite", .. })));
         journal.append(&(2, "promise 2".into())).unwrap();
         assert_eq!(read(&path).unwrap(), entries(0..3));

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 
+use godwit_file::WriteOptions;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -17,5 +18,5 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
 
 /// Replaces a file. After a crash it holds the old value or the new one.
 pub fn write(path: &Path, value: &impl Serialize) -> io::Result<()> {
-    godwit_ledger::wal::replace(path, &serde_json::to_vec(value)?).map(drop).map_err(io::Error::other)
+    godwit_file::write(path, serde_json::to_vec(value)?, WriteOptions::DURABLE)
 }

@@ -88,8 +88,8 @@ pub fn read(path: &Path) -> Result<SigningKey, BadKey> {
 pub fn write_new(path: &Path) -> Result<SigningKey, BadKey> {
     let failed = |source| BadKey::Write { path: path.to_owned(), source };
     let key = SigningKey::from_bytes(&random_seed());
-    if let Some(folder) = path.parent() {
-        std::fs::create_dir_all(folder).map_err(failed)?;
+    if let Some(dir) = path.parent() {
+        std::fs::create_dir_all(dir).map_err(failed)?;
     }
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(path).map_err(failed)?;
     writeln!(file, "{}", Hash(key.to_bytes())).and_then(|()| file.sync_all()).map_err(failed)?;
@@ -127,8 +127,8 @@ pub fn succeed(path: &Path) -> Result<SigningKey, BadKey> {
         _ => {}
     }
     std::fs::hard_link(path, &old).and_then(|()| std::fs::rename(&next, path)).map_err(failed)?;
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    File::open(folder).and_then(|folder| folder.sync_all()).map_err(failed)?;
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed)?;
     Ok(key)
 }
 

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use godwit_protocol::ContainerId;
 
-/// Such a folder, which is made with the first mark.
+/// The directory of the markers, which is created with the first one.
 #[derive(Clone)]
 pub struct Markers(pub PathBuf);
 
@@ -22,7 +22,7 @@ impl Markers {
     /// One that stays, on a disk that fails, is found again by the next life.
     pub fn clear(&self, container: &ContainerId) {
         if fs::remove_file(self.file(container)).is_ok() {
-            let _ = File::open(&self.0).and_then(|folder| folder.sync_all());
+            let _ = File::open(&self.0).and_then(|dir| dir.sync_all());
         }
     }
 

@@ -8,17 +8,17 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use godwit_ledger::wal::replace;
+use godwit_file::WriteOptions;
 use godwit_protocol::Time;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 
 use super::layout::{LEDGER, WAL};
 
-/// In the data folder: when this site lost what it had said, in ms since 1970.
+/// The file in the data directory with the time at which this site lost its sent votes, in ms since 1970.
 pub const FORGOT: &str = "forgot";
 
-/// In the data folder: what was moved aside, a folder each time.
+/// The directory, in the data directory, for the files that were moved aside: one subdirectory for each rebuild.
 pub const ASIDE: &str = "aside";
 
 /// What was done.
@@ -81,7 +81,7 @@ pub fn rebuild(data: &Path, now: Time) -> Result<Rebuilt, Error> {
     }
     let since = forgot(data)?.map_or(now, |before| before.max(now));
     let mark = data.join(FORGOT);
-    replace(&mark, format!("{}\n", since.0).as_bytes()).map_err(|error| failed("write", &mark)(error.source))?;
+    godwit_file::write(&mark, format!("{}\n", since.0), WriteOptions::DURABLE).map_err(failed("write", &mark))?;
     let present: Vec<&str> = [LEDGER, WAL].into_iter().filter(|name| data.join(name).exists()).collect();
     if present.is_empty() {
         return Ok(Rebuilt { aside: None, since });
@@ -93,8 +93,8 @@ pub fn rebuild(data: &Path, now: Time) -> Result<Rebuilt, Error> {
         let from = data.join(name);
         std::fs::rename(&from, aside.join(name)).map_err(failed("move aside", &from))?;
     }
-    for folder in [&aside, data] {
-        std::fs::File::open(folder).and_then(|folder| folder.sync_all()).map_err(failed("sync", folder))?;
+    for dir in [&aside, data] {
+        std::fs::File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed("sync", dir))?;
     }
     Ok(Rebuilt { aside: Some(aside), since })
 }

@@ -11,8 +11,8 @@
 //! frozen.json    written last: marks the directory as complete
 //! ```
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use godwit_checkpoint::inventory::Carried;
@@ -22,7 +22,7 @@ use godwit_protocol::ContainerId;
 use serde::{Deserialize, Serialize};
 
 use super::spec_dir::Stdio;
-use crate::runtime::disk::{read_at_most, write_json};
+use crate::runtime::disk::{read_at_most, write_json, write_json_synced};
 use crate::runtime::engine::Container;
 use crate::runtime::logs::Follower;
 use crate::runtime::logs::transfer::{self, Replay};
@@ -58,16 +58,7 @@ pub(super) struct CheckpointInfo {
 impl CheckpointInfo {
     /// Completes a directory.
     pub fn write(&self, dir: &Path) -> Result<(), ErrorKind> {
-        let (path, beside) = (dir.join(COMPLETE), dir.join(format!("{COMPLETE}.new")));
-        let json = serde_json::to_vec(self).map_err(|e| ErrorKind::io("write", &path)(e.into()))?;
-        let write = || {
-            let mut file = File::create(&beside)?;
-            file.write_all(&json)?;
-            file.sync_all()?;
-            fs::rename(&beside, &path)?;
-            File::open(dir)?.sync_all()
-        };
-        write().map_err(ErrorKind::io("write", &path))
+        write_json_synced(&dir.join(COMPLETE), self)
     }
 
     /// Of a complete directory of this container.
@@ -179,6 +170,9 @@ fn changes_of(dir: &Path, index: usize) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
+    use std::fs::File;
+    use std::io::Write;
+
     use super::*;
     use godwit_protocol::Millis;
 

@@ -67,8 +67,8 @@ impl<E: Engine> Containers<E> {
             },
         };
         // Its source deletes its copy next, and the log with it.
-        let folders = found.folders();
-        on_thread(move || disk::sync(&folders)).await?;
+        let dirs = found.folders();
+        on_thread(move || disk::sync(&dirs)).await?;
         let pending = self.pending_starts.remove(container);
         if let Some(pending) = pending {
             self.await_engine(container, &pending).await;

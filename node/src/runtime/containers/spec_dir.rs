@@ -100,7 +100,7 @@ mod tests {
     use crate::runtime::spec::tests::spec;
 
     #[test]
-    fn a_specification_is_read_back_from_its_folder() {
+    fn a_specification_is_read_back_from_its_directory() {
         let directory = tempfile::tempdir().unwrap();
         spec().write(directory.path()).unwrap();
         assert_eq!(Spec::read(directory.path(), ContainerId([7; 16])).unwrap(), spec());

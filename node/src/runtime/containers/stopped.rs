@@ -7,7 +7,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use godwit_ledger::wal::replace;
+use godwit_file::WriteOptions;
 use godwit_protocol::ContainerId;
 use godwit_protocol::container::Kind;
 
@@ -74,7 +74,7 @@ impl<E: Engine> Containers<E> {
         self.takeovers().remove(&container);
         let (flag, code) = (self.stopped_flag(container), checkpoint.info.exit_code.unwrap_or(0));
         let written = flag.parent().map_or(Ok(()), fs::create_dir_all);
-        let written = written.and_then(|()| replace(&flag, code.to_string().as_bytes()).map_err(|error| error.source));
-        written.map(drop).map_err(ErrorKind::io("write", &flag))
+        let written = written.and_then(|()| godwit_file::write(&flag, code.to_string(), WriteOptions::DURABLE));
+        written.map_err(ErrorKind::io("write", &flag))
     }
 }

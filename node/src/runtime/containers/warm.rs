@@ -36,7 +36,7 @@ impl<E: Engine> Containers<E> {
     /// Keeps the memory and files of a frozen container that runs elsewhere. Precedes the end of its processes.
     pub(super) async fn keep_departed(&self, container: ContainerId, found: &Container, init: Init) {
         let precopy = self.precopies().remove(&container);
-        let (warm, folders) = (self.warm.clone(), found.folders());
+        let (warm, dirs) = (self.warm.clone(), found.folders());
         let keep = move || {
             // Only a pre-copy reuses pages, and a container's migration mode stays the same.
             let uses_precopy = matches!(precopy, Some(Precopy::Finished(_)));
@@ -47,7 +47,7 @@ impl<E: Engine> Containers<E> {
                 room = room.saturating_sub(pages.bytes());
                 warm.keep_pages(now(), container, pages);
             }
-            keep_files(&warm, container, &folders, room);
+            keep_files(&warm, container, &dirs, room);
             Ok(())
         };
         report(container, on_thread(keep).await);
@@ -73,9 +73,9 @@ impl<E: Engine> Containers<E> {
     }
 }
 
-fn keep_files(warm: &WarmStore, container: ContainerId, folders: &[PathBuf], room: u64) {
+fn keep_files(warm: &WarmStore, container: ContainerId, dirs: &[PathBuf], room: u64) {
     if room > 0 {
-        warm.keep_files(now(), container, ChunkCache::collect(folders, room, Instant::now() + scaled(READING_FILES)));
+        warm.keep_files(now(), container, ChunkCache::collect(dirs, room, Instant::now() + scaled(READING_FILES)));
     }
 }
 

@@ -28,8 +28,8 @@ const LOOK: Duration = Duration::from_micros(300);
 ///
 /// # Errors
 /// Those of pipes and log; [`ErrorKind::TimedOut`].
-pub fn docker<'a>(pipes: impl IntoIterator<Item = &'a File>, log: &Path, patience: Duration) -> io::Result<()> {
-    let until = Instant::now() + patience;
+pub fn docker<'a>(pipes: impl IntoIterator<Item = &'a File>, log: &Path, timeout: Duration) -> io::Result<()> {
+    let until = Instant::now() + timeout;
     let open = || File::options().read(true).write(true).open(log);
     // For a moment there is none, when Docker begins another file.
     let mut file = once_possible(ErrorKind::NotFound, until, open)?;
@@ -65,8 +65,8 @@ fn erase(mut log: &File, from: u64) -> io::Result<usize> {
 ///
 /// # Errors
 /// [`ErrorKind::TimedOut`].
-pub fn conmon(pipes: &[File], log: &Path, patience: Duration) -> io::Result<()> {
-    let until = Instant::now() + patience;
+pub fn conmon(pipes: &[File], log: &Path, timeout: Duration) -> io::Result<()> {
+    let until = Instant::now() + timeout;
     // Two looks at least: what has left a pipe is not in the log at once.
     let mut before = None;
     loop {
@@ -107,7 +107,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     fn pipe_with(written: &str) -> (PipeReader, [File; 1]) {
         let (read, mut write) = io::pipe().unwrap();
@@ -130,7 +130,7 @@ mod tests {
                     }
                     fs::write(&log, format!("{}\n", json!({"log": line, "stream": "stdout"}))).unwrap();
                 });
-                docker(&pipes, &log, PATIENCE).unwrap();
+                docker(&pipes, &log, TIMEOUT).unwrap();
             });
             let logged: Value = serde_json::from_slice(&fs::read(&log).unwrap()).unwrap();
             assert_eq!(logged, json!({"log": begun, "stream": "stdout"}));
@@ -143,7 +143,7 @@ mod tests {
         let (mut read, pipes) = pipe_with("one");
         assert_eq!(conmon(&pipes, log.path(), 9 * LOOK).unwrap_err().kind(), ErrorKind::TimedOut);
         read.read_exact(&mut [0; 3]).unwrap();
-        conmon(&pipes, log.path(), PATIENCE).unwrap();
+        conmon(&pipes, log.path(), TIMEOUT).unwrap();
         assert_eq!(docker(&pipes, log.path(), 9 * LOOK).unwrap_err().kind(), ErrorKind::TimedOut);
     }
 }

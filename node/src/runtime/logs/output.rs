@@ -31,7 +31,7 @@ pub struct Output {
     is_error: bool,
     /// How often it may still wait when the stream changes.
     pub(super) turns: u32,
-    pub(super) patience: Duration,
+    pub(super) timeout: Duration,
 }
 
 #[derive(Debug)]
@@ -72,7 +72,7 @@ impl Output {
             begun: [false; 2],
             is_error: false,
             turns: 0,
-            patience: scaled(ENGINE_TIMEOUT),
+            timeout: scaled(ENGINE_TIMEOUT),
         })
     }
 
@@ -116,7 +116,7 @@ impl Output {
         match &self.to {
             To::Streams(pipes) if begun.contains(&true) => {
                 let pipes = pipes.iter().zip(begun).filter_map(|(pipe, begun)| begun.then_some(pipe.get_ref()));
-                flush::docker(pipes, self.log.path(), self.patience)
+                flush::docker(pipes, self.log.path(), self.timeout)
             }
             _ => Ok(()),
         }
@@ -124,7 +124,7 @@ impl Output {
 
     /// Waits until the engine has written down all that it was told: with its disk full it loses that, and says nothing.
     pub(super) fn written(&mut self) -> io::Result<()> {
-        let until = Instant::now() + self.patience;
+        let until = Instant::now() + self.timeout;
         loop {
             while let Some(line) = self.log.line()? {
                 let is_whole = Logged::parse(&line).is_some_and(|logged| logged.is_whole());

@@ -26,6 +26,7 @@ use std::thread;
 use std::time::Duration;
 
 use godwit_deadline::scaled;
+use godwit_file::{PendingFile, WriteOptions};
 use godwit_layer::SessionError;
 
 use super::output::{ENGINE_TIMEOUT, Output, last_of};
@@ -134,9 +135,8 @@ impl ImportProgress {
     }
 
     fn write(&self, work_dir: &Path) -> io::Result<()> {
-        let (file, beside) = (work_dir.join(Self::FILE), work_dir.join("said.new"));
-        fs::write(&beside, [self.source_line.as_slice(), b"\n", &self.written].concat())?;
-        fs::rename(beside, file)
+        let lines = [self.source_line.as_slice(), b"\n", &self.written].concat();
+        godwit_file::write(&work_dir.join(Self::FILE), lines, WriteOptions::ATOMIC)
     }
 }
 
@@ -163,10 +163,7 @@ pub fn begin_again(log: &Path, work_dir: &Path) -> Result<(), ErrorKind> {
     let (progress, again) = (ImportProgress::read(work_dir), work_dir.join(AGAIN));
     // Else it began again before, and has not come as far as it was.
     if !progress.source_line.is_empty() && (!again.exists() || progress.is_all_of(log)?) {
-        let beside = again.with_extension("new");
-        keep_until(&progress.written, log, &beside)
-            .and_then(|()| fs::rename(&beside, &again))
-            .map_err(ErrorKind::io("save the log to", &again))?;
+        keep_until(&progress.written, log, &again).map_err(ErrorKind::io("save the log to", &again))?;
     }
     logs::remove(log);
     Ok(())
@@ -174,7 +171,8 @@ pub fn begin_again(log: &Path, work_dir: &Path) -> Result<(), ErrorKind> {
 
 /// What came after `last` the engine may have in part.
 fn keep_until(last: &[u8], log: &Path, into: &Path) -> io::Result<()> {
-    let (mut log, mut file) = (Follower::new(log.to_owned()), BufWriter::new(File::create(into)?));
+    let pending = PendingFile::create(into, WriteOptions::ATOMIC)?;
+    let (mut log, mut file) = (Follower::new(log.to_owned()), BufWriter::new(pending.file()));
     let (mut written, mut known) = (0, 0);
     while let Some(line) = log.line()? {
         write_line(&mut file, &line)?;
@@ -183,7 +181,9 @@ fn keep_until(last: &[u8], log: &Path, into: &Path) -> io::Result<()> {
             known = written;
         }
     }
-    file.into_inner()?.set_len(known)
+    file.into_inner()?.set_len(known)?;
+    pending.commit()?;
+    Ok(())
 }
 
 /// Replays a log from another site into the local engine.
@@ -618,7 +618,7 @@ mod tests {
         for _ in 0..2 {
             sites.full.store(true, Relaxed);
             let mut replay = sites.replay();
-            replay.output.patience = Duration::ZERO;
+            replay.output.timeout = Duration::ZERO;
             replay.rest(&sites.path("kept")).unwrap();
             assert!(matches!(replay.written(), Err(ErrorKind::Log(_))));
             sites.begin_again();
@@ -666,7 +666,7 @@ mod tests {
         let (ours, theirs) = UnixStream::pair().unwrap();
         let (_stop, source) = serve(sites.follow(), theirs);
         let mut replay = sites.replay();
-        replay.output.patience = Duration::ZERO;
+        replay.output.timeout = Duration::ZERO;
         let (_ahead, settling) = LiveImport::start(replay, ours).unwrap();
         assert!(matches!(settling.wait(), Err(ErrorKind::Log(_))));
         assert!(source.join().unwrap().is_none(), "the source keeps all of it");

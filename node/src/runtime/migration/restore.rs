@@ -44,7 +44,7 @@ const RELEASING: Duration = Duration::from_secs(20);
 const GUARD_RESTORE: Duration = godwit_oci::COMING;
 
 /// A site that was ended is back by then, or its container lacks pages that nobody will ever bring.
-const GUARD_PATIENCE: Duration = Duration::from_secs(600);
+const GUARD_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A guard listens within milliseconds; on a machine that is busy with everything else, within seconds.
 const STARTING: Duration = Duration::from_secs(10);
@@ -148,8 +148,8 @@ impl PendingRestore {
         let mut link = self.link();
         self.meet(&mut link, Instant::now() + scaled(PREPARING))?;
         if let Some((_, RuntimeStatus::Prepared { .. })) = &*link {
-            let order = SiteCommand::Expect { stdio: stdio.clone(), work: self.work_dir.work(), lazy: true };
-            ask(&mut link, &order, scaled(PREPARING))?;
+            let command = SiteCommand::Expect { stdio: stdio.clone(), work: self.work_dir.work(), lazy: true };
+            ask(&mut link, &command, scaled(PREPARING))?;
         }
         match &*link {
             // The guard is there before CRIU looks for it.
@@ -226,8 +226,8 @@ impl PendingRestore {
         self.serve(images, source, store)?;
         let serves = began.elapsed();
         if let Some((_, RuntimeStatus::Ready { .. })) = &*link {
-            let order = SiteCommand::Restore { images: images.to_owned() };
-            ask(&mut link, &order, scaled(RESTORING)).map_err(|cause| match cause {
+            let command = SiteCommand::Restore { images: images.to_owned() };
+            ask(&mut link, &command, scaled(RESTORING)).map_err(|cause| match cause {
                 ErrorKind::Runtime { reason } | ErrorKind::Program { reason, .. } => ErrorKind::Criu { reason },
                 other => other,
             })?;
@@ -464,7 +464,7 @@ impl PendingRestore {
             criu,
             control: self.work_dir.guard(),
             restore: scaled(GUARD_RESTORE),
-            patience: scaled(GUARD_PATIENCE),
+            patience: scaled(GUARD_TIMEOUT),
             lost: self.work_dir.lost(),
         }
     }
@@ -526,12 +526,12 @@ fn start_guard(guard: &guard::Config) -> io::Result<()> {
     std::thread::Builder::new().name("guard".into()).spawn(reap).map(drop)
 }
 
-/// Orders something; where the runtime stands then.
-fn ask(link: &mut Option<(Link, RuntimeStatus)>, order: &SiteCommand, patience: Duration) -> Result<(), ErrorKind> {
+/// Sends a command to the runtime, and records the status with which it answers.
+fn ask(link: &mut Option<(Link, RuntimeStatus)>, command: &SiteCommand, timeout: Duration) -> Result<(), ErrorKind> {
     let Some((talk, stands)) = link.as_mut() else {
         return Err(ErrorKind::Runtime { reason: "it has disconnected".into() });
     };
-    match talk.say(order).and_then(|()| talk.hear(Some(patience))) {
+    match talk.say(command).and_then(|()| talk.hear(Some(timeout))) {
         Ok(RuntimeStatus::Failed { why }) => {
             *link = None;
             Err(ErrorKind::Runtime { reason: why })

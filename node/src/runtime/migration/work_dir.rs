@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_usual_folder_has_room_for_all_names_of_sockets_and_a_deep_one_is_found_out() {
+    fn the_usual_directory_has_room_for_all_names_of_sockets_and_a_deep_one_is_found_out() {
         let run = Path::new("/run/godwit");
         assert!(WorkDir::fits(run));
         let work_dir = WorkDir::of(run, ContainerId([0xff; 16]));

@@ -24,7 +24,7 @@ pub(super) fn announce(socket: &nix::Result<OwnedFd>, address: Ipv4Addr) -> io::
         sll_addr: [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0, 0],
     };
     let size = u32::try_from(size_of_val(&to)).map_err(io::Error::other)?;
-    // SAFETY: `to` is a `sockaddr_ll` of that size, which `LinkAddr` copies before this statement ends.
+    // SAFETY: the pointer is to `to`, an initialised `sockaddr_ll` of `size` bytes that outlives the call, which copies it.
     #[allow(unsafe_code)]
     let to = unsafe { LinkAddr::from_raw((&raw const to).cast(), Some(size)) };
     let to = to.ok_or_else(|| io::Error::other("no link address"))?;

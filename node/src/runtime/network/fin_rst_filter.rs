@@ -50,8 +50,8 @@ mod tests {
                     inside(&client, move || TcpStream::connect(to).expect("a way")).join().expect("connected");
                 (reached, listener.accept().expect("accepted").0)
             };
-            let hear = |client: &mut TcpStream, patience| {
-                client.set_read_timeout(Some(Duration::from_millis(patience))).expect("set");
+            let hear = |client: &mut TcpStream, timeout_ms| {
+                client.set_read_timeout(Some(Duration::from_millis(timeout_ms))).expect("set");
                 client.read(&mut [0]).map_err(|error| error.kind())
             };
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");

@@ -5,6 +5,7 @@
 
 use std::process::Output;
 
+use godwit_deadline::program::{RunError, within};
 use godwit_deadline::scaled;
 use tokio::process::Command;
 
@@ -183,8 +184,9 @@ fn notrack() -> Rule {
 }
 
 pub(in crate::runtime) async fn run(program: &str, arguments: &[&str]) -> Result<Output, ErrorKind> {
-    let deadline = scaled(FIREWALL_DEADLINE);
-    let run = Command::new(program).arg("-w").args(arguments).kill_on_drop(true).output();
-    let output = tokio::time::timeout(deadline, run).await.map_err(|_| ErrorKind::Deadline(deadline))?;
-    output.map_err(|error| ErrorKind::Network(format!("run {program}: {error}")))
+    let ran = within(scaled(FIREWALL_DEADLINE), Command::new(program).arg("-w").args(arguments)).output().await;
+    ran.map_err(|error| match error {
+        RunError::Deadline(deadline) => ErrorKind::Deadline(deadline),
+        error => ErrorKind::Network(format!("run {program}: {error}")),
+    })
 }

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
+use godwit_file::{PendingFile, WriteOptions};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -116,15 +117,13 @@ fn write(daemon: &Path, content: &Value) -> std::io::Result<()> {
     if let Some(directory) = daemon.parent() {
         fs::create_dir_all(directory)?;
     }
-    let beside = daemon.with_extension("json.godwit");
-    let mut file = File::create(&beside)?;
-    file.write_all(serde_json::to_string_pretty(content)?.as_bytes())?;
-    file.write_all(b"\n")?;
-    file.sync_all()?;
+    let pending = PendingFile::create(daemon, WriteOptions::DURABLE)?;
     if let Ok(known) = fs::metadata(daemon) {
-        fs::set_permissions(&beside, known.permissions())?;
+        pending.file().set_permissions(known.permissions())?;
     }
-    fs::rename(&beside, daemon)
+    writeln!(pending.file(), "{}", serde_json::to_string_pretty(content)?)?;
+    pending.commit()?;
+    Ok(())
 }
 
 /// Whether there is a daemon, which reads its configuration again.

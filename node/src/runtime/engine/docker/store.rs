@@ -54,7 +54,7 @@ impl Store {
 
     /// Whether its files are where [`Store::image`] looks for them.
     pub(in crate::runtime) fn is_readable(self, root: &Path) -> bool {
-        self == Self::Engine || CONTAINERD.iter().any(|folder| root.join(folder).join(CONTENT).is_dir())
+        self == Self::Engine || CONTAINERD.iter().any(|dir| root.join(dir).join(CONTENT).is_dir())
     }
 
     /// Which image the engine calls by this id. `root` is Docker's data directory or containerd's root.
@@ -86,8 +86,8 @@ fn configuration(root: &Path, id: &str) -> Option<String> {
 
 fn listed(root: &Path, digest: &str) -> Option<Listed> {
     let name = digest.strip_prefix("sha256:").filter(|name| name.bytes().all(|byte| byte.is_ascii_hexdigit()))?;
-    let path = |folder| root.join(folder).join(CONTENT).join("blobs/sha256").join(name);
-    let file = CONTAINERD.iter().find_map(|folder| File::open(path(folder)).ok())?;
+    let path = |dir| root.join(dir).join(CONTENT).join("blobs/sha256").join(name);
+    let file = CONTAINERD.iter().find_map(|dir| File::open(path(dir)).ok())?;
     serde_json::from_reader(file.take(manifest::BYTES_MAX)).ok()
 }
 

@@ -11,6 +11,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use godwit_file::WriteOptions;
 use godwit_kube::RUNTIME;
 use godwit_oci::cni;
 use serde_json::json;
@@ -182,9 +183,8 @@ impl Containerd {
         if before == Some(after) {
             return Ok(Changed::Nothing);
         }
-        let write = |text: &str| {
-            godwit_ledger::wal::replace(file, text.as_bytes()).map(drop).map_err(|error| failed(error.to_string()))
-        };
+        let write =
+            |text: &str| godwit_file::write(file, text, WriteOptions::DURABLE).map_err(ErrorKind::io("write", file));
         write(after)?;
         let mut service = None;
         for unit in if self.is_k3s { &["k3s", "k3s-agent"][..] } else { &["containerd"] } {

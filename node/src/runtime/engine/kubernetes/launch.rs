@@ -76,7 +76,7 @@ impl Kubernetes {
         let plan = self.plan(&spec)?;
         self.end(id).await?;
         let (directory, image) = (self.store.directory(id), self.store.images.get(spec.image.id)?);
-        let (at, layers) = (directory.clone(), self.store.images.folders(&image));
+        let (at, layers) = (directory.clone(), self.store.images.layer_dirs(&image));
         on_thread(move || mount::mount(&at, &layers)).await?;
         // The kubelet would count an earlier Pod's requests too.
         let (owner, (), ()) =

@@ -103,7 +103,7 @@ impl Runc {
         let declared = image.run.volumes.iter().flat_map(|volumes| volumes.keys());
         let named: BTreeSet<&String> = declared.chain(spec.deploy.volume_paths()).collect();
         if !named.is_empty() {
-            mount::mount(&directory, &self.images.folders(&image))?;
+            mount::mount(&directory, &self.images.layer_dirs(&image))?;
             let fill = |(number, at): (usize, &&String)| mount::fill(&directory, at, &volume(&directory, number));
             let filled = named.iter().enumerate().try_for_each(fill);
             mount::unmount(&directory)?;

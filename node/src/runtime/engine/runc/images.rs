@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use godwit_file::WriteOptions;
 use godwit_protocol::{ImageId, LayerId};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -154,7 +155,7 @@ impl Images {
     /// Where layers are unpacked, and the names of an image's, the highest first. One that is there twice hides the lower of
     /// the two, and is named once: overlayfs refuses the same directory twice.
     #[must_use]
-    pub fn folders(&self, image: &Image) -> (PathBuf, Vec<String>) {
+    pub fn layer_dirs(&self, image: &Image) -> (PathBuf, Vec<String>) {
         let mut seen = BTreeSet::new();
         let layers: Vec<String> = image.digests().map(short).collect();
         let layers = layers.into_iter().rev().filter(|layer| seen.insert(layer.clone()));
@@ -238,11 +239,8 @@ impl Images {
 
     /// Last of all: from now on the image is here.
     fn keep(&self, image: ImageId, config: &[u8]) -> Result<(), ErrorKind> {
-        let (path, beside) = (self.config(image), self.config(image).with_extension("new"));
-        fs::write(&beside, config)
-            .and_then(|()| File::open(&beside)?.sync_all())
-            .and_then(|()| fs::rename(&beside, &path))
-            .map_err(ErrorKind::io("write", &path))
+        let path = self.config(image);
+        godwit_file::write(&path, config, WriteOptions::DURABLE).map_err(ErrorKind::io("write", &path))
     }
 
     /// Unpacks a layer of an image that has these, unless it is here.
@@ -445,7 +443,7 @@ mod tests {
         assert_eq!(there.all().unwrap(), here.all().unwrap());
         let found = there.get(id).unwrap();
         assert_eq!(found.run.cmd.as_deref(), Some(&["/hello".to_owned()][..]));
-        let (layers, names) = there.folders(&found);
+        let (layers, names) = there.layer_dirs(&found);
         assert_eq!(fs::read_to_string(layers.join(&names[0]).join("hello")).unwrap(), "world");
         assert_eq!(there.size(id).unwrap(), here.size(id).unwrap());
     }
@@ -483,7 +481,7 @@ mod tests {
 
             let new = new().unwrap();
             assert!(!images.has(old));
-            let (layers, names) = images.folders(&images.get(new).unwrap());
+            let (layers, names) = images.layer_dirs(&images.get(new).unwrap());
             assert!(names.iter().all(|name| layers.join(name).join("hello").exists()), "{names:?}");
             assert_eq!(fs::read_dir(layers).unwrap().count(), 2 * names.len());
         });

@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_layer_that_leaves_its_folder_is_refused() {
+    fn a_layer_that_leaves_its_directory_is_refused() {
         let outside = tempfile::tempdir().unwrap();
         let away = outside.path().to_str().unwrap();
         let away_link = [(EntryType::Symlink, "link", away)];

@@ -148,7 +148,7 @@ impl Runc {
             let (directory, spec) = (engine.directory(&found.id), found.spec()?);
             let (image, work_dir) =
                 (engine.images.get(spec.image.id)?, WorkDir::of(&engine.config.run, spec.deploy.container));
-            mount::mount(&directory, &engine.images.folders(&image))?;
+            mount::mount(&directory, &engine.images.layer_dirs(&image))?;
             fs::create_dir_all(&engine.records).map_err(ErrorKind::io("create", &engine.records))?;
             let bundle = Bundle {
                 deploy: &spec.deploy,
@@ -603,7 +603,7 @@ mod tests {
 
     /// As root: it mounts.
     #[test]
-    fn a_folder_that_cannot_be_cleared_away_keeps_no_site_from_its_work() {
+    fn a_directory_that_cannot_be_cleared_away_keeps_no_site_from_its_work() {
         let dir = tempfile::tempdir().unwrap();
         let containers = dir.path().to_owned();
         apart(move || {

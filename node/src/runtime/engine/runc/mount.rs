@@ -16,7 +16,7 @@ use crate::runtime::ErrorKind;
 
 /// Above each image: what runc mounts on, so that none of it is in a container's own layer. The same as with Docker.
 const POINTS: &str = "points";
-const POINT_FOLDERS: [&str; 5] = ["dev/pts", "dev/shm", "etc", "proc", "sys"];
+const POINT_DIRS: [&str; 5] = ["dev/pts", "dev/shm", "etc", "proc", "sys"];
 const POINT_FILES: [&str; 5] = [".dockerenv", "dev/console", "etc/hosts", "etc/hostname", "etc/resolv.conf"];
 
 /// Mounts the root file system of the container in this directory, unless it is; `layers` is where those of its image are, and
@@ -93,7 +93,7 @@ fn make_points(layer: &Path) -> io::Result<()> {
     }
     let new = layer.with_extension("new");
     let _ = fs::remove_dir_all(&new);
-    for directory in POINT_FOLDERS {
+    for directory in POINT_DIRS {
         fs::create_dir_all(new.join(directory))?;
     }
     for file in POINT_FILES {
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_is_removed_however_deep_a_container_has_made_it() {
+    fn a_directory_is_removed_however_deep_a_container_has_made_it() {
         // A disk would take a minute.
         let dir = tempfile::tempdir_in("/dev/shm").unwrap();
         let directory = dir.path().join("container");
