@@ -37,9 +37,27 @@ const RUNTIME: Layers = &[
     &["spec"],
 ];
 
+/// `docs/architecture.md` describes these floors.
+const DAEMON: Layers = &[
+    &["start"],
+    &["host", "observer"],
+    &["requests"],
+    &["commands"],
+    &["reads", "load"],
+    &["services", "membership", "kubernetes"],
+    &["lifecycle"],
+    &["failover"],
+    &["snapshot"],
+    &["access", "failures", "power", "warm"],
+    &["loop_core"],
+    &["handoff", "remote", "replica", "states", "images"],
+    &["context", "routing", "history", "clients"],
+    &["problem", "spec", "gossip", "metrics", "checkpoint_space"],
+];
+
 /// The modules of [`NODE`] whose children have layers too. An item that such a module defines itself needs a layer as soon as a
 /// child imports it.
-const NESTED: &[(&str, Layers)] = &[("runtime", RUNTIME)];
+const NESTED: &[(&str, Layers)] = &[("daemon", DAEMON), ("runtime", RUNTIME)];
 
 /// The crate roots, and the released paths, which re-export from every layer.
 const UNLAYERED: [&str; 4] = ["lib", "main", "bin", "compat"];
@@ -59,6 +77,16 @@ fn imports_point_one_way() {
     assert!(files.len() > 100, "only {} files were found", files.len());
     let found = violations(&files, NESTED);
     assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+#[test]
+fn features_add_no_methods_to_the_event_loop() {
+    let files = product_files("node/src/daemon/");
+    for (name, directory) in [("Host", "host/"), ("LoopCore", "loop_core/")] {
+        let found = files_with_impl(&files, name);
+        let is_contained = found.iter().all(|path| path.starts_with(directory));
+        assert!((1..=8).contains(&found.len()) && is_contained, "`impl {name}` is in {found:#?}");
+    }
 }
 
 #[test]
@@ -94,6 +122,8 @@ fn an_import_in_the_wrong_direction_is_found_however_it_is_written() {
         ("runtime/engine/mod.rs", "use super::{Check, ErrorKind};"),
         ("runtime/logs/mod.rs", "use crate::runtime::network::Range;"),
         ("runtime/logs/mod.rs", "use crate::runtime::{self, ErrorKind};"),
+        ("daemon/failover/copy.rs", "use crate::daemon::lifecycle::Lifecycle;"),
+        ("daemon/context.rs", "use super::host::Host;"),
         ("runtime/new.rs", ""),
         ("new/mod.rs", ""),
     ] {

@@ -176,6 +176,7 @@ fn is_to_run(core: &LoopCore, container: &ContainerId) -> Option<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::storage::layout::ENDED;
 
     #[test]
     fn a_restart_of_the_machine_is_noticed_but_neither_a_first_start_nor_a_restart_of_godwit() {

@@ -95,6 +95,8 @@ impl Unsettled {
 mod tests {
     use std::collections::BTreeSet;
 
+    use godwit_protocol::MeshId;
+
     use super::*;
     use crate::api::error::Kind;
     use crate::runtime::Range;
