@@ -8,6 +8,7 @@ use std::ffi::OsString;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
+use godwit_file::WriteOptions;
 use nix::sched::{CloneFlags, setns};
 use procfs::process::Process;
 use serde_json::Value;
@@ -42,9 +43,9 @@ fn enter(root: &Path, id: &Path) -> Option<PathBuf> {
     setns(File::open(namespace).ok()?, CloneFlags::empty()).ok()?;
     let mut copy = || {
         state[START] = init.stat().ok()?.starttime.into();
-        let (directory, new) = (inside.join(id), inside.join(std::process::id().to_string()));
-        fs::create_dir_all(&directory).and_then(|()| fs::write(&new, state.to_string())).ok()?;
-        fs::rename(new, directory.join(STATE)).ok()
+        let directory = inside.join(id);
+        fs::create_dir_all(&directory).ok()?;
+        godwit_file::write(&directory.join(STATE), state.to_string(), WriteOptions::ATOMIC.concurrent()).ok()
     };
     if copy().is_none() {
         // Run the command with the host's clocks rather than fail it.

@@ -17,6 +17,7 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use godwit_file::WriteOptions;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -88,8 +89,7 @@ impl Ticket {
     pub fn issue(&self, tickets: &Path, uid: &str) -> io::Result<()> {
         let directory = directory(tickets, uid)?;
         std::os::unix::fs::DirBuilderExt::mode(fs::DirBuilder::new().recursive(true), 0o700).create(&directory)?;
-        fs::write(directory.join("new"), serde_json::to_vec(self)?)?;
-        fs::rename(directory.join("new"), directory.join(TICKET))
+        godwit_file::write(&directory.join(TICKET), serde_json::to_vec(self)?, WriteOptions::ATOMIC)
     }
 
     /// Withdraws a Pod's ticket, if it has one.

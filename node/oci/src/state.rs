@@ -3,17 +3,16 @@
 //! The file is runc's private format, not the OCI state that `oci-spec` models, and runc needs every field back. So it
 //! is edited as untyped JSON, which preserves unknown fields.
 
-use std::fs::{self, OpenOptions};
+use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use godwit_file::{PendingFile, WriteOptions};
 use procfs::process::Process;
 use serde_json::{Value, json};
 
 /// The state file in runc's directory for a container.
 const RECORD: &str = "state.json";
-const NEW_RECORD: &str = "state.json.new";
 const FIFO: &str = "exec.fifo";
 
 /// runc's state of a container cannot be read or changed.
@@ -36,6 +35,7 @@ pub enum Error {
 #[derive(Debug)]
 pub struct Adoption {
     dir: PathBuf,
+    pending: PendingFile,
 }
 
 impl Adoption {
@@ -51,10 +51,9 @@ impl Adoption {
         let process =
             Process::new(pid).and_then(|process| process.stat()).map_err(|error| Error::Process(pid, error))?;
         rewrite(&mut state, pid, process.starttime).map_err(|field| Error::Unknown(path.clone(), field))?;
-        let new = dir.join(NEW_RECORD);
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new).map_err(at)?;
-        file.write_all(state.to_string().as_bytes()).map_err(at)?;
-        Ok(Self { dir })
+        let pending = PendingFile::create(&path, WriteOptions::ATOMIC.mode(0o600)).map_err(at)?;
+        pending.file().write_all(state.to_string().as_bytes()).map_err(at)?;
+        Ok(Self { dir, pending })
     }
 
     /// Renames the new state file into place, so that runc, containerd and Docker see the restored init process.
@@ -63,7 +62,7 @@ impl Adoption {
     /// [`Error::File`] if the rename fails, or `exec.fifo` cannot be removed.
     pub fn take_effect(self) -> Result<(), Error> {
         let path = self.dir.join(RECORD);
-        fs::rename(self.dir.join(NEW_RECORD), &path).map_err(|error| Error::File(path, error))?;
+        self.pending.commit().map_err(|error| Error::File(path, error.source))?;
         // While `exec.fifo` exists, runc reports the container as created rather than running.
         match fs::remove_file(self.dir.join(FIFO)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::File(self.dir.join(FIFO), error)),
@@ -75,8 +74,7 @@ impl Adoption {
 /// The engine's pid file for a container, staged under a temporary name.
 #[derive(Debug)]
 pub struct PidFile {
-    new: PathBuf,
-    path: PathBuf,
+    pending: PendingFile,
 }
 
 impl PidFile {
@@ -85,9 +83,9 @@ impl PidFile {
     /// # Errors
     /// If the file cannot be written.
     pub fn prepare(path: &Path, pid: u32) -> io::Result<Self> {
-        let new = path.with_extension("new");
-        fs::write(&new, pid.to_string())?;
-        Ok(Self { new, path: path.to_owned() })
+        let pending = PendingFile::create(path, WriteOptions::ATOMIC)?;
+        pending.file().write_all(pid.to_string().as_bytes())?;
+        Ok(Self { pending })
     }
 
     /// Renames the pid file into place. This must be atomic, because the engine reads the file as soon as it exists.
@@ -95,7 +93,8 @@ impl PidFile {
     /// # Errors
     /// If the rename fails.
     pub fn take_effect(self) -> io::Result<()> {
-        fs::rename(self.new, self.path)
+        self.pending.commit()?;
+        Ok(())
     }
 }
 

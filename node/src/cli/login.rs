@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
+use godwit_file::WriteOptions;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -45,9 +46,7 @@ impl SavedLogin {
         let write = || {
             let directory = path.parent().unwrap_or(&path);
             std::fs::create_dir_all(directory)?;
-            let file = tempfile::NamedTempFile::new_in(directory)?;
-            serde_json::to_writer(&file, self)?;
-            file.persist(&path).map(drop).map_err(|failed| failed.error)
+            godwit_file::write(&path, serde_json::to_vec(self)?, WriteOptions::ATOMIC.mode(0o600).concurrent())
         };
         write().map_err(CliError::file("write", &path))?;
         Ok(path)

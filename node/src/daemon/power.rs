@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use godwit_deadline::program::{RunError, within};
 use godwit_deadline::scaled;
 use godwit_protocol::effect::Power;
 use tokio::process::Command;
@@ -65,12 +66,12 @@ impl Hooks {
 
 async fn run(hook: &Path, variables: &[(&str, String)]) {
     let mut command = Command::new(hook);
-    command.envs(variables.iter().cloned()).stdin(Stdio::null()).kill_on_drop(true);
-    let failure = match tokio::time::timeout(scaled(HOOK_WAIT), command.status()).await {
-        Ok(Ok(status)) if status.success() => return,
-        Ok(Ok(status)) => status.to_string(),
-        Ok(Err(error)) => chain(&error),
-        Err(_) => format!("killed after {} s", scaled(HOOK_WAIT).as_secs()),
+    command.envs(variables.iter().cloned()).stdin(Stdio::null());
+    let failure = match within(scaled(HOOK_WAIT), &mut command).status().await {
+        Ok(status) if status.success() => return,
+        Ok(status) => status.to_string(),
+        Err(RunError::Deadline(after)) => format!("killed after {} s", after.as_secs()),
+        Err(error) => chain(&error),
     };
     warn!(hook = %hook.display(), failure, "a power hook has failed");
 }

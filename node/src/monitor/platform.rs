@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use godwit_checkpoint::criu::{Criu, MIN_VERSION};
 use godwit_checkpoint::pages::page_size;
+use godwit_deadline::program::{RunError, within};
 use godwit_deadline::scaled;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::capacity::Platform;
@@ -95,12 +96,11 @@ fn kernel(release: &str) -> (u16, u16) {
 /// # Errors
 /// Why it does not, in its own words if it has any.
 pub async fn said(program: &Path, arguments: &[&str], most: Duration) -> Result<String, String> {
-    let run = Command::new(program).args(arguments).kill_on_drop(true).output();
-    match tokio::time::timeout(scaled(most), run).await {
-        Ok(Ok(output)) if output.status.success() => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
-        Ok(Ok(output)) => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
-        Ok(Err(error)) => Err(format!("{}: {error}", program.display())),
-        Err(_) => Err("no answer".to_owned()),
+    match within(scaled(most), Command::new(program).args(arguments)).output().await {
+        Ok(output) if output.status.success() => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
+        Ok(output) => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
+        Err(RunError::Deadline(_)) => Err("no answer".to_owned()),
+        Err(error) => Err(format!("{}: {error}", program.display())),
     }
 }
 

@@ -12,6 +12,7 @@ use age::{DecryptError, Decryptor, Encryptor};
 use clap::Args;
 use console::Term;
 use futures::TryStreamExt;
+use godwit_file::{PendingFile, WriteOptions};
 use godwit_protocol::Bytes;
 use serde_json::json;
 use tokio::task::block_in_place;
@@ -121,7 +122,8 @@ pub async fn checkpoint(api: &ApiClient, args: &CheckpointArgs, out: Out) -> Res
         return Err(refused(path.display(), "it exists", "choose another name, or add `--force`"));
     }
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let file = tempfile::NamedTempFile::new_in(directory).map_err(CliError::file("create a file in", directory))?;
+    let pending = PendingFile::create(path, WriteOptions::DURABLE.mode(0o600).concurrent())
+        .map_err(CliError::file("create a file in", directory))?;
     let encryptor = Encryptor::with_user_passphrase(args.passphrase.read(true)?);
     let bar = out.progress(&format!("checkpoint {}", args.container));
     let query = [("files_only", args.files_only.to_string())];
@@ -133,12 +135,10 @@ pub async fn checkpoint(api: &ApiClient, args: &CheckpointArgs, out: Out) -> Res
     });
     let mut plain = SyncIoBridge::new(StreamReader::new(chunks));
     let write = || {
-        let mut sealed = encryptor.wrap_output(io::BufWriter::new(file))?;
+        let mut sealed = encryptor.wrap_output(io::BufWriter::new(pending.file()))?;
         io::copy(&mut plain, &mut sealed)?;
-        let file = sealed.finish()?.into_inner()?;
-        file.as_file().sync_all()?;
-        let size = file.persist(path)?.metadata()?.len();
-        File::open(directory)?.sync_all().map(|()| size)
+        sealed.finish()?.into_inner()?;
+        pending.commit()?.metadata().map(|written| written.len())
     };
     let size = block_in_place(write).map_err(CliError::file("write", path))?;
     bar.finish_and_clear();

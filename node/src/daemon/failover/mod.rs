@@ -22,9 +22,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use godwit_file::WriteOptions;
 use godwit_ledger::block::Height;
 use godwit_ledger::failover::{Effect, Failover, Input, Lease, Now, Stored};
-use godwit_ledger::wal::replace;
 use godwit_oci::fence::{self, Deadline};
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::record::failover::FailoverChange;
@@ -211,7 +211,7 @@ impl FailoverHost {
             match effect {
                 Effect::KeepLongestLease(duration) => {
                     let path = core.context.config.data_dir.join(LONGEST_LEASE);
-                    replace(&path, duration.0.to_string().as_bytes()).map_err(|error| Fatal::Lease(error.source))?;
+                    godwit_file::write(&path, duration.0.to_string(), WriteOptions::DURABLE).map_err(Fatal::Lease)?;
                 }
                 Effect::Send(to, message) if to == core.context.me => {
                     core.enqueue_failover(Input::Message(to, message))

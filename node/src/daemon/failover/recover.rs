@@ -9,8 +9,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
 
+use godwit_file::WriteOptions;
 use godwit_ledger::failover::{Input, RecoveryOrder, RecoveryResult};
-use godwit_ledger::wal::replace;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::record::recovery::RecoveryOutcome;
 use godwit_protocol::{ContainerId, RecordId};
@@ -65,7 +65,7 @@ struct Allowed {
 /// Writes a file that only its owner reads, and syncs it.
 pub(super) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     path.parent().map_or(Ok(()), |directory| DirBuilder::new().recursive(true).mode(0o700).create(directory))?;
-    replace(path, content).map(drop).map_err(|error| error.source)
+    godwit_file::write(path, content, WriteOptions::DURABLE.mode(0o600))
 }
 
 /// Keeps a new container's specification at its home, from which `godwit abandon --restart` starts it anew.

@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use godwit_file::WriteOptions;
 use godwit_protocol::{Address, ClientId, ContainerId, SiteId};
 use tokio::sync::mpsc;
 use tracing::{info, warn};
@@ -201,8 +202,7 @@ impl Routes {
     fn keep_origins(&mut self) {
         self.origins.retain(|container, _| self.containers.contains_key(container));
         let lines: String = self.origins.iter().map(|(container, site)| format!("{container} {site}\n")).collect();
-        let beside = self.kept.with_extension("new");
-        if let Err(error) = fs::write(&beside, lines).and_then(|()| fs::rename(&beside, &self.kept)) {
+        if let Err(error) = godwit_file::write(&self.kept, lines, WriteOptions::ATOMIC) {
             warn!(%error, "cannot save the containers' origins: their migrated connections may be lost if this site restarts");
         }
     }

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use godwit_deadline::program::within;
 use godwit_deadline::scaled;
 use godwit_protocol::SiteId;
 use libp2p::Multiaddr;
@@ -155,8 +156,7 @@ pub async fn clock() -> CheckResult {
 /// What a program prints, if it is there and succeeds.
 async fn stdout_of(program: &str, arguments: &[&str]) -> Option<String> {
     let mut command = Command::new(program);
-    command.args(arguments).stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
-    let output = tokio::time::timeout(scaled(PROGRAM_WAIT), command.output()).await.ok()?.ok()?;
+    let output = within(scaled(PROGRAM_WAIT), command.args(arguments).stdin(Stdio::null())).output().await.ok()?;
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }
 

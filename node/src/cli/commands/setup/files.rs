@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use ed25519_dalek::SigningKey;
+use godwit_file::WriteOptions;
 use godwit_protocol::record::membership::{Member, Role};
 
 use super::{SiteArgs, service};
@@ -122,8 +123,8 @@ fn write(file: &Path, settings: &[(&str, String)]) -> Result<bool, CliError> {
     init::check_text(&text)?;
     let dir = file.parent().unwrap_or(Path::new("/"));
     std::fs::create_dir_all(dir).map_err(CliError::file("create", dir))?;
-    let replaced = godwit_ledger::wal::replace(file, text.as_bytes()).map_err(std::io::Error::other);
-    replaced.map(|_| true).map_err(CliError::file("write the configuration", file))
+    godwit_file::write(file, text, WriteOptions::DURABLE).map_err(CliError::file("write the configuration", file))?;
+    Ok(true)
 }
 
 /// The text with a setting in place of its line, or else of its commented default, or else at the end.
