@@ -95,7 +95,7 @@ impl Protector {
         let deploy = spec::request_of(spec, registered);
         let mut file = tempfile::tempfile_in(self.context.config.data_dir.join(UPLOADS)).map_err(disk)?;
         let sender = file.try_clone().and_then(|file| Sender::new(Box::new(BufWriter::new(file)), None));
-        // The standby's session tracks the same memory.
+        // End the session with the standby first: it tracks dirty pages of the same processes.
         let (saver, _slot) = (Saver::new(sender.map_err(disk)?), self.end_session(container).await);
         let dir = self.context.config.run_dir.join(HANDOFFS).join(format!("saving-{container}"));
         let saved = self.runtime.save(container, saver.clone(), dir, !files_only).await;
@@ -133,7 +133,7 @@ impl Restoration {
         let unpacked = spawn_blocking(move || Unpacked::open(&store)).await.map_err(|error| failed(error.into()))?;
         let mut checkpoint = unpacked.map_err(failed)?;
         let image = checkpoint.spec.image.clone();
-        // The processes have mapped the files of this very image.
+        // The dumped processes map files of the image, so the image id must match exactly.
         if !images.image_present(image.id).await?
             && images.obtain_image(image.reference.to_string()).await.ok() != Some(image.id)
         {

@@ -39,32 +39,32 @@ use crate::storage::layout::HANDOFFS;
 pub(super) const READY: u8 = 0;
 pub(super) const IMAGE_WANTED: u8 = 1;
 
-/// A standby that takes or answers nothing for this long is given up. It syncs up to a whole checkpoint before it answers.
+/// Read and write timeout of the stream. It is long because the standby syncs up to a whole checkpoint before it answers.
 const SILENCE: Duration = Duration::from_secs(120);
 
-/// After so many checkpoints in a row without the processes' memory, the files are copied alone.
+/// Consecutive failed memory dumps after which the owner falls back to a checkpoint of the files alone.
 const FAILURES_MAX: u32 = 3;
 
-/// The bytes on the way between a stream and its socket.
+/// Size in bytes of each copy buffer between a peer stream and its blocking socket.
 const BUFFER: usize = 256 << 10;
 
 /// An open stream to a standby.
 pub(super) struct Session {
     order: CopyOrder,
-    /// Whether the container had an open offer, whose pre-copy may track its memory.
+    /// Whether the container had an open offer when the session began. If so, dirty page tracking is left to the pre-copy.
     is_offered: bool,
     saver: Saver,
     _bridge: AbortOnDropHandle<()>,
     sequence: u64,
-    /// The bytes that were sent, and the failed checkpoints since the last with memory.
+    /// The bytes sent in this session. `failures` counts the failed checkpoints since the last complete one.
     sent: u64,
     failures: u32,
 }
 
-/// The term of the standby with which each container's last copy was ordered.
+/// For each container, the standby's term when the last checkpoint was requested.
 pub(super) type Terms = Mutex<std::collections::BTreeMap<ContainerId, Height>>;
 
-/// Joins a stream to a blocking socket, until the token is cancelled or the handle is dropped.
+/// Bridges an async peer stream to a blocking Unix socket, until the token is cancelled or the handle is dropped.
 pub(super) fn bridge(
     mut stream: PeerStream,
     interrupted: CancellationToken,
@@ -80,7 +80,7 @@ pub(super) fn bridge(
     Ok((blocking, AbortOnDropHandle::new(tokio::spawn(join))))
 }
 
-/// Ends a session, and with it the tracking of the container's memory, which takes a while.
+/// Drops a session on the blocking pool, because ending its dirty page tracking is slow.
 async fn close(slot: &mut Option<Session>) {
     if let Some(session) = slot.take() {
         drop(spawn_blocking(move || drop(session)).await);
@@ -95,20 +95,20 @@ fn is_stream_error(error: &runtime::Error) -> bool {
     matches!(&error.cause, ErrorKind::Pack(cause) | ErrorKind::Session(SessionError::Lost(cause)) if cause.kind() != io::ErrorKind::Other)
 }
 
-/// A deadline does not count: CRIU may miss it at every dump.
+/// Whether an error means that the engine did not answer. A missed deadline does not count: CRIU may miss it at every dump.
 fn is_engine_silent(cause: &ErrorKind) -> bool {
     cause.is_unclear() && !matches!(cause, ErrorKind::Deadline(_))
 }
 
 impl Protector {
-    /// Ends a container's session. No other begins while the slot is held.
+    /// Ends a container's session with its standby. No new session begins while the returned guard is held.
     pub(super) async fn end_session(&self, container: ContainerId) -> OwnedMutexGuard<Option<Session>> {
         let (mut slot, _) = self.sessions.seize(container).await;
         close(&mut slot).await;
         slot
     }
 
-    /// Ends the sessions whose standby no longer has the role.
+    /// Ends the sessions whose standby's term has ended.
     pub(super) fn end_sessions(self: &Arc<Self>, term_of: impl Fn(&ContainerId) -> Option<Height>) {
         let mut terms = self.terms.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         terms.retain(|&container, term| {
@@ -151,7 +151,7 @@ impl Protector {
         });
     }
 
-    /// Takes one checkpoint. An error is the stream's; a fault on this side comes with the result.
+    /// Takes one checkpoint and sends it. `Err` is a failure of the stream; a local failure is returned as `Ok`, with its reason.
     async fn copy_in(
         &self,
         slot: &mut Option<Session>,
@@ -192,9 +192,9 @@ impl Protector {
                     Ok((Copied::Failed, None))
                 }
             }
-            // A handoff or the end of the lease has come between. Neither is a reason to give up the memory.
+            // A handoff's freeze or an expired lease prevented the dump. Neither counts towards `FAILURES_MAX`.
             ErrorKind::Frozen | ErrorKind::NoLease => Ok((Copied::Failed, None)),
-            // Nor is an engine that does not answer.
+            // An engine that does not answer does not count towards `FAILURES_MAX`.
             ref cause if is_engine_silent(cause) => Ok((Copied::Failed, fault)),
             _ if with_memory && session.failures + 1 >= FAILURES_MAX => match save(false).await {
                 Ok(saved) => {
@@ -210,7 +210,8 @@ impl Protector {
         }
     }
 
-    /// Tells the standby that a container is stopped, with its files if the rules let it take such a container over.
+    /// Tells the standby that a container is stopped. Includes its files if the ledger's rules allow a stopped
+    /// container's takeover.
     async fn copy_stopped(
         &self,
         session: &mut Session,
@@ -238,10 +239,10 @@ impl Protector {
         match self.event_loop.core(reported).await.ok().flatten() {
             // The standby keeps the files that it got when the container stopped.
             Some(Content::Stopped) => Ok((Copied::Failed, None)),
-            // It may have those files without having reported them yet, so nothing replaces them.
+            // The standby may hold the stopped container's files without having reported them yet, so do not overwrite its copy.
             None => Ok((Copied::Failed, fault)),
             Some(_) if is_engine_silent(&error.cause) => Ok((Copied::Failed, fault)),
-            // A checkpoint without files keeps a takeover from running the container again.
+            // Replace the running container's checkpoint with an empty `Stopped` one, so that a takeover does not run it again.
             Some(_) => self.commit(session, order, Content::Stopped, None).await.map(|()| (Copied::Failed, fault)),
         }
     }

@@ -1,4 +1,5 @@
-//! Ends the copies that the ledger no longer calls for, and keeps their files aside where they may be the last.
+//! Removes container copies and checkpoint stores that the ledger has made obsolete, and sets aside files that may be
+//! the last copy.
 
 use std::sync::Arc;
 
@@ -44,13 +45,14 @@ impl Protector {
         Ok(())
     }
 
-    /// Removes a store. If operators have given up the container's site, the store has the last copy of its files, which are kept.
+    /// Removes a checkpoint store. If the container's site was abandoned, the store has the last copy of its files:
+    /// those are set aside.
     pub(super) async fn retire_store(self: Arc<Self>, container: ContainerId) {
         let (store, state) = (self.path(STANDBY, container), self.context.config.data_dir.join(ENGINE));
         let is_abandoned = |ledger: &State| {
             standby::statement(&store).is_some_and(|last| match ledger.container(&container) {
                 Some(known) => ledger.was_abandoned(&container) && last.body.epoch < known.epoch,
-                // The removal of a member ends its leftovers.
+                // Removing a member also deletes its leftover copies from the ledger, so a removed owner counts as abandoned.
                 None => ledger.has_leftover(last.author, container) || ledger.member(&last.author).is_none(),
             })
         };

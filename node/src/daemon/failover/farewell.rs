@@ -1,4 +1,4 @@
-//! Prepares this site's protected containers for the end of its process.
+//! Prepares this site's protected containers for the daemon's exit.
 //!
 //! | end | leases | checkpoints |
 //! | --- | --- | --- |
@@ -18,19 +18,19 @@ use tokio::sync::mpsc;
 use super::{FailoverHost, clocks};
 use crate::daemon::loop_core::{Fatal, LoopCore, Step};
 
-/// The lease with which a site restarts, so that its containers are not cut off meanwhile.
+/// The lease duration that a site requests before a restart, so that its containers are not fenced while it is down.
 const RESTART_LEASE: Millis = Millis(30_000);
 
-/// The time that the validators get to grant it.
+/// How long to wait for the validators to grant `RESTART_LEASE`.
 const LENGTHENING: Duration = Duration::from_secs(2);
 
-/// The time for the last checkpoints: before a restart, and before a stop for good. The unit gives a stop 30 s.
+/// Timeouts for the final checkpoints: before a restart, and before a permanent stop. The systemd unit allows a stop 30 s.
 const COPYING: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(20));
 
-/// The interval at which a process that is about to replace itself looks at its fences.
+/// Interval at which the leases are polled before the daemon re-executes itself.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// A planned stop that is under way.
+/// A graceful shutdown in progress.
 #[derive(Clone, Copy)]
 pub(in crate::daemon) struct Farewell {
     began: Instant,
@@ -38,7 +38,8 @@ pub(in crate::daemon) struct Farewell {
 }
 
 impl FailoverHost {
-    /// None if this site has no protected container. The next event begins the work.
+    /// Queues the shutdown input for the loop's next event. Returns `None` if no container has a lease, so there is
+    /// nothing to await.
     pub(in crate::daemon) fn begin_farewell(&self, core: &mut LoopCore, is_for_good: bool) -> Option<Farewell> {
         core.enqueue_failover(if is_for_good { Input::Stopping } else { Input::Restarting(RESTART_LEASE) });
         let has_leases = !self.protector.leases.borrow().is_empty();
@@ -52,8 +53,8 @@ impl FailoverHost {
         has_leases && (has_copies || is_over(if is_for_good { COPYING.1 } else { COPYING.0 }))
     }
 
-    /// Lengthens the leases before this process replaces itself. Nothing else is stepped: the reason for the re-execution is that
-    /// the other state machines cannot go on.
+    /// Extends the leases before the daemon re-executes itself. Only the failover state machine is stepped: the daemon
+    /// re-executes because the others cannot continue.
     pub(in crate::daemon) async fn lengthen_leases(
         &mut self,
         core: &mut LoopCore,

@@ -1,5 +1,5 @@
-//! Remembers over a reboot which containers have run for long since their last checkpoint. Such a container is restarted from its
-//! own files, because its checkpoint would take too much of them back.
+//! Records on disk which containers have run for a long time since their last checkpoint. After a reboot such a
+//! container is restarted from its own files, because restoring the checkpoint would roll them back too far.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,12 +11,12 @@ use tracing::warn;
 use crate::storage::layout::STALE;
 use crate::storage::markers::Markers;
 
-/// A checkpoint is stale after three intervals and this, which leaves time for a new standby's first copy.
+/// A checkpoint is stale after three checkpoint intervals plus this margin, which leaves time for a new standby's first copy.
 const MARGIN: Duration = Duration::from_secs(300);
 
 pub(super) struct Freshness {
     markers: Markers,
-    /// For each container, the time since which it has run without a checkpoint; none once it has a marker.
+    /// For each container, the time since which it has run without a checkpoint; `None` once it is marked stale.
     since: BTreeMap<ContainerId, Option<Instant>>,
 }
 
@@ -36,7 +36,7 @@ impl Freshness {
         }
     }
 
-    /// Notes that a container runs with a lease.
+    /// Notes that a container runs with a lease, and marks its checkpoint stale if none has been stored for too long.
     pub fn runs(&mut self, container: ContainerId, every: Millis, now: Instant) {
         let since = self.since.entry(container).or_insert(Some(now));
         if since.take_if(|since| now.duration_since(*since) > Duration::from_millis(every.0 * 3) + MARGIN).is_some()

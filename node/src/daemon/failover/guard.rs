@@ -1,4 +1,4 @@
-//! What must happen for a protected container before a task of a handoff, and before a start.
+//! Fencing and lease checks that precede a protected container's handoff tasks and its start.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,13 +14,13 @@ use crate::daemon::handoff::{self, Permit};
 use crate::daemon::loop_core::LoopCore;
 use crate::runtime::{Error, ErrorKind, State};
 
-/// A start waits this long for a lease.
+/// How long the start of a protected container waits for a lease.
 const STARTING: Duration = Duration::from_secs(8);
 
-/// A lease with less time left does not count for a start: its fence is about to close.
+/// Minimum remaining lease time to start or resume a container. With less, its fence is about to close.
 const LEFT_MIN: Millis = Millis(1_000);
 
-/// The ledger's view of one container when its task was requested.
+/// A container's protection state in the ledger at the time when a handoff task was requested.
 struct Guard {
     protector: Arc<Protector>,
     is_protected: bool,
@@ -75,9 +75,9 @@ impl Guard {
                 permit.is_granted = matches!(state, State::Prepared | State::Absent);
             }
             _ if self.was_taken && !self.keeps_copy => protector.evict(container).await?,
-            // A pre-copy tracks the same memory.
+            // End the session with the standby: the pre-copy tracks dirty pages of the same processes.
             Action::Serve { .. } => drop(protector.end_session(container).await),
-            // No checkpoint is taken while the permit holds the session's slot.
+            // The permit holds the session's lock, so no checkpoint is taken during the freeze task.
             Action::Freeze { .. } if self.is_protected => {
                 permit._lock = Some(Box::new(protector.end_session(container).await));
             }
@@ -93,14 +93,15 @@ impl Protector {
     pub async fn lease_for_start(&self, container: ContainerId) -> Result<(), Error> {
         let leased = tokio::time::timeout(scaled(STARTING), self.await_lease(container, "start")).await;
         leased.unwrap_or_else(|_| Err(no_lease(container, "start")))?;
-        // The container may have been passed on since the start was requested.
+        // This site may have passed the container on to another holder since the start was requested.
         match self.event_loop.core(move |core| core.is_activating(&container)).await {
             Ok(false) => Ok(()),
             _ => Err(no_lease(container, "start")),
         }
     }
 
-    /// Waits for as long as a container is this site's, is protected, and has no lease in its fence.
+    /// Waits until a container's fence has a lease of the current epoch, or it is unprotected. Fails if this site is
+    /// not its owner.
     async fn await_lease(&self, container: ContainerId, operation: &'static str) -> Result<(), Error> {
         let (mut ledger, mut leases) = (self.context.ledger.clone(), self.leases.subscribe());
         loop {

@@ -1,9 +1,9 @@
 //! Keeps a container's image in `standby/ID/image`, where no prune of the engine reaches it.
 //!
-//! The directory has the [format of a transfer](crate::runtime::image). Stores share its files as hard links, so a layer takes its
-//! room once, and is freed with the last store that has it.
+//! The directory has the [format of an image transfer](crate::runtime::image). Checkpoint stores share its files as
+//! hard links, so a layer takes disk space once, and is freed with the last store that has it.
 //!
-//! Invariant: the directory gets its name only when it is complete and synced.
+//! Invariant: the directory is renamed into place only when it is complete and synced.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -15,10 +15,10 @@ use tempfile::TempDir;
 
 use crate::storage::layout::HELD_IMAGE;
 
-/// The start of the name of a directory that is being filled.
+/// Name prefix of a staging directory.
 const STAGING: &str = "staging-";
 
-/// The image of one store. All calls block.
+/// The container image that one checkpoint store keeps. Its methods do blocking IO.
 #[derive(Clone, Debug)]
 pub(super) struct HeldImage {
     pub store: PathBuf,
@@ -65,11 +65,11 @@ impl HeldImage {
         tempfile::Builder::new().prefix(STAGING).tempdir_in(&self.store)
     }
 
-    /// Fills a staged directory from another store. False if none has the image.
+    /// Hard-links the image from another store into a staging directory. Returns false if no store has it.
     pub fn link_into(&self, staged: &Path) -> io::Result<bool> {
         let Some(other) = self.all().into_iter().find(|directory| self.is_in(directory)) else { return Ok(false) };
         entries(&other).try_for_each(|file| fs::hard_link(file.path(), staged.join(file.file_name())))?;
-        // The other store may be being removed.
+        // Check that all layers were linked: the other store may be removed concurrently.
         let layers = crate::runtime::image::layers(self.image, staged).map_err(io::Error::other)?;
         if layers.iter().all(|layer| staged.join(layer.to_string()).exists()) {
             Ok(true)
@@ -78,7 +78,7 @@ impl HeldImage {
         }
     }
 
-    /// Makes a staged directory the store's image, with links in place of the files that other stores have.
+    /// Syncs a staging directory and renames it into place. Files that other stores also have are replaced by hard links.
     pub fn commit(&self, staged: TempDir) -> io::Result<()> {
         let (others, link) = (self.all(), staged.path().join("link"));
         for file in entries(staged.path()).collect::<Vec<_>>() {
@@ -104,7 +104,7 @@ mod tests {
 
     use super::*;
 
-    /// Holds an image of one layer, which all such images have, as if the engine had exported it.
+    /// Stores a one-layer image as if the engine had exported it. All images made here have the same layer.
     fn export(store: PathBuf, author: &str) -> HeldImage {
         let configuration = format!(r#"{{"author":"{author}","rootfs":{{"diff_ids":["sha256:{}"]}}}}"#, layer());
         let held = HeldImage { store, image: ImageId(Sha256::digest(&configuration).into()) };

@@ -50,7 +50,8 @@ use turns::Turns;
 /// The failover's part of the event loop's state.
 pub(super) struct FailoverHost {
     pub protector: Arc<Protector>,
-    /// The containers with a marker for a fence, a store, a note of their activation, a verdict, and an attempt to recover them.
+    /// The containers with a fence marker on disk. The next four sets list those with a checkpoint store, an activation
+    /// marker, a stored recovery verdict, and a recovery attempt.
     fenced: BTreeSet<ContainerId>,
     stores: BTreeSet<ContainerId>,
     activated: BTreeSet<ContainerId>,
@@ -59,11 +60,11 @@ pub(super) struct FailoverHost {
     freshness: Freshness,
     /// This site's new key, between its rotation and the restart.
     pub successor: Option<SiteId>,
-    /// The queue of each fenced container's worker.
+    /// For each fenced container, the job queue of the task that updates its fence.
     workers: BTreeMap<ContainerId, mpsc::Sender<FenceJob>>,
     /// Why a local container's last checkpoint or recovery has failed.
     faults: BTreeMap<ContainerId, String>,
-    /// Why this site could not start a container of which it has a store.
+    /// For each container whose checkpoints this site stores, the reason why it could not start here, if any.
     unready: BTreeMap<ContainerId, String>,
 }
 
@@ -74,23 +75,23 @@ pub(super) struct Protector {
     runtime: Arc<dyn ProtectionOps>,
     images: ImageTransfers,
     stays_stopped: StaysStopped,
-    /// The leases in the fences.
+    /// The lease installed in each container's fence, with its ownership epoch.
     leases: watch::Sender<BTreeMap<ContainerId, (Epoch, Lease)>>,
     /// The sessions with the standbys of local containers.
     sessions: Turns<copy::Session>,
     terms: copy::Terms,
-    /// The right to open a container's store.
+    /// Per-container locks on the checkpoint stores.
     stores: Turns<()>,
     readiness: readiness::Readiness,
 }
 
-/// Answers whether a container that has exited with this code is not going to be started again by this site.
+/// Callback that says whether a container that exited with this code stays stopped, rather than being restarted by this site.
 pub(super) type StaysStopped = Box<dyn Fn(ContainerId, i64) -> BoxFuture<'static, bool> + Send + Sync>;
 
 enum FenceJob {
     Renew(Epoch, Lease),
     Suspend,
-    /// Whether the container may still be present.
+    /// Removes the fence. If the flag is false, the fence stays for as long as the container exists.
     Remove(bool),
 }
 
@@ -99,7 +100,7 @@ fn clocks() -> Now {
 }
 
 impl FailoverHost {
-    /// Reads what the previous process has stored, and begins to serve owners. Also returns the state machine.
+    /// Loads the failover state from disk, and starts to accept `standby` streams. Returns the host and its state machine.
     pub fn start(
         context: Arc<SiteContext>,
         event_loop: LoopHandle<Self>,
@@ -164,7 +165,7 @@ impl Protector {
         self.context.config.data_dir.join(directory).join(container.to_string())
     }
 
-    /// Changes one container's fence, in the order of the jobs.
+    /// Applies jobs to one container's fence, in order.
     async fn keep_fence(self: Arc<Self>, container: ContainerId, mut jobs: mpsc::Receiver<FenceJob>) {
         while let Some(job) = jobs.recv().await {
             let is_renewal = matches!(job, FenceJob::Renew(..));
@@ -196,7 +197,7 @@ impl Protector {
 }
 
 impl FailoverHost {
-    /// Steps the state machine, once this site knows the ledger, and performs the effects in order.
+    /// Steps the failover state machine and performs its effects in order. Inputs are dropped until the site's startup recovery.
     pub(super) fn step(&mut self, core: &mut LoopCore, input: Input) -> Result<(), Fatal> {
         if !core.site.is_awake() {
             return Ok(());
@@ -265,7 +266,7 @@ impl FailoverHost {
         });
     }
 
-    /// A job that finds the queue full is dropped: each is asked for again.
+    /// Queues a job for a container's fence. A job may be dropped if the queue is busy, because every job is requested again.
     fn change_fence(&mut self, container: ContainerId, job: FenceJob) {
         let Self { workers, protector, .. } = self;
         let worker = workers.entry(container).or_insert_with(|| {
@@ -292,7 +293,7 @@ impl FailoverHost {
         }
     }
 
-    /// Removes the fences, sessions, stores and notes that the ledger no longer calls for.
+    /// Removes the fences, sessions, checkpoint stores and marker files that the ledger has made obsolete.
     pub(super) fn tidy(&mut self, core: &LoopCore) {
         if !core.site.is_awake() {
             return;
@@ -320,7 +321,7 @@ impl FailoverHost {
         for id in take_if(&mut self.activated, |id| state.takeover(id).is_none()) {
             let _ = fs::remove_file(self.protector.path(ACTIVATED, id));
         }
-        // A copy that is no longer this site's keeps its fence until it is gone.
+        // The local copy of a container that another site owns stays fenced until that copy is removed.
         let is_needless =
             |id: &&ContainerId| !is_protected(id) && !state.has_leftover(me, **id) && !core.site.is_busy(id);
         let needless: Vec<_> = self.fenced.iter().filter(is_needless).map(|id| (*id, is_ours(id))).collect();
@@ -328,7 +329,7 @@ impl FailoverHost {
         needless.into_iter().for_each(|(id, present)| self.change_fence(id, FenceJob::Remove(present)));
     }
 
-    /// The containers that this site has yet to bring up, or has passed on.
+    /// The containers that this site has yet to bring up after a takeover, or has passed on to another holder.
     pub(super) fn activating(&self, core: &LoopCore) -> Vec<ContainerId> {
         let taken = core.ledger.state().takeovers().map(|(id, _)| id);
         taken.chain(&self.verdicts).copied().filter(|id| core.is_activating(id)).collect()

@@ -48,7 +48,7 @@ fn check_protection(
     })
 }
 
-/// The record that gives a local container these settings; none if it has them.
+/// Builds the `Protect` record that gives a local container these settings; `None` if they would not change.
 fn plan_protection(
     core: &LoopCore,
     container: ContainerId,

@@ -31,13 +31,13 @@ use crate::runtime::{self, Port};
 use crate::storage::layout::{ENGINE, STANDBY};
 use crate::storage::markers::Markers;
 
-/// The interval at which withheld ports are tried, and a store that is not ready is checked.
+/// Retry interval for publishing ports that were in use, and for checking a store that is not ready.
 const AGAIN: Duration = Duration::from_secs(2);
 
-/// The room that stays free after a recovery: a store takes no checkpoint on a fuller disk.
+/// Bytes of disk that must stay free after a recovery: a store refuses checkpoints on a fuller disk.
 const MARGIN: u64 = 256 << 20;
 
-/// The most ports that a container publishes.
+/// Maximum number of published ports of a container.
 const PORTS_MAX: usize = 64;
 
 /// The attribute in which an owner tells bidders what a container's standby needs.
@@ -45,7 +45,7 @@ const PORTS_MAX: usize = 64;
 pub(super) struct StandbyNeeds {
     ports: List<Port, PORTS_MAX>,
     image: Bytes,
-    /// The writable layer and the volumes.
+    /// Size of the writable layer and the volumes.
     files: Bytes,
     memory: Bytes,
 }
@@ -55,15 +55,15 @@ impl Tag for StandbyNeeds {
     const CRITICAL: bool = false;
 }
 
-/// The footprint of a store's last check, if that has failed. Checks take turns by this lock.
+/// The checkpoint footprint with which to retry a store's failed readiness check. The lock serializes that store's checks.
 pub(super) type FailedCheck = Arc<tokio::sync::Mutex<Option<Result<Option<Footprint>, String>>>>;
 
-/// The state of the checks, for all stores.
+/// State that the readiness checks of all stores share.
 #[derive(Default)]
 pub(super) struct Readiness {
-    /// The bytes on the engine's disk that each container was found to have room for. They may all be taken over at once.
+    /// Bytes of the engine's disk reserved for each container's recovery. They add up, since all may be taken over at once.
     room: Mutex<BTreeMap<ContainerId, u64>>,
-    /// Held while an image is exported, so that a second container of it finds it.
+    /// Held while an image is exported, so that a second container with the same image links to that export.
     exporting: tokio::sync::Mutex<()>,
 }
 
@@ -81,12 +81,13 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> std::io::Result<T> +
     spawn_blocking(work).await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 
-/// The room for laying a container out. An engine loads an image beside its archive, and a prune frees one of the two.
+/// Disk space needed to unpack a container. An absent image counts twice, as archive and as loaded layers. A present
+/// one counts once: if it is pruned and must be loaded again, the prune has freed the other half.
 fn layout_bytes(files: u64, image: u64, has_image: bool) -> u64 {
     files.saturating_add(image.saturating_mul(if has_image { 1 } else { 2 }))
 }
 
-/// Checks that each directory has room for its bytes, together with the others on its file system.
+/// Checks that each directory has the given bytes free. The needs of directories on one file system are summed.
 fn check_room(wanted: &[(&Path, u64)]) -> Result<(), String> {
     let device = |path: &Path| path.metadata().map(|found| found.dev()).ok();
     wanted.iter().try_for_each(|(path, _)| {
@@ -126,7 +127,7 @@ impl Protector {
         }
     }
 
-    /// Says why this site should not bid to be a container's standby. Nothing is reserved yet.
+    /// Checks that this site has the ports and disk space to bid as a container's standby, without reserving them.
     pub(super) async fn vet(&self, container: ContainerId, needs: &Attributes) -> Result<(), String> {
         let StandbyNeeds { ports, image, files, memory } = needs.get().unwrap_or_default();
         self.runtime.check_ports(container, ports.into_inner()).await.map_err(cause)?;
@@ -138,7 +139,8 @@ impl Protector {
         self.check_disks(container, layout_bytes(files.0, image.0, has_image), store).await
     }
 
-    /// Checks the room for a container's layout beside that of the others, and for so many more bytes in its store.
+    /// Checks for `layout` free bytes on the engine's disks beyond other containers' reservations, and `store` in the
+    /// data directory.
     async fn check_disks(&self, container: ContainerId, layout: u64, store: u64) -> Result<(), String> {
         let engine: Vec<PathBuf> = self.runtime.storage().await.map_err(cause)?;
         let promised = self.readiness.room().clone();
@@ -149,7 +151,7 @@ impl Protector {
         })
     }
 
-    /// Copies an image into a container's store, from another store or from the engine. The caller has the store's turn.
+    /// Copies an image into a container's store, from another store or from the engine. The caller holds the store's lock.
     pub(super) async fn hold_image(&self, held: &HeldImage) -> Result<(), String> {
         if held.is_held() {
             return Ok(());
@@ -166,7 +168,8 @@ impl Protector {
         hold.await.map_err(|why: String| format!("cannot keep its image: {why}"))
     }
 
-    /// Checks a store, reserves what it can, and tells the loop. Says whether it is ready. The caller has the store's turn.
+    /// Returns whether a store's container could start here, and reports that to the event loop. Reserves its ports and
+    /// disk space where possible. The caller holds the store's lock.
     pub(super) async fn check_store(
         &self,
         container: ContainerId,
@@ -183,7 +186,7 @@ impl Protector {
         is_ready
     }
 
-    /// A store without a checkpoint needs only the image.
+    /// Keeps a container's image, and reserves its ports and disk space. A store without a checkpoint needs only the image.
     async fn secure(
         &self,
         container: ContainerId,
@@ -204,20 +207,20 @@ impl Protector {
         reserved.and(room).and_then(|()| check_room(&[(self.context.config.run_dir.as_path(), images_bytes)]))
     }
 
-    /// Frees the ports and the room of a store that was removed.
+    /// Releases the port and disk reservations of a removed store.
     pub(super) async fn release_store(&self, container: ContainerId) {
         self.readiness.room().remove(&container);
         self.event_loop.tell(move |failover, _| failover.note_unready(container, None));
-        // Without an engine nothing was reserved.
+        // The error is ignored: without an engine nothing was reserved.
         drop(self.runtime.release_standby(container).await);
     }
 
-    /// Makes sure of the image for a takeover, and lets the recovery load it and do without the ports that are taken.
+    /// Ensures that a takeover has its image, and tells the runtime to load the stored image and skip ports that are in use.
     pub(super) async fn make_ready(&self, container: ContainerId, checkpoint: &Unpacked) -> Result<(), String> {
         let (image, images) = (&checkpoint.spec.image, &self.context.runtime);
         let held = self.held_image(container, image.id);
         if !held.is_held() && !images.image_present(image.id).await.map_err(cause)? {
-            // The site was not ready. The processes have mapped the files of this very image.
+            // Pull the image as a last resort. The dumped processes map its files, so its id must match exactly.
             let pulled = images.obtain_image(image.reference.to_string()).await.map_err(cause)?;
             if pulled != image.id {
                 return Err(format!("its image is gone, and {} is another one now", image.reference));
@@ -226,7 +229,7 @@ impl Protector {
         self.runtime.expect_takeover(container, held.directory()).await.map_err(cause)
     }
 
-    /// Checks the stores of the previous process, and publishes withheld ports as they become free.
+    /// Spawns the readiness checks of the stores found at startup, and a task that publishes skipped ports as they become free.
     pub(super) fn watch_readiness(self: &Arc<Self>) {
         for container in Markers(self.context.config.data_dir.join(STANDBY)).all() {
             tokio::spawn(Arc::clone(self).recheck(container));
@@ -244,7 +247,7 @@ impl Protector {
         });
     }
 
-    /// Repeats a failed check during a session, whose next checkpoint may be hours away.
+    /// Retries a failed readiness check during a session, because the next checkpoint may be hours away.
     pub(super) async fn repeat_failed_check(
         &self,
         container: ContainerId,
@@ -262,7 +265,8 @@ impl Protector {
         }
     }
 
-    /// Checks a store without a session until it is ready or gone, or a session or a takeover uses it.
+    /// Repeats the readiness check of an idle store until it passes, the store is removed, or a session or a takeover
+    /// locks the store.
     pub(super) async fn recheck(self: Arc<Self>, container: ContainerId) {
         let directory = self.path(STANDBY, container);
         let (_turn, interrupted) = self.stores.take(container).await;

@@ -1,4 +1,4 @@
-//! Brings up a container that this site has taken over or was passed, and passes one on after a reboot.
+//! Brings up a container after a takeover or a `PassOn` record, and passes a container on to another holder after a reboot.
 //!
 //! Invariant: an attempt is reported as failed only if the container certainly does not run here. `recovering/ID` in the run
 //! directory exists from before its processes may start until that is known.
@@ -28,12 +28,12 @@ use crate::runtime::{Error, ErrorKind, Spec, State};
 use crate::storage::layout::{ACTIVATED, HOMES, STANDBY};
 use crate::storage::markers::Markers;
 
-/// The markers of the attempts whose processes may run. One that restarts a container holds the reason.
+/// Directory of markers for recovery attempts whose processes may be running. A restart's marker contains its reason.
 const RECOVERING: &str = "recovering";
 
 const ONLY_FILES: &str = "its checkpoint has only its files";
 
-/// Why an attempt has not brought a container up.
+/// The reason why a recovery attempt failed, and whether the container may be running nonetheless.
 struct Setback {
     reason: String,
     may_run: bool,
@@ -55,20 +55,20 @@ impl From<Error> for Setback {
     }
 }
 
-/// The ways in which a checkpoint may be brought up.
+/// Constraints on a recovery: whether the container must stay stopped, and whether it may restart without its memory.
 #[derive(Clone, Copy)]
 struct Allowed {
     is_stopped: bool,
     may_restart: bool,
 }
 
-/// Writes a file that only its owner reads, and syncs it.
+/// Replaces a file atomically and syncs it. Missing parent directories are created with mode 0700.
 pub(super) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     path.parent().map_or(Ok(()), |directory| DirBuilder::new().recursive(true).mode(0o700).create(directory))?;
     godwit_file::write(path, content, WriteOptions::DURABLE.mode(0o600))
 }
 
-/// Keeps a new container's specification at its home, from which `godwit abandon --restart` starts it anew.
+/// Saves a new container's specification at its home site, so that `godwit abandon --restart` can recreate it.
 pub(in crate::daemon) fn remember_home(data: &Path, spec: &Spec) {
     let (container, json) = (spec.deploy.container, spec.to_json().map_err(io::Error::other));
     if let Err(error) =
@@ -162,7 +162,7 @@ impl FailoverHost {
         self.note_fault(container, up.err());
         core.queue.push_front(Step::Recovered(container));
         if core.ledger.state().container(&container).is_none() {
-            // It was removed meanwhile.
+            // The container was removed from the mesh during the attempt.
             let runtime = Arc::clone(&core.context.runtime);
             core.tasks.start_other(container, async move { drop(runtime.discard(container, true).await) });
         }
@@ -170,7 +170,8 @@ impl FailoverHost {
 }
 
 impl Protector {
-    /// Passes on a container that has ended with the machine. Tells true only if it runs after all: otherwise the ledger settles it.
+    /// Passes a container that a reboot has killed on to another holder. Sends true on `tell` only if the container
+    /// turns out to be running; otherwise the ledger decides where it continues.
     pub(in crate::daemon) fn pass_on_after_reboot(
         &self,
         core: &mut LoopCore,
@@ -178,7 +179,7 @@ impl Protector {
         tell: oneshot::Sender<bool>,
     ) {
         let (runtime, event_loop) = (Arc::clone(&self.context.runtime), self.event_loop.clone());
-        // In the container's queue, so that no start of it is under way, and every later one finds the verdict.
+        // Runs in the container's task queue, so that no start is in progress and every later start sees the decision.
         core.tasks.start_other(container, async move {
             let state = runtime.state(container).await;
             if matches!(state, Ok(State::Ended { .. } | State::Absent)) {
@@ -198,21 +199,22 @@ impl Protector {
         Markers(self.context.config.run_dir.join(RECOVERING))
     }
 
-    /// Notes that processes may start from now on: restored ones, or new ones for this reason.
+    /// Writes the marker that the container's processes may be running. `restart` is the reason if they are started,
+    /// not restored.
     fn begin_attempt(&self, container: ContainerId, restart: Option<&str>) -> Result<(), Setback> {
         let markers = self.recovering();
         let noted = markers.set(&container).and_then(|()| markers.annotate(&container, restart.unwrap_or_default()));
         noted.map_err(Setback::certain)
     }
 
-    /// The outcome for a container that is found running: an earlier attempt has brought it up, or it never ended.
+    /// Thaws a container that is found running, and returns the outcome: an earlier attempt brought it up, or it never exited.
     async fn let_run(&self, container: ContainerId) -> Result<RecoveryOutcome, Setback> {
         self.context.runtime.thaw(container).await.map_err(|error| Setback::unclear(error.cause))?;
         let reason = self.recovering().note(&container).filter(|reason| !reason.is_empty());
         Ok(reason.map_or(RecoveryOutcome::Resumed, |reason| RecoveryOutcome::Restarted(Text::clipped(&reason))))
     }
 
-    /// Continues the copy that this site has run before. Its fence has opened, so it may run already.
+    /// Recovers a container from the copy that this site ran before. Its fence is open, so it may be running already.
     async fn continue_own(
         &self,
         container: ContainerId,
@@ -230,7 +232,7 @@ impl Protector {
                 return Err(Setback::certain("this site no longer has the container"));
             }
         }
-        // A handoff may have frozen it, or stopped it if it is stateless.
+        // A handoff may have frozen the container, or stopped it if it is stateless.
         match runtime.thaw(container).await {
             Ok(_) => return Ok(RecoveryOutcome::Resumed),
             Err(Error { cause: ErrorKind::AlreadyRan { .. }, .. }) => {}
@@ -280,12 +282,12 @@ impl Protector {
         };
         let checkpoint = up.await.map_err(|setback: Setback| unless_begun(setback.reason))?;
         if matches!(state, State::Ended { .. }) {
-            // Its files are newer than the checkpoint's.
+            // Set the exited container's files aside, because they are newer than the checkpoint's.
             self.evict(container).await.map_err(|error| Setback::certain(error.cause))?;
         }
         let up = self.start_from(checkpoint, &known, allowed).await;
         if up.as_ref().is_err_and(|setback| !setback.may_run) {
-            // A failure may follow the start of the processes.
+            // The attempt may have failed after its processes started, so remove the container before clearing the marker.
             self.context
                 .runtime
                 .discard(container, true)

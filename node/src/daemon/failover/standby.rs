@@ -1,7 +1,7 @@
 //! The standby's side of a [`standby` stream](super::copy): stores the checkpoints of one container in `standby/ID`.
 //!
-//! Invariant: a checkpoint is stored only if the container's owner by this site's ledger has signed its root, for the present
-//! epoch and for this site's term.
+//! Invariant: a checkpoint is stored only if its root is signed by the owner that this site's ledger names, for the
+//! current epoch and for this site's term as standby.
 
 use std::io;
 use std::path::Path;
@@ -29,10 +29,10 @@ use crate::daemon::loop_core::LoopCore;
 use crate::runtime::migration::footprint::Footprint;
 use crate::storage::layout::STANDBY;
 
-/// The time for an owner to name its container, and for this site's ledger to catch up with the owner's.
+/// Timeout for reading the stream's header and for this site's ledger to catch up with the owner's.
 const OPENING: Duration = Duration::from_secs(5);
 
-/// The signed checkpoint of a store.
+/// Reads the owner's signed statement of a store's latest checkpoint.
 pub(super) fn statement(store: &Path) -> Option<Signed<Checkpoint>> {
     decode(&Head::read(store).ok()??.statement).ok()
 }
@@ -105,7 +105,7 @@ impl Protector {
                     let is_ready = this.check_store(container, Some(image), footprint.clone()).await;
                     *failed = (!is_ready).then_some(footprint);
                     if !is_ready && this.lacks_image(container, image).await.unwrap_or(false) {
-                        // The next session asks the owner for it.
+                        // End the session: the next one requests the missing image from the owner.
                         session.cancel();
                     }
                 }));
@@ -114,7 +114,8 @@ impl Protector {
             let mut store = Store::open(&directory)?;
             let mut is_checked = check(&store);
             let stored = |store: &Store| {
-                // The first copy is reported only after its check. Later ones do not wait for the engine.
+                // The first checkpoint is reported after its readiness check; later ones before it, so as not to wait
+                // for the engine.
                 let was_checked = is_checked;
                 is_checked = was_checked || check(store);
                 if let Ok(checkpoint) = decode(&store.head().statement) {
@@ -144,7 +145,7 @@ impl Protector {
         self.context.runtime.image_present(image).await.map(|is_present| !is_present).map_err(io::Error::other)
     }
 
-    /// Notes the store, and obtains and holds the container's image.
+    /// Registers the store with the event loop, and copies the container's image into it, fetching it from the owner if needed.
     async fn prepare_store(
         &self,
         owner: SiteId,
@@ -161,14 +162,14 @@ impl Protector {
             stream.write_u8(IMAGE_WANTED).await?;
             self.images.transfer(nonce).receive(image, owner).await.map_err(io::Error::other)?;
         }
-        // Before the owner begins to wait with a deadline. The check of the store repeats and reports a failure.
+        // Export the image before `READY` starts the owner's timeout. On failure, the readiness check retries and reports it.
         drop(self.hold_image(&self.held_image(container, image)).await);
         Ok(image)
     }
 
     pub(super) async fn remove_store(self: Arc<Self>, container: ContainerId) {
         let _turn = self.stores.seize(container).await;
-        // The site may have been appointed again meanwhile.
+        // This site may have been appointed standby again while it waited for the lock.
         if self.context.ledger.borrow().keeps_checkpoint(&self.context.net.site(), &container) {
             return;
         }

@@ -13,7 +13,7 @@ use super::{FailoverHost, clocks};
 use crate::daemon::loop_core::LoopCore;
 use crate::daemon::states::report::{COPIES_MAX, CopyEntry, FAULTS_MAX, Fault};
 
-/// The failover's part of this site's report.
+/// The checkpoints and faults that this site includes in its state report to other sites.
 #[derive(Clone, Default)]
 pub struct ProtectionReport {
     pub copies: List<CopyEntry, COPIES_MAX>,
@@ -25,7 +25,7 @@ impl FailoverHost {
         ProtectionReport { copies: self.reported_copies(core), faults: self.reported_faults(core) }
     }
 
-    /// The copies with which this site could take over, and those that say that a container is stopped.
+    /// The stored checkpoints with which this site could take over, and those that mark a container as stopped.
     fn reported_copies(&self, core: &LoopCore) -> List<CopyEntry, COPIES_MAX> {
         let state = core.ledger.state();
         let counts = |copy: &&Signed<Checkpoint>| match state.check_copy(&core.context.me, copy) {
@@ -41,7 +41,7 @@ impl FailoverHost {
         }))
     }
 
-    /// Why local containers are cut off or get no checkpoint, and why this site could not start those of which it has copies.
+    /// The faults to report: expired leases and failed checkpoints of local containers, and failed readiness checks as a standby.
     fn reported_faults(&self, core: &LoopCore) -> List<Fault, FAULTS_MAX> {
         let (mut faults, uptime) = (self.faults.clone(), clocks().uptime);
         let unready = self.unready.iter().filter(|(id, _)| !core.owns(id));

@@ -1,4 +1,4 @@
-//! Exclusive access to something that each container has one of, which a later user can interrupt.
+//! Per-container async locks whose holder can be cancelled by a later caller.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 type Slot<T> = (CancellationToken, Arc<tokio::sync::Mutex<Option<T>>>);
 
-/// The slots of all containers.
+/// One lockable slot for each container, holding an optional `T`.
 pub(super) struct Turns<T>(Mutex<BTreeMap<ContainerId, Slot<T>>>);
 
 impl<T> Default for Turns<T> {
@@ -25,13 +25,13 @@ impl<T> Turns<T> {
         slots
     }
 
-    /// Waits for a container's slot. The token is cancelled when another user interrupts.
+    /// Locks a container's slot. The returned token is cancelled when another task calls `seize`.
     pub async fn take(&self, container: ContainerId) -> (OwnedMutexGuard<Option<T>>, CancellationToken) {
         let (interrupted, value) = self.slots().entry(container).or_default().clone();
         (value.lock_owned().await, interrupted)
     }
 
-    /// Interrupts the present user and those who wait, and then takes the slot.
+    /// Cancels the tokens of the slot's holder and waiters, and then locks the slot.
     pub async fn seize(&self, container: ContainerId) -> (OwnedMutexGuard<Option<T>>, CancellationToken) {
         self.slots().entry(container).and_modify(|(interrupted, _)| std::mem::take(interrupted).cancel());
         self.take(container).await

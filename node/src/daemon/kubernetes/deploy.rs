@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use crate::api::view::{Deploy, OnSiteLoss, ProfileView};
 use crate::options::{PodOptions, Restart};
 
-/// The limits of a template without any, and without a profile.
+/// Default limits, used where neither the Pod template nor a profile sets one.
 const DEFAULT_CPU: MilliCpu = MilliCpu(500);
 const DEFAULT_MEMORY: Bytes = Bytes(512 << 20);
 const DEFAULT_DELAY: Millis = Millis(100);
@@ -27,7 +27,7 @@ fn word<T: DeserializeOwned>(field: &str, word: Option<&String>) -> Result<Optio
         .transpose()
 }
 
-/// What is to happen on the loss of its site, and the time between two checkpoints.
+/// Reads a `MobilePod`'s `onSiteLoss` action and checkpoint interval.
 pub(super) fn protection(object: &MobilePod) -> Result<(OnSiteLoss, Option<Millis>), String> {
     let every = object.spec.checkpoint_every_seconds.map(|seconds| Millis(seconds.saturating_mul(1000)));
     Ok((word("onSiteLoss", object.spec.on_site_loss.as_ref())?.unwrap_or_default(), every))

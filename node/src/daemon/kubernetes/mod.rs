@@ -1,7 +1,7 @@
-//! The controller of a site that is a Kubernetes node: carries out `MobilePod`s, shows the ledger in their status, drains the site
-//! while its node is cordoned, and counts what other Pods have requested.
+//! The controller of a site that is a Kubernetes node: reconciles `MobilePod`s, mirrors the ledger in their status,
+//! drains the site while its node is cordoned, and accounts for the resource requests of other Pods.
 //!
-//! Invariant: the ledger says where a container runs, and Kubernetes only shows it. Each round starts from what both say now.
+//! Invariant: the ledger decides where a container runs, and Kubernetes only shows it. Each reconcile round reads both afresh.
 
 mod deploy;
 mod reconcile;
@@ -29,13 +29,13 @@ use crate::api::{ApiProblem, ApiRequest, Notice, Reply, SiteHandle};
 use crate::runtime::config::EngineKind;
 use crate::storage::layout::CORDONED;
 
-/// The time between two looks at the node, and between two rounds while nothing is heard of.
+/// Interval for polling the node, and for reconciling when no change is signalled.
 const RESYNC: Duration = Duration::from_secs(5);
 
-/// The least time between two rounds.
+/// Minimum interval between two reconcile rounds.
 const PACE: Duration = Duration::from_millis(250);
 
-/// The time for a request to this site.
+/// Timeout for the controller's requests to this site's API.
 const ANSWER: Duration = Duration::from_secs(60);
 
 /// This site as a node of its cluster.
@@ -45,10 +45,10 @@ pub(super) struct Node {
     cluster: Cluster,
 }
 
-/// What the cluster has promised at this node.
+/// The node's state in Kubernetes: other Pods' resource requests, allocatable GPUs, and readiness.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct NodeRequests {
-    /// By the Pods that are not Godwit's.
+    /// The summed resource requests of the Pods that Godwit does not manage.
     others: Resources,
     gpus: u64,
     is_unready: bool,
@@ -61,7 +61,7 @@ struct Controller {
     changed: Notify,
 }
 
-/// Why a step of a round has failed. The next round tries it again.
+/// An error in a reconcile step. The next round retries the step.
 #[derive(Debug, thiserror::Error)]
 enum Failure {
     #[error(transparent)]
@@ -77,21 +77,21 @@ impl From<ApiProblem> for Failure {
 }
 
 impl NodeRequests {
-    /// Reserves what other Pods have requested and do not use.
+    /// Marks as reserved in `load` the resources that other Pods have requested but do not use.
     pub fn count_in(&self, load: &mut Load) {
         let ours = || load.containers.values();
         let cpu = load.cpu.used.minus(ours().fold(MilliCpu(0), |sum, one| sum.plus(one.cpu)));
         let memory = load.memory.used.minus(ours().fold(Bytes(0), |sum, one| sum.plus(one.memory)));
         load.cpu.reserved = MilliCpu(self.others.cpu_m.try_into().unwrap_or(u32::MAX)).minus(cpu);
         load.memory.reserved = Bytes(self.others.memory_bytes).minus(memory);
-        // Their GPUs are not this site's to give.
+        // GPUs that other Pods have requested are not available to this site.
         load.gpu.total = self.gpus.saturating_sub(self.others.gpus).try_into().unwrap_or(u16::MAX);
         load.engine_absent |= self.is_unready;
     }
 }
 
 impl Node {
-    /// None for another engine.
+    /// Opens the cluster's client from the site's kubeconfig; `None` if the engine is not Kubernetes.
     pub async fn open(engine: &EngineKind) -> anyhow::Result<Option<Self>> {
         let EngineKind::Kubernetes(settings) = engine else { return Ok(None) };
         let remedy = "read the site's credentials for its cluster, which `godwit doctor --fix` fetches";
@@ -169,7 +169,8 @@ impl Controller {
         }
     }
 
-    /// The marker tells this drain from an operator's, which an uncordon must not end.
+    /// Drains the site while its node is cordoned. The marker file distinguishes this drain from one that an operator
+    /// began, which an uncordon must not end.
     async fn follow_cordon(&self, is_cordoned: bool, marker: &Path) -> Result<(), Failure> {
         if !is_cordoned && !marker.exists() {
             return Ok(());

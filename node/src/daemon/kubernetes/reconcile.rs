@@ -1,4 +1,5 @@
-//! One round of the controller: brings each `MobilePod` that this node keeps in line with the ledger, and the other way round.
+//! One reconcile round: applies the spec of each `MobilePod` that this node manages to the mesh, and updates its status
+//! from the ledger.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,16 +19,16 @@ use crate::api::query::ServiceRequest;
 use crate::api::view::{AnnouncedView, ContainerState, ContainerView, OnSiteLoss, SiteView};
 use crate::api::{ApiProblem, ApiRequest, Kind};
 
-/// The time for a deployment, with the pull of its image.
+/// Timeout for a deployment, including the image pull.
 const DEPLOYING: Duration = Duration::from_secs(3600);
 
-/// The pause after a deployment that has failed.
+/// Delay before a failed deployment is retried.
 const RETRY: Duration = Duration::from_secs(10);
 
-/// The time between two looks at the Services of a namespace.
+/// Interval at which a container's address is published again to the Services of its namespace.
 const PUBLISHING: Duration = Duration::from_secs(4);
 
-/// What the controller remembers between rounds, by the uid of each object. It saves requests, and can be lost.
+/// The controller's cache between rounds, by object uid. It only saves requests, so losing it is harmless.
 #[derive(Default)]
 pub(super) struct Memory(HashMap<String, Remembered>);
 
@@ -36,12 +37,12 @@ struct Remembered {
     deployment: Option<AbortOnDropHandle<Result<ContainerView, ApiProblem>>>,
     /// When a deployment has last failed, and for which generation.
     failed: Option<(Instant, Option<i64>)>,
-    /// When the Services were last looked at, and whether they got the address.
+    /// The time of the last update of the Services, and whether it included the container's address.
     published: Option<(Instant, bool)>,
     shown: Shown,
 }
 
-/// What the ledger says in this round.
+/// The mesh's containers and sites, as read for one reconcile round.
 pub(super) struct Mesh {
     containers: Vec<ContainerView>,
     sites: Vec<SiteView>,
@@ -52,7 +53,7 @@ impl Mesh {
         self.containers.iter().find(|one| one.container.to_string() == id)
     }
 
-    /// What a container's owner has last announced.
+    /// The latest announcement of the site that owns a container.
     pub fn owner(&self, container: &ContainerView) -> Option<&AnnouncedView> {
         self.sites.iter().find(|site| site.site == container.owner)?.announced.as_ref()
     }
@@ -64,7 +65,8 @@ fn invalid(why: String) -> ApiProblem {
 
 impl Controller {
     pub(super) async fn round(self: &Arc<Self>, memory: &mut Memory) -> Result<(), Failure> {
-        // Objects first: a guest's is created during an offer, so the ledger that is read afterwards knows that offer.
+        // List the objects before reading the ledger: a guest's `MobilePod` is created during an offer, which the
+        // ledger then shows.
         let objects = self.cluster.mobile_pods().await?;
         memory.0.retain(|uid, _| objects.iter().any(|object| object.uid() == uid));
         if objects.is_empty() {
@@ -89,7 +91,8 @@ impl Controller {
         Ok(())
     }
 
-    /// Deleting a guest's object removes the container while it runs in this cluster.
+    /// Reconciles the `MobilePod` of a guest, a container from outside this cluster. Deleting the object removes the
+    /// container only while it runs in this cluster.
     async fn keep_guest(
         &self,
         object: &mut MobilePod,
@@ -97,7 +100,7 @@ impl Controller {
         mesh: &Mesh,
         remembered: &mut Remembered,
     ) -> Result<(), Failure> {
-        // A site that is not heard may be of this cluster.
+        // An owner without a recent announcement may be in this cluster, so treat it as if it were.
         let is_here = |one: &ContainerView| {
             mesh.owner(one).is_none_or(|it| it.cluster.as_deref() == Some(self.name.cluster.as_str()))
         };
@@ -125,7 +128,8 @@ impl Controller {
             Some(keeper) if keeper == node => {}
             _ => return Ok(()),
         }
-        // The site may have stopped between the deployment and the status.
+        // Fall back to the container's name: the site may have stopped after deploying it but before writing its id to
+        // the status.
         let is_its = |one: &&ContainerView| one.name == container_name(object) && one.home == me.map(|site| site.site);
         let container = match &object.status.container {
             Some(id) => mesh.container(id),
@@ -157,7 +161,7 @@ impl Controller {
         self.publish(object, serves.then(|| container.address.to_string()), remembered).await
     }
 
-    /// The object goes in a later round, when the ledger has retired the container.
+    /// Removes a deleted object's container. A later round releases the object, once the ledger has retired the container.
     async fn remove(&self, object: &mut MobilePod, container: &ContainerView) -> Result<(), Failure> {
         match self.command(Target::Container(container.container), Operation::Remove { force: true }).await {
             Ok(()) => Ok(()),
@@ -200,7 +204,7 @@ impl Controller {
         }
         let mut deploy = deployment(object, profiles.first()).map_err(invalid)?;
         deploy.clients = List::first(self.clients(object).await?);
-        // By this the engine knows the container for this cluster's own.
+        // Write the template's digest first: the engine uses it to recognize the container as this cluster's own.
         let template_digest = Some(MobilePod::digest(&object.spec.template.to_string()));
         self.cluster.set_status(object, MobilePodStatus { template_digest, ..object.status.clone() }).await?;
         let this = Arc::clone(self);
@@ -220,7 +224,7 @@ impl Controller {
         object.spec.clients.iter().map(resolve).collect()
     }
 
-    /// Carries out a change of the object's `spec`, once.
+    /// Applies changes of the object's `spec` to the container, once for each generation.
     async fn update(&self, object: &mut MobilePod, view: &ContainerView, mesh: &Mesh) -> Result<(), Failure> {
         let container = view.container;
         if object.status.observed_generation != object.generation() {

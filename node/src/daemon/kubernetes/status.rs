@@ -1,4 +1,4 @@
-//! Shows a container in its `MobilePod`: its place and state as the status, and the steps of its moves as Events.
+//! Mirrors a container in its `MobilePod`: its site and state as the status, and the steps of its handoffs as Kubernetes Events.
 
 use std::collections::BTreeSet;
 
@@ -13,14 +13,14 @@ use crate::api::query::Query;
 use crate::api::view::{ContainerView, Move, OfferState};
 use crate::clock::now;
 
-/// The newest moves whose steps become Events.
+/// Number of most recent handoffs whose steps are recorded as Events.
 const MOVES_SHOWN: usize = 2;
 
-/// The steps that have become Events, each by its offer and its number.
+/// The handoff steps that are already recorded as Events, by offer and step index.
 #[derive(Default)]
 pub(super) struct Shown(BTreeSet<(OfferId, usize)>);
 
-/// `take-over` as `TakeOver`.
+/// Converts words to upper camel case: `take-over` becomes `TakeOver`.
 fn camel_case(words: &str) -> String {
     let capitalize =
         |word: &str| word.chars().take(1).flat_map(char::to_uppercase).chain(word.chars().skip(1)).collect::<String>();
@@ -28,7 +28,8 @@ fn camel_case(words: &str) -> String {
 }
 
 impl Controller {
-    /// Writes a state that has no container, or one that cannot be removed, and a warning when that changes.
+    /// Sets the status of an object whose container is missing or cannot be removed. Records a warning Event if the
+    /// message changes.
     pub(super) async fn report(&self, object: &mut MobilePod, state: &str, message: &str) -> Result<(), Failure> {
         if object.status.message.as_deref() != Some(message) {
             let (reason, at_ms) = (state.to_owned(), now().0);

@@ -1,4 +1,4 @@
-//! A validator's side of a proposal: shows it to the admin, signs it once it may, and appends the record.
+//! A validator's side of a proposal: shows it to the admin, signs it once it is authorized, and appends the record.
 
 use godwit_ledger::state::State;
 use godwit_protocol::attributes::Attributes;
@@ -51,12 +51,12 @@ impl Governance {
         Ok(Answer::Approved(Box::new(approval), self.endorse(&entry, ask.epoch).map(Box::new)))
     }
 
-    /// Enters a proposal in the book, unless it is there. Returns its entry.
+    /// Stores a proposal unless it is already known, and returns its entry.
     async fn note(&self, from: SiteId, ask: &Ask) -> Result<Entry, ApiProblem> {
         let id = ask.petition.id(&from);
         let what = self.describe(&ask.petition).await?;
         let mut book = lock(&self.book);
-        // A site that catches up would end the entry by an old change.
+        // Require the same epoch: at a site that is catching up, an old membership change would supersede the new entry.
         if book.epoch != ask.epoch {
             return Err(conflict(format!("its ledger is at membership epoch {}, not {}", book.epoch, ask.epoch)));
         }
@@ -71,7 +71,8 @@ impl Governance {
         Ok(entry.clone())
     }
 
-    /// Whether a proposal needs no decision of this site's admin.
+    /// Whether a proposal is approved without this site's admin: a trusted operator endorsed it, or it is a permitted
+    /// self-removal.
     fn is_endorsed(&self, state: &State, entry: &Entry, ask: &Ask) -> bool {
         let obeys = |operator: OperatorId| {
             self.own_operator() == Some(operator) || self.context.config.operators.contains(&operator)
@@ -80,7 +81,7 @@ impl Governance {
         let endorses = |one: &Signed<Endorsement>| {
             one.body == meant && obeys(one.author) && one.clone().verify(&state.mesh()).is_ok()
         };
-        // A validator's departure lowers the mesh's margin, which other operators must agree to.
+        // A validator's departure lowers the mesh's fault tolerance, so the admins of other operators must approve it.
         let is_ours = |mandate: &Signed<Mandate>| {
             mandate.body.site == entry.proposer
                 && obeys(mandate.author)
@@ -104,7 +105,7 @@ impl Governance {
         }
     }
 
-    /// Signs with the operator key, if this site has it and its admin has approved.
+    /// Endorses a proposal with the operator key, if this site has that key and its admin has approved.
     pub(super) fn endorse(&self, entry: &Entry, epoch: u64) -> Option<OperatorApproval> {
         let (key, mesh) =
             (self.context.operator.key.as_ref().filter(|_| entry.decision == Some(true))?, self.context.net.mesh());
@@ -120,7 +121,7 @@ impl Governance {
         Some(OperatorApproval { endorsement, mandate })
     }
 
-    /// The ledger checks the approvals.
+    /// Submits a membership change or an amendment. The ledger checks its approvals.
     async fn append(&self, message: Message, force: bool) -> Result<(), ApiProblem> {
         let appended = match message {
             Message::Membership(_) => self.validator.clone().submit(message).await,

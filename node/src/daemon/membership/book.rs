@@ -1,6 +1,6 @@
 //! The proposals that a site has made or was asked to approve, with its admin's decisions.
 //!
-//! Invariant: a decision ends with any committed change of the same subject, so an old approval cannot undo a later change.
+//! Invariant: a committed change ends all pending proposals on the same subject, so an old approval cannot undo a later change.
 
 use godwit_ledger::state::State;
 use godwit_protocol::operator::Mandate;
@@ -14,18 +14,18 @@ use crate::api::view::{ProposalState, ProposedChange};
 
 const LIFETIME: Millis = Millis(7 * 86_400_000);
 
-/// Pending proposals of one proposer, and of all together.
+/// Maximum number of pending proposals: for one proposer, and in total.
 const OF_PROPOSER_MAX: usize = 16;
 const PENDING_MAX: usize = 256;
 
-/// Ended proposals that are kept.
+/// Number of ended proposals that are kept for display.
 const ENDED_MAX: usize = 64;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Book {
-    /// The membership epoch up to which the pending entries have seen all changes.
+    /// The membership epoch up to which all committed changes have been applied to the pending entries.
     pub epoch: u64,
-    /// The oldest first.
+    /// The proposals, oldest first.
     pub entries: Vec<Entry>,
 }
 
@@ -34,13 +34,13 @@ pub struct Entry {
     pub id: Hash,
     pub proposer: SiteId,
     pub petition: Petition,
-    /// The change in words, as of its arrival.
+    /// A description of the change for the admin, written when the proposal arrived.
     pub what: String,
     pub created: Time,
     pub state: ProposalState,
-    /// Whether this site's admin has approved or rejected it.
+    /// The decision of this site's admin: true if approved, false if rejected, `None` if undecided.
     pub decision: Option<bool>,
-    /// The new member's mandate, at the proposer.
+    /// The operator's mandate for the new member. Only the proposer stores it.
     pub mandate: Option<Signed<Mandate>>,
     #[serde(skip)]
     pub approved_by: Vec<SiteId>,
@@ -68,7 +68,7 @@ impl Entry {
         self.state == ProposalState::Pending
     }
 
-    /// Whether its proposer asks for its own removal.
+    /// Whether the proposer asks for its own removal from the mesh.
     pub fn is_departure(&self) -> bool {
         self.petition.action == ProposedChange::Membership(Change::Remove(self.proposer))
     }
@@ -115,7 +115,8 @@ impl Book {
             .for_each(|entry| entry.state = ProposalState::Expired);
     }
 
-    /// Follows a committed change. Returns whether any entry was pending.
+    /// Marks the pending proposals on a committed change's subject as committed or superseded. Returns whether any
+    /// entry, on any subject, was pending.
     pub fn committed(&mut self, change: &ProposedChange, epoch: u64) -> bool {
         self.epoch = epoch;
         let any = self.pending().next().is_some();
@@ -126,7 +127,7 @@ impl Book {
         any
     }
 
-    /// Ends all pending entries if the ledger has changes that the book has not seen, as after a snapshot.
+    /// Ends all pending proposals if membership changes were missed, as after catching up from a ledger snapshot.
     pub fn recover(&mut self, state: &State) {
         if std::mem::replace(&mut self.epoch, state.membership_epoch()) == state.membership_epoch() {
             return;

@@ -1,6 +1,6 @@
 //! Issues invitations, and proposes the admission of the site that presents one.
 //!
-//! Invariant: an invitation is on disk as used, by one site, before that site's admission is proposed.
+//! Invariant: an invitation is recorded on disk as used by one site before that site's admission is proposed.
 
 use std::time::Duration;
 
@@ -30,10 +30,10 @@ const REMEMBERED: Millis = Millis(30 * 86_400_000);
 
 const ISSUED_MAX: usize = 1_024;
 
-/// Each answer takes at least this long. With two streams for an invitation, that bounds its holder's requests.
+/// Delay before each answer to a join request. With at most two streams for an invitation, it limits the holder's request rate.
 const PACE: Duration = Duration::from_millis(200);
 
-/// Addresses that a new member gets.
+/// Maximum number of peer addresses that are sent to a new member.
 const PEERS_MAX: usize = 16;
 
 /// An invitation without its secret.
@@ -45,7 +45,7 @@ pub(super) struct Issued {
     expires: Time,
     revoked: bool,
     used_by: Option<Application>,
-    /// The latest proposal of that site's admission.
+    /// The id of the latest proposal to admit the site in `used_by`.
     proposal: Option<Hash>,
 }
 
@@ -146,7 +146,7 @@ impl Governance {
         })
     }
 
-    /// Answers the holder of the invitation with this key.
+    /// Answers a join request from the holder of the invitation with this key.
     pub(super) async fn apply(&self, key: SiteId, application: Signed<Application>) -> Admission {
         tokio::time::sleep(PACE).await;
         self.consider_application(key, application).await.unwrap_or_else(Admission::Refused)
@@ -190,7 +190,8 @@ impl Governance {
         Ok(Admission::Pending(Box::new(proposal)))
     }
 
-    /// Uses an invitation, unless this site has used it before. Returns it with the application that used it.
+    /// Marks an invitation as used by the applicant, who may repeat the request. Returns the invitation and its first
+    /// application.
     fn claim(&self, state: &State, key: SiteId, application: Application) -> Result<(Issued, Application), ApiProblem> {
         let member = &application.member;
         let known = lock(&self.invitations).iter().find(|issued| issued.key == key).cloned();

@@ -6,7 +6,7 @@
 //!                           └── more than two thirds of the approvals ─► a validator appends the record
 //! ```
 //!
-//! All of it runs beside the event loop, which only signs and appends.
+//! This module runs outside the event loop, which only signs approvals and appends records.
 //!
 //! Invariant: a site signs an approval only after its admin's decision, an endorsement by an operator that it obeys, or a
 //! member's request for its own removal.
@@ -41,7 +41,7 @@ use book::{Book, Entry};
 pub(super) use proposer::ENOUGH_VALIDATORS;
 pub(super) use validator::Validator;
 
-/// A site's part in changes of the mesh.
+/// A site's proposals and invitations, shared by the tasks that serve them.
 pub(super) struct Governance {
     context: Arc<SiteContext>,
     snapshots: Snapshots,
@@ -63,7 +63,7 @@ impl Governance {
         let (book, invitations, proposed) = (Mutex::new(book), Mutex::new(issued), Notify::new());
         let this = Arc::new(Self { context, snapshots, validator, book, invitations, proposed });
         this.admit_invited(&lock(&this.invitations));
-        // The endpoint owns these closures, and `this` owns the endpoint.
+        // A weak reference avoids a cycle: the network endpoint owns these closures, and `this` owns the endpoint.
         let weak = Arc::downgrade(&this);
         this.context.net.serve(Protocol::Proposal, move |from, stream| {
             let this = weak.upgrade();
@@ -106,7 +106,7 @@ impl Governance {
         lock(&self.book).entries.iter().filter(|entry| entry.is_pending()).count()
     }
 
-    /// Follows the ledger. Returns the member that has left at its own request, if the event says so.
+    /// Applies a ledger event to the pending proposals. Returns the member that it removes at that member's own request, if any.
     pub fn committed(&self, event: &Event, epoch: u64) -> Option<SiteId> {
         let change = match event {
             Event::MembershipChanged { change } => ProposedChange::Membership(change.clone()),
@@ -140,7 +140,7 @@ impl Governance {
         json::write(&self.context.config.data_dir.join(PROPOSALS), book).map_err(unsaved)
     }
 
-    /// Changes one entry in memory, if the book has it.
+    /// Changes a proposal's entry without saving it; `None` if the id is unknown.
     fn with_entry<T>(&self, id: &Hash, change: impl FnOnce(&mut Entry) -> T) -> Option<T> {
         lock(&self.book).entry(id).map(change)
     }

@@ -7,24 +7,24 @@ use godwit_protocol::record::membership::{Change, MAX_VALIDATORS, Member, Role};
 use crate::api::view::SiteView;
 use crate::daemon::snapshot::quorum;
 
-/// Blocks by which a site may lag without a warning: one fetch batch.
+/// Number of blocks by which a new validator may lag without a warning: one catch-up batch.
 const LAG_MAX: u64 = 64;
 
 /// The consequences of a change, from the local site's view of the mesh.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangePreview {
-    /// The change in words.
+    /// A description of the change for the operator.
     pub what: String,
     /// Why the mesh could not commit after the change.
     pub fatal: Option<String>,
-    /// What an operator should know before.
+    /// Warnings to show to the operator before the approval.
     pub warnings: Vec<String>,
     /// The warning that a new validator has not caught up.
     pub lagging: Option<String>,
 }
 
 impl ChangePreview {
-    /// Of a change to these members, whose sites are seen like this.
+    /// Previews a change, given the current members and the local view of their connections and heights.
     pub fn of(change: &Change, members: &[Member], sites: &[SiteView]) -> Self {
         let name = |site: &SiteId| {
             let member = members.iter().find(|member| member.site == *site);
@@ -64,7 +64,7 @@ impl ChangePreview {
                 format!("rotate the key of {} to {}", name(&old), new.short())
             }
         };
-        // A new key connects once it is in force, as the site that has it does now.
+        // A rotated key connects only after the change commits, so the old key's connection stands in for it.
         let is_connected = |site: &SiteId| {
             let seen = match change {
                 Change::Rotate(rotation) if rotation.author == *site => rotation.body.old,
@@ -110,7 +110,7 @@ fn not_caught_up(member: &Member, sites: &[SiteView]) -> Option<String> {
     }
 }
 
-/// A role with its article.
+/// A role's name with its indefinite article, for messages.
 fn role(role: Role) -> &'static str {
     match role {
         Role::Validator => "a validator",
@@ -154,7 +154,7 @@ mod tests {
         }
     }
 
-    /// Four validators and a member, all seen and at block 1,000.
+    /// Four validators and a member, all connected and at block 1,000.
     fn mesh() -> (Vec<Member>, Vec<SiteView>) {
         let members = (1..=5).map(|n| member(n, if n < 5 { Role::Validator } else { Role::Member }));
         (members.collect(), (1..=5).map(|n| seen(n, true, Some(1_000))).collect())

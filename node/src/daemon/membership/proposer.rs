@@ -25,10 +25,11 @@ use crate::clock::now;
 use crate::daemon::history::describe::mesh_change;
 use crate::daemon::snapshot::quorum;
 
-/// The pause between two rounds of requests: short while a command waits for the outcome, long while people decide.
+/// Interval between rounds of approval requests: `EAGER` during a proposal's first `EAGER_FOR`, while a command waits
+/// for the outcome, then `SLOW`, while admins decide.
 const EAGER: Duration = Duration::from_millis(200);
 const EAGER_FOR: Millis = Millis(20_000);
-const PATIENT: Duration = Duration::from_secs(2);
+const SLOW: Duration = Duration::from_secs(2);
 
 /// The fewest validators that tolerate a failure.
 pub const ENOUGH_VALIDATORS: usize = 4;
@@ -39,7 +40,7 @@ impl Governance {
         Ok(ChangePreview::of(change, &snapshot.members().members, &snapshot.sites(now())))
     }
 
-    /// A proposal in this site's own words.
+    /// Describes a proposal for the admin, from this site's own view of the mesh.
     pub(super) async fn describe(&self, petition: &Petition) -> Result<String, ApiProblem> {
         let what = match &petition.action {
             ProposedChange::Membership(change) => self.preview(change).await?.what,
@@ -52,7 +53,7 @@ impl Governance {
             .concat())
     }
 
-    /// Enters a proposal of this site's admin, unless the same change is pending.
+    /// Creates a proposal that this site's admin has approved, or returns an identical pending one.
     pub(super) async fn propose(
         &self,
         action: ProposedChange,
@@ -110,7 +111,7 @@ impl Governance {
         Ok(proposals)
     }
 
-    /// Runs the rounds of this site's pending proposals, the oldest first.
+    /// Polls the validators for approvals of this site's pending proposals, oldest first. Never returns.
     pub(super) async fn collect_approvals(self: Arc<Self>) {
         loop {
             let own: Vec<Entry> = {
@@ -123,15 +124,13 @@ impl Governance {
                 self.with_entry(&entry.id, |entry| entry.blocked = blocked);
             }
             match own.last().map(|newest| now().since(newest.created)) {
-                Some(age) => {
-                    drop(timeout(if age < EAGER_FOR { EAGER } else { PATIENT }, self.proposed.notified()).await)
-                }
+                Some(age) => drop(timeout(if age < EAGER_FOR { EAGER } else { SLOW }, self.proposed.notified()).await),
                 None => self.proposed.notified().await,
             }
         }
     }
 
-    /// Asks all validators once, and appends the record if enough approve. The error says what is in the way.
+    /// Asks all validators once, and appends the record if a quorum approves. The error says what blocks the proposal.
     async fn round(&self, entry: &Entry) -> Result<(), String> {
         let state = self.state();
         if self.with_entry(&entry.id, |entry| entry.is_pending()) != Some(true) {
@@ -176,7 +175,7 @@ impl Governance {
         obstacle((appender, &answer)).map_or(Ok(()), Err)
     }
 
-    /// Notes who has approved, and saves the new member's mandate before its admission commits.
+    /// Records the approving validators, and saves the new member's mandate before its admission commits.
     fn keep(&self, entry: &Entry, approvers: &[SiteId], operators: &[OperatorApproval]) -> Result<(), String> {
         let mut book = lock(&self.book);
         let Some(kept) = book.entry(&entry.id) else { return Ok(()) };
@@ -229,7 +228,8 @@ impl Governance {
     }
 }
 
-/// At most `count` connected members, in clusters and on networks that have no validator yet where possible.
+/// Picks at most `count` connected members to promote. Prefers those without a relay, then clusters and networks
+/// without a validator.
 fn candidates(state: &State, sites: &[SiteView], count: usize) -> Vec<Member> {
     let network = |site: &SiteView| site.capacity.as_ref().map(|capacity| capacity.network.clone());
     let mut networks: Vec<_> = sites.iter().filter(|site| site.role == Role::Validator).map(network).collect();
@@ -254,7 +254,7 @@ fn candidates(state: &State, sites: &[SiteView], count: usize) -> Vec<Member> {
     chosen
 }
 
-/// The record with all valid approvals among the answers, and their authors. One bad approval would void the record.
+/// Builds the record from the valid approvals, and lists their authors. One bad approval would make the ledger refuse the record.
 fn record(state: &State, action: &ProposedChange, answers: &BTreeMap<SiteId, Answer>) -> (Message, Vec<SiteId>) {
     fn valid<T: Signable<Author = SiteId> + Clone + PartialEq>(
         state: &State,

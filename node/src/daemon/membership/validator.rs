@@ -14,7 +14,7 @@ use crate::clock::now;
 use crate::daemon::loop_core::{LoopCore, LoopHandle};
 use crate::daemon::snapshot::quorum;
 
-/// Runs these checks on the event loop, against the replica's newest state.
+/// Handle that checks, signs and submits changes of the mesh on the event loop, against the replica's newest state.
 #[derive(Clone)]
 pub struct Validator(pub LoopHandle);
 

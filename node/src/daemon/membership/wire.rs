@@ -24,19 +24,19 @@ use tokio_util::codec::Framed;
 use crate::api::error::ApiProblem;
 use crate::api::view::{ProposalView, ProposedChange};
 
-/// The most bytes of a member's request: a record with the approvals of all validators.
+/// Maximum size in bytes of a message on a `proposal` stream. It fits a record with the approvals of all validators.
 pub const PROPOSAL_MAX: usize = 1 << 20;
 
-/// The most bytes of an application, and of the answer with the genesis.
+/// Maximum size in bytes of a join request, and of its answer, which includes the genesis.
 pub const APPLICATION_MAX: usize = 8 << 10;
 pub const ADMISSION_MAX: usize = 4 << 20;
 
-/// The time for a whole exchange.
+/// Timeout for one request and its answer together.
 const EXCHANGE: Duration = Duration::from_secs(10);
 
 const TOKEN_PREFIX: &str = "godwit1";
 
-/// A proposal as it travels. It names no epoch, so that it outlives changes that concern other members.
+/// A proposal as it is sent to validators. It names no membership epoch, so that it outlives changes that concern other members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Petition {
     pub nonce: Hash,
@@ -72,7 +72,7 @@ pub enum Request {
     Approve(Box<Ask>),
     /// Append a record that has enough approvals.
     Append { message: Box<Message>, force: bool },
-    /// A proposal has ended without a record.
+    /// Withdraw the proposal with this id, which has ended without a record.
     Withdraw(Hash),
 }
 
@@ -81,26 +81,26 @@ pub struct Ask {
     pub petition: Petition,
     pub epoch: u64,
     pub endorsements: List<Signed<Endorsement>, MAX_VALIDATORS>,
-    /// The proposer's own mandate.
+    /// The proposer's mandate, which proves which operator it belongs to.
     pub mandate: Option<Signed<Mandate>>,
-    /// For display.
+    /// The validators that have approved so far. Unverified, and used only for display.
     pub approved_by: List<SiteId, MAX_VALIDATORS>,
 }
 
-/// A validator's answer.
+/// A validator's answer to a proposer's request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Answer {
     Approved(Box<Approval>, Option<Box<OperatorApproval>>),
-    /// Its admin has not decided.
+    /// The validator's admin has not decided yet.
     Waiting,
     Rejected,
-    /// It cannot approve or append now.
+    /// The validator cannot approve or append at present, for this reason.
     Blocked(Text<512>),
     Done,
 }
 
-/// A validator's signature for the ledger.
+/// A validator's signed approval, as it goes into the ledger record.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Approval {
@@ -108,11 +108,11 @@ pub enum Approval {
     Mesh(Signed<MeshProposal>),
 }
 
-/// The signatures of an operator key whose site's admin has approved.
+/// Signatures made with an operator key, once the admin of the site that holds the key has approved a proposal.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct OperatorApproval {
     pub endorsement: Signed<Endorsement>,
-    /// The new member's mandate, if the proposal asks for this operator's.
+    /// The new member's mandate, if the proposal asks for one from this operator.
     pub mandate: Option<Signed<Mandate>>,
 }
 
@@ -120,12 +120,12 @@ pub struct OperatorApproval {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invitation {
     pub mesh: MeshId,
-    /// The inviter's.
+    /// The inviting site's multiaddresses.
     pub addresses: List<Text<255>, 8>,
     pub operator: Option<OperatorId>,
     pub role: Role,
     pub expires: Time,
-    /// The seed of the key under which the holder connects.
+    /// The seed of the Ed25519 key with which the invitation's holder connects.
     pub secret: Hash,
 }
 
@@ -138,7 +138,7 @@ impl Signable for Invitation {
 #[derive(Clone, Debug)]
 pub struct Token(pub Signed<Invitation>);
 
-/// Why a text is no token.
+/// An error in parsing an invitation token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadToken {
     #[error("this is not an invitation: one begins with `{TOKEN_PREFIX}`")]
@@ -167,13 +167,13 @@ impl FromStr for Token {
     }
 }
 
-/// A site's request to join, signed by its own key. Repeating it asks for news.
+/// A site's request to join, signed by its own key. The site repeats it to poll for the outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Application {
     /// The invitation's public key.
     pub invitation: SiteId,
     pub member: Member,
-    /// The site has an operator of its own.
+    /// Whether the joining site has an operator of its own, and so asks for no mandate.
     pub independent: bool,
 }
 
@@ -182,7 +182,7 @@ impl Signable for Application {
     type Author = SiteId;
 }
 
-/// The inviter's answer.
+/// The inviting site's answer to a join request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Admission {
@@ -191,7 +191,7 @@ pub enum Admission {
     Refused(ApiProblem),
 }
 
-/// What a new member needs to start.
+/// The genesis, mandate and peer addresses with which a new member starts.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Welcome {
     /// The genesis file's text.

@@ -25,14 +25,14 @@ use crate::daemon::states::StateTable;
 use crate::runtime::disk::free_bytes;
 use crate::runtime::{Check, State};
 
-/// An event loop that has not ticked for this long hangs.
+/// Time without a tick after which the event loop is reported as hung.
 const HANGS: Millis = Millis(5_000);
 
 /// For how long health reports a container that has exited right after arriving.
 const EARLY_EXIT_SHOWN: Millis = Millis(3_600_000);
 
 impl Reads {
-    /// Asks the engine, and then takes the newest snapshot: the ledger may have moved on meanwhile.
+    /// Builds the health report. The snapshot is taken again after the engine has answered, because the ledger may have advanced.
     pub(super) async fn health(self) -> Result<HealthView, ApiProblem> {
         let (before, config) = (self.snapshots.latest().await?, &self.parts.context.config);
         let archive = config.retain.is_none().then(|| config.data_dir.join(crate::storage::layout::LEDGER));
@@ -44,7 +44,7 @@ impl Reads {
         );
         let mut states = BTreeMap::new();
         if let Some(Ok(found)) = found {
-            // A container counts as absent only if it was at rest here before the engine was asked.
+            // A container counts as absent only if this site owned it, outside any handoff, before the engine was asked.
             let at_rest = before.state.containers().filter(|(id, _)| before.is_awake && before.is_at_rest(id));
             states.extend(at_rest.map(|(id, _)| (*id, State::Absent)));
             states.extend(found.into_iter().map(|found| (found.spec.deploy.container, found.state)));
@@ -55,8 +55,8 @@ impl Reads {
 }
 
 impl Snapshot {
-    /// All that is wrong, by what was found of the engine, if that was found in time, and by what it has; with what
-    /// there is to tell of the disk.
+    /// Collects the site's problems and notes. `checks` are the host checks, or `None` if they timed out; `states` are
+    /// the engine's container states; `filling` is the warning about the ledger's disk.
     fn diagnose(
         &self,
         parts: &Parts,
@@ -124,7 +124,7 @@ impl Snapshot {
                 ),
             });
         }
-        // Their operator may want that.
+        // Stopped containers are a note, not a problem: the operator may have stopped them on purpose.
         let stopped = names(|state| matches!(state, State::Ended { .. }));
         let stopped = common("stopped", &stopped, "to start them with fresh processes: godwit start");
         let notes = stopped
@@ -138,7 +138,7 @@ impl Snapshot {
         HealthView { healthy: problems.is_empty(), problems, notes, validators: Some(validators) }
     }
 
-    /// The problems of containers that have exited right after arriving, and the notes on those that run again or are unhealthy.
+    /// Returns problems for containers that exited right after a handoff, and notes for restarted or unhealthy ones.
     fn judge_containers(
         &self,
         table: &StateTable,
@@ -172,7 +172,7 @@ impl Snapshot {
         (problems, notes)
     }
 
-    /// Whether a container is this site's, and is neither offered nor frozen.
+    /// Whether this site owns a container that is neither offered nor frozen.
     fn is_at_rest(&self, id: &ContainerId) -> bool {
         self.state.container(id).is_some_and(|known| known.owner == self.me && known.open.is_none())
             && !self.frozen.contains(id)
@@ -195,7 +195,7 @@ impl Snapshot {
         }
     }
 
-    /// The problem of a site whose mesh was upgraded past its release.
+    /// Reports a problem if a validator follows a newer rules version than this release supports.
     fn too_old(&self) -> Option<Problem> {
         let peers = self.state.validators().iter().filter_map(|site| self.observed.sites.get(site));
         let statuses =
@@ -208,7 +208,7 @@ impl Snapshot {
     }
 }
 
-/// The problem and the notes that follow from the validators' margin.
+/// Derives a problem and notes from the number of validators that may still fail without losing the quorum.
 fn judge(validators: &ValidatorsView) -> (Option<Problem>, Vec<Problem>) {
     let ValidatorsView { total, up, margin, .. } = *validators;
     let tell = |problem: String, remedy: &str| Problem { problem, remedy: Some(remedy.to_owned()) };
@@ -235,7 +235,7 @@ fn judge(validators: &ValidatorsView) -> (Option<Problem>, Vec<Problem>) {
     (problem, notes)
 }
 
-/// What keeps a container that was taken over from getting all that it still lacks, as one of its two sites sees it.
+/// Reports a handoff of this site that is stuck between `Receipt` and `Done`: the other site is away, or the container exited.
 fn stranded(
     auction: &Auction,
     me: &SiteId,
@@ -273,7 +273,7 @@ fn stranded(
     Some(Problem { problem, remedy: Some(remedy) })
 }
 
-/// The files of containers that were taken from this site.
+/// Returns a note if this site still keeps files of containers that were taken over from it.
 fn evicted(data: &Path) -> Option<Problem> {
     let directory = data.join(crate::storage::layout::ENGINE).join(crate::runtime::containers::EVICTED);
     std::fs::read_dir(&directory).ok()?.next().map(|_| Problem {
@@ -282,13 +282,13 @@ fn evicted(data: &Path) -> Option<Problem> {
     })
 }
 
-/// What the ledger takes of its disk, and what is free there.
+/// Returns the ledger's size and the free space on its disk, in bytes.
 fn room(ledger: &Path) -> Option<(u64, u64)> {
     let files = std::fs::read_dir(ledger).ok()?.flatten().filter_map(|file| file.metadata().ok());
     Some((files.map(|file| file.len()).sum(), free_bytes(ledger).ok()?))
 }
 
-/// A ledger of which all is kept fills every disk one day, and those of all sites at about the same time.
+/// Warns when the ledger exceeds the free disk space. An unpruned ledger fills the disks of all sites at about the same time.
 fn filling(ledger: u64, free: u64) -> Option<Problem> {
     (free < ledger).then(|| Problem {
         problem: format!("the ledger uses {} MB of its disk, and {} MB are free", ledger >> 20, free >> 20),
@@ -296,7 +296,7 @@ fn filling(ledger: u64, free: u64) -> Option<Problem> {
     })
 }
 
-/// What some containers have in common, and the command that is for all of them.
+/// Builds one problem for several containers, with one command that names them all; `None` if there are no names.
 fn common(problem: &str, names: &[String], remedy: &str) -> Option<Problem> {
     (!names.is_empty()).then(|| Problem {
         problem: format!("{problem}: {}", names.join(", ")),

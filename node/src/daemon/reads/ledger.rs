@@ -17,17 +17,17 @@ use crate::daemon::history::describe::summary;
 use crate::daemon::snapshot::Snapshot;
 use crate::error::chain;
 
-/// Blocks after an old offer in which its end is looked for.
+/// Maximum number of blocks that are scanned for the end of an old offer.
 const REPLAYED_MAX: usize = 10_000;
 
-/// A snapshot with the store. The store may have newer blocks, and may lose its oldest at any time.
+/// A snapshot together with the block store. The store may have newer blocks, and may prune its oldest at any time.
 #[derive(Clone, Copy)]
 pub(super) struct Stored<'a> {
     pub snapshot: &'a Snapshot,
     pub archive: &'a Archive,
 }
 
-#[allow(clippy::needless_pass_by_value)] // the shape that `map_err` wants
+#[allow(clippy::needless_pass_by_value)] // `map_err` passes the error by value.
 pub(super) fn failed(error: StoreError) -> ApiProblem {
     ApiProblem::failed(&error)
 }
@@ -55,7 +55,7 @@ impl Stored<'_> {
 
     pub fn prove(self, record: &RecordId) -> Result<Vec<u8>, ApiProblem> {
         let prove = || self.archive.prove(self.snapshot.state.founding(), record);
-        // A block that is pruned between the lookup of the record and its own looks like damage, but only once.
+        // Retry once: a block that is pruned between the index lookup and the block's read looks like corruption.
         let bundle = prove().or_else(|_| prove()).map_err(failed)?.ok_or_else(|| {
             ApiProblem::new(Kind::NotFound, format!("record {record} is not in the ledger"))
                 .remedy("`godwit log` lists the records")
@@ -81,7 +81,7 @@ impl Stored<'_> {
         explain(&self.replay(offer).map_err(failed)?).ok_or_else(|| unknown_offer(offer))
     }
 
-    /// The history with the stored events of one more offer.
+    /// Returns a copy of the history into which an old offer's events are replayed from the block store.
     fn replay(self, offer: &OfferId) -> Result<History, StoreError> {
         let mut history = self.snapshot.history.clone();
         let Some(place) = self.archive.locate(&RecordId(offer.0))? else { return Ok(history) };
@@ -93,7 +93,7 @@ impl Stored<'_> {
             }
             let Some(Committed { block, .. }) = self.archive.block(height)? else { break };
             events.iter().for_each(|event| history.committed(block.header.time, event));
-            // Without events in its own block, the record is no offer.
+            // If the record's own block has no events for this id, the record is not an offer.
             let ends =
                 |event: &Event| matches!(event, Event::Closed { .. } | Event::Ended { .. } | Event::Returned { .. });
             if events.is_empty() || events.iter().any(ends) {

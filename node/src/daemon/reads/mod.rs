@@ -34,11 +34,12 @@ use crate::clock::now;
 use crate::runtime::migration::warm::WarmStore;
 use usage::UsageLog;
 
-/// Views that are built at a time, from memory and from the store. A long search thus never delays the status.
+/// Limits on concurrent reads from memory and from the block store. They are separate so that a long search never
+/// delays `status`.
 const FROM_MEMORY_MAX: usize = 4;
 const FROM_STORE_MAX: usize = 2;
 
-/// Streams of the overview. Half of a listener's connections stay free for requests.
+/// Maximum number of open overview streams. Half of a listener's connections stay free for requests.
 const WATCHERS_MAX: usize = 64;
 
 /// The handles from which reads are answered. Clones share them.
@@ -46,7 +47,7 @@ const WATCHERS_MAX: usize = 64;
 pub(super) struct Reads {
     snapshots: Snapshots,
     pub usage: UsageLog,
-    /// Weak, so that the store closes with the site.
+    /// The block store. The reference is weak, so that the store closes when the site stops.
     archive: Weak<Archive>,
     parts: Arc<Parts>,
     from_memory: Arc<Semaphore>,
@@ -54,7 +55,7 @@ pub(super) struct Reads {
     watchers: Arc<Semaphore>,
 }
 
-/// The parts of a site that any thread may ask.
+/// Thread-safe handles that reads use besides the snapshot.
 pub(super) struct Parts {
     pub context: Arc<SiteContext>,
     /// The dashboard's address.
@@ -67,7 +68,7 @@ pub(super) struct Parts {
 }
 
 impl Reads {
-    /// Starts to answer a read. Returns any other request.
+    /// Answers a read request in the background. Any other request is returned to the caller.
     pub fn answer(&self, request: ApiRequest) -> Option<ApiRequest> {
         match request {
             ApiRequest::Health(reply) => reply.with(self.clone().health()),
@@ -92,7 +93,7 @@ impl Reads {
         None
     }
 
-    /// Starts to record usage, until the publisher is dropped.
+    /// Creates the handles, and spawns a task that records resource usage until the publisher is dropped.
     pub fn start(publisher: &Publisher, parts: Parts) -> Self {
         let reads = Self {
             snapshots: publisher.subscribe(),
@@ -144,7 +145,7 @@ impl Reads {
             }
             Query::Explain(offer, reply) => self.stored(reply, move |ledger| ledger.explain(&offer)),
             Query::Availability(reply) => self.view(reply, |snapshot, _| Ok(snapshot.availability())),
-            // Not ended with its request: the engine may still be reading the archive.
+            // The upload has its own task, so that it outlives a cancelled request: the engine may still be reading the archive.
             Query::Upload(upload, reply) => {
                 tokio::spawn(async move { reply.send(reads.parts.images.upload(upload).await) });
             }
@@ -161,7 +162,7 @@ impl Reads {
         reply.with(async move { reads.run(&reads.from_memory, build).await? });
     }
 
-    /// Answers with a view that needs the store.
+    /// Answers with a view that is built from the block store.
     fn stored<T: Send + 'static>(
         &self,
         reply: Reply<T>,
@@ -175,7 +176,7 @@ impl Reads {
         reply.with(async move { reads.run(&reads.from_store, build).await? });
     }
 
-    /// Waits for a turn, then runs `build` with the newest snapshot on the blocking pool.
+    /// Acquires a permit from `turns`, then runs `build` with the newest snapshot on the blocking pool.
     async fn run<T: Send + 'static>(
         &self,
         turns: &Arc<Semaphore>,

@@ -23,7 +23,7 @@ use crate::clock::now;
 use crate::daemon::snapshot::{Peer, Snapshot};
 use crate::daemon::states::StateTable;
 
-/// Changes are collected for this long.
+/// Minimum interval between two events of an overview stream. Changes within it are coalesced.
 const COALESCE: Duration = Duration::from_millis(250);
 
 /// A handoff stays in the overview for this many ms after its end, because a fast one ends between two events.
@@ -56,11 +56,11 @@ impl Reads {
     }
 }
 
-/// One caller's overview, with what it was last sent.
+/// Builds one caller's overview, and remembers the last one sent in order to compute changes.
 pub(super) struct Watcher {
     audience: Audience,
     census: Option<Arc<Census>>,
-    /// Without its containers, which are in `census`.
+    /// The overview that was last sent, without its containers, which are in `census`.
     sent: Option<Overview>,
 }
 
@@ -85,7 +85,7 @@ impl Watcher {
         Overview { containers: census.containers.clone(), ..self.frame(snapshot, &census, now) }
     }
 
-    /// The whole overview at first, then the changes, if there are any.
+    /// Returns the next event: the whole overview on the first call, later the changes, or `None` if nothing changed.
     pub fn next(&mut self, snapshot: &Snapshot, states: &Arc<StateTable>, now: Time) -> Option<OverviewEvent> {
         let (counted, census) = (self.census.clone(), self.census(snapshot, states));
         let new = self.frame(snapshot, &census, now);
@@ -209,7 +209,7 @@ fn site(snapshot: &Snapshot, member: &Member, census: &Census) -> OverviewSite {
     }
 }
 
-/// A site that announces no thresholds is judged by this site's.
+/// Classifies a site as green, red or away, with the reason. If it announces no thresholds, the local ones apply.
 fn condition(
     snapshot: &Snapshot,
     member: &Member,

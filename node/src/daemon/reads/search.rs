@@ -15,20 +15,20 @@ use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::{FoundRecord, RecordFilter, RecordPage};
 use crate::daemon::history::describe::summary;
 
-/// Records on one page.
+/// Maximum and default number of records on one page of results.
 const PAGE_MAX: u16 = 200;
 const PAGE_DEFAULT: u16 = 50;
 
-/// Blocks and records that are decoded for one page: a fraction of a second.
+/// Maximum number of blocks plus records that are decoded for one page, which takes a fraction of a second.
 const WORK_MAX: usize = 20_000;
 
-/// Bytes of a condition. Names and summaries are shorter.
+/// Maximum length of a search term in bytes. Names and summaries are shorter.
 const CONDITION_MAX: usize = 256;
 
-/// An id prefix has this many digits at least where it could also be a name or a word.
+/// Minimum number of hex digits for a term that could also be a name or a word to match as an id prefix.
 const PREFIX_MIN: usize = 4;
 
-/// A place in the ledger: a search continues with the records before it.
+/// A block height and a record index. A search continues with the records before this position.
 type Cursor = (u64, u32);
 
 impl Stored<'_> {
@@ -67,7 +67,7 @@ impl Stored<'_> {
     }
 }
 
-/// A condition in lower case; none if it is blank.
+/// Trims and lowercases a search term, and checks its length; `None` if it is blank.
 fn condition(name: &str, text: Option<&str>) -> Result<Option<String>, ApiProblem> {
     match text.map(str::trim) {
         Some(text) if text.len() > CONDITION_MAX => {
@@ -93,15 +93,15 @@ struct Search<'a> {
     kind: Option<String>,
     text: Option<String>,
     most: usize,
-    /// The work that is left.
+    /// The number of blocks and records that may still be decoded for this page.
     work: usize,
-    /// The containers of the offers that were looked up in the store.
+    /// Cache of each offer's container, for the offers that were looked up in the block store.
     offers: BTreeMap<OfferId, Option<ContainerId>>,
     found: Vec<FoundRecord>,
 }
 
 impl Search<'_> {
-    /// Returns where to continue, unless it has reached the oldest block.
+    /// Scans the records backwards from `before`. Returns the next page's cursor, or `None` after the oldest block.
     fn scan(&mut self, before: Cursor) -> Result<Option<Cursor>, StoreError> {
         let oldest = self.ledger.snapshot.base.0.max(1);
         for height in (oldest..=before.0).rev() {
@@ -113,7 +113,7 @@ impl Search<'_> {
                     return Ok(Some((height, index)));
                 }
             }
-            // Blocks may be empty.
+            // Check the work budget here too, because an empty block skips the loop above.
             if self.is_finished() && height > oldest && (height, 0) < before {
                 return Ok(Some((height, 0)));
             }
@@ -154,7 +154,7 @@ impl Search<'_> {
         Ok(committed)
     }
 
-    /// Adds a record to the page if it meets all conditions. The cheap ones come first.
+    /// Adds a record to the page if it meets all conditions. Cheap conditions are tested first.
     fn consider(&mut self, committed: &Committed, index: u32) -> Result<(), StoreError> {
         let (snapshot, header) = (self.ledger.snapshot, &committed.block.header);
         let Some(record) = committed.block.records.get(index as usize) else { return Ok(()) };

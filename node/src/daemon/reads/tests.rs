@@ -104,7 +104,7 @@ impl Fixture {
         Stored { snapshot: &self.snapshot, archive: &self.archive }
     }
 
-    /// All pages of a search, each with this much work.
+    /// Collects all pages of a search, with a budget of `work` for each page.
     fn search(&self, caller: &Caller, mut filter: RecordFilter, work: usize) -> Vec<FoundRecord> {
         let mut found = Vec::new();
         for _ in 0..100 {
@@ -167,7 +167,7 @@ fn a_stream_sends_the_overview_once_and_then_only_what_has_changed() {
 #[test]
 fn a_tenant_sees_only_its_own_containers_handoffs_and_records() {
     let mut fixture = Fixture::new();
-    // Another operator's tenant of the same name.
+    // Container 4 belongs to another operator's tenant, which is also named `acme`.
     let home = Home { site: site(2), mandate: None, tenant: Some(Text::clipped("acme")) };
     fixture.mesh.say(2, Message::Register(register(4)).with_attributes(Attributes::default().with(&home)));
     fixture.follow();
@@ -215,7 +215,7 @@ fn records_are_found_by_id_container_site_kind_and_text() {
     ] {
         assert_eq!(fixture.kinds(&Caller::local(), filter.clone()), kinds, "{filter:?}");
     }
-    // Also once the history has forgotten the offer.
+    // A search by container finds the handoff's records even after the history has dropped the offer.
     fixture.snapshot.history = History::default();
     let filter = RecordFilter { container: Some(container(1).short()), ..any() };
     assert_eq!(fixture.kinds(&Caller::local(), filter), [&handoff[..], &["register"]].concat());

@@ -1,4 +1,4 @@
-//! Keeps the last hour of CPU, memory and GPU use of every site that is heard, and of this site's containers.
+//! Keeps the last hour of CPU, memory and GPU use of every site whose gossip arrives, and of this site's containers.
 //!
 //! Sites do not gossip their containers' use. A container's series is put together on request, from the sites that ran it.
 
@@ -20,21 +20,21 @@ use crate::clock::now;
 use crate::daemon::problem::unknown;
 use crate::daemon::snapshot::Snapshot;
 
-/// The time that one point covers, and the points of an hour.
+/// The time that one point of a series covers, and the number of points in an hour.
 const STEP: Millis = Millis(10_000);
 const STEPS: u32 = 360;
 
 /// The interval between samples.
 const SAMPLE: Duration = Duration::from_secs(2);
 
-/// Series of sites, and as many of containers. Each takes at most 8 KiB.
+/// Maximum number of series in each table, of sites and of containers. A series takes at most 8 KiB.
 const SERIES_MAX: usize = 1_024;
 
-/// Sites that are asked for one container's points, and how long each may take.
+/// Maximum number of sites that are asked for one container's usage, and the timeout for each.
 const ASKED_MAX: usize = 8;
 const ASK_WAIT: Duration = Duration::from_secs(3);
 
-/// The recorded series. Clones share them.
+/// The recorded usage series of sites and containers. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct UsageLog(Arc<Mutex<Tables>>);
 
@@ -47,7 +47,7 @@ struct Tables {
 #[derive(Debug)]
 struct Table<K>(BTreeMap<K, VecDeque<Point>>);
 
-/// The mean of the samples in one step.
+/// The samples of one `STEP`: mean CPU and memory use, and peak GPU use.
 #[derive(Clone, Copy, Debug)]
 struct Point {
     step: u32,
@@ -109,7 +109,7 @@ impl<K: Ord> Table<K> {
 }
 
 impl UsageLog {
-    /// Samples the snapshots until the site stops. A loop that hangs leaves a gap.
+    /// Samples the snapshots until the site stops. A hung event loop leaves a gap in the series.
     pub(super) async fn record(self, mut snapshots: watch::Receiver<Option<Arc<Snapshot>>>) {
         while snapshots.changed().await.is_ok() {
             let snapshot = snapshots.borrow_and_update().clone();
@@ -122,7 +122,7 @@ impl UsageLog {
         let (observed, mut tables) = (&snapshot.observed, self.lock());
         tables.sites.expire(observed.at);
         tables.containers.expire(observed.at);
-        // This site first: it has a series however large the mesh is.
+        // Sample this site first, so that it has a series even in a mesh of more than `SERIES_MAX` sites.
         let others = observed.sites.keys().filter(|site| **site != snapshot.me);
         for site in std::iter::once(&snapshot.me).chain(others) {
             if let Some(has) = snapshot.resources(site) {
@@ -136,7 +136,7 @@ impl UsageLog {
         }
     }
 
-    /// The points of a container while it ran at this site.
+    /// The usage points that were recorded while a container ran at this site.
     pub fn container(&self, id: &ContainerId) -> Vec<UsagePoint> {
         self.lock().containers.points(id)
     }
@@ -205,7 +205,7 @@ pub(super) fn hosts(snapshot: &Snapshot, id: &ContainerId, owner: SiteId, now: T
     sites
 }
 
-/// Adds a site's points to the steps that have none. The site may be lying, so only the last hour's steps are taken.
+/// Fills gaps in a series with a site's points. The site is not trusted, so points outside the last hour are ignored.
 fn merge(points: &mut BTreeMap<u32, UsagePoint>, site: SiteId, answer: Vec<UsagePoint>, now: Time) {
     let hour = step_of(now).saturating_sub(STEPS)..=step_of(now).saturating_add(1);
     for point in answer.into_iter().filter(|point| hour.contains(&step_of(point.at_ms))) {

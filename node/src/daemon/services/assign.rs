@@ -1,4 +1,4 @@
-//! Chooses the site for a request by gossip, and corrects the choice by each site's answer.
+//! Chooses a site for a service request from gossiped load, and chooses again with a site's exact load if that site declines.
 
 use godwit_protocol::operator::Home;
 use godwit_protocol::policy::deadline::{Candidate, Decision, Plan, Refusal, decide};
@@ -16,14 +16,14 @@ use crate::api::view::{Assign, AssignmentCase, AssignmentView};
 use crate::daemon::problem::unknown_profile;
 use crate::daemon::snapshot::Snapshot;
 
-/// The most sites that are asked for one request.
+/// Maximum number of attempts to place one request at a site.
 const ATTEMPTS_MAX: usize = 8;
 
-/// The round trip to a site until it is measured.
+/// The round-trip time that is assumed for a site until it is measured.
 const UNMEASURED: Millis = Millis(50);
 
 impl Services {
-    /// The service that a request names.
+    /// Looks up the service that a request names, and validates the request.
     pub(super) fn wanted(snapshot: &Snapshot, assign: &Assign) -> Result<Wanted, ApiProblem> {
         let id = profile_id(&Home { site: snapshot.me, mandate: None, tenant: None }, assign.service.as_str());
         snapshot.state.profile(&id).ok_or_else(|| unknown_profile(assign.service.as_str()))?;
@@ -68,7 +68,8 @@ impl Services {
                         deadline_ms: deadline,
                     });
                 }
-                // A site speaks only for itself, and one that changes nothing would be asked again.
+                // Accept a site's load figures only for that site, and only if they differ: the same figures would
+                // select it again.
                 Ok(Served::Declined(exact)) if exact.site == site && *exact != sites[index] => {
                     sites[index] = Candidate { round_trip, ..*exact };
                 }
@@ -86,7 +87,7 @@ impl Services {
         ))
     }
 
-    /// A container's address by the ledger, so that another site's answer cannot direct a request elsewhere.
+    /// Looks up a container's address in the ledger, so that another site's answer cannot direct a request elsewhere.
     fn address_of(&self, container: &ContainerId, wanted: &Wanted, site: &SiteId) -> Result<Address, ApiProblem> {
         let state = self.context.ledger.borrow().clone();
         let instance = state.container_attributes(container).get::<Instance>();

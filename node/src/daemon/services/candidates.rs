@@ -51,7 +51,7 @@ impl Wanted {
 /// The containers of all services.
 pub(super) struct Instances {
     by_site: BTreeMap<SiteId, Vec<Running>>,
-    /// The wanted service has fewer containers than it may have.
+    /// Whether the requested service is below its `max_containers`.
     may_grow: bool,
 }
 

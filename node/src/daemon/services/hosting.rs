@@ -28,7 +28,7 @@ use crate::daemon::lifecycle::Origin;
 use crate::daemon::problem::unknown;
 use crate::daemon::snapshot::Resources;
 
-/// How long a new container may take to listen, and a displaced one to leave.
+/// Timeouts for a new container to listen on its port, and for a displaced container to migrate away.
 const READY_WAIT: Duration = Duration::from_secs(120);
 const LEAVE_WAIT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(20);
@@ -36,7 +36,7 @@ const POLL: Duration = Duration::from_millis(20);
 /// A container counts as running for this long before its first measurement.
 const UNMEASURED: Millis = Millis(5_000);
 
-/// A container that uses more than this share of its limit has requests, which its devices may send without asking again.
+/// A container counts as busy above its CPU limit divided by this, because devices may send it requests without a new assignment.
 const BUSY_DIVISOR: u32 = 20;
 
 /// The answer to [`Serve`].
@@ -44,7 +44,7 @@ const BUSY_DIVISOR: u32 = 20;
 #[serde(rename_all = "kebab-case")]
 pub(in crate::daemon) enum Served {
     Booked(Booked),
-    /// With the site's exact figures.
+    /// The site declines, and returns its exact load for the sender's next choice.
     Declined(Box<Candidate>),
 }
 
@@ -57,20 +57,20 @@ pub(in crate::daemon) struct Booked {
     pub displaced: Option<ContainerId>,
 }
 
-/// The requests of this site's service containers.
+/// The load that assigned requests put on each of this site's service containers.
 #[derive(Default)]
 pub(super) struct Bookings {
     containers: BTreeMap<ContainerId, Booking>,
-    /// The name of the container that does not listen yet.
+    /// The name of the container that is being started and does not listen yet.
     starting: Option<Text<63>>,
 }
 
 struct Booking {
-    /// When it came to this site.
+    /// The time at which the container was first seen at this site.
     since: Time,
-    /// The predicted end of its requests, or the last time at which it was busy.
+    /// The predicted end of the container's requests, or the last time at which it was busy.
     busy_until: Time,
-    /// The deadline and delay of its request with the least time to spare.
+    /// The deadline and predicted delay of the container's request with the least slack.
     tightest: Option<(Millis, Millis)>,
 }
 
@@ -88,7 +88,7 @@ impl Bookings {
     }
 }
 
-/// This site's figures at one moment, without its bookings.
+/// This site's capacity and service containers at one moment, before `Bookings` are added.
 struct Figures {
     state: State,
     candidate: Candidate,
@@ -111,7 +111,7 @@ impl Figures {
     }
 }
 
-/// The result of looking for a running container.
+/// The result of trying to reuse a running container: the booking, or else this site's exact load.
 enum Found {
     Booked(Booked),
     None(Candidate),
@@ -192,7 +192,7 @@ impl Services {
         Ok(Figures { state, candidate, measured })
     }
 
-    /// Whether the policy displaces this container by this site's own figures too.
+    /// Whether the `deadline` policy also chooses `victim` for displacement when it is given this site's exact load.
     async fn may_yield(&self, wanted: &Wanted, exact: &Candidate, victim: ContainerId) -> Result<bool, ApiProblem> {
         let mut sites = super::assign::candidates(&*self.snapshots.latest().await?, wanted, false);
         sites.retain(|site| site.is_cloud);
@@ -266,7 +266,7 @@ impl Services {
         }
     }
 
-    /// Removes this site's service containers once they have been idle for their service's time.
+    /// Removes this site's service containers once they have been idle for their service's idle timeout.
     pub(super) async fn remove_idle(self: Arc<Self>) {
         while let Ok(snapshot) = self.snapshots.latest().await {
             let (state, now) = (&snapshot.state, now());
@@ -297,10 +297,10 @@ impl Services {
     }
 }
 
-/// Connects as soon as the address listens.
+/// Retries a TCP connection until it succeeds. The caller sets the timeout.
 pub(super) async fn connect(address: SocketAddr) -> TcpStream {
     loop {
-        // A SYN that is sent before the route exists would be repeated only after a second.
+        // Bound each attempt: a SYN sent before the route exists is lost, and TCP retransmits it only after a second.
         if let Ok(Ok(stream)) = timeout(scaled(Duration::from_secs(1)), TcpStream::connect(address)).await {
             return stream;
         }

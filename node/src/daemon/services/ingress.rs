@@ -34,7 +34,7 @@ const WORKLOAD: &str = "godwit-workload";
 const DEADLINE: &str = "godwit-deadline-ms";
 const HERE: &str = "godwit-here";
 
-/// The time that a container gets beyond the deadline, until the head of its response.
+/// How long past the request's deadline the ingress waits for the container's response headers.
 const GRACE: Duration = Duration::from_secs(60);
 
 /// The answer to `GET /.godwit/site`, by which a device chooses a site.
@@ -97,7 +97,7 @@ async fn forward(State(services): State<Arc<Services>>, mut request: Request) ->
         ("godwit-predicted-ms", assigned.predicted_ms.0.to_string()),
     ];
     for (name, value) in facts {
-        // A site's name may have characters that a header cannot.
+        // Skip invalid values: a site's name may have characters that a header does not allow.
         response.headers_mut().extend(HeaderValue::try_from(value).map(|value| (HeaderName::from_static(name), value)));
     }
     Ok(response)

@@ -25,7 +25,7 @@ use super::remote::Remote;
 use super::snapshot::Snapshots;
 use crate::api::query::ServiceRequest;
 
-/// This site's part in the mesh's services.
+/// Shared state for assigning service requests to sites, and for hosting service containers at this site.
 pub(super) struct Services {
     context: Arc<SiteContext>,
     event_loop: LoopHandle,

@@ -1,4 +1,4 @@
-//! The immutable copy of a site's knowledge from which reads are answered.
+//! The immutable snapshot of a site's ledger state, history and gossip, from which API reads are answered.
 
 mod protection;
 mod publish;
@@ -25,23 +25,23 @@ use crate::api::view::RouteView;
 use crate::runtime::Range;
 pub(super) use publish::{Publisher, Snapshots};
 
-/// A site's knowledge at one moment. Making one copies no table.
+/// A site's view of the mesh at one moment. It shares its tables with the event loop, so it is cheap to make.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
     pub me: SiteId,
     pub realm: Realm,
     pub range: Range,
     pub limits: Limits,
-    /// The state after the last block that is in the store and in `history`.
+    /// The ledger state after the last block that is both in the block store and in `history`.
     pub state: State,
     /// The oldest block in the store.
     pub base: Height,
     pub history: History,
     pub draining: bool,
     pub abstains: bool,
-    /// Whether the site knows all that it has acted on.
+    /// Whether startup recovery has run, which waits until the local ledger has every block that the site has acted on.
     pub is_awake: bool,
-    /// Its containers that are frozen in a handoff, or still to be brought up after a takeover.
+    /// This site's containers that are frozen in a handoff, or still to be brought up after a takeover.
     pub frozen: Vec<ContainerId>,
     pub forecasts: Arc<Forecasts>,
     pub observed: Arc<Observed>,
@@ -51,9 +51,9 @@ pub struct Snapshot {
 #[derive(Clone, Debug, Default)]
 pub struct Observed {
     pub at: Time,
-    /// The members, this site among them.
+    /// This site's view of each member, including itself.
     pub sites: BTreeMap<SiteId, Peer>,
-    /// The running containers of this site.
+    /// The measured resource use of this site's running containers.
     pub usage: BTreeMap<ContainerId, Use>,
     pub clients: BTreeMap<ClientId, Sighting>,
 }
@@ -64,11 +64,11 @@ pub struct Peer {
     pub connected: bool,
     pub relay: Option<SiteId>,
     pub route: Option<RouteView>,
-    /// None while the member is not heard.
+    /// The member's gossiped capacity; `None` without recent gossip.
     pub resources: Option<Resources>,
-    /// Its last announcement, however old.
+    /// The attributes that the member last announced, however long ago.
     pub attributes: Option<Arc<Attributes>>,
-    /// Whether that announcement is recent.
+    /// Whether `attributes` comes from a recent announcement.
     pub announces: bool,
     pub traits: Option<SiteTraits>,
     /// The measured round trip from this site.
@@ -108,12 +108,12 @@ impl Snapshot {
         self.state.container_attributes(container).get()
     }
 
-    /// Whether a home is another operator's site.
+    /// Whether a container's or profile's home site belongs to another operator.
     pub fn is_foreign(&self, home: &Home) -> bool {
         home.site != self.me && home.realm() != self.realm
     }
 
-    /// Whether the caller may know of a container. A tenant knows of none that has left the mesh.
+    /// Whether the caller may see a container. Tenants cannot see containers that were removed from the mesh.
     pub fn shows(&self, caller: &Caller, container: &ContainerId) -> bool {
         caller.tenant.is_none()
             || self
@@ -122,7 +122,7 @@ impl Snapshot {
     }
 }
 
-/// More than two thirds of so many validators.
+/// The quorum size: the smallest number that is more than two thirds of `validators`.
 pub(super) const fn quorum(validators: usize) -> usize {
     validators * 2 / 3 + 1
 }

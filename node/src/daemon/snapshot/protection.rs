@@ -1,4 +1,4 @@
-//! Says how well containers are protected: in views, in health and in metrics.
+//! Derives the containers' failover protection status for API views, the health report and metrics.
 
 use godwit_ledger::state::Container;
 use godwit_protocol::protection::{Content, Recovery};
@@ -11,13 +11,13 @@ use crate::daemon::metrics::Metrics;
 use crate::daemon::problem::LOSS_REMEDY;
 use crate::daemon::states::StateTable;
 
-/// A copy is overdue when it is older than three intervals and this.
+/// A standby's checkpoint is overdue when it is older than three checkpoint intervals plus this margin.
 const OVERDUE: Millis = Millis(10_000);
 
-/// A recovery that takes longer is a problem in every site's health.
+/// Time after which every site's health report lists an unfinished recovery as a problem.
 const SLOW: Millis = Millis(10_000);
 
-/// A loss of memory is a problem for the first of these times, and a note for the second.
+/// How long the health report lists a container's memory loss: as a problem for 10 minutes, then as a note for up to a day.
 const LOSS_SHOWN: (Millis, Millis) = (Millis(600_000), Millis(86_400_000));
 
 impl Snapshot {
@@ -36,7 +36,7 @@ impl Snapshot {
         metrics.containers_protected.set(counts[1]);
     }
 
-    /// None for a container that waits for its site.
+    /// A container's protection status; `None` if it is unprotected (`--on-site-loss wait`).
     pub(in crate::daemon) fn protection(
         &self,
         id: &ContainerId,
@@ -87,7 +87,7 @@ impl Snapshot {
         })
     }
 
-    /// Whether a container's owner has yet to bring it up. Without a recovery in the ledger, only its report says so.
+    /// Whether a container's owner has yet to bring it up. If the ledger has no open recovery, the owner's state report decides.
     fn is_recovering(&self, id: &ContainerId, known: &Container, states: &StateTable) -> bool {
         let is_frozen = || states.state(id, known, true).0 == ContainerState::Frozen;
         self.state.recovery(id).is_some() || (self.state.takeover(id).is_some() && known.open.is_none() && is_frozen())
@@ -96,7 +96,7 @@ impl Snapshot {
     pub(in crate::daemon) fn takeover(&self, id: &ContainerId) -> Option<TakeoverView> {
         let owner = self.state.container(id)?.owner;
         let recovered = self.state.succession(id).and_then(|succession| succession.copy_taken);
-        // A site that continues from a checkpoint of its own container has lost state too.
+        // An owner that restored its own container from a checkpoint has lost state too, so that is shown as a takeover.
         let taken = self.state.takeover(id).filter(|taken| taken.from != owner || recovered.is_some())?;
         Some(TakeoverView {
             record: taken.record,
@@ -118,7 +118,7 @@ impl Snapshot {
         })
     }
 
-    /// The problem of a container that does not come up, at whichever site.
+    /// Reports a recovery, at any site, that has failed or is slow.
     fn judge_recovery(&self, id: &ContainerId, known: &Container, states: &StateTable) -> Option<Problem> {
         let (name, site) = (&known.register.name, self.history.site(&known.owner));
         let is_slow = self.state.recovery(id).is_none_or(|recovery| now().since(recovery.since) > SLOW);
@@ -133,7 +133,7 @@ impl Snapshot {
         })
     }
 
-    /// The problems of the mesh's recoveries and of this site's protected containers, and notes on what was lost.
+    /// Returns problems of the mesh's recoveries and of local protected containers, and notes on lost memory and leftover copies.
     pub(in crate::daemon) fn judge_protection(&self, states: &StateTable) -> (Vec<Problem>, Vec<Problem>) {
         let (mut problems, mut losses) = (Vec::new(), Vec::new());
         for (id, known) in self.state.containers() {

@@ -16,22 +16,22 @@ use crate::daemon::failures::Forecasts;
 use crate::daemon::loop_core::LoopCore;
 use crate::daemon::problem::stopping;
 
-/// The loop's end of the snapshots.
+/// The event loop's handle for publishing snapshots.
 pub struct Publisher {
     snapshots: watch::Sender<Option<Arc<Snapshot>>>,
     pub archive: Arc<Archive>,
-    /// The state after the last stored block. The replica's may be several blocks ahead while it catches up.
+    /// The ledger state after the last stored block. The replica's state may be several blocks ahead while it catches up.
     pub stored: State,
-    /// None until the site has recovered.
+    /// The latest gossip and measurements; `None` until the site has recovered at startup.
     observed: Option<Arc<Observed>>,
 }
 
-/// The readers' end of the snapshots.
+/// A reader's handle for receiving the published snapshots.
 #[derive(Clone)]
 pub struct Snapshots(pub watch::Receiver<Option<Arc<Snapshot>>>);
 
 impl Snapshots {
-    /// The newest snapshot, once the site has recovered.
+    /// Returns the newest snapshot. At startup, waits until the first is published.
     pub async fn latest(&self) -> Result<Arc<Snapshot>, ApiProblem> {
         let mut snapshots = self.0.clone();
         let published = snapshots.wait_for(Option::is_some).await.map_err(|_| stopping())?;
@@ -60,7 +60,7 @@ impl Publisher {
         }
     }
 
-    /// Copies gossip and measurements for the next snapshots, which takes some time for each member.
+    /// Copies gossip and measurements for the next snapshots. The cost grows with the number of members.
     pub fn observe(&mut self, core: &LoopCore) {
         let now = now();
         let own = core.site.capacity(now);

@@ -23,7 +23,7 @@ use crate::api::view::{
 use crate::daemon::problem::check_client_rules;
 use crate::daemon::states::StateTable;
 
-/// The failures of one site that are listed.
+/// Maximum number of failures that the availability view lists for one site.
 const FAILURES_SHOWN: usize = 20;
 
 impl Snapshot {
@@ -77,7 +77,7 @@ impl Snapshot {
         }
     }
 
-    /// The worse of a site's own forecast and this site's.
+    /// A site's availability forecast: the worse of the one that it announces and the one computed here.
     pub fn outlook(&self, site: &SiteId) -> Outlook {
         let claimed = self.observed.sites.get(site).and_then(|peer| peer.traits).map(|traits| traits.outlook);
         let observed = self.forecasts.sites.get(site).map(|forecast| forecast.outlook);
