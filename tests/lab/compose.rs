@@ -22,14 +22,14 @@ fn changes(node: &Node, arguments: &[&str]) -> Result<Vec<String>> {
 #[test]
 fn each_service_moves_under_load_finds_the_others_by_name_and_restarts_when_killed() -> Result<()> {
     let mesh = Mesh::joined_in_lab(&[], &[(); 3].map(|()| Settings::for_tests()))?;
-    let desk = mesh.node(1);
-    import(desk, &WEB)?;
-    import(desk, &MOSQUITTO)?;
+    let admin = mesh.node(1);
+    import(admin, &WEB)?;
+    import(admin, &MOSQUITTO)?;
     import(mesh.node(2), &POSTGRESQL)?;
-    desk.put(FILE, include_bytes!("../applications/web/srv/compose.yaml"))?;
-    desk.put("/tmp/mosquitto.conf", include_bytes!("../applications/mosquitto/srv/mosquitto.conf"))?;
-    desk.site().shell("chmod 644 /tmp/mosquitto.conf; echo DATABASE_MEMORY=384m >/tmp/.env")?;
-    let applied = changes(desk, &["apply"]).map_err(|why| mesh.explained(why))?;
+    admin.put(FILE, include_bytes!("../applications/web/srv/compose.yaml"))?;
+    admin.put("/tmp/mosquitto.conf", include_bytes!("../applications/mosquitto/srv/mosquitto.conf"))?;
+    admin.site().shell("chmod 644 /tmp/mosquitto.conf; echo DATABASE_MEMORY=384m >/tmp/.env")?;
+    let applied = changes(admin, &["apply"]).map_err(|why| mesh.explained(why))?;
     ensure!(applied == ["shop-broker created", "shop-db created", "shop-web created"], "{applied:?}");
 
     let web = Application::find(&mesh, mesh.node(3), &WEB, "shop-web")?;
@@ -42,12 +42,12 @@ fn each_service_moves_under_load_finds_the_others_by_name_and_restarts_when_kill
     let mut written = writer.finish().map_err(|why| mesh.explained(why))?;
     let rows = written.last.to_string();
     ensure!(written.client.ask("")? == rows, "the database lacks some of {rows} rows");
-    let applied = changes(desk, &["apply"])?;
+    let applied = changes(admin, &["apply"])?;
     ensure!(applied == ["shop-broker unchanged", "shop-db unchanged", "shop-web unchanged"], "{applied:?}");
 
     mesh.node(3).site().shell("docker kill $(docker ps -q)")?;
     mesh.until("the web service has restarted", LONG, |_| {
-        let all: Vec<Value> = desk.ask(&["ps"])?;
+        let all: Vec<Value> = admin.ask(&["ps"])?;
         let found = all.iter().find(|one| one["name"] == "shop-web").context("it is gone")?;
         ensure!(found["restarts"] == 1 && found["health"] == "healthy", "{found}");
         Ok(())
@@ -55,15 +55,15 @@ fn each_service_moves_under_load_finds_the_others_by_name_and_restarts_when_kill
     ensure!(web.connect()?.ask("")? == rows, "it does not find the database");
 
     // A changed service is recreated, and keeps its volume.
-    desk.site().shell("printf 'DATABASE_MEMORY=320m\\nGREETING=hi\\n' >/tmp/.env")?;
-    let applied = changes(desk, &["apply"]).map_err(|why| mesh.explained(why))?;
+    admin.site().shell("printf 'DATABASE_MEMORY=320m\\nGREETING=hi\\n' >/tmp/.env")?;
+    let applied = changes(admin, &["apply"]).map_err(|why| mesh.explained(why))?;
     ensure!(applied == ["shop-broker unchanged", "shop-db recreated", "shop-web recreated"], "{applied:?}");
     let web = Application::find(&mesh, mesh.node(3), &WEB, "shop-web")?;
     ensure!(web.connect()?.ask("")? == rows, "the volume has lost rows");
 
-    ensure!(changes(desk, &["down", "--volumes"])?.len() == 3, "not all were removed");
+    ensure!(changes(admin, &["down", "--volumes"])?.len() == 3, "not all were removed");
     mesh.until("nothing is left", LONG, |mesh| godwit_tests::inspect::quiet(&mesh.nodes, "nobody"))?;
-    let volumes: Value = desk.ask(&["volume", "list"])?;
+    let volumes: Value = admin.ask(&["volume", "list"])?;
     ensure!(volumes["volumes"].as_array().is_some_and(Vec::is_empty), "{volumes}");
     Ok(())
 }

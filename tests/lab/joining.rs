@@ -102,14 +102,14 @@ fn an_independent_operator_must_approve_and_reads_no_log_of_a_container_that_nev
 #[test]
 fn commands_reach_other_sites_and_a_tenant_reaches_only_its_own_containers() -> Result<()> {
     let mesh = Mesh::joined_in_lab(&[], &[Settings::for_tests(), Settings::for_tests(), Settings::for_tests()])?;
-    let desk = mesh.node(1);
-    workload::load_image(desk.site())?;
+    let admin = mesh.node(1);
+    workload::load_image(admin.site())?;
     let deploy = |name: &str, site: &str, tenant: &str, megabytes: &str| {
         let limits = ["--cpus", "0.1", "--memory", "64m", IMAGE, "--", "--memory-mb", megabytes];
-        desk.say(&[&["deploy", "--name", name, "--site", site, "--tenant", tenant], &limits[..]].concat())
+        admin.say(&[&["deploy", "--name", name, "--site", site, "--tenant", tenant], &limits[..]].concat())
     };
     for tenant in ["acme", "other"] {
-        desk.say(&["tenant", "add", tenant])?;
+        admin.say(&["tenant", "add", tenant])?;
     }
     deploy("cam", "s2", "acme", "11")?;
     deploy("db", "s3", "acme", "12")?;
@@ -117,7 +117,7 @@ fn commands_reach_other_sites_and_a_tenant_reaches_only_its_own_containers() -> 
     refused(deploy("cam", "s3", "acme", "14"), "is taken")?;
 
     let reaches = |site: usize, megabytes: &str, name: &str| {
-        let curl = format!("curl -fsS -m 2 --noproxy '*' http://{}:8080/", desk.container(name)?.address);
+        let curl = format!("curl -fsS -m 2 --noproxy '*' http://{}:8080/", admin.container(name)?.address);
         mesh.node(site)
             .site()
             .shell(&format!("nsenter -n -t $(pgrep -of '^/workload.* --memory-mb {megabytes}') {curl}"))
@@ -127,10 +127,10 @@ fn commands_reach_other_sites_and_a_tenant_reaches_only_its_own_containers() -> 
     refused(reaches(2, "13", "db"), "curl: (")?;
 
     let log = mesh.node(1).site().lab().logs().join("followed.log");
-    let mut follow = desk.godwit()?;
+    let mut follow = admin.godwit()?;
     let mut follower = follow.args(["logs", "--follow", "cam"]).stdout(std::fs::File::create(&log)?).spawn()?;
-    desk.say(&["migrate", "cam", "--prefer", "s3", "--wait"])?;
-    let at_move = desk.show(&["logs", "cam"])?.lines().count();
+    admin.say(&["migrate", "cam", "--prefer", "s3", "--wait"])?;
+    let at_move = admin.show(&["logs", "cam"])?.lines().count();
     let followed = mesh.until("the log is followed at the new site", LONG, |_| {
         ensure!(std::fs::read_to_string(&log)?.lines().count() > at_move, "no new line");
         Ok(())
@@ -139,9 +139,9 @@ fn commands_reach_other_sites_and_a_tenant_reaches_only_its_own_containers() -> 
     followed?;
     refused(reaches(2, "13", "cam"), "curl: (")?;
 
-    ensure!(desk.show(&["exec", "cam", "--", "/workload", "--help"])?.contains("--memory-mb"));
+    ensure!(admin.show(&["exec", "cam", "--", "/workload", "--help"])?.contains("--memory-mb"));
     mesh.until("its use is measured", LONG, |_| {
-        ensure!(desk.say(&["stats", "cam"])?.contains("memory_bytes"));
+        ensure!(admin.say(&["stats", "cam"])?.contains("memory_bytes"));
         Ok(())
     })?;
     let is = |state: &str| {
@@ -155,15 +155,15 @@ fn commands_reach_other_sites_and_a_tenant_reaches_only_its_own_containers() -> 
     };
     mesh.node(3).site().shell("pkill -KILL -f '^/workload.* --memory-mb 11'")?;
     is("stopped")?;
-    desk.say(&["start", "cam"])?;
+    admin.say(&["start", "cam"])?;
     is("running")?;
-    desk.say(&["stop", "cam"])?;
+    admin.say(&["stop", "cam"])?;
     is("stopped")?;
-    desk.say(&["rm", "cam"])?;
-    desk.say(&["drain", "s3", "--wait", "--timeout", "2m"]).map_err(|why| mesh.explained(why))?;
-    ensure!(desk.container("db")?.owner_name != "s3", "the drain has not waited");
+    admin.say(&["rm", "cam"])?;
+    admin.say(&["drain", "s3", "--wait", "--timeout", "2m"]).map_err(|why| mesh.explained(why))?;
+    ensure!(admin.container("db")?.owner_name != "s3", "the drain has not waited");
     mesh.until("the drained site is empty", LONG, |_| {
-        ensure!(desk.container("db")?.owner_name != "s3" && desk.container("cam").is_err());
+        ensure!(admin.container("db")?.owner_name != "s3" && admin.container("cam").is_err());
         Ok(())
     })
 }

@@ -55,17 +55,17 @@ fn shows(mesh: &Mesh, field: &str, value: impl Into<Value>) -> Result<()> {
 #[test]
 fn each_option_holds_with_both_engines_and_a_crashed_container_restarts() -> Result<()> {
     let mesh = mixed_mesh()?;
-    let desk = mesh.node(1);
-    import(desk, &cases::SHELL)?;
-    desk.site().shell(
+    let admin = mesh.node(1);
+    import(admin, &cases::SHELL)?;
+    admin.site().shell(
         "cd /tmp; printf '# a comment\\r\\nGREETING=\"hello world\"\\r\\n' >env; echo 'mode = fast' >settings; echo hush-4711 >token",
     )?;
     let options: Vec<&str> = OPTIONS.split_whitespace().collect();
     let rest = ["--health-cmd", "test ! -e /scratch/ill", "cases", "-c", SCRIPT];
-    let refused = desk.say(&[&["deploy"], &options[..], &rest].concat()).expect_err("the script is lost");
+    let refused = admin.say(&[&["deploy"], &options[..], &rest].concat()).expect_err("the script is lost");
     ensure!(format!("{refused:#}").contains("IMAGE -- -c SCRIPT"), "{refused:#}");
     let rest = [&rest[..3], &["--"], &rest[3..]].concat();
-    desk.say(&[&["deploy"], &options[..], &rest].concat()).map_err(|why| mesh.explained(why))?;
+    admin.say(&[&["deploy"], &options[..], &rest].concat()).map_err(|why| mesh.explained(why))?;
 
     let has_effects = || -> Result<()> {
         shows(&mesh, "health", "healthy")?;
@@ -89,14 +89,14 @@ fn each_option_holds_with_both_engines_and_a_crashed_container_restarts() -> Res
         mesh.one_copy("all")?;
     }
 
-    desk.say(&["stop", "all"])?;
-    let log = desk.show(&["logs", "all"])?;
+    admin.say(&["stop", "all"])?;
+    let log = admin.show(&["logs", "all"])?;
     ensure!(log == "started\nstarted\nstarted\nasked to stop\n", "{log}");
-    let spec: Value = desk.ask(&["inspect", "all"])?;
+    let spec: Value = admin.ask(&["inspect", "all"])?;
     ensure!(spec["options"]["labels"]["team"] == "edge", "{spec}");
     // The secret, as text and in Base64.
-    let ledger = format!("{}/ledger", desk.data());
-    let found = desk.site().shell(&format!("test -d {ledger} && ! grep -rl -e hush-4711 -e aHVzaC00NzEx {ledger}"));
+    let ledger = format!("{}/ledger", admin.data());
+    let found = admin.site().shell(&format!("test -d {ledger} && ! grep -rl -e hush-4711 -e aHVzaC00NzEx {ledger}"));
     found.map(drop).context("the secret is in the ledger")
 }
 

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use godwit_tests::wait::{LONG, until};
 use godwit_tests::{Lab, Site, artifacts};
 
-/// An image of the site's own shell, two containers of it, and a folder for their handoff.
+/// An image of the site's own shell, two containers of it, and a directory for their handoff.
 const CONTAINERS: &str = r#"
 tar -C / -c bin lib lib64 usr/bin/bash usr/bin/sleep usr/lib/x86_64-linux-gnu usr/lib64 | docker import - shell
 mkdir -p /run/handoff

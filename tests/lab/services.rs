@@ -167,18 +167,18 @@ fn an_offloaded_task_whose_site_loses_power_runs_at_the_next_best() -> Result<()
     steady.post("/v1/profiles", &profile.to_string())?;
     mesh.until("both sites know the service", LONG, |mesh| mesh.agree(&mesh.nodes))?;
 
-    let folder = artifacts::scratch("offload")?;
+    let dir = artifacts::scratch("offload")?;
     let site =
         |node: &Node, speed: u32| format!("[[site]]\naddress = '{}:4181'\nspeed = {speed}\n", node.site().address());
     let tasks = "[[task]]\nname = 'capture'\nwork_ms = 1\ninput = 'frame.ppm'\ncommand = ['cat']\n\
                  [[task]]\nname = 'detect'\nwork_ms = 60000\nafter = ['capture']\nservice = 'detect'\n";
-    std::fs::write(folder.join("frame.ppm"), frame())?;
-    std::fs::write(folder.join("app.toml"), site(doomed, 20) + &site(steady, 2) + tasks)?;
+    std::fs::write(dir.join("frame.ppm"), frame())?;
+    std::fs::write(dir.join("app.toml"), site(doomed, 20) + &site(steady, 2) + tasks)?;
     let mut offload = Command::new("nsenter");
     offload
         .arg(format!("--net=/proc/{}/ns/net", steady.site().init()?))
         .arg(artifacts::godwit()?.with_file_name("godwit-client"));
-    offload.current_dir(&folder).args(["offload", "app.toml", "--json", "--outputs", "out"]);
+    offload.current_dir(&dir).args(["offload", "app.toml", "--json", "--outputs", "out"]);
     let offload = std::thread::spawn(move || run(&mut offload));
 
     // At 0.15 cores the service takes many seconds to start.
@@ -193,6 +193,6 @@ fn an_offloaded_task_whose_site_loses_power_runs_at_the_next_best() -> Result<()
     let reports: Value = serde_json::from_str(&offload.join().ok().context("a panic")??)?;
     let failure = reports[1]["failures"][0].as_str().unwrap_or_default();
     ensure!(reports[0]["place"] == "local" && reports[1]["site"] == "s1" && failure.starts_with("s2: "), "{reports}");
-    ensure!(std::fs::read_to_string(folder.join("out/detect"))?.contains("classes"));
+    ensure!(std::fs::read_to_string(dir.join("out/detect"))?.contains("classes"));
     Ok(())
 }

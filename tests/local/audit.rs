@@ -56,13 +56,13 @@ fn change(bytes: &[u8], change: impl FnOnce(&mut Committed)) -> Result<Option<Ve
 
 #[test]
 fn an_honest_ledger_passes_and_the_first_bad_block_of_any_other_is_named() -> Result<()> {
-    let folder = artifacts::scratch("audit")?;
-    let node = ledger(&folder)?;
+    let dir = artifacts::scratch("audit")?;
+    let node = ledger(&dir)?;
     let verdict = audit(&node, Path::new(&node.data()))?;
     ensure!(verdict.ok && verdict.said.contains("audit: OK"), "an honest ledger: {}", verdict.said);
 
     for (number, (what, tamper)) in TAMPERS.into_iter().enumerate() {
-        let copy = folder.join(format!("copy-{number}"));
+        let copy = dir.join(format!("copy-{number}"));
         artifacts::run(std::process::Command::new("cp").arg("-a").arg(node.data()).arg(&copy))?;
         rewrite(&copy.join("ledger"), tamper)?;
         let verdict = audit(&node, &copy)?;
@@ -78,9 +78,9 @@ fn an_honest_ledger_passes_and_the_first_bad_block_of_any_other_is_named() -> Re
 
 #[test]
 fn the_ledger_of_another_mesh_is_refused() -> Result<()> {
-    let folder = artifacts::scratch("audit-other")?;
-    let node = ledger(&folder)?;
-    let other = ledger(&folder.join("other"))?;
+    let dir = artifacts::scratch("audit-other")?;
+    let node = ledger(&dir)?;
+    let other = ledger(&dir.join("other"))?;
     let said = artifacts::output(node.godwit()?.args([
         "--config",
         &node.config(),
@@ -94,12 +94,12 @@ fn the_ledger_of_another_mesh_is_refused() -> Result<()> {
 }
 
 /// The ledger of a validator that has stopped, with some blocks in it.
-fn ledger(folder: &Path) -> Result<Node> {
-    let nodes = (1..=4).map(|n| Node::here(&format!("n{n}"), &folder.join(n.to_string()))).collect::<Result<_>>()?;
+fn ledger(dir: &Path) -> Result<Node> {
+    let nodes = (1..=4).map(|n| Node::here(&format!("n{n}"), &dir.join(n.to_string()))).collect::<Result<_>>()?;
     let mesh = Mesh::found(nodes, &Settings::for_tests())?;
     while mesh.agree(&mesh.nodes)?.height < BLOCKS {
         let height = mesh.node(1).status()?.height;
-        Change::admit(folder, &format!("guest-{height}"))?.commit(&mesh, &mesh.nodes)?;
+        Change::admit(dir, &format!("guest-{height}"))?.commit(&mesh, &mesh.nodes)?;
         mesh.until("all have the block", godwit_tests::wait::LONG, |mesh| {
             let agreed = mesh.agree(&mesh.nodes)?;
             ensure!(agreed.height > height, "{agreed:?}");

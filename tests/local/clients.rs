@@ -20,8 +20,8 @@ fn refuses(node: &Node, arguments: &[&str], cause: &str) -> Result<()> {
 
 #[test]
 fn clients_are_enrolled_once_after_the_upgrade_and_unenrolled_by_name() -> Result<()> {
-    let folder = artifacts::scratch("clients")?;
-    let nodes = (1..=2).map(|n| Node::here(&format!("n{n}"), &folder.join(n.to_string()))).collect::<Result<_>>()?;
+    let dir = artifacts::scratch("clients")?;
+    let nodes = (1..=2).map(|n| Node::here(&format!("n{n}"), &dir.join(n.to_string()))).collect::<Result<_>>()?;
     let mesh = Mesh { nodes };
     genesis::found_with(&mesh.nodes, &[], &["--rules", "1"], &Settings::for_tests())?;
     mesh.nodes.iter().try_for_each(Node::start)?;

@@ -13,14 +13,14 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-fn node(folder: &Path, name: &str) -> Result<Node> {
-    Node::here(name, &folder.join(name))
+fn node(dir: &Path, name: &str) -> Result<Node> {
+    Node::here(name, &dir.join(name))
 }
 
-fn joined(folder: &Path, sites: usize) -> Result<Mesh> {
-    let mut mesh = Mesh::up(node(folder, "n1")?, &Settings::for_tests())?;
+fn joined(dir: &Path, sites: usize) -> Result<Mesh> {
+    let mut mesh = Mesh::up(node(dir, "n1")?, &Settings::for_tests())?;
     for number in 2..=sites {
-        mesh.join(node(folder, &format!("n{number}"))?, &[], &Settings::for_tests())?;
+        mesh.join(node(dir, &format!("n{number}"))?, &[], &Settings::for_tests())?;
     }
     Ok(mesh)
 }
@@ -33,9 +33,9 @@ fn pending(mesh: &Mesh, at: &Node) -> Result<String> {
 
 #[test]
 fn a_used_expired_revoked_or_altered_invitation_is_refused_by_name() -> Result<()> {
-    let (folder, settings) = (artifacts::scratch("invitations")?, Settings::for_tests());
-    let mesh = joined(&folder, 1)?;
-    let join = |name: &str, token: &str| run(&mut command(&node(&folder, name)?, &["join", token], &settings)?);
+    let (dir, settings) = (artifacts::scratch("invitations")?, Settings::for_tests());
+    let mesh = joined(&dir, 1)?;
+    let join = |name: &str, token: &str| run(&mut command(&node(&dir, name)?, &["join", token], &settings)?);
     let refuses = |token: &str, cause: &str| {
         let refusal = format!("{:#}", join("late", token).err().context("it has joined")?);
         ensure!(refusal.contains(cause), "{refusal}");
@@ -65,8 +65,8 @@ fn a_used_expired_revoked_or_altered_invitation_is_refused_by_name() -> Result<(
 
 #[test]
 fn one_operator_changes_the_mesh_with_one_command_and_sites_join_after_the_founder_has_left() -> Result<()> {
-    let (folder, settings) = (artifacts::scratch("promotion")?, Settings::for_tests());
-    let mut mesh = joined(&folder, 5)?;
+    let (dir, settings) = (artifacts::scratch("promotion")?, Settings::for_tests());
+    let mut mesh = joined(&dir, 5)?;
     let founder = mesh.node(1).clone();
     ensure!(
         founder.show(&["health"]).unwrap_or_else(|ill| format!("{ill:#}")).contains("promote --auto")
@@ -94,7 +94,7 @@ fn one_operator_changes_the_mesh_with_one_command_and_sites_join_after_the_found
     ensure!(founder.status().is_err(), "the founder still runs");
 
     // Without the operator key, the validators' admins approve.
-    let (late, token) = (node(&folder, "late")?, invite(mesh.node(1), &["--role", "observer"])?);
+    let (late, token) = (node(&dir, "late")?, invite(mesh.node(1), &["--role", "observer"])?);
     let mut joining = command(&late, &["join", &token], &settings)?;
     let joining = std::thread::spawn(move || run(&mut joining));
     for validator in &mesh.nodes {
@@ -113,8 +113,8 @@ fn one_operator_changes_the_mesh_with_one_command_and_sites_join_after_the_found
 
 #[test]
 fn health_reports_a_validator_that_is_down_and_peers_log_its_crash_but_not_a_planned_stop() -> Result<()> {
-    let folder = artifacts::scratch("margin")?;
-    let nodes = (1..=5).map(|n| node(&folder, &format!("n{n}"))).collect::<Result<_>>()?;
+    let dir = artifacts::scratch("margin")?;
+    let nodes = (1..=5).map(|n| node(&dir, &format!("n{n}"))).collect::<Result<_>>()?;
     let mesh = Mesh::found(nodes, &Settings::for_tests())?;
     let failures = |at: &Node, name: &str| -> Result<Value> {
         let all: Vec<Value> = at.ask(&["availability"])?;

@@ -12,16 +12,16 @@ use godwit_tests::{Mesh, Node, artifacts};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-fn mesh(folder: &Path, validators: usize) -> Result<Mesh> {
+fn mesh(dir: &Path, validators: usize) -> Result<Mesh> {
     let nodes =
-        (1..=validators).map(|n| Node::here(&format!("n{n}"), &folder.join(n.to_string()))).collect::<Result<_>>()?;
+        (1..=validators).map(|n| Node::here(&format!("n{n}"), &dir.join(n.to_string()))).collect::<Result<_>>()?;
     Mesh::found(nodes, &Settings::for_tests())
 }
 
 #[test]
 fn three_of_four_validators_go_on_and_the_fourth_catches_up_when_it_returns() -> Result<()> {
-    let folder = artifacts::scratch("loopback")?;
-    let mesh = mesh(&folder, 4)?;
+    let dir = artifacts::scratch("loopback")?;
+    let mesh = mesh(&dir, 4)?;
     let mut members = 4;
     // Each in turn, so that the one that proposes is among them.
     for number in 1..=4 {
@@ -30,7 +30,7 @@ fn three_of_four_validators_go_on_and_the_fourth_catches_up_when_it_returns() ->
         let survivors = mesh.others(victim);
         let before = survivors[0].status()?.height;
         for round in 0..3 {
-            Change::admit(&folder, &format!("guest-{number}-{round}"))?.commit(&mesh, &survivors)?;
+            Change::admit(&dir, &format!("guest-{number}-{round}"))?.commit(&mesh, &survivors)?;
             members += 1;
         }
         let agreed = mesh.until("the survivors agree", LONG, |mesh| mesh.agree(&survivors))?;
@@ -49,8 +49,8 @@ fn three_of_four_validators_go_on_and_the_fourth_catches_up_when_it_returns() ->
 /// As when it starts anew, in the same process, while a program runs that it has called.
 #[test]
 fn a_site_leaves_no_zombie_of_a_child_that_its_process_had_before() -> Result<()> {
-    let folder = artifacts::scratch("inherited")?;
-    let (mut node, noted) = (Node::here("n1", &folder)?, folder.join("child"));
+    let dir = artifacts::scratch("inherited")?;
+    let (mut node, noted) = (Node::here("n1", &dir)?, dir.join("child"));
     let script = r#"sleep 600 </dev/null & echo $! >"$0"; exec "$@""#;
     node.wrapper = ["sh", "-c", script, &noted.display().to_string()].map(str::to_owned).to_vec();
     let mesh = Mesh::found(vec![node], &Settings::for_tests())?;
@@ -64,9 +64,9 @@ fn a_site_leaves_no_zombie_of_a_child_that_its_process_had_before() -> Result<()
 
 #[test]
 fn two_of_four_validators_decide_nothing_until_a_third_returns() -> Result<()> {
-    let folder = artifacts::scratch("no-quorum")?;
-    let mesh = mesh(&folder, 4)?;
-    let change = Change::admit(&folder, "guest")?.approved(&mesh.nodes)?;
+    let dir = artifacts::scratch("no-quorum")?;
+    let mesh = mesh(&dir, 4)?;
+    let change = Change::admit(&dir, "guest")?.approved(&mesh.nodes)?;
     mesh.node(3).kill()?;
     mesh.node(4).kill()?;
     let before = mesh.agree(&mesh.nodes[..2])?;
@@ -91,9 +91,9 @@ fn two_of_four_validators_decide_nothing_until_a_third_returns() -> Result<()> {
 
 #[test]
 fn all_validators_may_be_killed_at_once_and_go_on_where_they_stood() -> Result<()> {
-    let folder = artifacts::scratch("all-killed")?;
-    let mesh = mesh(&folder, 4)?;
-    Change::admit(&folder, "before")?.commit(&mesh, &mesh.nodes)?;
+    let dir = artifacts::scratch("all-killed")?;
+    let mesh = mesh(&dir, 4)?;
+    Change::admit(&dir, "before")?.commit(&mesh, &mesh.nodes)?;
     let before = mesh.until("all agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
     for node in &mesh.nodes {
         node.kill()?;
@@ -103,7 +103,7 @@ fn all_validators_may_be_killed_at_once_and_go_on_where_they_stood() -> Result<(
     }
     let after = mesh.until("all agree again", LONG, |mesh| mesh.agree(&mesh.nodes))?;
     ensure!(after.height >= before.height && after.members == before.members, "{before:?}, then {after:?}");
-    Change::admit(&folder, "after")?.commit(&mesh, &mesh.nodes)?;
+    Change::admit(&dir, "after")?.commit(&mesh, &mesh.nodes)?;
     mesh.until("all agree on what came after", LONG, |mesh| {
         let status = mesh.agree(&mesh.nodes)?;
         ensure!(status.members == 6, "{status:?}");
@@ -113,8 +113,8 @@ fn all_validators_may_be_killed_at_once_and_go_on_where_they_stood() -> Result<(
 
 #[test]
 fn a_drain_outlives_a_restart_until_it_is_ended() -> Result<()> {
-    let folder = artifacts::scratch("drain")?;
-    let mesh = mesh(&folder, 1)?;
+    let dir = artifacts::scratch("drain")?;
+    let mesh = mesh(&dir, 1)?;
     let node = mesh.node(1);
     for (wish, draining) in [(&["drain"][..], true), (&["drain", "--off"][..], false)] {
         node.say(wish)?;
@@ -128,8 +128,8 @@ fn a_drain_outlives_a_restart_until_it_is_ended() -> Result<()> {
 
 #[test]
 fn a_follower_has_no_vote_and_ends_when_it_is_told() -> Result<()> {
-    let folder = artifacts::scratch("follow")?;
-    let mesh = mesh(&folder, 1)?;
+    let dir = artifacts::scratch("follow")?;
+    let mesh = mesh(&dir, 1)?;
     let node = mesh.node(1);
     node.stop()?;
     let follow = ["--config", &node.config(), "follow", "--until", "1"];
@@ -138,7 +138,7 @@ fn a_follower_has_no_vote_and_ends_when_it_is_told() -> Result<()> {
     ensure!(!refused.status.success() && said.contains("must vote"), "{said}");
 
     // A site that is no member: it waits to be admitted.
-    let guest = Node::here("guest", &folder.join("guest"))?;
+    let guest = Node::here("guest", &dir.join("guest"))?;
     artifacts::run(guest.godwit()?.args(["--config", &guest.config(), "init", "--address", "127.0.0.1"]))?;
     guest.put(&guest.genesis(), &std::fs::read(node.genesis()).context("read the genesis")?)?;
     let listen = "/ip4/127.0.0.1/tcp/0";
@@ -155,8 +155,8 @@ fn a_follower_has_no_vote_and_ends_when_it_is_told() -> Result<()> {
 
 #[test]
 fn an_idle_mesh_makes_no_blocks() -> Result<()> {
-    let folder = artifacts::scratch("idle")?;
-    let mesh = mesh(&folder, 4)?;
+    let dir = artifacts::scratch("idle")?;
+    let mesh = mesh(&dir, 4)?;
     let (before, began) = (mesh.agree(&mesh.nodes)?, Instant::now());
     // Meanwhile the sites gossip, some five rounds of it.
     mesh.until("five seconds of idleness", LONG, |_| {
@@ -170,8 +170,8 @@ fn an_idle_mesh_makes_no_blocks() -> Result<()> {
 
 #[test]
 fn a_wrong_configuration_stops_at_start_with_file_key_and_remedy() -> Result<()> {
-    let folder = tempfile::tempdir().context("scratch folder")?;
-    let node = Node::here("n1", &folder.path().join("1"))?;
+    let dir = tempfile::tempdir().context("scratch folder")?;
+    let node = Node::here("n1", &dir.path().join("1"))?;
     for (line, key) in
         [("gossip_ms = 5", "gossip_ms"), ("gosip_ms = 5000", "gosip_ms"), ("listen = [\"nowhere\"]", "listen")]
     {

@@ -127,8 +127,8 @@ async fn write(
 }
 
 /// A site's process that is no member yet.
-fn newcomer(mesh: &Mesh, folder: &Path, n: usize) -> Result<(Node, String)> {
-    let node = Node::here(&format!("n{n}"), &folder.join(n.to_string()))?;
+fn newcomer(mesh: &Mesh, dir: &Path, n: usize) -> Result<(Node, String)> {
+    let node = Node::here(&format!("n{n}"), &dir.join(n.to_string()))?;
     let line = genesis::join(mesh, &node, "member", &Settings::for_tests())?;
     Ok((node, line))
 }
@@ -145,10 +145,10 @@ fn validators(mesh: &Mesh, nodes: &[Node], count: u32) -> Result<()> {
 
 #[test]
 fn the_set_changes_from_four_to_seven_to_five_while_every_record_is_committed() -> Result<()> {
-    let folder = artifacts::scratch("membership")?;
-    let nodes = (1..=4).map(|n| Node::here(&format!("n{n}"), &folder.join(n.to_string()))).collect::<Result<_>>()?;
+    let dir = artifacts::scratch("membership")?;
+    let nodes = (1..=4).map(|n| Node::here(&format!("n{n}"), &dir.join(n.to_string()))).collect::<Result<_>>()?;
     let mut mesh = Mesh::found(nodes, &Settings::for_tests())?;
-    let (writer, line) = newcomer(&mesh, &folder, 9)?;
+    let (writer, line) = newcomer(&mesh, &dir, 9)?;
     Change::of(&["admit", &line]).commit(&mesh, &mesh.nodes)?;
     let key = godwit::storage::key::read(Path::new(&writer.path("site.key")))?;
     let founding = godwit::storage::genesis::load(Path::new(&mesh.node(1).genesis()))?;
@@ -156,7 +156,7 @@ fn the_set_changes_from_four_to_seven_to_five_while_every_record_is_committed() 
     writer.gets_through(&mesh, mesh.node(1), "by four validators")?;
 
     for n in 5..=7 {
-        let (node, line) = newcomer(&mesh, &folder, n)?;
+        let (node, line) = newcomer(&mesh, &dir, n)?;
         Change::of(&["admit", &line]).commit(&mesh, &mesh.nodes)?;
         node.start()?;
         mesh.nodes.push(node);

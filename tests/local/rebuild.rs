@@ -9,11 +9,11 @@ use godwit_tests::genesis::{Change, Settings};
 use godwit_tests::wait::{LONG, until};
 use godwit_tests::{Mesh, Node, artifacts};
 
-/// What happens to a data folder.
+/// What happens to a data directory.
 type Damage = fn(&Path) -> Result<()>;
 
-fn mesh(folder: &Path) -> Result<Mesh> {
-    let nodes = (1..=4).map(|n| Node::here(&format!("n{n}"), &folder.join(n.to_string()))).collect::<Result<_>>()?;
+fn mesh(dir: &Path) -> Result<Mesh> {
+    let nodes = (1..=4).map(|n| Node::here(&format!("n{n}"), &dir.join(n.to_string()))).collect::<Result<_>>()?;
     Mesh::found(nodes, &Settings::for_tests())
 }
 
@@ -36,7 +36,7 @@ fn refused(node: &Node) -> Result<String> {
     Ok(said)
 }
 
-fn votes_again(mesh: &Mesh, folder: &Path, node: &Node) -> Result<()> {
+fn votes_again(mesh: &Mesh, dir: &Path, node: &Node) -> Result<()> {
     let status = mesh.until("the site has fetched the ledger", LONG, |mesh| mesh.agree(&mesh.nodes))?;
     ensure!(node.abstains()?, "it votes at once: {status:?}");
     // Blocks that are built within the clocks' bound after the loss do not count.
@@ -44,7 +44,7 @@ fn votes_again(mesh: &Mesh, folder: &Path, node: &Node) -> Result<()> {
     mesh.until("it votes again", LONG, |mesh| {
         said += 1;
         let name = format!("{}-{said}-{}", node.name, status.height);
-        Change::admit(folder, &name)?.commit(mesh, &mesh.others(node))?;
+        Change::admit(dir, &name)?.commit(mesh, &mesh.others(node))?;
         mesh.until("all have it", LONG, |mesh| mesh.agree(&mesh.nodes))?;
         ensure!(!node.abstains()?, "it does not vote");
         Ok(())
@@ -53,9 +53,9 @@ fn votes_again(mesh: &Mesh, folder: &Path, node: &Node) -> Result<()> {
 
 #[test]
 fn a_validator_without_its_log_or_with_a_damaged_ledger_is_rebuilt_from_the_others() -> Result<()> {
-    let folder = artifacts::scratch("rebuild")?;
-    let mesh = mesh(&folder)?;
-    Change::admit(&folder, "guest")?.commit(&mesh, &mesh.nodes)?;
+    let dir = artifacts::scratch("rebuild")?;
+    let mesh = mesh(&dir)?;
+    Change::admit(&dir, "guest")?.commit(&mesh, &mesh.nodes)?;
     mesh.until("all agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
     let node = mesh.node(2);
     let (done, said) = rebuild(node, &["--yes"])?;
@@ -80,7 +80,7 @@ fn a_validator_without_its_log_or_with_a_damaged_ledger_is_rebuilt_from_the_othe
         let aside = told["aside"].as_str().context("no folder")?;
         ensure!(Path::new(aside).join("ledger").is_dir(), "the damaged ledger is kept: {said}");
         node.start()?;
-        votes_again(&mesh, &folder, node)?;
+        votes_again(&mesh, &dir, node)?;
     }
     Ok(())
 }

@@ -9,12 +9,12 @@ use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, Node, artifacts};
 
 /// Two sites that everybody reaches, n1 and n2, and two that nobody reaches, n3 and n4, each behind a router of its own.
-fn mesh(folder: &Path, ports: Ports, settings: &Settings) -> Result<Mesh> {
+fn mesh(dir: &Path, ports: Ports, settings: &Settings) -> Result<Mesh> {
     let mut network = Network::new()?;
     let mut nodes = Vec::new();
     for number in 1..=4 {
         let host = if number <= 2 { network.host()? } else { network.host_behind_a_router(ports)? };
-        nodes.push(Node::here(&format!("n{number}"), &folder.join(number.to_string()))?.on(host));
+        nodes.push(Node::here(&format!("n{number}"), &dir.join(number.to_string()))?.on(host));
     }
     // Not before all four are connected with each other.
     Mesh::found(nodes, settings)
@@ -30,25 +30,25 @@ fn relay(from: &Node, to: &Node) -> Result<Option<String>> {
 
 #[test]
 fn sites_behind_routers_that_keep_ports_come_to_a_direct_connection() -> Result<()> {
-    let folder = artifacts::scratch("routers-kept")?;
+    let dir = artifacts::scratch("routers-kept")?;
     // Both must know each other's port of one transport, and know only those over which they are connected to their relays.
     let settings = Settings::for_tests().with("listen", "/ip4/0.0.0.0/udp/4101/quic-v1");
-    let mesh = mesh(&folder, Ports::Kept, &settings)?;
+    let mesh = mesh(&dir, Ports::Kept, &settings)?;
     let (a, b) = (mesh.node(3), mesh.node(4));
     mesh.until("the two are connected directly", LONG, |_| {
         ensure!(relay(a, b)?.is_none() && relay(b, a)?.is_none(), "it is relayed");
         Ok(())
     })?;
-    Change::admit(&folder, "guest")?.commit(&mesh, &mesh.nodes)?;
+    Change::admit(&dir, "guest")?.commit(&mesh, &mesh.nodes)?;
     mesh.until("all agree", LONG, |mesh| mesh.agree(&mesh.nodes)).map(drop)
 }
 
 #[test]
 fn sites_behind_routers_that_hide_ports_are_relayed_and_go_on_when_their_relay_dies() -> Result<()> {
-    let folder = artifacts::scratch("routers-shuffled")?;
-    let mesh = mesh(&folder, Ports::Shuffled, &Settings::for_tests())?;
+    let dir = artifacts::scratch("routers-shuffled")?;
+    let mesh = mesh(&dir, Ports::Shuffled, &Settings::for_tests())?;
     let (a, b) = (mesh.node(3), mesh.node(4));
-    Change::admit(&folder, "before")?.commit(&mesh, &mesh.nodes)?;
+    Change::admit(&dir, "before")?.commit(&mesh, &mesh.nodes)?;
     let first = relay(a, b)?.context("it is direct")?;
     ensure!(["n1", "n2"].contains(&first.as_str()), "{first} relays");
 
@@ -56,7 +56,7 @@ fn sites_behind_routers_that_hide_ports_are_relayed_and_go_on_when_their_relay_d
     victim.kill()?;
     let survivors = mesh.others(victim);
     mesh.until("the survivors agree", LONG, |mesh| mesh.agree(&survivors))?;
-    Change::admit(&folder, "after")?.commit(&mesh, &survivors)?;
+    Change::admit(&dir, "after")?.commit(&mesh, &survivors)?;
     // A dead relay says nothing: its connections end when they have been silent for too long.
     mesh.until("another relays", LONG, |_| {
         let second = relay(a, b)?.context("it is direct")?;

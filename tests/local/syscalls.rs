@@ -17,10 +17,10 @@ const CHANGES: usize = 5;
 
 #[test]
 fn nothing_is_published_before_the_write_ahead_log_is_on_disk() -> Result<()> {
-    let folder = artifacts::scratch("syscalls")?;
-    let trace = folder.join("trace");
+    let dir = artifacts::scratch("syscalls")?;
+    let trace = dir.join("trace");
     let mut nodes =
-        (1..=4).map(|n| Node::here(&format!("n{n}"), &folder.join(n.to_string()))).collect::<Result<Vec<_>>>()?;
+        (1..=4).map(|n| Node::here(&format!("n{n}"), &dir.join(n.to_string()))).collect::<Result<Vec<_>>>()?;
     let calls = "trace=write,writev,pwrite64,pwritev,fdatasync,fsync";
     // As a grandchild: the daemon stays our child, and signals reach it.
     let strace = ["strace", "-D", "-f", "-y", "-s", "600", "-e", calls, "-o", &trace.display().to_string()];
@@ -30,7 +30,7 @@ fn nothing_is_published_before_the_write_ahead_log_is_on_disk() -> Result<()> {
     mesh.nodes.iter().try_for_each(Node::start)?;
     mesh.until("all sites see each other and agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
     for number in 0..CHANGES {
-        Change::admit(&folder, &format!("guest-{number}"))?.commit(&mesh, &mesh.nodes)?;
+        Change::admit(&dir, &format!("guest-{number}"))?.commit(&mesh, &mesh.nodes)?;
     }
     mesh.node(1).stop()?;
 

@@ -12,7 +12,7 @@ pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate lies in the workspace").to_owned()
 }
 
-/// The folder that cargo builds into: a test runs from `TARGET/PROFILE/deps`.
+/// The directory that cargo builds into: a test runs from `TARGET/PROFILE/deps`.
 ///
 /// # Errors
 /// When the running program was moved elsewhere.
@@ -37,19 +37,19 @@ pub fn godwit() -> Result<PathBuf> {
 
 fn profile() -> Result<PathBuf> {
     let me = std::env::current_exe().context("own path")?;
-    let deps = me.ancestors().find(|folder| folder.ends_with("deps") || folder.ends_with("examples"));
+    let deps = me.ancestors().find(|dir| dir.ends_with("deps") || dir.ends_with("examples"));
     let profile = deps.unwrap_or(&me).parent().context("the test does not run from cargo's target folder")?;
     Ok(profile.to_owned())
 }
 
-/// A folder for this run's logs, kept when the test fails.
+/// A directory for this run's logs, kept when the test fails.
 ///
 /// # Errors
 /// When it cannot be made.
 pub fn scratch(name: &str) -> Result<PathBuf> {
-    let folder = target()?.join("e2e").join(format!("{name}-{}", std::process::id()));
-    fs::create_dir_all(&folder).with_context(|| format!("create {}", folder.display()))?;
-    Ok(folder)
+    let dir = target()?.join("e2e").join(format!("{name}-{}", std::process::id()));
+    fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
+    Ok(dir)
 }
 
 /// Runs a command to its end.

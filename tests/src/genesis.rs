@@ -32,7 +32,7 @@ impl Settings {
             .with("log", "info,arc_malachitebft_core_consensus=warn,godwit=debug")
     }
 
-    /// Of sites that wait for each other for seconds: what is tested is what happens when patience ends, not how long it is.
+    /// Settings with timeouts of a few seconds, for tests of what happens when a timeout expires.
     #[must_use]
     pub fn impatient() -> Self {
         Self::for_tests()
@@ -187,8 +187,8 @@ impl Change {
     ///
     /// # Errors
     /// When its key cannot be made.
-    pub fn admit(folder: &Path, name: &str) -> Result<Self> {
-        let node = Node::here(name, &folder.join(name))?;
+    pub fn admit(dir: &Path, name: &str) -> Result<Self> {
+        let node = Node::here(name, &dir.join(name))?;
         let mut command = node.godwit()?;
         command.args([
             "--config",

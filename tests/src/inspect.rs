@@ -24,12 +24,12 @@ pub fn quiet(nodes: &[Node], owner: &str) -> Result<()> {
     Ok(())
 }
 
-/// Keeps in `folder` what sites look like whose state is not as it should be, for whoever looks for the reason.
-pub fn keep(nodes: &[Node], folder: &Path) {
+/// Saves each site's state in `dir`, for diagnosing a failed check.
+pub fn keep(nodes: &[Node], dir: &Path) {
     for node in nodes {
         // What cannot be had is not there.
         let text = node.site().shell(EVIDENCE).unwrap_or_else(|error| format!("{error:#}"));
-        let _ = std::fs::write(folder.join(format!("{}.state", node.name)), text);
+        let _ = std::fs::write(dir.join(format!("{}.state", node.name)), text);
     }
 }
 

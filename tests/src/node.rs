@@ -45,7 +45,7 @@ pub struct Node {
 pub enum Place {
     /// In a site of the lab.
     Lab(Site),
-    /// On this machine, with its configuration and data in this folder.
+    /// On this machine, with its configuration and data in this directory.
     Here(PathBuf),
 }
 
@@ -60,13 +60,13 @@ impl Node {
         Self::new(&site.name, Place::Lab(site.clone()), log)
     }
 
-    /// On this machine, in `folder`.
+    /// On this machine, in `dir`.
     ///
     /// # Errors
-    /// When the folder cannot be made.
-    pub fn here(name: &str, folder: &Path) -> Result<Self> {
-        fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
-        Ok(Self::new(name, Place::Here(folder.to_owned()), folder.join("run.log")))
+    /// When the directory cannot be made.
+    pub fn here(name: &str, dir: &Path) -> Result<Self> {
+        fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
+        Ok(Self::new(name, Place::Here(dir.to_owned()), dir.join("run.log")))
     }
 
     fn new(name: &str, place: Place, log: PathBuf) -> Self {
@@ -137,12 +137,12 @@ impl Node {
         self.path("/run/godwit/api.sock")
     }
 
-    /// Where a file of a site is: as on a machine of its own in the lab, else in the node's folder.
+    /// Where a file of a site is: as on a machine of its own in the lab, else in the node's directory.
     #[must_use]
     pub fn path(&self, file: &str) -> String {
         match &self.place {
             Place::Lab(_) => file.to_owned(),
-            Place::Here(folder) => folder.join(file.rsplit('/').next().unwrap_or(file)).display().to_string(),
+            Place::Here(dir) => dir.join(file.rsplit('/').next().unwrap_or(file)).display().to_string(),
         }
     }
 

@@ -34,8 +34,8 @@ pub struct Working<'a> {
 impl Load {
     /// # Errors
     /// When the observer's key cannot be made.
-    pub fn new(folder: &Path) -> Result<Self> {
-        let member = serde_json::from_str(Change::admit(folder, "guest")?.subject()).context("a member line")?;
+    pub fn new(dir: &Path) -> Result<Self> {
+        let member = serde_json::from_str(Change::admit(dir, "guest")?.subject()).context("a member line")?;
         Ok(Self { member, said: 0 })
     }
 

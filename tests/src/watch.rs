@@ -29,7 +29,7 @@ const AT_ONCE: Duration = Duration::from_millis(20);
 /// is captured, restored or killed may have, too, but not for two looks on end.
 const AWAKE: u64 = 20;
 
-/// Sites by their names, and the folders where the kernel shows their processes.
+/// Sites by their names, and the directories where the kernel shows their processes.
 type Sites = Arc<Mutex<BTreeMap<String, PathBuf>>>;
 
 /// A thread that looks until this goes, or until it has seen two copies.
@@ -144,9 +144,9 @@ impl Running {
     }
 }
 
-/// What the kernel shows in this folder by number: processes, or threads.
-fn numbered(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+/// What the kernel shows in this directory by number: processes, or threads.
+fn numbered(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let numbers = entries.filter(|entry| entry.file_name().to_str().is_some_and(|name| name.parse::<u32>().is_ok()));
     numbers.map(|entry| entry.path()).collect()
 }
@@ -178,23 +178,23 @@ mod tests {
     use crate::artifacts;
     use crate::wait::{LONG, until};
 
-    /// A workload on this machine, in a folder that shows no other process: to the watch, a copy at a site of its own.
+    /// A workload on this machine, in a directory that shows no other process: to the watch, a copy at a site of its own.
     struct Alone {
         process: Child,
-        folder: TempDir,
+        dir: TempDir,
     }
 
     impl Alone {
         fn start() -> Result<Self> {
-            let folder = tempfile::tempdir().context("a folder")?;
-            let (program, file) = (artifacts::godwit()?.with_file_name(PROGRAM), folder.path().join("journal"));
+            let dir = tempfile::tempdir().context("a folder")?;
+            let (program, file) = (artifacts::godwit()?.with_file_name(PROGRAM), dir.path().join("journal"));
             let mut command = Command::new(&program);
             command.args(["--port", "0", "--file"]).arg(&file);
             let process = command.stdin(Stdio::null()).stdout(Stdio::null()).spawn();
             let process = process.with_context(|| format!("{}: cargo build --workspace", program.display()))?;
-            let alone = Self { process, folder };
+            let alone = Self { process, dir };
             let pid = alone.process.id().to_string();
-            symlink(Path::new("/proc").join(&pid), alone.folder.path().join(&pid)).context("show the process")?;
+            symlink(Path::new("/proc").join(&pid), alone.dir.path().join(&pid)).context("show the process")?;
             until("the workload to begin", LONG, || {
                 ensure!(file.exists(), "it has not written anything");
                 Ok(())
@@ -218,7 +218,7 @@ mod tests {
     fn two_copies_are_seen_when_they_run_at_once_and_not_when_one_follows_the_other() -> Result<()> {
         let (source, target) = (Alone::start()?, Alone::start()?);
         target.signal(Signal::SIGSTOP)?;
-        let site = |name: &str, copy: &Alone| (name.to_owned(), copy.folder.path().to_owned());
+        let site = |name: &str, copy: &Alone| (name.to_owned(), copy.dir.path().to_owned());
         let watch = Watch::over(vec![site("s1", &source), site("s2", &target)]);
         let quiet = |what: &str| -> Result<()> {
             // Some looks.

@@ -126,13 +126,13 @@ impl Workload {
         self.get("/")
     }
 
-    /// Makes one request, and gives it up after `patience`: TCP would repeat a lost SYN only after a second.
+    /// Makes one request, and gives it up after `timeout`: TCP would repeat a lost SYN only after a second.
     ///
     /// # Errors
     /// When it does not answer in time.
-    pub fn answers_within(&self, patience: Duration) -> Result<()> {
+    pub fn answers_within(&self, timeout: Duration) -> Result<()> {
         let mut command = self.lab.backbone("timeout");
-        command.arg(patience.as_secs_f64().to_string()).arg(&self.program);
+        command.arg(timeout.as_secs_f64().to_string()).arg(&self.program);
         run(command.args(["http", &format!("{}:8080", self.address), "/"])).map(drop)
     }
 
@@ -262,8 +262,8 @@ impl Workload {
         self.ask_for(method, path, Duration::from_secs(5))
     }
 
-    fn ask_for(&self, method: &str, path: &str, patience: Duration) -> Result<String> {
-        let (address, seconds) = (format!("{}:8080", self.address), patience.as_secs().to_string());
+    fn ask_for(&self, method: &str, path: &str, timeout: Duration) -> Result<String> {
+        let (address, seconds) = (format!("{}:8080", self.address), timeout.as_secs().to_string());
         let mut command = self.lab.backbone(&self.program);
         run(command.args(["http", &address, path, "--method", method, "--seconds", &seconds]))
     }

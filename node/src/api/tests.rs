@@ -439,7 +439,7 @@ async fn a_site_that_hangs_or_stops_is_said_to() {
 }
 
 #[tokio::test]
-async fn a_socket_in_a_folder_that_cannot_be_made_is_named() {
+async fn a_socket_in_a_directory_that_cannot_be_made_is_named() {
     let refused = Listeners::bind(Path::new("/proc/none/api.sock"), None).await.unwrap_err();
     assert!(refused.to_string().contains("/proc/none/api.sock"), "{refused}");
 }

@@ -26,7 +26,7 @@ pub type Decoder = fn(&[u8]) -> bool;
 /// Something that reads bytes from outside.
 #[derive(Clone, Copy)]
 pub struct Target {
-    /// Its name: of the fuzz target, and of its folder in `corpus/`.
+    /// Its name: of the fuzz target, and of its directory in `corpus/`.
     pub name: &'static str,
     /// It.
     pub decoder: Decoder,
@@ -35,15 +35,15 @@ pub struct Target {
 }
 
 impl Target {
-    /// Writes its samples into the folder that `GODWIT_SAMPLES` names, if it does: a fuzzer begins with them.
+    /// Writes its samples into the directory that `GODWIT_SAMPLES` names, if it does: a fuzzer begins with them.
     ///
     /// # Panics
     /// When they cannot be written.
     pub fn write_samples(&self) {
-        let Some(folder) = env::var_os("GODWIT_SAMPLES").map(PathBuf::from) else { return };
-        fs::create_dir_all(&folder).expect("a folder for the samples");
+        let Some(dir) = env::var_os("GODWIT_SAMPLES").map(PathBuf::from) else { return };
+        fs::create_dir_all(&dir).expect("a folder for the samples");
         for (number, sample) in (self.samples)().iter().enumerate() {
-            fs::write(folder.join(format!("sample-{number}")), sample).expect("a sample is written");
+            fs::write(dir.join(format!("sample-{number}")), sample).expect("a sample is written");
         }
     }
 }

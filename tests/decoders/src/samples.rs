@@ -364,16 +364,16 @@ pub fn transfers() -> Vec<Vec<u8>> {
 }
 
 pub fn layers() -> Vec<Vec<u8>> {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary folder");
     let made = || -> std::io::Result<()> {
-        std::fs::create_dir(folder.path().join("etc"))?;
-        std::fs::write(folder.path().join("etc/name"), "content")?;
-        std::fs::hard_link(folder.path().join("etc/name"), folder.path().join("again"))?;
-        std::os::unix::fs::symlink(Path::new("..").join(OUTSIDE), folder.path().join("out"))?;
-        std::fs::File::create(folder.path().join("sparse"))?.set_len(1 << 20)
+        std::fs::create_dir(dir.path().join("etc"))?;
+        std::fs::write(dir.path().join("etc/name"), "content")?;
+        std::fs::hard_link(dir.path().join("etc/name"), dir.path().join("again"))?;
+        std::os::unix::fs::symlink(Path::new("..").join(OUTSIDE), dir.path().join("out"))?;
+        std::fs::File::create(dir.path().join("sparse"))?.set_len(1 << 20)
     };
     made().expect("a tree");
-    let mut scanner = Scanner::open(folder.path(), Form::Plain, Limits::default()).expect("a tree to scan");
+    let mut scanner = Scanner::open(dir.path(), Form::Plain, Limits::default()).expect("a tree to scan");
     let tree = scanner.scan(Moment::Stopped).expect("it stands still").tree;
     let mut all = Vec::new();
     changes(None, &scanner, &tree, &mut all).expect("read");

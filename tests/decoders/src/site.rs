@@ -23,7 +23,7 @@ use libp2p::bytes::Bytes;
 use crate::canonical;
 use crate::mesh::MESH;
 
-/// A folder beside a layer's root.
+/// A directory beside a layer's root.
 pub const OUTSIDE: &str = "outside";
 
 /// A site's capacity or a client's report.
@@ -52,7 +52,7 @@ pub fn word(bytes: &[u8]) -> bool {
     true
 }
 
-/// What travels on a pull's stream, either way: a manifest that is taken touches nothing outside of its folder.
+/// What travels on a pull's stream, either way: a manifest that is taken touches nothing outside of its directory.
 pub fn transfer(bytes: &[u8]) -> bool {
     let asked = canonical::<Request>(bytes).is_some();
     let Ok(answer) = Answer::decode(Bytes::copy_from_slice(bytes)) else { return asked };
@@ -76,11 +76,11 @@ pub fn layer(bytes: &[u8]) -> bool {
 }
 
 fn lay(bytes: &[u8]) -> bool {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary folder");
     // Where the samples' symbolic link leads.
-    let outside = folder.path().join(OUTSIDE);
+    let outside = dir.path().join(OUTSIDE);
     fs::create_dir(&outside).expect("a folder beside the root");
-    let root = folder.path().join("root");
+    let root = dir.path().join("root");
     let mut taken = false;
     for form in [Form::Overlay, Form::Plain] {
         fs::create_dir(&root).expect("a root");
@@ -89,8 +89,8 @@ fn lay(bytes: &[u8]) -> bool {
         let mut session = receiver.greet(bytes, std::io::sink());
         while session.as_mut().is_ok_and(|session| receiver.round(session).is_ok()) {}
         taken |= receiver.apply(bytes).is_ok();
-        let names = |folder: &Path| fs::read_dir(folder).expect("a folder").count();
-        assert_eq!((names(folder.path()), names(&outside)), (2, 0), "nothing outside of the root");
+        let names = |dir: &Path| fs::read_dir(dir).expect("a folder").count();
+        assert_eq!((names(dir.path()), names(&outside)), (2, 0), "nothing outside of the root");
         fs::remove_dir_all(&root).expect("the root goes");
     }
     taken

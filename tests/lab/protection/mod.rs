@@ -90,7 +90,7 @@ fn runc_settings() -> Settings {
 }
 
 /// Bidding lasts until the preferred target has answered, also over a thin or an indirect link.
-fn patient_settings() -> Settings {
+fn long_timeout_settings() -> Settings {
     runc_settings().with("offer_window_ms", 8000).with("ready_timeout_ms", 600_000)
 }
 

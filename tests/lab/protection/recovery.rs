@@ -9,7 +9,7 @@ use godwit_tests::mesh::Load;
 use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, Workload};
 
-use super::{COPIED, NAME, RARELY, Scene, UNCOPIED, docker_mesh, patient_settings, runc_mesh, small};
+use super::{COPIED, NAME, RARELY, Scene, UNCOPIED, docker_mesh, long_timeout_settings, runc_mesh, small};
 
 #[test]
 fn a_third_site_reports_a_takeover_that_does_not_come_up() -> Result<()> {
@@ -114,7 +114,7 @@ fn ps_keeps_saying_why_a_stopped_container_with_unreadable_files_is_not_protecte
 
 #[test]
 fn the_source_resumes_its_exact_copy_when_the_target_is_lost_after_its_receipt() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &["--no-engine"], &patient_settings())?;
+    let mesh = Mesh::in_lab(4, &["--no-engine"], &long_timeout_settings())?;
     let scene = Scene::new(&mesh, &small(), RARELY)?;
     let (source, target) = (scene.owner, scene.fourth());
     let written = scene.write()?;

@@ -6,7 +6,7 @@ use godwit_tests::wait::LONG;
 use godwit_tests::{Lab, Mesh, Node, Workload};
 use serde_json::Value;
 
-use super::{COPIED, NAME, RARELY, Scene, docker_mesh, patient_settings, runc_mesh, runc_settings, small};
+use super::{COPIED, NAME, RARELY, Scene, docker_mesh, long_timeout_settings, runc_mesh, runc_settings, small};
 
 /// The rate at which a throttled site receives: a MiB takes four seconds.
 const THIN: &str = "2mbit";
@@ -21,7 +21,7 @@ fn two_networks() -> Result<Mesh> {
     let lab = Lab::up(4, &["--no-engine"])?;
     let nodes: Vec<Node> = (1..=4).map(|number| Node::in_lab(&lab.site(number))).collect();
     nodes[2..].iter().for_each(|node| node.run_with(vec!["--set".into(), "network=far".into()]));
-    Mesh::found(nodes, &patient_settings())
+    Mesh::found(nodes, &long_timeout_settings())
 }
 
 #[test]

@@ -56,7 +56,7 @@ pub struct Serve {
     pub port: u16,
     pub file: PathBuf,
     pub fsync: bool,
-    /// What the file's folder holds besides it, from the start.
+    /// What the file's directory holds besides it, from the start.
     pub layer_mb: u64,
     /// What it has written to its output before it serves.
     pub log_mb: u64,

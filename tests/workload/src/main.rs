@@ -92,8 +92,8 @@ fn serve(options: &Serve) -> anyhow::Result<ExitCode> {
     end_process_on_panic();
     // The standard library's hash keys are the kernel's random numbers.
     let instance = RandomState::new().hash_one(0);
-    if let (Some(folder), 1..) = (options.file.parent(), options.layer_mb) {
-        layer::fill(&folder.join("layer"), options.layer_mb, instance)?;
+    if let (Some(dir), 1..) = (options.file.parent(), options.layer_mb) {
+        layer::fill(&dir.join("layer"), options.layer_mb, instance)?;
     }
     talk(options.log_mb);
     let (http, lines) = listen(options.port)?;

@@ -42,7 +42,7 @@ pub struct Observation {
 }
 
 /// Keeps one connection to `address` for `length`, or until `stop`, or until it breaks. One that does not answer a last ping within
-/// `patience` is broken, too.
+/// `timeout` is broken, too.
 ///
 /// # Errors
 /// When the connection cannot be made; one that breaks later is a result.
@@ -50,7 +50,7 @@ pub fn run(
     address: SocketAddr,
     length: Option<Duration>,
     stop: &AtomicBool,
-    patience: Duration,
+    timeout: Duration,
 ) -> anyhow::Result<Observation> {
     let mut stream =
         TcpStream::connect_timeout(&address, CONNECT_MAX).with_context(|| format!("connect to {address}"))?;
@@ -74,7 +74,7 @@ pub fn run(
                 seen.broken = stream.write_all(ping.as_bytes()).err().map(|error| format!("send: {error}"));
             }
             Some(_) if seen.unanswered.is_empty() => break,
-            Some(sent) if sent.elapsed() > patience => seen.broken = Some("it has fallen silent".into()),
+            Some(sent) if sent.elapsed() > timeout => seen.broken = Some("it has fallen silent".into()),
             _ => {}
         }
         let mut buffer = [0; 4096];

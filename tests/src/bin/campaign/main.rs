@@ -66,18 +66,16 @@ struct Outcome {
 
 fn main() -> Result<()> {
     let plan = Plan::parse();
-    let folder = artifacts::scratch("campaign")?;
+    let dir = artifacts::scratch("campaign")?;
     let mut outcome = Outcome { seed: plan.seed, ..Outcome::default() };
-    let run = run(&plan, &folder, &mut outcome);
+    let run = run(&plan, &dir, &mut outcome);
     outcome.ok = run.is_ok();
     if let Some(file) = &plan.json {
         let json = serde_json::to_string_pretty(&outcome).context("write the outcome")?;
         fs::write(file, json + "\n").with_context(|| format!("write {}", file.display()))?;
     }
-    run.with_context(|| {
-        format!("round {} of seed {}; its logs are in {}", outcome.rounds, plan.seed, folder.display())
-    })?;
-    let _ = fs::remove_dir_all(&folder);
+    run.with_context(|| format!("round {} of seed {}; its logs are in {}", outcome.rounds, plan.seed, dir.display()))?;
+    let _ = fs::remove_dir_all(&dir);
     println!(
         "campaign: OK, seed {}, {} rounds, {} kills ({} times all at once), {} records committed, height {}, {} s",
         outcome.seed, outcome.rounds, outcome.kills, outcome.all_dead, outcome.records, outcome.height, outcome.seconds
@@ -85,12 +83,12 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-fn run(plan: &Plan, folder: &Path, outcome: &mut Outcome) -> Result<()> {
+fn run(plan: &Plan, dir: &Path, outcome: &mut Outcome) -> Result<()> {
     let began = Instant::now();
     let mut chance = Chance::new(plan.seed);
-    let nodes = (1..=VALIDATORS).map(|n| Node::here(&format!("n{n}"), &folder.join(n.to_string())));
+    let nodes = (1..=VALIDATORS).map(|n| Node::here(&format!("n{n}"), &dir.join(n.to_string())));
     let mesh = Mesh::found(nodes.collect::<Result<_>>()?, &Settings::for_tests())?;
-    let mut load = Load::new(folder)?;
+    let mut load = Load::new(dir)?;
     let mut ledger = Ledger::default();
     while outcome.rounds < plan.rounds {
         outcome.rounds += 1;

@@ -16,7 +16,7 @@ use super::fault::{Fault, Harm};
 use super::inject::{self, Armed, Parties};
 use super::{LOG_MB, NAME};
 
-/// How long a fault lasts: longer than half of the mesh's patience, so that some outlast it.
+/// How long a fault lasts: longer than half of the mesh's timeout, so that some outlast it.
 const LEAST: Duration = Duration::from_millis(1000);
 const MOST: Duration = Duration::from_millis(3000);
 
