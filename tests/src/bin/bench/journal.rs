@@ -165,8 +165,8 @@ mod tests {
 
     #[test]
     fn a_second_run_finds_what_the_first_has_kept() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("results.jsonl");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("results.jsonl");
         let mut first = Journal::open(Some(&path), false).unwrap();
         for line in [session("d"), run("base", 1.5), run("far", 2.0), run("base", 3.0)] {
             first.keep(line).unwrap();
@@ -183,8 +183,8 @@ mod tests {
 
     #[test]
     fn a_torn_last_line_is_dropped_and_the_next_one_is_whole() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("results.jsonl");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("results.jsonl");
         Journal::open(Some(&path), false).unwrap().keep(run("base", 1.0)).unwrap();
         let whole = std::fs::read_to_string(&path).unwrap();
         std::fs::write(&path, format!("{whole}{{\"run\":{{\"ce")).unwrap();

@@ -78,8 +78,8 @@ pub fn run(args: &DashboardArgs) -> Result<()> {
 
 fn large_mesh(args: &DashboardArgs) -> Result<()> {
     eprintln!("bench: generating a ledger of {} sites and {} containers", fixture::SITES, fixture::CONTAINERS);
-    let folder = artifacts::scratch("dashboard")?;
-    let (node, address) = (Node::here("site-199", &folder)?, TcpListener::bind("127.0.0.1:0")?.local_addr()?);
+    let dir = artifacts::scratch("dashboard")?;
+    let (node, address) = (Node::here("site-199", &dir)?, TcpListener::bind("127.0.0.1:0")?.local_addr()?);
     let genesis = fixture::found(&node, &Settings::default().with("api_listen", address))?;
     node.start()?;
     let runtime = tokio::runtime::Runtime::new()?;
@@ -103,7 +103,7 @@ fn large_mesh(args: &DashboardArgs) -> Result<()> {
         println!("\nThat site afterwards: {:.1} MB resident.", founding::resident_mb(std::slice::from_ref(&node))?);
     }
     node.stop()?;
-    Ok(std::fs::remove_dir_all(folder)?)
+    Ok(std::fs::remove_dir_all(dir)?)
 }
 
 /// Adds an admin. Returns its password.

@@ -11,7 +11,7 @@ use godwit_tests::{Mesh, Site};
 
 use crate::journal::Run;
 
-/// A way to move the workload. Scripts know `$mb`, its memory, `$other`, the other site's address, and a folder in memory,
+/// A way to move the workload. Scripts know `$mb`, its memory, `$other`, the other site's address, and a directory in memory,
 /// /run/peer, that is empty at first; and what is in `PREAMBLE`.
 #[derive(Debug)]
 pub struct Method {

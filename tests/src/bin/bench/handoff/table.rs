@@ -289,8 +289,8 @@ mod tests {
 
     #[test]
     fn a_document_that_is_not_there_is_begun() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("speed.md");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("speed.md");
         publish("| new |", &path).unwrap();
         publish("| newer |", &path).unwrap();
         let document = std::fs::read_to_string(&path).unwrap();

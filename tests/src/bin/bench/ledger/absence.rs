@@ -50,9 +50,9 @@ pub struct Audit {
     pub blocks_per_s: f64,
 }
 
-pub fn measure(folder: &Path, blocks: u64) -> Result<(CatchUp, Kept)> {
+pub fn measure(dir: &Path, blocks: u64) -> Result<(CatchUp, Kept)> {
     eprintln!("bench: catching up with {blocks} blocks");
-    let Founded { nodes, genesis, .. } = founding::found(folder, 4)?;
+    let Founded { nodes, genesis, .. } = founding::found(dir, 4)?;
     let empty = resident_without_blocks(&nodes)?;
     let mut forge = Forge::of(&genesis, nodes.iter().map(founding::key).collect::<Result<_>>()?);
     let (bytes, signatures) = forge_into(&nodes[1], &mut forge, blocks)?;

@@ -20,7 +20,7 @@ use super::writer::Writer;
 use crate::report::Figures;
 
 /// Far more than an auction takes, with nobody bidding.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// An offer is ended again so often, until it is.
 const AGAIN: Duration = Duration::from_millis(200);
 /// Not counted: the sites' first measurements of themselves may still be on their way.
@@ -81,10 +81,10 @@ pub async fn measure(writer: &mut Writer, genesis: &Genesis, runs: usize) -> Res
 impl Follower<'_> {
     /// Follows until this has happened.
     async fn until(&mut self, wanted: impl Fn(&Event) -> bool) -> Result<()> {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         loop {
-            ensure!(Instant::now() < end, "it has not come to it after {} s", PATIENCE.as_secs());
-            if self.follow(PATIENCE).await?.iter().any(&wanted) {
+            ensure!(Instant::now() < end, "it has not come to it after {} s", TIMEOUT.as_secs());
+            if self.follow(TIMEOUT).await?.iter().any(&wanted) {
                 return Ok(());
             }
         }
@@ -103,7 +103,7 @@ impl Follower<'_> {
 
     /// Ends an offer, whoever is its winner.
     async fn end(&mut self, offer: OfferId) -> Result<()> {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         while let Some(auction) = self.state.offer(&offer) {
             ensure!(Instant::now() < end, "an offer does not end");
             let abort = self.writer.sign(SOURCE, words::end(offer, auction.attempt))?;

@@ -26,8 +26,8 @@ pub struct Founded {
 }
 
 /// Founds a mesh of so many validators and does not start it.
-pub fn found(folder: &Path, validators: usize) -> Result<Founded> {
-    let node = |n: usize| Node::here(&format!("n{n}"), &folder.join(n.to_string()));
+pub fn found(dir: &Path, validators: usize) -> Result<Founded> {
+    let node = |n: usize| Node::here(&format!("n{n}"), &dir.join(n.to_string()));
     let nodes = (1..=validators).map(node).collect::<Result<Vec<_>>>()?;
     let writers: Vec<SigningKey> = (1..=WRITERS).map(|n| SigningKey::from_bytes(&[100 + n; 32])).collect();
     let line = |key: &SigningKey| {
@@ -99,11 +99,11 @@ fn sent_of(metrics: &str) -> u64 {
     lines.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum()
 }
 
-/// What the files in a folder hold, in bytes. Not the space that they occupy: a database reserves some in advance.
-pub fn disk_bytes(folder: &Path) -> Result<u64> {
+/// What the files in a directory hold, in bytes. Not the space that they occupy: a database reserves some in advance.
+pub fn disk_bytes(dir: &Path) -> Result<u64> {
     let mut sum = 0;
-    for entry in std::fs::read_dir(folder).with_context(|| format!("read {}", folder.display()))? {
-        let entry = entry.context("read a folder")?;
+    for entry in std::fs::read_dir(dir).with_context(|| format!("read {}", dir.display()))? {
+        let entry = entry.context("read a directory")?;
         let kind = entry.metadata();
         // A database deletes files while it is looked at.
         let Ok(metadata) = kind else { continue };

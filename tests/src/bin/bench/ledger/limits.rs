@@ -43,12 +43,12 @@ impl Limits {
     }
 }
 
-/// The disk is the one that `folder` is on.
-pub fn measure(folder: &Path) -> Result<Limits> {
+/// The disk is the one that `dir` is on.
+pub fn measure(dir: &Path) -> Result<Limits> {
     eprintln!("bench: disk, loopback, signatures");
     Ok(Limits {
-        fsync_ms: fsync(&folder.join("synced"))?,
-        sequential_write_mb_s: sequential(&folder.join("written"))?,
+        fsync_ms: fsync(&dir.join("synced"))?,
+        sequential_write_mb_s: sequential(&dir.join("written"))?,
         loopback_round_trip_us: round_trip()?,
         signatures_per_s: signatures(),
     })

@@ -68,9 +68,9 @@ const QUICK: Amount = Amount {
 /// Measures all of it, with progress on standard error.
 pub fn measure(quick: bool) -> Result<Ledger> {
     let amount = if quick { QUICK } else { FULL };
-    let folder = artifacts::scratch("bench-ledger")?;
+    let dir = artifacts::scratch("bench-ledger")?;
     let runtime = tokio::runtime::Runtime::new().context("start a runtime")?;
-    let limits = limits::measure(&folder)?;
+    let limits = limits::measure(&dir)?;
     eprintln!("bench: {}", limits.line());
     let mut ledger = Ledger::new(limits);
     for validators in COMMITTEES {
@@ -80,38 +80,38 @@ pub fn measure(quick: bool) -> Result<Ledger> {
         ledger.core.push(core);
     }
     for validators in COMMITTEES {
-        let folder = folder.join(format!("loads-{validators}"));
-        ledger.loads.extend(runtime.block_on(loads(&folder, validators, &IN_FLIGHT, amount))?);
-        let folder = folder.with_file_name(format!("auctions-{validators}"));
-        runtime.block_on(auctions(&folder, validators, amount, &mut ledger))?;
+        let dir = dir.join(format!("loads-{validators}"));
+        ledger.loads.extend(runtime.block_on(loads(&dir, validators, &IN_FLIGHT, amount))?);
+        let dir = dir.with_file_name(format!("auctions-{validators}"));
+        runtime.block_on(auctions(&dir, validators, amount, &mut ledger))?;
     }
-    let (catch_up, kept) = absence::measure(&folder.join("absence"), amount.blocks)?;
+    let (catch_up, kept) = absence::measure(&dir.join("absence"), amount.blocks)?;
     (ledger.catch_up, ledger.per_100k_blocks) = (Some(catch_up), Some(kept));
     ledger.audit = absence::audits(amount.signatures)?;
     // Kept when something failed.
-    let _ = std::fs::remove_dir_all(&folder);
+    let _ = std::fs::remove_dir_all(&dir);
     Ok(ledger)
 }
 
 /// What a record costs four saturated validators, and their replicas alone: the median of some rounds, each on a new mesh.
 pub fn saturation() -> Result<Saturation> {
     const ROUNDS: usize = 7;
-    let folder = artifacts::scratch("bench-saturation")?;
+    let dir = artifacts::scratch("bench-saturation")?;
     let runtime = tokio::runtime::Runtime::new().context("start a runtime")?;
     let (mut validator_us, mut replica_us) = (Vec::new(), Vec::new());
     for round in 0..ROUNDS {
         replica_us.push(core::measure(4, FULL.alone)?.us_per_record_and_replica);
-        let loaded = runtime.block_on(loads(&folder.join(round.to_string()), 4, &IN_FLIGHT[3..], FULL))?;
+        let loaded = runtime.block_on(loads(&dir.join(round.to_string()), 4, &IN_FLIGHT[3..], FULL))?;
         validator_us.extend(loaded.iter().map(|load| load.validators_us_per_record / 4.0));
     }
     // Kept when something failed.
-    let _ = std::fs::remove_dir_all(&folder);
+    let _ = std::fs::remove_dir_all(&dir);
     Ok(Saturation { validator_us: Figures::of(validator_us).p50, replica_us: Figures::of(replica_us).p50 })
 }
 
 /// One load after the other on one mesh.
-async fn loads(folder: &Path, validators: usize, in_flight: &[usize], amount: Amount) -> Result<Vec<Loaded>> {
-    let Founded { nodes, genesis, writers } = founding::found(folder, validators)?;
+async fn loads(dir: &Path, validators: usize, in_flight: &[usize], amount: Amount) -> Result<Vec<Loaded>> {
+    let Founded { nodes, genesis, writers } = founding::found(dir, validators)?;
     let mesh = founding::start(nodes)?;
     let mut writer = Writer::connect(&genesis, writers).await?;
     let (mut first, mut all) = (0, Vec::new());
@@ -131,9 +131,9 @@ async fn loads(folder: &Path, validators: usize, in_flight: &[usize], amount: Am
 }
 
 /// On a mesh of its own, whose state is small.
-async fn auctions(folder: &Path, validators: usize, amount: Amount, ledger: &mut Ledger) -> Result<()> {
+async fn auctions(dir: &Path, validators: usize, amount: Amount, ledger: &mut Ledger) -> Result<()> {
     eprintln!("bench: {validators} validators, {} auctions", amount.auctions);
-    let Founded { nodes, genesis, writers } = founding::found(folder, validators)?;
+    let Founded { nodes, genesis, writers } = founding::found(dir, validators)?;
     let mesh = founding::start(nodes)?;
     let mut writer = Writer::connect(&genesis, writers).await?;
     let auctions = auction::measure(&mut writer, &genesis, amount.auctions).await.map_err(|why| mesh.explained(why))?;

@@ -25,7 +25,7 @@ use tokio::time::{Instant, timeout};
 /// How long a record is worth something: less than the ten minutes that the ledger admits.
 const LIFETIME: Millis = Millis(500_000);
 /// How long a block that others have may be on its way before it is asked for: as for a replica.
-const PATIENCE: Duration = Duration::from_millis(50);
+const TIMEOUT: Duration = Duration::from_millis(50);
 /// Blocks asked for at once.
 const FETCHED: u16 = 16;
 
@@ -162,9 +162,9 @@ impl Writer {
             if let Some(block) = self.chain.take() {
                 return Ok(Some(block));
             }
-            let patience = end.min(Instant::now() + PATIENCE);
+            let deadline = end.min(Instant::now() + TIMEOUT);
             let before = self.chain.height;
-            let heard = tokio::time::timeout_at(patience, self.hear_news()).await;
+            let heard = tokio::time::timeout_at(deadline, self.hear_news()).await;
             match heard {
                 Ok(heard) => heard?,
                 Err(_) if Instant::now() >= end => return Ok(None),
