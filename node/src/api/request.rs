@@ -28,7 +28,7 @@ use super::view::{
     Updated,
 };
 
-/// The capacity of a [`SiteEnd`]'s request queue. Further requests fail as unavailable.
+/// The most requests that wait for the daemon's event loop, or in a [`SiteEnd`]'s queue. Further ones fail as unavailable.
 pub const ASKS_MAX: usize = 64;
 
 /// The number of notices buffered for the event stream. A reader that lags further gets [`Notice::Missed`].
@@ -349,10 +349,7 @@ impl SiteHandle {
         };
         unanswered.map_or(Ok(()), |request| self.asks.try_send(request).map_err(Box::new)).map_err(|refused| {
             match *refused {
-                mpsc::error::TrySendError::Full(_) => {
-                    ApiProblem::new(Kind::Unavailable, format!("the site has {ASKS_MAX} requests waiting"))
-                        .remedy("try again in a moment; if it persists, check the site's log and load")
-                }
+                mpsc::error::TrySendError::Full(_) => overloaded(),
                 mpsc::error::TrySendError::Closed(_) => ApiProblem::new(Kind::Unavailable, "the site is stopping"),
             }
         })?;
@@ -388,6 +385,12 @@ impl SiteHandle {
     pub fn notices(&self) -> broadcast::Receiver<Notice> {
         self.notices.subscribe()
     }
+}
+
+/// The refusal of a request while [`ASKS_MAX`] others are waiting.
+pub(crate) fn overloaded() -> ApiProblem {
+    ApiProblem::new(Kind::Unavailable, format!("the site has {ASKS_MAX} requests waiting"))
+        .remedy("try again in a moment; if it persists, check the site's log and load")
 }
 
 async fn await_answer<T>(wait: Duration, answered: oneshot::Receiver<Result<T, ApiProblem>>) -> Result<T, ApiProblem> {

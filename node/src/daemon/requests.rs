@@ -2,8 +2,11 @@
 
 use std::sync::{Arc, PoisonError};
 
+use tokio::sync::Semaphore;
+
 use super::commands::Commands;
 use super::failover::Protector;
+use super::loop_core::LoopHandle;
 use super::membership::{Governance, Validator};
 use super::reads::Reads;
 use super::remote::Remote;
@@ -13,7 +16,7 @@ use crate::api::caller::Caller;
 use crate::api::error::ApiProblem;
 use crate::api::operation::{Dispatcher, Operation, Target};
 use crate::api::query::Reader;
-use crate::api::request::{ApiRequest, Reply};
+use crate::api::request::{ASKS_MAX, ApiRequest, Reply, overloaded};
 
 /// The handles of the features that answer API requests.
 pub(super) struct Requests {
@@ -24,6 +27,7 @@ pub(super) struct Requests {
     pub services: Arc<Services>,
     pub protector: Arc<Protector>,
     pub validator: Validator,
+    pub backlog: Backlog,
 }
 
 impl std::fmt::Debug for Requests {
@@ -35,7 +39,7 @@ impl std::fmt::Debug for Requests {
 impl Dispatcher for Requests {
     fn dispatch(&self, target: Target, operation: Operation, reply: Reply<serde_json::Value>) {
         let remote = Arc::clone(&self.remote);
-        for_caller(reply, |caller| async move { remote.ask(target, &caller, operation).await });
+        self.backlog.admit(reply, |caller| async move { remote.ask(target, &caller, operation).await });
     }
 }
 
@@ -43,25 +47,31 @@ impl Reader for Requests {
     fn answer(&self, request: ApiRequest) -> Option<ApiRequest> {
         let (commands, validator) = (Arc::clone(&self.commands), self.validator.clone());
         match request {
-            ApiRequest::Deploy(deploy, reply) => for_caller(reply, |caller| commands.deploy(*deploy, caller)),
-            ApiRequest::Stats(container, reply) => for_caller(reply, |caller| commands.stats(container, caller)),
+            ApiRequest::Deploy(deploy, reply) => self.backlog.admit(reply, |caller| commands.deploy(*deploy, caller)),
+            ApiRequest::Stats(container, reply) => {
+                self.backlog.admit(reply, |caller| commands.stats(container, caller))
+            }
             ApiRequest::Logs { container, tail, follow, reply } => {
-                for_caller(reply, |caller| commands.logs(container, caller, tail, follow));
+                self.backlog.admit(reply, |caller| commands.logs(container, caller, tail, follow));
             }
             ApiRequest::Exec { container, exec, input, reply } => {
-                for_caller(reply, |caller| commands.exec(container, caller, exec, input));
+                self.backlog.admit(reply, |caller| commands.exec(container, caller, exec, input));
             }
-            ApiRequest::LoadImage(load, reply) => reply.with(commands.load_image(*load)),
-            ApiRequest::Enroll(enroll, reply) => reply.with(commands.enroll(enroll)),
-            ApiRequest::Unenroll(client, reply) => reply.with(commands.unenroll(client)),
-            ApiRequest::Mesh(reply) => reply.with(validator.mesh()),
-            ApiRequest::Approve(proposal, reply) => reply.with(validator.approve(*proposal)),
-            ApiRequest::ApproveReclaim(consent, reply) => reply.with(validator.approve_reclaim(consent)),
+            ApiRequest::LoadImage(load, reply) => self.backlog.admit(reply, |_| commands.load_image(*load)),
+            ApiRequest::Enroll(enroll, reply) => self.backlog.admit(reply, |_| commands.enroll(enroll)),
+            ApiRequest::Unenroll(client, reply) => self.backlog.admit(reply, |_| commands.unenroll(client)),
+            ApiRequest::Mesh(reply) => self.backlog.admit(reply, |_| validator.mesh()),
+            ApiRequest::Approve(proposal, reply) => self.backlog.admit(reply, |_| validator.approve(*proposal)),
+            ApiRequest::ApproveReclaim(consent, reply) => {
+                self.backlog.admit(reply, |_| validator.approve_reclaim(consent))
+            }
             ApiRequest::ApproveAmendment { proposal, force, reply } => {
-                reply.with(validator.approve_amendment(*proposal, force));
+                self.backlog.admit(reply, |_| validator.approve_amendment(*proposal, force));
             }
-            ApiRequest::Amend { amendment, force, reply } => reply.with(validator.amend(*amendment, force)),
-            ApiRequest::Submit(message, reply) => reply.with(validator.submit(*message)),
+            ApiRequest::Amend { amendment, force, reply } => {
+                self.backlog.admit(reply, |_| validator.amend(*amendment, force))
+            }
+            ApiRequest::Submit(message, reply) => self.backlog.admit(reply, |_| validator.submit(*message)),
             ApiRequest::Membership(request) => drop(tokio::spawn(Arc::clone(&self.governance).serve(*request))),
             ApiRequest::Service(request) => drop(tokio::spawn(Arc::clone(&self.services).serve(*request))),
             ApiRequest::Application(request) => return self.answer_application(*request),
@@ -76,31 +86,71 @@ impl Requests {
     fn answer_application(&self, request: ApplicationRequest) -> Option<ApiRequest> {
         let (commands, protector) = (Arc::clone(&self.commands), Arc::clone(&self.protector));
         match request {
-            ApplicationRequest::Vet(deploy, reply) => for_caller(reply, |caller| commands.vet(*deploy, caller)),
-            ApplicationRequest::Volumes(tenant, reply) => for_caller(reply, |caller| commands.volumes(tenant, caller)),
+            ApplicationRequest::Vet(deploy, reply) => self.backlog.admit(reply, |caller| commands.vet(*deploy, caller)),
+            ApplicationRequest::Volumes(tenant, reply) => {
+                self.backlog.admit(reply, |caller| commands.volumes(tenant, caller))
+            }
             ApplicationRequest::RemoveVolume(tenant, site, name, reply) => {
-                for_caller(reply, |caller| commands.remove_volume(tenant, site, name, caller));
+                self.backlog.admit(reply, |caller| commands.remove_volume(tenant, site, name, caller));
             }
             ApplicationRequest::BackUp(container, files_only, reply) => {
-                reply.with(async move { protector.back_up(container, files_only).await });
+                self.backlog.admit(reply, |_| async move { protector.back_up(container, files_only).await });
             }
             ApplicationRequest::StageBackup(body, reply) => {
                 let body = body.into_inner().unwrap_or_else(PoisonError::into_inner);
-                reply.with(async move { protector.stage_backup(body).await });
+                self.backlog.admit(reply, |_| async move { protector.stage_backup(body).await });
             }
-            ApplicationRequest::Restore(staged, files_only, reply) => reply.with(commands.restore(*staged, files_only)),
+            ApplicationRequest::Restore(staged, files_only, reply) => {
+                self.backlog.admit(reply, |_| commands.restore(*staged, files_only))
+            }
             other => return Some(ApiRequest::Application(Box::new(other))),
         }
         None
     }
 }
 
-/// Replies with the result of work that is done in the caller's name.
-fn for_caller<T, F>(reply: Reply<T>, work: impl FnOnce(Caller) -> F)
-where
-    T: Send + 'static,
-    F: Future<Output = Result<T, ApiProblem>> + Send + 'static,
-{
-    let work = work(reply.caller().clone());
-    reply.with(work);
+/// Bounds the commands that pile up while the event loop stalls, and that would all run once it continues.
+pub(super) struct Backlog {
+    permits: Arc<Semaphore>,
+    event_loop: LoopHandle,
+}
+
+impl Backlog {
+    pub fn new(event_loop: LoopHandle) -> Self {
+        Self { permits: Arc::new(Semaphore::new(ASKS_MAX)), event_loop }
+    }
+
+    /// Replies with the result of work that is done in the caller's name, or refuses it if the backlog is full.
+    fn admit<T, F>(&self, reply: Reply<T>, work: impl FnOnce(Caller) -> F)
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, ApiProblem>> + Send + 'static,
+    {
+        let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else { return reply.send(Err(overloaded())) };
+        self.event_loop.tell(|(), _| drop(permit));
+        let work = work(reply.caller().clone());
+        reply.with(work);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn commands_are_refused_while_the_loop_stalls_and_admitted_once_it_continues() {
+        let (calls, stalled) = std::sync::mpsc::channel();
+        let backlog = Backlog::new(LoopHandle::new(move |call| drop(calls.send(call))));
+        let command = async || {
+            let (reply, answer) = Reply::channel();
+            backlog.admit(reply, |_| async { Ok(()) });
+            answer.await.unwrap()
+        };
+        for _ in 0..ASKS_MAX {
+            assert_eq!(command().await, Ok(()));
+        }
+        assert_eq!(command().await, Err(overloaded()));
+        drop(stalled.recv());
+        assert_eq!(command().await, Ok(()));
+    }
 }

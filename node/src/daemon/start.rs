@@ -42,7 +42,7 @@ use super::power::Hooks;
 use super::reads::{self, Reads};
 use super::remote::Remote;
 use super::replica::Ledger;
-use super::requests::Requests;
+use super::requests::{Backlog, Requests};
 use super::routing::Routes;
 use super::routing::names::NameService;
 use super::routing::overlay::Packets;
@@ -170,6 +170,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources, Join
     });
     tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).serve(executions)));
     let requests = Arc::new(Requests {
+        backlog: Backlog::new(calls.core()),
         remote,
         commands,
         reads,

@@ -145,14 +145,6 @@ pub(in crate::cli) fn state(state: ContainerState) -> &'static str {
     }
 }
 
-/// Arguments of `godwit start`.
-#[derive(Args, Debug)]
-#[command(after_help = "\
-Examples:
-  godwit start cam
-
-A container restarts from its entrypoint and keeps its files.")]
-
 /// Arguments of `godwit rm`.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:\n  godwit rm cam\n  godwit rm --force 3fa9 77c1")]

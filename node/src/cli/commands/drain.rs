@@ -89,30 +89,45 @@ async fn follow(api: &ApiClient, args: &DrainArgs, draining: &mut Draining, out:
     let (id, mut progress) = (site_id(api, site).await?, DrainProgress::new(out));
     let mut remaining = Remaining::of(api, draining).await?;
     let earlier: Vec<_> = remaining.failed().map(|offer| offer.offer).collect();
+    let mut was_announced = false;
     while begun.elapsed() < Duration::from_millis(args.timeout.0) {
         if !args.wait && remaining.is_settled(&earlier) {
             break;
         }
-        if remaining.is_done() {
-            match copies_at(api, site).await?.as_slice() {
-                [] => break,
-                names => progress.copies(names),
-            }
-            sleep(POLL).await;
-            continue;
+        // Checkpoints are read before containers, because a takeover turns the one into the other.
+        let copies = if remaining.is_done() { Some(copies_at(api, site).await?) } else { None };
+        match copies.as_deref() {
+            Some([]) => {}
+            Some(names) => progress.copies(names),
+            None => progress.containers(&remaining),
         }
-        progress.containers(&remaining);
-        sleep(POLL).await;
+        let seems_empty = copies.is_some_and(|names| names.is_empty());
+        if !seems_empty {
+            sleep(POLL).await;
+        }
+        // The request below would undo another operator's `--off`.
+        match announced_drain(api, id).await? {
+            Some(false) if was_announced => return Err(CliError::Verdict("the drain was ended by `--off`".to_owned())),
+            announced => was_announced |= announced == Some(true),
+        }
         remaining = Remaining::read(api, |container| Some(container.owner) == id).await?;
         draining.containers = remaining.containers.iter().map(|one| one.container).collect();
-        // Only the answer to a request lists containers that arrive or are in post-copy. It is not polled before the wait may
-        // end, because a request would undo another operator's `--off`.
+        // Only the answer to a request lists the containers that arrive or are in post-copy.
         if remaining.is_done() {
             *draining = request(api, site, true).await?;
             remaining = Remaining::of(api, draining).await?;
         }
+        if seems_empty && remaining.is_done() {
+            break;
+        }
     }
     Ok(remaining)
+}
+
+/// Whether a site announces that it is draining; none without a recent announcement.
+async fn announced_drain(api: &ApiClient, site: Option<SiteId>) -> Result<Option<bool>, CliError> {
+    let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
+    Ok(sites.into_iter().find(|one| Some(one.site) == site).and_then(|one| Some(one.announced?.draining)))
 }
 
 async fn site_id(api: &ApiClient, site: Option<&str>) -> Result<Option<SiteId>, CliError> {

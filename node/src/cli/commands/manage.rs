@@ -54,6 +54,13 @@ pub async fn run(api: &ApiClient, command: ManageCommand, out: Out) -> Result<()
     }
 }
 
+/// Arguments of `godwit start`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  godwit start cam
+
+A container restarts from its entrypoint and keeps its files.")]
 pub struct StartArgs {
     /// Container name, id or unique id prefix
     #[arg(required = true, value_name = "CONTAINER")]

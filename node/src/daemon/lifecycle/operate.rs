@@ -49,28 +49,32 @@ impl Lifecycle {
     }
 
     /// Withdraws the container's offer ahead of time, if it has one, and then runs `act` on the loop. After [`WITHDRAWAL_WAIT`]
-    /// it runs `act` anyway, which then reports the open offer.
+    /// it runs `act` anyway, which then reports the open offer. A caller that disconnects does not cancel `act`.
     async fn after_withdrawal<T: Send + 'static>(
         &self,
         container: ContainerId,
         act: impl FnOnce(&Self, &mut LoopCore) -> Result<T, ApiProblem> + Copy + Send + 'static,
     ) -> Result<T, ApiProblem> {
         let (until, mut is_first) = (now().after(WITHDRAWAL_WAIT), true);
-        loop {
-            let attempt = self.event_loop.ask(move |host, core| {
-                if is_first {
-                    let effects = core.site.make_way(now(), &container);
-                    core.queue.push_back(Step::Effects(effects));
+        let event_loop = self.event_loop.clone();
+        let attempts = async move {
+            loop {
+                let attempt = event_loop.ask(move |host, core| {
+                    if is_first {
+                        let effects = core.site.make_way(now(), &container);
+                        core.queue.push_back(Step::Effects(effects));
+                    }
+                    let waits = core.site.is_offered_ahead(now(), &container) && now() < until;
+                    (!waits).then(|| act(&host.handle, core))
+                });
+                if let Some(result) = attempt.await? {
+                    return result;
                 }
-                let waits = core.site.is_offered_ahead(now(), &container) && now() < until;
-                (!waits).then(|| act(&host.handle, core))
-            });
-            if let Some(result) = attempt.await? {
-                return result;
+                is_first = false;
+                tokio::time::sleep(TICK).await;
             }
-            is_first = false;
-            tokio::time::sleep(TICK).await;
-        }
+        };
+        Completion::spawn(attempts).wait().await
     }
 
     fn begin_start(&self, core: &mut LoopCore, container: ContainerId) -> Result<Completion<()>, ApiProblem> {

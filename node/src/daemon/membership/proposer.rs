@@ -170,6 +170,10 @@ impl Governance {
             let preview = self.preview(change).await.map_err(|problem| problem.error)?;
             preview.fatal.or(preview.lagging).map_or(Ok(()), Err)?;
         }
+        // The admin may have withdrawn the proposal while the validators were asked.
+        if self.with_entry(&entry.id, |entry| entry.is_pending()) != Some(true) {
+            return Ok(());
+        }
         let answer =
             self.ask(*appender, Request::Append { message: Box::new(message), force: entry.petition.force }).await;
         obstacle((appender, &answer)).map_or(Ok(()), Err)

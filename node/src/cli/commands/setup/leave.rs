@@ -7,8 +7,9 @@ use clap::Args;
 use godwit_protocol::protection::VALIDATORS_MIN;
 use godwit_protocol::record::membership::{Change, Role};
 use godwit_protocol::{Millis, SiteId};
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 
 use super::service;
 use crate::api::view::{ContainerState, ContainerView, ProposalState, ProposalView, ProposedChange, StatusView};
@@ -60,6 +61,8 @@ pub async fn leave(args: &LeaveArgs, file: Option<&Path>, out: Out) -> Result<()
         let left = async {
             drain(&api, wait, &mut interrupt, out).await?;
             hand_copies_over(&api, wait, &mut interrupt, out).await?;
+            // The site may have taken a container over meanwhile.
+            drain(&api, wait, &mut interrupt, out).await?;
             remove(&api, status.site, wait, &mut interrupt, out).await
         }
         .await;
@@ -74,10 +77,10 @@ pub async fn leave(args: &LeaveArgs, file: Option<&Path>, out: Out) -> Result<()
     out.done(&format!("this site has left the mesh {}, and has stopped", status.mesh_name))
 }
 
-/// SIGINT and SIGTERM. They end only waits, so that no request overtakes the one that undoes it.
+/// SIGINT and SIGTERM. They end only waits, so that no request overtakes the one that undoes it. A second signal
+/// ends the process.
 struct Interrupt {
-    sigint: Signal,
-    sigterm: Signal,
+    signalled: CancellationToken,
     /// Whether a signal has cancelled the departure.
     has_cancelled: bool,
 }
@@ -86,19 +89,27 @@ impl Interrupt {
     fn listen() -> Result<Self, CliError> {
         let listen =
             |kind| signal(kind).map_err(|source| CliError::Io { what: "listen for signals".to_owned(), source });
-        Ok(Self {
-            sigint: listen(SignalKind::interrupt())?,
-            sigterm: listen(SignalKind::terminate())?,
-            has_cancelled: false,
-        })
+        let (mut sigint, mut sigterm) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+        let signalled = CancellationToken::new();
+        let first = signalled.clone();
+        tokio::spawn(async move {
+            for _ in 0..2 {
+                tokio::select! {
+                    _ = sigint.recv() => first.cancel(),
+                    _ = sigterm.recv() => first.cancel(),
+                }
+            }
+            eprintln!("interrupted again; `godwit status` shows whether the site is still draining");
+            std::process::exit(1);
+        });
+        Ok(Self { signalled, has_cancelled: false })
     }
 
     /// Awaits a future. Fails if a signal has come, or comes meanwhile.
     async fn or<T>(&mut self, wait: impl Future<Output = T>) -> Result<T, CliError> {
         tokio::select! {
             biased;
-            _ = self.sigint.recv() => {}
-            _ = self.sigterm.recv() => {}
+            () = self.signalled.cancelled() => {}
             value = wait => return Ok(value),
         }
         self.has_cancelled = true;
@@ -122,8 +133,13 @@ async fn remove(
         Err(interrupted) => {
             let id = proposed.proposal.to_string();
             match api.post::<_, ProposalView>(&["v1", "proposals", &id, "reject"], &()).await {
-                Ok(withdrawn) if withdrawn.state != ProposalState::Committed => return Err(interrupted),
-                // The proposal has ended meanwhile, or may still commit: the drain must last.
+                Ok(withdrawn)
+                    if withdrawn.state != ProposalState::Committed
+                        && withdrawn.approved_by.len() < withdrawn.approvals_needed =>
+                {
+                    return Err(interrupted);
+                }
+                // The proposal has ended meanwhile, or has its approvals and may still commit: the drain must last.
                 _ => {
                     interrupt.has_cancelled = false;
                     proposals::settled(api, proposed, POLL, out).await?
