@@ -102,7 +102,7 @@ fn no_file_is_too_long() {
 fn an_import_in_the_wrong_direction_is_found_however_it_is_written() {
     let check = |path: &str, text: &str| {
         let facade = "pub use doctor::Check; pub use error::{Error, ErrorKind};";
-        violations(&parse_all(&[("runtime/mod.rs", facade), (path, text)]), NESTED)
+        violations(&parse_all(&[("daemon/mod.rs", ""), ("runtime/mod.rs", facade), (path, text)]), NESTED)
     };
     assert_eq!(check("runtime/disk.rs", "use crate::api::View;"), ["runtime/disk.rs: runtime must not import api"]);
     for (path, wrong) in [

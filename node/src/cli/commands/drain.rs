@@ -104,14 +104,14 @@ async fn follow(api: &ApiClient, args: &DrainArgs, draining: &mut Draining, out:
         let seems_empty = copies.is_some_and(|names| names.is_empty());
         if !seems_empty {
             sleep(POLL).await;
+            remaining = Remaining::read(api, |container| Some(container.owner) == id).await?;
+            draining.containers = remaining.containers.iter().map(|one| one.container).collect();
         }
         // The request below would undo another operator's `--off`.
         match announced_drain(api, id).await? {
             Some(false) if was_announced => return Err(CliError::Verdict("the drain was ended by `--off`".to_owned())),
             announced => was_announced |= announced == Some(true),
         }
-        remaining = Remaining::read(api, |container| Some(container.owner) == id).await?;
-        draining.containers = remaining.containers.iter().map(|one| one.container).collect();
         // Only the answer to a request lists the containers that arrive or are in post-copy.
         if remaining.is_done() {
             *draining = request(api, site, true).await?;
