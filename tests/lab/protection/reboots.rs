@@ -110,6 +110,27 @@ fn docker_starts_again_after_it_was_killed_while_criu_hung_in_a_restore() -> Res
 }
 
 #[test]
+fn a_container_runs_is_copied_and_moves_after_docker_was_killed_while_pausing_it() -> Result<()> {
+    let mesh = docker_mesh()?;
+    let (owner, host) = (mesh.node(1), mesh.node(1).site());
+    owner.enable_live_restore()?;
+    let scene = Scene::new(&mesh, &small(), RARELY)?;
+    // containerd completes the pause, and dockerd never learns of it. The marker says that Godwit has asked for it.
+    host.shell(
+        "id=$(docker ps -q --no-trunc) && kill -STOP $(cat /run/docker.pid) &&
+        ctr --address /run/docker/containerd/containerd.sock --namespace moby task pause $id &&
+        kill -KILL $(cat /run/docker.pid) && for fence in /run/godwit/fences/*; do touch $fence.paused; done",
+    )?;
+    host.lab().power_on(host)?;
+    scene.continues_from(&scene.copied)?;
+    // A checkpoint of the files alone pauses the container.
+    owner.say(&["update", NAME, "--on-site-loss", "restart", "--checkpoint-every", "1s"])?;
+    mesh.fresh_standby(owner, NAME)?;
+    mesh.moves_and_settles(NAME, &owner.name, &scene.witness.name)?;
+    scene.continues_from(&scene.copied)
+}
+
+#[test]
 fn a_container_whose_source_has_rebooted_during_post_copy_is_stopped_and_starts_from_its_files() -> Result<()> {
     let mesh = docker_mesh()?;
     let (source, target) = (mesh.node(1), mesh.node(2));

@@ -138,8 +138,8 @@ impl Engine for DockerRuntime {
         Ok(self.docker.stop_container(&found.id, Some(options)).await?)
     }
 
-    async fn pause(&self, id: &str, stands: bool) -> Result<(), ErrorKind> {
-        Ok(if stands { self.docker.pause_container(id).await } else { self.docker.unpause_container(id).await }?)
+    async fn pause(&self, id: &str, paused: bool) -> Result<(), ErrorKind> {
+        self.set_paused(id, paused).await
     }
 
     async fn remove(&self, id: &str) -> Result<(), ErrorKind> {

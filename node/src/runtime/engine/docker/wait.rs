@@ -1,17 +1,21 @@
-//! Works below Docker's API: finds containerd's files for a container, and repairs what an interrupted start has left.
+//! Works below Docker's API: finds containerd's files for a container, and repairs what an interrupted start or pause has left.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
 use bollard::models::{ContainerSummaryStateEnum, ContainerUpdateBody, RestartPolicy, RestartPolicyNameEnum};
 use bollard::query_parameters::ListContainersOptionsBuilder;
+use godwit_deadline::program::within;
+use godwit_deadline::scaled;
 use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::Deserialize;
+use tokio::process::Command;
 
 use super::DockerRuntime;
 use crate::runtime::disk::read_json;
@@ -32,7 +36,25 @@ pub(super) const CGROUPS: &str = "/sys/fs/cgroup";
 /// The time that the last processes of a removed container get to exit.
 const EXITING: Duration = Duration::from_secs(3);
 
+/// The deadline of `runc pause` and `runc resume`.
+const PAUSING: Duration = Duration::from_secs(10);
+
 impl DockerRuntime {
+    /// Pauses or unpauses a container, through runc if Docker refuses.
+    ///
+    /// A dockerd that was killed during either call disagrees with containerd about the state afterwards, and refuses both calls for
+    /// good. runc reads the state from the cgroup.
+    pub(super) async fn set_paused(&self, id: &str, paused: bool) -> Result<(), ErrorKind> {
+        let answer =
+            if paused { self.docker.pause_container(id).await } else { self.docker.unpause_container(id).await };
+        let Err(refusal) = answer.map_err(ErrorKind::from) else { return Ok(()) };
+        let Some(root) = records(id).ok().filter(|_| !refusal.is_unclear()) else { return Err(refusal) };
+        let mut runc = Command::new("runc");
+        runc.arg("--root").arg(root).args([if paused { "pause" } else { "resume" }, id]).stdin(Stdio::null());
+        let output = within(scaled(PAUSING), &mut runc).output().await;
+        if output.is_ok_and(|output| output.status.success()) { Ok(()) } else { Err(refusal) }
+    }
+
     /// An engine whose disk was full when the container began to run lists it as created, and will have forgotten it when it
     /// is restarted itself: has it write down what it knows. Refused while the disk is still full: right to ask again.
     pub(super) async fn persist_state(&self, id: &str) -> Result<(), ErrorKind> {
