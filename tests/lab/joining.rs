@@ -167,3 +167,28 @@ fn commands_reach_other_sites_and_a_tenant_reaches_only_its_own_containers() -> 
         Ok(())
     })
 }
+
+#[test]
+fn a_blocked_leave_says_why_and_ends_when_its_drain_is_turned_off() -> Result<()> {
+    let mesh = Mesh::in_lab(2, &["--no-engine"], &Settings::for_tests().with("engine", "runc"))?;
+    let site = mesh.node(2);
+    mesh.deploy(site, site, &Load::new("stuck", 4))?;
+    mesh.node(1).say(&["drain"])?;
+    let left = std::thread::scope(|scope| {
+        let leave = scope.spawn(|| site.show(&["--config", &site.config(), "leave", "--timeout", "2m"]));
+        mesh.until("`leave` has seen an offer fail", LONG, |_| {
+            let offers: Vec<Value> = site.ask(&["offers"])?;
+            ensure!(offers.len() > 1, "{offers:?}");
+            Ok(())
+        })?;
+        // A poll of `leave` may be between its two requests, and begin the drain again.
+        mesh.until("`leave` has ended", LONG, |_| {
+            site.say(&["drain", "--off"])?;
+            ensure!(leave.is_finished(), "it waits");
+            Ok(())
+        })?;
+        anyhow::Ok(format!("{:#}", leave.join().unwrap().unwrap_err()))
+    })?;
+    ensure!(left.contains("godwit explain") && left.contains("has ended its drain"), "{left}");
+    Ok(())
+}

@@ -224,11 +224,18 @@ pub(super) struct DrainProgress {
     out: Out,
     bar: ProgressBar,
     printed: BTreeSet<String>,
+    /// The offers that had failed before the first report. Their reasons may no longer hold.
+    earlier: Option<Vec<OfferId>>,
 }
 
 impl DrainProgress {
     pub fn new(out: Out) -> Self {
-        Self { out, bar: out.progress("drain").with_finish(ProgressFinish::AndClear), printed: BTreeSet::new() }
+        Self {
+            out,
+            bar: out.progress("drain").with_finish(ProgressFinish::AndClear),
+            printed: BTreeSet::new(),
+            earlier: None,
+        }
     }
 
     /// Reports the containers that have yet to move, and their failed offers.
@@ -237,15 +244,20 @@ impl DrainProgress {
             let names: Vec<_> = remaining.pending().map(|one| one.name.as_str()).collect();
             self.waits_for(&format!("{} to move", names.join(", ")));
         }
-        for offer in remaining.failed() {
-            let text = format!(
-                "{} has not moved: {}",
-                offer.container_name,
-                offer.ended.as_deref().unwrap_or("its offer ended")
-            );
-            self.remark(&text, &format!("; `godwit explain {}`", short(&offer.offer)));
+        let earlier = self.earlier.get_or_insert_with(|| remaining.failed().map(|offer| offer.offer).collect());
+        let (old, new): (Vec<_>, Vec<_>) =
+            remaining.failed().cloned().partition(|offer| earlier.contains(&offer.offer));
+        for (offers, verdict) in [(&old, "did not move earlier"), (&new, "has not moved")] {
+            for offer in offers {
+                let text = format!(
+                    "{} {verdict}: {}",
+                    offer.container_name,
+                    offer.ended.as_deref().unwrap_or("its offer ended")
+                );
+                self.remark(&text, &format!("; `godwit explain {}`", short(&offer.offer)));
+            }
         }
-        stayed(&remaining.offers).iter().for_each(|remedy| self.remark(remedy, ""));
+        stayed(&new).iter().for_each(|remedy| self.remark(remedy, ""));
     }
 
     /// Reports the containers whose only checkpoint is at the site.
@@ -303,13 +315,14 @@ mod tests {
     #[test]
     fn a_wait_says_once_why_a_container_cannot_move() {
         let mut progress = DrainProgress::new(Out { json: true });
-        for n in 0..2 {
+        for n in 0..3 {
             let mut left = cam(OfferState::Ended);
             left.offers[0].offer = OfferId([n; 32]);
             progress.containers(&left);
         }
-        let [why, remedy, wait] = <[String; 3]>::try_from(Vec::from_iter(progress.printed)).unwrap();
+        let [old, why, remedy, wait] = <[String; 4]>::try_from(Vec::from_iter(progress.printed)).unwrap();
         assert!(why.starts_with("cam has not moved") && remedy.contains("`memory_threshold`"), "{why} {remedy}");
+        assert!(old.starts_with("cam did not move earlier"), "{old}");
         assert_eq!(wait, "waiting for cam to move");
     }
 }

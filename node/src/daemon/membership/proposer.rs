@@ -95,9 +95,9 @@ impl Governance {
         let chosen = candidates(&state, &sites, lacking);
         if chosen.len() < lacking {
             let error = format!(
-                "four validators need {lacking} more connected members, and the mesh has {}; two or three validators are less \
+                "four validators need {} more connected site(s); two or three validators are less \
                  available than one",
-                chosen.len()
+                lacking - chosen.len()
             );
             return Err(
                 conflict(error).remedy("add sites with `godwit invite`; `godwit sites` shows which are connected")

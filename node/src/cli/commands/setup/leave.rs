@@ -154,6 +154,15 @@ async fn remove(
     Ok(())
 }
 
+/// Waits between two polls. Fails if another operator has ended the drain, which the next request would begin again.
+async fn pause(api: &ApiClient, interrupt: &mut Interrupt) -> Result<(), CliError> {
+    interrupt.or(sleep(POLL)).await?;
+    if api.get::<StatusView>(&["v1", "status"], &[]).await?.draining {
+        return Ok(());
+    }
+    Err(stays("`godwit drain --off` has ended its drain".to_owned(), "run `godwit leave` again to go on"))
+}
+
 fn stays(reason: String, remedy: &str) -> CliError {
     CliError::Input { what: "this site has not left".to_owned(), reason, remedy: remedy.to_owned() }
 }
@@ -180,7 +189,7 @@ async fn hand_copies_over(
             return Err(stays(format!("it has the only checkpoints of {}", names.join(", ")), remedy));
         }
         progress.copies(&names);
-        interrupt.or(sleep(POLL)).await?;
+        pause(api, interrupt).await?;
     }
 }
 
@@ -206,7 +215,7 @@ async fn drain(api: &ApiClient, wait: Duration, interrupt: &mut Interrupt, out: 
             return Err(stays(format!("no other site has taken {names}"), remedy));
         }
         progress.containers(&remaining);
-        interrupt.or(sleep(POLL)).await?;
+        pause(api, interrupt).await?;
     }
     Ok(())
 }
