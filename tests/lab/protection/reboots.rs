@@ -131,6 +131,26 @@ fn a_container_runs_is_copied_and_moves_after_docker_was_killed_while_pausing_it
 }
 
 #[test]
+fn docker_saves_later_that_a_container_runs_if_it_could_not_at_the_start() -> Result<()> {
+    let mesh = Mesh::in_lab(1, &[], &Settings::for_tests())?;
+    let (owner, host) = (mesh.node(1), mesh.node(1).site());
+    mesh.deploy(owner, owner, &small())?;
+    owner.say(&["stop", NAME])?;
+    // The container's directory becomes unwritable in the last step of the start, as on a disk that fills up.
+    host.shell(
+        r##"runc=$(command -v runc) dir=$(echo /var/lib/docker/containers/*) && mv $runc $runc.real &&
+        echo "#!/bin/sh
+        case \"\$*\" in *' start '*) mount --bind -o ro $dir $dir;; esac
+        exec $runc.real \"\$@\"" >$runc && chmod +x $runc"##,
+    )?;
+    owner.say(&["start", NAME])?;
+    let is_saved = || host.shell(r#"grep -q '"Running":true' /var/lib/docker/containers/*/config.v2.json"#);
+    ensure!(is_saved().is_err(), "Docker could write its state");
+    host.shell("umount /var/lib/docker/containers/*")?;
+    mesh.until("Docker has saved that the container runs", LONG, |_| is_saved()).map(drop)
+}
+
+#[test]
 fn a_container_whose_source_has_rebooted_during_post_copy_is_stopped_and_starts_from_its_files() -> Result<()> {
     let mesh = docker_mesh()?;
     let (source, target) = (mesh.node(1), mesh.node(2));

@@ -25,7 +25,16 @@ use crate::runtime::traits::{ImageOps, LifecycleOps, MigrationOps, NetworkOps, P
 
 impl<E: Engine> StateOps for Containers<E> {
     fn state(&self, container: ContainerId) -> Answer<'_, State> {
-        let state = async move { Ok(self.find(container).await?.map_or(State::Absent, |found| found.state)) };
+        let state = async move {
+            let Some(found) = self.find(container).await? else { return Ok(State::Absent) };
+            // The site asks each second about a container that runs although the engine does not list it as running.
+            if found.state == State::Running
+                && let Err(cause) = self.engine.settle(&found.id).await
+            {
+                tracing::debug!(%container, %cause, "the engine cannot save that the container runs");
+            }
+            Ok(found.state)
+        };
         Box::pin(within("inspect", Some(container), QUICK, state))
     }
 }

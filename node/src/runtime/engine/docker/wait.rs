@@ -55,18 +55,18 @@ impl DockerRuntime {
         if output.is_ok_and(|output| output.status.success()) { Ok(()) } else { Err(refusal) }
     }
 
-    /// An engine whose disk was full when the container began to run lists it as created, and will have forgotten it when it
-    /// is restarted itself: has it write down what it knows. Refused while the disk is still full: right to ask again.
+    /// Makes Docker save that a container runs. If its disk was full at the start, Docker still lists the former state, and would
+    /// lose track of the container at its own restart. Fails while the disk is still full.
     pub(super) async fn persist_state(&self, id: &str) -> Result<(), ErrorKind> {
         let filters = HashMap::from([("id", vec![id])]);
         let options = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
         let listed = self.docker.list_containers(Some(options)).await?;
-        let created = Some(ContainerSummaryStateEnum::CREATED);
-        if !listed.iter().any(|one| one.state == created) || self.inspect_id(id).await?.state != State::Running {
+        let stale = [ContainerSummaryStateEnum::CREATED, ContainerSummaryStateEnum::EXITED].map(Some);
+        if !listed.iter().any(|one| stale.contains(&one.state)) || self.inspect_id(id).await?.state != State::Running {
             return Ok(());
         }
         tracing::warn!(container = id, "Docker has not saved that the container runs: forcing it to");
-        // It has none, and this one is none: what counts is that the engine writes.
+        // The update changes nothing, but makes Docker write its state.
         let restart_policy = Some(RestartPolicy { name: Some(RestartPolicyNameEnum::NO), maximum_retry_count: None });
         let update = ContainerUpdateBody { restart_policy, ..ContainerUpdateBody::default() };
         Ok(self.docker.update_container(id, update).await?)
