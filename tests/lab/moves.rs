@@ -156,7 +156,7 @@ fn an_operator_moves_a_container_between_old_and_new_engines_and_a_preference_we
     let host = mesh.named("s3")?;
     let code = host.site().shell("id=$(docker ps -q); docker stop $id >/dev/null; docker wait $id")?;
     ensure!(code.trim() == "0", "it returned {code}");
-    is_started_again(&mesh, host, "nomad", &workload)?;
+    is_started_again(&mesh, host, mesh.node(1), "nomad", &workload)?;
     ensure!(workload.acknowledged()? == [1_u64], "its file is lost");
 
     // After a power cut by itself, unless its operator had stopped it.
@@ -165,16 +165,16 @@ fn an_operator_moves_a_container_between_old_and_new_engines_and_a_preference_we
     host.power_cycle().map_err(|why| mesh.explained(why))?;
     mesh.until("it serves again by itself", LONG, |_| workload.count())?;
     ensure!(workload.acknowledged()? == [1_u64], "its file is lost");
-    is_started_again(&mesh, host, "halted", &halted)
+    is_started_again(&mesh, host, host, "halted", &halted)
 }
 
-/// From its beginning, by its operator alone.
-fn is_started_again(mesh: &Mesh, host: &Node, name: &str, workload: &Workload) -> Result<()> {
+/// Starts a stopped container through its home. Checks that an unrelated site and a second start are refused.
+fn is_started_again(mesh: &Mesh, host: &Node, home: &Node, name: &str, workload: &Workload) -> Result<()> {
     let start = ["start", name];
     host.complains(&format!("godwit {}", start.join(" ")))?;
-    let elsewhere = mesh.node(1).say(&start).expect_err("it is not there").to_string();
-    ensure!(elsewhere.contains(&format!("at {}", host.name)), "{elsewhere}");
-    host.say(&start).map_err(|why| mesh.explained(why))?;
+    let refusal = mesh.node(2).say(&start).expect_err("s2 is neither the owner nor the home").to_string();
+    ensure!(refusal.contains(&format!("at {}", host.name)), "{refusal}");
+    home.say(&start).map_err(|why| mesh.explained(why))?;
     mesh.until("it serves again at its address", LONG, |_| workload.count())?;
     let runs = host.say(&start).expect_err("it runs").to_string();
     ensure!(runs.contains("is running"), "{runs}");

@@ -27,7 +27,7 @@ pub fn page() -> Page {
     let mut rows: Vec<_> = files().lines().flat_map(rows_of).collect();
     rows.sort();
     for pair in rows.windows(2) {
-        assert!(pair[0].0 != pair[1].0, "two types have the same tag: {pair:?}");
+        assert_ne!(pair[0].0, pair[1].0, "two types have the same tag");
     }
     page.table(["Tag", "Type", "Critical", "Description", "Fields"], rows.into_iter().map(|(_, row)| row));
     page
