@@ -7,7 +7,7 @@ use godwit_ledger::state::State;
 use godwit_net::Endpoint;
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::operator::{Home, Mandate, TenantName};
-use godwit_protocol::{Signed, SiteId, Time, Verified};
+use godwit_protocol::{OperatorId, Signed, SiteId, Time, Verified};
 use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -51,6 +51,11 @@ impl SiteContext {
     /// The operator's mandate for this site, as other sites verify it.
     pub fn mandate(&self) -> Option<Signed<Mandate>> {
         self.operator.mandate.clone().map(Verified::into_signed)
+    }
+
+    /// The operator who signed this site's mandate.
+    pub fn own_operator(&self) -> Option<OperatorId> {
+        self.operator.mandate.as_ref().map(|mandate| mandate.author)
     }
 
     /// This site as the home of a tenant's container or profile.

@@ -290,7 +290,7 @@ fn site_machine(context: &SiteContext, site_config: SiteConfig, node: Option<&ku
         .with_admission(Admission {
             sources: config.restore_from.clone(),
             guest_capabilities: config.guest_capabilities,
-            operator: context.operator.mandate.as_ref().map(|mandate| mandate.author),
+            operator: context.own_operator(),
             node: node.map(|node| node.name.clone()),
             guest_namespaces: node.map(|node| node.guest_namespaces.clone()).unwrap_or_default(),
         })

@@ -82,6 +82,6 @@ impl Commands {
     }
 
     fn is_elsewhere(&self, container: &ContainerId) -> bool {
-        self.context.ledger.borrow().container(container).is_some_and(|known| known.owner != self.context.net.site())
+        self.context.ledger.borrow().container(container).is_some_and(|known| known.owner != self.context.me)
     }
 }

@@ -99,7 +99,7 @@ impl Commands {
         after: Option<(SiteId, Cursor)>,
         out: &mpsc::Sender<Frame>,
     ) -> Result<Frame, ApiProblem> {
-        let me = self.context.net.site();
+        let me = self.context.me;
         let known = self.context.ledger.borrow().container(&container).filter(|known| known.owner == me).cloned();
         let Some(known) = known else { return Ok(Frame::Moved) };
         let (stay, is_stateful) =

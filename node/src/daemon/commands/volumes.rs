@@ -36,7 +36,7 @@ impl Commands {
         }
         let ask = |site: SiteId| {
             let asked = self.remote.ask::<Vec<String>>(Target::Site(site), &caller, Operation::Volumes(scope.clone()));
-            let is_there = site == self.context.net.site() || self.context.net.is_connected(&site);
+            let is_there = site == self.context.me || self.context.net.is_connected(&site);
             async move {
                 (site, if is_there { timeout(scaled(LISTING), asked).await.ok().and_then(Result::ok) } else { None })
             }

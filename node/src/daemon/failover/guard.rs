@@ -107,7 +107,7 @@ impl Protector {
         loop {
             let epoch = {
                 let state = ledger.borrow_and_update();
-                match state.container(&container).filter(|known| known.owner == self.context.net.site()) {
+                match state.container(&container).filter(|known| known.owner == self.context.me) {
                     Some(_) if state.protected(&container).is_none() => return Ok(()),
                     Some(known) => known.epoch,
                     None => return Err(no_lease(container, operation)),

@@ -108,7 +108,7 @@ impl Protector {
     }
 
     fn is_owner(&self, container: &ContainerId) -> bool {
-        self.context.ledger.borrow().container(container).is_some_and(|known| known.owner == self.context.net.site())
+        self.context.ledger.borrow().container(container).is_some_and(|known| known.owner == self.context.me)
     }
 
     /// The attributes of a standby auction for a local container; none if the engine does not answer.

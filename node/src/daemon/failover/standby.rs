@@ -60,7 +60,7 @@ impl Protector {
     }
 
     async fn serve_owner(self: Arc<Self>, owner: SiteId, mut stream: PeerStream) -> io::Result<()> {
-        let (me, mut ledger) = (self.context.net.site(), self.context.ledger.clone());
+        let (me, mut ledger) = (self.context.me, self.context.ledger.clone());
         let opening = async {
             let (mut container, mut nonce) = (ContainerId([0; 16]), Hash::ZERO);
             greet(&mut stream).await?;
@@ -170,7 +170,7 @@ impl Protector {
     pub(super) async fn remove_store(self: Arc<Self>, container: ContainerId) {
         let _turn = self.stores.seize(container).await;
         // This site may have been appointed standby again while it waited for the lock.
-        if self.context.ledger.borrow().keeps_checkpoint(&self.context.net.site(), &container) {
+        if self.context.ledger.borrow().keeps_checkpoint(&self.context.me, &container) {
             return;
         }
         match tokio::fs::remove_dir_all(self.path(STANDBY, container)).await {

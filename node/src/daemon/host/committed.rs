@@ -57,8 +57,7 @@ impl Host {
     /// Updates the gauges that change without a block.
     pub(super) fn measure_governance(&self) {
         let validators = self.core.ledger.state().validators();
-        let down =
-            validators.iter().filter(|site| **site != self.context.me && !self.context.net.is_connected(site)).count();
+        let down = self.core.validators_down();
         let gauge = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
         self.context.metrics.validators.set(gauge(validators.len()));
         self.context.metrics.validators_down.set(gauge(down));

@@ -200,9 +200,6 @@ impl Host {
     /// tolerated. Otherwise the restarted site could not continue its incoming handoffs, and a container whose
     /// post-copy stalls for long is killed.
     pub(super) fn may_restart(&self) -> bool {
-        let validators = self.core.ledger.state().validators();
-        let absent =
-            validators.iter().filter(|site| **site != self.context.me && !self.context.net.is_connected(site)).count();
-        !may_decide(absent, validators.len())
+        !may_decide(self.core.validators_down(), self.core.ledger.state().validators().len())
     }
 }

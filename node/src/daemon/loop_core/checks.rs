@@ -51,6 +51,12 @@ impl LoopCore {
         now.since(self.context.started) > SETTLED && self.site.heard(now).all(|(heard, _)| heard != site)
     }
 
+    /// The number of other validators to which this site has no connection.
+    pub fn validators_down(&self) -> usize {
+        let validators = self.ledger.state().validators();
+        validators.iter().filter(|site| **site != self.context.me && !self.context.net.is_connected(site)).count()
+    }
+
     pub fn elsewhere(&self, container: &ContainerId) -> ApiProblem {
         match self.ledger.state().container(container) {
             Some(known) => {

@@ -75,7 +75,7 @@ impl Governance {
     /// self-removal.
     fn is_endorsed(&self, state: &State, entry: &Entry, ask: &Ask) -> bool {
         let obeys = |operator: OperatorId| {
-            self.own_operator() == Some(operator) || self.context.config.operators.contains(&operator)
+            self.context.own_operator() == Some(operator) || self.context.config.operators.contains(&operator)
         };
         let meant = Endorsement { proposal: entry.id, epoch: ask.epoch };
         let endorses = |one: &Signed<Endorsement>| {

@@ -109,7 +109,7 @@ impl Governance {
             me.ok_or_else(|| conflict("only a member or validator can invite").remedy("invite at another site"))?;
         let (secret, expires) = (Hash(rand::random()), now().after(lifetime));
         let key = SiteId::from(SigningKey::from_bytes(&secret.0).verifying_key());
-        let operator = self.own_operator().or(self.context.config.operators.first().copied());
+        let operator = self.context.own_operator().or(self.context.config.operators.first().copied());
         let invitation =
             Invitation { mesh: state.mesh(), addresses: me.addresses.clone(), operator, role, expires, secret };
         let signed =
@@ -178,7 +178,8 @@ impl Governance {
             _ => return Err(spent("the invitation was used already")),
         }
         let is_ours = !application.independent && application.member.role != Role::Observer;
-        let operator = self.own_operator().or(self.context.config.operators.first().copied()).filter(|_| is_ours);
+        let operator =
+            self.context.own_operator().or(self.context.config.operators.first().copied()).filter(|_| is_ours);
         let action = ProposedChange::Membership(Change::Put(application.member));
         let proposal = self.propose(action, false, operator.map(|operator| (operator, issued.commands))).await?;
         self.change_invitations(|all| {

@@ -24,7 +24,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use anyhow::Context;
 use godwit_ledger::state::State;
 use godwit_net::Protocol;
-use godwit_protocol::{Event, Hash, OperatorId, SiteId};
+use godwit_protocol::{Event, Hash, SiteId};
 use tokio::sync::Notify;
 use tracing::{debug, warn};
 
@@ -125,15 +125,11 @@ impl Governance {
     }
 
     fn me(&self) -> SiteId {
-        self.context.net.site()
+        self.context.me
     }
 
     fn state(&self) -> State {
         self.context.ledger.borrow().clone()
-    }
-
-    fn own_operator(&self) -> Option<OperatorId> {
-        self.context.operator.mandate.as_ref().map(|mandate| mandate.author)
     }
 
     fn save(&self, book: &Book) -> Result<(), ApiProblem> {

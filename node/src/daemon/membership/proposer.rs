@@ -12,7 +12,7 @@ use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::operator::Mandate;
 use godwit_protocol::record::amendment::{Amendment, MeshProposal};
 use godwit_protocol::record::membership::{Change, Member, Membership, Proposal, Role};
-use godwit_protocol::{Hash, Message, Millis, OperatorId, Signable, Signed, SiteId, Verified};
+use godwit_protocol::{Hash, Message, Millis, OperatorId, Signable, Signed, SiteId};
 use tokio::time::timeout;
 
 use super::book::Entry;
@@ -207,7 +207,7 @@ impl Governance {
             petition: entry.petition.clone(),
             epoch: state.membership_epoch(),
             endorsements: List::first(operators.iter().map(|operator| operator.endorsement.clone())),
-            mandate: self.context.operator.mandate.clone().map(Verified::into_signed),
+            mandate: self.context.mandate(),
             approved_by: List::first(entry.approved_by.iter().copied()),
         }));
         let answers = join_all(state.validators().iter().map(|site| self.ask(*site, request.clone()))).await;

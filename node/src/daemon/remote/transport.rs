@@ -103,7 +103,7 @@ impl Remote {
 
     /// Verifies a command's signature, and passes the command to the executor.
     fn receive(&self, sender: SiteId, nonce: Hash, bytes: &[u8]) -> Result<Session, ApiProblem> {
-        let (from, me) = (self.context.name_of(&sender), self.context.net.site());
+        let (from, me) = (self.context.name_of(&sender), self.context.me);
         let command = wire::verify(bytes, &self.context.net.mesh(), sender, me, nonce).map_err(|why| {
             warn!(%from, %why, "refused a command");
             let refusal = match why {

@@ -188,7 +188,7 @@ impl Services {
         });
         let starting = || ApiProblem::new(Kind::Unavailable, "the site has not measured its load yet");
         let (state, has, traits, measured) = own.await?.ok_or_else(starting)?;
-        let candidate = Instances::of(&state, wanted).candidate(self.context.net.site(), &has, &traits, round_trip);
+        let candidate = Instances::of(&state, wanted).candidate(self.context.me, &has, &traits, round_trip);
         Ok(Figures { state, candidate, measured })
     }
 
