@@ -4,9 +4,11 @@
 //! Invariant: an invalid setting stops the program at start, with an error that names its source, its key and a remedy.
 
 mod access;
+mod admission;
 mod keys;
 mod layers;
 mod parse;
+mod recommended;
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -29,6 +31,7 @@ use crate::runtime::config::{EngineKind, KubernetesSettings};
 pub use access::Access;
 pub use keys::{KEYS, example};
 pub use layers::{BadConfig, Setting, Source};
+pub(crate) use recommended::RECOMMENDED;
 
 use layers::Layers;
 use parse::Engine;
@@ -87,6 +90,10 @@ pub struct Config {
     pub restore_from: Option<std::collections::BTreeSet<godwit_protocol::SiteId>>,
     /// The capabilities beyond Docker's default set that guests may have.
     pub guest_capabilities: godwit_protocol::application::AddedCapabilities,
+    /// The grants and limits for deployers and guests.
+    pub admission: crate::runtime::admission::Policy,
+    /// The recommended settings that this configuration leaves at their defaults.
+    pub recommended: Vec<&'static recommended::Recommended>,
     /// Logging.
     pub log: Log,
     /// Warnings about unknown `GODWIT_*` variables.
@@ -225,6 +232,8 @@ impl Config {
             operators: layers.get("operators", parse::operators)?,
             restore_from: layers.get("restore_from", parse::sites_or_all)?,
             guest_capabilities: layers.get("guest_capabilities", parse::capabilities)?,
+            admission: admission::policy(layers)?,
+            recommended: RECOMMENDED.iter().filter(|better| layers.is_default(better.key)).collect(),
             log: Log {
                 format: layers.get("log_format", parse::log_format)?,
                 filter: layers.get("log", parse::log_filter)?,

@@ -1,6 +1,7 @@
 //! Tests with real sites and container engines, in labs that they create. They are one binary, because each would link
 //! the whole node.
 
+mod admission;
 mod applications;
 mod backup;
 mod cases;

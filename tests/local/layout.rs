@@ -31,6 +31,7 @@ const RUNTIME: Layers = &[
     &["engine"],
     &["config"],
     &["migration"],
+    &["admission"],
     &["exec", "image", "logs", "network"],
     &["blocking", "disk", "oci_runtime", "systemd", "types"],
     &["error"],
@@ -52,7 +53,7 @@ const DAEMON: Layers = &[
     &["loop_core"],
     &["handoff", "remote", "replica", "states", "images"],
     &["context", "routing", "history", "clients"],
-    &["problem", "spec", "gossip", "metrics", "checkpoint_space"],
+    &["admission", "problem", "spec", "gossip", "metrics", "checkpoint_space"],
 ];
 
 /// The modules of [`NODE`] whose children have layers too. An item that such a module defines itself needs a layer as soon as a

@@ -54,6 +54,12 @@ pub struct Ticket {
     pub handoff: PathBuf,
     /// The file that gets the pid of a restored container when it runs.
     pub pid_file: PathBuf,
+    /// The most processes and threads of the container, for which a Pod has no field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pids_limit: Option<u32>,
+    /// The entries of `process.rlimits` that replace containerd's of the same type.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rlimits: Vec<Value>,
 }
 
 /// The container that containerd has made for a ticket.
@@ -112,6 +118,14 @@ impl Ticket {
         config["root"]["path"] = json!(self.root);
         config["annotations"][ANNOTATION] = json!(self.handoff);
         config["annotations"][PID_ANNOTATION] = json!(self.pid_file);
+        if let Some(most) = self.pids_limit {
+            config["linux"]["resources"]["pids"] = json!({ "limit": most });
+        }
+        if !self.rlimits.is_empty() {
+            let mut rlimits = config["process"]["rlimits"].as_array().cloned().unwrap_or_default();
+            rlimits.retain(|limit| self.rlimits.iter().all(|ours| ours["type"] != limit["type"]));
+            config["process"]["rlimits"] = [rlimits, self.rlimits.clone()].concat().into();
+        }
         // Give the container its own IPC namespace, so that its System V objects migrate with it.
         for namespace in config["linux"]["namespaces"].as_array_mut().into_iter().flatten() {
             if namespace["type"] == "ipc" {
@@ -216,6 +230,7 @@ mod tests {
         let ticket = json!({
             "container": "main", "address": "10.77.0.5", "prefix": 16, "root": "/site/rootfs", "handoff": "/site/handoff",
             "pid_file": "/site/pid", "mounts": [{ "destination": "/data", "source": "/site/data" }],
+            "pids_limit": 64, "rlimits": [{ "type": "RLIMIT_RTPRIO", "soft": 0, "hard": 0 }],
         });
         serde_json::from_value::<Ticket>(ticket).unwrap().issue(&tickets, UID).unwrap();
         assert_eq!(create(root, "sandbox", "sandbox", UID).0.unwrap(), Subject::Other);
@@ -231,6 +246,8 @@ mod tests {
             config["mounts"],
             json!([{ "destination": "/data", "source": "/site/data" }, { "destination": "/data/secret" }])
         );
+        assert_eq!(config["linux"]["resources"]["pids"]["limit"], 64);
+        assert_eq!(config["process"]["rlimits"][0]["type"], "RLIMIT_RTPRIO");
         assert!(create(root, "second", "container", UID).0.is_err());
         assert!(start(&tickets, &root.join("first")).unwrap() && Created::started(&tickets, UID).is_some());
         assert!(create(root, "third", "container", UID).0.is_err());

@@ -1,4 +1,4 @@
-//! Lifts a container's CPU quota during its restore.
+//! Lifts a container's CPU quota during its restore, and raises its limit on processes.
 //!
 //! CRIU runs in the container's cgroups and uses about 20 ms of CPU time. That is the whole quota of a container
 //! limited to 0.2 CPUs in a period of 100 ms, so the kernel would throttle it until the period ends.
@@ -12,7 +12,10 @@ use crate::external::ContainerView;
 /// The CPU quota file of cgroup v2 and of v1, each with its value for "unlimited".
 const LIMITS: [(&str, &str); 2] = [("cpu.max", "max"), ("cpu.cfs_quota_us", "-1")];
 
-/// A lifted CPU quota, which is reinstated on drop.
+/// The tasks that share a container's cgroup during its restore: CRIU, its helpers, and the threads of the holder.
+const RESTORE_TASKS: u64 = 64;
+
+/// A lifted limit, which is reinstated on drop.
 #[derive(Debug)]
 pub struct Lifted {
     path: PathBuf,
@@ -30,6 +33,16 @@ impl Lifted {
     #[must_use]
     pub fn of_pod(container: &ContainerView) -> Option<Self> {
         container.own_cgroups().iter().find_map(|cgroup| Self::above(cgroup))
+    }
+
+    /// Makes room for the restore of a container that has as many processes as it may.
+    pub(crate) fn of_pids(container: &ContainerView) -> Option<Self> {
+        container.own_cgroups().iter().find_map(|cgroup| {
+            let path = cgroup.join("pids.max");
+            let limit: u64 = fs::read_to_string(&path).ok()?.trim().parse().ok()?;
+            fs::write(&path, (limit + RESTORE_TASKS).to_string()).ok()?;
+            Some(Self { path, limit: limit.to_string() })
+        })
     }
 
     /// The kubelet names a Pod's cgroup `podUID`, or `kubepods-CLASS-podUID.slice` for systemd.
@@ -55,7 +68,7 @@ impl Drop for Lifted {
         if let Err(error) = fs::write(&self.path, &self.limit)
             && error.kind() != io::ErrorKind::NotFound
         {
-            eprintln!("godwit: restore the container's CPU quota in {}: {error}", self.path.display());
+            eprintln!("godwit: restore the container's limit in {}: {error}", self.path.display());
         }
     }
 }

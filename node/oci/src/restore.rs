@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use godwit_checkpoint::criu::{Awaiting, Criu, HeldRestore, Inherit, Restore, Worker};
+use godwit_checkpoint::criu::{Awaiting, Criu, HeldRestore, Inherit, Restore, Tree, Worker};
 use godwit_deadline::scaled;
 use oci_spec::runtime::Spec;
 
@@ -142,6 +142,7 @@ pub(crate) fn enter(
     let worker = start(Criu::at(Settings::read(handoff).criu), &seen, holder.pid, &stdio)?;
     let worker = worker.with_mount_context(mount_label(spec).map(str::to_owned));
     let unlimited = (Lifted::of_pod(&seen), Lifted::of(&seen));
+    let more_pids = Lifted::of_pids(&seen);
     let external = seen.prepared(spec, &below).into_iter().map(|(key, path)| format!("mnt[{key}]:{path}")).collect();
     let (images, root, confinement) = (work.join(IMAGES), Some(root_of(args, spec)), confinement(spec));
     let begun = begin(worker, Restore { images, work, root, lazy, external, confinement })?;
@@ -176,7 +177,7 @@ pub(crate) fn enter(
             {
                 return Err(Error::Cancelled); // this process is ending
             }
-            release(held, &fresh)?
+            release(held, &fresh, more_pids)?
         }
         other => {
             held.cancel(Instant::now() + scaled(RELEASING))?;
@@ -262,8 +263,10 @@ fn begin(worker: Worker, restore: Restore) -> Result<Awaiting, Error> {
     }
 }
 
-fn release(held: HeldRestore, fresh: &Fresh<'_>) -> Result<i32, Error> {
-    let pid = held.release_if(|tasks| fresh.check(tasks.pids()), Instant::now() + scaled(RELEASING))?;
+fn release(held: HeldRestore, fresh: &Fresh<'_>, more_pids: Option<Lifted>) -> Result<i32, Error> {
+    // The limit on processes holds again before the first instruction.
+    let check = |tasks: &Tree| fresh.check(tasks.pids()).map(|()| drop(more_pids));
+    let pid = held.release_if(check, Instant::now() + scaled(RELEASING))?;
     i32::try_from(pid).map_err(|_| Error::Io("convert a process id", io::ErrorKind::InvalidData.into()))
 }
 

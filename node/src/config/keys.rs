@@ -274,6 +274,42 @@ pub const KEYS: &[Key] = &[
          [\"NET_ADMIN\"].",
     ),
     key(
+        "guest_privileges",
+        r#"["ulimits"]"#,
+        "The privileges that such a guest may have: \"realtime\" for the ulimits rtprio and nice, and \"ulimits\" for limits \
+         above `ulimit_ceilings`.",
+    ),
+    key("guest_pids_limit", "0", "The most processes and threads in each guest's container; 0 for no limit."),
+    key(
+        "guest_service_images",
+        r#"["*"]"#,
+        "The images that other operators' services may start here: names, or prefixes that end with `*`. No prefix covers an \
+         image id or a tenant's upload, and `*` alone covers no registry for which this site has a login.",
+    ),
+    key(
+        "deployer_capabilities",
+        r#"["ALL"]"#,
+        "The capabilities beyond Docker's default set that a deployer, a MobilePod or another site's command may have here, in \
+         addition to `guest_capabilities`.",
+    ),
+    key(
+        "deployer_privileges",
+        r#"["realtime", "ulimits"]"#,
+        "The privileges that they may have, in addition to `guest_privileges`.",
+    ),
+    key(
+        "ulimit_ceilings",
+        r#"["memlock=8388608", "msgqueue=819200"]"#,
+        "The highest resource limits of a container without the privilege \"ulimits\", as NAME=NUMBER for core, memlock, \
+         msgqueue, nofile, nproc or sigpending.",
+    ),
+    key(
+        "admins_from",
+        "[]",
+        "The sites whose admins count as admins here, in their commands and for the containers that they deployed: \"all\", or \
+         a list of site ids. Only sites that may deploy here count. Other sites' admins count as deployers at most.",
+    ),
+    key(
         "api_socket",
         r#""/run/godwit/api.sock""#,
         "UNIX socket of the local API, accessible only to its owner (mode 600).",

@@ -188,6 +188,10 @@ impl Layers {
         parse(value).map_err(|expected| self.refuse(key, &expected))
     }
 
+    pub(super) fn is_default(&self, key: &str) -> bool {
+        self.values[key].1 == Source::Default
+    }
+
     /// The refusal of a key's value.
     pub(super) fn refuse(&self, key: &str, expected: &str) -> BadConfig {
         let (value, place) = &self.values[key];

@@ -214,7 +214,7 @@ fn reachable(address: &Multiaddr) -> bool {
 }
 
 /// An array, or a text with commas between the items.
-fn list<T: std::str::FromStr>(value: &Value) -> Option<Vec<T>> {
+pub(super) fn list<T: std::str::FromStr>(value: &Value) -> Option<Vec<T>> {
     match value {
         Value::Array(items) => items.iter().map(|item| text(item)?.parse().ok()).collect(),
         Value::String(text) => {

@@ -28,10 +28,18 @@ fn the_example_file_says_the_defaults() {
         .collect();
     let active = active.replace("\naddress = \"auto\"\n", "\naddress = \"192.0.2.9\"\n");
     let config = load(&active, &[], &[]).unwrap();
-    assert_eq!(format!("{config:?}"), format!("{:?}", load("", &[], &[]).unwrap()));
+    let unset = Config { recommended: Vec::new(), ..load("", &[], &[]).unwrap() };
+    assert_eq!(format!("{config:?}"), format!("{unset:?}"));
     for key in KEYS {
         assert!(active.contains(&format!("\n{} = ", key.name)), "{} is missing in the example", key.name);
     }
+}
+
+#[test]
+fn a_setting_is_recommended_until_it_is_set() {
+    let all: String = RECOMMENDED.iter().map(|better| format!("{} = {}\n", better.key, better.value)).collect();
+    assert!(load(&all, &[], &[]).unwrap().recommended.is_empty());
+    assert_eq!(load("guest_pids_limit = 0", &[], &[]).unwrap().recommended.len(), RECOMMENDED.len() - 1);
 }
 
 #[test]
@@ -161,6 +169,13 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("guest_pod_fields", "['hostPath']"),
         ("restore_from", "['porto']"),
         ("guest_capabilities", "['FLY']"),
+        ("guest_privileges", "['fly']"),
+        ("guest_pids_limit", "-1"),
+        ("guest_service_images", "['*/app']"),
+        ("deployer_capabilities", "['FLY']"),
+        ("deployer_privileges", "['fly']"),
+        ("ulimit_ceilings", "['memlock=-1']"),
+        ("admins_from", "['porto']"),
         ("api_socket", "'api.sock'"),
         ("api_tls_cert", "'/etc/godwit/cert.pem'"), // without its key
         ("class", "'fog'"),

@@ -12,11 +12,13 @@ use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use super::admission::Admission;
 use super::gossip::send_direct;
 use super::metrics::Metrics;
 use crate::api::request::Notice;
 use crate::config::Config;
 use crate::runtime::Range;
+use crate::runtime::admission::Gate;
 use crate::runtime::traits::ContainerRuntime;
 use crate::storage::layout::{ENDED, RESTARTED, STOPPED, UNSETTLED};
 use crate::storage::markers::Markers;
@@ -36,6 +38,7 @@ pub(super) struct SiteContext {
     /// The ledger's state after the last committed block.
     pub ledger: watch::Receiver<State>,
     pub runtime: Arc<dyn ContainerRuntime>,
+    pub gate: Gate,
     pub notices: broadcast::Sender<Notice>,
     pub metrics: Metrics,
     /// Cancelled when the site stops.
@@ -61,6 +64,17 @@ impl SiteContext {
     /// This site as the home of a tenant's container or profile.
     pub fn home(&self, tenant: Option<TenantName>) -> Home {
         Home { site: self.me, mandate: self.mandate(), tenant }
+    }
+
+    /// This site's admission, by the last committed block.
+    pub fn admission(&self) -> Admission {
+        let state = self.ledger.borrow().clone();
+        self.admission_at(&state)
+    }
+
+    pub fn admission_at(&self, state: &State) -> Admission {
+        let (obeyed, gate) = (self.config.operators.clone(), self.gate.clone());
+        Admission { me: self.me, operator: self.own_operator(), obeyed, gate, state: state.clone() }
     }
 
     pub fn send(&self, to: SiteId, message: DirectMessage) {

@@ -4,6 +4,7 @@
 //! `tests/local/layout.rs` enforces them.
 
 mod access;
+mod admission;
 pub(crate) mod checkpoint_space;
 mod clients;
 mod commands;

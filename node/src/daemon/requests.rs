@@ -101,7 +101,7 @@ impl Requests {
                 self.backlog.admit(reply, |_| async move { protector.stage_backup(body).await });
             }
             ApplicationRequest::Restore(staged, files_only, reply) => {
-                self.backlog.admit(reply, |_| commands.restore(*staged, files_only))
+                self.backlog.admit(reply, |caller| commands.restore(*staged, files_only, caller))
             }
             other => return Some(ApiRequest::Application(Box::new(other))),
         }

@@ -58,6 +58,7 @@ use crate::api::users::Users;
 use crate::clock::now;
 use crate::config::Config;
 use crate::runtime::Range;
+use crate::runtime::admission::Gate;
 use crate::runtime::config::{Config as RuntimeConfig, EngineKind};
 use crate::runtime::lazy::LazyRuntime;
 use crate::runtime::migration::warm::WarmStore;
@@ -86,7 +87,9 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources, Join
     let engine = engine_config(&config, &founding, tunnel.clone());
     let (range, warm) = (engine.range, WarmStore::new(config.warm));
     let node = kubernetes::Node::open(&config.engine).await?;
-    let runtime = Arc::new(LazyRuntime::new(config.engine.clone(), engine).with_warm(warm.clone()));
+    let gate = Gate::new(config.admission.clone());
+    let runtime =
+        Arc::new(LazyRuntime::new(config.engine.clone(), engine).with_warm(warm.clone()).with_gate(gate.clone()));
     let measured = monitor::watch(monitor::Scope::Auto).await.context("start the load monitor")?;
     let me = SiteId::from(key.verifying_key());
     let site_config = site_config(&config, &founding, me).await;
@@ -105,6 +108,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources, Join
         net,
         ledger: committed_state.subscribe(),
         runtime: runtime.clone(),
+        gate,
         notices,
         metrics: Metrics::default(),
         stopping: CancellationToken::new(),

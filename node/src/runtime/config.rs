@@ -7,6 +7,8 @@ use std::path::PathBuf;
 use godwit_protocol::{ContainerId, MeshId};
 use serde::{Deserialize, Serialize};
 
+use super::ErrorKind;
+use super::admission::SiteLimits;
 use super::disk::read_json;
 use super::network::Range;
 use super::network::tunnel::Tunnel;
@@ -80,6 +82,15 @@ impl Config {
         let files = deploy.options.files.iter().enumerate();
         let files = files.map(|(number, file)| (directory.join(number.to_string()), file.path.clone()));
         files.chain(deploy.options.init.then(|| (directory.join("init"), INIT.to_owned()))).collect()
+    }
+
+    pub(super) fn limits_file(&self, container: ContainerId) -> PathBuf {
+        self.files_dir(container).join("limits.json")
+    }
+
+    /// The limits with which a container was admitted. One that an earlier release created has none.
+    pub(super) fn site_limits(&self, container: ContainerId) -> Result<SiteLimits, ErrorKind> {
+        Ok(read_json(&self.limits_file(container))?.unwrap_or_default())
     }
 
     pub(super) fn withheld_file(&self, container: ContainerId) -> PathBuf {

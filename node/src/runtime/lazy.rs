@@ -12,6 +12,7 @@ use godwit_protocol::{Address, ContainerId, Hash, ImageId, Millis};
 use tokio::sync::Mutex;
 use tracing::{info, warn};
 
+use super::admission::Gate;
 use super::config::{Config, EngineKind};
 use super::containers::Containers;
 use super::engine::docker::DockerRuntime;
@@ -39,13 +40,21 @@ pub struct LazyRuntime {
     /// What was asked for while there was no engine to make the network that routes lead to.
     next_hops: Mutex<BTreeMap<Address, NextHop>>,
     warm: WarmStore,
+    gate: Option<Gate>,
 }
 
 impl LazyRuntime {
     /// Connects with the first request.
     #[must_use]
     pub fn new(kind: EngineKind, config: Config) -> Self {
-        Self { kind, config, engine: Mutex::new(None), next_hops: Mutex::default(), warm: WarmStore::default() }
+        Self {
+            kind,
+            config,
+            engine: Mutex::new(None),
+            next_hops: Mutex::default(),
+            warm: WarmStore::default(),
+            gate: None,
+        }
     }
 
     /// Keeps warm copies in this store. Without one, none are kept.
@@ -54,23 +63,32 @@ impl LazyRuntime {
         Self { warm, ..self }
     }
 
+    /// Creates only the containers that this gate has admitted.
+    pub(crate) fn with_gate(self, gate: Gate) -> Self {
+        Self { gate: Some(gate), ..self }
+    }
+
     async fn get(&self) -> Result<Arc<dyn Connected>, Error> {
         let mut engine = self.engine.lock().await;
         if let Some(engine) = engine.as_ref() {
             return Ok(Arc::clone(engine));
         }
         let (config, warm) = (self.config.clone(), self.warm.clone());
+        let gate = self.gate.clone();
         let connected: Arc<dyn Connected> = match &self.kind {
             EngineKind::Docker(socket) => {
                 let docker = DockerRuntime::connect(socket.clone(), config.clone());
-                Arc::new(Containers::open(self.kind.clone(), config, docker).await?.with_warm(warm))
+                Arc::new(Containers::open(self.kind.clone(), config, docker).await?.with_gate(gate).with_warm(warm))
             }
             EngineKind::Kubernetes(settings) => {
                 let kubernetes = Kubernetes::connect(settings.as_ref().clone(), config.clone());
-                Arc::new(Containers::open(self.kind.clone(), config, kubernetes).await?.with_warm(warm))
+                Arc::new(Containers::open(self.kind.clone(), config, kubernetes).await?.with_gate(gate).with_warm(warm))
             }
             EngineKind::Runc => Arc::new(
-                Containers::open(EngineKind::Runc, config.clone(), Runc::connect(config)).await?.with_warm(warm),
+                Containers::open(EngineKind::Runc, config.clone(), Runc::connect(config))
+                    .await?
+                    .with_gate(gate)
+                    .with_warm(warm),
             ),
         };
         info!(engine = ?self.kind, "connected to the container engine");

@@ -27,6 +27,7 @@
 //! Invariant: imports point one way, from `lazy` through `containers` and `engine` down to `error`; `tests/local/layout.rs` has the
 //! order.
 
+pub(crate) mod admission;
 mod blocking;
 pub mod config;
 pub mod containers;

@@ -108,6 +108,10 @@ pub enum Operation {
         /// The time between two checkpoints.
         every: Option<Millis>,
     },
+    /// Say whether the site would admit a deployment.
+    Admit(Box<Deploy>),
+    /// Send the site's mandate, if it has one.
+    Mandate,
 }
 
 /// The volumes of one tenant of the sender's realm.
@@ -144,6 +148,8 @@ impl Operation {
             Self::Logs { .. } | Self::Follow { .. } => ("logs", Scope::Container),
             Self::Exec(_) => ("exec", Scope::Container),
             Self::Deploy { .. } => ("deploy", Scope::Site),
+            Self::Admit(_) => ("check a deployment", Scope::Site),
+            Self::Mandate => ("mandate", Scope::Member),
             Self::Drain { .. } => ("drain", Scope::Site),
             Self::Usage(_) => ("usage", Scope::Member),
             Self::Resolve(_) => ("pull", Scope::Site),

@@ -1,6 +1,6 @@
 //! A container's specification, whether it can move, and named volumes.
 
-use godwit_protocol::{Bytes, ContainerId, Millis, SiteId};
+use godwit_protocol::{Bytes, ContainerId, Millis, OperatorId, SiteId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -54,6 +54,14 @@ pub struct SpecView {
     pub volumes: Vec<String>,
     /// Its options, with the image's health check where it has none of its own, and without the content of its files.
     pub options: RunOptions,
+    /// The id of the site that defined its service, if it was started for one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub service_site: Option<SiteId>,
+    /// That site's operator.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub service_operator: Option<OperatorId>,
 }
 
 /// The named volumes of a tenant.
@@ -63,6 +71,10 @@ pub struct VolumeList {
     pub volumes: Vec<VolumeView>,
     /// The names of the sites that did not answer. They may keep further volumes.
     pub silent: Vec<String>,
+    /// The ids of the sites that have not proved to be this site's operator's. Their volumes are only their own claims.
+    #[serde(default)]
+    #[schema(value_type = Vec<String>)]
+    pub foreign: Vec<SiteId>,
 }
 
 /// A named volume.

@@ -105,6 +105,9 @@ pub async fn apply(api: &ApiClient, args: &ApplyArgs, out: Out) -> Result<(), Cl
             }
             Some(_) => Action::Unchanged,
         };
+        if let Some(old) = old.filter(|_| matches!(action, Action::Recreated) && !args.dry_run) {
+            volumes::follow_owner(api, &mut wanted, old).await?;
+        }
         wanted.site = old.map(|old| old.owner_name.clone()).or(wanted.site);
         if matches!(action, Action::Created | Action::Recreated) && !args.dry_run {
             volumes::follow_volumes(api, &mut wanted, out).await?;

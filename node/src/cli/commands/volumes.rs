@@ -3,11 +3,13 @@
 use clap::{Args, Subcommand};
 use reqwest::Method;
 
-use crate::api::view::{Deploy, VolumeList, VolumeView};
+use crate::api::view::{ContainerView, Deploy, VolumeList, VolumeView};
 use crate::cli::client::ApiClient;
 use crate::cli::error::CliError;
 use crate::cli::output::Out;
 use crate::cli::output::table::{or_dash, table};
+
+const UNPROVED: &str = "which has not proved to be your operator's, and would get the deployment with its secrets";
 
 /// The subcommands.
 #[derive(Debug, Subcommand)]
@@ -70,13 +72,41 @@ pub(super) async fn remove(api: &ApiClient, tenant: Option<&str>, name: &str) ->
     Ok(api.act(Method::DELETE, &["v1", "volumes", name], &query(tenant)).await?)
 }
 
-/// Sends a deployment to the site that keeps its named volumes, so that it does not begin with empty ones.
+/// Sends the successor of a container to that container's site, unless that is another operator's and was not named.
+pub(super) async fn follow_owner(api: &ApiClient, deploy: &mut Deploy, old: &ContainerView) -> Result<(), CliError> {
+    let is_chosen =
+        old.local || deploy.site.as_ref().is_some_and(|site| *site == old.owner_name || *site == old.owner.to_string());
+    if is_chosen || !api.get::<VolumeList>(&["v1", "volumes"], &[]).await?.foreign.contains(&old.owner) {
+        deploy.site = Some(old.owner_name.clone());
+        return Ok(());
+    }
+    Err(CliError::Input {
+        what: format!("the container {}", old.name),
+        reason: format!("it runs at {}, {UNPROVED}", old.owner_name),
+        remedy: "migrate it to one of your sites, or name that site in `x-godwit.site`".to_owned(),
+    })
+}
+
+/// Sends a deployment to the site that keeps its named volumes, so that it does not begin with empty ones. Any member can claim
+/// to keep a volume, so another operator's site gets the deployment only if it is named.
 pub(super) async fn follow_volumes(api: &ApiClient, deploy: &mut Deploy, out: Out) -> Result<(), CliError> {
     if deploy.options.named_volumes.is_empty() {
         return Ok(());
     }
-    let mut kept = list(api, deploy.tenant.as_ref().map(|tenant| tenant.as_str()), out).await?.volumes;
+    let VolumeList { volumes: mut kept, foreign, .. } =
+        list(api, deploy.tenant.as_ref().map(|tenant| tenant.as_str()), out).await?;
     kept.retain(|volume| volume.container.is_none() && deploy.options.named_volumes.contains_key(&volume.name));
+    kept.sort_by_key(|volume| foreign.contains(&volume.site));
+    if let Some(claimed) = kept.first().filter(|volume| deploy.site.is_none() && foreign.contains(&volume.site)) {
+        return Err(CliError::Input {
+            what: format!("the volume `{}`", claimed.name),
+            reason: format!("it is claimed by {}, {UNPROVED}", claimed.site_name),
+            remedy: format!(
+                "name that site with `--site` if you trust it, give the volume another name, or delete it: `godwit volume rm {}`",
+                claimed.name
+            ),
+        });
+    }
     let Some(site) = deploy.site.clone().or_else(|| Some(kept.first()?.site_name.clone())) else { return Ok(()) };
     let is_there = |volume: &VolumeView| volume.site_name == site || volume.site.to_string().starts_with(&site);
     let has_copy = |name: &str| kept.iter().any(|volume| volume.name == name && is_there(volume));

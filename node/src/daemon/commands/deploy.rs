@@ -20,9 +20,10 @@ use crate::api::operation::{Operation, Target, unexpected};
 use crate::api::request::Notice;
 use crate::api::resolve::{Candidate, one};
 use crate::api::view::{ContainerView, Deploy, ImageView, LoadImage};
+use crate::daemon::admission::Way;
 use crate::daemon::failover::protection_for;
 use crate::daemon::lifecycle::Origin;
-use crate::daemon::lifecycle::admission::{admit_deploy, check_grants};
+use crate::daemon::lifecycle::admission::{admit_deploy, check_rules};
 use crate::daemon::loop_core::{Completion, LoopCore};
 use crate::daemon::problem::{engine, in_time, stopping, unknown};
 use crate::daemon::remote::wire::Frame;
@@ -66,14 +67,20 @@ impl Commands {
         let (site, request) = (self.site_named(deploy.site.as_deref()), deploy.clone());
         let check = move |core: &mut LoopCore| {
             let site = protection_for(core, &request).and(site)?;
-            check_grants(core, &request, site).map(|()| site)
+            check_rules(core, &request).map(|()| site)
         };
         let site = self.event_loop.core(check).await??;
+        // The deployment and its image are confined to the caller's tenant already.
+        let caller = Caller { tenant: None, ..caller };
+        let admit = Operation::Admit(Box::new(deploy.clone()));
+        match self.remote.ask::<()>(Target::Site(site), &caller, admit).await {
+            Err(refusal) if refusal.kind == Kind::Forbidden => return Err(refusal),
+            // A site of an earlier release does not know the question.
+            _ => {}
+        }
         if matches!(self.context.runtime.image_named(deploy.image.to_string()).await, Ok(Some(_))) {
             return Ok(());
         }
-        // The image is confined to the caller's tenant already.
-        let caller = Caller { tenant: None, ..caller };
         self.remote
             .ask::<serde_json::Value>(Target::Site(site), &caller, Operation::Resolve(deploy.image))
             .await
@@ -81,10 +88,15 @@ impl Commands {
     }
 
     /// Deploys a container at this site from a backup.
-    pub async fn restore(self: Arc<Self>, staged: StagedBackup, files_only: bool) -> Result<ContainerView, ApiProblem> {
+    pub async fn restore(
+        self: Arc<Self>,
+        staged: StagedBackup,
+        files_only: bool,
+        caller: Caller,
+    ) -> Result<ContainerView, ApiProblem> {
         let deploy = staged.deploy.clone();
         let origin = Origin::Backup(Box::new(self.protector.restoration(staged, files_only)));
-        let container = self.lifecycle.deploy(deploy, origin, Attributes::default()).await?;
+        let container = self.lifecycle.deploy(deploy, Way::Backup(caller), origin, Attributes::default()).await?;
         self.reads.deployed(&container).await?.ok_or_else(|| unknown(&container))
     }
 
@@ -119,6 +131,7 @@ impl Commands {
     pub(super) async fn deploy_here(
         &self,
         deploy: Deploy,
+        way: Way,
         image: Option<(ImageId, Text<32>)>,
         sender: SiteId,
         nonce: Hash,
@@ -126,11 +139,11 @@ impl Commands {
     ) -> Result<ContainerId, ApiProblem> {
         let image = image.filter(|(_, architecture)| architecture.as_str() == ARCH).map(|(id, _)| id);
         if let Some(image) = image {
-            let request = deploy.clone();
-            self.event_loop.core(move |core| admit_deploy(core, &request)).await??;
+            let (request, way) = (deploy.clone(), way.clone());
+            self.event_loop.core(move |core| admit_deploy(core, &request, &way)).await??;
             self.fetch_image(image, sender, nonce, out).await?;
         }
-        self.lifecycle.deploy(deploy, image.map_or(Origin::Named, Origin::Image), Attributes::default()).await
+        self.lifecycle.deploy(deploy, way, image.map_or(Origin::Named, Origin::Image), Attributes::default()).await
     }
 
     async fn fetch_image(

@@ -15,10 +15,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 
 use super::Commands;
+use super::execute::privileged;
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::operation::{Operation, Target, unexpected};
 use crate::api::view::{Base64, Exec, ExecInput, ExecOutput};
+use crate::daemon::admission::{Principal, Way};
 use crate::daemon::loop_core::LoopCore;
 use crate::daemon::problem::{engine, stopping};
 use crate::daemon::remote::wire::Frame;
@@ -82,6 +84,11 @@ impl Commands {
         exec: Box<Exec>,
         input: mpsc::Receiver<ExecInput>,
     ) -> Result<mpsc::Receiver<ExecOutput>, ApiProblem> {
+        // The owner may grant more than this site does, and the container could bring the session's changes here.
+        let admission = self.context.admission();
+        if admission.is_admins(&container) {
+            admission.check(&Way::Exec(Principal::Local(caller.clone())), &container).map_err(privileged)?;
+        }
         let (session, first) = self.remote.start(Target::Container(container), &caller, Operation::Exec(exec)).await?;
         if first != Frame::Started {
             return Err(unexpected());

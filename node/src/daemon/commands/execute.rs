@@ -9,9 +9,11 @@ use tokio::sync::mpsc;
 use super::{Commands, authority};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::operation::Operation;
+use crate::daemon::admission::{Principal, Way};
 use crate::daemon::problem::engine;
 use crate::daemon::remote::Execution;
 use crate::daemon::remote::wire::Frame;
+use crate::runtime::admission::Refusal;
 
 impl Commands {
     /// Runs each command of the queue in a task of its own.
@@ -44,7 +46,10 @@ impl Commands {
     }
 
     async fn execute(&self, execution: Execution) -> Result<Frame, ApiProblem> {
-        let Execution { container, operation, sender, nonce, inputs, out, .. } = execution;
+        let Execution { container, operation, sender, principal, nonce, inputs, out, .. } = execution;
+        if let Some((way, container)) = way_into(&operation, &principal).zip(container) {
+            self.context.admission().check(&way, &container).map_err(privileged)?;
+        }
         let named = container.ok_or_else(|| ApiProblem::new(Kind::Invalid, "the command names no container"));
         let runtime = &self.context.runtime;
         match operation {
@@ -63,8 +68,12 @@ impl Commands {
             Operation::Follow { tail, after } => self.send_followed_log(named?, tail, after, &out).await,
             Operation::Exec(exec) => self.run_exec(named?, *exec, inputs, &out).await,
             Operation::Deploy { deploy, image } => {
-                self.answer(self.deploy_here(*deploy, image, sender, nonce, &out).await)
+                self.answer(self.deploy_here(*deploy, Way::Deploy(principal), image, sender, nonce, &out).await)
             }
+            Operation::Admit(deploy) => {
+                self.answer(self.context.admission().check_new(&Way::Check(principal), &deploy).map_err(Into::into))
+            }
+            Operation::Mandate => self.answer(Ok(self.context.mandate())),
             Operation::Drain { on } => self.answer(self.drain(on).await),
             Operation::Usage(container) => self.answer(Ok(self.reads.usage.container(&container))),
             Operation::Resolve(image) => self.answer(runtime.obtain_image(image.to_string()).await.map_err(engine)),
@@ -84,4 +93,35 @@ impl Commands {
     fn is_elsewhere(&self, container: &ContainerId) -> bool {
         self.context.ledger.borrow().container(container).is_some_and(|known| known.owner != self.context.me)
     }
+}
+
+/// The way by which an operation enters or changes a container, and so needs what that container has.
+fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
+    // No wildcard: a new operation does not compile until it is judged here.
+    match operation {
+        Operation::Exec(_) => Some(Way::Exec(by.clone())),
+        Operation::Bind { .. } | Operation::Protect { .. } => Some(Way::Update(by.clone())),
+        Operation::Start
+        | Operation::Stop
+        | Operation::Remove { .. }
+        | Operation::Migrate { .. }
+        | Operation::Stats
+        | Operation::Check { .. }
+        | Operation::Inspect
+        | Operation::Logs { .. }
+        | Operation::Follow { .. }
+        | Operation::Deploy { .. }
+        | Operation::Admit(_)
+        | Operation::Mandate
+        | Operation::Drain { .. }
+        | Operation::Usage(_)
+        | Operation::Resolve(_)
+        | Operation::Serve(_)
+        | Operation::Volumes(_)
+        | Operation::RemoveVolume(..) => None,
+    }
+}
+
+pub(super) fn privileged(refusal: Refusal) -> ApiProblem {
+    Refusal { problem: format!("{}, which the container has", refusal.problem), ..refusal }.into()
 }

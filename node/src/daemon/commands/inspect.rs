@@ -10,6 +10,7 @@ use crate::api::error::ApiProblem;
 use crate::api::operation::{Operation, Target};
 use crate::api::view::{CheckView, ObstacleView, SpecView, StatsView, UsageView};
 use crate::clock::now;
+use crate::daemon::admission::DefinedBy;
 use crate::daemon::problem::{engine, unknown};
 
 /// The predicted downtime for each additional process, in ms. CRIU dumps and restores processes sequentially.
@@ -72,12 +73,15 @@ impl Commands {
         self.event_loop.core(move |core| core.check_owned(&container)).await??;
         let mut deploy = self.context.runtime.inspect(container).await.map_err(engine)?.deploy;
         deploy.options.files.iter_mut().for_each(|file| file.content.clear());
+        let defined_by: Option<DefinedBy> = self.context.ledger.borrow().container_attributes(&container).get();
         Ok(SpecView {
             hostname: deploy.hostname(),
             command: deploy.command,
             env: deploy.env,
             volumes: deploy.volumes,
             options: deploy.options,
+            service_site: defined_by.map(|by| by.site),
+            service_operator: defined_by.and_then(|by| by.operator),
         })
     }
 }

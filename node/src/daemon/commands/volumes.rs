@@ -7,7 +7,7 @@ use futures::future::join_all;
 use godwit_deadline::scaled;
 use godwit_ledger::state::State;
 use godwit_protocol::SiteId;
-use godwit_protocol::operator::TenantName;
+use godwit_protocol::operator::{Home, TenantName};
 use tokio::time::timeout;
 
 use super::Commands;
@@ -42,7 +42,12 @@ impl Commands {
             }
         };
         let sites = state.members().map(|member| member.site).filter(|site| state.is_eligible(site));
-        for (site, names) in join_all(sites.map(ask)).await {
+        let sites: Vec<SiteId> = sites.collect();
+        let proofs = join_all(sites.iter().map(|site| self.is_operators(*site, &caller)));
+        let (answers, proofs) = tokio::join!(join_all(sites.iter().copied().map(ask)), proofs);
+        let own: Vec<SiteId> = sites.iter().zip(proofs).filter_map(|(site, is_own)| is_own.then_some(*site)).collect();
+        list.foreign = state.members().map(|member| member.site).filter(|site| !own.contains(site)).collect();
+        for (site, names) in answers {
             match names {
                 Some(names) => list.volumes.extend(names.into_iter().map(|name| view(name, site, None))),
                 None => list.silent.push(self.context.name_of(&site)),
@@ -50,6 +55,21 @@ impl Commands {
         }
         list.volumes.sort();
         Ok(list)
+    }
+
+    /// Whether a site has a mandate of this site's operator. One of an earlier release shows it only as a container's home.
+    async fn is_operators(&self, site: SiteId, caller: &Caller) -> bool {
+        let admission = self.context.admission();
+        let is_proof = |id| admission.state.home(id).is_some_and(|home| home.site == site && admission.is_own(&home));
+        if site == self.context.me || admission.state.containers().any(|(id, _)| is_proof(id)) {
+            return true;
+        }
+        if !self.context.net.is_connected(&site) {
+            return false;
+        }
+        let asked = timeout(scaled(LISTING), self.remote.ask(Target::Site(site), caller, Operation::Mandate)).await;
+        let mandate = asked.ok().and_then(Result::ok).flatten();
+        admission.is_own(&admission.verified(&Home { site, mandate, tenant: None }))
     }
 
     pub async fn remove_volume(

@@ -22,6 +22,7 @@ use tracing::warn;
 use super::Protector;
 use super::held_image::HeldImage;
 use crate::api::view::Problem;
+use crate::daemon::admission::Way;
 use crate::daemon::snapshot::Snapshot;
 use crate::runtime::containers::taken_ports;
 use crate::runtime::disk::free_bytes;
@@ -130,6 +131,7 @@ impl Protector {
     /// Checks that this site has the ports and disk space to bid as a container's standby, without reserving them.
     pub(super) async fn vet(&self, container: ContainerId, needs: &Attributes) -> Result<(), String> {
         let StandbyNeeds { ports, image, files, memory } = needs.get().unwrap_or_default();
+        self.context.admission().check(&Way::Standby(container), &container).map_err(|why| why.to_string())?;
         self.runtime.check_ports(container, ports.into_inner()).await.map_err(cause)?;
         let id = self.context.ledger.borrow().container(&container).map(|known| known.register.image.id);
         let id = id.ok_or("the ledger does not have the container")?;
@@ -198,6 +200,7 @@ impl Protector {
         let Some(Footprint { spec, files_bytes, images_bytes }) = footprint else {
             return self.hold_image(&held).await;
         };
+        drop(self.context.admission().admit(&Way::Standby(container), &spec.deploy).map_err(|why| why.to_string())?);
         let reserved = self.runtime.reserve_ports(container, spec.deploy.ports).await.map_err(cause);
         self.hold_image(&held).await?;
         let has_image = self.context.runtime.image_present(image).await.map_err(cause)?;

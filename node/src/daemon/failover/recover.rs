@@ -20,6 +20,7 @@ use tracing::{info, warn};
 
 use super::{FailoverHost, Protector};
 use crate::clock::now;
+use crate::daemon::admission::Way;
 use crate::daemon::handoff::Known;
 use crate::daemon::loop_core::{LoopCore, Step};
 use crate::error::chain;
@@ -274,13 +275,14 @@ impl Protector {
             let unpacked = spawn_blocking(move || Unpacked::open(&store)).await.map_err(Setback::certain)?;
             let checkpoint = Arc::new(unpacked.map_err(Setback::certain)?);
             check(&known, container, &checkpoint.spec)?;
+            let admitted = known.admit(&Way::Takeover(container), &checkpoint.spec).map_err(Setback::certain)?;
             if !checkpoint.has_memory() && !allowed.may_restart {
                 return Err(Setback::certain(ONLY_FILES));
             }
             self.make_ready(container, &checkpoint).await.map_err(Setback::certain)?;
-            Ok(checkpoint)
+            Ok((checkpoint, admitted))
         };
-        let checkpoint = up.await.map_err(|setback: Setback| unless_begun(setback.reason))?;
+        let (checkpoint, _admitted) = up.await.map_err(|setback: Setback| unless_begun(setback.reason))?;
         if matches!(state, State::Ended { .. }) {
             // Set the exited container's files aside, because they are newer than the checkpoint's.
             self.evict(container).await.map_err(|error| Setback::certain(error.cause))?;
@@ -334,6 +336,7 @@ impl Protector {
         let (runtime, spec) = (&self.context.runtime, Spec::from_json(&json).map_err(Setback::certain)?);
         check(&known, container, &spec)?;
         if runtime.state(container).await? != State::Running {
+            let _admitted = known.admit(&Way::Restart(container), &spec).map_err(Setback::certain)?;
             runtime.discard(container, true).await?;
             runtime.deploy_image(spec.deploy, spec.image.id).await?;
         }

@@ -63,6 +63,8 @@ pub(super) enum Failure {
     Hash(#[from] ManifestError),
     #[error(transparent)]
     Publish(#[from] PublishError),
+    #[error(transparent)]
+    Refused(#[from] runtime::admission::Refusal),
     #[error("the {0} in the source's container spec differs from the ledger's")]
     Other(&'static str),
     #[error("sending the remaining memory would take {left}, more than the maximum downtime of {max_downtime}")]

@@ -34,6 +34,8 @@ use tokio::sync::mpsc;
 use tracing::{info, warn};
 
 use crate::chunks::{self, Part, Progress};
+use crate::daemon::admission::{Admission, Way};
+use crate::runtime::admission::{Admitted, Refusal};
 
 use crate::daemon::routing::tenants::Tenants;
 use crate::error::chain;
@@ -89,6 +91,8 @@ pub struct Known {
     pub scope: Hash,
     /// The firewall rules that must be in force before a tenant's container is prepared.
     pub(in crate::daemon) isolation: Option<Tenants>,
+    /// This site's admission. Set only for a task that creates the container.
+    pub(in crate::daemon) admission: Option<Admission>,
     /// The failover hook that runs before each task of a protected container.
     pub(in crate::daemon) guard: Option<Arc<dyn Guard>>,
 }
@@ -133,6 +137,7 @@ impl Known {
             capabilities: AddedCapabilities::default(),
             scope: Hash::ZERO,
             isolation: None,
+            admission: None,
             guard: None,
         }
     }
@@ -153,6 +158,7 @@ impl Known {
             capabilities: AddedCapabilities::default(),
             scope: Hash::ZERO,
             isolation: None,
+            admission: None,
             guard: None,
         }
     }
@@ -160,6 +166,12 @@ impl Known {
     /// Fails if the specification that the source sent differs from the ledger's.
     fn check(&self, spec: &Spec) -> Result<(), Failure> {
         self.mismatch(spec).map_or(Ok(()), |what| Err(Failure::Other(what)))
+    }
+
+    /// Admits the specification with which the container arrives.
+    pub(in crate::daemon) fn admit(&self, way: &Way, spec: &Spec) -> Result<Admitted, Refusal> {
+        let unexpected = || Refusal::new("this site does not expect the container", "migrate it again");
+        self.admission.as_ref().ok_or_else(unexpected)?.admit(way, &spec.deploy)
     }
 
     /// The first part of a specification that differs from the ledger's.

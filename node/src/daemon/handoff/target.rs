@@ -15,6 +15,7 @@ use tracing::{info, warn};
 
 use super::streams;
 use crate::chunks::Part;
+use crate::daemon::admission::Way;
 use crate::error::chain;
 use crate::runtime::{self, ErrorKind, State};
 
@@ -39,6 +40,9 @@ impl Context {
     ) -> Result<Outcome, Failure> {
         let dir = self.disk(offer, "spec");
         self.pull(self.part(offer, Part::Spec, source, &dir)).await?;
+        // The runtime reports a specification that cannot be read.
+        let _admitted =
+            Spec::peek(&dir, container).map(|spec| known.admit(&Way::Handoff(container), &spec)).transpose()?;
         match &known.variant {
             Some(variant) => self.substitute_image(offer, container, variant, &dir).await?,
             None => self.obtain_image(offer, known.image, source, known.members.clone()).await?,

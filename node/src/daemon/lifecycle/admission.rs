@@ -8,15 +8,15 @@ use godwit_protocol::operator::Home;
 use godwit_protocol::profile::{Urgency, profile_id};
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::version::TAGGED_RULES;
-use godwit_protocol::{ContainerId, Hash, SiteId};
+use godwit_protocol::{ContainerId, Hash};
 
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::Deploy;
+use crate::daemon::admission::Way;
 use crate::daemon::failover::protection_for;
 use crate::daemon::loop_core::LoopCore;
 use crate::daemon::problem::unknown_profile;
 use crate::daemon::spec::naming;
-use crate::options::capability_names;
 
 /// The maximum length of a container's name, in bytes.
 const NAME_MAX: usize = 63;
@@ -25,6 +25,7 @@ const NAME_MAX: usize = 63;
 pub(in crate::daemon) fn admit_deploy(
     core: &LoopCore,
     deploy: &Deploy,
+    way: &Way,
 ) -> Result<(Text<63>, Option<Home>), ApiProblem> {
     core.is_aware()?;
     if core.ledger.state().member(&core.context.me).is_none_or(|member| member.role == Role::Observer) {
@@ -40,7 +41,8 @@ pub(in crate::daemon) fn admit_deploy(
     })?;
     let home = home_for(core, deploy)?;
     let name = name_for(core, deploy, home.as_ref())?;
-    check_grants(core, deploy, core.context.me)?;
+    check_rules(core, deploy)?;
+    core.context.admission_at(core.ledger.state()).check_new(way, deploy)?;
     check_volumes(core, deploy, home.as_ref())?;
     protection_for(core, deploy)?;
     Ok((name, home))
@@ -79,21 +81,13 @@ pub(super) fn urgency(core: &LoopCore, deploy: &Deploy, home: Option<&Home>) -> 
     Ok(Some(Urgency { profile: name.clone(), priority: profile.priority }))
 }
 
-/// Checks that the mesh's rules allow a deployment's options and, if `site` is this site, that it grants the added capabilities.
-pub(in crate::daemon) fn check_grants(core: &LoopCore, deploy: &Deploy, site: SiteId) -> Result<(), ApiProblem> {
+/// Checks that the mesh's rules allow a deployment's options.
+pub(in crate::daemon) fn check_rules(core: &LoopCore, deploy: &Deploy) -> Result<(), ApiProblem> {
     let (home, added) = (home_for(core, deploy)?, deploy.options.added_capabilities());
     let names = naming(deploy) != Naming::default() || deploy.options.volume_prefix.is_some();
     if home.is_none() && (added.0 != 0 || names) {
         let error = format!("added capabilities, named volumes and aliases need rules {TAGGED_RULES}");
         return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
-    }
-    let refused = capability_names(core.site.admission().refused(core.context.me, home.as_ref(), added).0).join(", ");
-    if site == core.context.me && !refused.is_empty() {
-        return Err(ApiProblem::new(
-            Kind::Forbidden,
-            format!("this site does not grant a tenant's container {refused}"),
-        )
-        .remedy("its operator can add them to the setting `guest_capabilities`"));
     }
     Ok(())
 }

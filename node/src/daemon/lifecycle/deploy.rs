@@ -17,12 +17,14 @@ use super::variants::VariantSearch;
 use super::{Lifecycle, address, admission};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::Deploy;
+use crate::daemon::admission::Way;
 use crate::daemon::failover::{Restoration, protection_for, remember_home};
 use crate::daemon::loop_core::LoopCore;
 use crate::daemon::problem::{engine, stopping};
 use crate::daemon::routing::tenants::{self, Tenants};
 use crate::daemon::spec;
 use crate::runtime;
+use crate::runtime::admission::Admitted;
 
 /// The image or backup from which a new container is created.
 pub(in crate::daemon) enum Origin {
@@ -40,6 +42,7 @@ struct Plan {
     name: Text<63>,
     /// The engine's part of the deployment.
     wanted: runtime::Deploy,
+    admitted: Admitted,
     profile: Profile,
     protection: Option<Protection>,
     /// The attributes of the `Register` record.
@@ -55,8 +58,14 @@ type Reply = oneshot::Sender<Result<ContainerId, ApiProblem>>;
 impl Lifecycle {
     /// Deploys a container with these further attributes. Dropping the future cancels a deployment that the engine has
     /// not finished.
-    pub async fn deploy(&self, deploy: Deploy, origin: Origin, further: Attributes) -> Result<ContainerId, ApiProblem> {
-        let plan = self.event_loop.ask(|host, core| host.handle.plan(core, deploy, further)).await??;
+    pub async fn deploy(
+        &self,
+        deploy: Deploy,
+        way: Way,
+        origin: Origin,
+        further: Attributes,
+    ) -> Result<ContainerId, ApiProblem> {
+        let plan = self.event_loop.ask(move |host, core| host.handle.plan(core, deploy, &way, further)).await??;
         let (this, container, (mut reply, answer)) = (self.clone(), plan.wanted.container, oneshot::channel());
         tokio::spawn(async move {
             let deployed = this.unsettled().carry_out(container, this.bring_up(plan, origin, &mut reply)).await;
@@ -65,14 +74,16 @@ impl Lifecycle {
         answer.await.map_err(|_| stopping())?
     }
 
-    fn plan(&self, core: &LoopCore, deploy: Deploy, further: Attributes) -> Result<Plan, ApiProblem> {
-        let (name, home) = admission::admit_deploy(core, &deploy)?;
+    fn plan(&self, core: &LoopCore, deploy: Deploy, way: &Way, further: Attributes) -> Result<Plan, ApiProblem> {
+        let (name, home) = admission::admit_deploy(core, &deploy, way)?;
         let urgency = admission::urgency(core, &deploy, home.as_ref())?;
         let container = ContainerId(rand::random());
         let address = address::free(core.ledger.state(), &container.0)?;
         let assigned =
             spec::Assigned { container, name: name.clone(), address, scope: State::name_scope(home.as_ref()) };
         let (wanted, spec::Registered { profile, naming, .. }) = spec::split(deploy.clone(), assigned);
+        let (admitted, recorded) = core.context.admission_at(core.ledger.state()).admit_new(way, &deploy, &wanted)?;
+        let further = further.merged(&recorded);
 
         let added = deploy.options.added_capabilities();
         let attributes = home.iter().fold(urgency.iter().fold(further, Attributes::with), Attributes::with);
@@ -84,12 +95,12 @@ impl Lifecycle {
             .filter(|_| deploy.kind == ContainerKind::Stateless && home.is_some());
         let isolation = home.and_then(|home| tenants::note(address, &home)).map(|note| (note, core.tenants.clone()));
         let protection = protection_for(core, &deploy)?;
-        Ok(Plan { deploy, name, wanted, profile, protection, attributes, search, isolation })
+        Ok(Plan { deploy, name, wanted, admitted, profile, protection, attributes, search, isolation })
     }
 
     /// Creates and starts the container, then registers it. Removes it if the ledger refuses it, or the caller has disconnected.
     async fn bring_up(&self, plan: Plan, origin: Origin, reply: &mut Reply) -> Result<(), ApiProblem> {
-        let Plan { deploy, name, wanted, profile, protection, attributes, search, isolation } = plan;
+        let Plan { deploy, name, wanted, admitted, profile, protection, attributes, search, isolation } = plan;
         let (runtime, container, address) = (self.context.runtime.as_ref(), wanted.container, wanted.address);
         if let Some((note, tenants)) = isolation {
             self.context.unsettled().annotate(&container, &note).map_err(|error| ApiProblem::failed(&error))?;
@@ -111,6 +122,7 @@ impl Lifecycle {
             () = reply.closed(), if is_cancellable => None,
             deployed = deploying => Some(deployed),
         };
+        drop(admitted);
         let Some(deployed) = deployed else {
             // Remove the container at once, because a retried deployment needs its ports.
             runtime.remove(container).await.map_err(engine)?;

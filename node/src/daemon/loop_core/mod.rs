@@ -122,6 +122,7 @@ impl LoopCore {
         if arrives {
             known.capabilities = state.container_attributes(container).get().unwrap_or_default();
             known.scope = godwit_ledger::state::State::name_scope(state.home(container).as_ref());
+            known.admission = Some(self.context.admission_at(state));
             known.isolation = self.isolation_of(container);
         }
         known

@@ -25,6 +25,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tracing::debug;
 
+use super::admission::Principal;
 use super::context::SiteContext;
 use super::problem::{stopping, unknown};
 use crate::api::caller::Caller;
@@ -57,6 +58,7 @@ pub(super) struct Execution {
     pub operation: Operation,
     /// The site that gave the command, which may be this one.
     pub sender: SiteId,
+    pub principal: Principal,
     /// The nonce of the command's stream, by which both sites identify its image transfer. Zero for a local command.
     pub nonce: Hash,
     /// The command as another site has signed it. The executor must authorise it.
@@ -141,7 +143,7 @@ impl Remote {
                 }
             };
             let mut session = if site == self.context.me || self.is_never_forwarded(&operation) {
-                self.execute_here(container, operation.clone(), None)
+                self.execute_here(container, operation.clone(), Principal::Local(caller.clone()), None)
             } else {
                 self.send(site, container, caller, &operation).await?
             };
@@ -166,12 +168,13 @@ impl Remote {
         &self,
         container: Option<ContainerId>,
         operation: Operation,
+        principal: Principal,
         signed: Option<Signed<wire::Command>>,
     ) -> Session {
         let ((out, frames), (input, inputs)) = (mpsc::channel(QUEUE_MAX), mpsc::channel(QUEUE_MAX));
         let (sender, nonce) = signed.as_ref().map_or((self.context.me, Hash::ZERO), |it| (it.author, it.body.nonce));
         let signed = signed.map(|signed| signed.body);
-        drop(self.executions.send(Execution { container, operation, sender, nonce, signed, inputs, out }));
+        drop(self.executions.send(Execution { container, operation, sender, principal, nonce, signed, inputs, out }));
         Session { site: self.context.me, nonce, frames, input }
     }
 }

@@ -25,6 +25,7 @@ use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::operation::{Operation, unexpected};
 use crate::api::view::{ExecInput, ExecOutput};
+use crate::daemon::admission::command_user;
 use crate::error::chain;
 
 /// How long the nonce and the command may each take to arrive, and the sender to close the stream after the last frame.
@@ -64,7 +65,7 @@ impl Remote {
         let mut nonce = Hash::ZERO;
         let read = timeout(scaled(HANDSHAKE), stream.read_exact(&mut nonce.0)).await;
         read.ok().and_then(Result::ok).ok_or_else(|| unreachable(&name))?;
-        let user = Text::clipped(&caller.name);
+        let user = command_user(caller);
         let command = Command { addressee: site, nonce, container, user, tenant, mandate, operation };
         let signed =
             Signed::sign(&self.context.net.mesh(), &self.context.key, command).and_then(|signed| encode(&signed));
@@ -119,7 +120,7 @@ impl Remote {
             ApiProblem::new(Kind::Conflict, "this release does not know the command, or one of its options")
                 .remedy("upgrade godwit at that site")
         })?;
-        Ok(self.execute_here(command.body.container, operation, Some(command)))
+        Ok(self.execute_here(command.body.container, operation, command.body.principal(sender), Some(command)))
     }
 }
 

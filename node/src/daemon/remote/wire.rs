@@ -13,13 +13,14 @@
 //! variants and fields.
 
 use godwit_protocol::bounded::{List, Text};
-use godwit_protocol::operator::{Mandate, TenantName};
+use godwit_protocol::operator::{Home, Mandate, TenantName};
 use godwit_protocol::{ContainerId, Hash, MeshId, Signable, Signed, SiteId, Verified, decode};
 use serde::{Deserialize, Serialize};
 
 use crate::api::error::ApiProblem;
 pub use crate::api::operation::{Cursor, Intent, Operation, Scope, Serve, VolumeScope};
 use crate::api::view::{ExecOutput, LogLine};
+use crate::daemon::admission::Principal;
 
 /// The maximum size of an encoded operation, in bytes: the largest API body plus a margin.
 pub const OPERATION_MAX: usize = crate::api::body::LARGE_BODY_MAX + 64 * 1024;
@@ -39,7 +40,7 @@ pub struct Command {
     pub nonce: Hash,
     /// The container, unless the command is for the site itself.
     pub container: Option<ContainerId>,
-    /// The user who gave the command, for the addressee's log.
+    /// The user who gave the command, for the addressee's log. An admin's name follows `(admin) `.
     pub user: Text<128>,
     /// The tenant to which that user is confined.
     pub tenant: Option<TenantName>,
@@ -47,6 +48,14 @@ pub struct Command {
     pub mandate: Option<Signed<Mandate>>,
     /// An [`Operation`], as JSON.
     pub operation: List<u8, OPERATION_MAX>,
+}
+
+impl Command {
+    /// The command's author, given the site that has signed it.
+    pub(in crate::daemon) fn principal(&self, sender: SiteId) -> Principal {
+        let claimed = Home { site: sender, mandate: self.mandate.clone(), tenant: self.tenant.clone() };
+        Principal::Remote(Box::new(claimed), self.user.clone())
+    }
 }
 
 impl Signable for Command {

@@ -75,7 +75,9 @@ impl Services {
                 }
                 Ok(Served::Declined(_)) => drop(sites.remove(index)),
                 Err(problem) => {
-                    failure = Some(format!("{} failed: {}", self.context.name_of(&site), problem.error));
+                    let remedy = problem.remedy.filter(|_| problem.kind == Kind::Forbidden);
+                    let remedy = remedy.map(|remedy| format!(": {remedy}")).unwrap_or_default();
+                    failure = Some(format!("{} failed: {}{remedy}", self.context.name_of(&site), problem.error));
                     sites.remove(index);
                 }
             }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use godwit_ledger::state::State;
+use godwit_protocol::operator::Home;
 use godwit_protocol::policy::deadline::{Candidate, Request, Running};
 use godwit_protocol::policy::facts::{SiteClass, SiteTraits};
 use godwit_protocol::profile::{Instance, MAX_DEADLINE, NamedProfile, ProfileName, Service, Urgency};
@@ -17,6 +18,8 @@ pub(super) struct Wanted {
     pub id: ProfileId,
     pub profile: NamedProfile,
     pub service: Service,
+    /// The site that defined the service.
+    pub home: Home,
     pub request: Request,
 }
 
@@ -28,7 +31,8 @@ impl Wanted {
         deadline: Option<Millis>,
     ) -> Result<Self, ApiProblem> {
         let stored = state.profile(&id).filter(|stored| stored.home.tenant.is_none());
-        let profile = stored.ok_or_else(|| unknown_profile(&id.short()))?.profile.clone();
+        let stored = stored.ok_or_else(|| unknown_profile(&id.short()))?;
+        let (profile, home) = (stored.profile.clone(), stored.home.clone());
         let service = profile.service.clone().ok_or_else(|| {
             ApiProblem::new(Kind::Conflict, format!("the profile `{}` has no service", profile.name))
                 .remedy("`godwit profile measure IMAGE --save NAME` adds one")
@@ -44,7 +48,7 @@ impl Wanted {
             return Err(ApiProblem::new(Kind::Invalid, "the deadline must be 1 ms to 1 h"));
         }
         let NamedProfile { priority, cpu: most_cpu, memory, gpu, .. } = profile;
-        Ok(Self { id, profile, service, request: Request { model, deadline, priority, most_cpu, memory, gpu } })
+        Ok(Self { id, profile, service, home, request: Request { model, deadline, priority, most_cpu, memory, gpu } })
     }
 }
 

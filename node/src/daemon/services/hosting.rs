@@ -24,9 +24,12 @@ use crate::api::error::{ApiProblem, Kind};
 use crate::api::operation::{Intent, Serve};
 use crate::api::view::Deploy;
 use crate::clock::now;
+use crate::daemon::admission::Way;
 use crate::daemon::lifecycle::Origin;
 use crate::daemon::problem::unknown;
 use crate::daemon::snapshot::Resources;
+use crate::runtime::admission::ServiceImage;
+use crate::runtime::engine::docker::has_login;
 
 /// Timeouts for a new container to listen on its port, and for a displaced container to migrate away.
 const READY_WAIT: Duration = Duration::from_secs(120);
@@ -134,6 +137,9 @@ impl Services {
             }
             Found::None(_) => {}
         }
+        // Before any container is displaced for it.
+        let way = way_of(&wanted).await;
+        self.context.admission().check_new(&way, &deployment(&wanted, wanted.profile.cpu))?;
         let _turn = self.starting.lock().await;
         let mut displaced = None;
         loop {
@@ -143,7 +149,7 @@ impl Services {
             };
             match (plan(&wanted.request, &exact), serve.intent) {
                 (Ok(plan), Intent::Start | Intent::Displace(_)) => {
-                    let container = self.start_container(&wanted, plan.cpu).await?;
+                    let container = self.start_container(&wanted, way, plan.cpu).await?;
                     let Plan { cpu, predicted, .. } = plan;
                     return Ok(Served::Booked(Booked { container, cpu, predicted, started: true, displaced }));
                 }
@@ -219,29 +225,30 @@ impl Services {
     }
 
     /// Starts a container, waits until it listens, and books the request to it.
-    async fn start_container(&self, wanted: &Wanted, cpu: MilliCpu) -> Result<ContainerId, ApiProblem> {
+    async fn start_container(&self, wanted: &Wanted, way: Way, cpu: MilliCpu) -> Result<ContainerId, ApiProblem> {
         let name = Text::clipped(&format!("{}-{:08x}", wanted.profile.name, rand::random::<u32>()));
-        info!(%name, %cpu, deadline = %wanted.request.deadline, "starting a container for a request");
+        let defined_by = self.context.name_of(&wanted.home.site);
+        info!(%name, %cpu, %defined_by, deadline = %wanted.request.deadline, "starting a container for a request");
         self.bookings().starting = Some(name.clone());
-        let started = self.deploy(wanted, name, cpu).await;
+        let started = self.deploy(wanted, way, name, cpu).await;
         let mut bookings = self.bookings();
         bookings.starting = None;
         started.inspect(|container| bookings.book(*container, wanted, cpu))
     }
 
-    async fn deploy(&self, wanted: &Wanted, name: Text<63>, cpu: MilliCpu) -> Result<ContainerId, ApiProblem> {
+    async fn deploy(
+        &self,
+        wanted: &Wanted,
+        way: Way,
+        name: Text<63>,
+        cpu: MilliCpu,
+    ) -> Result<ContainerId, ApiProblem> {
         let (profile, service) = (&wanted.profile, &wanted.service);
-        let deploy = Deploy {
-            name: Some(name),
-            gpu: profile.gpu,
-            command: List::first(service.command.iter().map(|word| Text::clipped(word.as_str()))),
-            kind: profile.kind,
-            profile: Some(profile.name.clone()),
-            ..Deploy::new(service.image.clone(), cpu, profile.memory, wanted.request.deadline)
-        };
+        let deploy = Deploy { name: Some(name), ..deployment(wanted, cpu) };
         let instance =
             Instance { profile: wanted.id, revision: profile.revision(), delay: wanted.request.model.delay(cpu) };
-        let container = self.lifecycle.deploy(deploy, Origin::Named, Attributes::default().with(&instance)).await?;
+        let container =
+            self.lifecycle.deploy(deploy, way, Origin::Named, Attributes::default().with(&instance)).await?;
         let address =
             self.context.ledger.borrow().container(&container).ok_or_else(|| unknown(&container))?.register.address;
         let ended = async {
@@ -295,6 +302,22 @@ impl Services {
             sleep(Duration::from_secs(2)).await;
         }
     }
+}
+
+fn deployment(Wanted { profile, service, request, .. }: &Wanted, cpu: MilliCpu) -> Deploy {
+    Deploy {
+        gpu: profile.gpu,
+        command: List::first(service.command.iter().map(|word| Text::clipped(word.as_str()))),
+        kind: profile.kind,
+        profile: Some(profile.name.clone()),
+        ..Deploy::new(service.image.clone(), cpu, profile.memory, request.deadline)
+    }
+}
+
+async fn way_of(wanted: &Wanted) -> Way {
+    let image = wanted.service.image.clone();
+    let has_login = tokio::task::spawn_blocking(move || has_login(image.as_str())).await.unwrap_or(true);
+    Way::Service(Box::new(wanted.home.clone()), ServiceImage { reference: wanted.service.image.to_string(), has_login })
 }
 
 /// Retries a TCP connection until it succeeds. The caller sets the timeout.

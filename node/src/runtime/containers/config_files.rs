@@ -11,8 +11,9 @@ use std::path::{Path, PathBuf};
 use data_encoding::BASE64;
 use godwit_protocol::ContainerId;
 
+use crate::runtime::admission::{Admitted, SiteLimits};
 use crate::runtime::config::Config;
-use crate::runtime::disk::read_at_most;
+use crate::runtime::disk::{read_at_most, write_json_synced};
 use crate::runtime::{Deploy, ErrorKind};
 
 /// The statically linked init programs of Docker's and Podman's packages.
@@ -56,6 +57,16 @@ pub(super) fn write(config: &Config, deploy: &Deploy, spec_dir: Option<&Path>) -
         put(&directory.join(INIT), &program, (0o755, 0, 0)).map_err(ErrorKind::io("write into", &directory))?;
     }
     File::open(&directory).and_then(|directory| directory.sync_all()).map_err(ErrorKind::io("sync", &directory))
+}
+
+/// Keeps the limits of a new container beside its files, for each start and restore at this site.
+pub(super) fn write_limits(config: &Config, container: ContainerId, admitted: &Admitted) -> Result<(), ErrorKind> {
+    let (directory, file) = (config.files_dir(container), config.limits_file(container));
+    if *admitted.limits() == SiteLimits::default() && !file.exists() {
+        return Ok(());
+    }
+    DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(ErrorKind::io("create", &directory))?;
+    write_json_synced(&file, admitted.limits())
 }
 
 /// Adds a container's init program to the directory that travels.

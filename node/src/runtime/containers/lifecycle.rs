@@ -55,9 +55,14 @@ impl<E: Engine> Containers<E> {
         if spec.deploy.options.pod.is_some() && !self.engine.has_pods() {
             return Err(ErrorKind::Unsupported("a MobilePod needs the engine `kubernetes`".into()));
         }
+        let admitted = self.gate.as_ref().map(|gate| gate.proof_of(&spec.deploy)).transpose()?;
         self.clear_stopped_flag(spec.deploy.container);
         let (config, deploy) = (self.config.clone(), spec.deploy.clone());
-        let written = on_thread(move || config_files::write(&config, &deploy, spec_dir.as_deref())).await;
+        let written = on_thread(move || {
+            admitted.map_or(Ok(()), |admitted| config_files::write_limits(&config, deploy.container, &admitted))?;
+            config_files::write(&config, &deploy, spec_dir.as_deref())
+        })
+        .await;
         let created = async {
             written?;
             self.load_held_image(spec).await?;
@@ -281,6 +286,23 @@ mod tests {
         let stopped = containers(dir.path(), State::Prepared).stop_found(spec().deploy.container).await;
         assert!(matches!(stopped, Err(ErrorKind::NotRunning)), "{stopped:?}");
         containers(dir.path(), State::Ended { code: 0 }).stop_found(spec().deploy.container).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn the_engine_is_given_only_a_specification_whose_proof_is_held() {
+        use crate::runtime::admission::{Asker, Gate};
+        let dir = tempfile::tempdir().unwrap();
+        let address = [("GODWIT_ADDRESS".to_owned(), "192.0.2.9".to_owned())];
+        let gate = Gate::new(crate::config::Config::load(Some("/dev/null".as_ref()), address, &[]).unwrap().admission);
+        let containers = containers(dir.path(), State::Absent).with_gate(Some(gate.clone()));
+        let is_barred = async |spec: Spec| {
+            containers.create(&spec, None).await.unwrap_err().to_string().contains("has not admitted")
+        };
+        let (admitted, mut changed) = (gate.admit(&Asker::Tenant.into(), &spec().deploy).unwrap(), spec());
+        changed.deploy.options.cap_add.push("SYS_NICE".into());
+        assert!(!is_barred(spec()).await && is_barred(changed).await);
+        drop(admitted);
+        assert!(is_barred(spec()).await);
     }
 
     /// As root.

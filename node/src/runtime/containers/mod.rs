@@ -37,6 +37,7 @@ use godwit_checkpoint::precopy;
 use godwit_deadline::scaled;
 use godwit_protocol::{Address, ContainerId, Millis};
 
+use super::admission::Gate;
 use super::config::EngineKind;
 use super::engine::{Container, Engine};
 use super::migration::file_sync::{Incoming, Outgoing};
@@ -74,6 +75,8 @@ pub struct Containers<E> {
     held_addresses: Mutex<HashSet<Address>>,
     /// Pages and files of containers that may come here again.
     warm: WarmStore,
+    /// Absent outside a site, where the caller is root.
+    gate: Option<Gate>,
     fences: fence::Fences,
     ports: ports::PortReservations,
     /// The containers that this site is taking over, each with the directory of its image.
@@ -121,6 +124,7 @@ impl<E: Engine> Containers<E> {
                 cpu_samples,
                 held_addresses,
                 warm: WarmStore::default(),
+                gate: None,
                 fences,
                 ports: ports::PortReservations::default(),
                 takeovers: Mutex::default(),
@@ -130,6 +134,10 @@ impl<E: Engine> Containers<E> {
             Ok(containers)
         })
         .await
+    }
+
+    pub(super) fn with_gate(self, gate: Option<Gate>) -> Self {
+        Self { gate, ..self }
     }
 
     fn work_dir(&self, container: ContainerId) -> WorkDir {

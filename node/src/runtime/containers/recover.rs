@@ -109,8 +109,10 @@ impl<E: Engine> Containers<E> {
             netlink::set_loopback_addresses(holder, addresses, true).await?;
         }
         let (start, pages, own, from) = (Arc::clone(&pending), socket.clone(), both(spec.deploy.address), dir.clone());
+        let limits = self.config.site_limits(container)?;
         let restore = move || {
             start.restore.restore(&images, &pages, Box::new(memory))?;
+            start.restore.confine(&limits)?;
             start.restore.repair(|| checkpoint_dir::read_carried(&from))?;
             start.restore.complete()?;
             let init = start.restore.process().ok_or(ErrorKind::NotRunning)?;

@@ -16,6 +16,7 @@ use godwit_protocol::{ContainerId, Millis};
 use super::checkpoint_dir::{self, CheckpointInfo, IMAGES};
 use super::pending_start::PendingStart;
 use super::{Containers, millis, spec_dir};
+use crate::runtime::admission::SiteLimits;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::engine::{Container, Engine};
 use crate::runtime::logs::transfer::{self, LiveImport, Replay};
@@ -167,9 +168,10 @@ impl<E: Engine> Containers<E> {
     ) -> Result<Arc<PendingStart>, ErrorKind> {
         let info = CheckpointInfo::read(&dir, container)?;
         let stdio = info.stdio.clone().ok_or_else(|| ErrorKind::Incomplete(dir.clone()))?.streams();
+        let limits = self.config.site_limits(container)?;
         let pending = self.begin_start(container, &stdio).await?;
         let (engine, found, work_dir) = (self.engine.clone(), found.clone(), self.work_dir(container));
-        let job = RestoreJob { engine, found, work_dir, pending: Arc::clone(&pending), info, dir };
+        let job = RestoreJob { engine, found, work_dir, pending: Arc::clone(&pending), info, limits, dir };
         let files = self.incoming().remove(&container);
         if let Err(cause) = on_thread(move || job.run(files, &pages)).await {
             self.cancel_start(container, &pending).await;
@@ -303,6 +305,7 @@ struct RestoreJob<E> {
     work_dir: WorkDir,
     pending: Arc<PendingStart>,
     info: CheckpointInfo,
+    limits: SiteLimits,
     /// The checkpoint directory.
     dir: PathBuf,
 }
@@ -319,6 +322,7 @@ impl<E: Engine> RestoreJob<E> {
         })?;
         let kept = began.elapsed();
         self.pending.restore.restore(&images, pages, store)?;
+        self.pending.restore.confine(&self.limits)?;
         self.pending.restore.repair(|| checkpoint_dir::read_carried(&self.dir))?;
         // Last, so that the engine writes the log while CRIU restores.
         replay.map_or(Ok(()), Replay::written)?;

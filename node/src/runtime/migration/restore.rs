@@ -23,6 +23,7 @@ use godwit_oci::link::{Link, Listener, RuntimeStatus, SiteCommand};
 
 use super::helpers;
 use super::work_dir::WorkDir;
+use crate::runtime::admission::SiteLimits;
 use crate::runtime::{ErrorKind, oci_runtime};
 
 /// The engine makes namespaces, network and mounts: half a second, on a busy machine many.
@@ -251,6 +252,16 @@ impl PendingRestore {
             self.is_repaired.store(true, Ordering::Relaxed);
         }
         Ok(())
+    }
+
+    /// Holds the restored processes to this site's limits, whatever their checkpoint says.
+    pub(in crate::runtime) fn confine(&self, limits: &SiteLimits) -> Result<(), ErrorKind> {
+        if limits.ulimits.is_empty() {
+            return Ok(());
+        }
+        let tree = godwit_checkpoint::criu::Tree::of(self.process().ok_or(ErrorKind::NotRunning)?)?;
+        let confined = tree.pids().try_for_each(|pid| limits.confine(pid));
+        confined.map_err(|error| ErrorKind::Unsupported(format!("cannot limit a restored process: {error}")))
     }
 
     /// Lets the restored container run. Whoever calls this has made sure that no other copy does.

@@ -45,6 +45,12 @@ pub async fn checks(config: &Config) -> Vec<CheckResult> {
     let held = held(&config.api.socket).await;
     checks.extend(config.net.listen.iter().map(|listen| port(listen, &held)));
     checks.push(clock().await);
+    checks.extend(config.recommended.iter().map(|better| CheckResult {
+        name: format!("setting {}", better.key),
+        verdict: Verdict::Warn,
+        found: format!("by default, {}", better.drawback),
+        remedy: Some(format!("set `{} = {}`, as `godwit up` does for a new site", better.key, better.value)),
+    }));
     checks
 }
 

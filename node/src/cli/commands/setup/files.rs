@@ -11,7 +11,7 @@ use crate::cli::commands::init::{self, InitArgs, quoted};
 use crate::cli::error::CliError;
 use crate::cli::output::Out;
 use crate::cli::settings::SettingArgs;
-use crate::config::{Config, DEFAULT_FILE, example};
+use crate::config::{Config, DEFAULT_FILE, RECOMMENDED, example};
 use crate::runtime::engine::kubernetes::containerd;
 use crate::storage::{key, operator};
 
@@ -59,6 +59,13 @@ impl SiteFiles {
             );
             settings.push(("engine", quoted("kubernetes")));
         }
+        // A site that has a genesis may run containers that depend on the defaults.
+        let recommended = match &before {
+            None => RECOMMENDED.iter().collect(),
+            Some(config) if config.genesis.exists() => Vec::new(),
+            Some(config) => config.recommended.clone(),
+        };
+        settings.extend(recommended.iter().map(|better| (better.key, better.value.to_owned())));
         settings.extend(args.set.iter().map(|(key, value)| (key.as_str(), literal(value))));
         if write(&file, &settings)? {
             out.remark(&format!("wrote the configuration {}", file.display()));

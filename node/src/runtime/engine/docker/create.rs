@@ -4,8 +4,9 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::os::unix::fs::symlink;
 
-use super::{DockerRuntime, LABEL_CONTAINER, LABEL_MESH, LABEL_SPEC};
-use crate::runtime::engine::{Container, name_servers, without_mptcp};
+use super::{DockerRuntime, LABEL_CONTAINER, LABEL_MESH, LABEL_SPEC, stored_spec};
+use crate::runtime::blocking::on_thread;
+use crate::runtime::engine::{Container, Engine, name_servers, without_mptcp};
 use crate::runtime::network::{self, BRIDGE, iptables, ipv6, setup};
 use crate::runtime::{Deploy, ErrorKind, Port, Range, Spec};
 use bollard::models::{
@@ -154,8 +155,19 @@ impl DockerRuntime {
         let has_six = network.enable_ipv6 == Some(true);
         let image = self.expect_image(spec.image.id).await?;
         let mut body = self.body(spec, image.id, self.knows_runtime().await?, has_six)?;
-        super::options::apply(&mut body, deploy, &image.config, &self.config);
-        Ok(self.docker.create_container(Some(options), body).await?.id)
+        let limits = self.config.site_limits(deploy.container)?;
+        super::options::apply(&mut body, &limits.applied_to(deploy), &image.config, &self.config);
+        body.host_config.get_or_insert_default().pids_limit = limits.pids.map(i64::from);
+        if limits.has_released_form {
+            body.labels.get_or_insert_default().insert(LABEL_SPEC.to_owned(), spec.to_json()?);
+        }
+        let id = self.docker.create_container(Some(options), body).await?.id;
+        let (root, created, spec) = (self.root.clone(), id.clone(), spec.clone());
+        if let Err(cause) = on_thread(move || stored_spec::write(&root, &created, &spec)).await {
+            self.remove(&id).await?;
+            return Err(cause);
+        }
+        Ok(id)
     }
 
     fn body(
@@ -169,7 +181,7 @@ impl DockerRuntime {
         let labels = HashMap::from([
             (LABEL_MESH.to_owned(), self.config.mesh.to_string()),
             (LABEL_CONTAINER.to_owned(), deploy.container.to_string()),
-            (LABEL_SPEC.to_owned(), spec.to_json()?),
+            (LABEL_SPEC.to_owned(), stored_spec::label(spec)?),
         ]);
         let port = |port: &Port| format!("{}/{}", port.container, port.protocol);
         let mut bindings: HashMap<String, Option<Vec<PortBinding>>> = HashMap::new();

@@ -7,7 +7,7 @@ use bollard::query_parameters::InspectContainerOptions;
 
 use godwit_oci::anchor;
 
-use super::{DockerRuntime, LABEL_SPEC, Store};
+use super::{DockerRuntime, LABEL_SPEC, Store, stored_spec};
 use crate::runtime::engine::Container;
 use crate::runtime::{ErrorKind, State};
 
@@ -52,6 +52,8 @@ fn container(root: &Path, store: Store, id: &str, said: ContainerInspectResponse
     };
     let mut volumes: Vec<_> = said.mounts.unwrap_or_default().into_iter().filter_map(volume).collect();
     volumes.sort();
+    let label = said.config.and_then(|config| config.labels).and_then(|mut labels| labels.remove(LABEL_SPEC));
+    let spec = label.and_then(|label| stored_spec::read(root, &id, state, label));
     Container {
         log: root.join("containers").join(&id).join(format!("{id}-json.log")),
         id,
@@ -61,7 +63,7 @@ fn container(root: &Path, store: Store, id: &str, said: ContainerInspectResponse
         upper,
         merged,
         volumes,
-        spec: said.config.and_then(|config| config.labels).and_then(|mut labels| labels.remove(LABEL_SPEC)),
+        spec,
     }
 }
 

@@ -12,8 +12,6 @@ const HUB: &str = "https://index.docker.io/v1/";
 
 /// The login for a reference, if there is one. Blocks, because a credential helper may be run.
 pub(super) fn find(reference: &str) -> Option<DockerCredentials> {
-    // A system service has no HOME.
-    let home = || std::env::home_dir().or_else(|| Some(User::from_uid(Uid::current()).ok()??.dir));
     let directory = std::env::var_os("DOCKER_CONFIG").map(PathBuf::from).or_else(|| Some(home()?.join(".docker")))?;
     let server = registry(reference);
     let mut login = DockerCredentials { serveraddress: Some(server.to_owned()), ..DockerCredentials::default() };
@@ -30,6 +28,23 @@ pub(super) fn find(reference: &str) -> Option<DockerCredentials> {
         }
     }
     Some(login)
+}
+
+/// Whether Docker, or skopeo for the other engines, has a login for a reference's registry. Blocks as [`find`] does.
+pub(crate) fn has_login(reference: &str) -> bool {
+    let variable = |name| std::env::var_os(name).map(PathBuf::from);
+    let directories = [variable("XDG_RUNTIME_DIR"), variable("XDG_CONFIG_HOME"), home().map(|it| it.join(".config"))];
+    let files = directories.into_iter().flatten().map(|directory| directory.join("containers/auth.json"));
+    let others = [variable("REGISTRY_AUTH_FILE"), Some(format!("/run/containers/{}/auth.json", Uid::current()).into())];
+    let host = Some(registry(reference)).filter(|server| *server != HUB).unwrap_or("docker.io");
+    // A key of these files is the registry, with or without a scheme and a namespace.
+    let names_host = |file: PathBuf| std::fs::read_to_string(file).is_ok_and(|logins| logins.contains(host));
+    files.chain(others.into_iter().flatten()).any(names_host) || find(reference).is_some()
+}
+
+/// A system service has no `HOME`.
+fn home() -> Option<PathBuf> {
+    std::env::home_dir().or_else(|| Some(User::from_uid(Uid::current()).ok()??.dir))
 }
 
 /// The first part of a reference names a registry if it has a dot or a port, or is `localhost`.

@@ -1,7 +1,7 @@
 //! The Docker engine, driven through its HTTP API.
 //!
-//! Containers are identified by labels: [`LABEL_MESH`], [`LABEL_CONTAINER`], and [`LABEL_SPEC`], which holds the whole
-//! specification. Docker's database is thus the only record of what runs here.
+//! Containers are identified by labels: [`LABEL_MESH`], [`LABEL_CONTAINER`], and [`LABEL_SPEC`], which holds the
+//! specification without its secrets. Docker's data directory is thus the only record of what runs here.
 //!
 //! Docker has no API for a container's writable layer and log files, so godwit reads and writes them in Docker's data directory. It
 //! must see that directory under the same path, as root. Processes are dumped without Docker, and restored by our OCI runtime,
@@ -15,6 +15,7 @@ mod load;
 mod login;
 mod options;
 mod store;
+mod stored_spec;
 #[cfg(test)]
 mod testing;
 mod usage;
@@ -46,13 +47,14 @@ use crate::runtime::network::bridge_ports;
 use crate::runtime::{ErrorKind, Layered, LogLine, Logs, NamedImage, Spec};
 pub use create::RUNTIME;
 pub(in crate::runtime) use create::{GATEWAY_MODE, NETWORK, routes_directly};
+pub(crate) use login::has_login;
 pub use store::Store;
 
 /// The mesh that a container belongs to.
 pub const LABEL_MESH: &str = "io.godwit.mesh";
 /// The container's id in the mesh.
 pub const LABEL_CONTAINER: &str = "io.godwit.container";
-/// The container's specification, as JSON.
+/// The container's specification, as JSON, or a redacted copy if it may have secrets.
 pub const LABEL_SPEC: &str = "io.godwit.spec";
 
 /// How long a container may take to end when it is asked to, in seconds.

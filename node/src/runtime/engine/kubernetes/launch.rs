@@ -113,6 +113,7 @@ impl Kubernetes {
             tmpfs.entry("/dev/shm".into()).or_insert_with(|| "mode=1777,size=65536k".into());
         }
         let volumes = found.volumes.iter().map(|(at, from)| bundle::bind(from.clone(), at.into(), &["rbind"]));
+        let limits = self.store.config.site_limits(spec.deploy.container)?;
         Ok(Ticket {
             container: plan.template.container_name().to_owned(),
             address: spec.deploy.address.0,
@@ -121,6 +122,8 @@ impl Kubernetes {
             mounts: volumes.chain(tmpfs.iter().map(bundle::tmpfs)).collect(),
             handoff: self.work_dir(&found.id)?.root().to_owned(),
             pid_file: self.store.directory(&found.id).join(conmon::PID),
+            pids_limit: limits.pids,
+            rlimits: bundle::rlimits(&limits.applied_to(&spec.deploy).options.ulimits),
         })
     }
 

@@ -4,7 +4,7 @@ use godwit_kube::{MobilePod, PodName, PodPlan, Resources, Template};
 
 use super::Kubernetes;
 use super::images::stub_name;
-use crate::options::PodOptions;
+use crate::options::{PodOptions, RunOptions, capability_bits, capability_names};
 use crate::runtime::{ErrorKind, Spec};
 
 fn refused(reason: String) -> ErrorKind {
@@ -13,6 +13,13 @@ fn refused(reason: String) -> ErrorKind {
 
 fn options(spec: &Spec) -> Result<&PodOptions, ErrorKind> {
     spec.deploy.options.pod.as_ref().ok_or_else(|| refused("this site runs only MobilePods".into()))
+}
+
+/// The list `add` of a Pod. It names only capabilities that admission has judged, and never `ALL`: containerd combines that with
+/// the list `drop` in another order than Docker does.
+fn added_capabilities(options: &RunOptions) -> Vec<String> {
+    let added = options.capabilities() & capability_bits(&options.cap_add).unwrap_or(0);
+    capability_names(added).into_iter().map(str::to_owned).collect()
 }
 
 impl Kubernetes {
@@ -27,7 +34,7 @@ impl Kubernetes {
             image: stub_name(&spec.image),
             hostname: deploy.hostname(),
             limits: Resources { cpu_m: deploy.cpu.0.into(), memory_bytes: deploy.memory.0, gpus: deploy.gpu.into() },
-            added_capabilities: deploy.options.cap_add.clone(),
+            added_capabilities: added_capabilities(&deploy.options),
         })
     }
 
@@ -71,4 +78,19 @@ fn is_home(object: &MobilePod, pod: &PodOptions, container: &str) -> bool {
     object.uid() == pod.uid
         && object.status.template_digest == Some(MobilePod::digest(&pod.template))
         && object.status.container.as_ref().is_none_or(|its| its == container)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pod_adds_only_the_capabilities_that_admission_has_judged() {
+        let added = |add: &[&str]| {
+            let options = serde_json::json!({ "cap_add": add, "cap_drop": ["ALL"] });
+            added_capabilities(&serde_json::from_value(options).unwrap())
+        };
+        assert!(added(&["ALL", "SYS_ADMIN"]).is_empty());
+        assert_eq!(added(&["cap_net_admin", "CHOWN"]), ["CHOWN", "NET_ADMIN"]);
+    }
 }

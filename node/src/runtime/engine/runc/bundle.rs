@@ -4,12 +4,15 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
+use nix::sys::statfs::{PROC_SUPER_MAGIC, SYSFS_MAGIC, fstatfs};
 use oci_spec::runtime::{
-    Arch, Linux, LinuxCpu, LinuxMemory, LinuxNamespace, LinuxNamespaceType, LinuxResources, Mount, Process, Root,
-    Spec as Config, User,
+    Arch, Linux, LinuxCpu, LinuxMemory, LinuxNamespace, LinuxNamespaceType, LinuxPids, LinuxResources, Mount, Process,
+    Root, Spec as Config, User,
 };
 
 use serde_json::{Value, from_value, json};
@@ -35,6 +38,8 @@ const PERIOD_US: u32 = 100_000;
 /// What a bundle is made of.
 pub struct Bundle<'a> {
     pub deploy: &'a Deploy,
+    /// The most processes and threads.
+    pub pids_limit: Option<u32>,
     pub image: &'a Run,
     /// The container's directory: its `hosts`, `hostname` and `resolv.conf` are there.
     pub directory: &'a Path,
@@ -112,11 +117,7 @@ impl Bundle<'_> {
         let working_dir = working_dir.map(String::as_str).filter(|dir| !dir.is_empty()).unwrap_or("/");
         let set: Vec<String> =
             capability_names(options.capabilities()).iter().map(|name| format!("CAP_{name}")).collect();
-        let limit = |(name, limit): (&String, &Ulimit)| {
-            let [soft, hard] = [limit.soft, limit.hard].map(i64::cast_unsigned);
-            json!({ "type": format!("RLIMIT_{}", name.to_uppercase()), "soft": soft, "hard": hard })
-        };
-        let limits: Vec<Value> = ulimits.iter().map(limit).collect();
+        let limits = rlimits(ulimits);
         let invalid = |error: serde_json::Error| ErrorKind::Unsupported(error.to_string());
         process
             .set_capabilities(
@@ -182,6 +183,11 @@ impl Bundle<'_> {
         cpu.set_quota(Some(i64::from(self.deploy.cpu.0) * i64::from(PERIOD_US) / 1000))
             .set_period(Some(PERIOD_US.into()));
         resources.set_memory(Some(memory)).set_cpu(Some(cpu));
+        if let Some(most) = self.pids_limit {
+            let mut pids = LinuxPids::default();
+            pids.set_limit(most.into());
+            resources.set_pids(Some(pids));
+        }
     }
 
     fn arguments(&self) -> Result<Vec<String>, ErrorKind> {
@@ -207,6 +213,15 @@ impl Bundle<'_> {
         }
         order.into_iter().map(|name| values[name].clone()).collect()
     }
+}
+
+/// Resource limits in the form of an OCI configuration.
+pub fn rlimits(ulimits: &BTreeMap<String, Ulimit>) -> Vec<Value> {
+    let limit = |(name, limit): (&String, &Ulimit)| {
+        let [soft, hard] = [limit.soft, limit.hard].map(i64::cast_unsigned);
+        json!({ "type": format!("RLIMIT_{}", name.to_uppercase()), "soft": soft, "hard": hard })
+    };
+    ulimits.iter().map(limit).collect()
 }
 
 /// A tmpfs with Docker's default flags, unless its own options say otherwise.
@@ -291,13 +306,24 @@ fn entries(root: &Path, name: &str) -> Result<Vec<Vec<String>>, ErrorKind> {
     Ok(text.lines().map(|line| line.split(':').map(str::to_owned).collect()).collect())
 }
 
-/// Opens what a process in this root file system would find there.
+/// Opens the regular file or directory that a process in this root file system would find there. Its kind is checked on a
+/// descriptor that opens nothing: a container can make device nodes, and this process is not bound by its device cgroup.
 pub fn open_inside(root: &Path, name: &str) -> io::Result<File> {
-    let root = File::open(root)?;
     let how = OpenHow::new()
-        .flags(OFlag::O_RDONLY | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)
-        .resolve(ResolveFlag::RESOLVE_IN_ROOT);
-    Ok(openat2(&root, name, how)?.into())
+        .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
+        .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
+    let found = File::from(openat2(&File::open(root)?, name, how)?);
+    let kind = found.metadata()?.file_type();
+    // The kernel's own files look regular, and reading one such as /proc/kmsg has effects on the host.
+    let is_kernels = [PROC_SUPER_MAGIC, SYSFS_MAGIC].contains(&fstatfs(&found)?.filesystem_type());
+    if is_kernels || !(kind.is_file() || kind.is_dir()) {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+    // Without `O_NONBLOCK`, a lease of the container's would hold up the call.
+    File::options()
+        .read(true)
+        .custom_flags(OFlag::O_NONBLOCK.bits())
+        .open(format!("/proc/self/fd/{}", found.as_raw_fd()))
 }
 
 #[cfg(test)]
@@ -316,6 +342,7 @@ mod tests {
         let cgroup = "/godwit/1".to_owned();
         let made = Bundle {
             deploy,
+            pids_limit: None,
             image,
             directory,
             root,
@@ -377,6 +404,16 @@ mod tests {
         fs::write(&secret, "secret").unwrap();
         std::os::unix::fs::symlink(&secret, root.path().join("link")).unwrap();
         assert_eq!(open_inside(root.path(), "link").unwrap_err().kind(), io::ErrorKind::NotFound);
+    }
+
+    #[test]
+    fn only_regular_files_and_directories_of_a_container_are_opened() {
+        let root = tempfile::tempdir().unwrap();
+        nix::unistd::mkfifo(&root.path().join("pipe"), nix::sys::stat::Mode::S_IRWXU).unwrap();
+        for (root, name) in [(root.path(), "pipe"), (Path::new("/"), "dev/null"), (Path::new("/"), "proc/version")] {
+            assert!(open_inside(root, name).unwrap_err().to_string().contains("not a regular file"), "{name}");
+        }
+        open_inside(root.path(), ".").unwrap();
     }
 
     #[test]

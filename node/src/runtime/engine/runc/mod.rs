@@ -150,8 +150,10 @@ impl Runc {
                 (engine.images.get(spec.image.id)?, WorkDir::of(&engine.config.run, spec.deploy.container));
             mount::mount(&directory, &engine.images.layer_dirs(&image))?;
             fs::create_dir_all(&engine.records).map_err(ErrorKind::io("create", &engine.records))?;
+            let limits = engine.config.site_limits(spec.deploy.container)?;
             let bundle = Bundle {
-                deploy: &spec.deploy,
+                deploy: &limits.applied_to(&spec.deploy),
+                pids_limit: limits.pids,
                 image: &image.run,
                 directory: &directory,
                 root: found.merged()?,

@@ -1,0 +1,47 @@
+//! Reads the settings of admission.
+
+use std::collections::BTreeMap;
+
+use toml::Value;
+
+use super::layers::Layers;
+use super::{BadConfig, parse};
+use crate::runtime::admission::{Grants, Policy, Privilege, Privileges, has_ceiling};
+
+/// The kernel's highest process id.
+const PIDS_MAX: u32 = 1 << 22;
+
+pub(super) fn policy(layers: &Layers) -> Result<Policy, BadConfig> {
+    let grants = |of_capabilities, of_privileges| {
+        let capabilities = layers.get(of_capabilities, parse::capabilities)?.0;
+        Ok::<_, BadConfig>(Grants { capabilities, privileges: layers.get(of_privileges, privileges)? })
+    };
+    Ok(Policy {
+        deployer: grants("deployer_capabilities", "deployer_privileges")?,
+        guest: grants("guest_capabilities", "guest_privileges")?,
+        admins_from: layers.get("admins_from", parse::sites_or_all)?,
+        ulimit_ceilings: layers.get("ulimit_ceilings", ceilings)?,
+        guest_pids: Some(layers.get("guest_pids_limit", parse::integer(0, PIDS_MAX))?).filter(|most| *most > 0),
+        guest_service_images: layers.get("guest_service_images", image_patterns)?,
+    })
+}
+
+fn privileges(value: &Value) -> Result<Privileges, String> {
+    let expected = || format!("a list of these privileges: {}", Privilege::ALL.map(Privilege::name).join(", "));
+    parse::list::<Privilege>(value).map(Privileges::from_iter).ok_or_else(expected)
+}
+
+fn ceilings(value: &Value) -> Result<BTreeMap<String, u64>, String> {
+    let ceiling = |entry: &String| {
+        let (name, most) = entry.split_once('=').filter(|(name, _)| has_ceiling(name))?;
+        Some((name.to_owned(), most.parse::<i64>().ok()?.try_into().ok()?))
+    };
+    let all = parse::list::<String>(value).and_then(|entries| entries.iter().map(ceiling).collect());
+    all.ok_or_else(|| "a list of NAME=NUMBER for core, memlock, msgqueue, nofile, nproc or sigpending".to_owned())
+}
+
+fn image_patterns(value: &Value) -> Result<Vec<String>, String> {
+    let is_pattern = |pattern: &String| !pattern.strip_suffix('*').unwrap_or(pattern).contains('*');
+    let patterns = parse::list::<String>(value).filter(|patterns| patterns.iter().all(is_pattern));
+    patterns.ok_or_else(|| "a list of image names, each of which may end with `*`".to_owned())
+}

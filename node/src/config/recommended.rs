@@ -1,0 +1,24 @@
+//! The settings whose released default is not the best choice. `up` and `join` write them for a new site, and `godwit doctor`
+//! recommends them to a site that does not set them.
+
+/// A better value for a setting.
+#[derive(Debug)]
+pub struct Recommended {
+    pub(crate) key: &'static str,
+    /// The value as TOML.
+    pub(crate) value: &'static str,
+    /// The drawback of the default.
+    pub(crate) drawback: &'static str,
+}
+
+const fn better(key: &'static str, value: &'static str, drawback: &'static str) -> Recommended {
+    Recommended { key, value, drawback }
+}
+
+pub const RECOMMENDED: &[Recommended] = &[
+    better("deployer_capabilities", "[]", "a deployer can become root on this host by `--cap-add`"),
+    better("deployer_privileges", "[]", "a deployer can starve this host by `--ulimit`"),
+    better("guest_privileges", "[]", "a guest's resource limits have no ceiling"),
+    better("guest_pids_limit", "4096", "a guest can use up this host's process ids"),
+    better("guest_service_images", "[]", "any member can start this site's images by defining a service"),
+];

@@ -1,0 +1,256 @@
+//! The ways by which a container comes to this site or is entered, and who counts as the asker on each.
+//!
+//! ```text
+//! Way, with its evidence ─► Admission ─► Request ─► Policy::admit ─► Admitted ─► the runtime creates the container
+//! ```
+//!
+//! Invariant: no other module of the daemon chooses an [`Asker`]. A way passes on what it knows: a user, a mandate, a container's id.
+
+#[cfg(test)]
+mod tests;
+
+use godwit_ledger::state::State;
+use godwit_protocol::application::AddedCapabilities;
+use godwit_protocol::attributes::{Attributes, Tag};
+use godwit_protocol::bounded::Text;
+use godwit_protocol::operator::{Home, Realm};
+use godwit_protocol::version::{RECOVERY_RULES, TAGGED_RULES};
+use godwit_protocol::{ContainerId, OperatorId, SiteId};
+use serde::{Deserialize, Serialize};
+
+use crate::api::caller::{Caller, UserRole};
+use crate::api::error::{ApiProblem, Kind};
+use crate::api::view::Deploy;
+use crate::runtime;
+use crate::runtime::admission::{Admitted, Asker, Demands, Gate, Privileges, Refusal, Request, ServiceImage};
+
+/// Marks an admin in the `user` of a command, whose released format has no field for a role. No user's name begins so.
+const ADMIN_MARK: &str = "(admin) ";
+
+/// The standing at its home of whoever deployed a container, and the privileges that it needed there. An attribute of its `Register`.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct AdmittedAs {
+    asker: Asker,
+    privileges: Privileges,
+}
+
+impl Tag for AdmittedAs {
+    const TAG: u16 = 38;
+    const CRITICAL: bool = false;
+}
+
+/// The site that defined a container's service, and its operator at that time. An attribute of the container's `Register`.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct DefinedBy {
+    pub site: SiteId,
+    pub operator: Option<OperatorId>,
+}
+
+impl Tag for DefinedBy {
+    const TAG: u16 = 39;
+    const CRITICAL: bool = false;
+}
+
+/// The author of a command.
+#[derive(Clone, Debug)]
+pub(super) enum Principal {
+    /// A user of this site.
+    Local(Caller),
+    /// A user of another site: that site with the mandate and the tenant that its command names, and the command's `user`.
+    Remote(Box<Home>, Text<128>),
+}
+
+/// The `user` of a command that this site sends.
+pub(super) fn command_user(caller: &Caller) -> Text<128> {
+    let mark = if caller.role == UserRole::Admin { ADMIN_MARK } else { "" };
+    Text::clipped(&format!("{mark}{}", caller.name.trim_start_matches(ADMIN_MARK)))
+}
+
+/// A way in.
+#[derive(Clone, Debug)]
+pub(super) enum Way {
+    /// A deployment: by the API, a Compose file, a `MobilePod` or another site's command.
+    Deploy(Principal),
+    /// The check of a deployment, before `godwit apply` replaces a container.
+    Check(Principal),
+    Backup(Caller),
+    /// A container that this site starts for a service, with the home of the service's profile.
+    Service(Box<Home>, ServiceImage),
+    /// A process in a container has all of the container's privileges.
+    Exec(Principal),
+    Update(Principal),
+    Handoff(ContainerId),
+    Standby(ContainerId),
+    Takeover(ContainerId),
+    /// `godwit abandon --restart`.
+    Restart(ContainerId),
+}
+
+/// This site's identity, settings and ledger, from which it derives an asker.
+#[derive(Clone, Debug)]
+pub(super) struct Admission {
+    pub me: SiteId,
+    pub operator: Option<OperatorId>,
+    /// The setting `operators`.
+    pub obeyed: Vec<OperatorId>,
+    pub gate: Gate,
+    pub state: State,
+}
+
+impl From<Refusal> for ApiProblem {
+    fn from(refusal: Refusal) -> Self {
+        Self::new(Kind::Forbidden, refusal.problem).remedy(refusal.remedy)
+    }
+}
+
+impl Admission {
+    /// Judges a deployment before its image is fetched.
+    pub fn check_new(&self, way: &Way, deploy: &Deploy) -> Result<(), Refusal> {
+        let policy = self.gate.policy();
+        policy.admit(&self.request_for_new(way, deploy)?, policy.demands(&deploy.options)).map(drop)
+    }
+
+    /// Admits the engine's part of a deployment. Also returns the attributes by which later sites judge the container.
+    pub fn admit_new(
+        &self,
+        way: &Way,
+        deploy: &Deploy,
+        wanted: &runtime::Deploy,
+    ) -> Result<(Admitted, Attributes), Refusal> {
+        let request = self.request_for_new(way, deploy)?;
+        let (admitted, mut attributes) = (self.pass(request.clone(), wanted)?, Attributes::default());
+        if self.state.rules() >= TAGGED_RULES {
+            let privileges = self.gate.policy().demands(&wanted.options).privileges;
+            attributes = attributes.with(&AdmittedAs { asker: request.asker, privileges });
+        }
+        if let Way::Service(home, _) = way {
+            let operator = home.mandate.as_ref().map(|mandate| mandate.author);
+            attributes = attributes.with(&DefinedBy { site: home.site, operator });
+        }
+        Ok((admitted, attributes))
+    }
+
+    /// Admits the specification of a registered container.
+    pub fn admit(&self, way: &Way, deploy: &runtime::Deploy) -> Result<Admitted, Refusal> {
+        self.pass(self.request(way)?, deploy)
+    }
+
+    /// Judges a registered container by the capabilities and privileges that the ledger records.
+    pub fn check(&self, way: &Way, container: &ContainerId) -> Result<(), Refusal> {
+        let added: AddedCapabilities = self.state.container_attributes(container).get().unwrap_or_default();
+        let privileges = self.admitted_as(container).map(|recorded| recorded.privileges).unwrap_or_default();
+        let demands = Demands { capabilities: added.0, privileges, is_pod: false };
+        self.gate.policy().admit(&self.request(way)?, demands).map(drop)
+    }
+
+    /// Whether an admin has deployed a container.
+    pub fn is_admins(&self, container: &ContainerId) -> bool {
+        self.admitted_as(container).is_some_and(|recorded| recorded.asker == Asker::Admin)
+    }
+
+    fn pass(&self, request: Request, deploy: &runtime::Deploy) -> Result<Admitted, Refusal> {
+        self.gate.admit(&Request { may_downgrade: self.state.rules() < RECOVERY_RULES, ..request }, deploy)
+    }
+
+    fn admitted_as(&self, container: &ContainerId) -> Option<AdmittedAs> {
+        self.state.container_attributes(container).get()
+    }
+
+    fn request_for_new(&self, way: &Way, deploy: &Deploy) -> Result<Request, Refusal> {
+        let request = self.request(way)?;
+        Ok(match request.asker {
+            // The tenant's users can enter the container, whoever deploys it.
+            Asker::Admin | Asker::Deployer if deploy.tenant.is_some() => Asker::Tenant.into(),
+            // The controller deploys a Pod as the site itself, for anyone who may create a `MobilePod`.
+            Asker::Admin | Asker::Deployer if deploy.options.pod.is_some() => Asker::Deployer.into(),
+            _ => request,
+        })
+    }
+
+    fn request(&self, way: &Way) -> Result<Request, Refusal> {
+        Ok(match way {
+            Way::Deploy(by) | Way::Check(by) | Way::Exec(by) | Way::Update(by) => match by {
+                Principal::Local(caller) => user(caller).into(),
+                Principal::Remote(sender, user) => self.sender(sender, user.as_str().starts_with(ADMIN_MARK)),
+            },
+            Way::Backup(caller) => user(caller).into(),
+            Way::Service(home, image) => Request { service_image: Some(image.clone()), ..self.definer(home)?.into() },
+            Way::Handoff(id) | Way::Standby(id) | Way::Takeover(id) | Way::Restart(id) => self.arrival(id),
+        })
+    }
+
+    fn sender(&self, claimed: &Home, is_admin: bool) -> Request {
+        let sender = self.verified(claimed);
+        match sender.tenant {
+            _ if !self.is_own(&sender) && !self.obeys(&sender) => Asker::OtherOperator.into(),
+            Some(_) => Asker::Tenant.into(),
+            None if is_admin => self.admin_of(&sender),
+            None => Asker::Deployer.into(),
+        }
+    }
+
+    /// A service starts containers here as a command would, so its site needs a mandate for commands to count as a deployer.
+    fn definer(&self, home: &Home) -> Result<Asker, Refusal> {
+        let (is_eligible, has_left) = (self.state.is_eligible(&home.site), self.state.member(&home.site).is_none());
+        match self.obeys(home) {
+            true if is_eligible || has_left => Ok(Asker::Deployer),
+            false if is_eligible => Ok(Asker::OtherOperator),
+            _ => Err(Refusal::new(
+                "the site that defined the service is an observer, is suspended or has left",
+                "remove the profile with `godwit profile rm`, and add it at a member",
+            )),
+        }
+    }
+
+    /// Only this operator's sites are believed about who deployed a container.
+    fn arrival(&self, container: &ContainerId) -> Request {
+        let recorded = self.admitted_as(container);
+        let home = self.state.home(container).filter(|home| self.is_own(home));
+        let request = match (&home, recorded.map(|recorded| recorded.asker)) {
+            // Rules 1 know neither tenants nor homes.
+            (None, _) if self.state.rules() < TAGGED_RULES => Asker::Deployer.into(),
+            (None, _) => Asker::OtherOperator.into(),
+            (Some(Home { tenant: Some(_), .. }), _) => Asker::Tenant.into(),
+            (Some(home), Some(Asker::Admin)) => self.admin_of(home),
+            (Some(_), asker) => asker.unwrap_or(Asker::Deployer).into(),
+        };
+        let registered = Some(recorded.map_or(Privileges::RELEASED, |recorded| recorded.privileges));
+        Request { registered, keeps_limits: home.is_some() && recorded.is_none(), ..request }
+    }
+
+    fn admin_of(&self, home: &Home) -> Request {
+        let is_listed = self.gate.policy().admins_from.as_ref().is_none_or(|sites| sites.contains(&home.site));
+        if home.site == self.me || is_listed && self.obeys(home) {
+            return Asker::Admin.into();
+        }
+        Request { is_unlisted_admin: self.obeys(home), ..Asker::Deployer.into() }
+    }
+
+    /// A site's claim without its mandate, unless that is valid and for this very site.
+    pub fn verified(&self, claimed: &Home) -> Home {
+        let mandate = claimed
+            .mandate
+            .clone()
+            .filter(|mandate| mandate.body.site == claimed.site && mandate.clone().verify(&self.state.mesh()).is_ok());
+        Home { mandate, ..claimed.clone() }
+    }
+
+    /// Whether a site with a verified mandate is this one, or has its operator.
+    pub fn is_own(&self, home: &Home) -> bool {
+        home.site == self.me || Some(home.realm()) == self.operator.map(Realm::Operator)
+    }
+
+    /// Whether a site with a verified mandate may deploy here.
+    fn obeys(&self, home: &Home) -> bool {
+        let speaks_for = home.mandate.as_ref().filter(|mandate| mandate.body.commands).map(|mandate| mandate.author);
+        home.site == self.me || speaks_for.is_some_and(|operator| self.is_own(home) || self.obeyed.contains(&operator))
+    }
+}
+
+const fn user(caller: &Caller) -> Asker {
+    match (&caller.tenant, caller.role) {
+        (Some(_), _) => Asker::Tenant,
+        (None, UserRole::Admin) => Asker::Admin,
+        (None, UserRole::Deployer | UserRole::Viewer) => Asker::Deployer,
+    }
+}

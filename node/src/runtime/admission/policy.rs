@@ -1,0 +1,300 @@
+//! Decides what a specification may have at this site, from who asks and the site's settings.
+//!
+//! To add a privilege, append it to [`Privilege`], and detect it in [`Policy::demands`]. The settings, the ledger's attribute and
+//! the refusals follow from that, and the table test asks for its column.
+//!
+//! Invariant: does no IO, and knows nothing of ledgers, mandates or users.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::str::FromStr;
+
+use godwit_protocol::SiteId;
+use serde::{Deserialize, Serialize};
+
+use crate::options::{RunOptions, capability_bits, capability_names};
+
+/// The highest limits that allow neither real-time scheduling nor a negative nice value.
+const UNPRIORITISED: [(&str, u64); 2] = [("nice", 20), ("rtprio", 0)];
+
+/// The standing at this site of whoever asks for a container. The ledger stores it, so variants are only appended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Asker {
+    Admin,
+    Deployer,
+    Tenant,
+    OtherOperator,
+}
+
+/// Something beside capabilities by which a container reaches the host. The ledger stores its number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Privilege {
+    /// Resource limits that allow real-time scheduling or a negative nice value.
+    Realtime = 0,
+    /// Resource limits above the site's ceilings.
+    Ulimits = 1,
+}
+
+impl Privilege {
+    pub const ALL: [Self; 2] = [Self::Realtime, Self::Ulimits];
+
+    /// Its name in the settings.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Realtime => "realtime",
+            Self::Ulimits => "ulimits",
+        }
+    }
+}
+
+impl FromStr for Privilege {
+    type Err = ();
+
+    fn from_str(name: &str) -> Result<Self, ()> {
+        Self::ALL.into_iter().find(|known| known.name() == name).ok_or(())
+    }
+}
+
+/// A set of privileges, with a bit for each number.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Privileges(u64);
+
+impl Privileges {
+    /// The privileges that releases without admission gave to every container.
+    pub const RELEASED: Self = Self(1 << Privilege::Realtime as u64 | 1 << Privilege::Ulimits as u64);
+
+    const fn has(self, privilege: Privilege) -> bool {
+        self.0 & 1 << privilege as u64 != 0
+    }
+
+    fn beyond(self, other: Self) -> impl Iterator<Item = Privilege> {
+        Privilege::ALL.into_iter().filter(move |one| self.has(*one) && !other.has(*one))
+    }
+}
+
+impl FromIterator<Privilege> for Privileges {
+    fn from_iter<I: IntoIterator<Item = Privilege>>(all: I) -> Self {
+        Self(all.into_iter().fold(0, |bits, one| bits | 1 << one as u64))
+    }
+}
+
+/// The capabilities beyond Docker's default set, and the privileges, that the settings grant to one kind of asker.
+#[derive(Clone, Copy, Debug)]
+pub struct Grants {
+    pub capabilities: u64,
+    pub privileges: Privileges,
+}
+
+/// The parts of a specification that admission judges.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Demands {
+    /// The capabilities beyond Docker's default set.
+    pub capabilities: u64,
+    pub privileges: Privileges,
+    pub is_pod: bool,
+}
+
+/// The asker of a container, and the circumstances that bear on its admission.
+#[derive(Clone, Debug)]
+pub struct Request {
+    pub asker: Asker,
+    /// Whether an admin of another site asks, who counts as a deployer only because of the setting `admins_from`.
+    pub is_unlisted_admin: bool,
+    /// The privileges with which an arriving container was registered. A site on its way cannot add any.
+    pub registered: Option<Privileges>,
+    /// Whether one of this operator's sites deployed it with a release without admission. It keeps the limits that it had.
+    pub keeps_limits: bool,
+    /// The image of a service, which this site would look up by name.
+    pub service_image: Option<ServiceImage>,
+    /// Whether the mesh's rules let this site go back to an earlier release, which must then be able to read the container.
+    pub may_downgrade: bool,
+}
+
+impl From<Asker> for Request {
+    fn from(asker: Asker) -> Self {
+        Self {
+            asker,
+            is_unlisted_admin: false,
+            registered: None,
+            keeps_limits: false,
+            service_image: None,
+            may_downgrade: false,
+        }
+    }
+}
+
+/// The image that a service names.
+#[derive(Clone, Debug)]
+pub struct ServiceImage {
+    pub reference: String,
+    /// Whether this site has stored a login for its registry.
+    pub has_login: bool,
+}
+
+/// The limits that this site puts on a container. They do not travel with it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SiteLimits {
+    /// The most processes and threads.
+    pub pids: Option<u32>,
+    /// The highest hard value of resource limits, by name.
+    pub ulimits: BTreeMap<String, u64>,
+    /// Whether restored threads may have neither a real-time policy nor a negative nice value.
+    pub is_unprioritised: bool,
+    /// Whether the engine must store the container as earlier releases do.
+    pub has_released_form: bool,
+}
+
+/// The reason why a container is not admitted.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{problem}: {remedy}")]
+pub struct Refusal {
+    pub problem: String,
+    pub remedy: String,
+}
+
+impl Refusal {
+    pub fn new(problem: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self { problem: problem.into(), remedy: remedy.into() }
+    }
+}
+
+/// The site's settings for admission.
+#[derive(Clone, Debug)]
+pub struct Policy {
+    pub(crate) deployer: Grants,
+    pub(crate) guest: Grants,
+    /// The sites whose admins count as this site's, provided that it takes their commands; all such sites if absent.
+    pub(crate) admins_from: Option<BTreeSet<SiteId>>,
+    pub(crate) ulimit_ceilings: BTreeMap<String, u64>,
+    pub(crate) guest_pids: Option<u32>,
+    pub(crate) guest_service_images: Vec<String>,
+}
+
+impl Policy {
+    /// The demands of these options, as the engines apply them.
+    pub(crate) fn demands(&self, options: &RunOptions) -> Demands {
+        // No `..`: a new option does not compile until it is judged here.
+        let RunOptions {
+            ulimits,
+            pod,
+            // `added_capabilities` reads these.
+            cap_add: _,
+            cap_drop: _,
+            // The following options have no effect outside the container.
+            user: _,
+            workdir: _,
+            entrypoint: _,
+            labels: _,
+            no_new_privileges: _,
+            tmpfs: _,
+            shm_size_bytes: _,
+            read_only: _,
+            init: _,
+            stop_signal: _,
+            restart: _,
+            health: _,
+            files: _,
+            named_volumes: _,
+            volume_prefix: _,
+        } = options;
+        let exceeds = |name: &str, most: u64| ulimits.get(name).is_some_and(|limit| limit.hard.cast_unsigned() > most);
+        let is_needed = |privilege: &Privilege| match privilege {
+            Privilege::Realtime => UNPRIORITISED.iter().any(|(name, most)| exceeds(name, *most)),
+            Privilege::Ulimits => self.ulimit_ceilings.iter().any(|(name, most)| exceeds(name, *most)),
+        };
+        Demands {
+            capabilities: options.added_capabilities().0,
+            privileges: Privilege::ALL.into_iter().filter(is_needed).collect(),
+            is_pod: pod.is_some(),
+        }
+    }
+
+    /// The admission function. Returns the limits under which the container may run.
+    pub(crate) fn admit(&self, request: &Request, demands: Demands) -> Result<SiteLimits, Refusal> {
+        check_registered(request, demands)?;
+        let (guest, deployer) = (self.guest, self.deployer);
+        let (whom, prefix, mut grants) = match request.asker {
+            Asker::Admin => return Ok(SiteLimits::default()),
+            Asker::Deployer => ("a deployer", "deployer", deployer),
+            Asker::Tenant => ("a tenant's container", "guest", guest),
+            Asker::OtherOperator => ("another operator", "guest", guest),
+        };
+        // A deployer may deploy for a tenant, and so has at least a guest's grants.
+        grants.capabilities |= guest.capabilities;
+        grants.privileges.0 |= guest.privileges.0 | if request.keeps_limits { Privileges::RELEASED.0 } else { 0 };
+        let lacking = [
+            ("capabilities", capability_names(demands.capabilities & !grants.capabilities)),
+            ("privileges", demands.privileges.beyond(grants.privileges).map(Privilege::name).collect()),
+        ];
+        if let Some((setting, names)) = lacking.iter().find(|(_, names)| !names.is_empty()) {
+            let or = if request.is_unlisted_admin { ", or the admin's site to `admins_from`" } else { "" };
+            return Err(Refusal::new(
+                format!("this site does not grant {whom} {}", abridged(names)),
+                format!("its operator can add that to the setting `{prefix}_{setting}`{or}"),
+            ));
+        }
+        match (request.asker, &request.service_image) {
+            (Asker::Tenant, _) if demands.is_pod => Err(Refusal::new(
+                "a tenant's container cannot be a Pod",
+                "leave `options.pod` out, or apply a MobilePod with kubectl",
+            )),
+            (Asker::OtherOperator, Some(image)) if !self.lends(image) => Err(Refusal::new(
+                format!("this site does not run the image {} for another operator's service", image.reference),
+                "its operator can add the image's name to the setting `guest_service_images`",
+            )),
+            (Asker::Tenant | Asker::OtherOperator, _) if !request.keeps_limits => Ok(self.guest_limits(demands)),
+            _ => Ok(SiteLimits::default()),
+        }
+    }
+
+    fn guest_limits(&self, demands: Demands) -> SiteLimits {
+        let has = |name: &str| capability_bits(&[name.to_owned()]).is_ok_and(|bit| demands.capabilities & bit != 0);
+        // A container that was granted `SYS_RESOURCE` may raise its own limits.
+        let lacks = |privilege| !self.guest.privileges.has(privilege) && !has("SYS_RESOURCE");
+        let mut ulimits = if lacks(Privilege::Ulimits) { self.ulimit_ceilings.clone() } else { BTreeMap::new() };
+        if lacks(Privilege::Realtime) {
+            ulimits.extend(UNPRIORITISED.map(|(name, most)| (name.to_owned(), most)));
+        }
+        SiteLimits {
+            pids: self.guest_pids,
+            ulimits,
+            is_unprioritised: lacks(Privilege::Realtime) && !has("SYS_NICE"),
+            ..SiteLimits::default()
+        }
+    }
+
+    /// Whether another operator's service may run an image. No pattern covers a tenant's upload, or an id, by which an engine
+    /// finds any image that it has.
+    fn lends(&self, ServiceImage { reference, has_login }: &ServiceImage) -> bool {
+        // Docker takes the reference as part of a URL, in which `..` or `%2e` would name another image.
+        let is_plain = reference.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-/:@".contains(&byte))
+            && reference.split('/').all(|part| part.starts_with(|first: char| first.is_ascii_alphanumeric()));
+        let is_id = reference.starts_with("sha256:") || reference.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let is_shared = is_plain && !is_id && !reference.to_lowercase().contains("tenants.invalid/");
+        self.guest_service_images.iter().any(|pattern| match pattern.strip_suffix('*') {
+            Some("") => is_shared && !has_login,
+            Some(prefix) => is_shared && reference.starts_with(prefix),
+            None => reference == pattern,
+        })
+    }
+}
+
+fn check_registered(request: &Request, demands: Demands) -> Result<(), Refusal> {
+    let mut added = request.registered.into_iter().flat_map(|registered| demands.privileges.beyond(registered));
+    // The ceilings differ from site to site, so the home may have needed no privilege for the same limits.
+    match added.find(|privilege| *privilege != Privilege::Ulimits) {
+        Some(privilege) => Err(Refusal::new(
+            format!("the specification needs `{}`, and the container was registered without it", privilege.name()),
+            "a site that ran it has changed it, so deploy it again",
+        )),
+        None => Ok(()),
+    }
+}
+
+/// A list that leaves room for the remedy in the 200 bytes of a reason in the ledger.
+fn abridged(names: &[&str]) -> String {
+    match names {
+        [first, second, _, _, ..] => format!("{first}, {second} and {} more", names.len() - 2),
+        _ => names.join(", "),
+    }
+}
