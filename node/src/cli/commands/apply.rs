@@ -135,7 +135,7 @@ pub async fn apply(api: &ApiClient, args: &ApplyArgs, out: Out) -> Result<(), Cl
         });
     }
     for (service, wanted, old, action) in plan {
-        let mut site = wanted.site.clone();
+        let mut site = old.map(|old| old.owner_name.clone()).or(wanted.site.clone());
         if !args.dry_run && action != Action::Unchanged {
             for (container, condition) in &service.depends_on {
                 await_condition(api, &project.name, container, *condition, args, out).await?;
@@ -173,7 +173,8 @@ async fn carry_out(
         }
         // A stopped container moves no more, so its volumes stay at this site.
         api.act(Method::POST, &["v1", "containers", &id, "stop"], &[]).await?;
-        wanted.site = Some(api.get::<ContainerView>(&["v1", "containers", &id], &[]).await?.owner_name);
+        let stopped: ContainerView = api.get(&["v1", "containers", &id], &[]).await?;
+        volumes::follow_owner(api, &mut wanted, &stopped).await?;
         api.act(Method::DELETE, &["v1", "containers", &id], &[("force", true.to_string())]).await?;
     }
     let container = deploy::submit(api, &wanted, out).await?;
