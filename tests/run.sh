@@ -10,6 +10,7 @@
 #     lab        the remaining tests with real sites
 #     faults     every kill at every step of a handoff, and every fault
 #     kubernetes the remaining tests of Pods that move between real clusters; needs micromamba
+#     quotas     project quotas of XFS and ext4, on Debian's kernel under QEMU
 #     install    cargo install from a git URL, then a move in the lab
 #     package    the .debs and the tarballs; package-arm64 cross-builds them
 #     vm-GUEST   the package on stock guests under QEMU: vm-debian13, vm-debian12, vm-arm64-16k, vm-kubernetes
@@ -20,7 +21,7 @@ cd "$(dirname "$0")/.."
 # shellcheck source=deploy/lib/cargo.sh
 . deploy/lib/cargo.sh
 
-PARTS=(slow lab faults kubernetes install package vm-debian13 vm-debian12 vm-kubernetes package-arm64 vm-arm64-16k)
+PARTS=(slow lab faults kubernetes quotas install package vm-debian13 vm-debian12 vm-kubernetes package-arm64 vm-arm64-16k)
 LAB='(binary(/^lab/) or (binary(released) and test(/^lab::/)))'
 FAULTS='(package(godwit-tests) and test(/^(kill|faults)::/))'
 KUBERNETES='(package(godwit-tests) and test(/^kubernetes::/))'
@@ -201,6 +202,7 @@ part() {
     lab) build; prepare_lab; prepare_applications; prepare_services; tests/release.sh "$FIRST_RELEASE"; other_tests "$LAB and not ($FAULTS or $KUBERNETES)" ;;
     faults) build; prepare_lab; other_tests "$LAB and $FAULTS" ;;
     kubernetes) build; prepare_lab; prepare_kubernetes; other_tests "$LAB and $KUBERNETES" ;;
+    quotas) build; tests/vm.sh --quotas ;;
     install) build; tests/install.sh "${SELECTION[@]}" ;;
     package) deploy/package.sh ;;
     package-arm64) deploy/package.sh --arch arm64 ;;
@@ -215,7 +217,7 @@ for argument in "$@"; do
     --no-lab) lab=no ;;
     --full) full=yes ;;
     -h | --help)
-      sed -n '2,17s/^# \{0,1\}//p' "$0"
+      sed -n '2,18s/^# \{0,1\}//p' "$0"
       exit 0
       ;;
     *)

@@ -2,6 +2,7 @@
 # Installs the package on two stock guests under QEMU and moves redis there and back. Run it as root.
 #
 #   tests/vm.sh [--keep] [--kubernetes] [GUEST...]     default: debian13 debian12
+#   tests/vm.sh --quotas                               only the tests of project quotas, on Debian's kernel
 #
 # GUEST is debian13, debian12, arm64 (Debian 13) or arm64-16k (Debian 13 with 16 KiB pages). The package is built first,
 # unless $GODWIT_DEB names one. The guests are emulated, on a bridge in a network namespace with no way out. Their disks are
@@ -27,6 +28,10 @@ die() {
 . tests/vm/checks.sh
 # shellcheck source=tests/vm/kubernetes.sh
 . tests/vm/kubernetes.sh
+# shellcheck source=tests/vm/quotas.sh
+. tests/vm/quotas.sh
+# shellcheck source=deploy/lib/cargo.sh
+. deploy/lib/cargo.sh
 
 cache=${GODWIT_CACHE:-/var/cache/godwit-build}/vm
 keep=no scenario=with_docker
@@ -80,8 +85,9 @@ for argument in "$@"; do
   case $argument in
     --keep) keep=yes ;;
     --kubernetes) scenario=a_pod_moves_between_clusters ;;
+    --quotas) scenario=test_quotas ;;
     -h | --help)
-      sed -n '2,9s/^# \{0,1\}//p' "$0"
+      sed -n '2,10s/^# \{0,1\}//p' "$0"
       exit 0
       ;;
     *) choose "$argument" && guests+=("$argument") ;;
@@ -92,6 +98,11 @@ done
 tests/setup.sh
 mkdir -p "$cache"
 install_qemu
+if [[ $scenario == test_quotas ]]; then
+  logs=$PWD/target/vm/quotas
+  test_quotas
+  exit
+fi
 trap finish EXIT
 trap 'exit 1' INT TERM
 for guest in "${guests[@]}"; do test_guest "$guest"; done

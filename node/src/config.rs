@@ -71,6 +71,10 @@ pub struct Config {
     pub warm: WarmLimits,
     /// The largest image archive that the API accepts, in bytes.
     pub upload_limit: u64,
+    /// The disk space of each tenant and each other operator, in bytes; zero is no limit.
+    pub(crate) guest_disk: u64,
+    /// The disk space that is set aside for the ledger, in bytes.
+    pub(crate) ledger_reserve: u64,
     /// How many of the newest blocks are kept; none: all.
     pub retain: Option<u64>,
     /// The container engine.
@@ -212,6 +216,8 @@ impl Config {
                 budget: PerMille(layers.get("warm_budget", parse::integer(0, 1000))?),
                 ttl: Millis(layers.get("warm_ttl_ms", parse::integer(1_000, 86_400_000))?),
             },
+            guest_disk: layers.get("guest_disk_mb", parse::integer(0_u64, 1 << 30))? << 20,
+            ledger_reserve: layers.get("ledger_reserve_mb", parse::integer(0_u64, 1 << 20))? << 20,
             upload_limit: layers.get("upload_limit_mb", parse::integer(0_u64, 1 << 20))? << 20,
             retain: layers.get("retain", parse::retain)?,
             engine: match layers.get("engine", parse::engine)? {

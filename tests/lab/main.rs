@@ -8,6 +8,7 @@ mod chaos;
 mod compose;
 mod dashboard;
 mod defaults;
+mod disk;
 mod failover;
 mod failures;
 mod faults;

@@ -52,6 +52,7 @@ const DAEMON: Layers = &[
     &["loop_core"],
     &["handoff", "remote", "replica", "states", "images"],
     &["context", "routing", "history", "clients"],
+    &["disk"],
     &["problem", "spec", "gossip", "metrics", "checkpoint_space"],
 ];
 

@@ -72,7 +72,7 @@ sites() {
 check_site() { [[ $1 =~ ^s[0-9]+$ ]] && [ -d "$RUN/sites/$1" ] || die "no site '$1' in lab '$LAB_NAME' (there are: $(sites | tr '\n' ' '))"; }
 check_rate() { [[ $1 =~ ^[0-9]+(\.[0-9]+)?[kmg]?bit$ ]] || die "rate '$1': for example 1gbit or 200mbit"; }
 check_delay() { [[ $1 =~ ^[0-9]+(ms|us)$ ]] || die "delay '$1': for example 5ms or 250us"; }
-check_size() { [[ $1 =~ ^[1-9][0-9]*[kmgKMG]?$ ]] || die "memory '$1': for example 2g or 512m"; }
+check_size() { [[ $1 =~ ^[1-9][0-9]*[kmgKMG]?$ ]] || die "size '$1': for example 2g or 512m"; }
 check_cpus() { [[ $1 =~ ^[0-9]+(\.[0-9]{1,2})?$ ]] || die "cpus '$1': for example 1.5"; }
 
 # Options stay in force for later `up` and `start`.

@@ -43,7 +43,10 @@ site_start() {
 # Its root's upper layer and the engine's data need a file system that overlayfs can write on.
 site_disk() {
   local disk=$1/disk
-  if [ "$(stat -f -c %T "$disk")" = overlayfs ] || [ "$DISK" = tmpfs ]; then
+  if [[ $DISK == [0-9]* ]]; then
+    [ -e "$disk.img" ] || mke2fs -q -t ext4 "$disk.img" "$DISK" >/dev/null
+    mountpoint -q "$disk" || mount -o loop "$disk.img" "$disk"
+  elif [ "$(stat -f -c %T "$disk")" = overlayfs ] || [ "$DISK" = tmpfs ]; then
     mountpoint -q "$disk" || mount -t tmpfs -o mode=755 godwit-lab "$disk"
   fi
   mkdir -p "$disk/upper" "$disk/work" "$disk/docker" "$disk/godwit"

@@ -554,7 +554,7 @@ fn open_root(path: &Path) -> Result<OwnedFd, LayerError> {
 /// Follows no link.
 fn remove_all(dir: &OwnedFd, name: &OsStr) -> io::Result<()> {
     match rustix::fs::unlinkat(dir, name, AtFlags::empty()) {
-        Err(Errno::ISDIR) => std::fs::remove_dir_all(files::by_proc(dir, name)),
+        Err(Errno::ISDIR) => godwit_disk::remove_tree(files::by_proc(dir, name)),
         other => Ok(other?),
     }
 }

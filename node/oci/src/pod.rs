@@ -94,7 +94,7 @@ impl Ticket {
 
     /// Withdraws a Pod's ticket, if it has one.
     pub fn withdraw(tickets: &Path, uid: &str) {
-        drop(directory(tickets, uid).and_then(fs::remove_dir_all));
+        drop(directory(tickets, uid).and_then(godwit_disk::remove_tree));
     }
 
     pub(crate) fn of(tickets: &Path, uid: &str) -> io::Result<Self> {

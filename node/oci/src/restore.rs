@@ -254,7 +254,7 @@ fn beside(criu: Criu, holder: i32) -> Criu {
 
 /// Removes stale images, and runs CRIU's restore up to the point where it needs the new ones.
 fn begin(worker: Worker, restore: Restore) -> Result<Awaiting, Error> {
-    match fs::remove_dir_all(&restore.images) {
+    match godwit_disk::remove_tree(&restore.images) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(Error::Io("remove the images of an earlier restore", error))
         }

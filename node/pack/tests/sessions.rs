@@ -77,6 +77,7 @@ fn compaction_bounds_the_pack_and_the_sender_repeats_what_it_dropped() {
 }
 
 #[test]
+#[allow(clippy::disallowed_methods)] // The tree is shallow.
 fn a_backup_restores_its_files_and_no_damaged_one_restores_others() {
     let root = tempfile::tempdir().unwrap();
     let [files, backup, store, out] = ["files", "backup", "store", "out"].map(|name| root.path().join(name));

@@ -303,6 +303,7 @@ pub fn containers() -> Vec<ContainerView> {
         restarts: 0,
         protection: None,
         takeover: None,
+        stop_reason: None,
         memory_loss: None,
         project: None,
         container: ContainerId([n; 16]),

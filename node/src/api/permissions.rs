@@ -105,6 +105,7 @@ const ROUTES: &[(Access, &[&str])] = &[
             "POST /v1/containers/{container}/stop",
             "POST /v1/containers/{container}/update",
             "POST /v1/deployments/check",
+            "DELETE /v1/images/upload",
             "POST /v1/images/upload",
             "POST /v1/profiles",
             "DELETE /v1/profiles/{profile}",

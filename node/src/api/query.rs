@@ -48,6 +48,8 @@ pub enum Query {
     ResolveImage(Caller, String, Reply<String>),
     /// Receive an archive and load its image.
     Upload(Upload, Reply<ImageView>),
+    /// Remove an image's name, and with its last name the image.
+    RemoveImage(Caller, String, Reply<()>),
     /// The explanation of an offer's award.
     Explain(OfferId, Reply<Explanation>),
     /// The failures that this site has seen, and its forecasts.

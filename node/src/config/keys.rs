@@ -299,6 +299,18 @@ pub const KEYS: &[Key] = &[
          admin's link.",
     ),
     key(
+        "guest_disk_mb",
+        "0",
+        "The disk space that each tenant and each other operator may use at this site for layers, volumes, logs and \
+         images, in MiB, with 64 files for each MiB. 0 is no limit.",
+    ),
+    key(
+        "ledger_reserve_mb",
+        "0",
+        "Disk space that is set aside for the ledger, in MiB; 512 suits most sites. Containers that go on filling a \
+         full disk are stopped. 0 sets nothing aside.",
+    ),
+    key(
         "upload_limit_mb",
         "4096",
         "The largest image archive that the API accepts as an upload, in MiB, 0 to 1048576. 0 refuses all uploads.",

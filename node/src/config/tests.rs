@@ -147,6 +147,8 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("warm_budget", "'1g'"),
         ("warm_ttl_ms", "0"),
         ("operators", "['porto']"),
+        ("guest_disk_mb", "-1"),
+        ("ledger_reserve_mb", "-1"),
         ("upload_limit_mb", "-1"),
         ("retain", "0"),
         ("retain", "4095"),

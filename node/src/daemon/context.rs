@@ -12,6 +12,7 @@ use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use super::disk::DiskKeeper;
 use super::gossip::send_direct;
 use super::metrics::Metrics;
 use crate::api::request::Notice;
@@ -38,6 +39,7 @@ pub(super) struct SiteContext {
     pub runtime: Arc<dyn ContainerRuntime>,
     pub notices: broadcast::Sender<Notice>,
     pub metrics: Metrics,
+    pub disk: Arc<DiskKeeper>,
     /// Cancelled when the site stops.
     pub stopping: CancellationToken,
 }

@@ -27,6 +27,13 @@ pub struct CopyLabels {
     standby: String,
 }
 
+/// The labels of a guest's disk space.
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct GuestLabels {
+    guest: String,
+    kind: &'static str,
+}
+
 /// The daemon's metrics. Clones share their values.
 #[derive(Clone, Debug, Default)]
 pub struct Metrics {
@@ -40,6 +47,10 @@ pub struct Metrics {
     pub warm_copies: Gauge,
     /// The memory that the warm copies take.
     pub warm_bytes: Gauge,
+    /// The disk space that is set aside for the ledger now.
+    pub ledger_reserve_bytes: Gauge,
+    guest_disk_bytes: Family<GuestLabels, Gauge>,
+    disk_stops: Family<Kind, Counter>,
     /// Local containers whose standby has a copy.
     pub containers_protected: Gauge,
     /// Local containers that are to be protected, and whose standby has no copy.
@@ -98,6 +109,7 @@ impl Metrics {
         registry.register("warm_copies", "Containers of which this site has a warm copy", self.warm_copies.clone());
         registry.register("warm_bytes", "Memory that this site's warm copies take, in bytes", self.warm_bytes.clone());
         self.register_protection(registry);
+        self.register_disk(registry);
         registry.register("cpu_millicores", "This site's CPU, by kind: used or total", self.cpu_m.clone());
         registry.register("memory_bytes", "This site's memory, by kind: used or total", self.memory_bytes.clone());
         registry.register("gpus", "This site's GPUs, by kind: used or total", self.gpus.clone());
@@ -145,6 +157,36 @@ impl Metrics {
              commit or switch",
             self.standstill_ms.clone(),
         );
+    }
+
+    fn register_disk(&self, registry: &mut Registry) {
+        registry.register(
+            "guest_disk_bytes",
+            "Disk space of each tenant and each other operator at this site, by kind: used or limit",
+            self.guest_disk_bytes.clone(),
+        );
+        registry.register(
+            "disk_stops",
+            "Containers that this site stopped for disk space, by kind: limit or reserve",
+            self.disk_stops.clone(),
+        );
+        registry.register(
+            "ledger_reserve_bytes",
+            "Disk space that is set aside for the ledger now",
+            self.ledger_reserve_bytes.clone(),
+        );
+    }
+
+    /// Sets a guest's disk use and limit, in bytes.
+    pub fn set_guest_disk(&self, guest: String, used: u64, limit: u64) {
+        for (kind, bytes) in [("used", used), ("limit", limit)] {
+            self.guest_disk_bytes.get_or_create(&GuestLabels { guest: guest.clone(), kind }).set(bytes.cast_signed());
+        }
+    }
+
+    /// Counts a container that was stopped for disk space.
+    pub fn count_disk_stop(&self, kind: &'static str) {
+        self.disk_stops.get_or_create(&Kind { kind }).inc();
     }
 
     fn register_protection(&self, registry: &mut Registry) {
@@ -252,6 +294,8 @@ impl Metrics {
 impl Metrics {
     /// Creates one series in each labelled family, so that the generated reference sees its labels.
     pub fn create_sample_series(&self) {
+        self.set_guest_disk("tenant".to_owned(), 0, 0);
+        self.count_disk_stop("limit");
         // The pattern has no `..`, so that the compiler points here when a metric is added.
         let Self {
             height: _,

@@ -8,6 +8,7 @@ pub(crate) mod checkpoint_space;
 mod clients;
 mod commands;
 mod context;
+mod disk;
 mod failover;
 mod failures;
 mod gossip;
@@ -68,7 +69,13 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     helpers::take_name(c"godwit");
     reap_inherited();
     let (mut host, mut sources, api) = start::start(config).await?;
-    let exit = host.run(&mut sources).await?;
+    let exit = match host.run(&mut sources).await {
+        Err(error) if host.context.disk.can_recover_from(&error) => {
+            warn!("the disk was full during a write, so this site restarts: {error:#}");
+            return reexec();
+        }
+        exit => exit?,
+    };
     let runtime = Arc::clone(&host.context.runtime);
     host.stop(api).await;
     if exit == host::Exit::Reexecute {

@@ -355,6 +355,12 @@ impl Ledger {
     }
 }
 
+/// Whether an effect writes to the WAL or the store.
+pub const fn takes_disk_space(effect: &Effect) -> bool {
+    use Effect::{Adopt, Commit, DropDownload, Follow, KeepChunk, KeepOffer, WalAppend};
+    matches!(effect, WalAppend(_) | Commit(_) | Follow(_) | Adopt(_) | KeepOffer(_) | KeepChunk { .. } | DropDownload)
+}
+
 /// Reads the site's key. If the ledger has committed a rotation to the pending key, installs and returns that one.
 fn current_key(path: &Path, state: &State) -> anyhow::Result<SigningKey> {
     let is_member = |key: &SigningKey| state.member(&key.verifying_key().into()).is_some();

@@ -5,7 +5,7 @@ use std::fs::{self, DirBuilder, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use anyhow::Context;
 use ed25519_dalek::SigningKey;
@@ -26,6 +26,7 @@ use tracing::{info, warn};
 use super::access::Access;
 use super::commands::{Commands, ExecSessions};
 use super::context::SiteContext;
+use super::disk::{DiskKeeper, DiskParts, open_reserve};
 use super::failover::FailoverHost;
 use super::failures::Failures;
 use super::gossip::{first_sequence, software};
@@ -79,6 +80,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources, Join
     godwit_deadline::set_scale(config.deadline_scale);
     let founding = genesis::load(&config.genesis)?;
     prepare_directories(&config)?;
+    let reserve = open_reserve(&config);
     let Files { mut ledger, key, operator, journal, journaled } = open_files(&config, &founding)?;
 
     // Set up the engine and the load monitor.
@@ -95,7 +97,17 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources, Join
     let (net, heard) = start_endpoint(&config, &founding, &key)?;
     let (api_handle, SiteEnd { notices, .. }) = api::request::channel();
     let committed_state = watch::Sender::new(ledger.state().clone());
-    let context = Arc::new(SiteContext {
+    let metrics = Metrics::default();
+    let disk_parts = |context: Weak<SiteContext>| DiskParts {
+        runtime: runtime.clone(),
+        ledger: committed_state.subscribe(),
+        notices: notices.clone(),
+        metrics: metrics.clone(),
+        reserve,
+        home: Box::new(move || Some(context.upgrade()?.home(None))),
+    };
+    let context = Arc::new_cyclic(|context| SiteContext {
+        disk: DiskKeeper::open(&config, disk_parts(context.clone())),
         me,
         key,
         operator,
@@ -105,8 +117,8 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources, Join
         net,
         ledger: committed_state.subscribe(),
         runtime: runtime.clone(),
-        notices,
-        metrics: Metrics::default(),
+        notices: notices.clone(),
+        metrics: metrics.clone(),
         stopping: CancellationToken::new(),
     });
     let (server, states) = (chunks::Server::start(&context.net), States::default());
@@ -203,6 +215,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources, Join
         committed_state,
         verified,
     };
+    tokio::spawn(host.context.stopping.clone().run_until_cancelled_owned(Arc::clone(&host.context.disk).watch()));
     host.recover()?;
     let loads = load::watch(measured, runtime, gives_gpus(&host.context.config), requested);
     Ok((host, Sources { net: heard, vehicles, finished, advances, loads, verified: records, calls }, api))

@@ -1,4 +1,4 @@
-//! File helpers: JSON files that are replaced atomically, bounded reads, disk usage and `syncfs`. All calls block.
+//! File helpers: JSON files that are replaced atomically, bounded reads, disk usage and `syncfs`. All calls but one block.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -49,18 +49,13 @@ pub(super) fn list_dir(dir: &Path) -> Result<Vec<PathBuf>, ErrorKind> {
 
 /// Estimates the disk usage of a tree that is in use. Unreadable entries count as zero.
 pub(super) fn tree_size(root: &Path) -> u64 {
-    let mut open = vec![root.to_owned()];
-    let mut sum = 0;
-    while let Some(directory) = open.pop() {
-        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-            match entry.metadata() {
-                Ok(meta) if meta.is_dir() => open.push(entry.path()),
-                Ok(meta) => sum += meta.blocks() * 512,
-                Err(_) => {}
-            }
-        }
-    }
-    sum
+    godwit_disk::measure_tree(root).bytes
+}
+
+/// Removes a tree of any depth, on the blocking pool.
+pub(crate) async fn remove_tree(root: impl Into<PathBuf>) -> io::Result<()> {
+    let root = root.into();
+    tokio::task::spawn_blocking(move || godwit_disk::remove_tree(root)).await?
 }
 
 /// Syncs the file systems of these directories.

@@ -13,7 +13,7 @@ use tokio::sync::Mutex;
 use tracing::{info, warn};
 
 use super::config::{Config, EngineKind};
-use super::containers::Containers;
+use super::containers::{ContainerFiles, Containers, DiskOps, ProjectLookup};
 use super::engine::docker::DockerRuntime;
 use super::engine::kubernetes::Kubernetes;
 use super::engine::runc::Runc;
@@ -26,9 +26,9 @@ use super::{
     Movability, NamedImage, NextHop, Port, Resumed, Spec, State, Usage, doctor,
 };
 
-trait Connected: ContainerRuntime + ProtectionOps {}
+trait Connected: ContainerRuntime + ProtectionOps + DiskOps {}
 
-impl<T: ContainerRuntime + ProtectionOps> Connected for T {}
+impl<T: ContainerRuntime + ProtectionOps + DiskOps> Connected for T {}
 
 /// A runtime that connects to its engine on first use.
 #[derive(Debug)]
@@ -39,13 +39,21 @@ pub struct LazyRuntime {
     /// What was asked for while there was no engine to make the network that routes lead to.
     next_hops: Mutex<BTreeMap<Address, NextHop>>,
     warm: WarmStore,
+    pub(crate) projects: ProjectLookup,
 }
 
 impl LazyRuntime {
     /// Connects with the first request.
     #[must_use]
     pub fn new(kind: EngineKind, config: Config) -> Self {
-        Self { kind, config, engine: Mutex::new(None), next_hops: Mutex::default(), warm: WarmStore::default() }
+        Self {
+            kind,
+            config,
+            engine: Mutex::new(None),
+            next_hops: Mutex::default(),
+            warm: WarmStore::default(),
+            projects: ProjectLookup::default(),
+        }
     }
 
     /// Keeps warm copies in this store. Without one, none are kept.
@@ -63,14 +71,27 @@ impl LazyRuntime {
         let connected: Arc<dyn Connected> = match &self.kind {
             EngineKind::Docker(socket) => {
                 let docker = DockerRuntime::connect(socket.clone(), config.clone());
-                Arc::new(Containers::open(self.kind.clone(), config, docker).await?.with_warm(warm))
+                Arc::new(
+                    Containers::open(self.kind.clone(), config, docker)
+                        .await?
+                        .with_warm(warm)
+                        .with_projects(&self.projects),
+                )
             }
             EngineKind::Kubernetes(settings) => {
                 let kubernetes = Kubernetes::connect(settings.as_ref().clone(), config.clone());
-                Arc::new(Containers::open(self.kind.clone(), config, kubernetes).await?.with_warm(warm))
+                Arc::new(
+                    Containers::open(self.kind.clone(), config, kubernetes)
+                        .await?
+                        .with_warm(warm)
+                        .with_projects(&self.projects),
+                )
             }
             EngineKind::Runc => Arc::new(
-                Containers::open(EngineKind::Runc, config.clone(), Runc::connect(config)).await?.with_warm(warm),
+                Containers::open(EngineKind::Runc, config.clone(), Runc::connect(config))
+                    .await?
+                    .with_warm(warm)
+                    .with_projects(&self.projects),
             ),
         };
         info!(engine = ?self.kind, "connected to the container engine");
@@ -172,6 +193,14 @@ impl ProtectionOps for LazyRuntime {
         expect_takeover(container: ContainerId, image: PathBuf) -> ();
         release_standby(container: ContainerId) -> ();
         publish_freed_ports() -> ();
+    }
+}
+
+impl DiskOps for LazyRuntime {
+    delegate! {
+        container_files() -> Vec<ContainerFiles>;
+        image_disk_size(image: ImageId) -> u64;
+        remove_image(image: ImageId, name: Option<String>) -> ();
     }
 }
 

@@ -15,6 +15,12 @@ pub(crate) const DRAINED: &str = "drained";
 /// The time of the latest start, in ms since 1970.
 pub(crate) const BEGUN: &str = "begun";
 
+/// The files that hold the ledger's reserve of disk space.
+pub(crate) const RESERVE: &str = "reserve";
+
+/// The images and volumes that count for each guest's disk limit, and the containers that were stopped for disk space.
+pub(crate) const DISK_ACCOUNTS: &str = "disk.json";
+
 /// The container engine's state.
 pub(crate) const ENGINE: &str = "engine";
 

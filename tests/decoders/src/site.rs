@@ -75,6 +75,7 @@ pub fn layer(bytes: &[u8]) -> bool {
     lay(bytes) | sealed.is_ok_and(|sealed| sealed != bytes && lay(&sealed))
 }
 
+#[allow(clippy::disallowed_methods)] // The tree is shallow.
 fn lay(bytes: &[u8]) -> bool {
     let dir = tempfile::tempdir().expect("a temporary folder");
     // Where the samples' symbolic link leads.

@@ -37,6 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[allow(clippy::disallowed_methods)] // The tree is shallow.
     fn the_layer_holds_what_was_asked_for() {
         let dir = std::env::temp_dir().join(format!("workload-layer-{}", std::process::id()));
         fill(&dir, 17, 7).unwrap();

@@ -71,6 +71,7 @@ impl Scratch {
 }
 
 impl Drop for Scratch {
+    #[allow(clippy::disallowed_methods)] // The tree is shallow.
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }

@@ -187,6 +187,7 @@ pub fn until<T>(what: &str, mut ready: impl FnMut() -> Option<T>) -> T {
 }
 
 /// Creates an empty directory on the lab's tmpfs.
+#[allow(clippy::disallowed_methods)] // The tree is shallow.
 pub fn tmpfs(name: &str) -> PathBuf {
     let dir = Path::new("/tmp").join(name);
     let _ = std::fs::remove_dir_all(&dir);

@@ -34,6 +34,7 @@ pub fn answer(query: Query) {
         Query::CheckProof(_, _, reply) => reply.send(Ok(ProofCheck { valid: false, problem: None, proved: None })),
         Query::Images(_, reply) => reply.send(Ok(ImageList { images: Vec::new(), upload_limit_bytes: 1 << 20 })),
         Query::ResolveImage(_, image, reply) => reply.send(Ok(image)),
+        Query::RemoveImage(_, _, reply) => reply.send(Ok(())),
         Query::Upload(upload, reply) => {
             reply.send(Ok(ImageView { image: ImageId([9; 32]), names: upload.name.into_iter().collect() }));
         }

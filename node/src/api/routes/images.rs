@@ -1,4 +1,4 @@
-//! The routes that list a site's images and receive one as an upload.
+//! The routes that list a site's images, receive one as an upload, and remove one.
 
 use std::sync::Mutex;
 
@@ -21,7 +21,7 @@ use crate::api::request::ApiRequest;
 use crate::api::view::{Deploy, ImageList, ImageView};
 
 pub(super) fn described() -> OpenApiRouter<Api> {
-    OpenApiRouter::new().routes(routes!(list_images)).routes(routes!(upload_image))
+    OpenApiRouter::new().routes(routes!(list_images)).routes(routes!(upload_image, remove_image))
 }
 
 impl Api {
@@ -66,4 +66,25 @@ async fn upload_image(
     let upload = Upload { caller, name, length, body: Mutex::new(body) };
     let image = api.site.ask(DEPLOY_WAIT, |reply| ApiRequest::Query(Box::new(Query::Upload(upload, reply)))).await?;
     Ok((StatusCode::CREATED, Json(image)))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct Named {
+    /// The image's name.
+    name: String,
+}
+
+/// Remove an image's name, and with its last name the image.
+///
+/// A tenant's user removes only the tenant's uploads. An image that a container of this site uses keeps its last name.
+#[utoipa::path(delete, path = "/v1/images/upload", params(Named), responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
+async fn remove_image(
+    State(api): State<Api>,
+    caller: Caller,
+    Params(Named { name }): Params<Named>,
+) -> Result<StatusCode, ApiProblem> {
+    api.site.ask(STOP_WAIT, |reply| ApiRequest::Query(Box::new(Query::RemoveImage(caller, name, reply)))).await?;
+    Ok(StatusCode::NO_CONTENT)
 }

@@ -113,6 +113,9 @@ pub struct ContainerView {
     /// The exit code of a stopped container: 128 + N after signal N.
     #[serde(default)]
     pub exit_code: Option<i64>,
+    /// The reason why its site has stopped it, with the remedy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stop_reason: Option<String>,
     /// The result of its health check; null if it has none, or does not run.
     #[serde(default)]
     pub health: Option<Health>,

@@ -31,6 +31,9 @@ pub async fn ps(api: &ApiClient, args: &PsArgs, out: Out) -> Result<(), CliError
         if let ContainerView { name, exit_code: Some(code), restarts: restarts @ 1.., .. } = container {
             out.remark(&format!("{name} exited with code {code} after {restarts} restart(s): `godwit logs {name}`"));
         }
+        if let Some(why) = &container.stop_reason {
+            out.remark(&format!("{} was {}", container.name, why.replace(char::is_control, " ")));
+        }
         if let Some(problem) = container.protection.as_ref().and_then(|protection| protection.problem.as_ref()) {
             out.remark(&format!("{}: {}", container.name, problem.replace(char::is_control, " ")));
         }

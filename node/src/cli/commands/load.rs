@@ -1,4 +1,4 @@
-//! `godwit load`: brings an image to a site, by its path on the site's machine or as an upload.
+//! `godwit load`: brings an image to a site, by its path on the site's machine or as an upload. `godwit rmi` removes one.
 
 use std::path::{Path, PathBuf};
 
@@ -30,6 +30,22 @@ pub struct LoadArgs {
     /// The image's name [default: the name in the archive]
     #[arg(long)]
     pub name: Option<String>,
+}
+
+/// Arguments of `godwit rmi`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  godwit rmi app:1")]
+pub struct RmiArgs {
+    /// The image's name
+    pub name: String,
+}
+
+/// `godwit rmi`.
+pub async fn rmi(api: &ApiClient, args: &RmiArgs, out: Out) -> Result<(), CliError> {
+    api.act(reqwest::Method::DELETE, &["v1", "images", "upload"], &[("name", args.name.clone())]).await?;
+    out.done(&format!("removed {}", args.name))
 }
 
 /// `godwit load`.

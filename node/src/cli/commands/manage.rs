@@ -28,6 +28,8 @@ pub enum ManageCommand {
     Down(apply::DownArgs),
     /// Load an image from a `docker save` archive or an OCI layout in a tar file
     Load(load::LoadArgs),
+    /// Remove an image from this site
+    Rmi(load::RmiArgs),
     /// List and delete named volumes
     #[command(subcommand)]
     Volume(volumes::VolumeCommand),
@@ -48,6 +50,7 @@ pub async fn run(api: &ApiClient, command: ManageCommand, out: Out) -> Result<()
         ManageCommand::Apply(args) => apply::apply(api, &args, out).await,
         ManageCommand::Down(args) => apply::down(api, &args, out).await,
         ManageCommand::Load(args) => load::load(api, &args, out).await,
+        ManageCommand::Rmi(args) => load::rmi(api, &args, out).await,
         ManageCommand::Volume(command) => volumes::run(api, command, out).await,
         ManageCommand::Checkpoint(args) => backup::checkpoint(api, &args, out).await,
         ManageCommand::Restore(args) => backup::restore(api, &args, out).await,

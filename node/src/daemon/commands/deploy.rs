@@ -20,6 +20,7 @@ use crate::api::operation::{Operation, Target, unexpected};
 use crate::api::request::Notice;
 use crate::api::resolve::{Candidate, one};
 use crate::api::view::{ContainerView, Deploy, ImageView, LoadImage};
+use crate::daemon::disk::GuestDisk;
 use crate::daemon::failover::protection_for;
 use crate::daemon::lifecycle::Origin;
 use crate::daemon::lifecycle::admission::{admit_deploy, check_grants};
@@ -128,7 +129,8 @@ impl Commands {
         if let Some(image) = image {
             let request = deploy.clone();
             self.event_loop.core(move |core| admit_deploy(core, &request)).await??;
-            self.fetch_image(image, sender, nonce, out).await?;
+            let guest = self.context.disk.guest_at(Some(&self.context.home(deploy.tenant.clone())));
+            GuestDisk::receive(guest.as_ref(), image, self.fetch_image(image, sender, nonce, out)).await?;
         }
         self.lifecycle.deploy(deploy, image.map_or(Origin::Named, Origin::Image), Attributes::default()).await
     }

@@ -67,7 +67,7 @@ impl Commands {
             }
             Operation::Drain { on } => self.answer(self.drain(on).await),
             Operation::Usage(container) => self.answer(Ok(self.reads.usage.container(&container))),
-            Operation::Resolve(image) => self.answer(runtime.obtain_image(image.to_string()).await.map_err(engine)),
+            Operation::Resolve(image) => self.answer(self.context.disk.pull_for_check(image.to_string()).await),
             Operation::Serve(serve) => self.answer(Arc::clone(&self.services).host_request(serve).await),
             Operation::Volumes(of) => self.answer(runtime.kept_volumes(of.scope).await.map_err(engine)),
             Operation::RemoveVolume(of, name) => {

@@ -60,7 +60,7 @@ impl HeldImage {
     pub fn stage(&self) -> io::Result<TempDir> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.store)?;
         for left in entries(&self.store).filter(|entry| entry.file_name().to_string_lossy().starts_with(STAGING)) {
-            let _ = fs::remove_dir_all(left.path());
+            let _ = godwit_disk::remove_tree(left.path());
         }
         tempfile::Builder::new().prefix(STAGING).tempdir_in(&self.store)
     }
@@ -88,7 +88,7 @@ impl HeldImage {
             File::open(file.path())?.sync_all()?;
         }
         File::open(staged.path())?.sync_all()?;
-        match fs::remove_dir_all(self.directory()) {
+        match godwit_disk::remove_tree(self.directory()) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => fs::rename(staged.path(), self.directory())?,
         }
@@ -132,7 +132,7 @@ mod tests {
         second.commit(staged).unwrap();
         let links = || fs::metadata(second.directory().join(layer())).unwrap().nlink();
         assert_eq!((links(), second.bytes()), (3, first.bytes()));
-        [first, related].iter().for_each(|held| fs::remove_dir_all(&held.store).unwrap());
+        [first, related].iter().for_each(|held| godwit_disk::remove_tree(&held.store).unwrap());
         assert!(second.is_held() && links() == 1);
         assert_eq!(entries(&second.store).count(), 1);
     }

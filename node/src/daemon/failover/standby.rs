@@ -173,7 +173,7 @@ impl Protector {
         if self.context.ledger.borrow().keeps_checkpoint(&self.context.me, &container) {
             return;
         }
-        match tokio::fs::remove_dir_all(self.path(STANDBY, container)).await {
+        match crate::runtime::disk::remove_tree(self.path(STANDBY, container)).await {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 warn!(%container, %error, "cannot remove a standby's store")
             }

@@ -63,6 +63,8 @@ pub(super) enum Failure {
     Hash(#[from] ManifestError),
     #[error(transparent)]
     Publish(#[from] PublishError),
+    #[error(transparent)]
+    DiskLimit(#[from] crate::api::error::ApiProblem),
     #[error("the {0} in the source's container spec differs from the ledger's")]
     Other(&'static str),
     #[error("sending the remaining memory would take {left}, more than the maximum downtime of {max_downtime}")]
@@ -205,7 +207,7 @@ pub(super) async fn make(path: &Path) -> Result<(), Failure> {
 }
 
 pub(super) async fn remove(path: &Path) -> Result<(), Failure> {
-    match tokio::fs::remove_dir_all(path).await {
+    match crate::runtime::disk::remove_tree(path).await {
         Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
             Err(Failure::Io { what: "remove", path: path.to_owned(), source })
         }

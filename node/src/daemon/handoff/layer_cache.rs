@@ -49,7 +49,7 @@ impl LayerCache {
     /// # Errors
     /// Fails if the directory cannot be emptied or created.
     pub fn open(dir: PathBuf) -> io::Result<Self> {
-        match fs::remove_dir_all(&dir) {
+        match godwit_disk::remove_tree(&dir) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => fs::create_dir_all(&dir)?,
         }

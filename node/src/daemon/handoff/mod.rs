@@ -89,6 +89,8 @@ pub struct Known {
     pub scope: Hash,
     /// The firewall rules that must be in force before a tenant's container is prepared.
     pub(in crate::daemon) isolation: Option<Tenants>,
+    /// The disk limit of a guest that arrives.
+    pub(in crate::daemon) disk: Option<super::disk::GuestDisk>,
     /// The failover hook that runs before each task of a protected container.
     pub(in crate::daemon) guard: Option<Arc<dyn Guard>>,
 }
@@ -133,6 +135,7 @@ impl Known {
             capabilities: AddedCapabilities::default(),
             scope: Hash::ZERO,
             isolation: None,
+            disk: None,
             guard: None,
         }
     }
@@ -153,6 +156,7 @@ impl Known {
             capabilities: AddedCapabilities::default(),
             scope: Hash::ZERO,
             isolation: None,
+            disk: None,
             guard: None,
         }
     }

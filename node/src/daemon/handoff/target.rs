@@ -15,6 +15,7 @@ use tracing::{info, warn};
 
 use super::streams;
 use crate::chunks::Part;
+use crate::daemon::disk::GuestDisk;
 use crate::error::chain;
 use crate::runtime::{self, ErrorKind, State};
 
@@ -40,8 +41,18 @@ impl Context {
         let dir = self.disk(offer, "spec");
         self.pull(self.part(offer, Part::Spec, source, &dir)).await?;
         match &known.variant {
-            Some(variant) => self.substitute_image(offer, container, variant, &dir).await?,
-            None => self.obtain_image(offer, known.image, source, known.members.clone()).await?,
+            Some(variant) => {
+                if let Some(guest) = &known.disk
+                    && !self.runtime.image_present(variant.id).await?
+                {
+                    self.unless_ended(offer, guest.pull(variant.reference.to_string())).await??;
+                }
+                self.substitute_image(offer, container, variant, &dir).await?;
+            }
+            None => {
+                let transfer = self.obtain_image(offer, known.image, source, known.members.clone());
+                GuestDisk::receive(known.disk.as_ref(), known.image, transfer).await?;
+            }
         }
         // Check the specification before the engine sees it. The one that the engine was given is checked again below.
         Spec::peek(&dir, container).map_or(Ok(()), |spec| known.check(&spec))?;
@@ -59,6 +70,13 @@ impl Context {
         if let Err(failure) = known.check(&spec) {
             self.runtime.discard(container, false).await?;
             return Err(failure);
+        }
+        if let Some(guest) = &known.disk {
+            guest.measure().await;
+            if let Err(refusal) = guest.admit(0).await {
+                self.runtime.discard(container, false).await?;
+                return Err(refusal.into());
+            }
         }
         if let Some((socket, _bridge)) = precopy {
             self.receive_ahead(offer, container, socket, known.accepts_warm_pages).await?;

@@ -24,6 +24,9 @@ use crate::error::chain;
 impl Host {
     /// Performs one effect of the replica.
     pub(super) fn perform(&mut self, effect: ReplicaEffect) -> Result<(), Fatal> {
+        if crate::daemon::replica::takes_disk_space(&effect) {
+            self.context.disk.await_room();
+        }
         match self.core.ledger.perform(&self.context.net, effect)? {
             None => {}
             Some(Left::Committed(commit)) => {
@@ -127,6 +130,7 @@ impl Host {
     }
 
     fn write_journal(&mut self, entry: JournalEntry) -> Result<(), Fatal> {
+        self.context.disk.await_room();
         let JournalEntry::Closed { offer } = entry else {
             self.journal.append(&entry)?;
             self.core.journaled.push(entry);

@@ -15,9 +15,11 @@ use std::time::Duration;
 use axum::body::Body;
 use futures::StreamExt;
 use godwit_deadline::scaled;
+use godwit_protocol::ImageId;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Semaphore;
 
+use super::disk::over_limit;
 use super::problem::engine;
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
@@ -62,17 +64,23 @@ pub struct NamedImages {
 struct Spool {
     directory: PathBuf,
     limit: u64,
+    /// The bytes that the uploader's disk limit leaves.
+    room: u64,
     free: fn(&Path) -> Result<u64, ErrorKind>,
 }
 
 impl NamedImages {
     /// Empties or creates the directory for uploads.
     pub fn open(runtime: Arc<dyn ImageOps>, directory: PathBuf, limit: u64) -> io::Result<Self> {
-        match fs::remove_dir_all(&directory) {
+        match godwit_disk::remove_tree(&directory) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => DirBuilder::new().mode(0o700).create(&directory)?,
         }
-        Ok(Self { runtime, spool: Spool { directory, limit, free: free_bytes }, turns: Semaphore::new(UPLOADS_MAX) })
+        Ok(Self {
+            runtime,
+            spool: Spool { directory, limit, room: u64::MAX, free: free_bytes },
+            turns: Semaphore::new(UPLOADS_MAX),
+        })
     }
 
     /// Lists the named images. A tenant sees only its own: a shared image's name may reveal what another tenant has pulled.
@@ -100,23 +108,44 @@ impl NamedImages {
         names::resolve(caller, reference, &own)
     }
 
-    pub async fn upload(&self, Upload { caller, name, length, body }: Upload) -> Result<ImageView, ApiProblem> {
+    /// One of the images that the caller sees, with the engine's spelling of this name.
+    pub async fn find(&self, caller: &Caller, name: &str) -> Result<(ImageId, String), ApiProblem> {
+        let own = prefix(caller);
+        let normal = |name: &str| {
+            checked_name(caller, name.strip_prefix(&own).unwrap_or(name)).unwrap_or_else(|_| name.to_owned())
+        };
+        let named = |listed: ListedImage| {
+            Some((listed.image, listed.names.into_iter().find(|its| normal(its) == normal(name))?))
+        };
+        self.list(caller).await?.images.into_iter().find_map(named).ok_or_else(|| {
+            ApiProblem::new(Kind::NotFound, "this site has no image of that name")
+                .remedy("give the name that `godwit load` printed")
+        })
+    }
+
+    /// Receives an image of at most `room` bytes, which is what its tenant's disk limit leaves.
+    pub async fn upload(
+        &self,
+        Upload { caller, name, length, body }: Upload,
+        room: u64,
+    ) -> Result<ImageView, ApiProblem> {
         let name = name.map(|name| checked_name(&caller, &name)).transpose()?;
-        self.spool.admit(length.unwrap_or(1), length.unwrap_or(0).saturating_mul(COPIES))?;
+        let spool = Spool { room, ..self.spool.clone() };
+        spool.admit(length.unwrap_or(1), length.unwrap_or(0).saturating_mul(COPIES))?;
         let _turn = self.turns.try_acquire().map_err(|_| {
             ApiProblem::new(Kind::Unavailable, format!("this site is receiving {UPLOADS_MAX} uploads already"))
                 .remedy("try again when one of them has ended")
         })?;
         let files = tempfile::tempdir_in(&self.spool.directory).map_err(|error| disk(&error))?;
         let (received, clean) = (files.path().join("received"), files.path().join("image.tar"));
-        self.spool.receive(body.into_inner().unwrap_or_else(PoisonError::into_inner), &received).await?;
-        let (spool, target) = (self.spool.clone(), clean.clone());
+        spool.receive(body.into_inner().unwrap_or_else(PoisonError::into_inner), &received).await?;
+        let target = clean.clone();
         let checked = tokio::task::spawn_blocking(move || {
             let archive = spool.open(&received)?;
             let name = name.map_or_else(|| checked_name(&caller, first_name(&archive)?), Ok)?;
             let size = repack(&archive, &target, spool.limit.saturating_mul(INFLATION_MAX)).map_err(refused)?;
             fs::remove_file(&received).map_err(|error| disk(&error))?;
-            spool.has_room(size).map(|()| name)
+            spool.is_within_room(size).and_then(|()| spool.has_room(size)).map(|()| name)
         });
         let name = checked.await.map_err(|error| ApiProblem::failed(&error))??;
         let (image, names) = self.runtime.add_image(clean, Some(name)).await.map_err(engine)?;
@@ -130,7 +159,18 @@ impl Spool {
         if size > self.limit {
             return Err(Upload::too_large(self.limit));
         }
+        self.is_within_room(size)?;
         self.has_room(needed)
+    }
+
+    fn is_within_room(&self, size: u64) -> Result<(), ApiProblem> {
+        if size > self.room {
+            return Err(over_limit(format!(
+                "the image is larger than the {} MiB of disk that the tenant has left",
+                self.room >> 20
+            )));
+        }
+        Ok(())
     }
 
     fn has_room(&self, needed: u64) -> Result<(), ApiProblem> {

@@ -69,7 +69,7 @@ impl Site {
     }
 
     async fn upload(&self, caller: Caller, length: Option<u64>, body: Body) -> Result<ImageView, ApiProblem> {
-        let answer = self.images.upload(Upload { caller, name: None, length, body: Mutex::new(body) }).await;
+        let answer = self.images.upload(Upload { caller, name: None, length, body: Mutex::new(body) }, u64::MAX).await;
         assert_eq!(fs::read_dir(&self.images.spool.directory).unwrap().count(), 0, "files are left");
         answer
     }

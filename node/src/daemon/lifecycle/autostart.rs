@@ -191,7 +191,7 @@ mod tests {
         };
         assert!(!is_noticed(), "a first start");
         assert!(!is_noticed(), "a restart of godwit");
-        fs::remove_dir_all(&run).unwrap();
+        godwit_disk::remove_tree(&run).unwrap();
         assert!(is_noticed());
         assert!(is_noticed(), "forgotten by a restart of godwit before the engine has answered");
     }

@@ -91,6 +91,14 @@ impl Lifecycle {
     async fn bring_up(&self, plan: Plan, origin: Origin, reply: &mut Reply) -> Result<(), ApiProblem> {
         let Plan { deploy, name, wanted, profile, protection, attributes, search, isolation } = plan;
         let (runtime, container, address) = (self.context.runtime.as_ref(), wanted.container, wanted.address);
+        let guest = self.context.disk.guest_at(attributes.get().as_ref());
+        let _charged = guest.as_ref().map(|guest| guest.deploying(container));
+        if let Some(guest) = &guest {
+            guest.admit(0).await?;
+            if matches!(origin, Origin::Named) {
+                guest.pull(wanted.image.clone()).await?;
+            }
+        }
         if let Some((note, tenants)) = isolation {
             self.context.unsettled().annotate(&container, &note).map_err(|error| ApiProblem::failed(&error))?;
             tenants.enforce().await.map_err(engine)?;

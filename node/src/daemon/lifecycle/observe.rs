@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use godwit_deadline::scaled;
-use godwit_protocol::bounded::List;
+use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::{ContainerId, Epoch};
 
 use super::{Lifecycle, LifecycleHost};
 use crate::daemon::failover::ProtectionReport;
 use crate::daemon::loop_core::LoopCore;
 use crate::daemon::problem::in_time;
-use crate::daemon::states::report::{Condition, ENTRIES_MAX, Entry, Report};
+use crate::daemon::states::report::{Condition, ENTRIES_MAX, Entry, Fault, Report};
 use crate::runtime::State;
 
 /// The interval at which a container that does not run is inspected again. It may have been removed from the engine.
@@ -145,6 +145,9 @@ impl LifecycleHost {
         let is_complete = answers && entries.len() <= ENTRIES_MAX;
         let early_exits = List::first(self.supervisor.early_exits.iter().copied());
         let ProtectionReport { copies, faults } = self.protection.clone();
+        let stops = core.context.disk.stop_reasons().into_iter().filter(|(container, _)| core.owns(container));
+        let stops = stops.map(|(container, why)| Fault { container, why: Text::clipped(&why) });
+        let faults = List::first(faults.iter().cloned().chain(stops));
         core.states.set_own(
             core.context.me,
             Report { is_complete, entries: List::first(entries), early_exits, copies, faults },

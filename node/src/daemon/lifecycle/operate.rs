@@ -80,6 +80,7 @@ impl Lifecycle {
     fn begin_start(&self, core: &mut LoopCore, container: ContainerId) -> Result<Completion<()>, ApiProblem> {
         core.is_aware()?;
         core.is_ours_and_at_rest(&container)?;
+        self.context.disk.allow_start(&container)?;
         self.context.stopped().clear(&container);
         self.context.ended().clear(&container);
         let starting = self.starting(core, container);
@@ -95,7 +96,9 @@ impl Lifecycle {
     ) -> impl Future<Output = Result<(), Error>> + use<> {
         let (runtime, isolation) = (Arc::clone(&core.context.runtime), core.isolation_of(&container));
         let (inspection, protector) = (self.inspection(core, container), Arc::clone(&self.protector));
+        let disk = Arc::clone(&self.context.disk);
         async move {
+            let _start = disk.begin_start(container)?;
             if let Some(isolation) = isolation {
                 isolation.enforce().await?;
             }

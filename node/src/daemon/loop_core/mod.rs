@@ -123,6 +123,7 @@ impl LoopCore {
             known.capabilities = state.container_attributes(container).get().unwrap_or_default();
             known.scope = godwit_ledger::state::State::name_scope(state.home(container).as_ref());
             known.isolation = self.isolation_of(container);
+            known.disk = self.context.disk.guest_at(state.home(container).as_ref());
         }
         known
     }

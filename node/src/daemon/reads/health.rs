@@ -99,6 +99,8 @@ impl Snapshot {
         problems.extend(exited.into_iter().chain(unprotected));
         problems.extend(self.judge_ports(&parts.context.config.data_dir));
         problems.extend(parts.names.problem());
+        let (reserve, guests) = parts.context.disk.health();
+        problems.extend(reserve);
         let validators = self.validators(|site| parts.context.net.is_connected(site));
         let (problem, notes) = judge(&validators);
         problems.extend(problem);
@@ -133,6 +135,7 @@ impl Snapshot {
             .chain(leftovers)
             .chain(evicted(&parts.context.config.data_dir))
             .chain(filling)
+            .chain(guests)
             .chain(notes)
             .collect();
         HealthView { healthy: problems.is_empty(), problems, notes, validators: Some(validators) }

@@ -20,6 +20,7 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
 use super::context::SiteContext;
+use super::disk::{Account, GuestDisk};
 use super::images::NamedImages;
 use super::problem::stopping;
 use super::remote::Remote;
@@ -147,8 +148,16 @@ impl Reads {
             Query::Availability(reply) => self.view(reply, |snapshot, _| Ok(snapshot.availability())),
             // The upload has its own task, so that it outlives a cancelled request: the engine may still be reading the archive.
             Query::Upload(upload, reply) => {
-                tokio::spawn(async move { reply.send(reads.parts.images.upload(upload).await) });
+                let guest =
+                    upload.caller.tenant.as_ref().and_then(|name| self.parts.context.disk.guest(Account::tenant(name)));
+                tokio::spawn(async move {
+                    reply.send(GuestDisk::upload(guest, |room| reads.parts.images.upload(upload, room)).await)
+                });
             }
+            Query::RemoveImage(caller, name, reply) => reply.with(async move {
+                let (image, name) = reads.parts.images.find(&caller, &name).await?;
+                reads.parts.context.disk.remove_image(image, name).await
+            }),
         }
     }
 

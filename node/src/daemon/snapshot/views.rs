@@ -137,6 +137,7 @@ impl Snapshot {
             clients: register.clients.to_vec(),
             offer: known.open,
             exit_code,
+            stop_reason: exit_code.and(states.stop_reason(&known.owner, id)).map(str::to_owned),
             health: health.filter(|_| self.is_heard(&known.owner)),
             restarts,
             protection: self.protection(id, known, states),

@@ -78,7 +78,17 @@ impl StateTable {
 
     /// The reason why a container's protection does not work, as its owner reports it.
     pub fn fault(&self, owner: &SiteId, id: &ContainerId) -> Option<&str> {
-        self.0.get(owner)?.faults.iter().find(|fault| fault.container == *id).map(|fault| fault.why.as_str())
+        self.reported(owner, id, false)
+    }
+
+    /// The reason why a container's owner has stopped it for disk space.
+    pub fn stop_reason(&self, owner: &SiteId, id: &ContainerId) -> Option<&str> {
+        self.reported(owner, id, true)
+    }
+
+    fn reported(&self, owner: &SiteId, id: &ContainerId, is_stop: bool) -> Option<&str> {
+        let faults = self.0.get(owner)?.faults.iter().filter(|fault| fault.container == *id);
+        faults.map(|fault| fault.why.as_str()).find(|why| why.starts_with(super::disk::STOP_PREFIX) == is_stop)
     }
 
     /// The containers that have exited at a site right after arriving.

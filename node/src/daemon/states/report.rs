@@ -34,7 +34,7 @@ pub struct Report {
     pub early_exits: List<EarlyExit, EARLY_EXITS_MAX>,
     /// The copies that the site has as a standby.
     pub copies: List<CopyEntry, COPIES_MAX>,
-    /// The site's containers whose protection does not work.
+    /// The site's containers whose protection does not work, and then those that it has stopped for disk space.
     pub faults: List<Fault, FAULTS_MAX>,
 }
 

@@ -69,7 +69,7 @@ pub(super) fn send(config: &Config, deploy: &Deploy, spec_dir: &Path) -> Result<
 
 pub(super) fn remove(config: &Config, container: ContainerId) -> Result<(), ErrorKind> {
     let directory = config.files_dir(container);
-    match fs::remove_dir_all(&directory) {
+    match godwit_disk::remove_tree(&directory) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(ErrorKind::io("remove", &directory)(error)),
         _ => Ok(()),
     }

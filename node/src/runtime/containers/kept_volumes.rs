@@ -19,9 +19,14 @@ use crate::runtime::blocking::on_thread;
 use crate::runtime::engine::{Container, Engine};
 use crate::runtime::{Deploy, ErrorKind, State};
 
+/// The directory of a scope's kept volumes, in the runtime's state directory.
+pub(crate) fn kept_volumes_dir(state: &Path, scope: Hash) -> PathBuf {
+    state.join("volumes").join(scope.to_string())
+}
+
 impl<E: Engine> Containers<E> {
     fn kept_dir(&self, scope: Hash) -> PathBuf {
-        self.config.state.join("volumes").join(scope.to_string())
+        kept_volumes_dir(&self.config.state, scope)
     }
 
     /// Each volume that outlives a container: its directory in the engine, and the one in which it is kept.
@@ -43,10 +48,10 @@ impl<E: Engine> Containers<E> {
     /// Puts kept volumes in the place of those of a container that has not started.
     pub(super) async fn adopt_volumes(&self, found: &Container, deploy: &Deploy) -> Result<(), ErrorKind> {
         for (directory, kept) in self.lasting(found, deploy).into_iter().filter(|(_, kept)| kept.exists()) {
-            tokio::fs::remove_dir_all(&directory).await.map_err(ErrorKind::io("empty", &directory))?;
+            crate::runtime::disk::remove_tree(&directory).await.map_err(ErrorKind::io("empty", &directory))?;
             rename(&kept, &directory).await?;
         }
-        Ok(())
+        self.enclose(deploy.container, &found.id).await
     }
 
     /// Stops a container that is about to be removed, and keeps its volumes. Idempotent.
@@ -73,9 +78,9 @@ impl<E: Engine> Containers<E> {
     pub(super) async fn remove_kept(&self, scope: Hash, name: String) -> Result<(), ErrorKind> {
         let is_kept = self.list_kept(scope).await?.contains(&name);
         let path = self.kept_dir(scope).join(name);
-        on_thread(
-            move || if is_kept { fs::remove_dir_all(&path).map_err(ErrorKind::io("remove", &path)) } else { Ok(()) },
-        )
+        on_thread(move || {
+            if is_kept { godwit_disk::remove_tree(&path).map_err(ErrorKind::io("remove", &path)) } else { Ok(()) }
+        })
         .await
     }
 }

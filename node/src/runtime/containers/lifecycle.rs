@@ -63,7 +63,8 @@ impl<E: Engine> Containers<E> {
             self.load_held_image(spec).await?;
             let _creating = self.ports.hand_over(spec.deploy.container).await;
             self.withhold_taken_ports(&spec.deploy).await?;
-            self.engine.create(spec).await
+            let id = self.engine.create(spec).await?;
+            self.enclose_or_remove(spec.deploy.container, id).await
         }
         .await;
         if created.as_ref().is_err_and(|cause| !cause.is_unclear()) {

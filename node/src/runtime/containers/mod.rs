@@ -2,6 +2,7 @@
 
 mod checkpoint_dir;
 mod config_files;
+mod disk_use;
 mod evict;
 mod exec;
 mod fence;
@@ -49,8 +50,10 @@ use source::Precopy;
 
 use super::blocking::{QUICK, SLOW, within};
 pub use super::config::Config;
+pub(crate) use disk_use::{ContainerFiles, DiskOps, ProcessTable, ProjectLookup};
 pub(crate) use evict::{EVICTED, set_aside_checkpoint};
 pub(crate) use freeze::SPACE as CHECKPOINT_SPACE;
+pub(crate) use kept_volumes::kept_volumes_dir;
 pub(crate) use ports::taken_ports;
 
 /// The containers that an engine has.
@@ -74,6 +77,7 @@ pub struct Containers<E> {
     held_addresses: Mutex<HashSet<Address>>,
     /// Pages and files of containers that may come here again.
     warm: WarmStore,
+    projects: ProjectLookup,
     fences: fence::Fences,
     ports: ports::PortReservations,
     /// The containers that this site is taking over, each with the directory of its image.
@@ -121,6 +125,7 @@ impl<E: Engine> Containers<E> {
                 cpu_samples,
                 held_addresses,
                 warm: WarmStore::default(),
+                projects: Default::default(),
                 fences,
                 ports: ports::PortReservations::default(),
                 takeovers: Mutex::default(),

@@ -53,7 +53,7 @@ impl<E: Engine> Containers<E> {
         let job = SaveJob { engine, config, routes, fences: self.fences.clone(), found, spec, init, dir };
         on_thread(move || {
             let saved = job.run(&mut saver.lock(), with_memory);
-            let _ = fs::remove_dir_all(&job.dir);
+            let _ = godwit_disk::remove_tree(&job.dir);
             saved
         })
         .await

@@ -58,7 +58,7 @@ impl<E: Engine> Containers<E> {
         };
         on_thread(move || {
             let saved = save(&dir);
-            let _ = fs::remove_dir_all(&dir);
+            let _ = godwit_disk::remove_tree(&dir);
             saved
         })
         .await

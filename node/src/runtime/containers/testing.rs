@@ -63,6 +63,7 @@ pub fn containers(directory: &Path, state: State) -> Containers<Idle> {
         cpu_samples: Mutex::default(),
         held_addresses: Mutex::default(),
         warm: WarmStore::default(),
+        projects: Default::default(),
         ports: Default::default(),
         takeovers: Mutex::default(),
         fences: super::fence::Fences::new(Path::new("/nonexistent")),

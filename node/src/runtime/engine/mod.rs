@@ -79,6 +79,20 @@ pub trait Engine: Clone + Send + Sync + 'static {
     /// How many bytes an image has; [`ErrorKind::ImageAbsent`].
     fn image_size(&self, image: ImageId) -> impl Future<Output = Result<u64, ErrorKind>> + Send;
 
+    /// The disk space of an image in bytes, with the layers that it shares.
+    fn image_disk_size(&self, image: ImageId) -> impl Future<Output = Result<u64, ErrorKind>> + Send {
+        self.image_size(image)
+    }
+
+    /// Removes this name of an image, and the image if it then has no name and no container. A no-op if it is absent.
+    fn remove_image(
+        &self,
+        _image: ImageId,
+        _name: Option<String>,
+    ) -> impl Future<Output = Result<(), ErrorKind>> + Send {
+        std::future::ready(Err(ErrorKind::Unsupported("this engine cannot remove images".into())))
+    }
+
     /// See [`ImageOps::images`](super::traits::ImageOps::images).
     fn images(&self) -> impl Future<Output = Result<Vec<Layered>, ErrorKind>> + Send;
 

@@ -221,7 +221,7 @@ pub(super) fn end_leftovers(run: &Path) {
         if let Some(processes) = Processes::of(&directory) {
             processes.kill();
         }
-        drop(fs::remove_dir_all(directory));
+        drop(godwit_disk::remove_tree(directory));
     }
 }
 

@@ -6,7 +6,9 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use bollard::models::{ImageConfig, ImageSummary};
-use bollard::query_parameters::{CreateImageOptionsBuilder, ImportImageOptions, ListImagesOptionsBuilder};
+use bollard::query_parameters::{
+    CreateImageOptionsBuilder, ImportImageOptions, ListImagesOptionsBuilder, RemoveImageOptions,
+};
 use futures::{StreamExt, TryStreamExt};
 use godwit_protocol::{ImageId, LayerId};
 use tokio::io::AsyncWriteExt;
@@ -56,6 +58,12 @@ impl DockerRuntime {
 
     pub(super) async fn image_size(&self, image: ImageId) -> Result<u64, ErrorKind> {
         Ok(self.expect_image(image).await?.size)
+    }
+
+    pub(super) async fn remove_image(&self, image: ImageId, name: Option<String>) -> Result<(), ErrorKind> {
+        let Some(found) = self.find_image(image).await? else { return Ok(()) };
+        self.docker.remove_image(&name.unwrap_or(found.id), None::<RemoveImageOptions>, None).await?;
+        Ok(())
     }
 
     pub(super) async fn expect_image(&self, image: ImageId) -> Result<InspectedImage, ErrorKind> {
@@ -197,7 +205,7 @@ impl DockerRuntime {
                 fs::rename(beside.join(&layer), dir.join(&layer))
                     .map_err(ErrorKind::io("take a layer from", &beside))?;
             }
-            fs::remove_dir_all(&beside).map_err(ErrorKind::io("remove", &beside))?;
+            godwit_disk::remove_tree(&beside).map_err(ErrorKind::io("remove", &beside))?;
         }
         Ok(())
     }

@@ -190,6 +190,10 @@ impl Engine for DockerRuntime {
         self.save_image_into(image, dir).await
     }
 
+    async fn remove_image(&self, image: ImageId, name: Option<String>) -> Result<(), ErrorKind> {
+        Self::remove_image(self, image, name).await
+    }
+
     async fn load_image(&self, image: ImageId, dir: PathBuf) -> Result<(), ErrorKind> {
         self.load_image_from(image, dir).await
     }

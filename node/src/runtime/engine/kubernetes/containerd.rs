@@ -175,7 +175,7 @@ impl Containerd {
         let Some(before) = read(&source)? else { return Ok(Changed::Nothing) };
         let plugin = cni_plugin(&self.dump(&without_block(&config)).await?);
         let changed = self.replace(&source, Some(&before), &without_block(&before)).await?;
-        drop((fs::remove_file(plugin), fs::remove_dir_all(CNI_DIR)));
+        drop((fs::remove_file(plugin), godwit_disk::remove_tree(CNI_DIR)));
         Ok(changed)
     }
 

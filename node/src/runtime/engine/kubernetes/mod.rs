@@ -77,7 +77,7 @@ fn service_rules(range: Range, settings: &KubernetesSettings) -> String {
 
 /// An `emptyDir` hides what the image has there, and everybody may write to it.
 fn empty(volume: &Path) -> io::Result<()> {
-    fs::remove_dir_all(volume).and_then(|()| fs::create_dir(volume))?;
+    godwit_disk::remove_tree(volume).and_then(|()| fs::create_dir(volume))?;
     fs::set_permissions(volume, fs::Permissions::from_mode(0o777))
 }
 
@@ -99,6 +99,8 @@ impl Engine for Kubernetes {
         image_named(reference: &str) -> Option<ImageId>;
         has_image(image: ImageId) -> bool;
         image_size(image: ImageId) -> u64;
+        image_disk_size(image: ImageId) -> u64;
+        remove_image(image: ImageId, name: Option<String>) -> ();
         images() -> Vec<Layered>;
         named_images() -> Vec<NamedImage>;
         save_image(image: ImageId, dir: PathBuf) -> ();

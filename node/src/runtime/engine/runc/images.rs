@@ -9,7 +9,7 @@
 //!
 //! Layer digests are cut in half, because 127 of them must fit into the one page that the kernel allows for mount options.
 //!
-//! Images stay until the disk is full. Then all are removed that have neither a tag nor a container.
+//! Images stay until they are removed, or the disk is full. Then all are removed that have neither a tag nor a container.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -152,6 +152,28 @@ impl Images {
         self.get(image)?.digests().map(|layer| size(&self.packed(&short(layer)))).sum()
     }
 
+    /// The disk space of an image, packed and unpacked.
+    pub(super) fn disk_size(&self, image: ImageId) -> Result<u64, ErrorKind> {
+        let (layers, names) = self.layer_dirs(&self.get(image)?);
+        let unpacked: godwit_disk::DiskUsage =
+            names.iter().map(|name| godwit_disk::measure_tree(&layers.join(name))).sum();
+        Ok(self.size(image)?.saturating_add(unpacked.charge()))
+    }
+
+    /// Removes this name, and the image if it then has no name and no container.
+    pub(super) fn remove(&self, image: ImageId, name: Option<&str>) -> Result<(), ErrorKind> {
+        let _one = self.loading.lock().unwrap_or_else(PoisonError::into_inner);
+        let (mut names, config) = (self.names(), self.config(image));
+        if name.and_then(|name| names.remove(name)).is_some() {
+            write_json_synced(&self.root.join("names.json"), &names)?;
+        }
+        if !config.exists() || names.values().any(|named| *named == image) || self.with_container()?.contains(&image) {
+            return Ok(());
+        }
+        fs::remove_file(&config).map_err(ErrorKind::io("remove", &config))?;
+        self.remove_layers_but(&self.all()?.into_iter().flat_map(|other| other.layers).map(short).collect())
+    }
+
     /// Where layers are unpacked, and the names of an image's, the highest first. One that is there twice hides the lower of
     /// the two, and is named once: overlayfs refuses the same directory twice.
     #[must_use]
@@ -269,7 +291,7 @@ impl Images {
         }
         let (new, keep) = (layers.join("new"), layers.join("new.tar.zst"));
         // Of an earlier try.
-        let _ = fs::remove_dir_all(&new);
+        let _ = godwit_disk::remove_tree(&new);
         fs::create_dir(&new).map_err(ErrorKind::io("create", &new))?;
         let kept = File::create(&keep).map_err(ErrorKind::io("create", &keep))?;
         let refused = match layer::unpack(packed, &new, BufWriter::new(kept), (free - SPACE) / 2) {
@@ -278,7 +300,7 @@ impl Images {
             Err(error) => Some(wrong(error.to_string())),
         };
         if let Some(refused) = refused {
-            let _ = fs::remove_dir_all(&new).and_then(|()| fs::remove_file(&keep));
+            let _ = godwit_disk::remove_tree(&new).and_then(|()| fs::remove_file(&keep));
             return Err(refused);
         }
         // Once a layer has its name nobody looks into it again, whatever a power cut has left of it.
@@ -303,9 +325,13 @@ impl Images {
                 fs::remove_file(&config).map_err(ErrorKind::io("remove", &config))?;
             }
         }
+        self.remove_layers_but(&kept)
+    }
+
+    fn remove_layers_but(&self, kept: &BTreeSet<String>) -> Result<(), ErrorKind> {
         let (layers, new) = (self.root.join("layers"), self.root.join("layers/new"));
         // Of an earlier try.
-        let _ = fs::remove_dir_all(&new);
+        let _ = godwit_disk::remove_tree(&new);
         for packed in list_dir(&layers)? {
             let name = packed.file_name().and_then(|name| name.to_str()?.strip_suffix(".tar.zst"));
             let Some(name) = name.filter(|name| !kept.contains(*name)) else { continue };
@@ -314,7 +340,7 @@ impl Images {
                 if directory.exists() {
                     // Under its own name half a layer would be taken for a whole one.
                     fs::rename(&directory, &new)?;
-                    fs::remove_dir_all(&new)?;
+                    godwit_disk::remove_tree(&new)?;
                 }
                 fs::remove_file(&packed)
             };
@@ -477,7 +503,7 @@ mod tests {
             spec.image.id = old;
             made(&container, &spec);
             stays("a container has it");
-            fs::remove_dir_all(&container).unwrap();
+            godwit_disk::remove_tree(&container).unwrap();
 
             let new = new().unwrap();
             assert!(!images.has(old));

@@ -340,6 +340,16 @@ impl Engine for Runc {
         self.images.size(image)
     }
 
+    async fn image_disk_size(&self, image: ImageId) -> Result<u64, ErrorKind> {
+        let images = self.images.clone();
+        on_thread(move || images.disk_size(image)).await
+    }
+
+    async fn remove_image(&self, image: ImageId, name: Option<String>) -> Result<(), ErrorKind> {
+        let images = self.images.clone();
+        on_thread(move || images.remove(image, name.as_deref())).await
+    }
+
     async fn images(&self) -> Result<Vec<Layered>, ErrorKind> {
         let images = self.images.clone();
         on_thread(move || images.all()).await

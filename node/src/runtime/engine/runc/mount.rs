@@ -61,10 +61,14 @@ pub fn fill(directory: &Path, at: &str, volume: &Path) -> Result<(), ErrorKind> 
     copy(&from, volume).map_err(ErrorKind::io("fill", volume))
 }
 
-/// Removes a directory, if it is there. By a program: `remove_dir_all` calls itself for each directory in a directory, and a
-/// container can make more of them than its stack holds.
+/// Removes a directory, if it is there.
 pub fn remove(directory: &Path) -> Result<(), ErrorKind> {
-    run(Command::new("rm").args(["-rf", "--"]).arg(directory)).map_err(ErrorKind::io("remove", directory))
+    match godwit_disk::remove_tree(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => fs::remove_file(directory),
+        removed => removed,
+    }
+    .map_err(ErrorKind::io("remove", directory))
 }
 
 fn copy(from: &File, to: &Path) -> io::Result<()> {
@@ -92,7 +96,7 @@ fn make_points(layer: &Path) -> io::Result<()> {
         return Ok(());
     }
     let new = layer.with_extension("new");
-    let _ = fs::remove_dir_all(&new);
+    let _ = godwit_disk::remove_tree(&new);
     for directory in POINT_DIRS {
         fs::create_dir_all(new.join(directory))?;
     }

@@ -103,7 +103,7 @@ fn large_mesh(args: &DashboardArgs) -> Result<()> {
         println!("\nThat site afterwards: {:.1} MB resident.", founding::resident_mb(std::slice::from_ref(&node))?);
     }
     node.stop()?;
-    Ok(std::fs::remove_dir_all(dir)?)
+    Ok(godwit_disk::remove_tree(dir)?)
 }
 
 /// Adds an admin. Returns its password.

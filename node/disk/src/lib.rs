@@ -1,0 +1,15 @@
+//! Measures, limits and removes the trees that containers make, and reserves disk space. All calls block.
+//!
+//! Invariant: a tree of any depth takes a bounded stack and a bounded number of descriptors, and no link in it is followed.
+
+mod preallocation;
+mod quota;
+mod reserve;
+mod usage;
+mod walk;
+
+pub use preallocation::release_preallocated;
+pub use quota::Project;
+pub use reserve::{Reserve, free_space};
+pub use usage::{DiskUsage, measure_deleted, measure_tree};
+pub use walk::remove_tree;

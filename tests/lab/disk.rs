@@ -1,0 +1,246 @@
+//! Containers fill a site's disk, which its engine and its ledger share. The site s1 has Docker, s2 has runc, and the ledger
+//! needs both.
+
+use anyhow::{Context, Result, ensure};
+use godwit_tests::artifacts::run;
+use godwit_tests::genesis::Settings;
+use godwit_tests::wait::LONG;
+use godwit_tests::{Lab, Mesh, Node};
+use serde_json::{Value, json};
+
+/// Makes `/tmp/$name.tar`: an image of a few of the site's programs, and `$mb` MiB of random bytes.
+const IMAGE: &str = r#"
+set -- $(cd /usr/bin; realpath -s sh sleep dd fallocate rm cat perl)
+head -c ${mb}M /dev/urandom >/tmp/padding
+{ printf '%s\n' "$@" /tmp/padding; ldd "$@" | grep -o '/[^ ]*\.so[^ ]*'; } | sort -u | tar -c --dereference -T - | docker import - $name
+docker save $name >/tmp/$name.tar
+docker rmi $name"#;
+
+fn make_image(node: &Node, name: &str, mb: u32) -> Result<String> {
+    node.site().shell(&format!("name={name} mb={mb}{IMAGE}")).map(|_| format!("/tmp/{name}.tar"))
+}
+
+fn mesh_with(settings: Settings) -> Result<Mesh> {
+    let lab = Lab::up(2, &["--disk", "1G"])?;
+    let nodes: Vec<Node> = (1..=2).map(|number| Node::in_lab(&lab.site(number))).collect();
+    nodes[1].run_with(vec!["--set".to_owned(), "engine=runc".to_owned()]);
+    let mesh = Mesh::found(nodes, &settings.with("api_listen", "127.0.0.1:4180"))?;
+    for node in &mesh.nodes {
+        node.say(&["load", &make_image(node, "tools", 0)?])?;
+    }
+    Ok(mesh)
+}
+
+fn limited_mesh() -> Result<Mesh> {
+    mesh_with(Settings::for_tests().with("guest_disk_mb", 64).with("ledger_reserve_mb", 128))
+}
+
+/// A deployer at one site.
+struct User<'a> {
+    mesh: &'a Mesh,
+    node: &'a Node,
+    token: String,
+}
+
+impl<'a> User<'a> {
+    fn of(tenant: Option<&str>, mesh: &'a Mesh, node: &'a Node) -> Result<Self> {
+        let name = tenant.unwrap_or("staff");
+        tenant.map(|name| node.post("/v1/tenants", &json!({ "name": name }).to_string())).transpose()?;
+        node.post("/v1/users", &json!({ "name": name, "role": "deployer", "tenant": tenant }).to_string())?;
+        let token = node.post("/v1/tokens", &json!({ "label": "test", "user": name }).to_string())?;
+        Ok(Self { mesh, node, token: token["secret"].as_str().context("no token")?.to_owned() })
+    }
+
+    fn say(&self, arguments: &[&str]) -> Result<String> {
+        let mut command = self.node.command("env");
+        command.arg(format!("GODWIT_API_TOKEN={}", self.token)).args(["godwit", "--api", "http://127.0.0.1:4180"]);
+        run(command.args(arguments))
+    }
+
+    /// Deploys a container with a named volume, which runs each script that appears as `/job`.
+    fn deploy(&self, name: &str, image: &str) -> Result<String> {
+        let command =
+            format!("deploy {image} --name {name} --cpus 0.3 --memory 128m --restart always -v {name}:/data -- sh -c");
+        let script = "trap exit TERM; while sleep 0.2; do if [ -s /job ]; then job=$(cat /job); rm /job; eval \"$job\"; fi; done";
+        self.say(&command.split(' ').chain([script]).collect::<Vec<_>>())
+    }
+
+    fn exec(&self, name: &str, script: &str) -> Result<String> {
+        self.say(&["exec", name, "sh", "-ec", script])
+    }
+
+    /// Has a container run a script, until every site shows that it was stopped for this reason.
+    fn is_stopped_for(&self, name: &str, script: &str, reason: &str) -> Result<()> {
+        // The stop may end this session too.
+        drop(self.exec(name, &format!("echo '{script}' >/job")));
+        self.mesh.until(&format!("{name} is stopped after `{script}`"), LONG, |mesh| {
+            for node in &mesh.nodes {
+                let all: Vec<Value> = node.ask(&["ps"])?;
+                let found = all.iter().find(|one| one["name"] == name).context("it is not listed")?;
+                ensure!(
+                    found["stop_reason"].as_str().is_some_and(|why| why.contains(reason)) && found["restarts"] == 0,
+                    "{found}"
+                );
+            }
+            Ok(())
+        })
+    }
+}
+
+fn is_refused(answer: Result<String>, reason: &str) -> Result<()> {
+    let said = format!("{:#}", answer.err().with_context(|| format!("it was not refused with `{reason}`"))?);
+    ensure!(said.contains(reason), "{said}");
+    Ok(())
+}
+
+/// Takes the whole disk at once, and then every block that becomes free.
+const GRAB: &str = "n=0; while :; do n=$((n+1)); fallocate -l 2G /data/grab$n 2>/dev/null; sleep 0.02; done";
+
+const WRITE: &str = "dd if=/dev/zero of=/data/own bs=1M count=32 conv=fsync";
+
+#[test]
+fn a_tenant_that_fills_its_disk_harms_only_itself() -> Result<()> {
+    let mesh = limited_mesh()?;
+    for node in &mesh.nodes {
+        let (acme, other) = (User::of(Some("acme"), &mesh, node)?, User::of(Some("other"), &mesh, node)?);
+        acme.deploy("hog", "tools")?;
+        other.deploy("neighbour", "tools")?;
+        acme.exec("hog", "echo in the layer >/note; echo in the volume >/data/note")?;
+
+        acme.is_stopped_for("hog", GRAB, "tenant acme uses")?;
+        other.exec("neighbour", WRITE)?;
+        node.complains("hog was stopped for disk space")?;
+        ensure!(node.get("/metrics")?.contains("godwit_disk_stops_total{kind=\"limit\"} 1"));
+
+        acme.say(&["start", "hog"])?;
+        acme.is_stopped_for("hog", "dd if=/dev/zero of=/big bs=1M count=80", "and may use 64")?;
+        is_refused(acme.deploy("second", "tools"), "guest_disk_mb")?;
+        other.exec("neighbour", WRITE)?;
+        // This needs a block.
+        other.say(&["rm", "--force", "neighbour"])?;
+
+        acme.say(&["start", "hog"])?;
+        ensure!(acme.exec("hog", "rm /big; cat /note /data/note")?.trim() == "in the layer\nin the volume");
+        acme.deploy(&format!("second-{}", node.name), "tools")?;
+        acme.say(&["rm", "--force", "hog"])?;
+        acme.say(&["volume", "rm", "hog"])?;
+        other.say(&["volume", "rm", "neighbour"])?;
+    }
+    Ok(())
+}
+
+#[test]
+fn deleted_files_inodes_and_kept_volumes_count() -> Result<()> {
+    let mesh = limited_mesh()?;
+    for node in &mesh.nodes {
+        let acme = User::of(Some("acme"), &mesh, node)?;
+        acme.deploy("hog", "tools")?;
+        for script in
+            ["exec 3>/hidden; rm /hidden; dd if=/dev/zero bs=1M count=80 >&3", "fallocate -n -l 80M /etc/hosts"]
+        {
+            acme.is_stopped_for("hog", script, "MiB")?;
+            acme.say(&["start", "hog"])?;
+        }
+        acme.is_stopped_for(
+            "hog",
+            "n=0; while [ $n -lt 5000 ]; do n=$((n+1)); : >/data/$n; done",
+            "and may have 4096",
+        )?;
+        acme.say(&["rm", "hog"])?;
+        is_refused(acme.deploy(&node.name, "tools"), "and may have 4096")?;
+        acme.say(&["volume", "rm", "hog"])?;
+        acme.deploy(&node.name, "tools")?;
+    }
+    Ok(())
+}
+
+#[test]
+fn the_ledger_commits_on_a_disk_that_the_operators_own_container_has_filled() -> Result<()> {
+    let mesh = limited_mesh()?;
+    for node in &mesh.nodes {
+        let staff = User::of(None, &mesh, node)?;
+        let [hog, idle] = ["hog", "idle"].map(|name| format!("{name}-{}", node.name));
+        staff.deploy(&hog, "tools")?;
+        staff.deploy(&idle, "tools")?;
+        staff.is_stopped_for(&hog, GRAB, "the site's disk is full")?;
+        node.complains("the ledger's reserve")?;
+        ensure!(node.container(&idle)?.state == "running");
+        staff.say(&["rm", "--force", &idle])?;
+        staff.say(&["rm", &hog])?;
+        staff.say(&["volume", "rm", &hog])?;
+        mesh.until("the reserve is refilled", LONG, |_| {
+            ensure!(node.get("/metrics")?.contains("godwit_ledger_reserve_bytes 134217728"));
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn uploads_and_images_that_arrive_by_handoff_count() -> Result<()> {
+    let mesh = limited_mesh()?;
+    for (tenant, home, away) in [("acme", mesh.node(1), mesh.node(2)), ("other", mesh.node(2), mesh.node(1))] {
+        let user = User::of(Some(tenant), &mesh, home)?;
+        let (first, second) = (make_image(home, "first", 20)?, make_image(home, "second", 40)?);
+        user.say(&["load", &first])?;
+        is_refused(user.say(&["load", &second]), "that the tenant has left")?;
+        is_refused(user.say(&["rmi", "tools"]), "no image of that name")?;
+        user.say(&["rmi", "first"])?;
+        user.say(&["load", &second])?;
+        user.say(&["rmi", "second"])?;
+
+        // The operator's image is free at its own site only.
+        home.say(&["load", &make_image(home, tenant, 60)?])?;
+        user.deploy(tenant, tenant)?;
+        is_refused(home.say(&["rmi", tenant]), "uses the image")?;
+        let offer = format!("{:?}", mesh.migrate(home, tenant, Some(&away.name))?);
+        ensure!(offer.contains("may use") && home.container(tenant)?.owner_name == home.name, "{offer}");
+    }
+    Ok(())
+}
+
+/// A registry on the site itself, with the images `one`, `two` and `huge`.
+const REGISTRY: &str = r#"
+printf '[[registry]]\nlocation = "localhost:5000"\ninsecure = true\n' >/etc/containers/registries.conf
+printf 'version: 0.1\nstorage: {filesystem: {rootdirectory: /tmp/registry}}\nhttp: {addr: "localhost:5000"}\n' >/tmp/registry.yml
+setsid docker-registry serve /tmp/registry.yml </dev/null >/tmp/registry.log 2>&1 &
+for name in one two huge; do skopeo copy --retry-times 9 docker-archive:/tmp/$name.tar docker://localhost:5000/$name; done"#;
+
+#[test]
+fn pulls_count_and_an_unused_one_makes_way() -> Result<()> {
+    let mesh = limited_mesh()?;
+    mesh.node(1).site().lab().add(&["skopeo", "docker-registry"])?;
+    // The runc engine keeps each image twice.
+    for (node, mb) in mesh.nodes.iter().zip([30, 15]) {
+        for (name, mb) in [("one", mb), ("two", mb), ("huge", 2 * mb)] {
+            make_image(node, name, mb)?;
+        }
+        node.site().shell(REGISTRY)?;
+        let acme = User::of(Some("acme"), &mesh, node)?;
+        is_refused(acme.deploy("huge", "localhost:5000/huge"), "may use")?;
+        acme.deploy("one", "localhost:5000/one")?;
+        is_refused(acme.deploy(&node.name, "localhost:5000/two"), "may use")?;
+        acme.say(&["rm", "--force", "one"])?;
+        acme.deploy(&node.name, "localhost:5000/two")?;
+        let images = node.get("/v1/images")?;
+        ensure!(
+            ["/huge", "/one", "/two", "tools"].map(|name| images.contains(name)) == [false, false, true, true],
+            "{images}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn a_very_deep_volume_is_removed() -> Result<()> {
+    let mesh = mesh_with(Settings::for_tests())?;
+    for node in &mesh.nodes {
+        let acme = User::of(Some("acme"), &mesh, node)?;
+        acme.deploy("deep", "tools")?;
+        acme.exec("deep", "cd /data; perl -e 'mkdir q(d) and chdir q(d) or die for 1..25000'")?;
+        acme.say(&["rm", "--force", "deep"])?;
+        acme.say(&["volume", "rm", "deep"]).map_err(|why| mesh.explained(why))?;
+        node.is_alive()?;
+    }
+    Ok(())
+}
