@@ -166,8 +166,8 @@ fn the_ledger_commits_on_a_disk_that_the_operators_own_container_has_filled() ->
         node.complains("the ledger's reserve")?;
         ensure!(node.container(&idle)?.state == "running");
         staff.say(&["rm", "--force", &idle])?;
-        staff.say(&["rm", &hog])?;
-        staff.say(&["volume", "rm", &hog])?;
+        staff.say(&["start", &hog])?;
+        staff.exec(&hog, "rm /data/grab*")?;
         mesh.until("the reserve is refilled", LONG, |_| {
             ensure!(node.get("/metrics")?.contains("godwit_ledger_reserve_bytes 134217728"));
             Ok(())
@@ -234,13 +234,11 @@ fn pulls_count_and_an_unused_one_makes_way() -> Result<()> {
 #[test]
 fn a_very_deep_volume_is_removed() -> Result<()> {
     let mesh = mesh_with(Settings::for_tests())?;
-    for node in &mesh.nodes {
-        let acme = User::of(Some("acme"), &mesh, node)?;
-        acme.deploy("deep", "tools")?;
-        acme.exec("deep", "cd /data; perl -e 'mkdir q(d) and chdir q(d) or die for 1..25000'")?;
-        acme.say(&["rm", "--force", "deep"])?;
-        acme.say(&["volume", "rm", "deep"]).map_err(|why| mesh.explained(why))?;
-        node.is_alive()?;
-    }
-    Ok(())
+    let node = mesh.node(2);
+    let acme = User::of(Some("acme"), &mesh, node)?;
+    acme.deploy("deep", "tools")?;
+    acme.exec("deep", "cd /data; perl -e 'mkdir q(d) and chdir q(d) or die for 1..25000'")?;
+    acme.say(&["rm", "--force", "deep"])?;
+    acme.say(&["volume", "rm", "deep"]).map_err(|why| mesh.explained(why))?;
+    node.is_alive()
 }

@@ -36,7 +36,7 @@ pack_quota_tests() {
   cat >"$2/init" <<'INIT'
 #!/bin/busybox sh
 export PATH=/bin
-busybox --install -s /bin
+/bin/busybox --install -s /bin
 mount -t proc proc /proc
 mount -t devtmpfs dev /dev
 for module in /modules/*; do insmod "$module"; done

@@ -63,6 +63,8 @@ pub struct Books {
     pub stopped: BTreeMap<ContainerId, String>,
     /// The last known writable layer of each container.
     pub layers: BTreeMap<ContainerId, PathBuf>,
+    /// The account of each guest in the engine, which may outlast its entry in the ledger.
+    pub guests: BTreeMap<ContainerId, Account>,
 }
 
 /// An account's disk use at this site.

@@ -83,6 +83,7 @@ impl DiskKeeper {
         }
         books.layers = all.iter().filter_map(|files| Some((files.container, files.upper.clone()?))).collect();
         books.stopped.retain(|container, _| all.iter().any(|files| files.container == *container));
+        books.guests.retain(|container, _| all.iter().any(|files| files.container == *container));
         Some(all)
     }
 
@@ -94,6 +95,7 @@ impl DiskKeeper {
         let mut guests: BTreeMap<_, Vec<_>> =
             self.shared().books.accounts.keys().map(|account| (account.clone(), Vec::new())).collect();
         for (account, files) in all.into_iter().filter_map(|files| Some((self.account_of(&files.container)?, files))) {
+            self.shared().books.guests.insert(files.container, account.clone());
             guests.entry(account).or_default().push(files);
         }
         for (account, containers) in guests.iter().filter(|(account, _)| only.is_none_or(|only| only == *account)) {
@@ -102,8 +104,15 @@ impl DiskKeeper {
             let measured = self.measure_account(account, containers).await;
             cost += began.elapsed();
             let growth = growth(&sizes, &measured);
+            // The volumes of a container that is being removed may be on the disk twice, while they are copied.
+            let is_leaving = |files: &&ContainerFiles| {
+                files.init.is_none() && self.parts.ledger.borrow().container(&files.container).is_none()
+            };
+            let leaving: DiskUsage =
+                containers.iter().filter(is_leaving).filter_map(|files| measured.get(&files.container).copied()).sum();
+            let limit = self.limit + leaving.charge().min(self.limit);
             sizes.extend(measured);
-            sizes.extend(self.enforce(account, containers, &growth).await);
+            sizes.extend(self.enforce(account, containers, &growth, limit).await);
             self.parts.metrics.set_guest_disk(
                 account.to_string(),
                 self.balance(account, |balance| balance.used().charge()),
@@ -120,8 +129,9 @@ impl DiskKeeper {
         account: &Account,
         containers: &[ContainerFiles],
         growth: &BTreeMap<ContainerId, u64>,
+        limit: u64,
     ) -> Sizes {
-        let is_over = || self.balance(account, |balance| balance.judge(self.limit));
+        let is_over = || self.balance(account, |balance| balance.judge(limit));
         let growing = fastest_growing(growth, 1);
         let growing: Vec<_> =
             containers.iter().filter(|files| growing.contains(&files.container) && !files.is_in_transit).collect();

@@ -160,7 +160,10 @@ impl DiskKeeper {
     fn account_of(&self, container: &ContainerId) -> Option<Account> {
         let deploying = self.shared().deploying.get(container).cloned();
         let home = self.parts.ledger.borrow().home(container);
-        deploying.or_else(|| self.account_at(&home?))
+        match home {
+            Some(home) => self.account_at(&home),
+            None => deploying.or_else(|| self.shared().books.guests.get(container).cloned()),
+        }
     }
 
     fn project_of(&self, container: &ContainerId) -> Option<Project> {

@@ -207,7 +207,7 @@ pub(super) async fn make(path: &Path) -> Result<(), Failure> {
 }
 
 pub(super) async fn remove(path: &Path) -> Result<(), Failure> {
-    match crate::runtime::disk::remove_tree(path).await {
+    match runtime::disk::remove_tree(path).await {
         Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
             Err(Failure::Io { what: "remove", path: path.to_owned(), source })
         }

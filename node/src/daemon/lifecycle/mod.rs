@@ -76,7 +76,9 @@ pub(super) fn stays_stopped(event_loop: LoopHandle<LifecycleHost>) -> StaysStopp
         let event_loop = event_loop.clone();
         let stays = move |host: &mut LifecycleHost, core: &mut LoopCore| {
             let is_revived = core.context.ended().has(&container) || core.context.has_rebooted();
-            core.context.stopped().has(&container) || !is_revived && host.supervisor.gives_up(&container, code)
+            core.context.disk.has_stopped(&container)
+                || core.context.stopped().has(&container)
+                || !is_revived && host.supervisor.gives_up(&container, code)
         };
         Box::pin(async move { event_loop.ask(stays).await == Ok(true) })
     })

@@ -9,13 +9,14 @@ use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use godwit_protocol::Hash;
-use tokio::process::Command;
 
 use super::Containers;
 use crate::clock::now;
 use crate::runtime::blocking::on_thread;
+use crate::runtime::disk::{free_bytes, sync, tree_size};
 use crate::runtime::engine::{Container, Engine};
 use crate::runtime::{Deploy, ErrorKind, State};
 
@@ -91,11 +92,32 @@ fn make_room(kept: &Path) -> io::Result<()> {
     if kept.exists() { fs::rename(kept, format!("{}.{}", kept.display(), now().0)) } else { Ok(()) }
 }
 
-/// Between file systems `mv` copies with all attributes, and deletes the original last.
+/// Moves a tree. Between mounts it is copied with all attributes: the original goes last, and a failure leaves no partial copy.
 pub(super) async fn rename(from: &Path, to: &Path) -> Result<(), ErrorKind> {
-    let failed = |reason: String| ErrorKind::Program { program: "mv", reason };
-    let output =
-        Command::new("mv").arg("-T").args([from, to]).output().await.map_err(|error| failed(error.to_string()))?;
+    let (from, to) = (from.to_owned(), to.to_owned());
+    on_thread(move || match fs::rename(&from, &to) {
+        Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+            let partial = PathBuf::from(format!("{}~", to.display()));
+            drop(godwit_disk::remove_tree(&partial));
+            copy(&from, &partial).inspect_err(|_| drop(godwit_disk::remove_tree(&partial)))?;
+            fs::rename(&partial, &to).map_err(ErrorKind::io("move", &partial))?;
+            sync(&[to])?;
+            godwit_disk::remove_tree(&from).map_err(ErrorKind::io("remove", &from))
+        }
+        renamed => renamed.map_err(ErrorKind::io("move", &from)),
+    })
+    .await
+}
+
+fn copy(from: &Path, to: &Path) -> Result<(), ErrorKind> {
+    let disk = to.parent().unwrap_or(to);
+    let (needed, free) = (tree_size(from), free_bytes(disk)?);
+    if free < needed {
+        return Err(ErrorKind::DiskFull { path: disk.to_owned(), needed, free });
+    }
+    let failed = |reason: String| ErrorKind::Program { program: "cp", reason };
+    let output = Command::new("cp").args(["--archive", "-T"]).args([from, to]).output();
+    let output = output.map_err(|error| failed(error.to_string()))?;
     if output.status.success() {
         Ok(())
     } else {

@@ -28,7 +28,10 @@ impl DockerRuntime {
             .map(|(container, id)| async move { (container, timeout(scaled(ANSWERING), self.stats(&id)).await) });
         // One that ended meanwhile has no figures, and needs none. One that hangs must not keep back those of others.
         let usages = join_all(asked).await.into_iter().filter_map(|(container, stats)| {
-            let stats = stats.ok()?.ok()?;
+            // One that exited on a full disk stays in Docker's list, with empty figures.
+            let has_memory =
+                |stats: &ContainerStatsResponse| stats.memory_stats.as_ref().is_some_and(|it| it.usage.is_some());
+            let stats = stats.ok()?.ok().filter(|stats| has_memory(stats) || !cpu_time(stats).is_zero())?;
             Some(UsageCounters {
                 container,
                 cpu_time: cpu_time(&stats),
