@@ -298,6 +298,9 @@ impl Metrics {
         self.count_disk_stop("limit");
         // The pattern has no `..`, so that the compiler points here when a metric is added.
         let Self {
+            ledger_reserve_bytes: _,
+            guest_disk_bytes: _,
+            disk_stops: _,
             height: _,
             open_offers: _,
             containers: _,
