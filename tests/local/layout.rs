@@ -53,6 +53,7 @@ const DAEMON: Layers = &[
     &["loop_core"],
     &["handoff", "remote", "replica", "states", "images"],
     &["context", "routing", "history", "clients"],
+    &["disk"],
     &["admission", "problem", "spec", "gossip", "metrics", "checkpoint_space"],
 ];
 

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::admission::Admission;
+use super::disk::DiskKeeper;
 use super::gossip::send_direct;
 use super::metrics::Metrics;
 use crate::api::request::Notice;
@@ -41,6 +42,7 @@ pub(super) struct SiteContext {
     pub gate: Gate,
     pub notices: broadcast::Sender<Notice>,
     pub metrics: Metrics,
+    pub disk: Arc<DiskKeeper>,
     /// Cancelled when the site stops.
     pub stopping: CancellationToken,
 }

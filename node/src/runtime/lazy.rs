@@ -14,7 +14,7 @@ use tracing::{info, warn};
 
 use super::admission::Gate;
 use super::config::{Config, EngineKind};
-use super::containers::Containers;
+use super::containers::{ContainerFiles, Containers, DiskOps, ProjectLookup};
 use super::engine::docker::DockerRuntime;
 use super::engine::kubernetes::Kubernetes;
 use super::engine::runc::Runc;
@@ -27,9 +27,9 @@ use super::{
     Movability, NamedImage, NextHop, Port, Resumed, Spec, State, Usage, doctor,
 };
 
-trait Connected: ContainerRuntime + ProtectionOps {}
+trait Connected: ContainerRuntime + ProtectionOps + DiskOps {}
 
-impl<T: ContainerRuntime + ProtectionOps> Connected for T {}
+impl<T: ContainerRuntime + ProtectionOps + DiskOps> Connected for T {}
 
 /// A runtime that connects to its engine on first use.
 #[derive(Debug)]
@@ -41,6 +41,7 @@ pub struct LazyRuntime {
     next_hops: Mutex<BTreeMap<Address, NextHop>>,
     warm: WarmStore,
     gate: Option<Gate>,
+    pub(crate) projects: ProjectLookup,
 }
 
 impl LazyRuntime {
@@ -54,6 +55,7 @@ impl LazyRuntime {
             next_hops: Mutex::default(),
             warm: WarmStore::default(),
             gate: None,
+            projects: ProjectLookup::default(),
         }
     }
 
@@ -78,17 +80,30 @@ impl LazyRuntime {
         let connected: Arc<dyn Connected> = match &self.kind {
             EngineKind::Docker(socket) => {
                 let docker = DockerRuntime::connect(socket.clone(), config.clone());
-                Arc::new(Containers::open(self.kind.clone(), config, docker).await?.with_gate(gate).with_warm(warm))
+                Arc::new(
+                    Containers::open(self.kind.clone(), config, docker)
+                        .await?
+                        .with_gate(gate)
+                        .with_warm(warm)
+                        .with_projects(&self.projects),
+                )
             }
             EngineKind::Kubernetes(settings) => {
                 let kubernetes = Kubernetes::connect(settings.as_ref().clone(), config.clone());
-                Arc::new(Containers::open(self.kind.clone(), config, kubernetes).await?.with_gate(gate).with_warm(warm))
+                Arc::new(
+                    Containers::open(self.kind.clone(), config, kubernetes)
+                        .await?
+                        .with_gate(gate)
+                        .with_warm(warm)
+                        .with_projects(&self.projects),
+                )
             }
             EngineKind::Runc => Arc::new(
                 Containers::open(EngineKind::Runc, config.clone(), Runc::connect(config))
                     .await?
                     .with_gate(gate)
-                    .with_warm(warm),
+                    .with_warm(warm)
+                    .with_projects(&self.projects),
             ),
         };
         info!(engine = ?self.kind, "connected to the container engine");
@@ -190,6 +205,14 @@ impl ProtectionOps for LazyRuntime {
         expect_takeover(container: ContainerId, image: PathBuf) -> ();
         release_standby(container: ContainerId) -> ();
         publish_freed_ports() -> ();
+    }
+}
+
+impl DiskOps for LazyRuntime {
+    delegate! {
+        container_files() -> Vec<ContainerFiles>;
+        image_disk_size(image: ImageId) -> u64;
+        remove_image(image: ImageId, name: Option<String>) -> ();
     }
 }
 

@@ -21,6 +21,7 @@ use crate::api::request::Notice;
 use crate::api::resolve::{Candidate, one};
 use crate::api::view::{ContainerView, Deploy, ImageView, LoadImage};
 use crate::daemon::admission::Way;
+use crate::daemon::disk::GuestDisk;
 use crate::daemon::failover::protection_for;
 use crate::daemon::lifecycle::Origin;
 use crate::daemon::lifecycle::admission::{admit_deploy, check_rules};
@@ -141,7 +142,8 @@ impl Commands {
         if let Some(image) = image {
             let (request, way) = (deploy.clone(), way.clone());
             self.event_loop.core(move |core| admit_deploy(core, &request, &way)).await??;
-            self.fetch_image(image, sender, nonce, out).await?;
+            let guest = self.context.disk.guest_at(Some(&self.context.home(deploy.tenant.clone())));
+            GuestDisk::receive(guest.as_ref(), image, self.fetch_image(image, sender, nonce, out)).await?;
         }
         self.lifecycle.deploy(deploy, way, image.map_or(Origin::Named, Origin::Image), Attributes::default()).await
     }

@@ -93,6 +93,8 @@ pub struct Known {
     pub(in crate::daemon) isolation: Option<Tenants>,
     /// This site's admission. Set only for a task that creates the container.
     pub(in crate::daemon) admission: Option<Admission>,
+    /// The disk limit of a guest that arrives.
+    pub(in crate::daemon) disk: Option<super::disk::GuestDisk>,
     /// The failover hook that runs before each task of a protected container.
     pub(in crate::daemon) guard: Option<Arc<dyn Guard>>,
 }
@@ -138,6 +140,7 @@ impl Known {
             scope: Hash::ZERO,
             isolation: None,
             admission: None,
+            disk: None,
             guard: None,
         }
     }
@@ -159,6 +162,7 @@ impl Known {
             scope: Hash::ZERO,
             isolation: None,
             admission: None,
+            disk: None,
             guard: None,
         }
     }

@@ -124,6 +124,7 @@ impl LoopCore {
             known.scope = godwit_ledger::state::State::name_scope(state.home(container).as_ref());
             known.admission = Some(self.context.admission_at(state));
             known.isolation = self.isolation_of(container);
+            known.disk = self.context.disk.guest_at(state.home(container).as_ref());
         }
         known
     }

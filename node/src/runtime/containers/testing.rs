@@ -64,6 +64,7 @@ pub fn containers(directory: &Path, state: State) -> Containers<Idle> {
         held_addresses: Mutex::default(),
         warm: WarmStore::default(),
         gate: None,
+        projects: Default::default(),
         ports: Default::default(),
         takeovers: Mutex::default(),
         fences: super::fence::Fences::new(Path::new("/nonexistent")),
