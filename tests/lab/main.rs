@@ -23,6 +23,7 @@ mod meddling;
 mod modes;
 mod moves;
 mod networks;
+mod operators;
 mod options;
 mod output;
 mod partition;

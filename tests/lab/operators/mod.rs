@@ -1,0 +1,57 @@
+//! Two operators and two tenants in one mesh. The scenarios share a lab, and each removes its containers.
+
+mod names;
+mod networks;
+mod ports;
+mod resolver;
+
+use anyhow::{Result, ensure};
+use godwit_tests::genesis::Settings;
+use godwit_tests::{Lab, Mesh, Node};
+
+use resolver::Resolvers;
+
+/// The tenants of the first operator, whom s1 knows.
+const TENANTS: [&str; 2] = ["acme", "other"];
+
+/// Four sites made by `up`, `invite` and `join`, of which only s1 validates.
+///
+/// | site | operator | engine |
+/// | --- | --- | --- |
+/// | s1, s2 | the first, whose key is at s1 | Docker |
+/// | s3 | the first | runc |
+/// | s4 | the second | Docker |
+fn two_operators() -> Result<Mesh> {
+    let (lab, settings) = (Lab::up(4, &[])?, Settings::for_tests());
+    let node = |number| Node::in_lab(&lab.site(number));
+    let mut mesh = Mesh::up(node(1), &settings)?;
+    mesh.join(node(2), &[], &settings)?;
+    mesh.join(node(3), &[], &settings.clone().with("engine", "runc"))?;
+    mesh.join(node(4), &["--independent"], &settings)?;
+    for tenant in TENANTS {
+        mesh.node(1).say(&["tenant", "add", tenant])?;
+    }
+    Ok(mesh)
+}
+
+#[test]
+fn operators_and_tenants_share_a_mesh_and_stay_apart() -> Result<()> {
+    let mesh = two_operators()?;
+    let resolvers = Resolvers::install(&mesh)?;
+    resolvers.run(networks::operators_are_apart_unless_both_containers_opt_in)?;
+    resolvers.run(names::equal_names_resolve_to_the_tenants_own_container)?;
+    let failures = resolvers.failures();
+    ensure!(failures.is_empty(), "{failures}");
+    Ok(())
+}
+
+#[test]
+fn published_ports_stay_with_their_tenant() -> Result<()> {
+    let mesh = two_operators()?;
+    let resolvers = Resolvers::install(&mesh)?;
+    resolvers.run(ports::a_former_port_is_kept_for_its_tenant)?;
+    resolvers.run(ports::a_guest_gets_no_port_of_the_site)?;
+    let failures = resolvers.failures();
+    ensure!(failures.is_empty(), "{failures}");
+    Ok(())
+}
