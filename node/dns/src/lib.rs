@@ -1,18 +1,19 @@
 //! A DNS server for the names of containers, on UDP and TCP. Sites run it for their containers, and vehicles for themselves.
 //!
-//! `NAME` and `NAME.godwit` resolve to a container's IPv4 address. Other queries go to the upstream servers unchanged. Without an
-//! answer from those the query is refused, so that the resolver asks its next server.
+//! `NAME` and `NAME.godwit` resolve to a container's IPv4 address, and its addresses back to `NAME.godwit`. Other queries go to
+//! the upstream servers unchanged. Without an answer from those the query is refused, so that the resolver asks its next server.
 
+use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use hickory_proto::op::{Message, MessageType, OpCode, ResponseCode};
-use hickory_proto::rr::{DNSClass, RData, Record, RecordType};
+use hickory_proto::rr::rdata::PTR;
+use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 /// The port of DNS.
@@ -26,6 +27,9 @@ const TTL_S: u32 = 5;
 
 /// Queries and connections in progress. Further ones are dropped.
 const AT_ONCE: usize = 512;
+
+/// The share of one asker, so that it cannot keep the others from being answered.
+const AT_ONCE_EACH: usize = 128;
 
 /// The time that one upstream server gets. Resolvers wait 5 s for this one.
 const UPSTREAM: Duration = Duration::from_secs(2);
@@ -42,6 +46,16 @@ pub trait Names: Send + Sync + 'static {
 
     /// The addresses that a name in lower case has for the asker; empty if it is no container's.
     fn resolve(&self, asker: IpAddr, name: &str) -> impl Future<Output = Vec<Ipv4Addr>> + Send;
+
+    /// Whether reverse queries for this address are answered here, and never passed on.
+    fn is_own(&self, _address: IpAddr) -> bool {
+        false
+    }
+
+    /// The name that an address has for the asker.
+    fn name_at(&self, _asker: IpAddr, _address: IpAddr) -> Option<String> {
+        None
+    }
 
     /// The servers for all other names.
     fn upstream(&self) -> Vec<SocketAddr>;
@@ -66,8 +80,8 @@ impl Server {
 
     /// Answers queries until it is dropped.
     pub async fn run(self, names: impl Names) {
-        let (names, turns) = (Arc::new(names), Arc::new(Semaphore::new(AT_ONCE)));
-        let turn = |asker: SocketAddr| Arc::clone(&turns).try_acquire_owned().ok().filter(|_| names.admits(asker.ip()));
+        let (names, mut turns) = (Arc::new(names), Turns::default());
+        let mut turn = |asker: SocketAddr| names.admits(asker.ip()).then(|| turns.take(asker.ip())).flatten();
         let mut buffer = vec![0; DATAGRAM_MAX];
         loop {
             tokio::select! {
@@ -91,6 +105,25 @@ impl Server {
     }
 }
 
+/// Counts each asker's queries and connections in progress, as the references to its entry.
+#[derive(Default)]
+struct Turns(HashMap<IpAddr, Weak<()>>);
+
+impl Turns {
+    fn take(&mut self, asker: IpAddr) -> Option<Arc<()>> {
+        self.0.retain(|_, taken| taken.strong_count() > 0);
+        let free = AT_ONCE.saturating_sub(self.0.values().map(Weak::strong_count).sum());
+        let taken = self.0.entry(asker).or_default();
+        // Nobody gets more than it leaves, so that several askers together leave some too.
+        if taken.strong_count() >= AT_ONCE_EACH.min(free) {
+            return None;
+        }
+        let turn = taken.upgrade().unwrap_or_default();
+        *taken = Arc::downgrade(&turn);
+        Some(turn)
+    }
+}
+
 async fn converse(names: &impl Names, asker: IpAddr, mut stream: TcpStream) -> io::Result<()> {
     loop {
         let query = timeout(IDLE, read_message(&mut stream)).await??;
@@ -109,6 +142,17 @@ async fn answer(names: &impl Names, asker: IpAddr, bytes: &[u8], by_tcp: bool) -
         return response.to_vec().ok();
     };
     response.add_query(query.clone());
+    if let Some(address) = query.name().parse_arpa_name().ok().map(|net| net.addr()).filter(|it| names.is_own(*it)) {
+        response.metadata.authoritative = true;
+        match names.name_at(asker, address).and_then(|name| Name::from_ascii(format!("{name}{DOMAIN}.")).ok()) {
+            Some(name) if query.query_type() == RecordType::PTR => {
+                response.add_answer(Record::from_rdata(query.name().clone(), TTL_S, RData::PTR(PTR(name))));
+            }
+            Some(_) => {}
+            None => response.metadata.response_code = ResponseCode::NXDomain,
+        }
+        return response.to_vec().ok();
+    }
     let full = query.name().to_ascii().to_lowercase();
     let full = full.trim_end_matches('.');
     let name = full.strip_suffix(DOMAIN).unwrap_or(full);
@@ -171,7 +215,6 @@ pub fn name_servers(resolv_conf: &str) -> Vec<IpAddr> {
 #[cfg(test)]
 mod tests {
     use hickory_proto::op::Query;
-    use hickory_proto::rr::Name;
 
     use super::*;
 
@@ -196,6 +239,15 @@ mod tests {
         let address = server.udp.local_addr().unwrap();
         tokio::spawn(server.run(names));
         address
+    }
+
+    #[test]
+    fn askers_that_take_all_they_can_leave_turns_for_another() {
+        let (mut turns, asker) = (Turns::default(), |n: u8| IpAddr::from([10, 77, 0, n]));
+        let held: Vec<_> = (0..8).flat_map(|n| [n; AT_ONCE]).filter_map(|n| turns.take(asker(n))).collect();
+        assert!(turns.take(asker(0)).is_none() && turns.take(asker(9)).is_some());
+        drop(held);
+        assert!(turns.take(asker(0)).is_some());
     }
 
     #[tokio::test]

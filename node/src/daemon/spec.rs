@@ -13,6 +13,7 @@ use godwit_protocol::{Address, ContainerId, Hash};
 
 use crate::api::view::{Deploy, OnSiteLoss, Port, Transport};
 use crate::runtime;
+use crate::runtime::network::zone::OperatorNetwork;
 
 /// The values that a site chooses for a new container.
 pub struct Assigned {
@@ -31,6 +32,7 @@ pub struct Registered {
     pub profile: Profile,
     pub naming: Naming,
     tenant: Option<TenantName>,
+    shared_network: bool,
 }
 
 impl Registered {
@@ -42,6 +44,7 @@ impl Registered {
             profile: register.profile,
             naming: state.container_attributes(container).get().unwrap_or_default(),
             tenant: state.home(container).and_then(|home| home.tenant),
+            shared_network: state.container_attributes(container).get().is_some_and(|it: OperatorNetwork| it.shared),
         })
     }
 }
@@ -68,6 +71,7 @@ pub fn split(request: Deploy, Assigned { container, name, address, scope }: Assi
         tenant,
         hostname,
         options,
+        shared_network,
         // `Assigned` and `naming` carry the following fields.
         name: _,
         project: _,
@@ -100,11 +104,14 @@ pub fn split(request: Deploy, Assigned { container, name, address, scope }: Assi
     };
     let mode = mode.unwrap_or(if kind == Kind::Stateful { Mode::default() } else { Mode::Restart });
     let profile = Profile { cpu, memory, gpu, kind, mode, max_delay_ms, max_downtime_ms, max_dependency_ms };
-    (spec, Registered { name, image, profile, naming, tenant })
+    (spec, Registered { name, image, profile, naming, tenant, shared_network })
 }
 
 /// The request that deploys a container again, as a backup stores it.
-pub fn request_of(spec: runtime::Deploy, Registered { name, image, profile, naming, tenant }: Registered) -> Deploy {
+pub fn request_of(
+    spec: runtime::Deploy,
+    Registered { name, image, profile, naming, tenant, shared_network }: Registered,
+) -> Deploy {
     let hostname = Some(spec.hostname());
     let runtime::Deploy {
         command,
@@ -149,6 +156,7 @@ pub fn request_of(spec: runtime::Deploy, Registered { name, image, profile, nami
         options,
         project,
         aliases,
+        shared_network,
         // A backup may be restored in another mesh, which has other clients, sites and profiles, and may be too small
         // to protect it.
         clients: List::default(),
@@ -192,7 +200,7 @@ mod tests {
             "max_delay_ms": 4, "max_downtime_ms": 5, "max_dependency_ms": 6, "tenant": "acme", "hostname": "host",
             "ports": [{ "host": 7, "container": 8, "protocol": "udp" }], "volumes": ["/data"],
             "multiline_env": ["A=1\n2"], "multiline_command": ["serve"], "project": "shop", "aliases": ["db"],
-            "options": { "user": "redis", "named_volumes": { "logs": "/logs" } },
+            "options": { "user": "redis", "named_volumes": { "logs": "/logs" } }, "shared_network": true,
         }))
         .unwrap();
         let (container, address) = (ContainerId([1; 16]), Address([10, 0, 0, 2].into()));

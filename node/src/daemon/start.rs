@@ -46,6 +46,7 @@ use super::requests::{Backlog, Requests};
 use super::routing::Routes;
 use super::routing::names::NameService;
 use super::routing::overlay::Packets;
+use super::routing::port_owners::LedgerPortOwners;
 use super::routing::tenants::Tenants;
 use super::services::Services;
 use super::snapshot::Publisher;
@@ -108,6 +109,12 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources, Join
         notices,
         metrics: Metrics::default(),
         stopping: CancellationToken::new(),
+    });
+    runtime.set_port_owners(LedgerPortOwners {
+        me,
+        ledger: context.ledger.clone(),
+        unsettled: context.unsettled(),
+        access_port: context.config.access.listen.map(|listen| listen.port()),
     });
     let (server, states) = (chunks::Server::start(&context.net), States::default());
     let subscriptions = Subscriptions::start(&context.net, &states);

@@ -147,7 +147,10 @@ impl ErrorKind {
                  as root at that site, or load the image from an archive (godwit load)"
             }
             Self::Deadline(_) => "on a slow machine, raise the setting `deadline_scale`",
-            Self::PortTaken(_) => "free the port, or publish a different one",
+            Self::PortTaken(_) => {
+                "free the port, or publish a different one; a site also keeps the ports of other tenants' and operators' \
+                 containers that are stopped or have moved away"
+            }
             Self::AddressTaken(_) | Self::Occupied => {
                 "godwit ps lists this site's containers; remove the conflicting one"
             }

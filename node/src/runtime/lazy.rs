@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures::future::BoxFuture;
 use godwit_oci::fence::Deadline;
@@ -13,7 +13,8 @@ use tokio::sync::Mutex;
 use tracing::{info, warn};
 
 use super::config::{Config, EngineKind};
-use super::containers::Containers;
+use super::containers::{Containers, PortOwners};
+use super::engine::Engine;
 use super::engine::docker::DockerRuntime;
 use super::engine::kubernetes::Kubernetes;
 use super::engine::runc::Runc;
@@ -22,8 +23,8 @@ use super::migration::saved::{Saved, Saver, Unpacked};
 use super::migration::warm::WarmStore;
 use super::traits::{ContainerRuntime, ImageOps, LifecycleOps, MigrationOps, NetworkOps, ProtectionOps, StateOps};
 use super::{
-    Answer, Check, Deploy, Deployed, Description, Error, Filled, Frozen, Layered, ListedContainer, LogStream, Logs,
-    Movability, NamedImage, NextHop, Port, Resumed, Spec, State, Usage, doctor,
+    Answer, Check, Deploy, Deployed, Description, Error, ErrorKind, Filled, Frozen, Layered, ListedContainer,
+    LogStream, Logs, Movability, NamedImage, NextHop, Port, Resumed, Spec, State, Usage, doctor,
 };
 
 trait Connected: ContainerRuntime + ProtectionOps {}
@@ -39,13 +40,21 @@ pub struct LazyRuntime {
     /// What was asked for while there was no engine to make the network that routes lead to.
     next_hops: Mutex<BTreeMap<Address, NextHop>>,
     warm: WarmStore,
+    port_owners: OnceLock<Arc<dyn PortOwners>>,
 }
 
 impl LazyRuntime {
     /// Connects with the first request.
     #[must_use]
     pub fn new(kind: EngineKind, config: Config) -> Self {
-        Self { kind, config, engine: Mutex::new(None), next_hops: Mutex::default(), warm: WarmStore::default() }
+        Self {
+            kind,
+            config,
+            engine: Mutex::new(None),
+            next_hops: Mutex::default(),
+            warm: WarmStore::default(),
+            port_owners: OnceLock::new(),
+        }
     }
 
     /// Keeps warm copies in this store. Without one, none are kept.
@@ -54,24 +63,31 @@ impl LazyRuntime {
         Self { warm, ..self }
     }
 
+    /// Keeps published ports for their owners. Precedes the first request.
+    pub(crate) fn set_port_owners(&self, owners: impl PortOwners + 'static) {
+        self.port_owners.get_or_init(|| Arc::new(owners));
+    }
+
+    async fn open<E: Engine>(
+        &self,
+        connect: impl Future<Output = Result<E, ErrorKind>>,
+    ) -> Result<Arc<dyn Connected>, Error> {
+        let containers = Containers::open(self.kind.clone(), self.config.clone(), connect).await?;
+        Ok(Arc::new(containers.with_warm(self.warm.clone()).with_port_owners(self.port_owners.get().cloned()).await))
+    }
+
     async fn get(&self) -> Result<Arc<dyn Connected>, Error> {
         let mut engine = self.engine.lock().await;
         if let Some(engine) = engine.as_ref() {
             return Ok(Arc::clone(engine));
         }
-        let (config, warm) = (self.config.clone(), self.warm.clone());
-        let connected: Arc<dyn Connected> = match &self.kind {
-            EngineKind::Docker(socket) => {
-                let docker = DockerRuntime::connect(socket.clone(), config.clone());
-                Arc::new(Containers::open(self.kind.clone(), config, docker).await?.with_warm(warm))
-            }
+        let config = self.config.clone();
+        let connected = match &self.kind {
+            EngineKind::Docker(socket) => self.open(DockerRuntime::connect(socket.clone(), config)).await?,
             EngineKind::Kubernetes(settings) => {
-                let kubernetes = Kubernetes::connect(settings.as_ref().clone(), config.clone());
-                Arc::new(Containers::open(self.kind.clone(), config, kubernetes).await?.with_warm(warm))
+                self.open(Kubernetes::connect(settings.as_ref().clone(), config)).await?
             }
-            EngineKind::Runc => Arc::new(
-                Containers::open(EngineKind::Runc, config.clone(), Runc::connect(config)).await?.with_warm(warm),
-            ),
+            EngineKind::Runc => self.open(Runc::connect(config)).await?,
         };
         info!(engine = ?self.kind, "connected to the container engine");
         for (address, next_hop) in self.next_hops.lock().await.iter() {

@@ -46,6 +46,9 @@ pub struct ObstacleView {
 pub struct SpecView {
     /// Its host name.
     pub hostname: String,
+    /// Whether it is on the network that all operators share; null if its site runs an earlier release.
+    #[serde(default)]
+    pub shared_network: Option<bool>,
     /// The arguments that replace the image's `CMD`.
     pub command: Vec<String>,
     /// The environment variables given at deployment.

@@ -117,6 +117,9 @@ pub struct Deploy {
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub aliases: List<Text<63>, MAX_ALIASES>,
+    /// Whether the container also joins the network that all operators share. A tenant's container cannot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shared_network: bool,
     /// What happens to the container when its site is lost; `wait` by default.
     #[serde(default, skip_serializing_if = "OnSiteLoss::is_wait")]
     pub on_site_loss: OnSiteLoss,
@@ -155,6 +158,7 @@ impl Deploy {
             multiline_command: Vec::new(),
             project: None,
             aliases: List::default(),
+            shared_network: false,
             on_site_loss: OnSiteLoss::Wait,
             checkpoint_every_ms: None,
         }

@@ -77,6 +77,9 @@ pub struct DeployArgs {
     /// A further name by which containers resolve it; repeatable
     #[arg(long = "network-alias", value_name = "NAME")]
     pub aliases: Vec<String>,
+    /// Also join the network that all operators share [default: reach only the containers of the same operator]
+    #[arg(long)]
+    pub shared_network: bool,
     /// Restart the container at the target instead of migrating its state
     #[arg(long, conflicts_with = "mode")]
     pub stateless: bool,
@@ -259,6 +262,7 @@ fn request(args: DeployArgs, profile: Option<&ProfileView>) -> Result<Deploy, Cl
         multiline_command: Vec::new(),
         project: None,
         aliases: texts(&args.aliases, "--network-alias")?,
+        shared_network: args.shared_network,
         on_site_loss: args.on_site_loss,
         checkpoint_every_ms: args.checkpoint_every,
     };

@@ -132,6 +132,7 @@ impl Service {
     fn read_own_settings(&mut self, mut own: Keys<'_>) {
         let deploy = &mut self.deploy;
         deploy.site = own.text("site");
+        deploy.shared_network = own.flag("shared_network") == Some(true);
         deploy.profile = own.parse("profile", |name| plain(name, "it"));
         deploy.mode = own
             .parse("mode", |mode| {

@@ -56,6 +56,12 @@ fn shop(compose: &[u8]) -> Project {
 }
 
 #[test]
+fn a_service_opts_in_to_the_shared_network() {
+    let project = shop(b"name: shop\nservices: { a: { image: a, x-godwit: { shared_network: true } } }");
+    assert!(project.services[0].deploy.shared_network);
+}
+
+#[test]
 fn anchors_variables_and_short_and_long_forms_are_read() {
     let project = shop(SHOP.as_bytes());
     assert_eq!(project.container_names, ["shop-debug", "shop-db", "shop-web"]);

@@ -11,6 +11,8 @@ use crate::api::operation::{Operation, Target};
 use crate::api::view::{CheckView, ObstacleView, SpecView, StatsView, UsageView};
 use crate::clock::now;
 use crate::daemon::problem::{engine, unknown};
+use crate::daemon::routing::zones::zone;
+use crate::runtime::network::zone::Zone;
 
 /// The predicted downtime for each additional process, in ms. CRIU dumps and restores processes sequentially.
 const DOWNTIME_PER_PROCESS: u64 = 35;
@@ -72,7 +74,9 @@ impl Commands {
         self.event_loop.core(move |core| core.check_owned(&container)).await??;
         let mut deploy = self.context.runtime.inspect(container).await.map_err(engine)?.deploy;
         deploy.options.files.iter_mut().for_each(|file| file.content.clear());
+        let state = self.context.ledger.borrow();
         Ok(SpecView {
+            shared_network: Some(zone(&state, state.container_attributes(&container)).reaches(Zone::UNKNOWN)),
             hostname: deploy.hostname(),
             command: deploy.command,
             env: deploy.env,

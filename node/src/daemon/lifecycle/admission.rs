@@ -61,6 +61,10 @@ fn home_for(core: &LoopCore, deploy: &Deploy) -> Result<Option<Home>, ApiProblem
             Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"))
         }
         Some(name) if name.as_str().is_empty() => Err(ApiProblem::new(Kind::Invalid, "`tenant` is empty")),
+        Some(_) if deploy.shared_network => {
+            Err(ApiProblem::new(Kind::Invalid, "a tenant's container cannot join the shared network")
+                .remedy("publish a port for the containers of others"))
+        }
         _ => Ok(Some(core.context.home(tenant))),
     }
 }

@@ -21,6 +21,7 @@ use crate::daemon::failover::{Restoration, protection_for, remember_home};
 use crate::daemon::loop_core::LoopCore;
 use crate::daemon::problem::{engine, stopping};
 use crate::daemon::routing::tenants::{self, Tenants};
+use crate::daemon::routing::zones;
 use crate::daemon::spec;
 use crate::runtime;
 
@@ -46,7 +47,7 @@ struct Plan {
     attributes: Attributes,
     /// The search for other architectures' images of a stateless container.
     search: Option<VariantSearch>,
-    /// The marker annotation that isolates a tenant's container until it is registered, and the handle that enforces it.
+    /// The marker annotation that isolates the container until it is registered, and the handle that enforces it.
     isolation: Option<(String, Tenants)>,
 }
 
@@ -79,10 +80,11 @@ impl Lifecycle {
         let attributes = if naming == Naming::default() { attributes } else { attributes.with(&naming) };
         let attributes = if added.0 == 0 { attributes } else { attributes.with(&added) };
         let attributes = admission::pod_home(core, &deploy).iter().fold(attributes, Attributes::with);
+        let attributes = zones::with_network(core.ledger.state(), attributes, deploy.shared_network);
         // A tenant's uploaded image has a site-local name, so the search finds no variants of it.
         let search = VariantSearch::new(core, &self.remote)
             .filter(|_| deploy.kind == ContainerKind::Stateless && home.is_some());
-        let isolation = home.and_then(|home| tenants::note(address, &home)).map(|note| (note, core.tenants.clone()));
+        let isolation = home.map(|_| (tenants::note(core.ledger.state(), address, &attributes), core.tenants.clone()));
         let protection = protection_for(core, &deploy)?;
         Ok(Plan { deploy, name, wanted, profile, protection, attributes, search, isolation })
     }

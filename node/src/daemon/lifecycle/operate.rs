@@ -157,8 +157,8 @@ impl Lifecycle {
             core.is_ours_and_at_rest(&container)?;
         }
         let state = core.ledger.state();
-        let known = state.container(&container).zip(state.home(&container));
-        let note = known.and_then(|(known, home)| tenants::note(known.register.address, &home));
+        let attributes = state.container_attributes(&container);
+        let note = state.container(&container).map(|known| tenants::note(state, known.register.address, attributes));
         Ok(Completion::spawn(self.clone().take_down(container, note, force)))
     }
 
@@ -171,9 +171,13 @@ impl Lifecycle {
         }
         let marks = unsettled.marks.clone();
         let taken = async {
-            // A tenant's container stays isolated until it is gone from the engine.
-            note.map_or(Ok(()), |note| marks.annotate(&container, &note))
-                .map_err(|error| ApiProblem::failed(&error))?;
+            // The container stays isolated until it is gone from the engine. A full disk must not prevent its removal.
+            if let Some(Err(error)) = note.map(|note| marks.annotate(&container, &note)) {
+                tracing::warn!(%container, %error, "cannot keep a container isolated during its removal: it is stopped first");
+                if state == State::Running {
+                    runtime.stop(container).await.map_err(engine)?;
+                }
+            }
             // Retire the container first, so that no handoff can begin while the engine removes it.
             self.event_loop.append(Message::Retire(Retire { container })).await?;
             runtime.remove(container).await.map_err(|error| {

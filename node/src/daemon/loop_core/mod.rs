@@ -127,9 +127,9 @@ impl LoopCore {
         known
     }
 
-    /// The tenant isolation that must be enforced before a container starts; `None` for the default tenant.
+    /// The isolation that must be enforced before a container starts; `None` for one without a home.
     pub fn isolation_of(&self, container: &ContainerId) -> Option<Tenants> {
-        self.ledger.state().home(container)?.tenant.map(|_| self.tenants.clone())
+        self.ledger.state().home(container).map(|_| self.tenants.clone())
     }
 }
 

@@ -3,8 +3,10 @@
 
 pub(in crate::daemon) mod names;
 pub(in crate::daemon) mod overlay;
+pub(in crate::daemon) mod port_owners;
 mod queue;
 pub(in crate::daemon) mod tenants;
+pub(in crate::daemon) mod zones;
 
 use std::collections::BTreeMap;
 use std::fs;

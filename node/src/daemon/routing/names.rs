@@ -17,6 +17,7 @@ use godwit_protocol::{Address, ContainerId, Hash};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::zones;
 use crate::api::view::Problem;
 use crate::runtime::Range;
 use crate::runtime::network::bridge_ports::BridgePorts;
@@ -99,6 +100,18 @@ impl Names for Directory {
             .unwrap_or_default()
     }
 
+    fn is_own(&self, address: IpAddr) -> bool {
+        self.range.holds(address)
+    }
+
+    fn name_at(&self, asker: IpAddr, address: IpAddr) -> Option<String> {
+        let state = self.ledger.borrow();
+        let at = |address| state.container_at(&Address(self.range.to_ipv4(address)?));
+        let (asker, named) = (at(asker)?, at(address)?);
+        let [own, its] = [asker, named].map(|id| zones::scope(&state, state.container_attributes(&id)));
+        state.container(&named).filter(|_| own == its).map(|known| known.register.name.to_string())
+    }
+
     fn upstream(&self) -> Vec<SocketAddr> {
         let servers = name_servers(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default());
         servers
@@ -113,7 +126,7 @@ impl Names for Directory {
 /// Returns the scope of a container's aliases, and the aliases.
 fn scope_of(state: &State, container: &ContainerId) -> (Scope, Vec<Text<63>>) {
     let Naming { project, aliases, .. } = state.container_attributes(container).get().unwrap_or_default();
-    ((State::name_scope(state.home(container).as_ref()), Some(project)), aliases.into_inner())
+    ((zones::scope(state, state.container_attributes(container)), Some(project)), aliases.into_inner())
 }
 
 fn index(state: &State) -> Index {

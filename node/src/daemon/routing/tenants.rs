@@ -1,24 +1,26 @@
-//! Keeps the firewall rules against spoofing and between tenants in step with the ledger and with the bridge's ports.
+//! Keeps the firewall rules against spoofing and between tenants and operators in step with the ledger and with the bridge's ports.
 //!
-//! A container runs before its `Register` is committed, and after its `Retire`. For those times its address and tenant are noted
+//! A container runs before its `Register` is committed, and after its `Retire`. For those times its address and zone are noted
 //! in the marker of its unsettled deployment or removal, which outlives a crash.
 //!
-//! Invariant: this site starts or prepares a tenant's container only after [`Tenants::enforce`] has succeeded.
+//! Invariant: this site starts or prepares a container only after [`Tenants::enforce`] has succeeded.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use godwit_ledger::state::State;
-use godwit_protocol::operator::{Home, Realm};
-use godwit_protocol::{Address, Hash};
+use godwit_protocol::Address;
+use godwit_protocol::attributes::Attributes;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
+use super::zones::zone;
 use crate::runtime::network::bridge_ports::BridgePorts;
 use crate::runtime::network::isolation::{Isolation, Tenancy};
+use crate::runtime::network::zone::Zone;
 use crate::runtime::{self, ErrorKind, Range};
 use crate::storage::markers::Markers;
 
@@ -44,7 +46,7 @@ pub(in crate::daemon) struct Tenants {
 }
 
 impl Tenants {
-    /// Starts the task. It changes nothing on a host without the mesh's bridge, unless it is asked to enforce the rules.
+    /// Starts the task. It changes nothing on a host without the mesh's bridge, unless it is asked to keep containers apart.
     pub fn start(range: Range, ledger: watch::Receiver<State>, unsettled: Markers) -> Result<Self, ErrorKind> {
         let (waiting, calls) = mpsc::channel(WAITING_MAX);
         let (changed, ports) = (Arc::new(Notify::new()), BridgePorts::watch(range)?);
@@ -59,46 +61,42 @@ impl Tenants {
         self.changed.notify_one();
     }
 
-    /// Returns once the kernel has the rules for the present ledger and markers.
+    /// Returns once the kernel has the rules for the present ledger and markers, or at once if no containers are to be kept apart.
     pub async fn enforce(&self) -> Result<(), runtime::Error> {
         let (done, enforced) = oneshot::channel();
         drop(self.waiting.send(done).await);
         let enforced = enforced.await.unwrap_or_else(|_| Err("the site is stopping".to_owned()));
         enforced.map_err(|reason| runtime::Error {
-            operation: "isolate the container's tenant",
+            operation: "isolate the container",
             container: None,
             cause: ErrorKind::Network(reason),
         })
     }
 }
 
-/// The note for a container's marker file: its address and tenant. `None` for the default tenant.
-pub(in crate::daemon) fn note(address: Address, home: &Home) -> Option<String> {
-    Some(format!("{address} {}", tenant_of(home)?))
+/// The note for a container's marker file: its address and zone.
+pub(in crate::daemon) fn note(state: &State, address: Address, attributes: &Attributes) -> String {
+    format!("{address} {}", zone(state, attributes))
 }
 
-/// A hash of a tenant's realm and name, which is unique in the mesh. `None` for the default tenant.
-fn tenant_of(home: &Home) -> Option<Hash> {
-    let (kind, realm) = match home.realm() {
-        Realm::Operator(operator) => ("godwit/operator's tenant", operator.0),
-        Realm::Site(site) => ("godwit/site's tenant", site.0),
-    };
-    Some(Hash::of_parts(kind, &[&realm, home.tenant.as_ref()?.as_str().as_bytes()]))
+pub(super) fn parse_note(note: &str) -> Option<(Ipv4Addr, Zone)> {
+    let (address, zone) = note.split_once(' ')?;
+    Some((address.parse().ok()?, Zone::parse(zone)?))
 }
 
 fn tenancy(state: &State, notes: &[String]) -> Tenancy {
-    let parse = |note: &String| -> Option<(Ipv4Addr, Hash)> {
-        let (address, tenant) = note.split_once(' ')?;
-        Some((address.parse().ok()?, tenant.parse().ok()?))
-    };
-    let mut tenants: BTreeMap<Ipv4Addr, Hash> = notes.iter().filter_map(parse).collect();
+    let mut zones: BTreeMap<Ipv4Addr, Zone> = notes.iter().filter_map(|note| parse_note(note)).collect();
     // For a registered address, the ledger overrides a marker's note.
-    tenants.retain(|address, _| state.container_at(&Address(*address)).is_none());
-    let registered =
-        state.containers().filter_map(|(id, known)| Some((known.register.address.0, tenant_of(&state.home(id)?)?)));
-    tenants.extend(registered);
-    let clients = state.clients().map(|(_, client)| client.address.0).filter(|address| !tenants.contains_key(address));
-    Tenancy { clients: clients.collect(), tenants }
+    zones.extend(
+        state.containers().map(|(id, known)| (known.register.address.0, zone(state, state.container_attributes(id)))),
+    );
+    // Containers without a tenant need no rules while they all reach each other, as in a mesh of one operator.
+    let others: BTreeSet<Zone> = zones.values().copied().filter(|zone| !zone.is_tenant()).collect();
+    if others.iter().all(|one| others.iter().all(|other| one.reaches(*other))) {
+        zones.retain(|_, zone| zone.is_tenant());
+    }
+    let clients = state.clients().map(|(_, client)| client.address.0).filter(|address| !zones.contains_key(address));
+    Tenancy { clients: clients.collect(), zones }
 }
 
 struct Keeper {
@@ -116,6 +114,12 @@ impl Keeper {
         let (mut waiting, mut has_failed) = (Vec::<Waiting>::new(), false);
         let (mut linked, mut checked) = (Instant::now(), Instant::now());
         loop {
+            if !waiting.is_empty() || BridgePorts::has_bridge() {
+                self.refresh();
+            }
+            if !self.rules.is_active() {
+                waiting.drain(..).for_each(|call| drop(call.send(Ok(()))));
+            }
             if !waiting.is_empty() || checked.elapsed() >= CHECK {
                 checked = Instant::now();
                 self.rules.check().await;
@@ -144,8 +148,8 @@ impl Keeper {
         }
     }
 
-    /// Updates the kernel's rules. Returns whether all ports are identified.
-    async fn apply(&mut self) -> Result<bool, ErrorKind> {
+    /// Reads the ledger and the markers, if they may have changed.
+    fn refresh(&mut self) {
         if std::mem::take(&mut self.is_stale) {
             // Read the markers before and after the ledger, so that no container is missed: a deployment's marker is removed
             // after the ledger changes, and a removal's marker is created before.
@@ -155,6 +159,11 @@ impl Keeper {
             self.has_notes = notes.iter().any(|note| !note.is_empty());
             self.rules.set(tenancy(&state, &notes));
         }
+    }
+
+    /// Updates the kernel's rules. Returns whether all ports are identified.
+    async fn apply(&mut self) -> Result<bool, ErrorKind> {
+        self.refresh();
         let (ports, are_identified) = self.ports.scan().await;
         self.rules.apply(ports).await.map(|()| are_identified)
     }
@@ -162,25 +171,32 @@ impl Keeper {
 
 #[cfg(test)]
 mod tests {
-    use godwit_ledger::testing::{Mesh, register, site};
+    use godwit_ledger::testing::{Mesh, register};
     use godwit_protocol::Message;
-    use godwit_protocol::attributes::Attributes;
-    use godwit_protocol::bounded::Text;
 
     use super::*;
+    use crate::daemon::routing::zones::tests::homed;
+    use crate::daemon::routing::zones::with_network;
 
     #[test]
     fn a_tenant_is_its_realm_and_name_and_a_note_counts_only_for_an_unregistered_address() {
-        let home =
-            |n: u8, tenant: Option<&str>| Home { site: site(n), mandate: None, tenant: tenant.map(Text::clipped) };
         let mut mesh = Mesh::founded_at(2);
         for (n, by, tenant) in [(1, 0, Some("acme")), (2, 1, Some("acme")), (3, 0, None)] {
-            mesh.say(by, Message::Register(register(n)).with_attributes(Attributes::default().with(&home(by, tenant))));
+            mesh.say(by, Message::Register(register(n)).with_attributes(homed(&mesh.state, by, None, tenant)));
         }
-        let notes = [3, 4].map(|n| note(register(n).address, &home(0, Some("acme"))).unwrap());
-        let tenants = tenancy(&mesh.state, &[&notes[..], &[String::new()]].concat()).tenants;
-        let [first, second, default, starting] = [1, 2, 3, 4].map(|n| tenants.get(&register(n).address.0));
+        let notes = [3, 4].map(|n| note(&mesh.state, register(n).address, &homed(&mesh.state, 0, None, Some("acme"))));
+        let zones = tenancy(&mesh.state, &[&notes[..], &[String::new()]].concat()).zones;
+        let [first, second, default, starting] = [1, 2, 3, 4].map(|n| zones.get(&register(n).address.0));
         assert!(first.is_some() && second.is_some() && first != second);
         assert_eq!((default, starting), (None, first));
+    }
+
+    #[test]
+    fn rules_between_operators_exist_from_before_the_second_ones_first_container_starts() {
+        let state = &Mesh::founded_at(3).state;
+        let notes = [(1, 20, false), (2, 20, true), (3, 21, true)].map(|(n, operator, shared)| {
+            note(state, register(n).address, &with_network(state, homed(state, n, Some(operator), None), shared))
+        });
+        assert_eq!([&notes[..2], &notes[1..], &notes].map(|notes| tenancy(state, notes).zones.len()), [0, 0, 3]);
     }
 }

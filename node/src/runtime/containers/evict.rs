@@ -39,6 +39,7 @@ impl<E: Engine> Containers<E> {
                 upper = found.upper();
                 self.cancel_start(container, &pending).await;
             }
+            self.keep_ports(&found.spec()?.deploy);
             let directory = directory_for(&self.config.state, &found.spec()?.deploy);
             kept = set_aside(upper, &found.volumes, &directory).await?.then_some(directory);
         }

@@ -61,7 +61,7 @@ impl<E: Engine> Containers<E> {
         self.mark_frozen(&spec.deploy)?;
         self.hold_packets(spec.deploy.address).await?;
         // The engine forgets them with its last process.
-        self.routes.forward_ports(spec.deploy.address, &spec.deploy.ports).await;
+        self.routes.forward_ports(spec.deploy.address, &self.served_ports(&spec.deploy)).await;
         self.engine.stop(found).await?;
         let frozen = Frozen { stop_ms: millis(started), copy_ms: Millis(0) };
         on_thread(move || {

@@ -46,7 +46,7 @@ impl<E: Engine> Containers<E> {
             let _ = self.remove_and_free_address(spec.deploy.container).await;
             return Err(error);
         }
-        self.routes.claim_ports(&spec.deploy.ports).await;
+        self.take_ports(&spec.deploy).await;
         Ok(Deployed { engine_id, image })
     }
 
@@ -61,8 +61,10 @@ impl<E: Engine> Containers<E> {
         let created = async {
             written?;
             self.load_held_image(spec).await?;
+            let _turn = if spec.deploy.ports.is_empty() { None } else { Some(self.ports.claims.creating.lock().await) };
             let _creating = self.ports.hand_over(spec.deploy.container).await;
             self.withhold_taken_ports(&spec.deploy).await?;
+            self.check_claims(&spec.deploy).await?;
             self.engine.create(spec).await
         }
         .await;

@@ -11,6 +11,7 @@ mod kept_volumes;
 mod lifecycle;
 mod operations;
 mod pending_start;
+mod port_claims;
 mod ports;
 mod postcopy;
 mod receive_memory;
@@ -51,6 +52,7 @@ use super::blocking::{QUICK, SLOW, within};
 pub use super::config::Config;
 pub(crate) use evict::{EVICTED, set_aside_checkpoint};
 pub(crate) use freeze::SPACE as CHECKPOINT_SPACE;
+pub(crate) use port_claims::{PortOwner, PortOwners};
 pub(crate) use ports::taken_ports;
 
 /// The containers that an engine has.

@@ -286,6 +286,9 @@ impl<E: Engine> ProtectionOps for Containers<E> {
 
 impl<E: Engine> NetworkOps for Containers<E> {
     fn route(&self, address: Address, next_hop: NextHop) -> Answer<'_, ()> {
-        Box::pin(within("route", None, QUICK, self.routes.set_by(address, move || self.next_hop(address, next_hop))))
+        Box::pin(within("route", None, QUICK, async move {
+            self.end_stale_claims().await;
+            self.routes.set_by(address, move || self.next_hop(address, next_hop)).await
+        }))
     }
 }

@@ -14,6 +14,7 @@ use godwit_protocol::ContainerId;
 use tokio::sync::{RwLock, RwLockReadGuard};
 
 use super::Containers;
+use super::port_claims::PortClaims;
 use crate::runtime::config::{WITHHELD, WithheldPorts};
 use crate::runtime::disk::{read_json, write_json_synced};
 use crate::runtime::engine::Engine;
@@ -29,6 +30,7 @@ pub(super) struct PortReservations {
     standby: Mutex<HashMap<ContainerId, Vec<PortReservation>>>,
     /// The withheld ports that are published. Locked while their rules and files change.
     late: tokio::sync::Mutex<HashMap<ContainerId, Vec<PortReservation>>>,
+    pub claims: PortClaims,
 }
 
 impl PortReservations {
@@ -69,6 +71,13 @@ fn table(container: ContainerId) -> String {
 }
 
 impl<E: Engine> Containers<E> {
+    /// The ports of a container that lead to it at this site: all but those that are still taken.
+    pub(super) fn served_ports(&self, deploy: &Deploy) -> Vec<Port> {
+        let withheld: Option<WithheldPorts> = read_json(&self.config.withheld_file(deploy.container)).ok().flatten();
+        let taken = withheld.map(|withheld| withheld.taken).unwrap_or_default();
+        deploy.ports.iter().copied().filter(|port| !taken.contains(port)).collect()
+    }
+
     /// Binds a port, unless another container publishes it: one that is stopped, or that runc runs, has no socket on it.
     fn bind_port(
         &self,
@@ -81,6 +90,7 @@ impl<E: Engine> Containers<E> {
         if published.any(|other| (other.site, other.protocol) == (port.site, port.protocol)) {
             return Err(ErrorKind::PortTaken(port.site));
         }
+        self.check_claim(container, &port, all)?;
         PortReservation::new(port)
     }
 
@@ -131,7 +141,7 @@ impl<E: Engine> Containers<E> {
         for (container, withheld) in all_withheld(&self.config.state) {
             let held = late.get(&container).into_iter().flatten().map(|one| one.port).collect::<Vec<_>>();
             let missing: Vec<Port> = withheld.ports.iter().copied().filter(|port| !held.contains(port)).collect();
-            if missing == withheld.taken && missing.iter().all(|port| PortReservation::new(*port).is_err()) {
+            if missing == withheld.taken && missing.iter().all(|port| self.bind_port(container, *port, &[]).is_err()) {
                 continue;
             }
             let _alone = self.ports.creating.write().await;

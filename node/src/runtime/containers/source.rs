@@ -159,8 +159,10 @@ impl<E: Engine> Containers<E> {
             return Err(ErrorKind::StillRunning);
         }
         let deploy = found.as_ref().and_then(|found| found.spec().ok()).map(|spec| spec.deploy);
+        let ports = deploy.as_ref().map(|deploy| self.served_ports(deploy)).unwrap_or_default();
         if let Some(deploy) = &deploy {
-            self.routes.forward_ports(deploy.address, &deploy.ports).await;
+            self.keep_ports(deploy);
+            self.routes.forward_ports(deploy.address, &ports).await;
         }
         if let Some(record) = record {
             if let Some(found) = &found {
@@ -172,7 +174,7 @@ impl<E: Engine> Containers<E> {
         self.stop_precopy(container).await?;
         self.remove_found(container).await?;
         if let Some(deploy) = &deploy {
-            self.routes.prefer_local_listeners(deploy.address, &deploy.ports).await;
+            self.routes.prefer_local_listeners(deploy.address, &ports).await;
         }
         work_dir.clear();
         Ok(())
@@ -193,7 +195,7 @@ impl<E: Engine> Containers<E> {
         // First: a route that is set by the flag after this one would have them wait again, and nobody would let them in.
         let unmarked = self.set_frozen(spec.deploy.container, false);
         self.routes.set(spec.deploy.address, NextHop::Here).await?;
-        self.routes.claim_ports(&spec.deploy.ports).await;
+        self.take_ports(&spec.deploy).await;
         unmarked
     }
 

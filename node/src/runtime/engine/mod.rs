@@ -21,7 +21,7 @@ use tokio::task::JoinHandle;
 
 use super::logs::output::Output;
 use super::migration::file_sync::SyncRoot;
-use super::{ErrorKind, Layered, LogLine, Logs, NamedImage, Port, Protocol, Range, Spec, State};
+use super::{ErrorKind, Layered, LogLine, Logs, NamedImage, Port, Protocol, Spec, State};
 use crate::error::chain;
 use crate::options::HealthCheck;
 
@@ -264,22 +264,6 @@ impl Container {
 #[must_use]
 pub fn without_mptcp() -> Option<(&'static str, &'static str)> {
     Path::new("/proc/sys/net/mptcp/enabled").exists().then_some(("net.mptcp.enabled", "0"))
-}
-
-/// This host's `resolv.conf`, with the upstream servers of systemd-resolved in place of its stub.
-fn host_resolv_conf() -> String {
-    let files = ["/run/systemd/resolve/resolv.conf", "/etc/resolv.conf"];
-    files.iter().find_map(|file| std::fs::read_to_string(file).ok()).unwrap_or_default()
-}
-
-/// A container's name servers: the site's own, and for the time that it is down those of the host that a container reaches.
-fn name_servers(range: Range) -> Vec<String> {
-    let hosts = godwit_dns::name_servers(&host_resolv_conf()).into_iter().filter(|server| !server.is_loopback());
-    [range.gateway().into()]
-        .into_iter()
-        .chain(hosts.take(2))
-        .map(|server: std::net::IpAddr| server.to_string())
-        .collect()
 }
 
 fn not_overlay() -> ErrorKind {

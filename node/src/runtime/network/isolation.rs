@@ -1,24 +1,25 @@
-//! The nftables rules that keep containers from using other addresses than their own, and that isolate tenants from each other.
-//! Those for tenants exist only while the mesh has a tenant's container.
+//! The nftables rules that keep containers from using other addresses than their own, and that isolate [zones](Zone) from each other.
+//! Those for zones exist only while the mesh has containers to keep apart.
 //!
-//! The `inet` table passes a routed packet between two containers only if both have the same tenant. It lists the tenants'
-//! containers of the whole mesh, so a handoff does not change it. An address that it does not list counts as the default
-//! tenant's, so the rules at a container's own site suffice, whatever other sites know.
+//! The `inet` table passes a routed packet between two containers only if their zones reach each other. It lists containers of
+//! the whole mesh, so a handoff does not change it. An address that it does not list is on the shared network only, so the
+//! rules at a container's own site suffice, whatever other sites know.
 //!
 //! The `bridge` table ties each port to its container's addresses, and marks the frames that it has checked. A packet without
 //! that mark reaches no container, so a new port is closed until it is identified. The table also keeps broadcasts, ARP and
-//! link-local traffic within a tenant.
+//! link-local traffic within those bounds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::net::Ipv4Addr;
 
-use godwit_protocol::{Address, Hash};
+use godwit_protocol::Address;
 
 use super::bridge_ports::Ports;
 use super::interface::{BRIDGE, mac};
 use super::nft;
 use super::range::Range;
+use super::zone::Zone;
 use crate::runtime::ErrorKind;
 
 const TABLE: &str = "godwit-tenants";
@@ -29,8 +30,8 @@ const CHECKED: u32 = 0x0400_0000;
 /// The addresses that the rules treat specially.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tenancy {
-    /// The tenant of each container that is not of the default tenant.
-    pub tenants: BTreeMap<Ipv4Addr, Hash>,
+    /// The zone of each container, unless it can count as [`Zone::UNKNOWN`].
+    pub zones: BTreeMap<Ipv4Addr, Zone>,
     /// Vehicles. Their gateway checks which containers they may reach.
     pub clients: BTreeSet<Ipv4Addr>,
 }
@@ -51,9 +52,9 @@ impl Isolation {
         Self { range, addresses: address_rules(range, &tenancy), tenancy, applied: Default::default() }
     }
 
-    /// Whether the mesh has a tenant's container.
+    /// Whether the mesh has containers to keep apart.
     pub fn is_active(&self) -> bool {
-        !self.tenancy.tenants.is_empty()
+        !self.tenancy.zones.is_empty()
     }
 
     /// Replaces the addresses for the next [`Self::apply`].
@@ -87,22 +88,30 @@ impl Isolation {
 }
 
 fn address_rules(range: Range, tenancy: &Tenancy) -> String {
-    if tenancy.tenants.is_empty() {
+    if tenancy.zones.is_empty() {
         return deletion("inet");
     }
     let (six, to_six) = (format!("{}/64", range.six), |address: &Ipv4Addr| range.to_ipv6(*address));
-    let groups = grouped(tenancy.tenants.iter().map(|(address, tenant)| (*tenant, *address)));
-    let members = || groups.iter().enumerate().flat_map(|(number, group)| group.iter().map(move |one| (one, number)));
+    let groups = grouped(tenancy.zones.iter().map(|(address, zone)| (*zone, *address)));
+    let members = || groups.values().enumerate().flat_map(|(number, group)| group.iter().map(move |one| (one, number)));
+    let confined = within(&groups, |zone| !zone.reaches(Zone::UNKNOWN));
     let broadcast = Ipv4Addr::from_bits(range.network.to_bits() | !range.mask());
     let mut body = [
         set("set", "neutral", "ipv4_addr", tenancy.clients.iter().chain(&[range.gateway(), broadcast])),
-        set("set", "members4", "ipv4_addr", tenancy.tenants.keys()),
-        set("set", "members6", "ipv6_addr", tenancy.tenants.keys().map(to_six)),
+        set("set", "members4", "ipv4_addr", &confined),
+        set("set", "members6", "ipv6_addr", confined.iter().map(to_six)),
     ]
     .concat();
-    for (number, group) in groups.iter().enumerate() {
-        let (four, six) = (list(group), list(group.iter().map(to_six)));
-        body += &format!("chain tenant{number} {{\nip daddr {four} accept\nip6 daddr {six} accept\ndrop\n}}\n");
+    for (number, zone) in groups.keys().enumerate() {
+        // A zone on the shared network reaches all but the confined, and lists only its exceptions.
+        let is_shared = zone.reaches(Zone::UNKNOWN);
+        let reached = within(&groups, |other| zone.reaches(other) && !(is_shared && other.reaches(Zone::UNKNOWN)));
+        body += &format!("chain tenant{number} {{\n");
+        if !reached.is_empty() {
+            body +=
+                &format!("ip daddr {} accept\nip6 daddr {} accept\n", list(&reached), list(reached.iter().map(to_six)));
+        }
+        body += if is_shared { "ip daddr @members4 drop\nip6 daddr @members6 drop\n}\n" } else { "drop\n}\n" };
     }
     let chains = members().map(|(address, number)| format!("{address} : goto tenant{number}"));
     body += &set("map", "tenants4", "ipv4_addr : verdict", chains);
@@ -130,7 +139,7 @@ fn address_rules(range: Range, tenancy: &Tenancy) -> String {
 /// The chain `frames` of the bridge passes every IPv4 frame for a container to the host. So the only such frames between ports
 /// are those that `br_netfilter` bridges after DNAT, and these pass the `inet` table too.
 fn port_rules(range: Range, tenancy: &Tenancy, ports: &Ports) -> String {
-    if tenancy.tenants.is_empty() && ports.is_empty() {
+    if tenancy.zones.is_empty() && ports.is_empty() {
         return deletion("bridge");
     }
     let quoted = |name: &String| format!("\"{name}\"");
@@ -156,13 +165,15 @@ fn port_rules(range: Range, tenancy: &Tenancy, ports: &Ports) -> String {
          meta protocol ip6 iifname . ip6 saddr @sources6 accept\n\
          meta protocol ip6 ip6 saddr {{ ::, fe80::/10 }} accept\ndrop\n}}\n"
     );
-    if tenancy.tenants.is_empty() {
+    if tenancy.zones.is_empty() {
         return format!("{}table bridge {TABLE} {{\n{body}}}\n", deletion("bridge"));
     }
     let mut chains = Vec::new();
-    let groups = grouped(ports.iter().map(|(name, address)| (tenancy.tenants.get(address), quoted(name))));
-    for (number, group) in groups.iter().enumerate() {
-        body += &format!("chain tenant{number} {{\noifname {} accept\ndrop\n}}\n", list(group));
+    let zone_at = |address| tenancy.zones.get(address).copied().unwrap_or(Zone::UNKNOWN);
+    let groups = grouped(ports.iter().map(|(name, address)| (zone_at(address), quoted(name))));
+    for (number, (zone, group)) in groups.iter().enumerate() {
+        let reached = list(within(&groups, |other| zone.reaches(other)));
+        body += &format!("chain tenant{number} {{\noifname {reached} accept\ndrop\n}}\n");
         chains.extend(group.iter().map(|port| format!("{port} : goto tenant{number}")));
     }
     body += &set("map", "tenants", "ifname : verdict", chains);
@@ -183,10 +194,15 @@ fn deletion(family: &str) -> String {
 }
 
 /// The values of each key.
-fn grouped<K: Ord, V>(pairs: impl Iterator<Item = (K, V)>) -> Vec<Vec<V>> {
+fn grouped<K: Ord, V>(pairs: impl Iterator<Item = (K, V)>) -> BTreeMap<K, Vec<V>> {
     let mut groups = BTreeMap::<K, Vec<V>>::new();
     pairs.for_each(|(key, value)| groups.entry(key).or_default().push(value));
-    groups.into_values().collect()
+    groups
+}
+
+/// The members of the zones that `is_chosen` accepts.
+fn within<V: Clone>(groups: &BTreeMap<Zone, Vec<V>>, is_chosen: impl Fn(Zone) -> bool) -> Vec<V> {
+    groups.iter().filter(|(zone, _)| is_chosen(**zone)).flat_map(|(_, group)| group).cloned().collect()
 }
 
 /// Declares a named set or map, which may be empty.
@@ -204,17 +220,19 @@ fn list(elements: impl IntoIterator<Item = impl Display>) -> String {
 mod tests {
     use std::process::Command;
 
-    use godwit_protocol::MeshId;
+    use godwit_protocol::{Hash, MeshId};
 
     use super::*;
 
-    /// As root, in a network namespace of its own. `tests/lab/tenants.rs` sends packets through the rules.
+    /// As root, in a network namespace of its own. `tests/lab/operators/` sends packets through the rules.
     #[test]
     fn the_kernel_takes_the_rules_with_and_without_ports_and_none_stay_without_containers() {
         let range = Range::of(&MeshId([7; 32]), Ipv4Addr::new(10, 77, 0, 0), 16);
         let address = |n: u8| Ipv4Addr::new(10, 77, 0, n);
-        let tenants = [(2, 1), (3, 1), (4, 2)].map(|(n, tenant)| (address(n), Hash([tenant; 32]))).into();
-        let (some, none) = (Tenancy { tenants, clients: [address(9)].into() }, Tenancy::default());
+        let [one, two] = [1, 2].map(|n| Hash([n; 32]));
+        let zones = [Zone::Tenant(one), Zone::Operator(two), Zone::Shared(two), Zone::Shared(one), Zone::Homeless];
+        let zones = (3..8).map(address).zip(zones).collect();
+        let (some, none) = (Tenancy { zones, clients: [address(9)].into() }, Tenancy::default());
         let ports: Ports = [2, 3, 4, 5].map(|n| (format!("veth{n}"), address(n))).into();
         let rules = |tenancy, ports| address_rules(range, tenancy) + &port_rules(range, tenancy, ports);
         let no_ports = Ports::new();

@@ -35,10 +35,12 @@ pub(super) mod publish;
 mod range;
 pub(super) mod reply_routing;
 pub(super) mod reservation;
+pub(super) mod resolver;
 pub(super) mod setup;
 pub(super) mod syn_hold;
 pub(super) mod sysctl;
 pub mod tunnel;
+pub(crate) mod zone;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -163,6 +165,10 @@ impl Routes {
         accept_any_source(&self.handle, self.range, tunnel::DEVICE, device).await?;
         reply_routing::open(&self.handle, self.range, device).await?;
         Ok((device, PortForwards::find().await?))
+    }
+
+    pub(super) fn forwards(&self) -> &PortForwards {
+        &self.forwards
     }
 
     /// Forwards the published ports of a container that leaves to its address.

@@ -16,10 +16,20 @@ pub(in crate::runtime) async fn apply(rules: &str) -> Result<(), ErrorKind> {
     run(&["-f", "-"], rules).await.map(drop)
 }
 
+/// Applies a ruleset in the network namespace of a process.
+pub(super) async fn apply_inside(pid: u32, rules: &str) -> Result<(), ErrorKind> {
+    output(Command::new("nsenter").args(["--target", &pid.to_string(), "--net", "nft", "-f", "-"]), rules)
+        .await
+        .map(drop)
+}
+
 /// Runs `nft` with `input` on its standard input, and returns its output.
 pub(in crate::runtime) async fn run(arguments: &[&str], input: &str) -> Result<String, ErrorKind> {
-    let ran =
-        within(scaled(FIREWALL_DEADLINE), Command::new("nft").args(arguments)).input(input.as_bytes()).output().await;
+    output(Command::new("nft").args(arguments), input).await
+}
+
+async fn output(command: &mut Command, input: &str) -> Result<String, ErrorKind> {
+    let ran = within(scaled(FIREWALL_DEADLINE), command).input(input.as_bytes()).output().await;
     let output = ran.map_err(|error| match error {
         RunError::Deadline(deadline) => ErrorKind::Deadline(deadline),
         error => ErrorKind::Network(format!("run nft: {error}; install nftables")),

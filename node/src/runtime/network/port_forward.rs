@@ -6,7 +6,7 @@
 //!
 //! All forwards share one nftables table, which outlives this process. Each port has a chain, whose name holds all its state, and a
 //! map dispatches to it: the kernel allows only a thousand chains at a hook, and each new connection would traverse them all. The
-//! engine's own rules come first, so another container here can take the port at any time.
+//! engine's own rules come first, so a container here takes the port once it is allowed to publish it.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Write};
@@ -84,6 +84,16 @@ impl PortForwards {
         close(&mut *self.0.lock().await, |forward| forward.to == address.0).await
     }
 
+    /// Each forward's container, and its port at this site.
+    pub async fn all(&self) -> Vec<(Address, (Protocol, u16))> {
+        self.0.lock().await.iter().map(PortForward::ends).collect()
+    }
+
+    /// Closes some of [`Self::all`].
+    pub async fn close_each(&self, which: &[(Address, (Protocol, u16))]) -> Result<(), ErrorKind> {
+        close(&mut *self.0.lock().await, |forward| which.contains(&forward.ends())).await
+    }
+
     /// Another container here has these ports.
     pub async fn close_ports(&self, ports: &[Port]) -> Result<(), ErrorKind> {
         let taken = |forward: &PortForward| {
@@ -116,6 +126,10 @@ async fn close(forwards: &mut BTreeSet<PortForward>, which: impl Fn(&PortForward
 impl PortForward {
     fn of(address: Address, port: &Port) -> Self {
         Self { to: address.0, protocol: port.protocol, port: port.site }
+    }
+
+    fn ends(&self) -> (Address, (Protocol, u16)) {
+        (Address(self.to), (self.protocol, self.port))
     }
 
     fn is_at(&self, other: &Self) -> bool {

@@ -6,7 +6,7 @@ use godwit_protocol::Address;
 
 use super::interface::{BRIDGE, mac, own_mac};
 use super::range::Range;
-use super::{fin_rst_filter, iptables, ipv6, nft, packet_buffer, sysctl};
+use super::{fin_rst_filter, iptables, ipv6, nft, packet_buffer, resolver, sysctl};
 use crate::runtime::ErrorKind;
 
 /// What the firewall and the kernel must let through; safe to repeat. `chain` is where a site's own rules for what it forwards
@@ -32,6 +32,7 @@ pub(in crate::runtime) async fn configure_host(range: Range, chain: &str) -> Res
     if let Err(error) = untrack_held_packets().await {
         tracing::warn!(%error, "packets that were held during a move pass connection tracking twice");
     }
+    resolver::set_up(range).await;
     iptables::open(range, chain).await
 }
 

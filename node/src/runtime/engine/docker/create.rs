@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::os::unix::fs::symlink;
 
 use super::{DockerRuntime, LABEL_CONTAINER, LABEL_MESH, LABEL_SPEC};
-use crate::runtime::engine::{Container, name_servers, without_mptcp};
+use crate::runtime::engine::{Container, without_mptcp};
 use crate::runtime::network::{self, BRIDGE, iptables, ipv6, setup};
 use crate::runtime::{Deploy, ErrorKind, Port, Range, Spec};
 use bollard::models::{
@@ -155,6 +155,7 @@ impl DockerRuntime {
         let image = self.expect_image(spec.image.id).await?;
         let mut body = self.body(spec, image.id, self.knows_runtime().await?, has_six)?;
         super::options::apply(&mut body, deploy, &image.config, &self.config);
+        self.bind_resolv_conf(&mut body, deploy);
         Ok(self.docker.create_container(Some(options), body).await?.id)
     }
 
@@ -196,7 +197,7 @@ impl DockerRuntime {
             runtime: knows_runtime.then(|| RUNTIME.to_owned()),
             annotations: is_annotated.then(|| HashMap::from([(godwit_oci::ANNOTATION.to_owned(), work_dir)])),
             log_config: Some(HostConfigLogConfig { typ: Some("json-file".into()), config: Some(logs.into()) }),
-            dns: Some(name_servers(self.config.range)),
+            dns: Some(vec![self.config.range.gateway().to_string()]),
             network_mode: Some(NETWORK.into()),
             port_bindings: Some(bindings),
             sysctls: without_mptcp().map(|(name, value)| HashMap::from([(name.to_owned(), value.to_owned())])),

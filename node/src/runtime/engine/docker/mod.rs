@@ -13,6 +13,7 @@ mod image;
 mod inspect;
 mod load;
 mod login;
+mod names;
 mod options;
 mod store;
 #[cfg(test)]
@@ -89,7 +90,20 @@ impl DockerRuntime {
         let root = info.docker_root_dir.unwrap_or_else(|| "/var/lib/docker".into()).into();
         let runtime = Self { docker, config, root, store, store_root };
         runtime.ensure_network().await?;
+        // Not awaited: Docker answers nothing about a container that is arriving.
+        tokio::spawn(runtime.clone().redirect_all());
         Ok(runtime)
+    }
+
+    async fn launch(&self, found: &Container) -> Result<(), ErrorKind> {
+        self.link_handoff(found)?;
+        self.docker.start_container(&found.id, None::<StartContainerOptions>).await?;
+        if let Ok(spec) = found.spec()
+            && let Err(cause) = bridge_ports::delete_stale(spec.deploy.address.0).await
+        {
+            tracing::warn!(container = %spec.deploy.container, %cause, "cannot delete the veth of an earlier run");
+        }
+        Ok(())
     }
 
     fn work_dir(&self, container: ContainerId) -> WorkDir {
@@ -123,13 +137,9 @@ impl Engine for DockerRuntime {
     }
 
     async fn start(&self, found: &Container) -> Result<(), ErrorKind> {
-        self.link_handoff(found)?;
-        self.docker.start_container(&found.id, None::<StartContainerOptions>).await?;
-        if let Ok(spec) = found.spec()
-            && let Err(cause) = bridge_ports::delete_stale(spec.deploy.address.0).await
-        {
-            tracing::warn!(container = %spec.deploy.container, %cause, "cannot delete the veth of an earlier run");
-        }
+        self.renew_resolv_conf(found).await?;
+        self.launch(found).await?;
+        self.redirect_if_running(&found.id).await;
         Ok(())
     }
 
@@ -207,13 +217,15 @@ impl Engine for DockerRuntime {
     }
 
     async fn enter(&self, found: &Container) -> Result<Starting, ErrorKind> {
+        self.renew_resolv_conf(found).await?;
         // Our OCI runtime sees that the container is awaited, and the call lasts until it runs.
         let (engine, found) = (self.clone(), found.clone());
-        Ok(tokio::spawn(async move { engine.start(&found).await }))
+        Ok(tokio::spawn(async move { engine.launch(&found).await }))
     }
 
-    async fn connect(&self, _: &Container, _: u32) -> Result<(), ErrorKind> {
+    async fn connect(&self, found: &Container, holder: u32) -> Result<(), ErrorKind> {
         // The engine has made it.
+        self.redirect_embedded_dns(found, holder).await;
         Ok(())
     }
 

@@ -17,7 +17,8 @@ use serde_json::{Value, from_value, json};
 use super::images::Run;
 use crate::options::{RunOptions, Ulimit, capability_names};
 use crate::runtime::disk::write_json;
-use crate::runtime::engine::{host_resolv_conf, without_mptcp};
+use crate::runtime::engine::without_mptcp;
+use crate::runtime::network::resolver::resolv_conf;
 use crate::runtime::{Deploy, ErrorKind};
 
 const DEFAULTS: &str = include_str!("defaults.json");
@@ -63,7 +64,7 @@ impl Bundle<'_> {
         let (hostname, address) = (self.deploy.hostname(), self.deploy.address);
         let hosts = format!("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n{address}\t{hostname}\n");
         for (name, text) in
-            [("hosts", hosts), ("hostname", format!("{hostname}\n")), ("resolv.conf", self.resolv_conf())]
+            [("hosts", hosts), ("hostname", format!("{hostname}\n")), ("resolv.conf", resolv_conf(self.name_servers))]
         {
             let path = self.directory.join(name);
             fs::write(&path, text).map_err(ErrorKind::io("write", &path))?;
@@ -149,14 +150,6 @@ impl Bundle<'_> {
         let mut added: Vec<Mount> = volumes.chain(own).chain(options.tmpfs.iter().map(tmpfs)).chain(files).collect();
         added.sort_by_key(|mount| mount.destination().components().count());
         mounts.extend(added);
-    }
-
-    /// The host's search domains and options, with the container's name servers. A name without a dot is tried as it is first.
-    fn resolv_conf(&self) -> String {
-        let (servers, hosts) =
-            (self.name_servers.iter().map(|server| format!("nameserver {server}")), host_resolv_conf());
-        let kept = hosts.lines().filter(|line| ["search", "domain", "options"].iter().any(|key| line.starts_with(key)));
-        servers.chain(kept.chain(["options ndots:0"]).map(str::to_owned)).map(|line| line + "\n").collect()
     }
 
     fn set_linux(&self, linux: &mut Linux) {

@@ -49,6 +49,7 @@ use crate::runtime::image::archive::Archive;
 use crate::runtime::logs::flush;
 use crate::runtime::logs::output::Output;
 use crate::runtime::migration::work_dir::WorkDir;
+use crate::runtime::network::resolver;
 use crate::runtime::{Deploy, ErrorKind, Layered, LogLine, Logs, NamedImage, Spec, State, oci_runtime};
 use bundle::Bundle;
 use conmon::Conmon;
@@ -143,6 +144,7 @@ impl Runc {
     /// All that a start takes but the container's processes.
     async fn ready(&self, found: &Container) -> Result<(), ErrorKind> {
         self.end(&found.id).await?;
+        let name_servers = resolver::set_up(self.config.range).await;
         let (engine, found) = (self.clone(), found.clone());
         on_thread(move || {
             let (directory, spec) = (engine.directory(&found.id), found.spec()?);
@@ -157,7 +159,7 @@ impl Runc {
                 root: found.merged()?,
                 volumes: &found.volumes,
                 files: &engine.config.bound_files(&spec.deploy),
-                name_servers: &super::name_servers(engine.config.range),
+                name_servers: &name_servers,
                 cgroup: cgroup(&found.id),
                 handoff: work_dir.root(),
                 apparmor: apparmor::is_loaded().then_some(apparmor::PROFILE),
