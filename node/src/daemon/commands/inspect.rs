@@ -12,6 +12,8 @@ use crate::api::view::{CheckView, ObstacleView, SpecView, StatsView, UsageView};
 use crate::clock::now;
 use crate::daemon::admission::DefinedBy;
 use crate::daemon::problem::{engine, unknown};
+use crate::daemon::routing::zones::zone;
+use crate::runtime::network::zone::Zone;
 
 /// The predicted downtime for each additional process, in ms. CRIU dumps and restores processes sequentially.
 const DOWNTIME_PER_PROCESS: u64 = 35;
@@ -74,7 +76,9 @@ impl Commands {
         let mut deploy = self.context.runtime.inspect(container).await.map_err(engine)?.deploy;
         deploy.options.files.iter_mut().for_each(|file| file.content.clear());
         let defined_by: Option<DefinedBy> = self.context.ledger.borrow().container_attributes(&container).get();
+        let state = self.context.ledger.borrow();
         Ok(SpecView {
+            shared_network: Some(zone(&state, state.container_attributes(&container)).reaches(Zone::UNKNOWN)),
             hostname: deploy.hostname(),
             command: deploy.command,
             env: deploy.env,

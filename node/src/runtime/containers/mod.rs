@@ -12,6 +12,7 @@ mod kept_volumes;
 mod lifecycle;
 mod operations;
 mod pending_start;
+mod port_claims;
 mod ports;
 mod postcopy;
 mod receive_memory;
@@ -55,6 +56,7 @@ pub(crate) use disk_use::{ContainerFiles, DiskOps, ProcessTable, ProjectLookup};
 pub(crate) use evict::{EVICTED, set_aside_checkpoint};
 pub(crate) use freeze::SPACE as CHECKPOINT_SPACE;
 pub(crate) use kept_volumes::kept_volumes_dir;
+pub(crate) use port_claims::{PortOwner, PortOwners};
 pub(crate) use ports::taken_ports;
 
 /// The containers that an engine has.

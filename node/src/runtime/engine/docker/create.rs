@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 
 use super::{DockerRuntime, LABEL_CONTAINER, LABEL_MESH, LABEL_SPEC, stored_spec};
 use crate::runtime::blocking::on_thread;
-use crate::runtime::engine::{Container, Engine, name_servers, without_mptcp};
+use crate::runtime::engine::{Container, Engine, without_mptcp};
 use crate::runtime::network::{self, BRIDGE, iptables, ipv6, setup};
 use crate::runtime::{Deploy, ErrorKind, Port, Range, Spec};
 use bollard::models::{
@@ -157,6 +157,7 @@ impl DockerRuntime {
         let mut body = self.body(spec, image.id, self.knows_runtime().await?, has_six)?;
         let limits = self.config.site_limits(deploy.container)?;
         super::options::apply(&mut body, &limits.applied_to(deploy), &image.config, &self.config);
+        self.bind_resolv_conf(&mut body, deploy);
         body.host_config.get_or_insert_default().pids_limit = limits.pids.map(i64::from);
         if limits.has_released_form {
             body.labels.get_or_insert_default().insert(LABEL_SPEC.to_owned(), spec.to_json()?);
@@ -208,7 +209,7 @@ impl DockerRuntime {
             runtime: knows_runtime.then(|| RUNTIME.to_owned()),
             annotations: is_annotated.then(|| HashMap::from([(godwit_oci::ANNOTATION.to_owned(), work_dir)])),
             log_config: Some(HostConfigLogConfig { typ: Some("json-file".into()), config: Some(logs.into()) }),
-            dns: Some(name_servers(self.config.range)),
+            dns: Some(vec![self.config.range.gateway().to_string()]),
             network_mode: Some(NETWORK.into()),
             port_bindings: Some(bindings),
             sysctls: without_mptcp().map(|(name, value)| HashMap::from([(name.to_owned(), value.to_owned())])),
