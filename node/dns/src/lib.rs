@@ -3,6 +3,8 @@
 //! `NAME` and `NAME.godwit` resolve to a container's IPv4 address. Other queries go to the upstream servers unchanged. Without an
 //! answer from those the query is refused, so that the resolver asks its next server.
 
+mod turns;
+
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -12,7 +14,6 @@ use hickory_proto::op::{Message, MessageType, OpCode, ResponseCode};
 use hickory_proto::rr::{DNSClass, RData, Record, RecordType};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 /// The port of DNS.
@@ -24,7 +25,7 @@ const DOMAIN: &str = ".godwit";
 /// An address changes only when its container is deployed again.
 const TTL_S: u32 = 5;
 
-/// Queries and connections in progress. Further ones are dropped.
+/// Queries by UDP in progress, and as many connections. Further ones are dropped.
 const AT_ONCE: usize = 512;
 
 /// The time that one upstream server gets. Resolvers wait 5 s for this one.
@@ -66,13 +67,13 @@ impl Server {
 
     /// Answers queries until it is dropped.
     pub async fn run(self, names: impl Names) {
-        let (names, turns) = (Arc::new(names), Arc::new(Semaphore::new(AT_ONCE)));
-        let turn = |asker: SocketAddr| Arc::clone(&turns).try_acquire_owned().ok().filter(|_| names.admits(asker.ip()));
+        let (names, queries, connections) = (Arc::new(names), turns::Turns::default(), turns::Turns::default());
+        let turn = |of: &turns::Turns, asker: SocketAddr| of.take(asker.ip()).filter(|_| names.admits(asker.ip()));
         let mut buffer = vec![0; DATAGRAM_MAX];
         loop {
             tokio::select! {
                 Ok((length, asker)) = self.udp.recv_from(&mut buffer) => {
-                    let Some(turn) = turn(asker) else { continue };
+                    let Some(turn) = turn(&queries, asker) else { continue };
                     let (names, udp, query) = (Arc::clone(&names), Arc::clone(&self.udp), buffer[..length].to_vec());
                     tokio::spawn(async move {
                         if let Some(response) = answer(&*names, asker.ip(), &query, false).await {
@@ -82,7 +83,7 @@ impl Server {
                     });
                 }
                 Ok((stream, asker)) = self.tcp.accept() => {
-                    let (Some(turn), names) = (turn(asker), Arc::clone(&names)) else { continue };
+                    let (Some(turn), names) = (turn(&connections, asker), Arc::clone(&names)) else { continue };
                     tokio::spawn(async move { drop((converse(&*names, asker.ip(), stream).await, turn)) });
                 }
                 else => tokio::time::sleep(Duration::from_millis(100)).await,
