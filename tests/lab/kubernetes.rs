@@ -296,3 +296,64 @@ fn a_protected_pod_resumes_at_its_standby_when_its_node_loses_power() -> Result<
     ensure!(mesh.one_pod("counter")?.0.name == standby.name);
     mesh.shows(control_plane, "counter", "node", &standby.name).map(drop)
 }
+
+#[test]
+fn an_object_gets_no_other_objects_container_and_a_guest_joins_only_services_that_ask_for_it() -> Result<()> {
+    let settings = Settings::for_tests().with("guest_namespaces", r#"["prod"]"#);
+    let mesh = Mesh::of_clusters(2, 0, &[], &settings)?;
+    let (home, host) = (mesh.node(1), mesh.node(2));
+    for node in &mesh.nodes {
+        node.kubectl("create namespace prod")?;
+        let chart = "godwit /opt/godwit/kubernetes/chart --namespace kube-system";
+        node.site().shell(&format!("helm upgrade {chart} --reuse-values --set 'namespaces={{default,prod}}'"))?;
+    }
+    let image = std::fs::File::open(godwit_tests::workload::build()?.0)?;
+    run(home.site().command("ctr").args(["-n", "k8s.io", "images", "import", "-"]).stdin(image))?;
+    let object = |metadata: Value| {
+        let mut object = mobile_pod(&Load::new("db", 8));
+        object["spec"]["template"]["metadata"] = json!({ "labels": { "app": "db" } });
+        object["metadata"] = metadata;
+        object
+    };
+    home.apply(&object(json!({ "name": "db", "namespace": "prod" })))?;
+    let victim = mesh.shows(home, "db -n prod", "state", "Running")?;
+    let mut faults = Vec::new();
+    let mut is_refused = |node: &Node, name: &str| {
+        // Refused or Running, and not Pending.
+        let status = mesh.shows(node, name, "state", "R")?;
+        faults.extend((!status["container"].is_null()).then(|| format!("{name} has the container at {}", node.name)));
+        anyhow::Ok(())
+    };
+    let forged = |name: &str, node: &Node| {
+        let labels = json!({ "godwit.io/container": victim["container"], "godwit.io/guest-of": node.name });
+        node.apply(&object(json!({ "name": name, "labels": labels, "finalizers": ["godwit.io/container"] })))
+    };
+    home.apply(&object(json!({ "name": "db.prod" }))).and_then(|()| is_refused(home, "db.prod"))?;
+    forged("forged", home).and_then(|()| is_refused(home, "forged"))?;
+
+    for (name, label) in [("own", "app"), ("guests", "guest.godwit.io/app")] {
+        let spec = json!({ "selector": { label: "db" }, "ports": [{ "port": 80 }] });
+        let metadata = json!({ "name": name, "namespace": "prod" });
+        host.apply(&json!({ "apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec }))?;
+    }
+    mesh.moves("db.prod", "s1", "s2")?;
+    mesh.shows(host, "db -n prod", "node", "s2")?;
+    forged("db.prod", host).and_then(|()| is_refused(host, "db.prod"))?;
+    let slices = format!("get endpointslices -n prod | grep -F {}", victim["address"]);
+    let joined = mesh.until("a Service has the guest", LONG, |_| host.kubectl(&slices))?;
+    faults.extend(joined.contains("own-").then(|| "the guest is in the host's own Service".to_owned()));
+    ensure!(faults.is_empty(), "{}", faults.join("; "));
+
+    // A status that records another object's container is corrected, and the true object's holds after a restart.
+    home.stop()?;
+    let adopted = json!({ "status": { "container": victim["container"], "state": "Running" } });
+    home.kubectl(&format!("patch mobilepod db.prod --subresource status --type merge -p '{adopted}'"))?;
+    home.start()?;
+    ensure!(mesh.shows(home, "db.prod", "state", "Refused")?["container"].is_null());
+    for node in &mesh.nodes {
+        node.kubectl("delete mobilepods --all -n default --timeout 1m")?;
+    }
+    ensure!(mesh.one_pod("db.prod")?.0.name == "s2");
+    host.kubectl("delete mobilepod db -n prod --timeout 1m")?;
+    mesh.shows(home, "db -n prod", "state", "Removed").map(drop)
+}

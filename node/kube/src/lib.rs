@@ -4,6 +4,7 @@
 
 mod cluster;
 mod credentials;
+mod guest_labels;
 mod mobile_pod;
 mod node;
 mod pod;
@@ -13,6 +14,7 @@ pub mod template;
 
 pub use cluster::{Cluster, Error};
 pub use credentials::{cluster_name, site_kubeconfig};
+pub use guest_labels::PLAIN_LABELS;
 pub use mobile_pod::{MobilePod, MobilePodSpec, MobilePodStatus, Step};
 pub use node::{NodeState, Resources};
 pub use pod::{PodName, PodPlan, PodState};

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Error, answer, unless};
+use crate::guest_labels::{PREFIX, PREFIXED};
 use crate::{CONTAINER_LABEL, GUEST_LABEL};
 
 const API_VERSION: &str = "godwit.io/v1alpha1";
@@ -133,10 +134,17 @@ impl MobilePod {
     }
 
     /// For the object of another cluster's container: the container's id, and the node that keeps the status.
+    /// These are labels, which anyone can set. They count for nothing on an object that a node has claimed.
     #[must_use]
     pub fn guest(&self) -> Option<(&str, &str)> {
-        let labels = self.metadata.labels.as_ref()?;
+        let labels = self.metadata.labels.as_ref().filter(|_| self.status.keeper.is_none())?;
         Some((labels.get(CONTAINER_LABEL)?, labels.get(GUEST_LABEL)?))
+    }
+
+    /// Whether it is a guest whose Pods get [prefixed labels](crate::Template::prefix_labels).
+    #[must_use]
+    pub fn prefixes_labels(&self) -> bool {
+        self.guest().is_some() && self.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(PREFIXED))
     }
 
     /// The digest of a template's JSON.
@@ -254,10 +262,13 @@ impl Cluster {
     ) -> Result<MobilePod, Error> {
         let template: Value = serde_json::from_str(template).map_err(|error| Error::Refused(error.to_string()))?;
         let labels = json!({ CONTAINER_LABEL: container, GUEST_LABEL: self.node });
-        let object = json!({
+        let mut object = json!({
             "apiVersion": API_VERSION, "kind": KIND,
             "metadata": { "name": name, "labels": labels, "finalizers": [FINALIZER] }, "spec": { "template": template },
         });
+        if self.mobile_pod(namespace, name).await?.is_none_or(|present| present.prefixes_labels()) {
+            object["metadata"]["annotations"] = json!({ PREFIXED: PREFIX });
+        }
         let (api, params) = (self.mobile_pods_in(Some(namespace)), PatchParams::apply("godwit").force());
         MobilePod::read(&answer(api.patch(name, &params, &Patch::Apply(object))).await?)
     }

@@ -249,7 +249,8 @@ pub const KEYS: &[Key] = &[
         r#"["annotations", "configMap"]"#,
         "What the templates of other clusters' MobilePods may use here: \"annotations\", \"configMap\", \"priorityClassName\", \
          \"secret\", \"serviceAccount\" and \"tolerations\". With \"secret\" or \"serviceAccount\", every member of the mesh can \
-         read the Secrets or use the accounts of `guest_namespaces`.",
+         read the Secrets or use the accounts of `guest_namespaces`. With \"labels\", their labels get no prefix, so they can \
+         join any Service there.",
     ),
     key(
         "criu",

@@ -126,8 +126,9 @@ pub(super) fn namespaces(value: &Value) -> Result<BTreeSet<String>, String> {
 }
 
 pub(super) fn pod_fields(value: &Value) -> Result<BTreeSet<String>, String> {
-    let names = list::<String>(value).filter(|names| names.iter().all(|name| SENSITIVE.contains(&name.as_str())));
-    names.map(BTreeSet::from_iter).ok_or_else(|| format!("a list of some of {}", SENSITIVE.join(", ")))
+    let known = [&SENSITIVE[..], &[godwit_kube::PLAIN_LABELS]].concat();
+    let names = list::<String>(value).filter(|names| names.iter().all(|name| known.contains(&name.as_str())));
+    names.map(BTreeSet::from_iter).ok_or_else(|| format!("a list of some of {}", known.join(", ")))
 }
 
 pub(super) fn label(value: &Value) -> Result<Text<64>, String> {

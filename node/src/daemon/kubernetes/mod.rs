@@ -3,6 +3,7 @@
 //!
 //! Invariant: the ledger decides where a container runs, and Kubernetes only shows it. Each reconcile round reads both afresh.
 
+mod binding;
 mod deploy;
 mod reconcile;
 mod status;

@@ -11,6 +11,7 @@ use godwit_protocol::bounded::List;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
+use super::binding::{Binding, Inspection};
 use super::deploy::{container_name, deployment, protection};
 use super::status::Shown;
 use super::{Controller, Failure};
@@ -40,6 +41,7 @@ struct Remembered {
     /// The time of the last update of the Services, and whether it included the container's address.
     published: Option<(Instant, bool)>,
     shown: Shown,
+    inspection: Option<Inspection>,
 }
 
 /// The mesh's containers and sites, as read for one reconcile round.
@@ -104,12 +106,28 @@ impl Controller {
         let is_here = |one: &ContainerView| {
             mesh.owner(one).is_none_or(|it| it.cluster.as_deref() == Some(self.name.cluster.as_str()))
         };
-        match container {
-            Some(container) if object.is_deleted() && is_here(container) => self.remove(object, container).await,
-            Some(container) if is_here(container) || container.offer.is_some() => {
-                self.show(object, container, mesh, None, &mut remembered.shown).await
+        let Some(container) = container.filter(|one| is_here(one) || one.offer.is_some()) else {
+            return Ok(self.cluster.release(object).await?);
+        };
+        // The site from which it arrives need not obey this one.
+        let binding = if is_here(container) {
+            self.binding(object, container, &mut remembered.inspection).await
+        } else {
+            Binding::Unknown
+        };
+        match (binding, object.is_deleted() && is_here(container)) {
+            (Binding::Own, true) => self.remove(object, container).await,
+            (Binding::Other, true) => Ok(self.cluster.release(object).await?),
+            (Binding::Unknown, true) => {
+                let why = "its container cannot be inspected: wait for its site, or remove it with `godwit rm`";
+                self.report(object, "Terminating", why).await
             }
-            _ => Ok(self.cluster.release(object).await?),
+            (Binding::Other, false) => {
+                let why = "its labels name another object's container: remove the labels that begin with godwit.io/";
+                self.report(object, "Refused", why).await
+            }
+            (Binding::Unknown, false) if container.name != container_name(object) => Ok(()),
+            (_, false) => self.show(object, container, mesh, None, &mut remembered.shown).await,
         }
     }
 
@@ -130,11 +148,24 @@ impl Controller {
         }
         // Fall back to the container's name: the site may have stopped after deploying it but before writing its id to
         // the status.
-        let is_its = |one: &&ContainerView| one.name == container_name(object) && one.home == me.map(|site| site.site);
-        let container = match &object.status.container {
+        let is_its = |one: &&ContainerView| {
+            one.name == container_name(object) && one.tenant.is_none() && one.home == me.map(|site| site.site)
+        };
+        let mut container = match &object.status.container {
             Some(id) => mesh.container(id),
             None => mesh.containers.iter().find(is_its).filter(|_| object.status.template_digest.is_some()),
         };
+        if let Some(candidate) = container {
+            let is_recorded = object.status.container.is_some();
+            match self.binding(object, candidate, &mut remembered.inspection).await {
+                Binding::Own => {}
+                // The status must also follow a container whose site is down.
+                Binding::Unknown if is_recorded && candidate.name == container_name(object) => {}
+                Binding::Unknown => return Ok(()),
+                Binding::Other if is_recorded => return self.disown(object, remembered).await,
+                Binding::Other => container = None,
+            }
+        }
         let Some(container) = container else {
             return match (&object.status.container, object.is_deleted()) {
                 (_, true) if remembered.deployment.as_ref().is_some_and(|task| !task.is_finished()) => Ok(()),
@@ -159,6 +190,14 @@ impl Controller {
         self.show(object, container, mesh, problem, &mut remembered.shown).await?;
         let serves = !matches!(container.state, ContainerState::Stopped | ContainerState::Failed);
         self.publish(object, serves.then(|| container.address.to_string()), remembered).await
+    }
+
+    /// Takes another object's container out of an object's status and Services.
+    async fn disown(&self, object: &mut MobilePod, remembered: &mut Remembered) -> Result<(), Failure> {
+        self.publish(object, None, remembered).await?;
+        let MobilePodStatus { keeper, template_digest, .. } = object.status.clone();
+        let status = MobilePodStatus { keeper, template_digest, state: Some("Pending".into()), ..Default::default() };
+        Ok(self.cluster.set_status(object, status).await?)
     }
 
     /// Removes a deleted object's container. A later round releases the object, once the ledger has retired the container.

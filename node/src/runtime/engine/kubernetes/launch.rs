@@ -84,7 +84,7 @@ impl Kubernetes {
 
         let mut pod = Pod { name: plan.name.clone(), uid: String::new() };
         write_json(&self.pod_file(id), &pod)?;
-        pod.uid = self.cluster.create_pod(&plan, &owner).await?;
+        pod.uid = self.cluster.create_pod(&self.labelled(&plan, owner.prefixes_labels()), &owner).await?;
         write_json(&self.pod_file(id), &pod)?;
         let issued = self.ticket(found, &spec, &plan)?.issue(Path::new(TICKETS), &pod.uid);
         issued.map_err(ErrorKind::io("write a ticket in", Path::new(TICKETS)))?;

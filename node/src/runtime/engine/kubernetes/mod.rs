@@ -126,8 +126,8 @@ impl Engine for Kubernetes {
 
     async fn create(&self, spec: &Spec) -> Result<String, ErrorKind> {
         let plan = self.plan(spec)?;
-        self.home_object(spec, &plan).await?;
-        self.cluster.try_pod(&plan).await?;
+        let is_guest = self.home_object(spec, &plan).await?.is_none();
+        self.cluster.try_pod(&self.labelled(&plan, is_guest)).await?;
         let id = self.store.create(spec).await?;
         let volumes = self.store.inspect(&id).await?.volumes;
         for (_, volume) in volumes.iter().filter(|(at, _)| spec.deploy.volumes.contains(at)) {

@@ -57,6 +57,15 @@ impl Kubernetes {
         }
     }
 
+    /// The plan with the labels that its Pod gets in this cluster.
+    pub(super) fn labelled(&self, plan: &PodPlan, is_guest: bool) -> PodPlan {
+        let mut plan = plan.clone();
+        if is_guest && !self.settings.guest_fields.contains(godwit_kube::PLAIN_LABELS) {
+            plan.template.prefix_labels();
+        }
+        plan
+    }
+
     /// The object that owns the container's Pods in this cluster. A guest's is created.
     pub(super) async fn owner(&self, spec: &Spec, plan: &PodPlan) -> Result<MobilePod, ErrorKind> {
         let pod = options(spec)?;
